@@ -128,7 +128,7 @@ use reader::{address, text, units};
 /// Parses a duration as in the configuration file, such as "10m".
 ///
 /// # Errors
-/// The mistake in the text.
+/// Returns a message if the string is not a valid duration.
 pub fn duration(text: &str) -> Result<Duration, String> {
     units::duration(text).map_err(|(what, _)| what)
 }
@@ -136,7 +136,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 /// Parses an IP network or a single address, as in the configuration file.
 ///
 /// # Errors
-/// The mistake in the text.
+/// Returns a message if the string is not a valid network or address.
 pub fn network(text: &str) -> Result<Network, String> {
     address::network(text).map_err(|(what, fix)| format!("{what}; {fix}"))
 }

@@ -13,7 +13,7 @@ use crate::sections::site::defaults;
 /// Reads a configuration of one file. `file_name` is only used in messages.
 ///
 /// # Errors
-/// Every mistake in the file, in the order of the file.
+/// Returns all errors in the file, in the order in which they appear.
 pub fn load(text: &str, file_name: &str) -> Result<Config, ConfigErrors> {
     load_source(&Source::new(file_name, text))
 }
@@ -21,17 +21,17 @@ pub fn load(text: &str, file_name: &str) -> Result<Config, ConfigErrors> {
 /// Reads a configuration.
 ///
 /// # Errors
-/// Every mistake in the files, in the order of the files.
+/// Returns all errors in the files, in the order in which they appear.
 pub fn load_source(source: &Source) -> Result<Config, ConfigErrors> {
     let (root, reader) = source.parse()?;
     read(&root, reader)
 }
 
-/// Reads a configuration that is given as objects. Each mistake names its object. The defaults of
-/// all sites are among the sites, under the name [`SITE_DEFAULTS`].
+/// Reads a configuration that is given as objects. Each error identifies its object. The site
+/// defaults are listed among the sites, under the name [`SITE_DEFAULTS`].
 ///
 /// # Errors
-/// Every mistake in the objects.
+/// Returns all errors in the objects.
 pub fn load_objects(root: &Object<'_>) -> Result<Config, ConfigErrors> {
     let mut paths = Vec::new();
     let mut value = Value::from_object(root, &mut paths);
@@ -43,7 +43,7 @@ pub fn load_objects(root: &Object<'_>) -> Result<Config, ConfigErrors> {
 /// Reads one backend. References to other objects are not checked.
 ///
 /// # Errors
-/// Every mistake in the backend.
+/// Returns all errors in the backend.
 pub fn load_backend(object: &Object<'_>) -> Result<BackendConfig, ConfigErrors> {
     let mut paths = Vec::new();
     let value = Value::from_object(object, &mut paths);

@@ -73,8 +73,8 @@ const IO_VARIABLE: &str = "WEIR_IO";
 /// Called once, when every worker serves.
 pub type OnReady = Box<dyn FnOnce(ReadyNode)>;
 
-/// Checks a configuration file, prints all of its mistakes, and with `print` its effective
-/// settings.
+/// Checks a configuration file and prints all of its errors. If `print` is set, also prints the
+/// effective settings.
 #[must_use]
 pub fn check(file: &Path, print: bool) -> Exit {
     let read = config_file::read(file).and_then(|(split, config)| {
@@ -195,7 +195,7 @@ pub fn export(export: &Export) -> Exit {
     }
 }
 
-/// Prints all mistakes; returns whether there are none.
+/// Prints all errors and returns true if there are none.
 fn are_none(mistakes: &[String]) -> bool {
     for mistake in mistakes {
         stderr::print_line(format_args!("error: {mistake}"));
@@ -203,7 +203,7 @@ fn are_none(mistakes: &[String]) -> bool {
     mistakes.is_empty()
 }
 
-/// Returns every mistake in the backends files.
+/// Returns all errors in the backends files.
 fn files_mistakes(config: &Config) -> Vec<String> {
     let mut mistakes = Vec::new();
     for path in config.backends_files() {

@@ -45,7 +45,7 @@ pub struct ObjectIndex {
     pub(crate) with_paths: OrdSet<usize>,
     pub(crate) rate_zones: RateZones,
     pub(crate) room: TableSpace,
-    /// True if a change has met so many warnings that some may have been left out.
+    /// True if a change reached the limit on warnings, so some may have been omitted.
     pub(super) omits_warnings: bool,
     /// As in [`Reader`], but including objects that were removed since everything was read.
     pub(crate) regex_bytes: usize,

@@ -1,8 +1,9 @@
 //! Applies a change to a checked configuration. Only the objects that the change touches are read;
 //! all others are the same `Arc` as before.
 //!
-//! Mistakes and rare cases are left to [`load_objects`](crate::load_objects), which reads
-//! everything: so each mistake is worded in one place, and a check here may be stricter than there.
+//! Errors and rare cases are left to [`load_objects`](crate::load_objects), which reads everything.
+//! This keeps each error message in one place and allows the checks here to be stricter than those
+//! of a full load.
 
 pub(crate) mod index;
 pub(crate) mod trial;
@@ -67,9 +68,9 @@ pub struct ObjectChanges<'o> {
 pub struct ShardChanges<'o> {
     /// The rule. A map for which changes are given lists only the entries at their positions.
     pub rule: Object<'o>,
-    /// Where its map differs from the one that the rule had.
+    /// The differences between the new map and the rule's previous map.
     pub map: Option<MapChanges>,
-    /// Where the map of its handover differs from its new map.
+    /// The differences between the handover map and the new map.
     pub handover_map: Option<MapChanges>,
 }
 
@@ -146,8 +147,8 @@ struct ChangedConfig<'c> {
 }
 
 impl Config {
-    /// Returns the configuration after a change. Returns `None` if everything must be read: because
-    /// of a mistake, or because the change affects objects that it does not touch.
+    /// Returns the configuration after a change. Returns `None` if a full load is needed, either
+    /// because of an error or because the change affects objects that it does not touch.
     #[must_use]
     pub fn changed(&self, changes: &ObjectChanges<'_>) -> Option<Config> {
         let index = Option::clone(&self.index)?;

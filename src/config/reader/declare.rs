@@ -37,7 +37,7 @@ pub(crate) struct Key {
     pub(crate) is_secret: bool,
     /// Whether the value is the path of a file.
     pub(crate) is_path: bool,
-    /// What to write instead, if the key is removed in the next release.
+    /// The suggested replacement, if the key will be removed in the next release.
     pub(crate) deprecated: Option<&'static str>,
 }
 
@@ -113,7 +113,7 @@ impl Key {
 /// Words that stand for values, each with the lines of its documentation.
 pub(crate) type Words = &'static [(&'static str, &'static [&'static str])];
 
-/// How a key is written.
+/// The syntactic form of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
     /// Without a name of its own: the keys of its table are written directly in the surrounding
@@ -205,7 +205,7 @@ pub(crate) fn flattened(keys: Vec<ShownKey>) -> Vec<ShownKey> {
 /// The result of looking for a key in a table.
 pub(crate) enum Lookup<T> {
     Omitted,
-    /// The key has a mistake, which is noted.
+    /// The key is invalid, and the error has been recorded.
     Invalid,
     Valid(T),
 }
@@ -235,7 +235,7 @@ pub(crate) trait Field: Sized {
     /// Whether the value is the path of a file.
     const IS_PATH: bool = false;
 
-    /// Reads a value; `None` after a mistake, which is noted.
+    /// Reads a value. Records an error and returns `None` if it is invalid.
     fn read(value: &Value<'_>, rule: Option<&Self::Rule>, reader: &mut Reader<'_>) -> Option<Self>;
 
     /// Reads the value of a key in a table.

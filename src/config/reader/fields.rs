@@ -432,7 +432,7 @@ pub(crate) fn quoted(words: impl Iterator<Item = &'static str>) -> String {
     quoted.join(", ")
 }
 
-/// Returns the one declared key that the table has. Several are a mistake.
+/// Returns the only declared key in the table. It is an error if there are several.
 pub(crate) fn only_key<'k, 'v>(
     declared: &'static [Key],
     keys: &'k Value<'v>,

@@ -8,8 +8,8 @@ use super::problem::{Reader, nearest};
 use super::value::{Data, Place, TableEntry};
 use crate::Config;
 
-/// Keys, each with the words for it in other proxies and with common mistakes. If a word stands for
-/// several keys, one in the current section is meant, or else the first one.
+/// Keys, each with its names in other proxies and common wrong names. If a word maps to several
+/// keys, the one in the current section is chosen, or else the first.
 const OTHER_WORDS: &str = "\
 group: backend, cluster, groups, upstream
 listener: frontend, listeners

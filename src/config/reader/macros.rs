@@ -319,8 +319,8 @@ macro_rules! one_of {
     };
 }
 
-/// Implements `Field` for types that are written as texts. Each type needs a function that parses
-/// the text (a declaration can name another one with `as`), a function that prints it, and a
+/// Implements `Field` for types that are written as strings. Each type needs a function that parses
+/// the string (a declaration can override it with `as`), a function that prints it, and a
 /// placeholder for an invalid value.
 macro_rules! texts {
     ($(

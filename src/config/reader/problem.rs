@@ -1,8 +1,8 @@
-//! Mistakes in a configuration: what is wrong, where, and what to write instead.
+//! Configuration errors: what is wrong, where it is, and what to write instead.
 //!
-//! Mistakes are collected, not returned as errors: every check notes what it finds and continues
-//! with a placeholder value, so that one run reports everything. Every mistake comes with a fix, so
-//! that the reader need not guess.
+//! Errors are collected instead of being returned early. Every check records what it finds and
+//! continues with a placeholder value, so that one run reports everything. Every error comes with a
+//! fix, so that the user does not have to guess.
 
 use std::fmt::{self, Display};
 use std::sync::Arc;
@@ -107,7 +107,7 @@ impl ConfigErrors {
     }
 }
 
-/// Where a configuration comes from.
+/// The origin of a configuration.
 #[derive(Clone, Copy)]
 pub(crate) enum ConfigOrigin<'v> {
     Files(&'v [File]),
@@ -128,7 +128,7 @@ const TEXT_BYTES_MAX: usize = 2000;
 const WORD_BYTES_MAX: usize = 64;
 const CANDIDATES_MAX: usize = 256;
 
-/// A mistake or a warning that was noted.
+/// A recorded error or warning.
 struct Note {
     place: Place,
     /// Name of the key that is missing at this place, or "".
@@ -155,7 +155,7 @@ impl Note {
     }
 }
 
-/// Reads a configuration: collects the mistakes, and knows the names that keys can refer to.
+/// A configuration reader. It collects errors and tracks the names that keys can refer to.
 pub struct Reader<'v> {
     origin: ConfigOrigin<'v>,
     /// The declarations of the keys on the path to the current key, which is the last.
@@ -194,7 +194,7 @@ impl<'v> Reader<'v> {
         }
     }
 
-    /// Creates a reader whose mistakes are ignored.
+    /// Creates a reader that ignores errors.
     pub(crate) fn silent() -> Self {
         Reader::new(ConfigOrigin::Objects(&[]))
     }
@@ -287,7 +287,7 @@ impl<'v> Reader<'v> {
         self.warnings.iter().any(|note| note.place == place)
     }
 
-    /// Notes a mistake in the key itself, not in its value.
+    /// Records an error in the key itself rather than in its value.
     pub fn wrong_key(&mut self, entry: &TableEntry<'_>, what: &str, fix: impl Into<String>) {
         let mut place = entry.value.place;
         place.start = entry.start;

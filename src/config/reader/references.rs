@@ -28,8 +28,8 @@ pub(crate) struct References<'v> {
     shards: KnownObjects<'v>,
 }
 
-/// The objects of one kind, and which of them are used. Objects with mistakes are included, so that
-/// a mistake is not reported twice.
+/// The objects of one kind, and which of them are used. Invalid objects are included so that an
+/// error is not reported twice.
 #[derive(Default)]
 struct KnownObjects<'v> {
     positions: imbl::HashMap<Arc<str>, usize>,

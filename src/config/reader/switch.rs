@@ -15,7 +15,7 @@ pub enum Switch<T> {
 }
 
 impl<T> Switch<T> {
-    /// Returns the settings that hold for a route: its own, or else those of its site.
+    /// Returns the settings that apply to a route: its own, or else those of its site.
     #[must_use]
     pub fn in_effect<'s>(route: Option<&'s Self>, site: Option<&'s Self>) -> Option<&'s Arc<T>> {
         match route.or(site)? {

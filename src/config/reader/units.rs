@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-/// The mistake in a text, and its fix.
+/// An error message for an invalid string, and a suggested fix.
 pub(crate) type Refusal = (String, String);
 
 const DURATION_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
@@ -28,7 +28,7 @@ const SIZE_UNITS: [(&str, u64); 7] = [
 pub(crate) const DURATION_PATTERN: &str = "([0-9]+(d|h|m|s|ms))+";
 pub(crate) const SIZE_PATTERN: &str = "[0-9]+([KMG]i?)?B";
 
-/// Units, each with the spellings that users write by mistake.
+/// Units, each with its common misspellings.
 const DURATION_SLIPS: [(&str, &str); 5] = [
     ("d", "d day days"),
     ("h", "h hour hours hr"),

@@ -1,5 +1,5 @@
-//! Configuration values in one form, wherever they come from: a TOML file, a JSON file, or objects
-//! of the API. Each value knows its place, so that a mistake can be reported where it was made.
+//! A common representation of configuration values from TOML files, JSON files and API objects.
+//! Each value carries its location, so that errors can point to it.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -67,7 +67,7 @@ pub enum Data<'v> {
 #[derive(Clone, Debug)]
 pub struct TableEntry<'v> {
     pub key: Cow<'v, str>,
-    /// Where the key begins.
+    /// The start position of the key.
     pub(crate) start: u32,
     pub value: Value<'v>,
 }

@@ -134,8 +134,8 @@ section! {
     then check
 }
 
-/// What was found while a configuration was read, such as warnings about valid settings that look
-/// like mistakes. It is ignored when two configurations are compared.
+/// Data derived while reading a configuration, such as warnings about settings that are valid but
+/// look wrong. It is ignored when two configurations are compared.
 #[derive(Clone, Debug, Default)]
 pub struct Derived<T>(pub(crate) T);
 

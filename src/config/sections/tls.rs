@@ -78,8 +78,8 @@ pub(super) fn refuse_both(text: &str, file: &str, keys: &Value<'_>, reader: &mut
     }
 }
 
-/// Checks a certificate in PEM. It is shown to everybody who can read the configuration, so it must
-/// not contain a private key.
+/// Checks a PEM certificate. It is visible to anyone who can read the configuration, so it must not
+/// contain a private key.
 pub(super) fn pem_certificate(text: &str) -> Result<Arc<str>, Refusal> {
     if text.contains("PRIVATE KEY-----") {
         return refuse("contains a private key", "move that into private_key");

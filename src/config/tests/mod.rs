@@ -1,4 +1,4 @@
-//! Every mistake is found and reported with its place and a fix.
+//! Every error is found and reported with its location and a fix.
 
 use std::sync::Arc;
 use std::time::Duration;

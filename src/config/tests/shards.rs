@@ -1,4 +1,4 @@
-//! Shard rules, and conditions of routes besides host and path: every mistake has its place.
+//! Shard rules, and route conditions other than host and path. Every error has a location.
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn file(rule: &str) -> String {
 const KEY: &str = "key = { header = \"x-tenant\" }\n";
 const MAP: &str = "map = [{ key = \"x\", group = \"a\" }, { key = [\"y\", \"z\"], group = \"b\" }]";
 
-/// Checks that the rule has exactly this mistake; `expected` starts after `weir.toml:`.
+/// Checks that the rule produces exactly this error; `expected` starts after `weir.toml:`.
 #[track_caller]
 fn mistake(rule: &str, expected: &str) {
     let found = errors(&file(rule));

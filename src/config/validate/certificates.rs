@@ -32,8 +32,8 @@ pub(super) fn name_certificates(config: &mut Config, root: &Value<'_>, reader: &
     }
 }
 
-/// Checks that an authority can verify the names of ordered certificates, and that private keys can
-/// be stored. `written` are the sections of these certificates.
+/// Checks that a CA can verify the names of ordered certificates, and that private keys can be
+/// stored. `written` holds the sections of these certificates.
 pub(crate) fn check_ordered<'c>(
     certificates: impl IntoIterator<Item = &'c Arc<CertificateConfig>>,
     config: &Config,
@@ -48,7 +48,7 @@ pub(crate) fn check_ordered<'c>(
         .iter()
         .any(|listener| listener.answers_http_challenges() || listener.answers_tls_challenges());
     for (certificate, keys) in certificates.into_iter().zip(written) {
-        // What weir has ordered by itself must not prevent a change.
+        // Certificates that weir ordered automatically must not block a change.
         let is_ordered = !certificate.names.is_empty() && !certificate.automatic;
         if is_ordered && !answers {
             let what = "has names, but no listener can respond to the CA's challenges";

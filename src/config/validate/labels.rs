@@ -1,11 +1,11 @@
 //! Labels of backends: finds the backends that have the labels that a shard rule or a route
 //! requires, and checks that there are some.
 //!
-//! The labels that a rule requires apply to every group it leads to, including its default and its
+//! The labels that a rule requires apply to every group it routes to, including its default and its
 //! outcomes: a request that needs a label needs it wherever it is sent. If no backend of a group
-//! has the labels, each of these requests would get a 503, so it is reported as a mistake here,
-//! unless the group has a backends file that may add such a backend. Drained backends and those
-//! with weight 0 are included, because their state may change.
+//! has the labels, each of these requests would get a 503. This is reported as an error, unless the
+//! group has a backends file that may add such a backend. Drained backends and those with weight 0
+//! are included, because their state may change.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -107,7 +107,7 @@ impl RequiredLabels {
             .map(|((_, labels), _)| &**labels)
     }
 
-    /// Reports whether [`check`] would find no mistake about the group at this position.
+    /// Reports whether the group at this position would pass [`check`].
     pub(crate) fn are_met(&self, at: GroupRef, group: &GroupConfig) -> bool {
         if self.0.len() > PAIRS_MAX {
             return false;
@@ -210,8 +210,8 @@ pub(super) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) 
         let (Some(group), Some(source)) = (config.groups.get(group), groups.get(group)) else {
             continue;
         };
-        // If the group has another mistake, the backend with the labels may be the one that was
-        // rejected. So nothing more is reported then.
+        // If the group already has an error, the backend with the labels may be the one that was
+        // rejected, so nothing more is reported.
         if group.backends_file.is_some() || reader.noted(source.place) {
             continue;
         }

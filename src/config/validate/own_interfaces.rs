@@ -1,7 +1,7 @@
 //! weir's own interfaces. A backend must not have one of their addresses: clients could then reach
-//! the admin interface or the store through a listener, and both would trust weir's address. Those
-//! who write to a shared store or a file of backends may name no unix sockets, because weir may be
-//! able to open those of other programs, such as Docker or a database.
+//! the admin interface or the store through a listener, and both would trust weir's address. A
+//! shared store or a backends file must not specify unix sockets, because weir may be able to open
+//! those of other programs, such as Docker or a database.
 
 use std::collections::BTreeSet;
 use std::fmt;

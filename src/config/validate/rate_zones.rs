@@ -32,7 +32,7 @@ impl RateZones {
         zones
     }
 
-    /// Reports whether a site could be added without a mistake in its zones.
+    /// Reports whether a site could be added without causing an error in its zones.
     pub(crate) fn admit(&self, site: &SiteConfig) -> bool {
         let mut zones = self.clone();
         limits_of(site).all(|limit| zones.add(limit).is_none())

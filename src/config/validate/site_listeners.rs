@@ -87,8 +87,9 @@ fn mistake(
     }
 }
 
-/// Warns if all listeners of a site that have TLS require client certificates, but another one has
-/// no TLS. The automatic redirect to https is no protection: it needs a certificate for the host.
+/// Warns if all TLS listeners of a site require client certificates, but the site also has a
+/// listener without TLS. The automatic redirect to https does not protect it, because the redirect
+/// needs a certificate for the host.
 pub(super) fn check_client_auth(
     site: &SiteConfig,
     config: &Config,

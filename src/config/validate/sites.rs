@@ -12,7 +12,7 @@ use crate::sections::site::SiteConfig;
 use crate::sections::site::defaults::SITE_DEFAULTS;
 use crate::sections::site::route::{HostPattern, RouteAction, RouteConfig};
 
-/// Checks what sites have in common: the listeners, and who gets the requests of a host.
+/// Runs the checks that span sites: their listeners, and which site serves each host.
 pub(super) fn check_all(
     config: &Config,
     chains: &Chains,

@@ -53,7 +53,8 @@ struct Taker {
     place: Place,
     /// True for one of the defaults of all sites.
     is_default: bool,
-    /// True if it may be a maintenance page, so that it is no mistake if it takes all requests.
+    /// True if the route may be a maintenance page, in which case matching all requests is not an
+    /// error.
     may_be_temporary: bool,
 }
 

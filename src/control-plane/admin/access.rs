@@ -186,8 +186,8 @@ impl Access {
         }
     }
 
-    /// Starts a session if the request has the token or a login code, and responds with the secret
-    /// of the session. A session cannot start another one, or it would never have to end.
+    /// Starts a session if the request has the token or a login code, and responds with the
+    /// session's secret. A session cannot start a new session, or it could be extended forever.
     fn log_in(&self, headers: &HeaderMap) -> Response {
         let Some(secret) = secret_in(headers) else {
             return refuse(NO_TOKEN);

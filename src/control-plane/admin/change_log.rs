@@ -1,4 +1,4 @@
-//! The last changes of the configuration, whoever made them.
+//! The most recent configuration changes, from any source.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,10 +1,10 @@
 //! Accepts connections to the admin interface and limits their number, the time for a request head,
 //! and the time without progress.
 //!
-//! A connection waits for its peer unless a complete request is being answered. When all places are
-//! taken, a new connection replaces a waiting connection of the peer with the most connections. So
-//! peers that send or read slowly, or not at all, do not lock others out, however many connections
-//! they open: whoever sends a request at once gets a response.
+//! A connection counts as waiting for its peer unless a complete request is being handled. When all
+//! slots are taken, a new connection replaces a waiting connection of the peer with the most
+//! connections. Peers that send or read slowly, or not at all, therefore cannot lock others out,
+//! however many connections they open. A client that sends its request promptly gets a response.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

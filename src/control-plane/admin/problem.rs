@@ -57,8 +57,8 @@ pub(super) async fn no_such_method() -> Response {
     problem(StatusCode::METHOD_NOT_ALLOWED, detail)
 }
 
-/// Rewords a mistake for an operator who wants to remove an object. If another object refers to the
-/// removed one, the mistake becomes "uses PATH", with the advice to change that other object first.
+/// Rewords an error for an operator who wants to remove an object. If another object refers to the
+/// removed one, the error becomes "uses PATH", with the advice to change that object first.
 fn held(mistake: &ObjectError, removed: &[ObjectPath]) -> ObjectError {
     match (&mistake.object, mistake.missing.as_deref()) {
         (Some(holder), Some(path)) if removed.contains(path) => ObjectError {
@@ -70,7 +70,7 @@ fn held(mistake: &ObjectError, removed: &[ObjectPath]) -> ObjectError {
     }
 }
 
-/// Reports invalid values, each mistake with its object and field.
+/// Reports invalid values, listing the object and field of each error.
 pub(super) fn invalid(status: StatusCode, mistakes: &[ObjectError]) -> Response {
     let errors: Vec<FieldError> = mistakes
         .iter()
@@ -88,7 +88,7 @@ pub(super) fn invalid(status: StatusCode, mistakes: &[ObjectError]) -> Response 
     problem_with(status, &detail, &[("errors", json!(errors))])
 }
 
-/// Reports why a change was rejected. If the change only removes objects (`removed`), its mistakes
+/// Reports why a change was rejected. If the change only removes objects (`removed`), its errors
 /// are conflicts with the existing configuration; otherwise they are in the value that was sent.
 pub(super) fn refused(refusal: &ChangeError, removed: &[ObjectPath]) -> Response {
     let status = match refusal {

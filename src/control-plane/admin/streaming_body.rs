@@ -99,7 +99,7 @@ impl Drop for WaitingRequest<'_> {
 pub(super) struct PageSender {
     parts: mpsc::Sender<(String, bool)>,
     begun: Instant,
-    /// How long the reader has delayed the page.
+    /// The time by which the reader has delayed the page.
     delay: Duration,
     slots: Arc<PageSlots>,
     runtime: Handle,

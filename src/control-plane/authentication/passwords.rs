@@ -4,11 +4,11 @@
 //! wait for one hash. Each client may have only a few passwords waiting, so that a client that
 //! tries many does not keep out the others.
 //!
-//! Wrong passwords lock out a user name at the address that they come from, not everybody behind
-//! the address. Many names slow it down instead: from an address with many wrong passwords, each
-//! further one waits before it is hashed. Right ones are cached, so users there notice one late
-//! response. Rejected: a limit for the whole address, with which one client behind a NAT keeps out
-//! all others.
+//! Wrong passwords lock out one user name at their source address, not every client behind that
+//! address. An address that tries many names is slowed down instead: after many wrong passwords,
+//! each further one is delayed before it is hashed. Correct passwords are cached, so users at that
+//! address see only one slow response. A limit for the whole address was rejected, because one
+//! client behind a NAT could lock out all the others.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -44,7 +44,7 @@ const WAITING_OF_CLIENT_MAX: usize = 2;
 const BCRYPT_COSTS_MAX: [u32; PasswordQueues::COUNT - 1] = [10, 12];
 const SHA_ROUNDS_MAX: [u32; PasswordQueues::COUNT - 1] = [10_000, 50_000];
 
-/// How long a password waits if its client has tried many wrong ones.
+/// Delay before a password is checked if its client has tried many wrong ones.
 const SUSPICION: Duration = Duration::from_secs(1);
 
 /// Maximum number of passwords that wait for that reason.

@@ -53,9 +53,9 @@ const OF_RESPONSE: [&str; 3] = ["date", "server", "set-cookie"];
 
 /// Looks up the addresses of a `host:port`.
 ///
-/// Lookups must not wait for each other, or a tenant could stop the services of others with names
-/// that resolve slowly. Rejected: the last known address as a fallback, because it may have passed
-/// to that tenant, who would then decide about the requests.
+/// Lookups must not wait for each other, or one tenant could block the services of others with
+/// names that resolve slowly. There is no fallback to the last known address, because that tenant
+/// may own the address by now and could then allow or deny the requests.
 pub type LookUp = fn(Arc<str>) -> Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 
 /// The addresses of a service, or the reason why there are none.

@@ -46,9 +46,9 @@ const HEARD_MAX: usize = 256;
 /// Maximum number of seed addresses.
 const SEEDS_MAX: usize = 2 * NODES_MAX;
 
-/// Generations of nodes and counts of agents' answers only rise, and the highest one counts. Other
-/// nodes may send numbers up to the present time, in microseconds since 1970, plus this much,
-/// because clocks may be wrong. This limit rises, so a forged number can always be exceeded.
+/// Node generations and counts of agent responses only increase, and the highest value wins. Other
+/// nodes may send numbers up to the current time, in microseconds since 1970, plus this margin for
+/// wrong clocks. The limit keeps rising, so a forged number can always be exceeded.
 const AHEAD_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// Initial values of a node.

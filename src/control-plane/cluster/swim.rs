@@ -445,8 +445,8 @@ mod tests {
         // A generation after the latest possible one is ignored.
         let (_, known) = hear(&gossip("n1", &[member("n2", 101)], State::Down), 60);
         assert!(known.contains(&(member("n2", 1), State::Alive)));
-        // The node still hears what is said about itself, and begins a new generation if it was
-        // declared dead. Its earlier generation is not another node.
+        // The node still receives gossip about itself, and starts a new generation if it was
+        // declared dead. Its earlier generation does not count as a separate node.
         let (_, known) = hear(&gossip("n1", &[member("me", 0)], State::Down), 60);
         assert!(known.iter().all(|(node, _)| *node.name != *"me"));
         let (heard, _) = hear(&gossip("n1", &[member("me", 1)], State::Down), 60);

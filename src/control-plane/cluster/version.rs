@@ -63,8 +63,8 @@ impl fmt::Display for Formats {
     }
 }
 
-/// What a node reports about its binary. All versions must be able to read this report, so fields
-/// can only be appended.
+/// A node's report on its binary. All versions must be able to read this report, so fields can only
+/// be appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeVersion {
     /// The version of weir. It is only shown: the formats decide what is written.

@@ -90,7 +90,7 @@ impl Handle {
         Some(Arc::clone(&self.view.load().as_ref()?.table))
     }
 
-    /// Returns the state of the trial with this id, if the present table has it.
+    /// Returns the state of the trial with this id, if the current table contains it.
     #[must_use]
     pub fn live_trial(&self, id: u64) -> Option<Arc<LiveTrial>> {
         let trial = self.view.load().as_ref()?.table.trial.clone();

@@ -26,7 +26,7 @@ use crate::quic_secret::secret_of;
 
 type SocketGroup = [Arc<OwnedFd>];
 
-/// What a new process must know about the sockets of an address.
+/// The information that a new process needs about the sockets of an address.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct PortLayout {
     address: SocketAddr,
@@ -282,8 +282,8 @@ impl PortLayout {
     }
 }
 
-/// Returns the number of sets for a new address. Without the program the kernel spreads packets
-/// over all sockets, so there must be none that nobody reads.
+/// Returns the number of sets for a new address. Without the steering program the kernel spreads
+/// packets over all sockets, so no socket may be left unread.
 fn count_sets(address: SocketAddr) -> u32 {
     let Err(error) = reuseport::probe() else {
         return SETS;

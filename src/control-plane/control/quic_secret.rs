@@ -1,11 +1,11 @@
 //! The secret of a UDP address, from which the ids of its connections and their reset tokens come.
 //!
 //! After a crash, a new process needs the same secret to reset the connections of the previous one.
-//! But two processes must never share it unless they share the sockets: one would send the token of
-//! a connection that is alive in the other to anyone who has seen its id (RFC 9000 section 21.11).
-//! So the secret is derived from a stored key and from what only one process can own at a time: the
-//! address, in this network namespace, during this boot. Copies of the key in a machine image or on
-//! a shared volume then do no harm.
+//! But two processes must never share the secret unless they share the sockets: one would send the
+//! token of the other's live connection to anyone who has seen its id (RFC 9000 section 21.11). So
+//! the secret is derived from a stored key and from a resource that only one process can own at a
+//! time: the address, in this network namespace, during this boot. Copies of the key in a machine
+//! image or on a shared volume then do no harm.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};

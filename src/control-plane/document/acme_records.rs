@@ -1,6 +1,6 @@
 //! Configuration that weir itself writes when it orders certificates: the certificates with their
-//! keys, the state of orders, and the account at the authority. Merging a file later does not
-//! remove these values.
+//! keys, the state of orders, and the account with the CA. Merging a file later does not remove
+//! these values.
 
 use std::sync::Arc;
 

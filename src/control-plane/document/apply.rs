@@ -177,7 +177,7 @@ fn acme_storage(document: &Document) -> Option<&Value> {
     settings.get("acme")?.get("storage")
 }
 
-/// Copies the hash seed from `before`, and rejects an operation that sets another one.
+/// Copies the hash seed from `before`, and rejects an operation that sets a different seed.
 fn with_seed_of(
     mut document: Document,
     before: &Document,

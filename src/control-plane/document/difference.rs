@@ -15,7 +15,7 @@ pub(super) type Difference<'d> = (
     Option<&'d Arc<Entry>>,
 );
 
-/// What has happened to an object, for the log. Only weights are shown with their values, because
+/// A change to an object, formatted for the log. Only weights are shown with their values, because
 /// other values may be secret.
 pub struct ObjectChange<'d>(pub(super) Difference<'d>);
 

@@ -117,7 +117,8 @@ pub struct Document {
     applied: Arc<[u64]>,
     /// The lines of the keys, if the document is a file.
     places: FilePlaces,
-    /// What the document was read from, if it is a file and that is known.
+    /// The file versions that the document was read from, if it came from a file and they are
+    /// known.
     pub read_from: Option<FileVersions>,
     /// The routes and certificates that have no name in the file, if the document is one.
     unnamed: OrdSet<ObjectPath>,

@@ -155,8 +155,8 @@ pub(super) fn with_state_of(mut document: Document, before: &Document) -> Docume
     document
 }
 
-/// Rejects a new listener that has a former name of another one. On each node whose `listen` still
-/// has that name, it would take over the other's address, with the clients there.
+/// Rejects a new listener that reuses a previous name of another listener. On every node whose
+/// `listen` still has that name, it would take over the other listener's address and its clients.
 pub(super) fn check_new_names(after: &Document, before: &Document) -> Result<(), OperationError> {
     for (path, entry) in after.entries_of(&Family::Listeners) {
         for name in listed_names(&entry.value) {
@@ -181,7 +181,7 @@ fn listed_names(listener: &Section) -> impl Iterator<Item = &str> {
     listed.iter().filter_map(Value::as_str)
 }
 
-/// Returns the former names of the listener that had the path `old`.
+/// Returns the previous names of the listener that had the path `old`.
 fn previous_names(before: &Document, old: &ObjectPath, new: &ObjectPath) -> Vec<String> {
     let mut names: Vec<String> = before
         .value(old)

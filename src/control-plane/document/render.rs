@@ -81,7 +81,7 @@ fn shown_with_maps(entry: &Entry, key: &str, value: &serde_json::Value) -> Shown
 fn sections(document: &Document, family: &Family) -> Vec<Vec<ShownKey>> {
     let members = document.sorted(family).into_iter();
     members
-        // weir orders these anew, and without their private keys they are of no use.
+        // weir orders these again, and they are useless without their private keys.
         .filter(|(_, entry)| !(entry.is_automatic() && entry.value.values().any(is_hidden)))
         .map(|(path, entry)| section(document, path, entry))
         .collect()

@@ -78,8 +78,8 @@ pub(super) fn matched<'f>(file: &'f Document, document: &Document) -> Cow<'f, Do
     Cow::Owned(matched)
 }
 
-/// Rejects a file that adds an unnamed route to a site and omits another one. If the new route is
-/// an edit, the old one would stay in front of it and evade its rules. If it is not, replacing the
+/// Rejects a file that adds one unnamed route to a site and omits another. If the new route is an
+/// edit, the old one would stay in front of it and bypass its rules. If it is not, replacing the
 /// old one would remove a route that the file does not mention.
 pub(super) fn check_routes(file: &Document, document: &Document) -> Result<(), OperationError> {
     let families: BTreeSet<Family> = file.unnamed.iter().map(ObjectPath::family).collect();

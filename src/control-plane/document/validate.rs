@@ -1,4 +1,4 @@
-//! Validates a document, and reports mistakes by object and field.
+//! Validates a document, and reports errors by object and field.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,15 +21,15 @@ use crate::shards::shared_map::SharedMap;
 /// more, validating everything may be as fast.
 const CHANGED_MAX: usize = 1000;
 
-/// A mistake in the configuration.
+/// An error in the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectError {
-    /// `None` if the mistake is not in an object.
+    /// `None` if the error is not in an object.
     pub object: Option<ObjectPath>,
     pub field: String,
     pub problem: String,
     pub fix: String,
-    /// The object that the field refers to, if the mistake is that it does not exist.
+    /// The object that the field refers to, if the error is that it does not exist.
     pub missing: Option<Box<ObjectPath>>,
 }
 
@@ -104,7 +104,7 @@ impl fmt::Display for ObjectError {
 /// Returns the configuration that a document describes.
 ///
 /// # Errors
-/// Every mistake in it.
+/// Returns every error in the configuration.
 pub fn validate(process: &Section, document: &Document) -> Result<Config, Vec<ObjectError>> {
     let mut settings = process.clone();
     let own = document.value(&ObjectPath::Settings);
@@ -125,7 +125,7 @@ pub fn validate(process: &Section, document: &Document) -> Result<Config, Vec<Ob
 /// describes. It shares all objects that the change does not touch, and mostly they are not read.
 ///
 /// # Errors
-/// Every mistake in it.
+/// Returns every error in the configuration.
 pub fn validate_change(
     process: &Section,
     before: &Document,
@@ -284,12 +284,12 @@ fn shard_changes<'d>(
     }
 }
 
-/// Returns where a map differs from another one, and the list of its entries there.
+/// Returns the places where `map` differs from `other`, and a list of its entries at those places.
 fn map_changes(map: &SharedMap, other: &SharedMap) -> (MapChanges, Value) {
     let length = map.len();
     let differences = map.differences(other);
     let mut positions: Vec<usize> = differences.take_while(|at| *at < length).collect();
-    // An empty list is a mistake.
+    // An empty list is an error.
     if positions.is_empty() && length > 0 {
         positions.push(0);
     }

@@ -19,7 +19,7 @@ use super::ejection::{Ejection, EjectionTimes};
 pub struct Circuit {
     state: CircuitState,
     ejection: Ejection,
-    /// When half-open probes were last granted.
+    /// The time at which half-open probes were last granted.
     granted: Moment,
     /// Attempts and failures of the last ten seconds, and their sums when they were last counted.
     window: SlidingCounter,

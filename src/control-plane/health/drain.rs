@@ -11,9 +11,9 @@ use weir_base::drain::{DrainEnd, DrainTerms};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drain {
-    /// When the drain began.
+    /// The start time of the drain.
     pub since: Duration,
-    /// When sticky clients move to other backends; `None` for never.
+    /// The time at which sticky clients move to other backends; `None` if they never do.
     pub until: Option<Duration>,
 }
 

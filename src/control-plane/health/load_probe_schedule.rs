@@ -3,9 +3,9 @@
 //! The number of probes is proportional to the number of requests, which use their results. A
 //! minimum rate keeps results available for requests that arrive after a pause. A maximum rate
 //! exists because one thread sends all probes. All backends are probed in turn, in an order that is
-//! shuffled for each round: that is sampling without replacement, and keeps the oldest result as
-//! recent as possible. Prequal samples anew for each probe, and so leaves some backends unprobed by
-//! chance.
+//! shuffled for each round. This is sampling without replacement, and keeps the oldest result as
+//! recent as possible. Prequal draws a new sample for each probe, and so leaves some backends
+//! unprobed by chance.
 
 use super::Moment;
 

@@ -110,7 +110,7 @@ pub enum Opinion {
 }
 
 impl Opinion {
-    /// Returns why the backend does not serve, if the source says so.
+    /// Returns the reason why the backend is not serving, if the source reports that it is not.
     #[must_use]
     pub fn down_reason(&self) -> Option<&HealthReason> {
         match self {

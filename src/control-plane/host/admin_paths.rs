@@ -97,7 +97,7 @@ fn directories_of_nodes() -> impl Iterator<Item = PathBuf> {
         .filter(|directory| is_trusted(directory))
 }
 
-/// Returns the id of the user to whom /run/weir belongs, if nobody else may write to it.
+/// Returns the id of the user that owns /run/weir, if no other user may write to it.
 #[must_use]
 pub fn owner_of_system_directory() -> Option<u32> {
     sole_writer(Path::new(SYSTEM))

@@ -20,7 +20,7 @@ const TEXT_FILE_BYTES_MAX: usize = 1024 * 1024;
 /// Reads and validates a configuration, and replaces environment variables in it by their values.
 ///
 /// # Errors
-/// Every mistake in its files, or why a file cannot be read.
+/// Returns every error in the configuration files, or the reason why a file cannot be read.
 pub fn read(path: &Path) -> Result<(Split, Config), ConfigErrors> {
     let opened = OpenedFiles::default();
     let source = opened.source(path)?;

@@ -35,7 +35,7 @@ pub struct Manifests {
     resources: BTreeMap<ResourceId, Value>,
 }
 
-/// What weir would do with each Ingress.
+/// A preview of how weir would handle each Ingress.
 #[derive(Default)]
 pub struct MovePreview {
     ingresses: BTreeMap<ResourceId, BTreeSet<(IngressOutcome, String)>>,

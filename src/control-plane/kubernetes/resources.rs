@@ -20,10 +20,10 @@ use crate::specs::{
 };
 use crate::status::Objection;
 
-/// Maximum size of all authorities of a policy or a listener. The public ones take 220 KB.
+/// Maximum total size of the CA certificates of a policy or listener. The public CAs take 220 KB.
 const AUTHORITIES_BYTES_MAX: usize = 512 << 10;
 
-/// Maximum number of names in a certificate. Public authorities issue at most a few hundred.
+/// Maximum number of names in a certificate. Public CAs allow at most a few hundred.
 const NAMES_MAX: usize = 1024;
 
 pub(crate) type ResourceMap<T> = BTreeMap<ResourceId, ApiResource<T>>;
@@ -201,10 +201,10 @@ impl Resources {
         spec_of(&self.config_maps, id)
     }
 
-    /// Returns the authorities in the ConfigMaps that `from` refers to, as PEM.
+    /// Returns the CA certificates in the ConfigMaps that `from` refers to, as PEM.
     ///
     /// # Errors
-    /// If one of them cannot be used; with the reason `wrong_kind` if it is no ConfigMap.
+    /// Fails if one of them cannot be used. The reason is `wrong_kind` if it is not a ConfigMap.
     pub(crate) fn authorities(
         &self,
         from: &ResourceId,
@@ -242,10 +242,10 @@ impl SecretSpec {
         String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
     }
 
-    /// Returns the authorities in `ca.crt`, as PEM.
+    /// Returns the CA certificates in `ca.crt`, as PEM.
     ///
     /// # Errors
-    /// If there are none, or they cannot be used.
+    /// Fails if there are none or they cannot be used.
     pub(crate) fn authorities(&self) -> Result<String, String> {
         authorities_in(&self.text("ca.crt"))
     }

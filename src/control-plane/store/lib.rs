@@ -121,7 +121,7 @@ pub enum StoreError {
     /// A store is not restored, because another node knows a newer revision than this one.
     KnownElsewhere {
         revision: Revision,
-        /// The key in etcd that says so.
+        /// The etcd key that records the newer revision.
         key: String,
     },
 }
@@ -244,7 +244,7 @@ pub struct Registration {
 #[derive(Clone, Debug, Default)]
 pub struct RegisteredNodes {
     pub nodes: Vec<Registered>,
-    /// When `nodes` was last read; `None` if never.
+    /// The time at which `nodes` was last read, if ever.
     pub read_at: Option<Instant>,
 }
 

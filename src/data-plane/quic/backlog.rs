@@ -27,7 +27,7 @@ impl HandshakeBacklog {
         }
     }
 
-    /// Adds a datagram; returns false if it, or another one, was dropped for lack of room.
+    /// Adds a datagram. Returns false if this or another datagram was dropped for lack of space.
     pub(crate) fn push(&mut self, path: DatagramPath, bytes: &[u8], has_our_id: bool) -> bool {
         let queue = if has_our_id {
             &mut self.answers

@@ -211,7 +211,7 @@ impl QuicEndpoint {
         true
     }
 
-    /// Whether so many handshakes are unfinished, or wait, that their addresses may be forged.
+    /// Reports whether enough handshakes are unfinished or waiting to suggest forged addresses.
     #[must_use]
     pub fn is_flooded(&self) -> bool {
         self.unfinished().max(self.backlog()) >= RETRY_FROM
@@ -303,7 +303,8 @@ impl QuicEndpoint {
         }
     }
 
-    /// Drops a connection at once, to free its memory. Its client gets one packet that says so.
+    /// Drops a connection immediately to free its memory. The client is notified with a single
+    /// packet.
     pub fn abort(&mut self, key: Key) {
         let Some(connection) = self.connections.find_mut(key) else {
             return;

@@ -27,7 +27,7 @@ pub enum QuicEvent {
     /// The client has used up its abuse budget, and was asked to send no more requests.
     Exceeded(Key),
     /// Stalled or cancelled uploads have used up the window of the connection. The client should be
-    /// asked to send further requests on another one.
+    /// asked to send further requests on a different connection.
     WindowExhausted(Key),
     /// The connection has ended, and all its streams with it.
     Closed(Key),

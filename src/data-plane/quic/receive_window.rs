@@ -47,7 +47,7 @@ pub(crate) struct UploadState {
     unread_since: Option<Instant>,
 }
 
-/// What one read has taken from a stream.
+/// A summary of the data that one read took from a stream.
 #[derive(Default)]
 pub(crate) struct ReadSummary {
     pub(crate) bytes: u32,
@@ -168,7 +168,8 @@ impl QuicReceiveWindow {
         }
     }
 
-    /// Returns by how much the window must grow to keep its initial size beside `claims` bytes.
+    /// Returns the amount by which the window must grow to keep its initial size in addition to
+    /// `claims` bytes.
     fn shortfall(&self, claims: u64) -> u32 {
         let claims = u32::try_from(claims).unwrap_or(u32::MAX);
         claims.saturating_sub(self.size - self.initial)

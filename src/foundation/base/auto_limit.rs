@@ -64,7 +64,7 @@ impl AddAssign for TimeSamples {
     }
 }
 
-/// What one node, or all nodes together, have observed since the previous reading.
+/// The usage observed by one node, or by all nodes together, since the previous reading.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LimitUsage {
     /// Requests that a backend has now, without having sent a response head.
@@ -86,7 +86,7 @@ impl AddAssign for LimitUsage {
     }
 }
 
-/// What the controller has found. Another node or process can continue from it.
+/// The state of the controller. Another node or process can resume from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitState {
     /// The limit for all nodes together; `None` while the backends keep up.

@@ -26,7 +26,7 @@ pub const SOCKETS_MAX: u32 = SETS * WORKERS_MAX as u32;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct PortSecret(pub [u8; 32]);
 
-/// What a worker needs to make and recognise the ids of one socket.
+/// The data that a worker needs to generate and recognise the ids of one socket.
 #[derive(Clone, Copy, Debug)]
 pub struct SocketIdentity {
     pub secret: PortSecret,

@@ -16,9 +16,9 @@ pub enum DrainEnd {
 /// The settings of one drain. A missing one defaults to the group's setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DrainTerms {
-    /// When the drain began.
+    /// The time at which the drain began.
     pub since: Option<Duration>,
-    /// When sticky clients are moved.
+    /// The point at which sticky clients are moved.
     pub end: Option<DrainEnd>,
     /// The time by which long connections are closed.
     pub close_by: Option<Duration>,

@@ -47,7 +47,7 @@ pub enum Fault {
     Overload,
     /// The drain deadline passed while the exchange was running, or an operator closed it.
     Shutdown,
-    /// The client's own deadline for a gRPC call passed, which tells nothing about the backend.
+    /// The client's own deadline for a gRPC call expired. This does not imply a backend failure.
     DeadlineExceeded,
     /// weir ended a long connection so that its client connects to another backend.
     Moved,

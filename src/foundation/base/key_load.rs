@@ -6,8 +6,8 @@ use std::ops::AddAssign;
 /// Maximum number of keys in the report of one group.
 pub const REPORTED_KEYS_MAX: usize = 32;
 
-/// Maximum length of a key that is counted whole. A longer one is shortened to one byte more than
-/// this, so its length tells that it is incomplete.
+/// Maximum length of a key that is counted in full. A longer key is truncated to one byte more than
+/// this, so its length shows that it is incomplete.
 pub const WHOLE_KEY_BYTES_MAX: usize = 80;
 
 /// The load of a key or of a group over some time.

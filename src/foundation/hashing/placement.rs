@@ -8,7 +8,7 @@ use super::rendezvous::{self, DIRECT_MAX, Rendezvous};
 use super::ring::{self, Ring};
 use super::rows::{Rows, row_bytes};
 
-/// How keys are placed on members.
+/// An algorithm for placing keys on members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum HashAlgorithm {
     Jump,

@@ -23,7 +23,7 @@ use weir_base::datagram::{DatagramPath, OutgoingDatagrams};
 /// Maximum number of datagrams that one call receives.
 pub const BATCH_MAX: usize = 32;
 
-/// Space for one received datagram. Clients are told to send at most 1,472 bytes.
+/// Buffer size for one received datagram. The limit advertised to clients is 1,472 bytes.
 const DATAGRAM_BYTES: usize = 2048;
 
 /// Maximum number of datagrams in one send. The kernel permits 64, but only 64 KiB in all.
@@ -33,7 +33,8 @@ const SEGMENTS_MAX: usize = 44;
 /// carries all clients of a worker.
 const BUFFER_BYTES: usize = 4 << 20;
 
-/// What the kernel supports for a UDP socket. The default stands for a simulated socket.
+/// The features that the kernel supports for a UDP socket. The default represents a simulated
+/// socket.
 #[derive(Default)]
 pub struct DatagramSocket {
     state: Option<UdpSocketState>,

@@ -111,7 +111,7 @@ pub enum Event {
     },
 }
 
-/// When the completion of a send is reported.
+/// The point at which the completion of a send is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completion {
     /// At once, because other work waits for it: it ends [`Driver::wait`].

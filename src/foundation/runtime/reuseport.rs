@@ -27,8 +27,8 @@ const IP_HEADER: u32 = libc::SKF_NET_OFF as u32;
 /// The distance of a jump to the instructions for new clients, until it is known.
 const TO_NEW: u8 = u8::MAX;
 
-/// Where the kernel sends the packets for an address. Sockets are numbered in the order in which
-/// they were bound.
+/// The rule by which the kernel steers the packets for an address to sockets. Sockets are numbered
+/// in the order in which they were bound.
 #[derive(Clone, Debug)]
 pub struct PacketSteering {
     pub secret: PortSecret,

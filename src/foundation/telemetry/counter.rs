@@ -35,7 +35,7 @@ impl Counter {
         self.0.store(value, Relaxed);
     }
 
-    /// Returns the present value, from any thread.
+    /// Returns the current value. Can be called from any thread.
     #[must_use]
     pub fn read(&self) -> u64 {
         self.0.load(Relaxed)
@@ -65,7 +65,7 @@ impl Gauge {
         self.0.store(value, Relaxed);
     }
 
-    /// Returns the present value, from any thread.
+    /// Returns the current value. Can be called from any thread.
     #[inline]
     #[must_use]
     pub fn read(&self) -> u32 {

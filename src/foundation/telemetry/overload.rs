@@ -70,7 +70,7 @@ pub struct OverloadStats {
     pub pressures: [Gauge; Resource::ALL.len()],
     /// 1 for each action in force: ending keep-alive, closing idle connections, rejecting.
     pub on: [Gauge; OverloadAction::ALL.len()],
-    /// How often each action began.
+    /// The number of times that each action was started.
     pub begun: [Counter; OverloadAction::ALL.len()],
     /// Connections shed, by [`Shed`].
     pub shed: [Counter; Shed::ALL.len()],

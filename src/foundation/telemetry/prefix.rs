@@ -3,7 +3,7 @@
 use crate::counter::Counter;
 use crate::histogram::LatencyHistogram;
 
-/// What one worker has counted of the requests that have a text.
+/// One worker's counters for requests that contain text.
 #[derive(Default)]
 pub struct PrefixStats {
     /// Bytes of text that the chosen backend was expected to have in its cache.

@@ -184,7 +184,7 @@ pub struct BackendStats {
     /// Retries and hedges to this backend that the retry budget or the group's limit on retries did
     /// not allow.
     pub retries_rejected: Counter,
-    /// Hedges sent to this backend because another one was slow.
+    /// Hedges sent to this backend because a different backend was slow.
     pub hedges: Counter,
     /// Hedges that this backend answered before the other one.
     pub hedges_won: Counter,
@@ -207,7 +207,7 @@ pub struct BackendStats {
     pub latency: LatencyHistogram,
 }
 
-/// How a shadow policy would have treated a backend.
+/// Statistics on how a shadow policy would have treated a backend.
 #[derive(Default)]
 pub struct ShadowStats {
     /// Times this backend was selected and the choice was compared with that of the shadow policy.

@@ -1,5 +1,5 @@
-//! Runs the commands of the story exactly as they are printed, in the environment that the user is
-//! told to set.
+//! Runs the commands of the story exactly as they are printed, in the environment that the demo
+//! asks the user to set.
 
 use std::io::{self, Read as _};
 use std::os::unix::process::CommandExt as _;

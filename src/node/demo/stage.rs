@@ -59,7 +59,7 @@ impl Incident {
     }
 }
 
-/// What the threads of the demo follow.
+/// The shared state that controls the threads of the demo.
 #[derive(Default)]
 pub(super) struct StageState {
     incidents: [AtomicBool; Incident::ALL.len()],

@@ -16,7 +16,7 @@ use super::shell::{CommandOutput, DemoShell};
 use super::stage::Incident;
 use super::traffic::{API, DemoTraffic, FLOODING_TENANT, HOT_TENANT, SEARCH, SHOP, SeenRequest};
 
-/// How long a step waits for one condition before it gives up.
+/// Maximum time that a step waits for one condition.
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Interval at which a command is repeated until it shows what a step waits for.

@@ -1,4 +1,4 @@
-//! The request target (RFC 9112 3.2): its form, its path, and the authority it names.
+//! The request target (RFC 9112 3.2): its form, its path, and the authority it specifies.
 //!
 //! Targets are never normalised: router and backend must see the same bytes, so dot segments,
 //! escapes and empty segments pass unchanged. Fragments, non-ASCII bytes, schemes other than

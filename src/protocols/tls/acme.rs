@@ -1,5 +1,5 @@
 //! The TLS part of the ACME protocol (RFC 8555): requests for certificates, and responses to the
-//! challenges by which an authority verifies that a name leads to this node.
+//! challenges by which a CA verifies that a name points to this node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::server::provider;
 
-/// The protocol (ALPN) of an authority that asks for the certificate of a challenge (RFC 8737).
+/// The ALPN protocol that a CA uses to request a challenge certificate (RFC 8737).
 pub(crate) const CHALLENGE_PROTOCOL: &[u8] = b"acme-tls/1";
 
 /// The path of the response to a challenge over HTTP, up to the token.
@@ -26,7 +26,7 @@ pub struct Challenge {
     pub name: Arc<str>,
     /// Identifies the challenge.
     pub token: Arc<str>,
-    /// The response that the authority expects.
+    /// The response that the CA expects.
     pub response: Arc<str>,
 }
 
@@ -80,7 +80,7 @@ impl Challenges {
     }
 }
 
-/// Whether a client is an authority that asks for the certificate of a challenge.
+/// Reports whether the client is a CA requesting a challenge certificate.
 pub(crate) fn is_challenge(hello: &ClientHello<'_>) -> bool {
     let protocols = hello.alpn();
     protocols.is_some_and(|mut protocols| protocols.any(|name| name == CHALLENGE_PROTOCOL))

@@ -1,5 +1,4 @@
-//! The certificate authorities that clients and backends are verified with, and lists of revoked
-//! certificates.
+//! The CAs used to verify clients and backends, and certificate revocation lists.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use x509_cert::der::{Decode as _, ErrorKind, Tag};
 use crate::certificate::read_certificates;
 use crate::server::PROVIDER;
 
-/// The authorities of a PEM file.
+/// The CA certificates in a PEM file.
 #[derive(Clone)]
 pub struct Authorities {
     store: Arc<RootCertStore>,
@@ -58,8 +57,8 @@ impl PartialEq for Authorities {
 impl Eq for Authorities {}
 
 impl Authorities {
-    /// Reads the certificates of authorities. Invalid ones are skipped, because the list of an
-    /// operating system may contain some.
+    /// Reads CA certificates. Invalid ones are skipped, because the list of an operating system may
+    /// contain some.
     ///
     /// # Errors
     /// What is wrong, in one sentence; also if no certificate is valid.
@@ -143,7 +142,7 @@ impl Revocations {
 
 /// Checks that rustls can use these lists. It supports fewer kinds than the parser above.
 fn check_lists(lists: &[CertificateRevocationListDer<'static>]) -> Result<(), String> {
-    // A verifier cannot be built without an authority, so this one has no content.
+    // A verifier cannot be built without a CA, so an empty one is used.
     let anchor = TrustAnchor {
         subject: Der::from_slice(b""),
         subject_public_key_info: Der::from_slice(b""),

@@ -16,7 +16,7 @@ use crate::certificate::{Certificate, KeyKind};
 use crate::self_signed::SelfSigned;
 use crate::server::prefers_p384;
 
-/// All certificates of a node. It never changes; a reload makes another one.
+/// All certificates of a node. The set is immutable; a reload creates a new set.
 #[derive(Debug, Default)]
 pub struct CertificateSet {
     sources: Vec<CertificateSource>,
@@ -41,7 +41,8 @@ pub struct CertificateSource {
     pub name: Option<Arc<str>>,
     /// The certificate in use; `None` if none could ever be read.
     pub certificate: Option<Arc<Certificate>>,
-    /// Why the present content of `place` cannot be used, or why there is no certificate yet.
+    /// The reason why the current content of `place` cannot be used, or why there is no certificate
+    /// yet.
     pub error: Option<Arc<str>>,
     pub origin: CertificateOrigin,
     /// Hosts for which sites name this certificate, which need not be in the certificate; "*" is
@@ -58,7 +59,7 @@ pub enum CertificateOrigin {
     /// The operator, in the configuration.
     #[default]
     Configured,
-    /// weir has ordered it from an authority, for names in the configuration.
+    /// weir ordered it from a CA for names in the configuration.
     Ordered,
     /// It was found in a directory, to which others than the operator may write; or a listener has
     /// it for other hosts.

@@ -50,9 +50,9 @@ impl Eq for ClientTls {}
 pub type VerifiedName = ServerName<'static>;
 
 impl ClientTls {
-    /// Prepares the settings of a group. Without authorities no backend can be verified, so that
-    /// each connection fails. Authorities and a certificate in the settings themselves take
-    /// precedence over the arguments.
+    /// Prepares the settings of a group. Without CAs, no backend can be verified, so every
+    /// connection fails. CAs and a certificate in the settings themselves take precedence over the
+    /// arguments.
     ///
     /// # Panics
     /// If the library supports no version with our algorithms, which a test excludes.

@@ -15,7 +15,7 @@ use weir_config::TlsVersion;
 use crate::client_certificate::ClientCertificate;
 use crate::server::{ServerTls, Verification};
 
-/// What a client has asked for and presented in its TLS handshake.
+/// The parameters that a client requested and presented in its TLS handshake.
 #[derive(Clone, Debug)]
 pub struct ClientHandshake {
     server_name: Option<Box<str>>,
@@ -116,8 +116,8 @@ impl ClientHandshake {
             && (self.is_tls13 || settings.min_version() == TlsVersion::Tls12)
     }
 
-    /// Reports whether these settings would ask the client for a certificate, and in another way
-    /// than its handshake did. The client might then present another one.
+    /// Reports whether these settings would ask the client for a certificate, and would do so
+    /// differently than its handshake did. The client might then present a different certificate.
     #[inline]
     #[must_use]
     pub fn is_outdated_by(&self, settings: &ServerTls) -> bool {

@@ -11,7 +11,7 @@ use crate::certificates::{CertificateSet, CertificateSource};
 use crate::self_signed::SelfSigned;
 use crate::tickets::TicketKeys;
 
-/// Everything that is read from files or the store. It never changes; a reload makes another one.
+/// Everything that is read from files or the store. The value is immutable; a reload replaces it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The certificates that clients get.
@@ -24,7 +24,7 @@ pub struct TlsFiles {
     /// True if the files were read for a configuration that orders certificates. Until then the
     /// operator may have certificates that are not known yet.
     pub may_order: bool,
-    /// Challenges of authorities from which certificates are being ordered.
+    /// Challenges from the CAs from which certificates are being ordered.
     pub challenges: Arc<Challenges>,
 }
 

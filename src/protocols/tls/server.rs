@@ -299,7 +299,7 @@ pub(crate) fn provider() -> &'static CryptoProvider {
 }
 
 /// P-384 for clients that prefer it to our other groups. rustls itself prefers it to X25519 and
-/// P-256: clients that send key shares for these would be asked for another one.
+/// P-256: clients that send key shares for these would be asked for another key share.
 #[derive(Debug)]
 struct PreferredP384;
 

@@ -52,14 +52,14 @@ pub enum TlsError {
     NoAuthorities,
 }
 
-/// What the other end did wrong, if a handshake shows that.
+/// An error on the peer's part that a handshake reveals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerMistake {
     /// Its certificate has expired or is not valid yet.
     CertificateExpired,
     /// Its certificate is for other names.
     CertificateName,
-    /// Its certificate is that of an authority.
+    /// Its certificate is a CA certificate.
     CertificateOfAuthority,
     /// Its certificate is invalid, or of an unknown authority.
     CertificateUntrusted,
@@ -104,7 +104,7 @@ impl PeerMistake {
 }
 
 impl TlsError {
-    /// Returns the mistake of the other end, if that is the reason.
+    /// Returns the peer's error, if that is the cause.
     #[must_use]
     pub fn peer_mistake(&self) -> Option<PeerMistake> {
         let TlsError::Protocol(error) = self else {
@@ -237,11 +237,11 @@ enum Side {
     Server(UnbufferedServerConnection),
 }
 
-/// What a session needs before it can continue.
+/// The state of a session after a step, which shows what it needs to continue.
 enum Step {
-    /// Nothing: it can continue at once.
+    /// It can continue immediately.
     Again,
-    /// More bytes.
+    /// It needs more bytes.
     Wait,
     Established,
     Closed,

@@ -50,7 +50,7 @@ fn server(issued: &[&Issued], options: &ListenerTls) -> ServerTls {
     ServerTls::new(options, &shared(issued, &Authority::new()))
 }
 
-/// Returns files with these certificates, and an authority for clients in "ca.pem".
+/// Returns files with these certificates, and a client CA in "ca.pem".
 fn shared(issued: &[&Issued], clients: &Authority) -> SharedTls {
     let source = |issued: &&Issued| CertificateSource {
         place: "test.pem".into(),
@@ -619,7 +619,7 @@ fn session_is_resumed_after_a_reload_but_not_under_other_settings() {
         config.resumption = Resumption::in_memory_sessions(8);
         let connect_to = |options: &ListenerTls, shared: &SharedTls| {
             let mut client = client(config.clone(), "a.test");
-            // As after a reload: the settings are made anew, the keys of the tickets stay.
+            // As after a reload: the settings are rebuilt, but the ticket keys are kept.
             let mut session = ServerTls::new(options, shared).accept(None).unwrap();
             settle(&mut client, &mut session, usize::MAX)?;
             Ok::<_, String>(client.connection.handshake_kind().unwrap())

@@ -167,8 +167,8 @@ impl ProducesTickets for Ticketer {
     }
 
     fn encrypt(&self, plain: &[u8]) -> Option<Vec<u8>> {
-        // A ticket of TLS 1.2 also contains the keys of the present connection, so anybody who
-        // learns the secret later could decrypt that connection.
+        // A TLS 1.2 ticket also contains the keys of the current connection, so anyone who learns
+        // the secret later could decrypt that connection.
         if !self.keys.0.secrets.is_empty() && !is_tls13(plain) {
             return None;
         }

@@ -15,7 +15,7 @@ pub struct FailedRequests {
     pub example: Box<str>,
 }
 
-/// Where requests have failed.
+/// The place where requests failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailurePlace {
     /// At a backend of this group, or `None` if no backend was chosen.
@@ -28,7 +28,7 @@ pub enum FailurePlace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FailureReason {
     pub text: &'static str,
-    /// What an operator can do; may be empty.
+    /// A suggested fix for the operator; may be empty.
     pub fix: &'static str,
     /// False if the reason says no more than the warning that the backend is down.
     pub is_specific: bool,

@@ -80,7 +80,7 @@ pub struct Table {
     pub spread_percent: u8,
     /// The limits and actions of overload protection.
     pub overload: Overload,
-    /// How much of their limits clients have used; `None` in an empty table.
+    /// The clients' usage of their limits; `None` in an empty table.
     pub client_limits: Option<Arc<ClientLimits>>,
     /// One past the highest backend slot in use, so that workers can size their own arrays.
     pub backend_slots: u32,
@@ -152,7 +152,7 @@ pub struct Listener {
     pub withheld_hosts: Option<WithheldHosts>,
     /// The settings for requests that belong to no site.
     pub site_defaults: Arc<SiteConfig>,
-    /// Where a tcp listener relays the connections that belong to no site.
+    /// The destination to which a tcp listener relays the connections that belong to no site.
     pub relay_to: Option<Destination>,
     /// The clients that may use the listener.
     pub access: Option<AccessRules>,
@@ -430,7 +430,7 @@ pub struct Group {
     pub idle_connections_max: u32,
     /// Which requests may use a connection that another client has used.
     pub reuse: Reuse,
-    /// What happens to relayed connections whose backend goes down.
+    /// The handling of relayed connections whose backend goes down.
     pub on_down: OnDown,
     /// True if responses of old servers are accepted although they violate today's HTTP.
     pub legacy_responses: bool,
@@ -438,7 +438,7 @@ pub struct Group {
     pub head_bytes_max: usize,
     /// The key for policies that place requests by a key; the client's address if `None`.
     pub hash_on: Option<KeySource>,
-    /// What is known of the caches of the backends, if the policy or its shadow is `prefix`.
+    /// The known contents of the backends' caches, if the policy or its shadow is `prefix`.
     pub prefixes: Option<Arc<GroupPrefixes>>,
     pub sticky: Option<Sticky>,
     /// The queue in which requests wait while every backend is at a hard limit.

@@ -116,7 +116,7 @@ impl HangingRequests {
     }
 }
 
-/// The relays and long streams of one worker, by what a change may do to them.
+/// The relays and long streams of one worker, grouped by the effect that a change may have on them.
 #[derive(Debug, Default)]
 pub struct ClosingForecast {
     /// Those whose shard key moves, by the name of the rule and the end of the handover, since

@@ -282,7 +282,7 @@ struct PlanContext<'p> {
     pause: &'p mut dyn FnMut(),
 }
 
-/// What the last table was compiled from and to. A clone shares all of it.
+/// The input and output of the last table compilation. A clone shares all of it.
 #[derive(Clone, Default)]
 pub(super) struct Compiled {
     groups: CompiledGroups,

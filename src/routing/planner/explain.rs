@@ -146,7 +146,7 @@ pub struct Explanation {
     pub choice: Option<BackendChoice>,
     /// The response, if weir itself sends it: the status, and the URL of a redirect.
     pub answer: Option<(u16, Option<String>)>,
-    /// What rules change, in the order in which they apply to the request.
+    /// The changes made by rules, in the order in which they apply to the request.
     pub changes: Vec<RuleChanges>,
     /// Sentences about the mirror, retries, clients that leave and the age of connections.
     pub handling: Vec<String>,

@@ -78,7 +78,7 @@ pub struct Registry {
     epoch: Epoch,
     /// The epoch of the plan before.
     last: Epoch,
-    /// What the newest table was compiled from and to.
+    /// The input and output of the newest table's compilation.
     pub(super) compiled: Compiled,
     listeners: SlotMap<ListenerIdentity, ListenerState>,
     /// The permits for connections from clients, by the name of the listener.
@@ -96,7 +96,7 @@ pub struct Registry {
     pub(super) placements: PlacementCache,
     /// Counters of shard rules in handover, by rule and start of the handover.
     handovers: BTreeMap<(Arc<str>, Duration), PerWorker<HandoverStats>>,
-    /// What clients have used up of their limits.
+    /// The clients' usage of their limits.
     pub(super) client_limits: Arc<ClientLimits>,
     /// True if other nodes count the same rate limits.
     pub(super) is_in_cluster: bool,
@@ -166,7 +166,8 @@ struct RouteState {
 pub(super) struct RouteName {
     /// The name in logs and metrics.
     pub(super) shown: Arc<str>,
-    /// What its limits and counters belong to: the same, unless the route is named by its position.
+    /// The key for its limits and counters. It equals `shown`, unless the route is named by its
+    /// position.
     pub(super) identity: Arc<str>,
 }
 
@@ -384,7 +385,8 @@ impl Registry {
         former > FORMER_BACKENDS_MAX.max(FORMER_PER_LIVE_MAX * live)
     }
 
-    /// Reports whether there are so many former backends that those not in use should be forgotten.
+    /// Reports whether enough old backends have accumulated that the unused ones should be
+    /// forgotten.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
         let (live, former) = self.backends.count();

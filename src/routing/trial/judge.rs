@@ -1,4 +1,4 @@
-//! Decides whether the clients on trial fare worse than the others.
+//! Decides whether the clients on trial see more errors or higher latency than the others.
 //!
 //! Each cell of clients gives one value for each measure, however many requests it has made. The
 //! change does harm if the cells on trial rank higher than chance explains, and the difference is

@@ -72,8 +72,8 @@ impl LiveTrial {
         self.gate.is_open.store(true, Relaxed);
     }
 
-    /// Gives all clients the former configuration from their next request on. This needs neither
-    /// the store nor a new table.
+    /// Switches all clients back to the previous configuration from their next request on. This
+    /// needs neither the store nor a new table.
     pub fn stop(&self, reason: &str) {
         self.gate.is_open.store(false, Relaxed);
         self.gate.stopped_because.get_or_init(|| reason.to_owned());

@@ -53,7 +53,7 @@ struct BenchConnection {
     client: Http3Client,
     began: Instant,
     is_connected: bool,
-    /// When each open request was sent.
+    /// The time at which each open request was sent.
     requests: BTreeMap<StreamId, Instant>,
     /// True if it takes no more requests.
     is_used_up: bool,

@@ -25,7 +25,7 @@ impl RunOptions {
     /// Prepares a run with HTTP requests.
     ///
     /// # Errors
-    /// The mistake in the command line.
+    /// Returns a message if the command line is invalid.
     pub(super) fn http(http: &BenchHttp) -> Result<RunOptions, String> {
         let targets = http
             .url
@@ -66,7 +66,7 @@ impl RunOptions {
     /// Prepares a run that sends bytes and expects them back.
     ///
     /// # Errors
-    /// The mistake in the command line.
+    /// Returns a message if the command line is invalid.
     pub(super) fn tcp(tcp: &BenchTcp) -> Result<RunOptions, String> {
         if tcp.bytes == 0 {
             return Err("messages need at least one byte; --duration 0 only connects".to_owned());

@@ -1,10 +1,10 @@
-//! Standard error: the messages of commands, and the log of a node. Whatever happens to it, weir
-//! goes on, while `eprintln!` panics.
+//! Standard error, used for command messages and a node's log. Unlike `eprintln!`, which panics,
+//! this module lets weir continue whatever happens to the stream.
 //!
-//! A command waits until its messages are written. A node must not wait for whoever reads its log,
-//! because the reader of a pipe may hang. So a thread writes the lines of a node, and those that
-//! find no room in its queue are lost. A file needs no thread: it takes a line at once, or not at
-//! all if the disk is full.
+//! A command waits until its messages are written. A node must not wait for the reader of its log,
+//! because the reader of a pipe may hang. A separate thread therefore writes a node's lines, and
+//! lines that do not fit in its queue are dropped. A file needs no thread: it accepts a line
+//! immediately, or not at all if the disk is full.
 
 use std::fmt::Display;
 use std::io::{self, Write};

@@ -173,7 +173,7 @@ fn merging(path: &Path, prune: bool, is_reload: bool) -> io::Result<Value> {
     };
     let mut file = parse(false)?;
     let has_store = file.get("store").is_some();
-    // What the file lacks comes from the configuration that it is merged into.
+    // Anything missing from the file comes from the configuration that it is merged into.
     if !prune && (!is_reload || has_store) {
         file = parse(true)?;
     }

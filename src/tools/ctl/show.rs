@@ -63,7 +63,7 @@ pub(super) enum ResponseFormat {
 /// Formats a successful response.
 ///
 /// # Errors
-/// When it is not what this version expects: the node has another one.
+/// Fails if the response has an unexpected format, meaning the node runs a different version.
 pub(super) fn render(shape: ResponseFormat, body: &Value) -> Result<String, serde_json::Error> {
     Ok(match shape {
         ResponseFormat::Applied => format!("applied, epoch {}\n", Change::deserialize(body)?.epoch),

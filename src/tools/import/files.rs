@@ -104,7 +104,7 @@ pub(crate) fn check_certificate(certificate: &Path, key: &Path) -> Result<Vec<Bo
         .map_err(|error| format!("{}: {error}", certificate.display()))
 }
 
-/// Checks a file with certificate authorities as `weir check` does.
+/// Checks a file of CA certificates in the same way as `weir check`.
 pub(crate) fn check_authorities(path: &Path) -> Result<(), String> {
     let parsed = Authorities::from_pem(read_named(path)?.as_bytes());
     parsed

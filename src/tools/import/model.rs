@@ -80,7 +80,7 @@ pub(crate) struct VirtualServer {
     pub(crate) from: DirectiveId,
 }
 
-/// Where the old proxy writes its access log.
+/// The destination of the old proxy's access log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OldLogTarget {
     Stdout,

@@ -1,8 +1,8 @@
-//! Makes the new configuration valid. weir's own checks judge it, and whatever they reject is
-//! removed and reported at the directive it comes from.
+//! Makes the new configuration valid. It is run through weir's own checks, and anything they reject
+//! is removed and reported at the directive that it came from.
 //!
 //! The translators therefore need not know the range and rules of every key. If a rejected key
-//! decides who gets where, a placeholder rejects the requests in question.
+//! controls access or routing, a placeholder rejects the affected requests.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -20,7 +20,7 @@ const ROUNDS_MAX: usize = 500;
 const OTHER_SPELLING: &str = "where a condition tests a header such as X-A, weir responds with 400 \
     if a header X_A would change the result";
 
-/// What is done about an error.
+/// The action taken to resolve an error.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Remedy {
     RemoveKey,

@@ -115,7 +115,7 @@ struct Request {
     handed: f64,
     work: f64,
     key: u64,
-    /// How many more times its client would send it.
+    /// The number of retries that its client has left.
     resends: usize,
     attempts: Attempts,
     /// Counts it for its key in the queue of the group.
@@ -143,7 +143,7 @@ struct World<'s> {
     probers: Vec<Prober>,
     /// Whether each node is up.
     up: Vec<bool>,
-    /// When the clients of each node have noticed its last failure.
+    /// The time by which the clients of each node have noticed its last failure.
     noticed: Vec<f64>,
     requests: Vec<Request>,
     free: Vec<u32>,

@@ -79,7 +79,7 @@ section! {
 /// Reads a backends file. `file_name` is only used in error messages.
 ///
 /// # Errors
-/// Every mistake in the file, in the order of the file.
+/// Returns all errors in the file, in the order in which they appear.
 pub fn load_members(
     text: &str,
     file_name: &str,

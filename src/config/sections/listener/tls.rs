@@ -72,13 +72,13 @@ pub(super) fn complete(listener: &mut ListenerConfig) {
 }
 
 impl ListenerConfig {
-    /// Whether this listener can answer the HTTP challenges of ACME authorities without a redirect.
+    /// Reports whether this listener can respond to ACME HTTP challenges without a redirect.
     #[must_use]
     pub fn answers_http_challenges(&self) -> bool {
         self.protocol == Protocol::Http && self.tls.is_none()
     }
 
-    /// Whether this listener can answer the challenges of ACME authorities over TLS.
+    /// Reports whether this listener can respond to ACME challenges over TLS.
     #[must_use]
     pub fn answers_tls_challenges(&self) -> bool {
         self.protocol == Protocol::Http

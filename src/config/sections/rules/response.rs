@@ -134,7 +134,7 @@ pub(super) fn check(rules: &mut ResponseRules, keys: &Value<'_>, reader: &mut Re
     }
 }
 
-/// The fix for a `when` that would hold for headers which are written elsewhere.
+/// The fix for a `when` that would also apply to headers configured elsewhere.
 const AS_RULE: &str = "write it with its headers as rule = { when = ..., set_header = ... }";
 
 /// Refuses `when` in the settings for all sites, because sites take over each key by itself.

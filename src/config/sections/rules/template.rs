@@ -1,8 +1,8 @@
-//! Texts with variables such as `{host}`: pages, and parts of addresses.
+//! Strings with variables such as `{host}`, used for pages and parts of addresses.
 //!
-//! In a header, a name in braces that is no variable is a mistake. A page has braces in its styles
-//! and scripts, so there only the names of variables are special, and all other text stays as it
-//! is.
+//! In a header, a name in braces that is not a variable is an error. Pages contain braces in their
+//! styles and scripts, so in a page only variable names are special and all other text is left
+//! unchanged.
 
 use std::ops::Deref;
 use std::sync::Arc;

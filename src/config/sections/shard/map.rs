@@ -27,7 +27,7 @@ pub struct ShardMap {
     destinations: OrdMap<DestinationRef, usize>,
 }
 
-/// Where a map differs from another one.
+/// The differences between two maps.
 pub struct MapChanges {
     /// The positions of the entries that are new or differ, in rising order.
     pub positions: Vec<usize>,

@@ -102,7 +102,7 @@ impl KeyRange {
     }
 }
 
-/// Notes each range that is of another type than the first, empty, or overlaps another one.
+/// Reports each range that differs in type from the first, is empty, or overlaps another range.
 pub(super) fn check(ranges: &[KeyRange], list: &Value<'_>, reader: &mut Reader<'_>) {
     let mut bounds = ranges.iter().flat_map(|range| [&range.from, &range.to]);
     let of_texts = matches!(bounds.find_map(Option::as_ref), Some(Bound::Text(_)));

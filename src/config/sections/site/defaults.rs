@@ -1,7 +1,7 @@
-//! The settings that hold for all sites that do not say otherwise.
+//! The settings that apply to every site that does not override them.
 //!
-//! They are read once, so a mistake in them is reported once. Each site then takes over the keys
-//! that it does not have, so that all other code sees complete sites. A printed configuration has
+//! They are read once, so an error in them is reported once. Each site then inherits the keys that
+//! it does not set, so that all other code sees complete sites. A printed configuration has
 //! complete sites, too, except for the routes of the defaults. Rejected: adding the keys to each
 //! site before it is read, because every site would have its own copy of all pages and users.
 //!

@@ -164,8 +164,8 @@ pub(crate) fn is_set_by_proxies(name: &str) -> bool {
             .is_some_and(|start| is_same_header(start, PREFIX))
 }
 
-/// Reports whether a proxy says in this header who the client is. Those that describe the URL are
-/// often tested by configurations that are meant to work with and without a proxy.
+/// Reports whether proxies use this header to identify the client. Headers that describe the URL
+/// are often tested by configurations that are meant to work with and without a proxy.
 fn names_client(name: &str) -> bool {
     const OF_URL: [&str; 6] = [
         "x-forwarded-host",

@@ -1,4 +1,4 @@
-//! Sites: host names, and everything that holds for requests to them.
+//! Sites: host names and all settings that apply to requests for them.
 //!
 //! A request belongs to the site with the most specific host on its listener: an exact name, then
 //! the longest wildcard, then a site without hosts. If no route of that site matches and the site

@@ -360,8 +360,8 @@ impl RouteConfig {
     }
 }
 
-/// Reports whether a route has the kind of name that it gets by its position. An export writes
-/// these names out, so they do not show whether somebody chose them.
+/// Reports whether a route name has the form of those generated from a route's position. An export
+/// writes these names out, so their presence does not mean that the user chose them.
 #[must_use]
 pub fn is_default_route_name(name: &str) -> bool {
     let number = name

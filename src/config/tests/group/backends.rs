@@ -1,4 +1,4 @@
-//! Backends in the long form: the meaning of each key, and every possible mistake.
+//! Backends in the long form: the meaning of each key, and every possible error.
 
 use std::sync::Arc;
 use std::time::Duration;

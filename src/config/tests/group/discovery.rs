@@ -40,7 +40,7 @@ fn deeply_nested_toml_is_an_error() {
     let nested = inner(60);
     // The second value of a key is dropped while the text is parsed.
     let twice = format!("{nested}\n{nested}");
-    // The parser continues after mistakes.
+    // The parser continues after errors.
     let broken = |between| format!("x = {}", format!("{{{key}{between}").repeat(60));
     let (lines, commas) = (broken(" =\n"), broken(", = ,"));
     for text in [&nested, &twice, &lines, &commas] {

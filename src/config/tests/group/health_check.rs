@@ -7,7 +7,7 @@ fn check_of(lines: &str) -> Check {
     config.groups[0].check.clone()
 }
 
-/// Checks that a group with these lines in `[group.check]` has exactly this mistake.
+/// Checks that a group with these lines in `[group.check]` produces exactly this error.
 fn check_error(lines: &str, expected: &str) {
     let text = format!("{LISTENER}{GROUP}[group.check]\n{lines}");
     one_error(&text, &format!("weir.toml:{expected}"));

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Checks that a group with these lines has exactly this mistake.
+/// Checks that a group with these lines produces exactly this error.
 fn group_error(lines: &str, expected: &str) {
     one_error(&format!("{LISTENER}{GROUP}{lines}"), expected);
 }

@@ -2,7 +2,7 @@
 
 use super::{Source, errors, load_source, sound};
 
-/// Returns the mistakes in a site with these lines.
+/// Returns the errors in a site with these lines.
 fn mistakes(lines: &str) -> Vec<String> {
     errors(&format!(
         "[[listener]]\nname = \"web\"\naddress = \"[::]:1\"\n[[site]]\ngroup = \"g\"\n{lines}\n\
@@ -189,7 +189,7 @@ fn first_mistakes_with_variables_and_conditions_have_a_fix() {
     ]);
 }
 
-/// Checks that each site has one mistake, whose message contains the text.
+/// Checks that each site produces one error whose message contains the given string.
 fn check_fixes(cases: &[(&str, &str)]) {
     for (lines, wanted) in cases {
         let found = mistakes(lines);

@@ -19,7 +19,7 @@ use crate::recent::locked;
 /// Minimum time between the end of one scan and the start of the next.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How long the status waits for a scan. A worker that is stuck must not delay it for long.
+/// Maximum time that the status waits for a scan. A stuck worker must not delay it for long.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The latest scan of all connections for hanging requests.

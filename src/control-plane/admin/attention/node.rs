@@ -11,7 +11,7 @@ use weir_tls::TlsFiles;
 use super::{AttentionList, quoted};
 use crate::ApiContext;
 
-/// How long a reverted trial stays in the list.
+/// The time for which a reverted trial stays in the list.
 const REVERT_SHOWN_MS: u64 = 15 * 60 * 1000;
 
 pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, status: &Status) {

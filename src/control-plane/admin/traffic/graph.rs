@@ -35,7 +35,7 @@ pub(super) struct Vertex {
     pub(super) object: VertexObject,
 }
 
-/// What the table has about a vertex.
+/// The routing table's data for a vertex.
 pub(super) enum VertexObject {
     None,
     /// One entry for each address.

@@ -66,7 +66,7 @@ pub(super) struct RequestFlow {
     pub(super) tally: RequestTally,
 }
 
-/// What a backend counts about its attempts.
+/// The attempt counters of a backend.
 #[derive(Clone, Copy, Default)]
 pub(super) struct AttemptCounts {
     connects: u64,
@@ -149,7 +149,7 @@ impl CounterReading {
     }
 }
 
-/// What was measured at a vertex.
+/// The load measured at a vertex.
 #[derive(Clone)]
 pub(super) struct VertexLoad {
     pub(super) tally: RequestTally,
@@ -484,7 +484,7 @@ fn judge(vertices: &[Vertex], loads: &mut [VertexLoad], health: &HealthHandle) {
         }
         loads[position] = load;
     }
-    // A site must not look healthy only because nobody has asked it since its group went down.
+    // A site must not look healthy just because it has had no requests since its group went down.
     for (position, route) in vertices.iter().enumerate() {
         let is_down = |at: &usize| vertices[*at].kind == MapKind::Group && loads[*at].up == 0;
         let Some(site) = route.parent.filter(|_| route.targets.iter().any(is_down)) else {

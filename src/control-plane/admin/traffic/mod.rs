@@ -1,9 +1,9 @@
 //! Rates of listeners, sites, routes, groups and backends, for the dashboard.
 //!
-//! The totals of the listeners are sampled all the time, which is cheap, and kept for an hour.
-//! Everything else is measured only while somebody asks: at most once a second, whatever the number
-//! of clients, and outside the control loop. The size of a response does not depend on the number
-//! of sites, groups or backends.
+//! The totals of the listeners are sampled continuously, which is cheap, and kept for an hour.
+//! Everything else is measured only on demand: at most once a second, regardless of the number of
+//! clients, and outside the control loop. The size of a response does not depend on the number of
+//! sites, groups or backends.
 
 mod graph;
 mod lists;
@@ -46,14 +46,14 @@ const FRESH_FOR: Duration = Duration::from_millis(800);
 /// The window of the first measurement, for which its request waits.
 const FIRST_WINDOW: Duration = Duration::from_millis(500);
 
-/// Measurements are freed when nobody has asked for this long.
+/// Measurements are freed when they have not been requested for this long.
 const UNUSED_FOR: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 pub(crate) struct TrafficMeter {
     /// The oldest first.
     samples: Mutex<VecDeque<TrafficSample>>,
-    /// None while nobody asks.
+    /// `None` while no client is requesting measurements.
     watch: Arc<tokio::sync::Mutex<Option<TrafficWatch>>>,
 }
 
@@ -127,7 +127,7 @@ fn renewed(watch: Option<TrafficWatch>, sources: &ApiContext) -> Option<TrafficW
     })
 }
 
-/// Keeps the history until the task is aborted, and frees measurements that nobody asks for.
+/// Records the history until the task is aborted, and frees unused measurements.
 pub(crate) async fn follow(sources: Arc<ApiContext>) {
     let read = || {
         let view = sources.node.view.load();

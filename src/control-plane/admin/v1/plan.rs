@@ -154,7 +154,7 @@ fn changed(
     })
 }
 
-/// Finds the mistakes in the trial of a document, if it has one.
+/// Validates the trial of a document, if it has one.
 fn check_trial(
     process: &Section,
     document: &Document,

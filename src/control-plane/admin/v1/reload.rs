@@ -23,8 +23,8 @@ use crate::ApiContext;
 use crate::problem::{problem, problem_with};
 
 pub(super) async fn run(State(sources): State<Arc<ApiContext>>, _: NoTrial) -> Response {
-    // The file is validated here first, because the control loop only logs its mistakes, and the
-    // response must contain them.
+    // The file is validated here first, because the response must contain its errors and the
+    // control loop only logs them.
     let path = sources.node.config_path.clone();
     let certificates = sources.node.certificates.clone();
     let mut warnings = match spawn_blocking(move || warnings_of(&path, certificates)).await {

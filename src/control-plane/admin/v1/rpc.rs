@@ -242,7 +242,7 @@ async fn respond(
     }
 }
 
-/// Reports whether the mistakes are in objects, and not in the request.
+/// Reports whether the errors are in objects rather than in the request.
 fn in_objects(mistakes: &[ObjectError]) -> bool {
     mistakes.iter().all(|mistake| mistake.object.is_some())
 }

@@ -82,7 +82,7 @@ pub(super) async fn check_file(sources: &ApiContext, ops: &[Operation]) -> Resul
     if snapshot.store_path.is_some() {
         return Ok(());
     }
-    // The caller reports the mistakes of the change.
+    // The caller reports any errors in the change.
     let Ok(changed) = snapshot.document.changed(ops, unix_time()) else {
         return Ok(());
     };
@@ -91,7 +91,7 @@ pub(super) async fn check_file(sources: &ApiContext, ops: &[Operation]) -> Resul
         if config_file::is_unchanged(&snapshot.file) {
             return None;
         }
-        // No node starts from a file with mistakes.
+        // A node cannot start from an invalid file.
         let (file, _) = config_file::read(&path).ok()?;
         let present = &snapshot.document;
         present.also_edited_in(&changed, &snapshot.file, &file)

@@ -98,7 +98,7 @@ pub struct FactTable<F> {
     peers: BTreeMap<Arc<str>, PeerFacts<F>>,
     output: VecDeque<(Option<Arc<str>>, Vec<u8>)>,
     push_at: Moment,
-    /// When old entries were last removed.
+    /// The time at which old entries were last removed.
     tidied: Moment,
 }
 

@@ -30,7 +30,7 @@ pub struct LimitAssignment {
     pub part: Option<u32>,
 }
 
-/// What the sender has observed of one group since its previous report.
+/// The sender's observations of one group since its previous report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitReport {
     /// Identifies the group.

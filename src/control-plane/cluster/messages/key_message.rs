@@ -15,7 +15,7 @@ pub enum ShardKeyMessage {
     Report(Box<GroupKeyReport>),
 }
 
-/// What a node has sent to one group by one rule.
+/// A report on the traffic that a node has sent to one group under one rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupKeyReport {
     /// Identifies the rule.

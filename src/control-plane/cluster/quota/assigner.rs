@@ -29,11 +29,11 @@ const RESPONDS_WITHIN: Duration = Duration::from_secs(2);
 /// that it sees all nodes.
 const ALONE_AFTER: Duration = Duration::from_secs(1);
 
-/// How long nodes may be missing before the others use at least their part of each limit.
+/// Time for which nodes may be missing before the others use at least their share of each limit.
 const RAISE_AFTER: Duration = Duration::from_secs(1);
 
-/// How long nodes may be missing before the others use no more than their part. The registration of
-/// a dead node ends sooner, so a node that is missing for longer is alive.
+/// Time for which nodes may be missing before the others use at most their share. The registration
+/// of a dead node expires sooner, so a node that is missing for longer is alive.
 const LOWER_AFTER: Duration = Duration::from_secs(40);
 
 /// The state of the assigning node.
@@ -47,14 +47,14 @@ pub(super) struct SlotAssigner {
     /// The number that the newest follower was given.
     last: u64,
     round: u64,
-    /// When the current round began.
+    /// The start time of the current round.
     round_at: Moment,
     /// When the current series of rounds began: a round that is not completed may be restarted,
     /// which does not change this time.
     open_at: Moment,
     /// True until the current round is completed.
     is_open: bool,
-    /// When the followers were last asked to confirm this round; `None` if that is due.
+    /// The time of the last request to the followers to confirm this round; `None` if one is due.
     asked_at: Option<Moment>,
     limits: BTreeMap<u64, SharedLimit>,
     /// Limits that may need assignments.

@@ -12,7 +12,7 @@ pub(super) const UNKNOWN: u32 = u32::MAX;
 /// The number of slots in an assignment that only asks for a report.
 const REPORT_ONLY: u32 = u32::MAX;
 
-/// What a node reports about one limit.
+/// A node's report on one limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotReport {
     /// Identifies the limit.
@@ -59,9 +59,9 @@ pub struct SlotAssignment {
 /// A round, as it is sent to one follower. The default stands for none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Round {
-    /// The number under which the assigning node keeps account of the follower. A session has only
-    /// one: an assigning node that begins anew does not know which assignments are still on their
-    /// way, nor which reports they have made stale.
+    /// The number under which the assigning node tracks the follower. It is fixed for a session: an
+    /// assigning node that starts over does not know which assignments are still in flight, or
+    /// which reports they have made stale.
     pub(super) follower: u64,
     pub(super) number: u64,
 }

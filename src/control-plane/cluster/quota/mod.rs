@@ -11,8 +11,8 @@
 //! holds (`assigner`). These are the nodes that are present and those that are registered in the
 //! shared store. So the slots of a dead node are used again when its registration has ended.
 //!
-//! A node that lacks slots is also told whether the others use all of theirs. Only then is the
-//! limit really reached, and only then may the node reject requests because of it.
+//! A node that is short of slots also learns whether the other nodes are using all of theirs. Only
+//! then is the limit really reached, and only then may the node reject requests because of it.
 //!
 //! Requests never wait for a node that is missing. After a second, the remaining nodes may use at
 //! least their part of each limit, such as two thirds for two nodes of three. If the missing node
@@ -96,7 +96,7 @@ pub struct OtherNodes<'a> {
     pub present: &'a [&'a NodeIdentity],
     /// The names of those that are registered in the shared store.
     pub registered: &'a [Arc<str>],
-    /// When the registered nodes were last read; `None` if they never were.
+    /// The time at which the registered nodes were last read, if ever.
     pub read_at: Option<Moment>,
 }
 
@@ -119,9 +119,10 @@ pub struct Quotas {
     oldest: Option<NodeKey>,
     /// When the oldest node is asked again, if it does not answer.
     ask_oldest_at: Moment,
-    /// When this node first looked for others.
+    /// The time at which this node first looked for other nodes.
     begun: Option<Moment>,
-    /// When each node was last present; those that are gone stay until the store is read again.
+    /// The time at which each node was last seen. Departed nodes stay until the store is read
+    /// again.
     seen: BTreeMap<Arc<str>, Moment>,
     /// The number of nodes that may hold slots; 0 while this node may not know all of them.
     nodes: u32,

@@ -16,7 +16,7 @@ use super::LimitedSlots;
 use super::division::divide;
 use super::recent_need::RecentNeed;
 
-/// What a process uses of one limit.
+/// A process's usage of one limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotUse {
     /// Slots that it may use, or those in use if these are more.
@@ -26,7 +26,7 @@ pub struct SlotUse {
     pub needed_now: u32,
 }
 
-/// What an old process may use of one limit.
+/// The share of one limit that an old process may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotGrant {
     slots: u32,
@@ -45,7 +45,7 @@ pub struct ProcessSlots {
 #[derive(Default)]
 struct ProcessLimit {
     slots: u32,
-    /// What the previous process uses of them.
+    /// The previous process's usage of these slots.
     before: SlotUse,
     /// True if newer processes and other nodes use all the other slots of the limit.
     is_rest_used: bool,

@@ -16,7 +16,7 @@ pub(super) struct RecentNeed {
 }
 
 impl RecentNeed {
-    /// Records the present need; returns the recent maximum.
+    /// Records the current demand and returns the recent maximum.
     pub(super) fn record(&mut self, needed: u32, now: Moment) -> u32 {
         if now >= self.ends {
             self.intervals = [self.intervals[1], 0];

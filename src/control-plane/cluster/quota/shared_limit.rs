@@ -25,7 +25,7 @@ pub(super) struct SharedLimit {
     /// Slots that no node holds. They may be assigned.
     free: u32,
     quotas: BTreeMap<Arc<str>, Quota>,
-    /// When nodes that have not reported this limit are asked for a report.
+    /// The time at which to request a report from nodes that have not reported this limit.
     ask_at: Moment,
     /// True if the free slots have been counted.
     pub(super) is_counted: bool,
@@ -35,11 +35,11 @@ pub(super) struct SharedLimit {
 
 /// The slots of one node.
 struct Quota {
-    /// The number of the follower. A node that restarts or follows anew gets another one.
+    /// The follower's number. A node gets a new one when it restarts or starts following again.
     follower: u64,
     sequence: u64,
     report: SlotReport,
-    /// When the node last reported the limit.
+    /// The time of the node's last report on this limit.
     heard_at: Moment,
     /// Number of the last assignment.
     number: u32,

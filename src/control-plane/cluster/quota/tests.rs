@@ -29,7 +29,7 @@ const CALM: NetworkFaults = NetworkFaults {
 /// Duration of the longest request.
 const LONGEST: Duration = Duration::from_secs(5);
 
-/// How long a node stays registered after its end, and how often the registered nodes are read.
+/// The time a node stays registered after it stops, and the interval for reading registrations.
 const LEASE: Duration = Duration::from_secs(30);
 const READ_EVERY: Duration = Duration::from_secs(3);
 
@@ -73,7 +73,7 @@ impl Node {
     }
 }
 
-/// A process that another one has replaced. Its clients may still send requests.
+/// A process that has been replaced. Its clients may still send requests.
 struct OldProcess {
     processes: ProcessSlots,
     backend: SimulatedSlots,
@@ -120,7 +120,7 @@ struct World {
     max: u32,
     names: Vec<Arc<str>>,
     nodes: Vec<Option<Node>>,
-    /// When the registration of each node ends.
+    /// The expiry time of each node's registration.
     leases: Vec<Moment>,
     now: Moment,
     /// Messages with their sender and the start of their receiver.

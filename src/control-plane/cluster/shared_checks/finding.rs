@@ -11,7 +11,7 @@ use crate::wire::{MalformedValue, WireReader, put_text};
 /// Maximum length of a reason in a message, in bytes.
 const REASON_BYTES_MAX: usize = 64;
 
-/// What a finding is about.
+/// The subject of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
     /// The agent of a backend. Nodes poll it, and its newest answer counts.

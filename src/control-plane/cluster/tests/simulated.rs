@@ -270,7 +270,7 @@ fn node_returns_after_others_have_heard_a_forged_generation_of_it() {
         world.forge((2, generation), 1, (WELCOME, &[]));
         world.until("back", seconds(60), World::is_whole);
     }
-    // The node itself is told that it has had a later generation.
+    // The node receives a claim that it has had a later generation itself.
     for generation in [u64::MAX - 1, highest(&world)] {
         world.forge((9, generation), 2, (STALE, &generation.to_be_bytes()));
         world.until("still there", seconds(60), World::is_whole);

@@ -1,5 +1,5 @@
-//! The HTTPS client for the directory of an authority. It verifies the authority's certificate with
-//! the same library and settings that weir uses for backends.
+//! The HTTPS client for a CA's ACME directory. It verifies the CA's certificate with the same
+//! library and settings that weir uses for backends.
 
 use std::error::Error as StdError;
 use std::pin::Pin;
@@ -31,7 +31,7 @@ type Failure = Box<dyn StdError + Send + Sync>;
 #[derive(Clone)]
 pub(super) struct HttpsClient {
     tls: Arc<ClientConfig>,
-    /// The pause that the authority demanded most recently.
+    /// The delay that the CA most recently requested.
     retry_after: Arc<Mutex<Option<Duration>>>,
 }
 
@@ -43,7 +43,7 @@ impl HttpsClient {
         }
     }
 
-    /// Returns the pause that the authority demanded when it refused a request.
+    /// Returns the delay that the CA requested when it rejected a request.
     pub(super) fn retry_after(&self) -> Option<Duration> {
         *self
             .retry_after

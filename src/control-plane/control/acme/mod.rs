@@ -44,14 +44,14 @@ use weir_runtime::clock::unix_time;
 /// Maximum time for one attempt to get a certificate.
 const ATTEMPT_WITHIN: Duration = Duration::from_secs(600);
 
-/// Interval at which a node checks whether it is its turn to place orders, and pause of all orders
-/// if the authority does not respond.
+/// Interval at which a node checks whether it is its turn to place orders. All orders also pause
+/// for this long if the CA does not respond.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Longest sleep, because the clock of the machine may be changed meanwhile.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
-/// Pause of all orders after the authority has limited their rate. Let's Encrypt accepts 300 new
+/// Time for which all orders pause after hitting the CA's rate limit. Let's Encrypt accepts 300 new
 /// orders in three hours.
 const LIMITED_PAUSE: Duration = Duration::from_secs(60);
 
@@ -187,7 +187,7 @@ impl OrderSettings {
         all.min_by_key(|wanted| wanted.due(now)).cloned()
     }
 
-    /// Returns `wanted` with the present state of its order; `None` if it is no longer ordered.
+    /// Returns `wanted` with the current state of its order, or `None` if it is no longer ordered.
     fn latest(&self, wanted: &Wanted) -> Option<Wanted> {
         let host = Some(self.key_of(&wanted.name)).filter(|host| self.hosts.contains(host));
         let of_host = host.map(|host| self.for_host(&host));
@@ -225,8 +225,8 @@ pub(super) fn reason_for_lack(certificate: &CertificateConfig) -> String {
     error.unwrap_or_else(|| "is being ordered".to_owned())
 }
 
-/// Returns the kinds of challenges that listeners can answer. Those with a listener on the port
-/// that authorities use come first. Other ports work if something forwards to them.
+/// Returns the challenge types that the listeners can respond to. Types with a listener on the port
+/// that CAs connect to come first. Other ports work if traffic is forwarded to them.
 fn kinds_of(listeners: &[Arc<ListenerConfig>]) -> Vec<ChallengeType> {
     type Answers = fn(&ListenerConfig) -> bool;
     let http = (
@@ -291,8 +291,8 @@ async fn run(mut orders: watch::Receiver<OrderSettings>, records: Records) {
                     let latest = records.latest(next);
                     let is_futile = latest.is_some_and(|latest| latest.due(now) <= now);
                     futile = if is_futile { futile + 1 } else { 0 };
-                    // A configuration change does not end this pause, because the authority limits
-                    // the attempts.
+                    // A configuration change does not end this pause, because the CA limits the
+                    // number of attempts.
                     sleep(outcome.pause(futile, random_bytes::<1>()[0])).await;
                     continue;
                 }

@@ -19,7 +19,7 @@ use super::client::HttpsClient;
 use super::records::Records;
 use super::state::{OrderState, Wanted, renewal_of};
 
-/// Time limit for the authority to verify the names, and again to issue the certificate.
+/// Timeout for the CA to verify the names, and separately for it to issue the certificate.
 const PATIENCE: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(180));
 
 /// Maximum length of the name and of the token of a challenge, which are kept in the configuration.
@@ -29,7 +29,7 @@ const CHALLENGE_BYTES_MAX: usize = 256;
 /// Maximum number of characters that are shown of the reason for a failure.
 const REASON_MAX: usize = 1000;
 
-/// The error for an account that the authority does not know (any more).
+/// The error type for an account that the CA does not know, or no longer knows.
 const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 
 /// The reason why there is no certificate.
@@ -63,12 +63,12 @@ impl From<Error> for OrderError {
     }
 }
 
-/// Whether the authority cannot respond at the moment.
+/// Reports whether the CA is temporarily unavailable.
 fn is_outage(problem: &Problem) -> bool {
     problem.status.is_some_and(|status| status >= 500)
 }
 
-/// Returns the authority's description of a problem.
+/// Returns the CA's description of a problem.
 fn explained(problem: &Problem) -> String {
     let all: Vec<&str> = problem
         .detail
@@ -87,7 +87,7 @@ fn explained(problem: &Problem) -> String {
     }
 }
 
-/// One attempt to get a certificate from the authority.
+/// One attempt to get a certificate from the CA.
 pub(super) struct OrderAttempt<'a> {
     orders: &'a OrderSettings,
     records: &'a Records,
@@ -105,7 +105,7 @@ impl<'a> OrderAttempt<'a> {
         }
     }
 
-    /// Returns the pause that the authority demanded when it refused a request.
+    /// Returns the delay that the CA requested when it rejected a request.
     pub(super) fn retry_after(&self) -> Option<Duration> {
         self.client.retry_after()
     }
@@ -120,7 +120,7 @@ impl<'a> OrderAttempt<'a> {
             }
             begun => begun?,
         };
-        // This stores the order even if the authority has already verified the names and sends no
+        // This stores the order even if the CA has already verified the names and sends no
         // challenge. Otherwise a restart could lose a certificate that was already issued.
         if matches!(
             order.state().status,
@@ -168,7 +168,7 @@ impl<'a> OrderAttempt<'a> {
         )))
     }
 
-    /// Returns the account at the authority, or registers a new one.
+    /// Returns the existing account with the CA, or registers a new one.
     async fn account(&self) -> Result<Account, OrderError> {
         let settings = &self.orders.settings;
         let known = settings
@@ -205,8 +205,8 @@ impl<'a> OrderAttempt<'a> {
         Ok(account)
     }
 
-    /// Publishes the responses to an order's challenges to all nodes, then asks the authority to
-    /// verify the names.
+    /// Publishes the responses to an order's challenges to all nodes, then asks the CA to verify
+    /// the names.
     async fn prove(
         &self,
         order: &mut Order,
@@ -264,8 +264,8 @@ impl<'a> OrderAttempt<'a> {
         Ok(())
     }
 
-    /// Chooses a kind of challenge that the authority offers and a listener can answer: after each
-    /// failure the next one.
+    /// Chooses a challenge type that the CA offers and a listener can respond to. Each failure
+    /// moves on to the next type.
     fn kind(&self, offered: Vec<ChallengeType>, failures: u32) -> Option<ChallengeType> {
         let able: Vec<&ChallengeType> = self
             .orders
@@ -303,8 +303,8 @@ async fn begin(account: &Account, wanted: &Wanted) -> Result<(Order, String), Er
     ))
 }
 
-/// Returns the authorizations of an order for this number of names. All of them are kept in memory,
-/// so the authority must not demand more than one for each name.
+/// Returns the authorizations of an order for the given number of names. All of them are kept in
+/// memory, so the CA must not require more than one per name.
 fn authorizations_of(order: &mut Order, names: usize) -> Result<Authorizations<'_>, OrderError> {
     let count = order.state().authorizations.len();
     if count > names {
@@ -314,7 +314,7 @@ fn authorizations_of(order: &mut Order, names: usize) -> Result<Authorizations<'
     Ok(order.authorizations())
 }
 
-/// Returns why the authority could not verify a name.
+/// Returns the reason why the CA could not verify a name.
 async fn reason_of(order: &mut Order, wanted: &Wanted) -> OrderError {
     let mut authorizations = match authorizations_of(order, wanted.names.len()) {
         Ok(authorizations) => authorizations,

@@ -33,7 +33,7 @@ const TRIES_MAX: usize = 8;
 /// Longest wait until the workers, and then the other nodes, can answer the challenges of an order.
 const ADOPTED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Where the state of orders is kept.
+/// The storage for the state of orders.
 pub(super) struct Records {
     pub(super) handle: Handle,
     pub(super) cluster: Option<ClusterHandle>,
@@ -50,7 +50,7 @@ impl Records {
         })
     }
 
-    /// Returns `wanted` with the present state of its order; `None` if it is no longer ordered.
+    /// Returns `wanted` with the current state of its order, or `None` if it is no longer ordered.
     pub(super) fn latest(&self, wanted: &Wanted) -> Option<Wanted> {
         self.orders.borrow().latest(wanted)
     }
@@ -194,9 +194,9 @@ impl Records {
     }
 }
 
-/// Returns the node that orders a certificate: the first by name, and after two failures the next,
-/// which may be able to reach the authority. Each node gets two attempts, because the second one
-/// uses another kind of challenge.
+/// Returns the node that orders a certificate. This is the first node by name; after two failures
+/// it is the next one, which may be able to reach the CA. Each node gets two attempts, because the
+/// second uses a different challenge type.
 fn next_node<'n>(nodes: impl Iterator<Item = &'n str>, failures: u32) -> Option<&'n str> {
     let nodes: BTreeSet<&str> = nodes.collect();
     let turn = (failures as usize / 2).checked_rem(nodes.len())?;

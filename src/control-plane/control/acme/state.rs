@@ -12,15 +12,14 @@ use weir_tls::{Certificate, Challenge};
 
 use super::order::OrderError;
 
-/// The first and the longest pause between attempts if the authority has refused the order. Let's
-/// Encrypt accepts five failures an hour for each name.
+/// The initial and maximum delay between attempts after the CA has rejected the order. Let's
+/// Encrypt allows five failures an hour for each name.
 const REFUSED_PAUSES: [Duration; 2] = [Duration::from_secs(300), Duration::from_secs(12 * 3600)];
 
-/// The first and the longest pause after other failures, such as an authority that does not
-/// respond.
+/// The initial and maximum delay after other failures, such as an unresponsive CA.
 const FAILED_PAUSES: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(600)];
 
-/// Longest pause that an authority can demand.
+/// The longest delay that a CA can request.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Tolerated difference between the clocks of two nodes.
@@ -32,7 +31,7 @@ const SLACK: Duration = Duration::from_secs(60);
 pub(super) struct OrderState {
     /// The names that are ordered. For other names the state does not apply.
     pub(super) names: Vec<String>,
-    /// The directory of the authority. For another authority the state does not apply.
+    /// The CA's directory. The state does not apply to any other CA.
     pub(super) directory: String,
     /// The URL of the order, if it is in progress.
     pub(super) url: Option<String>,
@@ -85,19 +84,19 @@ pub(super) struct Wanted {
     pub(super) name: Arc<str>,
     /// The host names that it must have.
     pub(super) names: Vec<Arc<str>>,
-    /// The state of its order, for these names and the present authority.
+    /// The state of its order, for these names and the current CA.
     pub(super) state: OrderState,
     /// The state as text.
     pub(super) written: Option<Arc<str>>,
     /// True if it is for the host of a site, not for a certificate in the configuration.
     pub(super) is_automatic: bool,
-    /// When the present certificate is renewed; zero if it is missing or not the wanted one.
+    /// The renewal time of the current certificate; zero if it is missing or not the wanted one.
     renewal: Duration,
 }
 
 impl Wanted {
     /// Combines the configuration of a certificate with the certificate in use. `directory`
-    /// identifies the present authority.
+    /// identifies the current CA.
     pub(super) fn new(
         config: &CertificateConfig,
         directory: &str,
@@ -167,9 +166,9 @@ impl Wanted {
             && self.state.directory == other.state.directory
     }
 
-    /// Returns the state after a failure. The next attempt waits at least as long as the authority
-    /// demands. It continues the same order unless that was refused, because the certificate may
-    /// have been issued already.
+    /// Returns the state after a failure. The next attempt waits at least as long as the CA
+    /// requests. It resumes the same order unless the order was rejected, because the certificate
+    /// may have been issued already.
     pub(super) fn after_failure(
         &self,
         error: &OrderError,

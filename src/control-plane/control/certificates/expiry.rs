@@ -31,10 +31,10 @@ struct Expiring {
     is_list: bool,
 }
 
-/// What expires soon, and when warnings about it were last logged.
+/// The items that expire soon, and the time at which warnings about them were last logged.
 #[derive(Default)]
 pub(super) struct ExpiryWarnings {
-    /// What expires soon, by its file or its path in the store.
+    /// The items that expire soon, keyed by file or by path in the store.
     soon: BTreeMap<Arc<str>, Expiring>,
     /// Time of the last warnings, since 1970.
     logged: Duration,

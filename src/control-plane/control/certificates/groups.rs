@@ -20,7 +20,7 @@ pub(super) fn identities_of(config: &Config) -> BTreeSet<Paths> {
         .collect()
 }
 
-/// Returns the `issuers` together with the authorities by which backends are verified.
+/// Returns the `issuers` together with the CAs that are used to verify backends.
 pub(super) fn all_authorities(
     config: &Config,
     issuers: &BTreeSet<Option<PathBuf>>,

@@ -51,7 +51,7 @@ const DIRECTORY_MAX: usize = 100_000;
 /// Maximum number of changed files that are looked up one by one.
 const LOOKUPS_MAX: usize = 100;
 
-/// The files in which Linux distributions keep the certificate authorities that they trust.
+/// The files in which Linux distributions keep their trusted CA certificates.
 const SYSTEM_AUTHORITIES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -99,9 +99,9 @@ pub struct CertificatePlaces {
     directory: Option<PathBuf>,
     /// Client certificates that weir presents to backends, with their keys.
     identities: BTreeSet<Paths>,
-    /// The authorities of clients, and that for orders.
+    /// The CAs for verifying clients, and those for verifying the ACME server.
     issuers: BTreeSet<Option<PathBuf>>,
-    /// All authorities: the issuers, and those of backends.
+    /// All CAs: the issuers, and the CAs for verifying backends.
     authorities: BTreeSet<Option<PathBuf>>,
     revocations: BTreeSet<PathBuf>,
 }
@@ -167,8 +167,7 @@ impl CertificatePlaces {
         })
     }
 
-    /// Returns the files of certificate authorities, each with the path by which [`TlsFiles`] finds
-    /// it.
+    /// Returns the CA files, each with the path under which [`TlsFiles`] looks it up.
     fn authority_files(&self) -> Vec<(&Option<PathBuf>, Paths)> {
         let files = self.authorities.iter();
         files
@@ -236,7 +235,7 @@ fn is_named(path: &Path, names: &BTreeSet<OsString>) -> bool {
 }
 
 /// Returns the files of the certificate at `path` in the directory, or `None` if `path` is
-/// something else: a `.crt` file without a key is usually the certificate of an authority.
+/// something else: a `.crt` file without a key is usually a CA certificate.
 fn pair_of(path: PathBuf, exists: impl Fn(&Path) -> bool) -> Option<Paths> {
     let key = Some(path.with_extension("key")).filter(|key| exists(key));
     let is_certificate = match path.extension()?.to_str()? {
@@ -297,8 +296,8 @@ impl CertificateReader {
         self.mistakes_at(places, false)
     }
 
-    /// Reads the certificates in a directory, and returns what is wrong with them. A node starts in
-    /// spite of such mistakes, but does not take over from another process.
+    /// Reads the certificates in a directory and returns their errors. A node starts despite such
+    /// errors, but does not take over from another process.
     #[must_use]
     pub fn mistakes_in_directory(&self, config: &Config) -> Vec<String> {
         self.mistakes_at(CertificatePlaces::in_directory_of(config), false)
@@ -480,7 +479,7 @@ impl Memory {
     ) -> Vec<String> {
         let batch = self.batch(progress);
         let authority_files = places.authority_files();
-        // weir can start without the system's file of authorities.
+        // weir can start without the system's CA bundle.
         let authorities = authority_files
             .iter()
             .filter(|(file, _)| file.is_some())
@@ -702,7 +701,7 @@ pub fn directory_warnings(config: &Config) -> Vec<String> {
     lack.into_iter().chain(ignored).collect()
 }
 
-/// Returns the given file of certificate authorities, or that of the system if none is given.
+/// Returns the given CA file, or the system's CA bundle if none is given.
 fn authorities_of(file: &Option<PathBuf>) -> PathBuf {
     file.clone().unwrap_or_else(|| {
         let mut known = SYSTEM_AUTHORITIES.iter().map(PathBuf::from);

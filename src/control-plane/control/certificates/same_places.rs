@@ -62,7 +62,7 @@ impl CertificatePlaces {
     }
 }
 
-/// Returns the files of the authorities and of their revocation lists, if there are any.
+/// Returns the CA file and the revocation list file, if there are any.
 fn client_files(auth: &ClientAuth) -> Option<[&Option<PathBuf>; 2]> {
     (auth.ca_file.is_some() || auth.crl_file.is_some()).then_some([&auth.ca_file, &auth.crl_file])
 }

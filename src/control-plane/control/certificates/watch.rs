@@ -28,11 +28,11 @@ pub struct CertificateWatch {
     reader: CertificateReader,
     followed: watch::Sender<Followed>,
     changed: mpsc::Receiver<Followed>,
-    /// The certificates that are ordered from an authority.
+    /// The certificates that are ordered from a CA.
     pub(crate) orders: CertificateOrders,
     /// The configuration that `orders` has last followed.
     config: Config,
-    /// When it was last determined for all certificates whether to order them.
+    /// The time at which all certificates were last checked for whether they need an order.
     ordered: Instant,
 }
 
@@ -71,8 +71,8 @@ impl CertificateWatch {
         Arc::clone(&self.followed.borrow().places)
     }
 
-    /// Watches the certificates of a configuration, which are at `places`, and orders those that
-    /// are missing. `in_use` are the certificates of the present table.
+    /// Watches the certificates of a configuration, which are at `places`, and orders the missing
+    /// ones. `in_use` holds the certificates of the current table.
     pub(crate) fn follow(
         &mut self,
         config: &Config,

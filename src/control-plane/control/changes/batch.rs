@@ -40,7 +40,7 @@ impl ChangeBatch {
         self.requests.len()
     }
 
-    /// Returns who has asked for the changes, for the log.
+    /// Returns the authors of the changes, for the log.
     pub(super) fn authors(&self) -> String {
         let requests = self.requests.iter();
         let authors: BTreeSet<&str> = requests

@@ -41,7 +41,7 @@ pub(crate) struct Discovery {
     stamps: BTreeMap<PathBuf, FileVersion>,
     new: Option<NewBackends>,
     certificates: CertificateWatch,
-    /// When to make a table although nothing new was found.
+    /// The time at which to build a table even if nothing new was found.
     publish_at: Option<Instant>,
     stats: Arc<ControlStats>,
 }
@@ -272,7 +272,7 @@ impl Discovery {
         }
     }
 
-    /// Reports whether an event changes the authorities or their revocation lists.
+    /// Reports whether an event changes the CAs or their revocation lists.
     pub(super) fn has_other_authorities(&self, event: &DiscoveryEvent) -> bool {
         matches!(event, DiscoveryEvent::Certificates(files)
             if files.with_sources(Vec::new()) != self.resolved.tls.files.with_sources(Vec::new()))
@@ -414,7 +414,7 @@ impl Discovery {
     }
 }
 
-/// Reports whether both have the same usable certificates and authorities.
+/// Reports whether both have the same usable certificates and CAs.
 fn has_same_in_use(one: &TlsFiles, other: &TlsFiles) -> bool {
     let [ones, others] = [one, other].map(|files| {
         let sources = files.certificates.sources().iter();

@@ -101,7 +101,7 @@ impl Changes {
         }
     }
 
-    /// Publishes the present configuration with what discovery has found, if that differs.
+    /// Publishes the current configuration with the discovery results, if they have changed.
     pub(super) fn found(&mut self, event: DiscoveryEvent) {
         let mode = self.supervisor.mode();
         if mode == ChangeMode::Following && self.discovery.has_other_authorities(&event) {

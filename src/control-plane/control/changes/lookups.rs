@@ -26,7 +26,7 @@ struct PendingLookup {
     task: JoinHandle<LookupResult>,
 }
 
-/// What a change has from its lookup; nothing at first.
+/// The results of a change's lookup; initially empty.
 #[derive(Default)]
 pub(super) struct EarlierLookup {
     /// The configuration after the change, unless another change has overtaken it.
@@ -72,9 +72,9 @@ impl Lookups {
         self.0.retain(|lookup| !lookup.origin.is_reload());
     }
 
-    /// Waits until a lookup ends, and removes it. `revision` is that of the present configuration.
-    /// Configurations of other nodes come first, and so do repeated requests, which wait for them.
-    /// Cancel safe.
+    /// Waits for a lookup to finish and removes it. `revision` is the revision of the current
+    /// configuration. Configurations from other nodes take priority, as do repeated requests, which
+    /// wait for them. Cancel safe.
     pub(super) async fn next(
         &mut self,
         revision: Revision,

@@ -93,7 +93,7 @@ enum ChangeOrigin {
     Successor(Arc<FollowedConfig>),
 }
 
-/// How far a change has come that was not refused.
+/// The progress of a change that was not rejected.
 enum ChangeOutcome {
     /// Another node has stored this revision first.
     Behind(Revision),
@@ -105,7 +105,7 @@ enum ChangeOutcome {
     Unchanged,
 }
 
-/// How the next configuration takes effect once it is stored.
+/// The way in which the next configuration takes effect once it is stored.
 #[expect(clippy::large_enum_variant, reason = "a node has one of them")]
 enum PreparedChange {
     /// Only the states of these backends differ, which workers read beside the table. Setting them
@@ -273,7 +273,7 @@ impl Changes {
         let table = tables.prepare(&found.merged, &resolved, epoch)?;
         if let ChangeOrigin::Api(_) = origin {
             // Other backends with a forbidden address are only left out: a symbolic link may have
-            // been replaced since, which is no mistake of this change.
+            // been replaced in the meantime, which is not an error in this change.
             let is_changed =
                 |path: &ObjectPath| next.document.value(path) != self.present.document.value(path);
             let mut refused = tables.planner.newly_refused(&table);
@@ -352,7 +352,7 @@ impl Changes {
         Ok(())
     }
 
-    /// Shows the present configuration to readers, under this epoch.
+    /// Makes the current configuration visible to readers under the given epoch.
     fn announce(&self, epoch: Epoch) {
         self.handle.replace(Snapshot {
             revision: self.revision,

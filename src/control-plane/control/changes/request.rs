@@ -160,7 +160,7 @@ pub struct ChangeConditions {
     pub absent: Vec<ObjectPath>,
     /// Objects that must exist.
     pub present: Vec<ObjectPath>,
-    /// The trial that the change must pass before it holds for all clients.
+    /// The trial that the change must pass before it applies to all clients.
     pub trial: Option<TrialTerms>,
     /// The part of the node that asks for the change, for the log; `None` for the API.
     pub author: Option<&'static str>,
@@ -313,7 +313,7 @@ pub struct Snapshot {
     pub process: Section,
     /// All other settings.
     pub document: Document,
-    /// The file of the store that is in use. `process` may have another one after a reload.
+    /// The store file in use. `process` may specify a different one after a reload.
     pub store_path: Option<PathBuf>,
     /// The objects of the configuration file when it was last read.
     pub file: Document,

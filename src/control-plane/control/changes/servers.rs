@@ -146,7 +146,7 @@ impl Handle {
     ) -> Result<AppliedChange, ChangeError> {
         let op = health_patch(path, passed);
         let judged = if conditions == ChangeConditions::default() {
-            // Before the change, or the former result could be repeated and undo it.
+            // Do this before the change, or the previous result could be repeated and undo it.
             if self.snapshot().document.contains(path) {
                 self.shared_results.report(path, passed);
             }

@@ -1,10 +1,11 @@
 //! The store as `Changes` sees it: commits, revisions of other nodes, and the handover of its file
 //! in an upgrade. The number of a revision is its epoch on every node.
 //!
-//! If this node cannot serve a revision (an address it cannot listen on, a conflict with its own
-//! file), the present table stays, the reason is reported, and the revision is retried. Until it is
-//! served or a newer one arrives, this node refuses changes, because it could not show their
-//! effect. While the store is unavailable changes are refused at once, and the present table stays.
+//! If this node cannot serve a revision (for example, it cannot listen on an address, or the
+//! revision conflicts with its own file), it keeps the current table, reports the reason and
+//! retries. Until that revision is served or a newer one arrives, the node rejects changes, because
+//! it could not show their effect. While the store is unavailable, the node rejects changes
+//! immediately and keeps the current table.
 //!
 //! This node may be behind the store. So before it refuses a change because of the present
 //! configuration, or replies that nothing would differ, it evaluates the change against a revision

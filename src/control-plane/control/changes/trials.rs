@@ -4,9 +4,9 @@
 //! Every node does this with its own requests, and the first result in the store holds. A node that
 //! finds harm reports it at once. The other results wait a little, the least certain one longest.
 //!
-//! When in doubt a trial is reverted: if a node restarts or leaves, or the store is lost. The
-//! clients of a node get the former configuration from that moment on, whether or not the end can
-//! be stored.
+//! When in doubt, a trial is reverted: if a node restarts or leaves, or the store is lost. From
+//! that moment on, a node's clients get the previous configuration, whether or not the end of the
+//! trial can be stored.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -31,7 +31,7 @@ struct State {
     limits: AutoLimits,
     table: Option<Arc<Table>>,
     origin: Instant,
-    /// When the cluster task last drove the controllers.
+    /// The time at which the cluster task last drove the controllers.
     shared_at: Option<Moment>,
 }
 

@@ -78,8 +78,8 @@ impl CheckSharing {
         self.lock().look_around(&there, serves, now);
     }
 
-    /// Lets this process check all backends, because another one gets the findings of the other
-    /// nodes from now on.
+    /// Makes this process check all backends itself, because the findings of the other nodes now go
+    /// to a different process.
     pub(crate) fn check_alone(&self) {
         let now = self.now();
         self.lock().look_around(&[], true, now);

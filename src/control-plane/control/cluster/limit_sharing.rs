@@ -1,5 +1,5 @@
-//! Applies limits that hold for all nodes together, and for all processes of a node: tells the
-//! quotas what this node uses, and sets the part of this process.
+//! Enforces limits that are shared by all nodes and by all processes of a node. Reports this node's
+//! usage to the quotas, and sets the share of this process.
 //!
 //! A table is processed before the workers get it, so that no request to a new backend starts
 //! without its limit.

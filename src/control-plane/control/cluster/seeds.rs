@@ -42,7 +42,7 @@ pub(crate) async fn follow(
         tokio::select! {
             () = sleep(LOOK_UP_EVERY), if names => {
                 let found = look_up(&seeds).await;
-                // No result means that DNS is unavailable: the former addresses stay.
+                // No result means that DNS is unavailable, so keep the previous addresses.
                 given = if found.is_empty() { given } else { found };
             }
             () = changed(&mut met) => {}

@@ -56,8 +56,8 @@ impl ClusterView {
         theirs.is_some_and(|state| state.has_other_certificates(&self.state))
     }
 
-    /// Returns the nodes whose clocks differ from that of this node, and by how many seconds they
-    /// are ahead.
+    /// Returns the nodes whose clocks differ from this node's clock, each with the number of
+    /// seconds that it is ahead.
     pub(crate) fn other_clocks(&self, now: Moment, unix: Duration) -> Vec<(Arc<str>, i64)> {
         let unix = i64::try_from(unix.as_millis()).unwrap_or(i64::MAX);
         let differing = self.there().filter_map(|peer| {
@@ -106,8 +106,8 @@ impl ClusterHandle {
         u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Returns the nodes whose clocks differ from that of this node, and by how many seconds they
-    /// are ahead.
+    /// Returns the nodes whose clocks differ from this node's clock, each with the number of
+    /// seconds that it is ahead.
     pub fn other_clocks(&self) -> Vec<(Arc<str>, i64)> {
         let now = self.origin.elapsed();
         self.roll.borrow().other_clocks(now, unix_time())

@@ -71,7 +71,7 @@ struct Shared {
     /// Shares checks with other nodes; `None` if this node has no cluster.
     observing: Option<CheckSharing>,
     origin: Instant,
-    /// When wrong signatures were last logged.
+    /// The time at which invalid signatures were last logged.
     warned_at: Mutex<Option<Moment>>,
     /// True once another process has the state of the backends, which later changes here do not
     /// reach.
@@ -297,7 +297,7 @@ impl HealthHandle {
             .collect()
     }
 
-    /// Returns why this node should get no clients, if another one serves them better.
+    /// Returns the reason why this node should get no clients, if another node serves them better.
     pub fn not_ready(&self) -> Option<String> {
         self.tracker().not_ready().map(str::to_owned)
     }

@@ -117,7 +117,7 @@ impl StoreState {
             .as_ref()
             .map(|unserved| unserved.revision);
         let judged = served.revision.max(unserved.unwrap_or_default());
-        // All secrets are encrypted anew, with the first key of the cluster.
+        // All secrets are re-encrypted with the first key of the cluster.
         let document = &served.document;
         let nothing = Document::default();
         let records = document.sealed_records_since(&nothing, &self.vault, random_bytes);

@@ -40,7 +40,7 @@ impl CountedBackend {
         self.fed || self.reports
     }
 
-    /// Starts counting at the present totals of `backend`.
+    /// Starts counting from the current totals of `backend`.
     fn new(backend: &Backend, place: (usize, BackendIndex), fed: bool) -> CountedBackend {
         CountedBackend {
             slot: backend.slot,

@@ -62,7 +62,7 @@ impl Notifier {
         self.send(&[NotifyState::MainPid(pid)]);
     }
 
-    /// Sends no more keep-alives: the main process is another one now, and must send its own.
+    /// Stops sending keep-alives. A different process is now the main one and must send its own.
     pub(crate) fn end_watchdog(&mut self) {
         self.watchdog = None;
     }

@@ -75,7 +75,7 @@ impl<'s> KeyCounting<'s> {
         }
     }
 
-    /// Returns the rules that are to be counted.
+    /// Returns the rules that need to be counted.
     fn wanted<'t>(&self, table: &'t Table) -> BTreeMap<ShardRuleId, &'t ShardRule> {
         let now = self.service.keys.now();
         let watched = &mut self.service.keys.state().watched;

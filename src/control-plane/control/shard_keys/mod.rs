@@ -37,7 +37,7 @@ const TICK: Duration = Duration::from_millis(250);
 /// Time for which a rule is counted after an operator has asked about it.
 const WATCH_FOR: Duration = Duration::from_secs(600);
 
-/// Maximum number of rules that are counted only because somebody has asked.
+/// Maximum number of rules that are counted only on request.
 const WATCHED_MAX: usize = 16;
 
 /// Maximum time for which an operator waits for the first reports.
@@ -57,7 +57,7 @@ pub struct ShardKeys {
 struct SharedKeys {
     /// The rules that operators have asked about, each with the end of its counting.
     watched: BTreeMap<ShardRuleId, Moment>,
-    /// The rules that the other nodes are to be asked to count.
+    /// The rules that this node has yet to ask the other nodes to count.
     unsent_watches: Vec<ShardRuleId>,
     unsent_reports: VecDeque<GroupKeyReport>,
     reports: KeyReports,

@@ -26,7 +26,7 @@ use crate::upgrade::HandedState;
 /// than the start timeout of systemd, which is 90 s.
 const FILLED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Interval at which a node that waits for another one reads the store.
+/// Interval at which a node reads the store while it waits for another node.
 const LOAD_EVERY: Duration = Duration::from_millis(500);
 
 /// The configuration that a node starts with.

@@ -77,7 +77,7 @@ pub(crate) struct Supervisor {
 
 /// A shutdown in progress.
 pub(crate) struct ShutdownProgress {
-    /// When the remaining connections are aborted; `None` if they may take any time.
+    /// The time at which the remaining connections are aborted; `None` if there is no deadline.
     deadline: Option<Instant>,
     /// The key that sets the deadline, unless a signal does.
     limit: Option<&'static str>,

@@ -1,6 +1,6 @@
 //! Changes after an upgrade, while the old process still has connections. The new process sends it
 //! each configuration, and the old one serves it like a revision of a shared store. So a change
-//! holds for every connection, and `?wait=node` waits for both processes.
+//! applies to every connection, and `?wait=node` waits for both processes.
 //!
 //! One configuration is on its way at a time, and the next one contains all changes since. Several
 //! old processes form a chain: each sends what it serves to the one before it, and confirms it when
@@ -21,8 +21,8 @@ use crate::upgrade::{FollowedConfig, UpgradeOutbox};
 pub(crate) struct Predecessor {
     outbox: UpgradeOutbox,
     pid: u32,
-    /// The last configuration that it was sent; `None` if it has another one than this process had
-    /// at its start.
+    /// The last configuration sent to it; `None` if its configuration differs from the one that
+    /// this process started with.
     sent: Option<Arc<Snapshot>>,
     /// Until when it must serve that configuration; `None` if it does.
     due: Option<Instant>,

@@ -68,9 +68,9 @@ pub(crate) struct UpgradeState {
 }
 
 struct UpgradeDeadlines {
-    /// When this process stops its health checks, after another one has taken over.
+    /// The time at which this process stops its health checks after a new process has taken over.
     rest_at: Option<Instant>,
-    /// When the packets of HTTP/3 are next steered to this process.
+    /// The next time at which HTTP/3 packets are steered to this process.
     steer_at: Instant,
 }
 
@@ -167,8 +167,8 @@ impl UpgradeState {
         std::mem::take(&mut self.has_passed_drain)
     }
 
-    /// Reports, once, that this process gets no more requests, because another one has taken over
-    /// and idle connections are closed.
+    /// Reports, only once, that this process will get no more requests, because a new process has
+    /// taken over and idle connections are closed.
     pub(super) fn is_at_rest(&mut self, now: Instant) -> bool {
         self.due.rest_at.take_if(|at| now >= *at).is_some()
     }

@@ -1,4 +1,4 @@
-//! Metadata of the present table for the admin interface and the logs: names and counters.
+//! Metadata of the current table for the admin interface and the logs: names and counters.
 //!
 //! It is created with each published table and swapped whole, so readers never wait and never see
 //! half of a change. Objects that left the configuration stay in it while any worker may still use

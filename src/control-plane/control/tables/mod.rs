@@ -132,7 +132,7 @@ impl NodeTables {
             .set_states(&valid.document, &valid.config, backends);
     }
 
-    /// Lets the present table serve a later epoch, which differs only in states of backends.
+    /// Extends the current table to a later epoch that differs only in backend states.
     pub(crate) fn extend_to(&mut self, epoch: Epoch) {
         self.publisher.extend_to(epoch);
         self.count_epoch();

@@ -51,7 +51,7 @@ const REMEMBERED_EPOCHS: usize = 16;
 /// addresses are published only later. Two replaced tables are always permitted, however large.
 const REPLACED_BYTES_MAX: usize = 256 << 20;
 
-/// The reason why no new epoch was published; the present table stays.
+/// The reason why no new epoch was published. The current table stays in use.
 #[derive(Debug)]
 pub(crate) enum PlanError {
     /// Addresses that cannot be listened on.
@@ -127,7 +127,7 @@ impl MachineAddresses {
     }
 }
 
-/// The planner: the present table and the state needed to make the next.
+/// The planner, which holds the current table and the state needed to build the next one.
 pub(crate) struct TablePlanner {
     registry: Registry,
     /// Addresses where weir has listened for operators, backends and nodes since its start.
@@ -135,7 +135,7 @@ pub(crate) struct TablePlanner {
     /// The addresses of the store's members.
     store: watch::Receiver<Vec<SocketAddr>>,
     machine: MachineAddresses,
-    /// The guarded addresses with which the present table was planned.
+    /// The guarded addresses that the current table was planned with.
     guarded: Vec<IpAddr>,
     /// The cluster, if the node is part of one.
     pub(crate) cluster: Option<ClusterHandle>,
@@ -213,13 +213,13 @@ impl TablePlanner {
         sockets.find_map(|(_, fd)| fd.upgrade()?.try_clone().ok())
     }
 
-    /// Returns the metadata of the present table.
+    /// Returns the metadata of the current table.
     #[must_use]
     pub(crate) fn view(&self) -> Arc<ArcSwapOption<TableMetadata>> {
         Arc::clone(&self.view)
     }
 
-    /// Returns the present listeners and the addresses they are bound to.
+    /// Returns the current listeners and the addresses they are bound to.
     #[must_use]
     pub(crate) fn listening(&self) -> Vec<(Arc<str>, Address)> {
         let live = self.registry.listeners().filter(|entry| entry.live);
@@ -236,7 +236,7 @@ impl TablePlanner {
         addresses
     }
 
-    /// Reports whether there is a guarded address that the present table was planned without.
+    /// Reports whether a guarded address has appeared since the current table was planned.
     /// Link-local addresses do not count, because they come and go with containers.
     pub(crate) fn has_new_address(&mut self) -> bool {
         self.machine = MachineAddresses::read();

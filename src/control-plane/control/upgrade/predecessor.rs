@@ -47,7 +47,8 @@ pub enum UpgradeStep {
     Signal(ControlSignal),
     /// The new process has ended before this one.
     SuccessorEnded,
-    /// The takeover has ended. `Ok` tells whether to reload, `Err` why this process must end.
+    /// The takeover has ended. `Ok` holds whether to reload; `Err` holds why this process must
+    /// exit.
     Concluded(Result<bool, String>),
     /// The old process serves the configuration of this epoch.
     PredecessorServes(Epoch),

@@ -52,7 +52,7 @@ pub(super) enum UpgradeMessage {
     Sockets(Vec<SocketId>),
     /// Everything else, as the last message before [`UpgradeMessage::Yours`].
     State(Box<HandedState>),
-    /// What the old process uses of each limit, sent repeatedly after [`UpgradeMessage::Yours`].
+    /// The old process's usage of each limit, sent repeatedly after [`UpgradeMessage::Yours`].
     Uses(BTreeMap<u64, SlotUse>),
     /// The new process is the main one from now on.
     Yours {
@@ -129,7 +129,7 @@ pub struct HandedState {
     /// The changes that the old process has only in memory, because it has no store.
     #[serde(default)]
     pub unsaved: Option<UnsavedChanges>,
-    /// What the new process has found out about the objects of weir 0.9.0; see `legacy`.
+    /// The objects of weir 0.9.0, as far as the new process has recovered them; see `legacy`.
     #[serde(skip)]
     pub recovered: Option<Document>,
 }

@@ -1,9 +1,9 @@
 //! Handovers of shard rules: a change that starts one records which group owned which keys.
 //!
 //! A change starts a handover by setting `handover = "10m"` together with the new placement. The
-//! document then stores a section with this duration, the start and the former placement. So all
-//! nodes that share the document use the former groups as second choice until the same moment, even
-//! after a restart.
+//! document then stores a section with this duration, the start time and the previous placement. So
+//! all nodes that share the document use the previous groups as second choice until the same
+//! moment, even after a restart.
 //!
 //! The two mappings differ only in the keys for which a handover was requested. Every other change
 //! is made in both, or ends the handover if the previous mapping cannot express it. So no other key

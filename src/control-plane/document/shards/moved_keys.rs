@@ -17,7 +17,7 @@ use crate::{Document, Entry, HANDOVER_KEY, ObjectPath, Section};
 const HASH_KEY: &str = "hash";
 const MOVED_KEY: &str = "moved";
 
-/// Reports whether a rule, or the former placement in its handover, is a hash.
+/// Reports whether a rule, or the previous placement in its handover, is a hash.
 pub(crate) fn is_hash(rule: &Section) -> bool {
     rule.get(HASH_KEY).is_some_and(Value::is_object)
 }

@@ -155,7 +155,7 @@ impl ReadRule {
     }
 }
 
-/// Returns the map before a handover, from its differences from the present map.
+/// Reconstructs the map as it was before a handover, given its differences from the current map.
 fn restored(differences: &Value, present: &SharedMap) -> Option<SharedMap> {
     let length = usize::try_from(differences["length"].as_u64()?).ok()?;
     let changed: BTreeMap<usize, &Value> = differences["changed"]

@@ -1,4 +1,4 @@
-//! Tests of documents: reading and writing files, changes, and mistakes reported by object.
+//! Tests of documents: reading and writing files, changes, and errors reported by object.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -259,7 +259,7 @@ fn maintenance_page_may_cover_the_routes_after_it() {
         );
     }
     weir_config::load(&to_toml(&file.process, &covered), "export.toml").unwrap();
-    // Any other route in this place is a mistake, as in a file.
+    // Any other route in this position is an error, as it is in a file.
     let covered = file
         .document
         .apply(&[before(json!({"group": "app"}))])

@@ -1,4 +1,4 @@
-//! A shard key moves only by a change that says so, and has a handover only if one was requested.
+//! A shard key moves only through an explicit change, and has a handover only if one was requested.
 
 use super::*;
 

@@ -1,8 +1,9 @@
 //! A change on trial, as a part of the document.
 //!
 //! The objects of the document stay as they were, and the changed ones are kept beside them. So a
-//! store carries the trial to every node, other changes apply to both versions, and whatever
-//! ignores the trial has the former configuration. The last trial stays recorded with its result.
+//! store carries the trial to every node, other changes apply to both versions, and code that
+//! ignores the trial sees the previous configuration. The last trial stays recorded with its
+//! result.
 
 mod records;
 #[cfg(test)]
@@ -101,7 +102,7 @@ impl Trial {
 }
 
 impl TrialResult {
-    /// Reports whether the change holds for all clients afterwards.
+    /// Reports whether the change applies to all clients afterwards.
     #[must_use]
     pub fn is_kept(self) -> bool {
         matches!(self, TrialResult::Accepted | TrialResult::UnsureKept)
@@ -306,7 +307,8 @@ fn not_for_trial(path: &ObjectPath) -> Option<ObjectError> {
 /// `None` unless a trial is running. `config` must be the one that `document` describes.
 ///
 /// # Errors
-/// Every mistake in the configuration on trial, or else what a trial does not cover.
+/// Returns every error in the configuration on trial, or else the changes that a trial cannot
+/// cover.
 pub fn validate_trial(
     process: &Section,
     document: &Document,

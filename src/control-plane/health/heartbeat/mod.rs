@@ -128,15 +128,15 @@ const ODDS_MIN: u32 = 3;
 /// Number of requests that a backend need not report, because they may still be on their way to it.
 const ON_THE_WAY: u32 = 8;
 
-/// How long a backend counts as silent after another node has reported it silent. The other node
-/// repeats that every second.
+/// Time for which a backend counts as silent after another node has reported it silent. That node
+/// repeats the report every second.
 const SILENCE_LASTS: Duration = Duration::from_secs(5);
 
 /// The last report that was accepted.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct AcceptedHeartbeat {
     pub report: HeartbeatReport,
-    /// When the report arrived.
+    /// The arrival time of the report.
     pub at: Moment,
     pub sender: Option<IpAddr>,
     /// True if the load in the report is ignored, because it contradicts what this node knows.

@@ -24,9 +24,9 @@ impl TrackedTable {
         self.restated.extend(self.http_uses.follow(before, table));
     }
 
-    /// Returns the groups to look into. A table does not contain the reason for maintenance, so
-    /// groups with backends in maintenance are among them. So are those with states that were set
-    /// beside the last table, because the new one may have the former states again.
+    /// Returns the groups to examine. A table does not contain the reason for maintenance, so these
+    /// include groups with backends in maintenance. They also include groups with states that were
+    /// set outside the last table, because the new table may restore the previous states.
     pub(crate) fn changes<'t>(
         &mut self,
         before: Option<&'t Table>,
@@ -86,7 +86,7 @@ impl TrackedTable {
                 has_new_intervals |= group.spread_default_checks(count);
             }
         }
-        // By slot: the backends of the former groups that are not in the new ones so far.
+        // The backends of the previous groups that have not yet appeared in the new ones, by slot.
         let mut left = Vec::new();
         for backend in former.values().flat_map(|group| &group.compiled.backends) {
             left.resize(left.len().max(backend.slot.index() + 1), None);

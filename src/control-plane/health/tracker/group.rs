@@ -196,7 +196,7 @@ impl TrackedGroup {
         let name = &self.compiled.name;
         let is_unavailable = counts.healthy == 0 && !is_panicking;
         let queue = &self.compiled.queue.limits;
-        // At the time 0 no wait has ended yet, so this tells whether all backends refuse.
+        // At time 0 no wait has ended yet, so this checks whether all backends refuse connections.
         let pauses = || {
             queue.requests_max > 0
                 && RestartPhase::of(&self.compiled, 0) == RestartPhase::Restarting

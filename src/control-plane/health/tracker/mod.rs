@@ -423,7 +423,7 @@ impl HealthTracker {
             .map(|backend| backend.configured.clone())
     }
 
-    /// Returns why this node should get no clients, if another one serves them better.
+    /// Returns the reason why this node should get no clients, if another node serves them better.
     #[must_use]
     pub fn not_ready(&self) -> Option<&str> {
         self.readiness.not_ready()

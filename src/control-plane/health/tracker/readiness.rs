@@ -1,9 +1,9 @@
 //! Whether this node can serve: notices when it reaches no backends that other nodes reach, or gets
 //! no heartbeats while others do.
 //!
-//! The status of a backend is the verdict of several nodes. So if only the network of this node is
-//! broken, all backends stay up while all of its requests fail. Its own checks tell it apart from
-//! an application that is down for everybody.
+//! The status of a backend is the verdict of several nodes. So if only this node's network is
+//! broken, all backends stay up while all of its requests fail. The node's own checks distinguish
+//! this case from an application that is down for all nodes.
 //!
 //! **A node is not ready if it is cut off from at least half of the groups that others reach**:
 //! another node then serves its clients better. A single group among many is only logged, because
@@ -40,7 +40,7 @@ const READY_AFTER: Duration = Duration::from_secs(10);
 /// Maximum number of groups that are named in a message.
 const NAMES_MAX: usize = 3;
 
-/// What this node knows about its own ability to serve.
+/// This node's view of its own ability to serve.
 #[derive(Default)]
 pub(crate) struct NodeReadiness {
     judged: Moment,
@@ -61,7 +61,7 @@ pub fn readiness_key() -> u64 {
 }
 
 impl NodeReadiness {
-    /// Returns why this node should get no clients, if another one serves them better.
+    /// Returns the reason why this node should get no clients, if another node serves them better.
     pub(crate) fn not_ready(&self) -> Option<&str> {
         let impaired = self.impaired.as_ref();
         let (why, _) = impaired.filter(|_| self.has_substitute)?;
@@ -158,8 +158,8 @@ impl NodeReadiness {
     }
 }
 
-/// Returns how long a group must be out of reach of this node. When its backends fail for
-/// everybody, the other nodes are late by some fast checks.
+/// Returns how long a group must be unreachable from this node. When its backends fail for all
+/// nodes, the other nodes may lag behind by a few fast checks.
 fn patience(group: &TrackedGroup) -> Duration {
     CUT_OFF_AFTER.max(group.pace.fast * group.pace.fall + group.check().timeout)
 }

@@ -11,7 +11,7 @@ const WINDOW: Duration = Duration::from_secs(10);
 
 const LINES_MAX: u32 = 50;
 
-/// The lines of a group in the present window.
+/// The log lines of a group in the current window.
 #[derive(Clone, Default)]
 pub(crate) struct TransitionLog {
     ends: Cell<Moment>,

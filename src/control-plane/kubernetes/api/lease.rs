@@ -47,8 +47,8 @@ impl LeaseCandidate {
         }
     }
 
-    /// Reports to `events` whenever this node gains or loses the lease. When the node is told to
-    /// end, it gives the lease up, so that the others need not wait until it has expired.
+    /// Reports to `events` whenever this node gains or loses the lease. On shutdown, the node
+    /// releases the lease so that other nodes do not have to wait for it to expire.
     pub(crate) async fn run(mut self, events: mpsc::Sender<ClusterEvent>) {
         let signals = [SignalKind::terminate(), SignalKind::interrupt()].map(signal);
         let [Ok(mut terminate), Ok(mut interrupt)] = signals else {

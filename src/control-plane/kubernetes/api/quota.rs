@@ -81,7 +81,7 @@ impl MemoryQuota {
         ids.iter().for_each(|id| sizes.forget(id));
     }
 
-    /// Reports whether a namespace has so much more than it may that reading on is useless.
+    /// Reports whether a namespace is too far over its quota for further reading to be useful.
     pub(super) fn is_exceeded(&self, namespace: &str) -> bool {
         let sizes = self.lock();
         sizes.of(namespace).dropped > sizes.namespace_bytes_max

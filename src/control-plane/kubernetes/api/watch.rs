@@ -68,7 +68,7 @@ pub(crate) enum ClusterEvent {
 /// number, because it was forgotten meanwhile.
 pub(crate) type NeededResources = BTreeMap<ResourceId, u64>;
 
-/// What all watches share.
+/// The state shared by all watches.
 #[derive(Clone)]
 pub(crate) struct WatchContext {
     pub(crate) server: Arc<ApiServer>,

@@ -362,8 +362,7 @@ impl Translator {
         });
     }
 
-    /// Leaves out whatever has caused these mistakes in `objects`. Returns false if the causes are
-    /// unknown.
+    /// Excludes whatever caused these errors in `objects`. Returns false if the causes are unknown.
     pub(crate) fn reject(&mut self, mistakes: &[ObjectError], objects: &PlannedObjects) -> bool {
         let mut is_narrowed = false;
         let mut owners = BTreeSet::new();

@@ -451,8 +451,8 @@ impl Shared {
         let _ = put.await;
     }
 
-    /// Commits the revision after `known`, or finds out which commit was first. `is_anew` writes a
-    /// new base, so that the former content of the store no longer counts.
+    /// Commits the revision after `known`, or finds out which commit came first. With `is_anew` it
+    /// writes a new base, which supersedes the previous content of the store.
     async fn send(
         &self,
         known: &SeenState,
@@ -546,7 +546,7 @@ impl Shared {
             let change = ChangeRecord::read(&change.value, &self.signing);
             change.is_ok_and(|change| change.token == made.change.token)
         });
-        // After a conflict the caller continues from the present state.
+        // After a conflict the caller continues from the current state.
         let refreshed = self.refresh().await;
         if ours {
             return Ok(made.digest.content.revision);

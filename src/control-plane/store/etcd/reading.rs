@@ -104,7 +104,7 @@ impl From<StoreError> for ReadError {
     }
 }
 
-/// What etcd has about revisions that nodes know.
+/// The data in etcd about the revisions that nodes know.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KnownRevisions {
     /// The hash of the revision that this node knows; `None` if that is too old.

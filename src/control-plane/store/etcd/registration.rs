@@ -204,7 +204,8 @@ fn registered(
     }
 }
 
-/// Returns the kind of value that a node signs, so that its registration holds for no other name.
+/// Returns the kind of value that a node signs, which makes its registration valid for its own name
+/// only.
 fn kind_of(node: &str) -> String {
     format!("node/{node}")
 }

@@ -1,9 +1,10 @@
 //! Signatures of values in etcd, with a key that the nodes of a cluster derive from their key file.
 //!
-//! The head names the store, the revision and the hash of the whole content. So its signature
-//! covers all configuration that a node takes over from etcd. Changes are signed as well, because
-//! only then does a node know how much it has to read before it can compare the hash. A writer of
-//! etcd who does not have the key can remove revisions and show old ones, but not make any.
+//! The head contains the identity of the store, the revision and the hash of the whole content. So
+//! its signature covers all configuration that a node accepts from etcd. Changes are signed as
+//! well, because only then does a node know how much it has to read before it can compare the hash.
+//! Anyone who can write to etcd but lacks the key can remove revisions and replay old ones, but
+//! cannot forge any.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -97,7 +97,7 @@ impl BodyKeyScan {
         }
     }
 
-    /// Continues the present search. `request` is the request as far as it has arrived, which is
+    /// Continues the current search. `request` is the part of the request received so far, which is
     /// counted. Returns whether more of it is needed.
     pub(crate) fn advance(&mut self, request: &[u8]) -> bool {
         self.memory.resize(request.len() as u64);
@@ -139,7 +139,7 @@ impl BodyKeyScan {
         self.memory.resize(0);
     }
 
-    /// Returns the mistake in the framing of the body, if one was found.
+    /// Returns the framing error in the body, if one was found.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
         self.searches.borrow().last()?.refusal
     }

@@ -24,7 +24,7 @@ pub(crate) struct BufferedRequest {
     /// The head as backends get it.
     head: Vec<u8>,
     body: BodyBuffer,
-    /// How the head must announce the body, once that is known.
+    /// The body framing that the head must declare, once it is known.
     framing: Option<BufferedFraming>,
     /// The length of the body at which a backend is chosen in any case.
     limit: u64,

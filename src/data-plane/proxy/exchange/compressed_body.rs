@@ -69,7 +69,7 @@ impl CompressedBody {
         source.transcode_until(input, &mut self.content, find_stop)
     }
 
-    /// Whether so much content waits that reading from the backend must pause.
+    /// Reports whether reading from the backend must pause because too much content is queued.
     pub(super) fn is_full(&self) -> bool {
         self.content.len() > HELD_MAX
     }

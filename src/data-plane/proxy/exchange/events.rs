@@ -49,7 +49,7 @@ pub(crate) enum Event {
         pipelined: bool,
     },
     ClientFailed,
-    /// No byte has moved for as long as the present phase permits.
+    /// No data was transferred within the timeout of the current phase.
     TimedOut(Silence),
     /// The connection of the selected attempt has failed, and its last completion has arrived.
     AttemptFailed(FailedAttempt),
@@ -161,7 +161,7 @@ impl Action {
     }
 }
 
-/// Where the request of a failed attempt is sent again.
+/// The backend on which a request is retried after a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextAttempt {
     /// To another backend than this one.
@@ -433,8 +433,8 @@ impl Exchange {
         self.attempts.hedge_due == due && self.is_awaiting()
     }
 
-    /// Whether the fault of the exchange tells something about the health of its backend. One that
-    /// never sends close_notify is as healthy as others.
+    /// Reports whether the fault of the exchange reflects on the health of its backend. A backend
+    /// that never sends close_notify is as healthy as any other.
     pub(crate) fn blames_backend(&self) -> bool {
         self.outcome.refusal != Some(RefusalCause::Response(RefusalReason::NoCloseNotify))
     }

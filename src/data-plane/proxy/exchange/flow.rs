@@ -21,7 +21,7 @@ use super::{Exchange, Phase};
 use crate::transport::Connections;
 use crate::transport::link::{LinkState, ReadMode};
 
-/// What the connections of an exchange have to do until its next event.
+/// The required behavior of an exchange's connections until its next event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Flow {
     pub(crate) client: ReadMode,
@@ -54,7 +54,7 @@ impl Links {
     }
 }
 
-/// What an event has achieved.
+/// The progress made by an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
     /// Nothing that a timeout waits for.
@@ -81,7 +81,7 @@ pub(crate) enum Deadline {
     Extend,
 }
 
-/// What an exchange waits for.
+/// The kind of timeout that applies to a waiting exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimeoutKind {
     /// More of the request (`timeouts.body`).
@@ -143,7 +143,7 @@ fn client_mode(exchange: &Exchange, links: &Links) -> ReadMode {
 fn upstream_mode(exchange: &Exchange, links: &Links, progress: Progress) -> ReadMode {
     let response = &exchange.response;
     let client = links.client;
-    // What is sent to a client that has left is dropped at once.
+    // Data for a client that has disconnected is dropped immediately.
     let Some(upstream) = links.upstream.filter(|_| !exchange.is_detached()) else {
         return ReadMode::Receive;
     };
@@ -208,7 +208,7 @@ fn deadline(exchange: &Exchange, links: &Links, progress: Progress) -> Deadline 
         (Phase::Awaiting, _) if is_uploading => TimeoutKind::Body,
         (Phase::Awaiting, Progress::AttemptDropped) => TimeoutKind::RestOfAnswer,
         (Phase::Awaiting, _) => TimeoutKind::Answer,
-        // While both bodies are under way, the side that has moved last is expected to go on.
+        // While both bodies are in flight, the side that was active last is expected to continue.
         (Phase::Relaying, Progress::Request) if is_uploading => TimeoutKind::Body,
         (Phase::Relaying, _) if exchange.upstream().is_some() => TimeoutKind::Response,
         (Phase::Relaying | Phase::Done, _) => TimeoutKind::ClientRead,

@@ -13,7 +13,7 @@ const TEXT_BYTES_MAX: usize = 189;
 /// Maximum size of a record buffer that is kept for the next exchange, in bytes.
 const RECORD_BYTES_MAX: usize = 1024;
 
-/// What the journal has noted about a request. Nothing in it affects how the request is served.
+/// The journal's data about a request. Nothing in it affects how the request is served.
 #[derive(Default)]
 pub(crate) struct RequestLog {
     /// The id of the request; 0 if it needs none.

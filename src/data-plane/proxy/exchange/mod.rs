@@ -278,7 +278,7 @@ impl Exchange {
         &mut self.log
     }
 
-    /// Returns the log together with what is to be noted in it.
+    /// Returns the log together with the request information to record in it.
     #[inline]
     pub(super) fn info_and_log_mut(&mut self) -> (&RequestInfo, &mut RequestLog) {
         (&self.info, &mut self.log)
@@ -337,7 +337,7 @@ impl Exchange {
         is_stream && self.upstream().is_some() && !self.is_detached() && !self.is_ending()
     }
 
-    /// Whether the response ends, or has ended, behind the message that was under way.
+    /// Reports whether the response ends, or has ended, after the message that was in flight.
     pub(super) fn is_ending(&self) -> bool {
         self.response.is_ending()
     }
@@ -529,7 +529,7 @@ impl Exchange {
         }
     }
 
-    /// Enters [`Phase::Done`]: nothing more of the response is to come.
+    /// Enters [`Phase::Done`]: no more response data will follow.
     #[inline]
     pub(super) fn response_queued(&mut self) {
         self.phase = Phase::Done;

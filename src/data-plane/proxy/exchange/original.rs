@@ -19,7 +19,7 @@ pub(crate) struct OriginalRequest {
     routed_micros: u64,
     /// The epoch of the last table that has routed the request.
     epoch: Epoch,
-    /// What was found in its body.
+    /// The result of scanning the body for a key.
     pub(crate) scan: Option<Box<BodyKeyScan>>,
 }
 

@@ -22,15 +22,15 @@ pub(crate) struct Outcome {
 /// The times of an exchange in microseconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Times {
-    /// When its first byte arrived.
+    /// The arrival time of the first byte.
     pub(crate) started: u64,
     /// From its first byte to the end of its head.
     pub(crate) head: u64,
     /// Time spent waiting for capacity at a backend.
     pub(crate) queue: u64,
-    /// When the latest part of its body arrived; 0 if all of it came with the head.
+    /// The arrival time of the latest part of the body; 0 if the whole body came with the head.
     pub(crate) uploaded: u64,
-    /// When the head of the response arrived; 0 before.
+    /// The arrival time of the response head; 0 until it has arrived.
     pub(crate) answered: u64,
 }
 

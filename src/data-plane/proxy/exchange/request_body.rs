@@ -22,7 +22,7 @@ const KEY_REPEATED: Refusal = Refusal {
     reason: RefusalReason::ShardKeyRepeated,
 };
 
-/// The body of a request, and what is kept of the request for others than the present attempt.
+/// The body of a request, and the request data kept for uses other than the current attempt.
 pub(crate) struct RequestBody {
     body: Body,
     pub(super) replay: Replay,
@@ -268,8 +268,8 @@ impl RequestBody {
         }
     }
 
-    /// Frees what was kept for another attempt, except for a buffered body: the present attempt may
-    /// not have got all of that yet.
+    /// Frees the data kept for another attempt. A buffered body is not freed, because the current
+    /// attempt may not have received all of it yet.
     #[inline(always)]
     pub(crate) fn release_blocks<D: Driver>(&mut self, conns: &mut Connections<D>) {
         if !unlikely(self.is_buffered()) {

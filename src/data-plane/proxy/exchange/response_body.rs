@@ -27,7 +27,7 @@ pub(crate) struct ResponseBody {
     has_client_check: bool,
 }
 
-/// What happens to the content of a response.
+/// The filter applied to the content of a response.
 pub(crate) enum BodyFilter {
     Unchanged,
     Compress(Box<CompressedBody>),
@@ -92,7 +92,7 @@ impl ResponseBody {
         is_due.then_some(fault)
     }
 
-    /// Ends the body here, and appends to `out` what the client is to get.
+    /// Ends the body here, and appends to `out` the bytes for the client.
     pub(crate) fn end_early(&mut self, out: &mut Vec<u8>) {
         self.body.end_early(out);
     }
@@ -184,8 +184,8 @@ impl ResponseBody {
             .take_verbatim(usize::try_from(count).unwrap_or(usize::MAX));
     }
 
-    /// Decodes `input` and passes its content to the filter. `out` has the head if that came with
-    /// `input`; afterwards it has what the client is to get now.
+    /// Decodes `input` and passes its content to the filter. On entry, `out` contains the head if
+    /// it arrived with `input`. On return, it contains the bytes to send to the client now.
     ///
     /// # Errors
     /// If the body is invalid.
@@ -213,7 +213,7 @@ impl ResponseBody {
         Ok(self.end_if_done(taken == input.len() && !self.body.was_legacy()))
     }
 
-    /// Handles the end of the backend's input, and appends to `out` what the client is to get.
+    /// Handles the end of the backend's input, and appends the bytes for the client to `out`.
     ///
     /// # Errors
     /// If the body is incomplete.

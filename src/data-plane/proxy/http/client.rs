@@ -44,8 +44,8 @@ pub(crate) struct Client {
     pub(crate) is_stream: bool,
     /// True if the last response was sent, and the worker only waits for the client to close.
     pub(crate) lingering: bool,
-    /// When the first bytes of the head in `stash` arrived; `None` if the head arrived in one
-    /// piece. During a TLS handshake, when the client connected.
+    /// The arrival time of the first bytes of the head in `stash`; `None` if the head arrived in
+    /// one piece. During a TLS handshake, this is the time at which the client connected.
     pub(crate) began_micros: Option<NonZeroU64>,
     /// Bytes received and not parsed yet.
     pub(crate) stash: ReadBuffer,
@@ -275,7 +275,7 @@ pub(super) fn note_handshake<D: Driver>(
     }
 }
 
-/// Whether the present request is the last one of a client's connection.
+/// Reports whether the current request is the last one on a client's connection.
 pub(super) fn is_last_request<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool {
     let Some(client) = parts.conns.client(key) else {
         return true;

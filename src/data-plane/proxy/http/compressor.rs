@@ -29,7 +29,7 @@ pub(crate) struct Compressor {
     /// The work of the waiting turns, in bytes.
     backlog: usize,
     encoders: Encoders,
-    /// The bytes of the present turn, as the client gets them.
+    /// The output of the current turn, in the form in which it is sent to the client.
     out: Vec<u8>,
 }
 
@@ -39,7 +39,7 @@ impl Compressor {
         !self.queue.is_empty()
     }
 
-    /// Whether so much content waits that new responses are not compressed.
+    /// Reports whether the backlog is too large to compress new responses.
     pub(crate) fn is_behind(&self) -> bool {
         self.backlog >= COMPRESSION_BACKLOG_BYTES
     }

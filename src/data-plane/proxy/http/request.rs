@@ -1,8 +1,8 @@
 //! Requests on their way to a backend.
 //!
-//! The head for the backend is written anew from the parsed one (`http::write_request`). It is
-//! placed right before the body bytes that came with it, in the block they were received into, so
-//! an ordinary request is one receive and one send without a copy of its body.
+//! The head for the backend is rebuilt from the parsed head (`http::write_request`). It is placed
+//! right before the body bytes that came with it, in the block they were received into, so an
+//! ordinary request is one receive and one send without a copy of its body.
 //!
 //! A PROXY header to a backend names the client of one request, so its connection serves no other
 //! request. It is a part of that request: if the request is sent again, the new connection begins
@@ -150,9 +150,9 @@ fn keep_facts<D: Driver>(
     }
 }
 
-/// Has a backend chosen for a request that was routed, unless its body is to be buffered first.
-/// `arrived` bytes of it are here. Continues with the head for the backend, which is empty for a
-/// buffered request; breaks if weir responds itself.
+/// Starts backend selection for a routed request, unless its body must be buffered first. `arrived`
+/// is the number of its bytes received so far. Continues with the head for the backend, which is
+/// empty for a buffered request; breaks if weir responds itself.
 #[inline(always)]
 pub(super) fn start<D: Driver>(
     parts: &mut Parts<D>,

@@ -6,8 +6,8 @@ use super::reply::Reply;
 use crate::exchange::flow::Progress;
 use crate::transport::read_buffer::ReadBuffer;
 
-/// What is to happen to an exchange after a step. A step never ends its exchange, sets its deadline
-/// or pauses its connections by itself.
+/// The action to take on an exchange after a step. A step never ends its exchange, sets its
+/// deadline or pauses its connections by itself.
 #[must_use]
 pub(crate) enum Step {
     /// The exchange goes on. Its connections are read and timed as its flow says.

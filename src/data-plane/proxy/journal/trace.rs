@@ -2,9 +2,9 @@
 //!
 //! Ids are made from the seed of this process and a counter, mixed by a bijection: they are unique
 //! on a worker, and the next one cannot be guessed from outside. Of the traces that start here, one
-//! in `sample` is recorded. A continued trace is recorded if its `traceparent` says so. But if the
-//! listener has trusted proxies, this holds only for requests from these: of the traces that other
-//! clients want recorded, one in `sample` is, so that no client can have all of its requests
+//! in `sample` is recorded. A continued trace is recorded if its `traceparent` requests it. If the
+//! listener has trusted proxies, this applies only to their requests. Traces that other clients ask
+//! to record are sampled at one in `sample`, so that no client can have all of its requests
 //! recorded.
 
 use weir_base::trace::{TraceContext, mixed};

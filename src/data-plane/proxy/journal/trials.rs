@@ -45,7 +45,7 @@ impl TrialRequests {
         ) else {
             return;
         };
-        // Before the trial was opened, clients on trial got the present site.
+        // Before the trial was opened, clients on trial were served by the current site.
         let is_as_split = cell.is_on_trial() == is_trial_name(site.name());
         if !is_as_split || !trial.is_open() || exchange.is_detached() {
             return;

@@ -83,7 +83,7 @@ impl OpenSocket {
     }
 }
 
-/// How far a drain has come.
+/// The progress of a drain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Draining {
     /// An idle client may be about to send a request, which would fail if its connection were
@@ -349,7 +349,7 @@ impl Listeners {
     }
 
     /// Records that accepting on the socket at `at` has ended, after a cancellation or an error.
-    /// Returns true if the socket is to be closed.
+    /// Returns true if the socket must be closed.
     pub(super) fn accept_ended(
         &mut self,
         at: usize,

@@ -22,7 +22,8 @@ const SILENCE: u64 = 3000 / TICK_MILLIS;
 pub(crate) struct ResourceUsage {
     gauges: Arc<ResourceSampler>,
     sample: ResourceSample,
-    /// When the sample was received; `conns` is how many connections this worker had then.
+    /// The tick at which the sample was received; `conns` is this worker's connection count at that
+    /// time.
     tick: u64,
     conns: Option<usize>,
 }
@@ -37,8 +38,8 @@ impl ResourceUsage {
         }
     }
 
-    /// Returns the present use of resources, for a worker with `conns` connections. If the worker
-    /// is `near` a limit, the value is exact.
+    /// Returns the current resource usage for a worker with `conns` connections. If the worker is
+    /// `near` a limit, the value is exact.
     pub(crate) fn sample(&mut self, tick: u64, conns: usize, near: bool) -> ResourceSample {
         let is_rush = self.conns.is_none_or(|before| conns >= before + RUSH);
         let latest = self.gauges.latest();

@@ -1,12 +1,12 @@
 //! Ends a relay so that both peers see an orderly end and no damaged message.
 //!
-//! The client of a WebSocket gets a close frame behind the message that is under way. What it sends
-//! until it replies still reaches the backend, which then gets a close frame in place of that
+//! A WebSocket client receives a close frame after the message that is in flight. Anything it sends
+//! before it replies still reaches the backend, which then receives a close frame in place of that
 //! reply. Other relays skip these stages. Finally both peers get an end of file, and are read until
 //! they have closed: a socket with unread bytes would be reset, and lose what it has not delivered.
 //!
-//! An end of file would make a transfer that is under way look complete. So a relay without frames
-//! that has carried bulk is watched first, and reset if the bulk goes on.
+//! An end of file would make an unfinished transfer look complete. So a relay without frames that
+//! has carried bulk is watched first, and reset if the bulk goes on.
 //!
 //! Each stage lasts [`END_WAIT`] at most, by the deadline of the connection to the backend.
 
@@ -65,7 +65,7 @@ pub(crate) struct CleanEnd {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EndStage {
-    /// The backend is in the middle of a message, or a bulk transfer may be under way.
+    /// The backend is in the middle of a message, or a bulk transfer may be in progress.
     Message,
     /// The client has been sent a close frame. Further bytes of the backend are dropped.
     Reply,
@@ -96,7 +96,7 @@ pub(super) struct Closer<'r, D> {
     pub(super) upstream: Key,
 }
 
-/// What is to happen to a relay after a step of its [`Closer`].
+/// The action to take on a relay after a step of its [`Closer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(super) enum CloserStep {

@@ -653,8 +653,8 @@ impl Relays {
         ))
     }
 
-    /// Counts bytes that a transfer took from `source`. If the transfer is over, the detection of
-    /// bulk traffic starts anew.
+    /// Counts bytes that a transfer took from `source`. If the transfer is over, bulk traffic
+    /// detection restarts.
     pub(super) fn transferred<D: Driver>(
         &mut self,
         parts: &mut Parts<D>,

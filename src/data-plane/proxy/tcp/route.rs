@@ -92,7 +92,7 @@ pub(crate) struct QueuedRelay {
     name: Option<Box<ConnectionName>>,
 }
 
-/// Where a connection goes.
+/// The destination of a connection.
 enum RelayTarget {
     Group(GroupIndex),
     /// It is reset, for this reason.
@@ -489,7 +489,7 @@ impl Relay {
         self.placement.table.epoch < parts.listeners.epoch()
     }
 
-    /// Begins anew with the latest table, and returns the previous placement; `None` if the
+    /// Starts over with the latest table, and returns the previous placement; `None` if the
     /// listener was removed and has no successor.
     fn switch_table<D>(&mut self, parts: &Parts<D>) -> Option<Placement> {
         let (table, listener) = parts.listeners.current(self.accepted_by)?;
@@ -498,8 +498,8 @@ impl Relay {
         Some(std::mem::replace(&mut self.placement, placement))
     }
 
-    /// Routes the connection by the latest table, if that is newer. `first` is all that its backend
-    /// is to get; its PROXY header is replaced by the one for the new group.
+    /// Routes the connection by the latest table, if that is newer. `first` contains all the bytes
+    /// to send to its backend; its PROXY header is replaced by the one for the new group.
     ///
     /// # Errors
     /// If the latest table does not admit the client.
@@ -515,7 +515,7 @@ impl Relay {
         let header = self.proxy_header(parts).unwrap_or_default();
         let unsent: Vec<&[u8]> = first.segments(0).map(Segment::bytes).collect();
         let unsent = unsent.concat();
-        // Without the address of the client, the header cannot be told from its bytes.
+        // Without the client address, the header cannot be distinguished from the client's data.
         let bytes = unsent.strip_prefix(&*header).ok_or(Fault::ClientAborted)?;
         let previous_listener = self.listener;
         let previous = self.switch_table(parts).ok_or(Fault::NoRoute)?;

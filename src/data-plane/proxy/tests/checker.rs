@@ -248,7 +248,7 @@ pub(crate) fn check_flow<D: Driver>(plane: &DataPlane<D>) {
 }
 
 fn check_exchange<D: Driver>(conns: &Connections<D>, exchange: &Exchange) {
-    /// A deadline is rounded up, and set when a part of the present tick is over.
+    /// A deadline is rounded up, and is set when part of the current tick has already passed.
     const ROUNDING_TICKS: u64 = 2;
     let client = exchange.client();
     let mut links = Links::of(conns, exchange).expect("a client");
@@ -295,7 +295,7 @@ fn is_read_as<D>(
     match (source.reading, expected) {
         // A splice that finds no pipe is given up until more bytes have arrived.
         (ReadMode::Receive, ReadMode::Splice) => true,
-        // The share of a stream shrinks without an event when another one is opened.
+        // A stream's share shrinks without an event when another stream is opened.
         (ReadMode::Receive, ReadMode::Pause) => {
             target.is_some_and(|target| streams::carrier_key(conns, target).is_some())
         }

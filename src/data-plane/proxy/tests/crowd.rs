@@ -16,7 +16,7 @@ use crate::tests::world::{World, load};
 
 pub(super) const SECOND: u64 = 1_000_000;
 
-/// What the clients of a crowd ask for.
+/// The kind of request that the clients of a crowd send.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wish {
     Download,

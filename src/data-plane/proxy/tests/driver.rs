@@ -25,7 +25,7 @@ use crate::tests::{udp, work};
 
 /// Maximum number of buffers that a worker may hold for each socket: bytes for a slow reader, bytes
 /// that arrive before reading pauses, and a copy for a retry, all of them in half-filled buffers.
-/// Those that it counts as memory of buffered bodies come on top.
+/// Buffers that it counts as memory for buffered bodies are not included.
 const BUFFERS_MAX: usize = 24;
 
 /// Maximum number of sleeps in a row that may end without a completion. One more is permitted for

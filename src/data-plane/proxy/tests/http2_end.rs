@@ -6,7 +6,7 @@ use weir_http::h2::{Connection, Http2Settings, Room, StreamEvent, StreamId};
 use crate::tests::network::{End, Link, LinkId, Network, Notice};
 use crate::tests::rule::Fate;
 
-/// How the backends of a network speak HTTP/2.
+/// The HTTP/2 behavior of the backends in a network.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Http2Backends {
     pub(super) settings: Http2Settings,

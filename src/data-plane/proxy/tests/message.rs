@@ -1,5 +1,5 @@
 //! HTTP/1.1 messages as the simulated clients and backends read them. This reader shares no code
-//! with weir's, so that both cannot make the same mistake.
+//! with weir's, so that the two cannot share a bug.
 
 use std::collections::VecDeque;
 
@@ -55,10 +55,10 @@ impl Message {
     }
 }
 
-/// The way the end of the present body is found.
+/// The way in which the end of the current body is determined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Framing {
-    /// Bytes left of the present chunk.
+    /// Bytes remaining in the current chunk.
     Chunked(usize),
     /// Bytes left.
     Sized(usize),

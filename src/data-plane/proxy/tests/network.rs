@@ -65,7 +65,7 @@ pub(super) struct Lane {
     pub(super) flying: Vec<u8>,
     /// Bytes arrived that have not been read.
     pub(super) arrived: Vec<u8>,
-    /// When bytes last arrived.
+    /// The time at which bytes last arrived.
     pub(super) arrived_micros: u64,
     /// True if the sender sends nothing more.
     pub(super) finished: bool,
@@ -189,7 +189,7 @@ pub(super) struct Network {
     pub(super) pipes: Vec<Vec<u8>>,
     pub(super) udp: UdpNetwork,
     pub(super) inboxes: Vec<Inbox>,
-    /// The worker that started the present operation, or gets its completion.
+    /// The worker that started the current operation, or receives its completion.
     pub(super) current: usize,
     /// Set if clients speak TLS.
     pub(super) secure_clients: Option<SecureClients>,
@@ -555,7 +555,7 @@ impl Network {
                 self.progress(id);
             }
             End::Peer if link.peer_open => {
-                // What had arrived can still be read.
+                // Data that has already arrived can still be read.
                 link.peer_reads = true;
                 self.deliver(id);
                 self.links[id].peer_open = false;

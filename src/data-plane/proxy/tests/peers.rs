@@ -200,14 +200,14 @@ pub(super) struct Backend {
     pub(super) most: [usize; 2],
 }
 
-/// When a backend responds.
+/// The point at which a backend responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Service {
-    /// When the head of a request has arrived.
+    /// As soon as the head of a request has arrived.
     Early,
     /// As soon as a connection begins. It carries plain bytes and not HTTP.
     Plain,
-    /// When a request is complete.
+    /// Once the request is complete.
     Whole,
 }
 

@@ -86,7 +86,7 @@ impl Rule {
     }
 }
 
-/// What happens to a connection.
+/// The simulated outcome of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
     Fine,

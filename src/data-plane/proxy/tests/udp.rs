@@ -33,7 +33,7 @@ pub(super) trait UdpPeer {
     fn timeout(&mut self) -> Option<Instant>;
 }
 
-/// What the network does to datagrams in both directions.
+/// The network's effect on datagrams in both directions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct UdpRule {
     /// Time for one way, and how much longer it may take, in microseconds.

@@ -216,7 +216,7 @@ impl World {
             self.has_stopped = !self.workers[0].tick();
             self.receive();
         }
-        // What a stopped worker has sent still arrives.
+        // Data sent by a worker before it stopped still arrives.
         while self.has_stopped && self.network().step(until) {}
     }
 

@@ -603,7 +603,7 @@ pub(super) fn watch<D: Driver>(conns: &mut Connections<D>, key: Key) {
 }
 
 /// Asks a client to send no more requests on this connection, or sends no more to a backend. The
-/// connection ends after the present requests. `key` is the carrier or one of its streams.
+/// connection closes after the requests in flight. `key` is the carrier or one of its streams.
 pub(crate) fn leave<D: Driver>(conns: &mut Connections<D>, key: Key) {
     let key = match conns.conns.find(key).map(|conn| &conn.transport) {
         Some(Transport::Stream(stream)) => stream.carrier,

@@ -15,7 +15,7 @@ const MEASURED_FIRST: u64 = 3 * MEASURED_EVERY;
 /// iterations that receive a request and those that receive its response may alternate.
 const MEASURED_EVERY: u64 = 31;
 
-/// The time of the present iteration.
+/// The time of the current iteration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LoopTime {
     /// Ticks since the worker started.
@@ -73,12 +73,12 @@ impl Clock {
         self.now.tick = self.now.micros / (TICK_MILLIS * 1000);
     }
 
-    /// Returns the time of the present iteration.
+    /// Returns the time of the current iteration.
     pub(crate) fn instant(&self) -> Instant {
         self.started + Duration::from_micros(self.now.micros)
     }
 
-    /// Returns the duration of the present iteration so far, if it is measured.
+    /// Returns the time elapsed in the current iteration, if it is measured.
     #[inline]
     pub(crate) fn duration(&self, calls: &impl SystemCalls) -> Option<IterationSample> {
         let is_first = self.iterations <= MEASURED_FIRST;

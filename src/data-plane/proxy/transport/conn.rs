@@ -25,7 +25,7 @@ pub(super) const ALL: u8 = u8::MAX;
 /// multishot receive would have copied it.
 pub(super) const WATCHED: u8 = 8;
 
-/// What a send or a receive that has ended was about.
+/// The classification of a completed send or receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OperationEnd {
     /// The connection was closed before; received bytes are ignored.
@@ -135,7 +135,7 @@ pub(super) struct Conn {
     pub(super) timer: ConnTimer,
     /// A transfer of its bytes to another connection by splice.
     pub(super) splice: Option<Box<Splice>>,
-    /// When its socket or its carrier last took bytes to send.
+    /// The time at which its socket or carrier last accepted bytes to send.
     pub(super) sent_at: ShortTick,
     /// Operations pending in the kernel.
     pub(super) ops: PendingOps,
@@ -224,8 +224,9 @@ impl Conn {
         self.out.is_empty() && !self.ops.sending
     }
 
-    /// Whether another request can be sent after the present one. It cannot while a spliced body
-    /// waits until the socket takes more: the rest of the present request is still in the pipe.
+    /// Reports whether another request can be sent after the current one. This is not possible
+    /// while a spliced body is waiting for the socket to accept more data, because the rest of the
+    /// current request is still in the pipe.
     pub(super) fn is_reusable(&self) -> bool {
         let can_send = self.is_flushed() && !self.ops.polling_out;
         can_send && !self.ended && self.sending_half != SendingHalf::Ended

@@ -1,8 +1,8 @@
 //! Puts off closing the sockets of peers that have left, while a crowd is leaving.
 //!
 //! Completions are handled in order, so a request that arrives behind the ends of 20,000
-//! connections waits for all of them. Most of that time goes into closing the sockets, and nobody
-//! waits for that.
+//! connections waits for all of them. Most of that time goes into closing the sockets, which is not
+//! urgent.
 //!
 //! A crowd is recognized by more departures than arrivals, which needs no clock. Each new socket
 //! closes one that waits, so the worker never holds more descriptors than it did before.

@@ -8,7 +8,7 @@ use super::Connections;
 use super::conn::Transport;
 use super::transfer::Splice;
 
-/// How the bytes that arrive on a connection are taken.
+/// The method used to read incoming bytes from a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadMode {
     /// They stay in the kernel, or in the window of the stream.
@@ -18,7 +18,7 @@ pub(crate) enum ReadMode {
     Splice,
 }
 
-/// How a connection is being read, and how far it is behind with sending.
+/// The read mode and the send backlog of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkState {
     pub(crate) reading: ReadMode,
@@ -30,7 +30,7 @@ pub(crate) struct LinkState {
     pub(crate) pipelined_bytes: usize,
     /// True if everything queued for it has been sent.
     pub(crate) is_flushed: bool,
-    /// True if so many bytes wait for it that their source must pause.
+    /// True if its send backlog is large enough that the source must pause.
     pub(crate) is_congested: bool,
     /// True if its queue ends with a buffered response.
     pub(crate) has_backlog: bool,

@@ -338,7 +338,7 @@ impl<D: Driver> Connections<D> {
         self.send_reporting(key, segment, Completion::Deferred);
     }
 
-    /// Queues a message whose `head` was written anew and whose body begins with `body`.
+    /// Queues a message whose `head` was rebuilt and whose body begins with `body`.
     #[inline(always)]
     pub(super) fn send_message(&mut self, key: Key, head: &[u8], mut body: Segment) {
         if !body.prepend(head) {
@@ -558,7 +558,8 @@ impl<D: Driver> Connections<D> {
             .filter(|tick| *tick != NEVER)
     }
 
-    /// Whether so many bytes wait for `key` that reading from its source must pause.
+    /// Reports whether the send backlog of `key` is large enough that reading from its source must
+    /// pause.
     pub(super) fn is_congested(&self, key: Key) -> bool {
         let conn = self.conns.at(key);
         conn.is_some_and(|conn| self.holds_too_much(conn))

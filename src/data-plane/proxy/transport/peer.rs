@@ -14,8 +14,8 @@ use super::conn::Transport;
 use super::role::Role;
 use super::{Connections, tls};
 
-/// What is known about the other end of a connection. Of most clients that is only the address,
-/// which takes as little memory as possible.
+/// Information about the other end of a connection. For most clients this is only the address,
+/// which is stored as compactly as possible.
 #[derive(Default)]
 pub(crate) enum Peer {
     #[default]

@@ -1,4 +1,4 @@
-//! What a connection to a backend holds for its pool, with HTTP/1.1 as well as with HTTP/2.
+//! The pool-related state of a backend connection, for both HTTP/1.1 and HTTP/2.
 
 use std::num::NonZeroU16;
 

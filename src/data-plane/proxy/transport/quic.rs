@@ -229,7 +229,7 @@ pub(super) fn stream_closed<D: Driver>(conns: &mut Connections<D>, carrier_key: 
     carrier.streams.retain(|stream| stream.0 != number);
     let socket = carrier.socket;
     let connection = carrier.connection;
-    // After a panic, the key of an ended connection may name another one.
+    // After a panic, the key of a closed connection may refer to a different connection.
     if carrier.phase != CarrierPhase::Ended {
         with_endpoint(conns, socket, |endpoint| {
             endpoint.close_stream(connection, number)

@@ -46,7 +46,7 @@ pub(crate) struct QuicSockets {
     pub(super) text: Vec<u8>,
 }
 
-/// What a socket is still used for.
+/// The service that a socket still provides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SocketService {
     Accepting,

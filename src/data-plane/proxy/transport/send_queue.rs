@@ -18,7 +18,7 @@ pub(crate) struct SendQueue(Option<Box<Waiting>>);
 struct Waiting {
     segments: VecDeque<Segment>,
     bytes: usize,
-    /// What follows the segments, for a client whose response is buffered.
+    /// The data that follows the segments, for a client whose response is buffered.
     backlog: Option<Box<BodyBuffer>>,
 }
 

@@ -39,7 +39,7 @@ pub(crate) const NOT_HTTP2: Errno = Errno::PROTONOSUPPORT;
 /// these streams share.
 const REST_MAX: usize = BUFFER_BYTES / 4;
 
-/// What is being sent on a stream.
+/// The data being sent on a stream.
 pub(super) enum Sending {
     /// A segment, and how many of its bytes are already in frames.
     Segment(Segment, usize),
@@ -341,7 +341,7 @@ pub(super) fn send<D: Driver>(conns: &mut Connections<D>, key: Key, segment: Seg
     }
 }
 
-/// Reports that the present segment of a stream was sent.
+/// Reports that the current segment of a stream was sent.
 pub(super) fn sent<D>(conns: &mut Connections<D>, key: Key) {
     conns.streams.events.push_back((key, Pending::Sent));
 }

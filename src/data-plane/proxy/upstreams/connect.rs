@@ -33,7 +33,7 @@ pub(crate) struct Upstream {
     pub(super) generation: Option<PoolGeneration>,
     /// True if it served a request before this one.
     pub(crate) reused: bool,
-    /// True if the kernel has taken nothing of the present request yet.
+    /// True if the kernel has not yet accepted any bytes of the current request.
     pub(crate) untouched: bool,
     /// True if the backend keeps it open after this response.
     pub(crate) keeps_alive: bool,

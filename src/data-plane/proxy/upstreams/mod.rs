@@ -78,12 +78,13 @@ pub(super) struct Upstreams {
     groups: Vec<LocalGroup>,
     /// Indexed by backend slot.
     pools: Vec<Pool>,
-    /// The backends of the present table to which connections are limited.
+    /// The backends in the current table that have a connection limit.
     limited: Vec<(GroupIndex, BackendIndex)>,
     private: PrivateConnections,
     /// Idle connections that other workers gave away.
     shared: Arc<SharedPool>,
-    /// How many times workers had asked for idle connections when this one last gave some away.
+    /// The number of times workers had asked for idle connections when this one last gave some
+    /// away.
     requests_answered: usize,
     /// Changes of health that the control thread must learn of.
     reports: Vec<HealthReport>,

@@ -40,7 +40,7 @@ pub(super) struct Pool {
     generation: PoolGeneration,
     /// The number of HTTP/2 streams that the backend last permitted on a connection.
     pub(super) streams_permitted: Option<u32>,
-    /// Whether the backend is in the present table.
+    /// Whether the backend is in the current table.
     pub(super) is_used: bool,
 }
 

@@ -3,7 +3,7 @@
 //! A request or a relayed connection is routed and retried by the table it began with. A download
 //! or a session may last for days, though, and discovery may replace the table every second, so the
 //! memory of a node would grow for as long as they last. Once no other backend can be needed, the
-//! connection uses the present table instead, provided that this has the same backend. Its log
+//! connection uses the current table instead, provided that it contains the same backend. Its log
 //! record still has the epoch by which it was routed. An upload that is being buffered has no
 //! backend yet, and is routed again instead.
 
@@ -179,7 +179,7 @@ impl<'t> Present<'t> {
         }
     }
 
-    /// Returns the present position of a group that was at `former`.
+    /// Returns the current position of a group that was at `former`.
     fn position(&mut self, slot: GroupSlot, former: GroupIndex) -> Option<GroupIndex> {
         let groups = &self.table.groups;
         if groups
@@ -227,7 +227,7 @@ impl<'t> Present<'t> {
                     return false;
                 };
                 if attempt.upstream.is_some() {
-                    // The request is counted anew, because the backend may now belong to other
+                    // The request is counted again, because the backend may now belong to other
                     // subsets of the group.
                     before.leave(attempt.backend, self.worker);
                     self.table.group(index).enter(backend, self.worker);

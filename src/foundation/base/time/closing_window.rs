@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// A period in microseconds, on the clock of whoever creates it.
+/// A period in microseconds, measured on its creator's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClosingWindow {
     start: u64,

@@ -18,8 +18,8 @@ const FAR: u64 = 1000 / TICK_MILLIS;
 /// Coalesced deadlines fire at multiples of this many ticks.
 const GATHERED: u64 = 10;
 
-/// Converts a duration to ticks, rounded up. One tick is added, because part of the present tick is
-/// over.
+/// Converts a duration to ticks, rounding up. One tick is added because part of the current tick
+/// has already elapsed.
 #[must_use]
 pub fn ticks(duration: Duration) -> u64 {
     let rest = duration.subsec_nanos().div_ceil(TICK_NANOS);

@@ -54,9 +54,9 @@ impl AsRawFd for Descriptor {
 pub(super) struct Socket {
     fd: Descriptor,
     pub(super) key: Key,
-    /// The number of receives in the present iteration.
+    /// The number of receives in the current iteration.
     pub(super) share: IterationShare,
-    /// The number of sends in the present iteration.
+    /// The number of sends in the current iteration.
     pub(super) sends: IterationShare,
     receiving: Option<Receive>,
     sending: Option<PendingSend>,

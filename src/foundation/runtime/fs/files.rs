@@ -67,9 +67,9 @@ pub fn write_note(path: &Path, text: Option<String>) -> io::Result<()> {
     })?
 }
 
-/// Replaces the content of a file that holds secrets and that only its owner can read. Creates the
-/// directory if it is missing. After a crash the file has either the former content or the new
-/// one. Blocks for a bounded time.
+/// Replaces the contents of a file that holds secrets and that only its owner can read. Creates the
+/// directory if it is missing. After a crash, the file has either the previous or the new contents.
+/// Blocks for a bounded time.
 ///
 /// # Errors
 ///
@@ -98,8 +98,8 @@ pub fn replace_secret(path: &Path, text: String) -> io::Result<()> {
 /// FIFO that a process is reading.
 ///
 /// # Errors
-/// When it cannot be opened, has another type, or may have been placed there by another user, who
-/// could then read it.
+/// Fails if the log cannot be opened, has a different file type, or may have been placed there by
+/// another user, who could then read it.
 pub fn open_log(path: &Path) -> io::Result<File> {
     let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE;
     let (file, folder) = open(path, flags, Mode::from_raw_mode(0o640))?;
@@ -153,7 +153,7 @@ pub fn is_exposed(path: &Path) -> bool {
 pub fn read_now(path: &Path, bytes_max: usize) -> io::Result<String> {
     let (file, _) = open_regular(path, OFlags::RDONLY)?;
     let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
-    // With this room, one call reads the whole file and another one finds its end.
+    // With this capacity, one call reads the whole file and a second one detects its end.
     let mut text = String::with_capacity(length.min(bytes_max) + 1);
     file.take(bytes_max as u64 + 1).read_to_string(&mut text)?;
     if text.len() > bytes_max {

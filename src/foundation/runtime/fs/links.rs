@@ -54,11 +54,11 @@ fn locate_from_here(path: &Path, is_last: bool) -> Result<OwnedFd, Errno> {
     locate_from(here, path, is_last, &mut way)
 }
 
-/// What is known of the directories on the way to a file.
+/// Information about the directories on the path to a file.
 struct Way {
     links_left: usize,
-    /// True once the path has led through a directory of another user, who could lead it on to a
-    /// link of root, such as those in `/proc`.
+    /// True once the path has passed through a directory of another user, who could redirect it to
+    /// a link owned by root, such as those in `/proc`.
     is_foreign: bool,
 }
 

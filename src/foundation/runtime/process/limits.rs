@@ -39,7 +39,7 @@ const TABLE_ENTRIES_MAX: u64 = 1 << 22;
 pub struct ResourceLimit {
     /// The limit in force.
     pub soft: Option<u64>,
-    /// How far `soft` may be raised without privilege.
+    /// The maximum to which `soft` may be raised without privileges.
     pub hard: Option<u64>,
 }
 

@@ -20,7 +20,7 @@ const WINDOW_TURNS: u32 = 4096;
 pub(super) struct Posting {
     most: u16,
     target: u16,
-    /// Largest number of blocks taken in one iteration of the present window.
+    /// Largest number of blocks taken in one iteration of the current window.
     peak: u16,
     turns: u32,
 }

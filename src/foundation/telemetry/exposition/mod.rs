@@ -110,7 +110,7 @@ pub struct GroupFacts {
     pub ejections: Vec<(&'static str, u64)>,
     /// State of the circuit breaker: 0 closed, 1 half-open, 2 open.
     pub breaker: u8,
-    /// How often each limit was reached, by its name.
+    /// The number of times that each limit was reached, by name.
     pub overflows: Vec<(&'static str, u64)>,
     /// Present use of each limit, by its name.
     pub in_use: Vec<(&'static str, u64)>,
@@ -158,7 +158,7 @@ pub struct MetricsSnapshot<'a> {
     pub listeners: Vec<ListenerFacts<'a>>,
     /// Routes that have counters.
     pub routes: Vec<RouteFacts<'a>>,
-    /// Groups of the present table.
+    /// The groups in the current table.
     pub groups: Vec<GroupFacts>,
     /// Backends that have counters.
     pub backends: Vec<BackendFacts<'a>>,

@@ -87,7 +87,7 @@ impl TopCounts {
         self.0[TopKind::Limited as usize].count(&key, one);
     }
 
-    /// Returns the counts and begins anew, with another seed.
+    /// Returns the counts and starts over with a new seed.
     pub fn take(&mut self, seed: u64) -> TakenCounts {
         TakenCounts(self.0.each_mut().map(|sketch| sketch.take(seed)))
     }

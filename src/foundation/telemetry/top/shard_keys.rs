@@ -70,7 +70,7 @@ pub struct RuleSummary {
     groups: BTreeMap<u32, RequestSums>,
 }
 
-/// What a worker has counted, by rule.
+/// The counts of one worker, by rule.
 #[derive(Default)]
 pub struct TakenKeys {
     /// The requests and connections that have ended since the counts were last taken.

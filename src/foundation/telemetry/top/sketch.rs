@@ -145,7 +145,7 @@ impl Sketch {
         }
     }
 
-    /// Returns the contents and begins anew, with another seed.
+    /// Returns the contents and starts over with a new seed.
     pub fn take(&mut self, seed: u64) -> SketchSummary {
         let taken = self.summary.clone();
         self.summary.entries.clear();

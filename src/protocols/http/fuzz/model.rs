@@ -108,7 +108,7 @@ fn field(line: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     field_line(&[&line[..colon], b": ", value].concat())
 }
 
-/// Returns the target to forward and the authority it names.
+/// Returns the target to forward and the authority it specifies.
 fn read_target(method: &[u8], target: &[u8]) -> Option<(Vec<u8>, Option<Vec<u8>>)> {
     let text = std::str::from_utf8(target).ok()?;
     if text.is_empty() || !text.bytes().all(|b| (0x21..0x7f).contains(&b) && b != b'#') {

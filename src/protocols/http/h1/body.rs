@@ -258,7 +258,8 @@ impl Body {
     }
 
     /// Does the same as [`Body::transcode`], but shows each piece of content to `find_stop` first.
-    /// If that returns a number, only so many bytes of the piece are read, and nothing after them.
+    /// If that returns a number, only that many bytes of the piece are read, and nothing after
+    /// them.
     pub fn transcode_until(
         &mut self,
         input: &[u8],

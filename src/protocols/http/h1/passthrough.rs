@@ -1,8 +1,8 @@
 //! Finds the parts of a head that are already in canonical form, so that they can be copied instead
-//! of written anew.
+//! of serialized again.
 //!
 //! A tidy head (`Census::is_tidy`) has only lines of the form `name: value`, so copying any run of
-//! its lines yields the same bytes as writing each of them anew.
+//! its lines yields the same bytes as serializing each line again.
 
 use httparse::Header;
 
@@ -45,7 +45,7 @@ pub(crate) fn has_status_line_as_written(head: &ResponseHead<'_, '_>) -> bool {
 
 /// Returns the position of Content-Length if its line can be copied: the head is tidy and has only
 /// one such field, whose value is in canonical form. A list of equal numbers, or leading zeros, are
-/// valid but must be written anew.
+/// valid but must be rewritten.
 #[inline(always)]
 pub(crate) fn length_as_written(fields: &[Header<'_>], census: &Census) -> Option<usize> {
     let lengths = census.of(FieldKind::ContentLength);

@@ -332,7 +332,7 @@ fn understand<'s, 'b>(
     })
 }
 
-/// Returns the fields that are generated anew or not sent at all.
+/// Returns the fields that are regenerated or not sent at all.
 #[inline(always)]
 fn always_dropped(census: &Census, framing: Framing) -> FieldSet {
     let dropped = census.any(&[

@@ -151,7 +151,7 @@ impl AbuseBudget {
     }
 
     /// Charges for a DATA frame with hardly any content, if many arrive at the same time. Each
-    /// frame with more content pays for another one ([`AbuseBudget::data_received`]).
+    /// frame with more content offsets one such frame ([`AbuseBudget::data_received`]).
     #[cold]
     pub(crate) fn charge_tiny(&mut self, now_micros: u64) -> Result<(), ErrorCode> {
         if now_micros != self.tiny_micros {

@@ -84,7 +84,7 @@ pub struct Connection {
     pub(super) send_window: SendWindow,
     pub(super) receive_window: ReceiveWindow,
     pub(super) growth: WindowGrowth,
-    /// When our first frames were sent.
+    /// The time at which our first frames were sent.
     pub(super) greeted_micros: u64,
     /// The time until the peer has acknowledged them, which is a round trip or a little more;
     /// `u64::MAX` before.

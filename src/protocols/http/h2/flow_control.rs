@@ -103,7 +103,7 @@ impl ReceiveWindow {
         self.passed_on += bytes;
     }
 
-    /// Makes the window smaller: it does not open again for so many bytes that were forwarded.
+    /// Shrinks the window by not reopening it for the given number of forwarded bytes.
     pub(super) fn shrink(&mut self, bytes: u32) {
         self.size -= bytes;
     }
@@ -184,7 +184,7 @@ impl WindowPool {
     }
 }
 
-/// What a connection has taken from a pool, and returns when dropped.
+/// The window capacity that a connection has borrowed from a pool. It is returned on drop.
 #[derive(Debug, Default)]
 pub struct WindowGrowth {
     pool: Option<WindowPool>,
@@ -247,7 +247,7 @@ impl WindowGrowth {
         self.surplus += bytes;
     }
 
-    /// Returns by how much the window of the connection shrinks now that `forwarded` bytes were
+    /// Returns the amount by which the connection window shrinks now that `forwarded` bytes were
     /// forwarded.
     #[inline]
     pub fn reclaim(&mut self, forwarded: u32) -> u32 {

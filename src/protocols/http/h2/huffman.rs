@@ -100,7 +100,7 @@ pub(crate) fn decode(text: &[u8], out: &mut Vec<u8>) -> Result<(), Invalid> {
         bits <<= length;
         count -= u32::from(length);
     }
-    // What is left must be the beginning of the end-of-string symbol, which is all ones.
+    // The remaining bits must be a prefix of the end-of-string symbol, which is all ones.
     let is_padding = count < 8 && bits.leading_ones() >= count;
     if is_padding { Ok(()) } else { Err(Invalid) }
 }

@@ -28,7 +28,7 @@ pub(super) struct Stream {
     /// Bytes by which the window has grown.
     pub(super) grown: u32,
     pub(super) pace: ForwardingRate,
-    /// When a client has opened the stream.
+    /// The time at which the client opened the stream.
     pub(super) opened_micros: u64,
     /// Received bytes that have not been forwarded yet.
     pub(super) unread: u32,
@@ -134,7 +134,7 @@ impl Streams {
     }
 }
 
-/// How a stream was closed, as far as that matters for frames that still arrive for it.
+/// The way in which a stream was closed, as far as it affects frames that still arrive for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Closed {
     /// We have reset it, which the peer may not know yet.

@@ -74,7 +74,7 @@ fn request(fields: &[Vec<u8>]) -> Result<String, RefusalReason> {
             Ok(String::from_utf8(text).unwrap())
         }
         Some(refusal) => {
-            // The client is told as well that its request violates the protocol.
+            // The client is also notified that its request violates the protocol.
             assert_eq!(last.0.kind, FrameKind::ResetStream);
             assert_eq!(last.1, [0, 0, 0, ErrorCode::Protocol as u8]);
             assert_eq!(refusal.status, 400);

@@ -120,8 +120,8 @@ pub(crate) struct HeadWriter<'r> {
     /// Maximum length of the head in bytes. A longer head is cut there, and the parser rejects it.
     bytes_max: usize,
     pseudo: PseudoFields,
-    /// Where the head begins in `text`: after the values of the pseudo fields. `None` before the
-    /// first ordinary field.
+    /// The offset of the head in `text`, which follows the values of the pseudo fields. `None`
+    /// before the first ordinary field.
     start: Option<usize>,
     length: Option<u64>,
     is_full: bool,
@@ -402,7 +402,7 @@ impl<'r> HeadWriter<'r> {
     }
 
     /// Ends the head of a malformed request so that the parser rejects it, for a reason that
-    /// describes the mistake.
+    /// describes the error.
     #[cold]
     fn reject(&mut self, malformed: Malformed, is_end: bool) -> TranslatedHead {
         match malformed {
@@ -424,7 +424,7 @@ impl<'r> HeadWriter<'r> {
         }
     }
 
-    /// Begins the head anew with the start of an invalid first line.
+    /// Restarts the head with the beginning of an invalid first line.
     fn begin_invalid(&mut self, line: &[u8]) {
         self.start = Some(self.text.len());
         self.text.extend_from_slice(line);

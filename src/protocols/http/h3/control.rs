@@ -34,7 +34,7 @@ enum StreamContent {
 #[derive(Debug, Default)]
 struct ControlReader {
     frames: FrameSplitter,
-    /// The kind of the present frame; `None` before the first one.
+    /// The kind of the current frame; `None` before the first one.
     kind: Option<u64>,
     payload: Vec<u8>,
     max_push_id: u64,

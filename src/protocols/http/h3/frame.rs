@@ -34,7 +34,7 @@ pub enum Http3Code {
     DecoderStreamError = 0x202,
 }
 
-/// A mistake of the client, and what it ends.
+/// A client error that ends either the connection or a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Http3Error {
     Connection(Http3Code),
@@ -91,7 +91,7 @@ pub(super) struct FrameSplitter {
     integer: VarintReader,
     /// The kind of a frame whose length is still to come.
     kind: Option<u64>,
-    /// Bytes of the present payload that are still to come.
+    /// The number of bytes remaining in the current payload.
     left: u64,
 }
 

@@ -19,7 +19,7 @@ const TINY_BYTES: u64 = 5;
 
 const MALFORMED: Http3Error = Http3Error::Stream(Http3Code::MessageError);
 
-/// What a [`RequestReader`] uses besides its own state.
+/// The context that a [`RequestReader`] uses in addition to its own state.
 pub struct RequestContext<'c> {
     pub session: &'c mut Http3Session,
     pub room: &'c mut Room,
@@ -46,7 +46,7 @@ enum RequestPart {
 #[derive(Debug, Default)]
 pub struct RequestReader {
     frames: FrameSplitter,
-    /// The kind of the present frame.
+    /// The kind of the current frame.
     kind: u64,
     part: RequestPart,
     /// The encoded head or trailers, up to the limit for heads.

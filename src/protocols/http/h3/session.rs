@@ -71,7 +71,7 @@ impl Http3Session {
         charged.map_err(|_| Http3Code::ExcessiveLoad)
     }
 
-    /// Charges for a mistake of the client that ends a stream.
+    /// Charges for a client error that ends a stream.
     pub fn stream_error(&mut self, now_micros: u64) -> Result<(), Http3Code> {
         let charged = self.budget.charge(Cost::StreamError, now_micros);
         charged.map_err(|_| Http3Code::ExcessiveLoad)

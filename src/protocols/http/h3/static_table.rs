@@ -114,8 +114,8 @@ pub(super) static FIELDS: [(&str, &str); 99] = [
     ("x-frame-options", "sameorigin"),
 ];
 
-/// For the hash of each name: the first entry whose name has it. A name that loses its place to
-/// another one is sent as a literal.
+/// For the hash of each name: the first entry whose name has it. A name that loses its slot to
+/// another name is sent as a literal.
 static INDEXES: [u8; 256] = {
     let mut indexes = [0; 256];
     let mut at = FIELDS.len();

@@ -73,7 +73,7 @@ fn fields_are_forwarded_in_order_without_surrounding_whitespace() {
     check_fields("X:\ty\nX: z\n", &EDITS, "X: y\nX: z\n");
 }
 
-/// A line in canonical form is copied in one piece; with one space less it is written anew.
+/// A line in canonical form is copied in one piece; with one space less it is rewritten.
 #[test]
 fn copied_and_rewritten_heads_are_identical() {
     let mut lines = [

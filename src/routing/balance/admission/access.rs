@@ -302,8 +302,8 @@ impl ClientRate {
     }
 
     /// Counts a wrong password of a client, for the client and for the client with this user name,
-    /// unless they have already reached the limit. The limit holds for each node, and is not
-    /// divided among them.
+    /// unless they have already reached the limit. The limit applies to each node separately and is
+    /// not divided among the nodes.
     pub fn count_attempt(&self, client: IpAddr, user: &str, now_micros: u64) {
         for hash in [None, Some(user)].map(|user| self.hash_of_attempt(client, user)) {
             let _ = self.limits.rates().take(hash, self.pace, now_micros);

@@ -3,8 +3,8 @@
 //! Verifying a password or asking another service takes from milliseconds to seconds, so workers
 //! leave it to other threads. A worker caches correct passwords for some time, as keyed hashes.
 //!
-//! A cache in front of a limit tells a locked-out client which guess is right. So a password is
-//! cached only for the address that sent it. That keeps a user logged in while another client
+//! A cache in front of a limit reveals to a locked-out client which guess is correct. So a password
+//! is cached only for the address that sent it. That keeps a user logged in while another client
 //! behind the same NAT is locked out, and a second limit bounds the guesses of that client.
 
 use std::collections::BTreeMap;
@@ -264,8 +264,8 @@ pub fn with_headers(
     edit_request(question, &[&changes], variables)
 }
 
-/// The hash is cryptographic: a tenant who could give its own users the id of another's would get
-/// its cached passwords accepted there.
+/// The hash is cryptographic. A tenant that could give its own users the same id as another
+/// tenant's users would have its cached passwords accepted by that tenant.
 fn id_of_users(users: &str) -> u64 {
     let digest = <Sha256 as Digest>::digest(users);
     digest

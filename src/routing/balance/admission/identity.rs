@@ -8,8 +8,8 @@ use weir_config::{IdentityHeaders, ListenerConfig, is_same_header};
 
 use super::authentication::AuthGrant;
 
-/// Reports whether clients prove who they are with this header. The login gets the client's copy
-/// even if it replaces the header, and a rule can restore that copy for the backend.
+/// Reports whether clients authenticate with this header. The login gets the client's copy even if
+/// it replaces the header, and a rule can restore that copy for the backend.
 #[must_use]
 pub fn is_credential(name: &str) -> bool {
     name.eq_ignore_ascii_case("authorization") || name.eq_ignore_ascii_case("cookie")

@@ -200,7 +200,7 @@ impl OverloadState {
     }
 }
 
-/// How far the connections exceed the level at which closing idle ones stops.
+/// The amount by which the connections exceed the level at which closing idle ones stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Excess {
     /// This number of connections, over all workers.

@@ -89,7 +89,7 @@ impl RateOwner {
 struct FoundWord {
     way: usize,
     value: u64,
-    /// How far the client's time is ahead; 0 if the word is not yet its own.
+    /// The amount by which the client's time is ahead; 0 if the client does not own the word yet.
     ahead: u64,
 }
 
@@ -378,7 +378,7 @@ mod tests {
         let table = RateTable::new();
         assert!(table.take(1, pace(1, 1), NOW).is_ok());
         assert!(table.take(1, pace(1, 1), NOW - 3600 * SECOND).is_ok());
-        // When the bits for a time wrap around, nobody is locked out either.
+        // No client is locked out when the time bits wrap around, either.
         let end = (TIME / UNITS) * 6;
         let rest = |now| passed_at(&table, now);
         assert_eq!(

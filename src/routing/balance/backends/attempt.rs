@@ -417,7 +417,7 @@ impl Attempts {
         }
     }
 
-    /// Passes over the backends that refuse connections, if another one may accept them.
+    /// Skips the backends that refuse connections, if another backend may accept them.
     pub fn avoid_refusing(&mut self, group: &Group) {
         if !group.backends.iter().any(may_accept) {
             return;

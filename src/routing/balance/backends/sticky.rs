@@ -7,7 +7,7 @@
 //! the hot path. A cookie that weir did not write, or whose backend is gone, is ignored.
 //!
 //! Several groups may use the same cookie name on one host. So a value begins with a tag that
-//! identifies its path and its group, and a group that finds the name taken by another one adds a
+//! identifies its path and its group, and a group that finds the name taken by another group adds a
 //! suffix to it. Rejected: a suffix for every group, because CDNs and consent tools list cookies by
 //! name; and a suffix for names that the configuration has twice, because a new site would then
 //! rename the cookies of others. The price is that the first responses of two groups overwrite each

@@ -20,7 +20,7 @@ pub enum PathGuard {
     Off,
     /// Rules replace the path, and `..` could lead out of the directory that they choose.
     Replacement,
-    /// The path decides who may pass, or where a request goes.
+    /// The path determines access or routing.
     Access,
 }
 

@@ -22,7 +22,7 @@ use crate::route::shard::key::RequestView;
 use crate::rules::redirect::RedirectTarget;
 use crate::rules::{MessageRules, RequestChanges, cors};
 
-/// Everything that holds for the requests to some host names.
+/// All settings that apply to requests for a set of host names.
 pub struct Site {
     pub config: Arc<SiteConfig>,
     /// The routes in the order they are tried, then the one for all other requests, then the
@@ -57,7 +57,7 @@ pub struct Site {
     pub path_guard: PathGuard,
 }
 
-/// What happens to the requests that match some conditions.
+/// The handling of requests that match a set of conditions.
 pub struct Route {
     /// Empty for the requests that match no other route.
     pub name: Arc<str>,

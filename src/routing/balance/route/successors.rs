@@ -1,4 +1,4 @@
-//! Finds what has become of a site of an earlier table, for connections that outlive a change.
+//! Finds the successor of a site from an earlier table, for connections that outlive a change.
 //!
 //! A site is recognized by its name or by one of its hosts, because either may have changed. Both
 //! are looked up: a change may concern thousands of connections, so none may go through all sites.

@@ -287,7 +287,8 @@ impl<'c> AddressChanges<'c> {
         Some([&origin, restored.as_deref().unwrap_or(path)].concat())
     }
 
-    /// Whether an authority names the backend by the Host that it got. Many add their own port.
+    /// Reports whether a URI authority refers to the backend by the Host that it received. Many
+    /// backends add their own port.
     fn is_inner(&self, authority: &[u8]) -> bool {
         self.inner_host.is_some_and(|host| {
             let port = port_of(authority);
@@ -329,7 +330,7 @@ impl<'c> AddressChanges<'c> {
         restored
     }
 
-    /// Returns the path without a final slash, so that a cookie for `/` holds for `/app`, too.
+    /// Returns the path without a trailing slash, so that a cookie for `/` also applies to `/app`.
     fn restore_cookie_path(&self, path: &[u8]) -> Option<Vec<u8>> {
         let slash: &[u8] = if path.ends_with(b"/") { b"" } else { b"/" };
         let mut restored = self.restore_path(&[path, slash].concat())?;

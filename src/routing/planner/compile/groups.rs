@@ -84,7 +84,7 @@ pub(super) struct CompiledGroup {
     is_cut: bool,
 }
 
-/// What the backends of a group resolve to.
+/// The members that the backends of a group resolve to.
 struct GroupMembers<'c> {
     at: GroupRef,
     group: &'c GroupConfig,
@@ -259,7 +259,7 @@ impl CompiledGroups {
         }
     }
 
-    /// Lists the special groups anew, if one of these positions has or had one.
+    /// Rebuilds the list of special groups if one of these positions has or had one.
     fn update_all(&mut self, changed: &[usize]) {
         let mut is_outdated = false;
         for position in changed {

@@ -1,5 +1,5 @@
-//! Identifies routes and rate limits that have no name by what they apply to, so that their state
-//! stays with them when others are inserted.
+//! Identifies unnamed routes and rate limits by their scope, so that their state stays with them
+//! when others are inserted.
 //!
 //! These identities depend on the configuration alone, not on earlier tables. Nodes count a rate
 //! limit together only if they hash its clients alike, and one of them may have just started.

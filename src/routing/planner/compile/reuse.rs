@@ -34,7 +34,7 @@ pub(super) struct Former<C, T> {
 
 /// The objects that must be compiled, and those that are gone.
 pub(super) struct Outdated<C, T> {
-    /// By position, with the former version of each.
+    /// The changed objects by position, with the previous version of each.
     pub(super) changed: BTreeMap<usize, Option<Former<C, T>>>,
     pub(super) removed: Vec<Former<C, T>>,
     /// The positions that are vacant now, or have an unchanged object from another position.

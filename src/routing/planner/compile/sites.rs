@@ -44,7 +44,7 @@ pub(super) struct SiteInputs {
 #[derive(Clone)]
 pub(super) struct CompiledSite {
     pub(super) site: Arc<Site>,
-    /// What listeners with TLS have instead, if the site has no certificate.
+    /// The site that TLS listeners use instead if this site has no certificate.
     closed: Option<Arc<Site>>,
     requires_labels: bool,
     /// False if the site is served over TLS only with a configured certificate.

@@ -10,7 +10,7 @@ use super::HypotheticalRequest;
 
 pub(super) const EMPTY_RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\n\r\n";
 
-/// What the rules of a listener, a route or a group change in a request and its response.
+/// The changes that the rules of a listener, a route or a group make to a request and its response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleChanges {
     /// The level of the rules, such as `route api`.

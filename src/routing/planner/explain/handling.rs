@@ -1,5 +1,5 @@
-//! What else happens to a request that goes to a group: its place in the queue, its mirror, its
-//! retries, and what holds for the connection of its client.
+//! The further handling of a request that is routed to a group: its place in the queue, its mirror,
+//! its retries, and the settings that apply to its client's connection.
 
 use weir_balance::route::shard::key::RequestView;
 use weir_balance::route::site::RoutePosition;

@@ -235,7 +235,7 @@ impl Rebalancer {
         }
         for (group, name) in model.names().enumerate() {
             if let Some(trend) = self.trends.get_mut(name) {
-                // What a group has given away must not count as its excess in later rounds.
+                // Load that a group has given away must not count as its excess in later rounds.
                 let given = (trend.last - model.ratio(group)).max(0.0);
                 trend.average -= given;
                 trend.last -= given;

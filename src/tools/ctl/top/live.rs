@@ -66,7 +66,7 @@ struct LiveRow {
     close: Option<CloseOrder>,
 }
 
-/// Returns the heads of the present panel, and its rows that match the filter.
+/// Returns the column headings of the current panel, and the rows that match the filter.
 fn rows_of(screen: &Screen) -> ([&'static str; 8], Vec<LiveRow>) {
     let (heads, mut rows) = match screen.panel {
         Panel::Busiest(list) => ranked_rows(screen, list),

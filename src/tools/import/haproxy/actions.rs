@@ -181,7 +181,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
                     from,
                 ));
             }
-            // Without this rule, another one would test what the client sent.
+            // Without this rule, a different rule would test the value that the client sent.
             ActionKind::Header if self.changes_tested_header(action) => {
                 return match self.change(action, when.clone()) {
                     Some(rule) => Some(ProxyRule::guard(rule.when, rule.effect, from)),
@@ -234,7 +234,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
         let report = self.acls.file.report;
         match action.kind {
             ActionKind::Header => return self.change(action, when),
-            // These keep a response from the client, who would otherwise see it.
+            // These actions withhold a response that the client would otherwise see.
             ActionKind::Respond(403) | ActionKind::Disconnect(_) => {
                 return Some(self.placeholder(action.line, when));
             }

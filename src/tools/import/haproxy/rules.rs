@@ -28,7 +28,7 @@ pub(super) const REQUEST_STEPS: [&str; 8] = [
     "tcp-response:content",
 ];
 
-/// How weir differs from any HTTP frontend.
+/// The differences from weir that apply to every HTTP frontend.
 const GENERAL_DIFFERENCES: [&str; 4] = [
     "weir responds with 400 to a target with bytes outside ASCII and to a malformed host; on a \
      site with rules for paths, also to a path with a \"..\" segment, a backslash or a leading \

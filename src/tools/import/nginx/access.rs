@@ -23,7 +23,7 @@ pub(super) enum AddressVerdict {
     Deny,
 }
 
-/// How `allow` and `deny` are written.
+/// The style in which `allow` and `deny` are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum AddressStyle {
     /// As keys of the route, where they fit.
@@ -38,7 +38,7 @@ pub(super) fn rules<'a>(import: &NginxImport<'a>, place: &RequestPlace<'a>) -> V
     rules_in_style(import, place, &place.scope, AddressStyle::Keys)
 }
 
-/// Returns the rules of a location that requests pass on their way to another one.
+/// Returns the rules of a location that requests pass through before jumping elsewhere.
 pub(super) fn rules_before_jump<'a>(
     import: &NginxImport<'a>,
     place: &RequestPlace<'a>,

@@ -47,7 +47,7 @@ pub(super) struct Delegate {
     has_other_tasks: Cell<bool>,
 }
 
-/// How weir reaches the copy of a server.
+/// The endpoint at which weir reaches the copy of a server.
 pub(super) struct DelegateEndpoint {
     pub(super) address: SocketAddr,
     /// A secret that keeps other local processes from claiming an address or a certificate.

@@ -255,7 +255,7 @@ impl<'a> NginxImport<'a> {
         rules
     }
 
-    /// Returns a placeholder if the copy of a server would misjudge who the client is.
+    /// Returns a placeholder if the copy of a server would misidentify the client.
     fn blind_copy(&self, place: &RequestPlace<'a>) -> Option<ProxyRule> {
         let scope = &place.scope;
         let mut directives = descendants(&place.server().block);
@@ -391,7 +391,8 @@ impl<'a> NginxImport<'a> {
             let name = directive.name();
             let is_unused = !report.is_marked(directive.id);
             let is_off = directive.has("off") && is_among(name, table::OPTIONAL_FEATURES);
-            // What weir lacks is still missing where weir, and not the copy, handles the requests.
+            // A feature that weir lacks is still missing where weir, not the copy, handles
+            // requests.
             let concerns_weir = is_proxied && !is_off && table::fidelity(name) > Fidelity::Carried;
             if is_unused && !concerns_weir && copy.is_some_and(|copy| copy.has(directive.id)) {
                 report.delegated(directive.id, "");

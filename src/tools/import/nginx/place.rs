@@ -17,13 +17,13 @@ pub(super) struct RequestPlace<'a> {
     branch: Option<&'a OldDirective>,
 }
 
-/// What produces the response to a request that passes the access rules.
+/// The source of the response to a request that passes the access rules.
 pub(super) enum PlaceContent<'a> {
     /// `proxy_pass` or `grpc_pass`.
     Proxy(&'a OldDirective),
     /// A `try_files` that can find no file, and so only leads to a named location.
     Jump(&'a OldDirective, LocationBlock<'a>),
-    /// Files, with the directive that says so.
+    /// Files, with the directive that configures them.
     Files(&'a OldDirective),
     /// FastCGI, a script or the like.
     Handler(&'a OldDirective),

@@ -27,7 +27,7 @@ pub(super) enum NginxContext {
     Stream,
 }
 
-/// What has happened to a request on its way to a block.
+/// The history of a request on its way to a block.
 #[derive(Clone, Copy, Default)]
 pub(super) struct RequestHistory {
     /// It has skipped a `return` or `set` of the server, which its subrequests still pass.
@@ -40,7 +40,7 @@ pub(super) struct RequestHistory {
     pub(super) body_limit: Option<(u64, DirectiveId)>,
 }
 
-/// What the translation finds out about a server as a whole.
+/// The findings of the translation that concern a server as a whole.
 #[derive(Default)]
 pub(super) struct ServerFindings {
     /// The nginx behind weir, if the server needs one.

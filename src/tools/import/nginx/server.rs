@@ -22,7 +22,8 @@ use crate::routes::{ProxyRule, RuleEffect};
 /// Maximum number of rewrites and internal redirects of a request.
 const REDIRECTS_MAX: usize = 4;
 
-/// Maximum number of ways from one named location to another in a server. Each is translated anew.
+/// Maximum number of paths from one named location to another in a server. Each is translated
+/// separately.
 const FURTHER_JUMPS_MAX: usize = 256;
 
 /// A directive of nginx's rewrite module, in the order of execution.

@@ -39,7 +39,7 @@ pub(super) struct ScopeVariables<'a> {
     query: QueryState,
 }
 
-/// What `rewrite` has done to the query.
+/// The effect of `rewrite` on the query.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum QueryState {
     Original,

@@ -11,7 +11,7 @@ const BATCH_DOUBLING: f64 = 64.0;
 enum PromptPart {
     /// The system prompt with this number.
     System(usize),
-    /// What the conversation with this number has added to its system prompt.
+    /// The content that the conversation with this number has added to its system prompt.
     History(usize),
 }
 

@@ -126,7 +126,7 @@ impl<'s> ShardWorld<'s> {
         }
     }
 
-    /// Makes the table for the present list of moved keys.
+    /// Builds the table for the current list of moved keys.
     fn compile(&mut self) {
         let mut text = format!(
             "hash_seed = {}\n[[site]]\nhosts = 'sim.example'\nshard = 'rule'\n[[shard]]\n\

@@ -30,7 +30,7 @@ pub struct Conversations {
     pub lost_messages: f64,
 }
 
-/// When conversations begin.
+/// The schedule on which conversations start.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Starts {
     /// At random, so that there are this many requests in a second.

@@ -23,7 +23,7 @@ impl Scenario {
     /// Returns the configuration for one of the compared policies.
     ///
     /// # Errors
-    /// The mistakes in the keys of its group.
+    /// Returns the errors in the keys of its group.
     pub fn config_for(&self, entrant: &Entrant) -> Result<Config, ConfigErrors> {
         let mut group = self.settings.0.clone();
         merge(&mut group, &entrant.group);

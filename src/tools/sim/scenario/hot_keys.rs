@@ -25,12 +25,12 @@ pub struct KeyScenario {
     pub attack_load: f64,
 }
 
-/// What a client does to cause moves.
+/// A strategy that a client uses to cause moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyAttack {
     /// It uses new keys in every minute, all of one group.
     Invent,
-    /// It makes one key hot, and another one every three minutes.
+    /// Makes one key hot, and switches to a different key every three minutes.
     Heat,
     /// It keeps 32 keys of one group hot, and replaces each that is moved.
     Chase,

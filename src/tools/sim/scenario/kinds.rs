@@ -24,7 +24,7 @@ pub struct RequestKind {
     /// Seconds after which a client without a response leaves. Its backend does not notice that,
     /// and finishes the work.
     pub patience: Option<f64>,
-    /// How many times a client sends a failed request again. Only the last result is recorded.
+    /// The number of times a client retries a failed request. Only the last result is recorded.
     pub retries: usize,
     /// Number of keys that only this kind uses, such as its tenants. Without it, keys are drawn as
     /// for ordinary requests.
@@ -33,7 +33,7 @@ pub struct RequestKind {
     pub measured: bool,
 }
 
-/// How requests of one kind arrive.
+/// The arrival pattern of one kind of request.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Arrivals {
     /// The arrivals of `[traffic]` that no other kind takes.

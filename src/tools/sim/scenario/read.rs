@@ -1,4 +1,4 @@
-//! Reads a scenario file and reports every mistake with its line, key and fix, as for a
+//! Reads a scenario file and reports every error with its line, key and fix, as for a
 //! configuration.
 
 use weir_config::problem::Reader;
@@ -13,7 +13,7 @@ use crate::rng::Work;
 /// Reads a scenario. `file_name` is only used in error messages.
 ///
 /// # Errors
-/// Every mistake in the file.
+/// Returns all errors in the file.
 pub fn load(text: &str, file_name: &str) -> Result<Scenario, ConfigErrors> {
     let source = Source::new(file_name, text);
     let (root, mut problems) = source.parse()?;

@@ -1,5 +1,5 @@
 //! `requests_max = "auto"`: small versions of the scenarios in `benches/scenarios/overload`, and
-//! what becomes of the controller when tables, processes and nodes change.
+//! the controller's behaviour when tables, processes and nodes change.
 
 use std::sync::Arc;
 use std::time::Duration;

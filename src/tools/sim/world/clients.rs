@@ -17,7 +17,7 @@ pub(super) struct Submission {
     client: usize,
     key: u64,
     work: f64,
-    /// When the client first sent it.
+    /// The time at which the client first sent it.
     arrived: f64,
     counts: bool,
     resends: usize,

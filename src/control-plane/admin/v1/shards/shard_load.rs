@@ -82,7 +82,7 @@ pub(crate) async fn proposal(
     }
 }
 
-/// Makes the moves that the present load calls for.
+/// Applies the moves that the current load requires.
 pub(crate) async fn apply(
     State(sources): State<Arc<ApiContext>>,
     ObjectPathParam(path): ObjectPathParam,

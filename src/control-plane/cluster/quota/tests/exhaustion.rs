@@ -13,8 +13,8 @@ fn hold(backend: &mut SimulatedSlots, wanted: usize) {
     }
 }
 
-/// Holds these numbers of requests at the nodes. Returns whether one that lacked slots was told
-/// that the rest is in use, after the change of the load has been reported.
+/// Keeps the given number of requests in flight at each node. Returns whether, after the load
+/// change was reported, a node that was short of slots learned that all other slots are in use.
 fn run_holding(world: &mut World, wanted: [usize; 3], time: Duration) -> bool {
     let end = world.now + time;
     let reported_at = world.now + 3 * TICK;

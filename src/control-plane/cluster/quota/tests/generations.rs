@@ -25,8 +25,8 @@ fn requests_never_exceed_the_maximum_although_nodes_get_later_generations() {
     });
 }
 
-/// With a later generation the oldest node begins to assign anew, while reports and assignments
-/// from before are still on their way.
+/// In a later generation the oldest node restarts the assignment, while earlier reports and
+/// assignments are still in flight.
 #[test]
 fn requests_never_exceed_the_maximum_although_the_assigning_node_begins_anew() {
     for_seeds("cluster::quota", 24, |seed| {

@@ -30,14 +30,14 @@ pub(super) enum ProcessRole {
     Taking,
 }
 
-/// What a node has of each limit at a takeover.
+/// A node's share of each limit at the time of a takeover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandedLimits {
     /// The slots of a node that shares its limits with others.
     slots: BTreeMap<u64, u32>,
-    /// What the old process still uses.
+    /// The remaining usage of the old process.
     uses: BTreeMap<u64, SlotUse>,
-    /// What the controllers of automatic limits have found.
+    /// The state that the controllers of automatic limits have reached.
     #[serde(default)]
     automatic: BTreeMap<u64, LimitState>,
 }
@@ -70,8 +70,8 @@ impl LimitSharing {
         shared.divide();
     }
 
-    /// Gives up the slots that this process does not need, because another one takes over. `table`
-    /// is the present one.
+    /// Releases the slots that this process does not need, because a new process is taking over.
+    /// `table` is the current table.
     pub(crate) fn hand_over(&self, table: &Arc<Table>) -> HandedLimits {
         let is_first = self.lock().processes.is_none();
         if is_first {

@@ -1,8 +1,8 @@
 //! Decides when requests stop waiting for slots that are in use elsewhere.
 //!
-//! What this process knows about the others is up to a report old. A client whose request has just
-//! ended there may send its next one here, and must not be rejected for its own previous request.
-//! So a limit counts as exhausted only when a shortage has outlasted the next report.
+//! This process's view of the others can be one report out of date. A client whose request has just
+//! ended elsewhere may send its next one here, and must not be rejected because of its own previous
+//! request. So a limit counts as exhausted only when a shortage has outlasted the next report.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const CONFIRMED_AFTER: Duration = Duration::from_millis(180);
 /// A time in which this process lacks slots while all the others are in use.
 #[derive(Default)]
 pub(super) struct SlotShortage {
-    /// When slots were lacking for the first and for the last time.
+    /// The first and the last time at which slots were short.
     span: Option<(Instant, Instant)>,
 }
 

@@ -62,8 +62,8 @@ pub fn read(path: &Path) -> BackendsFile {
     }
 }
 
-/// Returns the first ten of these mistakes, and the number of the others plus `more`. A file may
-/// have thousands of mistakes, and each line in the log takes time.
+/// Returns the first ten errors, followed by the number of remaining errors plus `more`. A file may
+/// have thousands of errors, and each log line takes time.
 pub(crate) fn first_of(mistakes: &[impl ToString], more: usize) -> Vec<String> {
     let mut first: Vec<String> = mistakes.iter().take(10).map(ToString::to_string).collect();
     let more = more + mistakes.len() - first.len();

@@ -1,10 +1,10 @@
 //! Resolves one name: from /etc/hosts, then from DNS servers, or only by the system's resolver.
 //!
-//! The addresses of a host take two queries, A and AAAA. An empty response counts as an answer; a
-//! server failure does not. If only one of the two queries fails, the known addresses of its family
-//! are kept. The same holds for the targets of a service. Both queries are sent for one name of the
-//! search list before the next name is tried, as `getaddrinfo` does. Otherwise the two
-//! queries could find different hosts.
+//! Resolving a host takes two queries, A and AAAA. An empty response counts as a result; a server
+//! failure does not. If only one of the two queries fails, the known addresses of its family are
+//! kept. The same applies to the targets of a service. Both queries are sent for one name of the
+//! search list before the next name is tried, as `getaddrinfo` does. Otherwise the two queries
+//! could find different hosts.
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};

@@ -121,7 +121,7 @@ impl Question {
         }
     }
 
-    /// Returns the number of addresses in `answer` that are not in the former result in `before`.
+    /// Returns the number of addresses in `answer` that are not in the previous result in `before`.
     fn count_new(&self, answer: &DnsAnswer, before: &Resolved) -> usize {
         let known: HashSet<SocketAddr> = match self {
             Question::Host(host, port) => before.addresses(host, *port).iter().copied().collect(),

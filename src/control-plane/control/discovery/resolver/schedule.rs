@@ -32,7 +32,7 @@ struct Entry {
     failures: u32,
     /// The earliest time of an early lookup; `None` while a lookup is in flight.
     earliest: Option<Instant>,
-    /// When the next lookup was due before it was brought forward.
+    /// The time at which the next lookup was due before it was brought forward.
     regular: Option<Instant>,
 }
 

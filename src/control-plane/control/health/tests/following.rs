@@ -5,7 +5,7 @@ use weir_fixtures::simulated::{SeededRng, for_seeds};
 use super::*;
 use crate::tests::changing_tables::{ChangingConfig, share_unchanged};
 
-/// What a tracker knows about the backends of a table, and when it has work to do next.
+/// Returns a tracker's view of the backends of a table, and the time at which it next has work.
 fn state_of(world: &World) -> (Vec<String>, Moment) {
     let table = world.table.as_ref().unwrap();
     let backends = table.whole_groups().flat_map(|group| {

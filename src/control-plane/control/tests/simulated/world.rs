@@ -43,10 +43,10 @@ const LONGEST_MS: u64 = 4000;
 /// Longest stall of a machine.
 const STALL_MS_MAX: u64 = 6000;
 
-/// How long a node stays registered after it has last reached the store.
+/// Time for which a node stays registered after it last reached the store.
 const LEASE: Duration = Duration::from_secs(30);
 
-/// How long a node must have been able to read the store before it changes it.
+/// Time for which a node must have been able to read the store before it may change it.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
 /// The true time at the start, since 1970.
@@ -64,7 +64,7 @@ struct Place {
     stalled_until: Duration,
     /// True if the node cannot reach the store.
     away: bool,
-    /// When the node's registration in the store ends.
+    /// The expiry time of the node's registration in the store.
     registered_until: Duration,
     /// The generation that is registered.
     registered: u64,

@@ -3,7 +3,8 @@
 //! `base` is the typical response time of backends that have no queue. While responses take less
 //! than three times as long, there is no limit. Beyond that, the limit is adjusted so that they
 //! take twice as long: the backends are then busy, and the rest of the queue is in weir, which can
-//! choose whom to serve. Backends may also have become slower; a [`LimitProbe`] tells which it is.
+//! choose which requests to serve. Backends may also have become slower; a [`LimitProbe`]
+//! distinguishes the two cases.
 
 use std::time::Duration;
 
@@ -22,8 +23,8 @@ pub(super) const TARGET_FACTOR: f64 = 2.0;
 /// Number of consecutive suspect windows that start a limit or a probe.
 const SUSPECTS_NEEDED: u32 = 2;
 
-/// After the first probe, windows must be suspect for this many seconds to start another one. A
-/// batch of costly requests makes them so for a moment.
+/// After the first probe, windows must be suspect for this many seconds before a further probe
+/// starts. A batch of expensive requests makes them suspect briefly.
 const SUSPECT_SECONDS: f64 = 1.0;
 
 /// A group with no more requests in flight than this does not get a limit.

@@ -28,7 +28,7 @@ use weir_cluster::{AUTO_LIMITS_MAX, AutoLimitMessage, LimitAssignment, LimitRepo
 
 use self::controller::LimitController;
 
-/// Interval at which [`AutoLimits::step`] is to be called.
+/// Interval at which [`AutoLimits::step`] must be called.
 pub const STEP_EVERY: Duration = Duration::from_millis(100);
 
 /// Time after which a silent leader or follower counts as absent.
@@ -65,7 +65,7 @@ struct Leader {
     followers: BTreeMap<Arc<str>, NodeUsage>,
 }
 
-/// What the leader knows of one node.
+/// The leader's view of one node.
 #[derive(Default)]
 struct NodeUsage {
     /// The latest numbers of requests, and the times that the controller has not seen yet.

@@ -5,8 +5,8 @@ use weir_base::auto_limit::LimitUsage;
 /// Number of requests in a window.
 pub(super) const FULL_WINDOW: u32 = 50;
 
-/// The same for decisions that cannot wait. A small backend takes so long for a full window that
-/// its queue grows beyond the patience of clients.
+/// The window size for decisions that cannot wait. A small backend fills a full window so slowly
+/// that its queue grows longer than clients are willing to wait.
 pub(super) const QUICK_WINDOW: u32 = 20;
 
 /// A window that has lasted a second is complete with this many requests.
@@ -25,7 +25,7 @@ pub(super) struct OpenWindow {
     sum: LimitUsage,
 }
 
-/// What a complete window has shown. Times are in seconds.
+/// The measurements of a complete window. Times are in seconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Window {
     pub(super) length: f64,

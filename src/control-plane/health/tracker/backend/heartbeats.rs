@@ -26,7 +26,7 @@ pub struct Heartbeats {
     opinion: Opinion,
 }
 
-/// Where a heartbeat comes from.
+/// The origin of a heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HeartbeatOrigin {
     /// The address of the sender, if it is known.

@@ -41,7 +41,7 @@ pub struct BackendSnapshot {
     node_state: Option<String>,
     /// The failure of an external check that applies to this node only.
     node_failure: Option<String>,
-    /// When the backend's status last changed.
+    /// The time at which the backend's status last changed.
     since: Moment,
     history: Vec<TransitionSnapshot>,
 }

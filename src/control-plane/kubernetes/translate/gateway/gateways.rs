@@ -229,7 +229,7 @@ impl<'t> ListenerParent<'t> {
         self.addresses.is_ok()
     }
 
-    /// Returns with whom one of its listeners shares hosts.
+    /// Returns the data that determines which resources may share hosts with one of its listeners.
     pub(crate) fn sharing(&self, listener: &GatewayListener<'t>) -> SharingListener<'t> {
         SharingListener {
             parent: self.id,

@@ -1,7 +1,7 @@
-//! BackendTLSPolicies and TrafficPolicies: which one holds for a target, and their statuses.
+//! BackendTLSPolicies and TrafficPolicies: which one applies to a target, and their statuses.
 //!
-//! A policy for a port or rule takes precedence over one for the whole Service or route. Of two for
-//! the same target, the older one holds.
+//! A policy for a port or rule takes precedence over one for the whole Service or route. If two
+//! have the same target, the older one wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub(crate) struct Policies {
     verdicts: Vec<PolicyVerdict>,
 }
 
-/// A BackendTLSPolicy. No budget pays for policies, so they share their authorities.
+/// A BackendTLSPolicy. Policies are not charged to any budget, so they share their CA certificates.
 pub(crate) struct BackendTlsRules {
     keys: Section,
     authorities: Vec<Arc<str>>,

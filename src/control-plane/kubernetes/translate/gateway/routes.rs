@@ -47,7 +47,7 @@ struct RouteAttachment {
     entries: Vec<Arc<MatchEntry>>,
 }
 
-/// How the rules of a route are translated.
+/// The translation mode for the rules of a route.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RouteTreatment {
     Served,

@@ -43,7 +43,7 @@ pub(crate) struct RuleTranslator<'t> {
 }
 
 impl<'t> RuleTranslator<'t> {
-    /// Returns the entries for so many hosts, and adds them to the `meter` one by one.
+    /// Returns the entries for the given number of hosts, and adds them to `meter` one by one.
     ///
     /// # Errors
     /// As for [`CostMeter::add_entries`].
@@ -237,10 +237,10 @@ fn closed() -> (Section, Vec<NeededObject>) {
     (unresolved.as_destination(), vec![unresolved])
 }
 
-/// Returns the keys that decide who may pass a rule.
+/// Returns the access control keys of a rule.
 ///
 /// # Errors
-/// If weir cannot protect the rule as it is written. Its requests then get 500.
+/// Fails if weir cannot protect the rule as written. Its requests then get a 500.
 pub(crate) fn protection(
     inputs: TranslationInputs<'_>,
     route: &ApiResource<RouteSpec>,

@@ -72,7 +72,7 @@ pub(crate) struct IngressAnnotations {
     pub(crate) paths: Result<PathSettings, String>,
 }
 
-/// When requests without TLS are redirected.
+/// The condition under which requests without TLS are redirected.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HttpsRedirect {
     Never,

@@ -63,7 +63,7 @@ struct RouteSlot {
     rank: LocationRank,
 }
 
-/// What one Ingress has on the host so far.
+/// The usage of one Ingress on the host so far.
 #[derive(Clone, Copy, Default)]
 struct MemberUsage {
     entries: usize,
@@ -340,7 +340,7 @@ impl<'t> HostPlanner<'t> {
         }
     }
 
-    /// Reports whether two neighbours have long settings that one route can hold for both.
+    /// Reports whether two neighbours have long settings that they can share in a single route.
     fn share_route(&self, one: &HostLocation, next: &HostLocation) -> bool {
         let plan = self.member(one.member);
         let paths = self

@@ -182,8 +182,8 @@ impl HostLocations {
 
     /// Returns the backend behind the `auth-url` of one of its Ingresses.
     ///
-    /// Anyone can write an Ingress for a name that leads elsewhere, and would then decide who may
-    /// pass. So on another host, only the Ingresses of the same namespace count.
+    /// Anyone can write an Ingress for a name that points elsewhere, and would then control access.
+    /// On another host, therefore, only Ingresses in the same namespace are considered.
     pub(crate) fn backend_of<'l>(
         &'l self,
         member: usize,
@@ -297,7 +297,7 @@ fn distinct_paths<'p>(
 
 /// Reports the Ingresses whose protected paths may take requests from other paths.
 fn widened_paths(paths: &[MemberPath<'_>]) -> BTreeMap<ResourceId, Objection> {
-    // The solver of cert-manager has an allow list, and nobody asks for a longer token.
+    // The cert-manager solver has an allow list, but a longer token is never requested.
     let widened = paths.iter().filter(|own| {
         let is_open_ended = !own.path.text.ends_with('/') && !own.path.is_challenge();
         paths.len() > 1 && is_open_ended && own.is_widened() && own.plan.paths().is_some()

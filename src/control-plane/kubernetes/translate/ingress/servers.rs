@@ -27,10 +27,10 @@ use crate::translate::tenancy::admission::RouteAdmission;
 use crate::translate::tenancy::claims::HostRights;
 use crate::translate::tenancy::review::{CostMeter, IsolatedConfig, RegexSizes, Unfit};
 
-/// What a name in a certificate counts as. The node has an entry for each.
+/// The bytes charged for each name in a certificate. The node keeps an entry for each.
 const NAME_BYTES: usize = 32;
 
-/// What an Ingress costs on each of its hosts if it is alone there.
+/// The cost of an Ingress on each of its hosts, assuming that it is the only Ingress there.
 pub(crate) type HostUsages = BTreeMap<String, Usage>;
 
 /// Charges what the Ingresses of a host cost together beyond their own costs. One that uses
@@ -61,7 +61,7 @@ struct IngressServer {
     problems: [Vec<(ResourceId, Objection)>; 2],
     /// Charged to the namespace of its oldest Ingress.
     surplus: RouteCost,
-    /// What it needs if it is closed for lack of room.
+    /// The capacity that it needs, if it was closed for lack of room.
     needed: Option<Usage>,
 }
 

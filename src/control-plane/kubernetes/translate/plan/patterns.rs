@@ -16,7 +16,7 @@ pub(crate) struct PathSet {
     is_single: bool,
 }
 
-/// How many paths of a set a pattern matches.
+/// The extent to which a pattern matches a set of paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PathOverlap {
     None,

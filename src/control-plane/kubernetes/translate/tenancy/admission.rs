@@ -31,7 +31,7 @@ use crate::translate::plan::filters;
 /// limits the previous versions that are kept.
 const FREE_TEXT_BYTES: usize = 4096;
 
-/// What an item of `tls` counts as, and a Secret for each host that it is compared with.
+/// The bytes charged for each item of `tls`, and for each comparison of a Secret with a host.
 const TLS_ITEM_BYTES: usize = 256;
 const TLS_COMPARISON_BYTES: usize = 4;
 

@@ -144,7 +144,8 @@ impl<'t> Claimed<'t> {
 }
 
 impl<'t> HostClaim<'t> {
-    /// Returns who would own it. No namespace has capital letters.
+    /// Returns the would-be owner: a namespace, or a protocol for a port. The two cannot collide,
+    /// because namespaces have no capital letters.
     fn claimant(&self) -> &'t str {
         match self.claimed {
             Claimed::Port(_, ListenerMode::Http) => "HTTP",
@@ -488,8 +489,9 @@ impl<'c, 't> Contest<'c, 't> {
             let Some(listener) = held.listener else {
                 return false;
             };
-            // A listener takes all requests for its host. That is left to those who could do so
-            // anyway, and to the ListenerSets that a Gateway admits beside its own listeners.
+            // A listener takes all requests for its host. This is allowed only for namespaces that
+            // could do so anyway, and for the ListenerSets that a Gateway admits beside its own
+            // listeners.
             listener.parent.namespace == *namespace
                 || listener.gateway.namespace == *namespace
                 || held.by == listener.gateway

@@ -112,7 +112,7 @@ impl<'r> CostMeter<'r> {
         self.add(Commodity::Bytes, host.matches('.').count().pow(2))
     }
 
-    /// Adds entries that are in so many sites, and the groups and shard rules that they need.
+    /// Adds entries that appear in `copies` sites, and the groups and shard rules that they need.
     pub(crate) fn add_entries<'e>(
         &mut self,
         entries: impl IntoIterator<Item = &'e Arc<MatchEntry>>,

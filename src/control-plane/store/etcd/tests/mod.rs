@@ -40,7 +40,7 @@ async fn client_of(server: &EtcdServer) -> EtcdClient {
     EtcdClient::connect(member, options).await.unwrap()
 }
 
-/// Returns a store that has read the present content.
+/// Returns a store that has read the current content.
 async fn store(server: &EtcdServer, node: &str) -> Etcd {
     store_with(server, node, &[]).await
 }
@@ -103,7 +103,7 @@ async fn what_one_node_writes_another_hears() {
         let feed = until(&mut heard, |feed| feed.content.revision == made).await;
         assert_eq!(feed.content.records["key"], number.to_string().into_bytes());
     }
-    // The later commit gets a conflict, and its node then has the present state.
+    // The later commit gets a conflict, and its node then has the current state.
     assert!(heard.stats.watch_events.read() > 0, "the bell rings");
     let late = two.commit(Revision(4), vec![write("key", "lost")]).await;
     assert_eq!(late, Err(StoreError::Conflict { now: Revision(5) }));
@@ -363,7 +363,8 @@ async fn store_restored_from_an_old_backup_is_followed_by_no_node_until_an_opera
     }
 }
 
-/// While all nodes that know the lost revisions are down, another one makes as many changes.
+/// While all nodes that know the lost revisions are down, another node makes the same number of
+/// changes.
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn node_does_not_follow_a_store_in_which_its_revision_has_other_content() {

@@ -80,7 +80,7 @@ pub(crate) fn begin<D: Driver>(
     displaced
 }
 
-/// Draws whether the present request is among `percent` of all.
+/// Decides at random whether to select the current request, with a probability of `percent`.
 fn is_chosen<D: Driver>(parts: &Parts<D>, percent: u8) -> bool {
     // All requests of one iteration have the same time, so their number is hashed as well.
     let number = parts.journal.forwarded.requests as u32;

@@ -1,4 +1,4 @@
-//! How a request gets its backend, and another one after a failure.
+//! Selects a backend for a request, and selects again after a failure.
 //!
 //! [`Dispatcher::dispatch`] starts an attempt: the policy of the group chooses a backend, which
 //! gets the request over an idle connection or a new one. If no backend can take it, the request

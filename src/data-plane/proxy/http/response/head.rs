@@ -1,4 +1,4 @@
-//! The heads of responses as clients get them, written anew from those of the backends.
+//! Builds the response heads for clients from the heads that backends sent.
 //!
 //! A response can have headers that name the epoch and the backend that served it. With these, a
 //! test can check from outside that each request was served by a backend that its epoch permits,

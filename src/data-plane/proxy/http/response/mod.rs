@@ -1,6 +1,6 @@
 //! Responses of backends on their way to clients.
 //!
-//! The head of a response is checked and written anew; interim responses pass through; a 101 turns
+//! The head of a response is validated and rebuilt; interim responses pass through; a 101 turns
 //! both connections into a tunnel, but only if the request asked for it. The body is streamed. The
 //! end of a response is the end of its exchange.
 

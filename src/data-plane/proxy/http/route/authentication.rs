@@ -51,7 +51,7 @@ pub(crate) struct PendingAuthentication {
     /// The rules that were asked.
     rules: Arc<AuthRules>,
     number: u64,
-    /// What to remember if the password is right.
+    /// The entry to cache if the password is correct.
     password: Option<(Arc<AuthRules>, PasswordId)>,
     /// `None` while the request waits.
     result: Option<AuthResult>,

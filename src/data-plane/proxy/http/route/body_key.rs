@@ -3,7 +3,8 @@
 //! site's `timeouts.body` applies, and a client that waits for 100 (Continue) gets it from weir.
 //!
 //! If the body finds no space or trickles, a shard rule rejects the request, because no other group
-//! may get it. A policy chooses by what has arrived, because any of its backends may.
+//! may get it. A policy decides based on the bytes received so far, because any of its backends may
+//! handle the request.
 
 use std::sync::Arc;
 

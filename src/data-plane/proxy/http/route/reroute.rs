@@ -49,7 +49,7 @@ use crate::parts::Parts;
 use crate::transport::{Roles, streams};
 use crate::upstreams::placement::{PinnedTable, WaitEnd};
 
-/// What the latest table says about a waiting request.
+/// The result of routing a waiting request with the latest table.
 enum Rerouted {
     To(Routed),
     /// The client may pass, and the request keeps its previous table.

@@ -20,10 +20,10 @@ use crate::tests::message::Message;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Property {
-    /// What is rejected over one transport is rejected over all, and the backend sees the same
-    /// identity.
+    /// A request rejected over one transport is rejected over all of them, and the backend sees the
+    /// same identity.
     SameVerdict,
-    /// What no feature changes arrives byte for byte, and weir undoes only what it did itself.
+    /// Data that no feature modifies arrives byte for byte, and weir undoes only its own changes.
     Transparency,
     /// No byte, name, certificate or limit of one client or site affects another. In particular,
     /// honest clients are served.
@@ -186,7 +186,7 @@ fn compare_transports(exchanges: &[Observed<'_>]) -> Vec<Violation> {
         if record.stage == Stage::During || role.persona.before_hello.len() > 1 {
             continue;
         }
-        // A feature may not apply to every transport, and only some show who the client is.
+        // A feature may not apply to every transport, and only some identify the client.
         let is_refused = exchange
             .settings()
             .iter()

@@ -29,7 +29,7 @@ const SECOND: u64 = 1000 * MILLISECOND;
 
 /// The time from the beginning of the interrupted exchanges to the event.
 const UNTIL_EVENT: u64 = 60 * MILLISECOND;
-/// How long a client or a backend pauses in an interrupted exchange.
+/// The time for which a client or a backend pauses in an interrupted exchange.
 const PAUSE: u64 = 200 * MILLISECOND;
 const FOR_EVER: u64 = 3600 * SECOND;
 

@@ -13,7 +13,8 @@ use crate::transport::role::Role;
 use crate::transport::send_queue::SendQueue;
 use crate::transport::{Connections, UNEXPECTED_PROXY_HEADER};
 
-/// The errors that stand for the mistakes of backends. The kernel returns none of them for sockets.
+/// The error numbers that represent TLS errors caused by backends. The kernel returns none of them
+/// for sockets.
 const ERRORS: [(PeerMistake, Errno); 7] = [
     (PeerMistake::CertificateExpired, Errno::KEYEXPIRED),
     (PeerMistake::CertificateName, Errno::NOKEY),
@@ -24,7 +25,7 @@ const ERRORS: [(PeerMistake, Errno); 7] = [
     (PeerMistake::NothingInCommon, Errno::NOTUNIQ),
 ];
 
-/// Returns the mistake of a backend for which an error stands.
+/// Returns the backend's TLS error that an error number represents.
 pub(crate) fn mistake_of(error: Errno) -> Option<PeerMistake> {
     let found = ERRORS.iter().find(|(_, of)| *of == error);
     found.map(|(mistake, _)| *mistake)

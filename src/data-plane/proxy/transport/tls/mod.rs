@@ -61,7 +61,7 @@ pub(super) struct TlsSocket {
     host: Option<Box<VerifiedName>>,
 }
 
-/// How the input of a socket under TLS has ended.
+/// The way in which the input of the socket underneath TLS ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SocketEnd {
     Closed,
@@ -95,7 +95,7 @@ pub(crate) struct TlsProgress {
     pub(crate) failed: bool,
 }
 
-/// How the input of a connection has ended.
+/// The way in which the input of a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum InputEnd {
     /// By a close_notify.

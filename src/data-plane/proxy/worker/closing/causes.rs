@@ -300,7 +300,8 @@ impl Causes {
         Some(self.drain?.idle.time_of(hash_of(key)))
     }
 
-    /// A connection with streams is told at once. Its client opens a new one only when it needs it.
+    /// A connection with streams is notified immediately. Its client opens a new connection only
+    /// when it needs one.
     fn leave(&self, streams: usize, key: Key) -> (u64, ClosingAction) {
         let drain = self.drain.filter(|_| streams == 0);
         let time = drain.map_or(0, |drain| drain.idle.time_of(hash_of(key)));

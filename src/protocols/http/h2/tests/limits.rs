@@ -429,7 +429,7 @@ fn masses_of_instant_resets_end_the_connection_after_its_requests() {
         (frames[0].0.kind, u32::from(last_byte)),
         (FrameKind::GoAway, last)
     );
-    // What its client has sent before it learns of that is ignored.
+    // Anything the client sent before it learned of this is ignored.
     let late: Vec<u8> = (0..100).flat_map(|at| get(stream + 2 * at)).collect();
     assert!(server.receive(&late));
     assert!(!server.seen.messages.contains_key(&stream));
@@ -461,8 +461,8 @@ fn upload_of_single_bytes_is_free_unless_thousands_arrive_at_once() {
     }
 }
 
-/// Uploads `count` bytes over a round trip of 50 ms. Returns the number of round trips, and by how
-/// much windows had grown.
+/// Uploads `count` bytes over a round trip of 50 ms. Returns the number of round trips and the
+/// amount by which the windows grew.
 fn upload(count: usize, pool: &WindowPool) -> (u32, u32) {
     let (mut client, mut server) = (Driven::client(), Driven::server(Http2Settings::default()));
     server.connection = server.connection.growing(pool.clone(), 0);

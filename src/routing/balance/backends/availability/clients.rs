@@ -87,7 +87,7 @@ impl FailingClients {
         self.others.load(Relaxed).saturating_add(rest.sum())
     }
 
-    /// Returns by how much the `few` clients that saw most failures exceed the next one.
+    /// Returns the amount by which the `few` clients with the most failures exceed the next client.
     pub(super) fn excess(&self, few: usize) -> u32 {
         let counts = self.counts();
         let next = counts.get(few).copied().unwrap_or(0);

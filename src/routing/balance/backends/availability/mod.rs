@@ -400,9 +400,9 @@ impl BackendAvailability {
             BackendState::Maint => MAINT,
             BackendState::Ready => 0,
         };
-        // An update that collides with another one is repeated, which is rare: workers change only
-        // the ejection bits. An unchanged word is not written, because each write takes the cache
-        // line from all workers that read it.
+        // An update is retried if it collides with another update, which is rare: workers change
+        // only the ejection bits. An unchanged word is not written, because each write takes the
+        // cache line from all workers that read it.
         let changed = self.bits().fetch_update(AcqRel, Relaxed, |held| {
             let updated = held & EJECTION | word;
             (updated != held).then_some(updated)

@@ -303,7 +303,7 @@ fn failures_of_few_clients_do_not_count() {
         assert_eq!(notes_of(&cell, &row(result, 0..100, 6), &limits), []);
         assert_eq!(notes_of(&cell, &row(result, 100..101, 1), &limits).len(), 1);
     }
-    // A client that has left has no address, and is not another one.
+    // A client that has left has no address, and does not count as a different client.
     let cell = cell();
     let fail = |client| cell.failed(ServerFailed, client, &limits, &GroupStanding::default());
     for _ in 0..100 {

@@ -39,7 +39,7 @@ const STAMP_SHIFT: u32 = 10;
 pub(super) const STAMP_MICROS: u64 = 1 << STAMP_SHIFT;
 const DECAY_STAMPS: f64 = (DECAY_MILLIS * 1000 / STAMP_MICROS) as f64;
 
-/// How many times an observation is halved in one stamp, in units of 2^-32.
+/// The number of times an observation is halved in one stamp, in units of 2^-32.
 const HALVINGS_PER_STAMP: u64 =
     (std::f64::consts::LOG2_E / DECAY_STAMPS * (1_u64 << 32) as f64) as u64;
 

@@ -24,8 +24,8 @@ use crate::backends::prefix::text::MarkedText;
 use crate::backends::prefix::{GroupPrefixes, PrefixMatches};
 use crate::table::{Backend, Group};
 
-/// How much more a request's own new text counts than that of others: it also pushes other text out
-/// of the cache.
+/// The weight of a request's own new text relative to that of other requests. It counts more
+/// because it also evicts other text from the cache.
 const NEW_FACTOR: u64 = 4;
 
 /// The load of an idle backend. With 1, a single request in flight doubles a score, and
@@ -60,7 +60,7 @@ impl PrefixRule {
     }
 }
 
-/// How the policy rates one backend for one text.
+/// The policy's rating of one backend for one text.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct PrefixRating {
     pub new_bytes: u64,

@@ -28,8 +28,8 @@ pub struct ResponseSample {
     pub reason: SelectionReason,
 }
 
-/// How the adaptive policy counts an attempt, from [`Group::sent`] to [`Group::ended`]. The default
-/// is not at all.
+/// The adaptive policy's accounting for an attempt, from [`Group::sent`] to [`Group::ended`]. By
+/// default, the attempt is not counted.
 #[derive(Debug, Default)]
 pub struct AttemptProgress {
     stage: ResponseStage,

@@ -118,7 +118,7 @@ struct PrefixMember {
 /// The caches of the backends of one group, or of a subset of it, in one table.
 pub struct GroupPrefixes {
     source: TextSource,
-    /// How much text a backend remembers, in bytes.
+    /// The amount of text that a backend remembers, in bytes.
     memory: u64,
     state: Arc<PrefixState>,
     /// The backends of the configured group, sorted by the ids of their caches.
@@ -269,7 +269,8 @@ impl GroupPrefixes {
                     matches.add(index, mark.length);
                 }
             }
-            // The table cannot list more, and what so many backends need, all of them should have.
+            // The table cannot list more holders, and a prefix that this many backends need should
+            // be on all of them.
             if holders >= HOLDERS_MAX {
                 matches.everywhere = mark.length;
                 break;
@@ -336,7 +337,7 @@ impl GroupPrefixes {
     }
 }
 
-/// How much of one text the backends of a group have.
+/// The amount of one text that the backends of a group have cached.
 pub(crate) struct PrefixMatches {
     /// The length of the text.
     length: u64,

@@ -14,7 +14,7 @@ use weir_hashing::hash_key;
 use crate::admission::client_limits::{ClientLimits, hash_of_client};
 use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
 
-/// Number of keys that the queue of a group tells apart.
+/// Number of keys that the queue of a group can distinguish.
 pub const KEYS: usize = 4096;
 
 /// Maximum length of a key that is shown.
@@ -31,7 +31,7 @@ pub struct Claim {
     name: KeyName,
 }
 
-/// How a key is shown to operators.
+/// The form in which a key is shown to operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KeyName {
     None,
@@ -45,7 +45,7 @@ enum KeyName {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyIndex(u16);
 
-/// How the requests to a group get their claims. By default they all have the same key.
+/// The rules that assign claims to a group's requests. By default they all have the same key.
 #[derive(Clone, Debug, Default)]
 pub struct Fairness {
     /// `None` if all requests have the same key.

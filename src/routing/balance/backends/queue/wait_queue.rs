@@ -121,7 +121,8 @@ impl WaitQueue {
         self.lock().contains(line)
     }
 
-    /// Adds a ticket. If there are `max` in the queue, it may displace another one.
+    /// Adds a ticket. If the queue already holds `max` tickets, the new ticket may displace one of
+    /// them.
     ///
     /// # Errors
     /// If the queue is full, and no ticket has to give way.
@@ -322,7 +323,7 @@ impl Drop for Ticket {
                 Some(now_micros) => lines.count_served(&self.entry.claim, now_micros),
                 None => lines.pass_on_call(&self.entry),
             }
-            // The place of a displaced ticket belongs to another one.
+            // The place of a displaced ticket now belongs to another ticket.
             if lines.remove(&self.entry) {
                 self.queue.0.tickets.fetch_sub(1, SeqCst);
             }

@@ -1,4 +1,5 @@
-//! The order in which the queue serves keys and priorities, and whom a full queue refuses.
+//! The order in which the queue serves keys and priorities, and which requests a full queue
+//! rejects.
 
 use std::collections::BTreeMap;
 use std::task::Waker;

@@ -32,7 +32,7 @@ const TRUST_MIN: f32 = 0.01;
 /// Slowness and errors up to this value are noise.
 const TOLERANCE: f32 = 0.1;
 
-/// How fast trust falls with slowness, and with errors.
+/// The rates at which trust falls with slowness and with errors.
 const SLOWNESS_SLOPE: f32 = 8.0;
 const ERRORS_SLOPE: f32 = 16.0;
 
@@ -91,7 +91,7 @@ impl AtomicF32 {
     }
 }
 
-/// What is known about one backend. The default is full trust.
+/// The observed behavior of one backend. The default is full trust.
 #[derive(Default)]
 #[repr(align(64))]
 pub struct Reputation {
@@ -152,7 +152,8 @@ impl Reputation {
         self.silent_since.store(0, Relaxed);
     }
 
-    /// Returns by how much the backend's share of errors exceeds the usual one, unless by chance.
+    /// Returns the amount by which the backend's error rate exceeds the usual rate, unless chance
+    /// can explain it.
     #[inline]
     pub(crate) fn excess_errors(&self) -> Option<f32> {
         Some(self.errors.get()).filter(|errors| *errors > TOLERANCE)

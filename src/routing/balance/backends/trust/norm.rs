@@ -50,7 +50,7 @@ pub(crate) struct Norm {
     answers: AtomicU32,
 }
 
-/// How one result differs from the usual ones.
+/// The deviation of one result from the usual results.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ResultDeviation {
     /// From -1 for a good result while all others are bad, to 1 for the opposite.

@@ -1,9 +1,9 @@
 //! From a listener or route to a group: through one shard rule, or through a chain of them.
 //!
 //! **Handovers.** Each rule of a chain can hand keys over at its own time. The second choice of a
-//! request is the group that had its key before the present owner. To find that group, the rules
-//! are followed again as they were before the latest change to any of them. If that leads to the
-//! present owner, they are followed as they were before the previous change, and so on. This costs
+//! request is the group that owned its key before the current owner. To find that group, the rules
+//! are followed again as they were before the latest change to any of them. If that yields the
+//! current owner, they are followed as they were before the previous change, and so on. This costs
 //! time only while a handover is open.
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::key::RequestView;
 use super::{Reject, ShardDecision, ShardTarget};
 use crate::table::Table;
 
-/// Where shard rules lead a request.
+/// The result of routing a request through shard rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardRoute {
     /// The last rule, which decided.

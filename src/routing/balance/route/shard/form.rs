@@ -2,7 +2,7 @@
 //!
 //! Names and values are decoded as the form parsers of backends do it: `+` is a blank, and `%` with
 //! two hexadecimal digits is a byte. Names are compared byte by byte. Where backends differ, the
-//! key is malformed, because the backend might read another one:
+//! key is malformed, because the backend might read a different key:
 //!
 //! - **Two fields of the wanted name with different values.** PHP and Django take the last one, Go
 //!   and Java the first. So a form is read to its end, in contrast to JSON.

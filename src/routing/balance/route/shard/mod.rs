@@ -29,7 +29,7 @@ use self::key::{Extracted, KeyRoom, KeySource, RequestView};
 pub struct ShardRule {
     /// Name from the configuration.
     pub name: Arc<str>,
-    /// Where the key comes from.
+    /// The source of the key.
     pub source: KeySource,
     /// Maximum length of the key in bytes.
     pub key_bytes_max: usize,
@@ -39,11 +39,11 @@ pub struct ShardRule {
     pub outcomes: Outcomes,
     /// The window in which previous owners of keys are second choices, if there is one.
     pub handover: Option<Handover>,
-    /// What happens to long connections whose key gets another owner.
+    /// The handling of long-lived connections whose key moves to another owner.
     pub on_move: OnMove,
 }
 
-/// Where a shard rule leads.
+/// The target that a shard rule routes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ShardTarget {
     Group(GroupIndex),

@@ -108,7 +108,7 @@ fn mapping(header: &str, keys: &[(&str, ShardTarget)]) -> ShardRule {
     }
 }
 
-/// Adds a handover that began at this second, with the former targets of keys.
+/// Adds a handover that began at this second, with the previous targets of keys.
 fn since(second: u64, rule: ShardRule, before: &[(&str, ShardTarget)]) -> ShardRule {
     let handover = Handover {
         since: Duration::from_secs(second),
@@ -134,8 +134,8 @@ fn follow(table: &Table, request: &Request, second: u64) -> ShardRoute {
     table.follow(ShardIndex(0), request, now).unwrap()
 }
 
-/// Returns the group of a request, the former owner of its key and the rule that moved the key, as
-/// numbers.
+/// Returns the group of a request, the previous owner of its key and the rule that moved the key,
+/// as numbers.
 fn owners(table: &Table, request: [&'static str; 4], second: u64) -> (u32, Option<(u32, u32)>) {
     let route = follow(table, &Request(request), second);
     let former = route.former.map(|former| (former.group.0, former.rule.0));

@@ -19,7 +19,7 @@ pub struct HashException {
 /// Whether the keys of a hash can be moved to even out the load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RebalanceMode {
-    /// When an operator asks for it.
+    /// At an operator's request.
     #[default]
     Manual,
     /// In rounds of this length.

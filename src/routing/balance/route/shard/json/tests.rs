@@ -56,7 +56,7 @@ fn value_at_the_pointer_is_the_key() {
             "=\u{1f600}\n\u{e4}",
         ),
         ("/a", r#"{"b":"\"a\":1","a":"\/\\"}"#, "=/\\"),
-        // What follows the value is not read.
+        // The input after the value is not read.
         ("/a", r#"{"a":"x" %"#, "=x"),
         ("/a", r#"{"a":"x","a":"y"}"#, "=x"),
     ] {
@@ -263,7 +263,7 @@ proptest! {
         let parsed: Result<Value, _> = serde_json::from_str(&document);
         match parsed {
             Ok(_) => prop_assert_eq!(found, "missing", "{}", document),
-            // What follows the root is not read.
+            // The input after the root is not read.
             Err(error) if error.to_string().starts_with("trailing characters") => {}
             // A number that does not fit an f64 is still well-formed.
             Err(error) if error.to_string().starts_with("number out of range") => {}
