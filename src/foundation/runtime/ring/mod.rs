@@ -33,7 +33,6 @@ use crate::kick::Kick;
 use crate::net;
 use crate::ring::buffer_ring::BufferRing;
 use crate::ring::queues::RingQueues;
-use crate::ring::receive_limit;
 use crate::ring::sends::Sends;
 
 /// Number of entries of the submission queue; when it is full, the batch so far is submitted early.
