@@ -450,24 +450,11 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 /// Counts the edits (insert, delete, replace, swap of neighbours) between two words, ignoring case
 /// and treating `-` and `_` as equal.
 fn distance(left: &str, right: &str) -> usize {
-    let [left, right] =
-        [left, right].map(|word| word.to_ascii_lowercase().replace('-', "_").into_bytes());
-    let mut before: Vec<usize> = Vec::new();
-    let mut above: Vec<usize> = (0..=right.len()).collect();
-    for (i, a) in left.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, b) in right.iter().enumerate() {
-            let replaced = above[j] + usize::from(a != b);
-            let mut least = replaced.min(above[j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && *a == right[j - 1] && left[i - 1] == *b {
-                least = least.min(before[j - 1] + 1);
-            }
-            row.push(least);
-        }
-        before = above;
-        above = row;
-    }
-    above[right.len()]
+    strsim::osa_distance(&fold_spelling(left), &fold_spelling(right))
+}
+
+fn fold_spelling(word: &str) -> String {
+    word.to_ascii_lowercase().replace('-', "_")
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! The most recent configuration changes, from any source.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 use weir_control::changes::request::Snapshot;
 use weir_document::{Document, ObjectPath, changed_keys};
@@ -50,7 +51,7 @@ impl ChangeLog {
     }
 
     fn changes(&self) -> MutexGuard<'_, VecDeque<RecentChange>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -7,9 +7,10 @@
 //! at each backend that was tried.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use weir_state::{self as state, PartOfTime};
 
 use super::ApiContext;
@@ -53,7 +54,7 @@ pub(super) fn show(sources: &ApiContext) -> state::Profile {
 
 impl Profile {
     fn note(&self, sums: ProfileTotals) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if all.len() == KEPT {
             all.pop_front();
         }
@@ -61,7 +62,7 @@ impl Profile {
     }
 
     fn oldest(&self) -> Option<ProfileTotals> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         all.front().copied()
     }
 }

@@ -5,9 +5,10 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use weir_config::TokenSource;
 use weir_control::reload::TokenHolder;
@@ -97,7 +98,7 @@ impl Sessions {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut LoginSecrets, Instant) -> T) -> T {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         act(&mut known, Instant::now())
     }
 }

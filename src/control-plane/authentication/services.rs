@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, broadcast};
@@ -131,7 +132,7 @@ impl Services {
 
     /// Returns the places for requests to a URL, and forgets those that nothing waits for.
     fn places_of(&self, url: &HttpUrl) -> Arc<Semaphore> {
-        let mut all = self.places.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.places.lock();
         all.retain(|_, places| Arc::strong_count(places) > 1);
         let places = all.entry([&url.authority, &url.path].map(Arc::clone));
         Arc::clone(places.or_insert_with(|| Arc::new(Semaphore::new(REQUESTS_MAX))))
@@ -139,7 +140,7 @@ impl Services {
 
     /// Logs why a service did not decide about a request, at most once a minute.
     fn failed(&self, service: &str, why: &str) -> AuthResult {
-        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warned = self.warned.lock();
         if warned.0.is_some_and(|at| at.elapsed() < WARN_EVERY) {
             warned.1 += 1;
             return AuthResult::Failed;
@@ -187,7 +188,7 @@ impl Services {
     /// Joins the running lookup of a service, or starts one. It has its own task, because the
     /// request that starts it may give up before the others.
     fn join_lookup(&self, service: &Arc<str>) -> broadcast::Receiver<ServiceAddresses> {
-        let mut running = self.lookups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.lookups.lock();
         if let Some(lookup) = running.get(service) {
             return lookup.sender.subscribe();
         }
@@ -207,7 +208,7 @@ impl Services {
                 Ok(addresses) => Ok(addresses.into()),
                 Err(error) => Err(error.to_string()),
             };
-            let mut running = lookups.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut running = lookups.lock();
             if let Some(lookup) = running.remove(&name) {
                 let _ = lookup.sender.send(found);
             }
@@ -236,7 +237,7 @@ impl Services {
     }
 
     fn idle(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Vec<TcpStream>>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock()
     }
 }
 

@@ -1,7 +1,9 @@
 //! A store in memory, which is lost with its process: without `[store]` the next start uses the
 //! configuration file again.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::{Content, Revision, Store, StoreError, StoreFuture, Write};
 
@@ -27,7 +29,7 @@ impl MemoryStore {
 
 impl Store for MemoryStore {
     fn load(&self) -> StoreFuture<Content> {
-        let shared = self.content.lock().unwrap_or_else(PoisonError::into_inner);
+        let shared = self.content.lock();
         let content = shared.clone();
         Box::pin(async { Ok(content) })
     }
@@ -35,7 +37,7 @@ impl Store for MemoryStore {
     fn commit(&self, expected: Revision, writes: Vec<Write>) -> StoreFuture<Revision> {
         let shared = Arc::clone(&self.content);
         Box::pin(async move {
-            let mut content = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut content = shared.lock();
             let now = content.revision;
             if now != expected {
                 return Err(StoreError::Conflict { now });

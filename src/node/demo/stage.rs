@@ -6,11 +6,12 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::net::TcpSocket;
 use tokio::runtime;
@@ -167,7 +168,7 @@ impl Stage {
             .name("demo-story".into())
             .spawn(story)
         {
-            Ok(thread) => *self.story.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread),
+            Ok(thread) => *self.story.lock() = Some(thread),
             Err(error) => stderr::print_line(format_args!("the story cannot start: {error}")),
         }
     }
@@ -175,7 +176,7 @@ impl Stage {
     /// Ends the story with its commands, and removes the directory.
     pub(super) fn close(&self) {
         self.state.end();
-        let mut story = self.story.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut story = self.story.lock();
         if let Some(thread) = story.take() {
             let _ = thread.join();
         }

@@ -7,8 +7,9 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
+
+use parking_lot::Mutex;
 
 use crate::replay::{self, Replay};
 use crate::scenario::{self, Conversations, KeyScenario, Scenario};
@@ -287,13 +288,13 @@ fn side_by_side(runs: &[RunSettings<'_>], jobs: Option<usize>) -> Vec<Outcome> {
                         return;
                     };
                     let outcome = run.run(None);
-                    let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut done = done.lock();
                     done.push((number, outcome));
                 }
             });
         }
     });
-    let mut done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut done = done.into_inner();
     done.sort_by_key(|(number, _)| *number);
     done.into_iter().map(|(_, outcome)| outcome).collect()
 }

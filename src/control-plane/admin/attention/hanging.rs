@@ -1,9 +1,10 @@
 //! Requests that have waited for a backend for unusually long.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use weir_base::limits::HANGING_AFTER;
 use weir_control::tables::metadata::TableMetadata;

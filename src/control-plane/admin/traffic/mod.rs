@@ -12,9 +12,10 @@ mod measurement;
 mod totals;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use weir_runtime::clock::unix_time;
@@ -80,7 +81,7 @@ impl TrafficMeter {
     }
 
     fn samples(&self) -> MutexGuard<'_, VecDeque<TrafficSample>> {
-        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+        self.samples.lock()
     }
 }
 

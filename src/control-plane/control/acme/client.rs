@@ -3,13 +3,14 @@
 
 use std::error::Error as StdError;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::body::{Body, Bytes};
 use axum::http::response::Parts;
 use axum::http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
+use parking_lot::Mutex;
 use serde::de::IgnoredAny;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -45,10 +46,7 @@ impl HttpsClient {
 
     /// Returns the delay that the CA requested when it rejected a request.
     pub(super) fn retry_after(&self) -> Option<Duration> {
-        *self
-            .retry_after
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        *self.retry_after.lock()
     }
 
     async fn send(
@@ -101,10 +99,7 @@ impl HttpsClient {
                     .ok()
                     .and_then(|until| until.duration_since(SystemTime::now()).ok()),
             };
-            *self
-                .retry_after
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner) = pause;
+            *self.retry_after.lock() = pause;
         }
         if status == StatusCode::TOO_MANY_REQUESTS {
             tracing::debug!("the CA limits the rate of requests");

@@ -17,7 +17,7 @@ mod watch;
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -26,6 +26,7 @@ use cache::{Cache, KnownFile, Paths};
 pub use expiry::{ExpiryWarning, days_left, expiry_warnings};
 use hosts::CertificateUse;
 pub use hosts::host_certificates;
+use parking_lot::Mutex;
 use reading::{CertificateBatch, read};
 use stored::{StoredCache, check_certificates};
 pub(super) use stored::{StoredCertificate, written_certificates};
@@ -283,7 +284,7 @@ struct Memory {
 impl CertificateReader {
     /// Returns the files as they were last read, if they were read for these places.
     pub(super) fn latest_of(&self, places: &Arc<CertificatePlaces>) -> Option<Arc<TlsFiles>> {
-        let memory = self.memory.try_lock().ok()?;
+        let memory = self.memory.try_lock()?;
         let is_same = Arc::ptr_eq(&memory.places, places) || memory.places == *places;
         is_same.then(|| self.latest.load_full())
     }
@@ -344,7 +345,7 @@ impl CertificateReader {
         let checking = tokio::task::spawn_blocking(move || {
             let (usable, mistakes) = check_certificates(written);
             // Usable certificates are not parsed again when the change takes effect.
-            if let Ok(mut memory) = memory.try_lock() {
+            if let Some(mut memory) = memory.try_lock() {
                 memory.stored.extend(usable);
             }
             mistakes
@@ -405,7 +406,7 @@ impl CertificateReader {
     ) -> io::Result<T> {
         let memory = Arc::clone(&self.memory);
         weir_runtime::fs::files::while_progressing(READ_WITHIN, move |progress| {
-            let mut memory = memory.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut memory = memory.lock();
             work(&mut memory, progress)
         })
     }

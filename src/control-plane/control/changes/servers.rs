@@ -9,9 +9,10 @@
 //! the workers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use serde_json::Value;
 use weir_balance::backends::policy::{AttemptedBackends, PickRequest, PickState, pick};
 use weir_balance::table::Group;
@@ -82,7 +83,7 @@ impl Handle {
                 name,
             ))));
         };
-        let mut picks = self.picks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut picks = self.picks.lock();
         let state = picks
             .entry(group.slot)
             .or_insert_with(|| PickState::new(0, WorkerId(0), group.slot));

@@ -3,9 +3,10 @@
 //! The cluster task drives them while this node shares limits. Otherwise a task of their own does.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use weir_balance::table::Table;
@@ -123,7 +124,7 @@ impl AutoLimitHandle {
 
     /// Returns the state, and the time on its clock.
     fn lock(&self) -> (MutexGuard<'_, State>, Moment) {
-        let state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.0.state.lock();
         let now = state.origin.elapsed();
         (state, now)
     }

@@ -5,9 +5,10 @@
 //! task notifies the tracker when findings of other nodes have changed a result.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use weir_cluster::facts::Topic;
@@ -124,7 +125,7 @@ impl CheckSharing {
 
     fn lock(&self) -> MutexGuard<'_, SharedChecks> {
         let observers = self.0.observers.lock();
-        observers.unwrap_or_else(PoisonError::into_inner)
+        observers
     }
 }
 

@@ -4,8 +4,9 @@
 //! configuration. It reviews all results again and again, so a change that was refused is made
 //! later. Results for backends that this node does not have are not applied.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use weir_cluster::facts::{FactMessage, Topic};
 use weir_cluster::{
     ExternalResult, ExternalResults, GroupAndBackend, Membership, Moment, NodeIdentity,
@@ -72,7 +73,7 @@ impl ResultSharing {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<ExternalResults>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,10 +6,11 @@
 //! data. [`LoadProbeSchedule`] decides how many probes are due and which backends they go to.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::http::HeaderName;
+use parking_lot::{Mutex, MutexGuard};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 use tokio::sync::Notify;
@@ -257,7 +258,7 @@ impl LoadProber {
     }
 
     fn state(&self) -> MutexGuard<'_, ProbeState> {
-        self.0.asked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.asked.lock()
     }
 }
 

@@ -18,9 +18,11 @@ mod udp_listener;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 pub use overview::HealthBrief;
 use rustix::time::{ClockId, clock_gettime};
@@ -382,11 +384,7 @@ impl HealthHandle {
         self.0.stats.health.rejected.inc(rejection.name());
         tracing::debug!(reason = rejection.name(), "heartbeat rejected");
         let now = self.now();
-        let mut warned_at = self
-            .0
-            .warned_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut warned_at = self.0.warned_at.lock();
         if rejection == HeartbeatRejection::Unauthorized
             && warned_at.is_none_or(|at| now >= at + WARN_EVERY)
         {
@@ -516,14 +514,11 @@ impl HealthHandle {
     }
 
     fn checks(&self) -> MutexGuard<'_, BTreeMap<GroupSlot, Arc<HealthCheck>>> {
-        self.0.checks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.checks.lock()
     }
 
     fn tracker(&self) -> MutexGuard<'_, HealthTracker> {
-        self.0
-            .tracker
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0.tracker.lock()
     }
 }
 

@@ -2,8 +2,9 @@
 //!
 //! A process has one subscriber of `tracing`, so this is global, too.
 
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
+use parking_lot::Mutex;
 use weir_config::LogLevel;
 
 /// Changes the level of the subscriber.
@@ -27,17 +28,14 @@ pub fn install(current: String, apply: ApplyLevel) {
 #[must_use]
 pub fn current() -> Option<String> {
     let current = SWITCH.get()?.current.lock();
-    Some(current.unwrap_or_else(PoisonError::into_inner).clone())
+    Some(current.clone())
 }
 
 /// Changes the level, if there is one.
 pub fn set(level: LogLevel) {
     if let Some(switch) = SWITCH.get() {
         (switch.apply)(level);
-        let mut current = switch
-            .current
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut current = switch.current.lock();
         level.name().clone_into(&mut current);
         tracing::info!("log level set to {}", level.name());
     }

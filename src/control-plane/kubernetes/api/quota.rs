@@ -4,7 +4,9 @@
 //! or within a few minutes once its namespace has room for all of its resources.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::json::{VALUE_BYTES, count_values};
 use crate::kinds::{ResourceId, ResourceKind, WatchScope};
@@ -97,7 +99,7 @@ impl MemoryQuota {
     }
 
     fn lock(&self) -> MutexGuard<'_, ResourceSizes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

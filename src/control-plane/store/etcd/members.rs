@@ -8,9 +8,9 @@
 use std::future::Future;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 use weir_config::{Password, Secret, StoreConfig};
@@ -230,8 +230,8 @@ impl EtcdMembers {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<(usize, EtcdClient)>> {
-        self.client.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Option<(usize, EtcdClient)>> {
+        self.client.lock()
     }
 }
 

@@ -36,10 +36,11 @@ mod turns;
 mod versions;
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::ArcSwapOption;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use weir_cluster::STORE_FORMATS;
@@ -287,16 +288,16 @@ impl Store for Etcd {
 }
 
 impl Shared {
-    fn lock(&self) -> std::sync::MutexGuard<'_, SeenState> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, SeenState> {
+        self.seen.lock()
     }
 
-    fn turns(&self) -> std::sync::MutexGuard<'_, CommitTurns> {
-        self.turns.lock().unwrap_or_else(PoisonError::into_inner)
+    fn turns(&self) -> MutexGuard<'_, CommitTurns> {
+        self.turns.lock()
     }
 
-    fn settling(&self) -> std::sync::MutexGuard<'_, Settling> {
-        self.settling.lock().unwrap_or_else(PoisonError::into_inner)
+    fn settling(&self) -> MutexGuard<'_, Settling> {
+        self.settling.lock()
     }
 
     /// Reads new changes and publishes them to followers.

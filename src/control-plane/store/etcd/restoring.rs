@@ -12,7 +12,7 @@
 //! |---|---|
 //! | `known/STORE/REVISION` | empty, under a lease: a running node knows this revision |
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weir_runtime::clock::unix_time;
@@ -66,7 +66,7 @@ impl Shared {
 
     /// Sets when this node last marked what it knows, and returns when it did before.
     fn set_marked(&self, at: Option<Instant>) -> Option<Instant> {
-        let mut marked = self.marked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut marked = self.marked.lock();
         std::mem::replace(&mut *marked, at)
     }
 

@@ -12,11 +12,12 @@
 //! A vocabulary has tens of kilobytes, so it is read only if its hash is that of no known one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -161,13 +162,13 @@ impl VersionReports {
     }
 
     fn last(&self) -> Arc<StoreReaders> {
-        Arc::clone(&self.last.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.last.lock())
     }
 
     async fn read(&self, etcd: &Shared) -> Result<Arc<StoreReaders>, StoreError> {
         match self.read_readers(etcd).await.map(Arc::new) {
             Ok(readers) => {
-                *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&readers);
+                *self.last.lock() = Arc::clone(&readers);
                 Ok(readers)
             }
             Err(error) => {

@@ -8,13 +8,14 @@
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hickory_resolver::lookup::Lookup;
 use hickory_resolver::net::{DnsError, NetError, NoRecords};
 use hickory_resolver::proto::op::{Query, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use parking_lot::Mutex;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -230,7 +231,7 @@ impl Inner {
 
     /// Returns a copy for a separate task.
     fn beside(&self) -> Inner {
-        let system = self.system.lock().unwrap_or_else(PoisonError::into_inner);
+        let system = self.system.lock();
         Inner {
             dns: self.dns.clone(),
             system: Mutex::new(system.clone()),
@@ -239,7 +240,7 @@ impl Inner {
 
     /// Returns the system's settings, and reads them again if the files have changed.
     fn system(&self) -> Result<Arc<System>, String> {
-        let mut present = self.system.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = self.system.lock();
         let stamp = system::stamp();
         if let Some((then, system)) = &*present
             && *then == stamp
