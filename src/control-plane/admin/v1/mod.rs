@@ -14,7 +14,7 @@ mod extract;
 mod forecast;
 pub(crate) mod large_body;
 mod log_level;
-mod monitoring;
+pub(crate) mod monitoring;
 mod objects;
 mod pages;
 mod plan;
@@ -35,6 +35,8 @@ use std::sync::Arc;
 use axum::Router;
 use axum::routing::{delete, get, patch, post, put};
 
+use self::monitoring::{connections, monitor, requests, top, traffic};
+use self::shards::{handover, map_entries, shard_load};
 use super::ApiContext;
 pub(super) use extract::WAIT_SECONDS_MAX;
 

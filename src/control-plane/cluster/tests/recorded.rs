@@ -14,6 +14,7 @@ use weir_fixtures::recorded::Recording;
 
 use crate::facts::{Fact, FactMessage};
 use crate::membership::DatagramKind;
+use crate::messages::rate_message;
 use crate::quota::QuotaMessage;
 use crate::shared_checks::{AgentTopics, Finding};
 use crate::*;

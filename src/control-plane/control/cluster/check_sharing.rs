@@ -124,8 +124,7 @@ impl CheckSharing {
     }
 
     fn lock(&self) -> MutexGuard<'_, SharedChecks> {
-        let observers = self.0.observers.lock();
-        observers
+        self.0.observers.lock()
     }
 }
 

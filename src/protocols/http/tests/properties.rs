@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::super::fuzz::{fuzz_chunked, fuzz_request, fuzz_response};
 use super::super::*;
 use crate::fuzz::drive::feed;
+use crate::h1::framing;
 
 const FREE: BodyLimits = BodyLimits {
     body_bytes: u64::MAX,
