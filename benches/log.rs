@@ -48,7 +48,7 @@ fn record(number: u64) -> AccessRecord {
         reason: SelectionReason::default(),
         readers: Readers::default(),
         stickiness: Stickiness::default(),
-        epoch: weir_base::epoch::Epoch::of(17).0,
+        epoch: weir_base::epoch::Epoch::from_revision(17).0,
         fault: None,
         request_number: 0x1234_5678 + number,
     }

@@ -7,7 +7,7 @@ use crate::Config;
 use crate::load::refuse_dates;
 use crate::reader::declare::{Key, Section as _};
 use crate::reader::hints::find_key;
-use crate::reader::problem::{ConfigErrors, file_of};
+use crate::reader::problem::{ConfigErrors, find_file};
 use crate::reader::source::{File, Source};
 use crate::reader::value::Value;
 
@@ -58,7 +58,7 @@ fn written(
     files: &[File],
     previous: Option<&WrittenObject>,
 ) -> Option<WrittenObject> {
-    let file = file_of(files, object.place);
+    let file = find_file(files, object.place);
     let keys = object.entries().iter().filter_map(|entry| {
         let (line, _) = file.position(entry.start);
         Some(WrittenKey {

@@ -35,7 +35,7 @@ pub use reader::source::{Opened, Source};
 pub use reader::switch::Switch;
 pub use reader::units::duration_text;
 pub use reader::value::{self, Object};
-pub use reader::vocabulary::{deprecated_keys, terms_of, vocabulary};
+pub use reader::vocabulary::{deprecated_keys, used_terms, vocabulary};
 pub use sections::certificate::{CertificateConfig, default_certificate_name};
 pub use sections::group::agent::AgentConfig;
 pub use sections::group::backend::{BACKENDS_MAX, BackendConfig, BackendState, Backends, Time};

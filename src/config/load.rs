@@ -77,7 +77,7 @@ pub(crate) fn refuse_dates(value: &Value<'_>, reader: &mut Reader<'_>) {
 }
 
 fn read<'v>(root: &'v Value<'v>, mut reader: Reader<'v>) -> Result<Config, ConfigErrors> {
-    reader.references = References::of(root);
+    reader.references = References::from_root(root);
     let config = Config::read(root, None, &mut reader);
     let warnings = Derived(reader.finish(root)?);
     let config = config.unwrap_or_default();

@@ -101,8 +101,10 @@ fn suggestions(ready: &ReadyNode, shell: &DemoShell) -> String {
     let [(_, proxy), (_, secure)] = &ready.listeners[..] else {
         return String::new();
     };
-    let [certificate, file, sick, flood] =
-        ["demo.pem", "weir.toml", "sick", "flood"].map(|name| shell.path(name));
+    let certificate = shell.path("demo.pem");
+    let file = shell.path("weir.toml");
+    let sick = shell.path("sick");
+    let flood = shell.path("flood");
     format!(
         "\
 The demo keeps running with light traffic. Things to try:

@@ -124,7 +124,7 @@ pub fn check(file: &Path, print: bool) -> Exit {
     // The default path of the admin socket depends on the user and on systemd, so it is not in the
     // configuration.
     if let Some(admin) = &mut config.admin {
-        let path = admin_paths::socket_of(Some(admin));
+        let path = admin_paths::admin_socket_path(Some(admin));
         admin.unix = Some(path.map_or(AdminSocket::Off, AdminSocket::Path));
     }
     if print && let Err(error) = output::show(&config.to_toml_without_secrets()) {
@@ -377,10 +377,10 @@ fn not_established(file: &Path, error: &InitialConfigError, claim: Option<Takeov
         claim.give_up(&error.to_string());
         return Exit::Takeover;
     }
-    exit_of(error)
+    exit_for_error(error)
 }
 
-fn exit_of(error: &InitialConfigError) -> Exit {
+fn exit_for_error(error: &InitialConfigError) -> Exit {
     match error {
         InitialConfigError::Keys(_)
         | InitialConfigError::Sealed(..)

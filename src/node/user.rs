@@ -17,7 +17,10 @@ const OWN_DIRECTORIES: [&str; 3] = [admin_paths::SYSTEM, "/var/lib/weir", "/var/
 /// # Errors
 /// If the user or the group is unknown.
 pub(super) fn account_to_assume(config: &Config) -> io::Result<Option<UserAccount>> {
-    let Some(name) = config.user.as_deref().filter(|_| user::is_root()) else {
+    if !user::is_root() {
+        return Ok(None);
+    }
+    let Some(name) = config.user.as_deref() else {
         return Ok(None);
     };
     let account = UserAccount::look_up(name)?;
@@ -36,7 +39,10 @@ pub(super) fn switch(
     let Some(account) = account_to_assume(config)? else {
         warn_of_current_user(config);
         if user::is_root() {
-            warn_of_admin_socket(config, admin_paths::socket_of(config.admin.as_ref()));
+            warn_of_admin_socket(
+                config,
+                admin_paths::admin_socket_path(config.admin.as_ref()),
+            );
         }
         return Ok(None);
     };
@@ -50,7 +56,7 @@ pub(super) fn switch(
     {
         admin_paths::remove_abandoned_directory(Path::new(admin_paths::SYSTEM));
     }
-    let expected = admin_paths::socket_of(config.admin.as_ref());
+    let expected = admin_paths::admin_socket_path(config.admin.as_ref());
     for directory in OWN_DIRECTORIES {
         if written.iter().any(|path| path.starts_with(directory))
             && let Err(error) = account.create_directory(Path::new(directory))
@@ -92,7 +98,7 @@ fn warn_of_current_user(config: &Config) {
 /// Warns if `weir ctl`, run by root, looks for this node at `expected` and may find something else.
 fn warn_of_admin_socket(config: &Config, expected: Option<PathBuf>) {
     let system = admin_paths::SYSTEM;
-    let socket = admin_paths::socket_of(config.admin.as_ref());
+    let socket = admin_paths::admin_socket_path(config.admin.as_ref());
     let Some((socket, expected)) = socket.zip(expected) else {
         return;
     };
@@ -116,7 +122,7 @@ fn warn_of_admin_socket(config: &Config, expected: Option<PathBuf>) {
 /// Returns the paths at which a node with this configuration creates files.
 fn written_paths(config: &Config) -> Vec<PathBuf> {
     let admin = config.admin.as_ref();
-    let mut paths = Vec::from_iter(admin_paths::socket_of(admin));
+    let mut paths = Vec::from_iter(admin_paths::admin_socket_path(admin));
     if admin.is_some_and(|admin| admin.address.is_some() && admin.token.is_none()) {
         paths.push(admin_paths::directory());
     }

@@ -34,7 +34,7 @@ fn effective(recording: &Recording) -> Value {
 fn record(recording: &Recording) {
     let mut used = BTreeSet::new();
     for (_, text) in files(recording) {
-        used.extend(weir_config::terms_of("", &toml::from_str(&text).unwrap()));
+        used.extend(weir_config::used_terms("", &toml::from_str(&text).unwrap()));
     }
     // The next release may remove deprecated keys.
     let deprecated = weir_config::deprecated_keys();

@@ -114,7 +114,7 @@ impl ObjectIndex {
             .shards
             .iter()
             .flat_map(|shard| shard.named_destinations());
-        let of_defaults = destinations_of(&config.site_defaults);
+        let of_defaults = site_destinations(&config.site_defaults);
         for destination in of_listeners.chain(of_shards).chain(of_defaults) {
             index.add_use(destination);
         }
@@ -148,13 +148,13 @@ impl ObjectIndex {
         for host in site.host_keys() {
             self.hosts.entry(host.cloned()).or_default().push(position);
         }
-        for (listener, _) in config.listeners_of(site) {
+        for (listener, _) in config.serving_listeners(site) {
             self.served[listener] += 1;
         }
         self.rate_zones.add_site(site);
-        destinations_of(site).for_each(|destination| self.add_use(destination));
+        site_destinations(site).for_each(|destination| self.add_use(destination));
         self.users
-            .extend(groups_of(site).map(|group| (group, position)));
+            .extend(site_groups(site).map(|group| (group, position)));
         for (group, labels, _) in site.required_labels() {
             self.required.add(group, labels);
         }
@@ -171,12 +171,12 @@ impl ObjectIndex {
                 }
             }
         }
-        for (listener, _) in config.listeners_of(site) {
+        for (listener, _) in config.serving_listeners(site) {
             self.served[listener] -= 1;
         }
         self.rate_zones.remove_site(site);
-        destinations_of(site).for_each(|destination| self.remove_use(destination));
-        for group in groups_of(site) {
+        site_destinations(site).for_each(|destination| self.remove_use(destination));
+        for group in site_groups(site) {
             self.users.remove(&(group, position));
         }
         for (group, labels, _) in site.required_labels() {
@@ -207,7 +207,7 @@ impl ObjectIndex {
 }
 
 /// Returns every group and shard rule that a site names, once for each time.
-pub(crate) fn destinations_of(site: &SiteConfig) -> impl Iterator<Item = DestinationRef> {
+pub(crate) fn site_destinations(site: &SiteConfig) -> impl Iterator<Item = DestinationRef> {
     let of_routes = site.routes.iter().filter_map(|route| route.action.as_ref());
     let all = site.action.iter().chain(of_routes);
     let mirrors = site.mirror_groups().map(DestinationRef::Group);
@@ -215,8 +215,8 @@ pub(crate) fn destinations_of(site: &SiteConfig) -> impl Iterator<Item = Destina
 }
 
 /// Returns every group that a site names, once for each time.
-pub(super) fn groups_of(site: &SiteConfig) -> impl Iterator<Item = GroupRef> {
-    destinations_of(site).filter_map(|destination| match destination {
+pub(super) fn site_groups(site: &SiteConfig) -> impl Iterator<Item = GroupRef> {
+    site_destinations(site).filter_map(|destination| match destination {
         DestinationRef::Group(group) => Some(group),
         DestinationRef::Shard(_) => None,
     })

@@ -36,7 +36,7 @@ use crate::validate::shard_chains::Chains;
 use crate::validate::table_space::TableSpace;
 use crate::validate::unreachable_routes::LOOKUPS_MAX;
 use crate::validate::{CERTIFICATES_MAX, GROUPS_MAX, SHARDS_MAX, SITES_MAX, certificates, sites};
-use index::{ObjectIndex, destinations_of};
+use index::{ObjectIndex, site_destinations};
 
 /// Maximum number of positions that removed sites, or removed groups, leave vacant. Beyond it
 /// everything is read, which closes the gaps.
@@ -424,7 +424,7 @@ impl ChangedConfig<'_> {
             positions.push(known);
             if let Some(at) = known {
                 let site = self.config.sites.vacate(at)?;
-                self.touch_groups_of(&site);
+                self.touch_site_groups(&site);
                 self.index.remove_site(at, &site, &self.config);
             }
         }
@@ -438,15 +438,15 @@ impl ChangedConfig<'_> {
                 return None;
             }
             let at = position.unwrap_or(self.config.sites.end());
-            self.touch_groups_of(&site);
+            self.touch_site_groups(&site);
             self.index.add_site(at, &site, &self.config);
             self.config.sites.put(at, site);
         }
         Some(())
     }
 
-    fn touch_groups_of(&mut self, site: &SiteConfig) {
-        self.touched.extend(destinations_of(site));
+    fn touch_site_groups(&mut self, site: &SiteConfig) {
+        self.touched.extend(site_destinations(site));
         let labelled = site.required_labels().map(|(group, ..)| group);
         self.resized.extend(labelled);
     }
@@ -486,7 +486,7 @@ impl ChangedConfig<'_> {
     /// Reports whether no other site has a host of this one on the same listener, or with another
     /// certificate.
     fn has_own_hosts(&self, site: &SiteConfig) -> bool {
-        let own = self.config.listeners_of(site).map(|(at, _)| at);
+        let own = self.config.serving_listeners(site).map(|(at, _)| at);
         let own: BTreeSet<usize> = own.collect();
         let hosts = site.host_keys().into_iter();
         let mut others = hosts.filter_map(|host| self.index.hosts.get(&host.cloned()));
@@ -499,7 +499,7 @@ impl ChangedConfig<'_> {
                     }
                     _ => true,
                 };
-                let mut listeners = self.config.listeners_of(other);
+                let mut listeners = self.config.serving_listeners(other);
                 same_certificate && listeners.all(|(at, _)| !own.contains(&at))
             })
         })

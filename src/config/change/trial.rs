@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use super::index::groups_of;
+use super::index::site_groups;
 use crate::Config;
 use crate::reader::problem::{Problem, ProblemKind};
 use crate::reader::references::GroupRef;
@@ -109,7 +109,7 @@ impl Config {
 
     /// Reports whether weir relays connections of a site without reading requests.
     fn relays(&self, site: &SiteConfig) -> bool {
-        let mut listeners = self.listeners_of(site);
+        let mut listeners = self.serving_listeners(site);
         matches!(site.tls, Some(SiteTls::Passthrough))
             || listeners.any(|(_, listener)| listener.protocol == Protocol::Tcp)
     }
@@ -249,7 +249,7 @@ impl JoinedConfig<'_> {
 
     /// Returns a site of the changed configuration as it refers to the joined groups.
     fn with_joined_groups(&self, site: &Arc<SiteConfig>) -> Arc<SiteConfig> {
-        if !groups_of(site).any(|group| self.positions.contains_key(&group)) {
+        if !site_groups(site).any(|group| self.positions.contains_key(&group)) {
             return Arc::clone(site);
         }
         let mut site = SiteConfig::clone(site);

@@ -36,15 +36,15 @@ struct DescribedTable {
 
 impl DescribedTable {
     /// Describes a section, including the short forms that files have.
-    fn of(table: &'static Table) -> DescribedTable {
+    fn from_table(table: &'static Table) -> DescribedTable {
         let mut described = DescribedTable::default();
-        if is_table_of::<SiteDefaults>(table) {
+        if is_table_for::<SiteDefaults>(table) {
             described.add(SiteConfig::TABLE);
             described.remove(&KEYS_OF_ONE_SITE);
             return described;
         }
         described.add(Some(table));
-        if is_table_of::<SiteConfig>(table) {
+        if is_table_for::<SiteConfig>(table) {
             described.add_short_site();
         }
         described
@@ -110,7 +110,7 @@ impl DescribedKey {
     }
 }
 
-fn is_table_of<T: Field>(table: &Table) -> bool {
+fn is_table_for<T: Field>(table: &Table) -> bool {
     T::TABLE.is_some_and(|other| other.name == table.name)
 }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 
-use super::{DescribedKey, DescribedTable, is_table_of, markdown};
+use super::{DescribedKey, DescribedTable, is_table_for, markdown};
 use crate::Config;
 use crate::reader::declare::{Field as _, Key, Shape, Table, Words};
 use crate::reader::form::ValueForm;
@@ -58,7 +58,9 @@ const FIRST: [&str; 6] = [
 /// Returns the reference of all keys, in Markdown.
 #[must_use]
 pub fn reference_page() -> String {
-    let mut root = Config::TABLE.map(DescribedTable::of).unwrap_or_default();
+    let mut root = Config::TABLE
+        .map(DescribedTable::from_table)
+        .unwrap_or_default();
     root.keys.sort_by_key(|entry| {
         let position = FIRST.iter().position(|name| *name == entry.key.name);
         position.unwrap_or(FIRST.len())
@@ -93,10 +95,10 @@ fn homes(root: &DescribedTable) -> BTreeMap<&'static str, String> {
         .map(|entry| (entry.key.name.to_owned(), entry.key))
         .collect();
     while let Some((path, key)) = open.pop_front() {
-        let Some(table) = table_of(key).filter(|table| !homes.contains_key(table.name)) else {
+        let Some(table) = nested_table(key).filter(|table| !homes.contains_key(table.name)) else {
             continue;
         };
-        for entry in DescribedTable::of(table).keys {
+        for entry in DescribedTable::from_table(table).keys {
             open.push_back((format!("{path}.{}", entry.key.name), entry.key));
         }
         homes.insert(table.name, path);
@@ -135,7 +137,7 @@ impl KeysPage {
         if !facts.is_empty() {
             let _ = write!(self.text, "\n{}\n", facts.join(" &middot; "));
         }
-        if let Some(table) = table_of(key) {
+        if let Some(table) = nested_table(key) {
             self.write_table(table, path);
         }
     }
@@ -157,7 +159,7 @@ impl KeysPage {
 
     fn write_table(&mut self, table: &'static Table, path: &str) {
         // Its documentation refers to the keys of a site.
-        if is_table_of::<SiteDefaults>(table) {
+        if is_table_for::<SiteDefaults>(table) {
             return;
         }
         if let Some(home) = self.homes.get(table.name).filter(|home| *home != path) {
@@ -167,7 +169,7 @@ impl KeysPage {
             );
             return;
         }
-        let described = DescribedTable::of(table);
+        let described = DescribedTable::from_table(table);
         for choice in &described.exclusive {
             let links: Vec<String> = choice
                 .names
@@ -190,7 +192,7 @@ fn is_section(key: &Key) -> bool {
     key.table.is_some_and(|table| !table.inline)
 }
 
-fn table_of(key: &Key) -> Option<&'static Table> {
+fn nested_table(key: &Key) -> Option<&'static Table> {
     fn first_table(forms: &[ValueForm]) -> Option<&'static Table> {
         forms.iter().find_map(|form| match form {
             ValueForm::List(elements) => first_table(elements),

@@ -42,7 +42,7 @@ struct Definitions {
 
 impl Definitions {
     fn table(&mut self, table: &'static Table) -> Value {
-        let described = DescribedTable::of(table);
+        let described = DescribedTable::from_table(table);
         let mut properties = Map::new();
         let mut required = Vec::new();
         for entry in &described.keys {

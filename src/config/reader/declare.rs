@@ -63,7 +63,7 @@ impl Key {
     };
 
     /// Declares a key of type `T`.
-    pub(crate) const fn of<T: Field>(
+    pub(crate) const fn for_field<T: Field>(
         name: &'static str,
         about: &'static [&'static str],
         like: Option<&'static str>,

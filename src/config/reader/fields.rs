@@ -343,7 +343,7 @@ pub(crate) fn parse<T>(
         Err((what, fix)) => {
             let quoted = if text.len() <= QUOTED_BYTES_MAX {
                 format!("{text:?}")
-            } else if let Some(file) = reader.content_of(value.place) {
+            } else if let Some(file) = reader.included_file(value.place) {
                 format!("{file} ({} bytes)", text.len())
             } else {
                 format!("a string of {} bytes", text.len())

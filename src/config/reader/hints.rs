@@ -269,7 +269,7 @@ fn meant(entry: &TableEntry<'_>, section: &str, keys: &'static [Key]) -> Option<
         .map(str::to_owned)
         .or_else(|| {
             let name = nearest(&entry.key, plain(keys).iter().map(|key| key.name))?;
-            Some(format!("{}{name}", prefix_of(section)))
+            Some(format!("{}{name}", section_prefix(section)))
         })
         .or_else(|| same_elsewhere(&entry.key, section).map(str::to_owned));
     // [[group.server]] has the keys of a backend, unlike `server = ["10.0.0.1:80"]`.
@@ -284,16 +284,18 @@ fn meant(entry: &TableEntry<'_>, section: &str, keys: &'static [Key]) -> Option<
 /// Returns the path of the key whose name, or whose term in another proxy, is that of an unknown
 /// key in `section`. Keys of unrelated sections are left out.
 fn known(entry: &TableEntry<'_>, section: &str) -> Option<&'static str> {
-    let prefix = prefix_of(section);
+    let prefix = section_prefix(section);
     let terms = paths_of_term(entry);
     terms
         .iter()
         .copied()
         .filter(|path| path.starts_with(&prefix))
         .min_by_key(|path| depth(path))
-        .or_else(|| only_shallowest(paths_of(&entry.key).filter(|path| path.starts_with(&prefix))))
         .or_else(|| {
-            paths_of(&entry.key)
+            only_shallowest(paths_named(&entry.key).filter(|path| path.starts_with(&prefix)))
+        })
+        .or_else(|| {
+            paths_named(&entry.key)
                 .filter(|path| is_around(path, section))
                 .max_by_key(|path| depth(path))
         })
@@ -310,13 +312,13 @@ fn known(entry: &TableEntry<'_>, section: &str) -> Option<&'static str> {
 fn is_around(path: &str, section: &str) -> bool {
     let parent = parent(path);
     let may_move = !parent.is_empty() || !is_section(path);
-    may_move && section.starts_with(&prefix_of(parent))
+    may_move && section.starts_with(&section_prefix(parent))
 }
 
 /// Returns the path of a key with this name in another section, which resembles `section` or is a
 /// main one.
 fn same_elsewhere(name: &str, section: &str) -> Option<&'static str> {
-    only_shallowest(paths_of(name).filter(|path| {
+    only_shallowest(paths_named(name).filter(|path| {
         first(path) == first(section)
             || last(parent(path)) == last(section)
             || depth(path) <= 1 && is_related(path, section)
@@ -360,12 +362,13 @@ fn is_traffic(path: &str) -> bool {
 fn only_shallowest(paths: impl Iterator<Item = &'static str> + Clone) -> Option<&'static str> {
     let least = paths.clone().map(depth).min()?;
     let mut shallowest = paths.filter(|path| depth(path) == least);
-    shallowest.next().filter(|_| shallowest.next().is_none())
+    let first = shallowest.next()?;
+    shallowest.next().is_none().then_some(first)
 }
 
 /// Returns the fix for an unknown key in `section` that stands for the one at `path`.
 fn move_to(path: &str, section: &str, begin: Place, reader: &Reader<'_>) -> String {
-    let prefix = prefix_of(section);
+    let prefix = section_prefix(section);
     let parent = parent(path);
     let is_main_section = section.is_empty() && is_section(path);
     match path.strip_prefix(&prefix) {
@@ -376,7 +379,7 @@ fn move_to(path: &str, section: &str, begin: Place, reader: &Reader<'_>) -> Stri
         // In TOML a section ends where the next one begins, whatever the indentation.
         None if reader.reads_files()
             && !parent.is_empty()
-            && section.starts_with(&prefix_of(parent)) =>
+            && section.starts_with(&section_prefix(parent)) =>
         {
             let around = header(parent);
             let inside = header(section);
@@ -389,7 +392,7 @@ fn move_to(path: &str, section: &str, begin: Place, reader: &Reader<'_>) -> Stri
 }
 
 /// Returns what the paths of all keys inside a section begin with.
-fn prefix_of(section: &str) -> String {
+fn section_prefix(section: &str) -> String {
     if section.is_empty() {
         String::new()
     } else {
@@ -511,7 +514,7 @@ fn key_at(path: &str) -> Option<&'static Key> {
 }
 
 /// Returns the paths of all keys with this name.
-fn paths_of(name: &str) -> impl Iterator<Item = &'static str> + Clone {
+fn paths_named(name: &str) -> impl Iterator<Item = &'static str> + Clone {
     let keys = all_keys().iter().filter(move |(_, key)| key.name == name);
     keys.map(|(path, _)| path.as_str())
 }

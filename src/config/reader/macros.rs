@@ -62,7 +62,7 @@ macro_rules! section {
                 const KEYS: &'static [Key] = &[$(Key {
                     has_default: first!($({ let _ = stringify!($default); true },)? false),
                     needs_restart: first!($({ let _ = stringify!($need); true },)? false),
-                    ..Key::of::<$type>(
+                    ..Key::for_field::<$type>(
                         first!($($key,)? stringify!($field)),
                         &[$($doc),*],
                         first!($(Some(stringify!($like)),)? None),
@@ -247,7 +247,7 @@ macro_rules! one_of {
         const _: () = {
             use $crate::reader::macros::names::*;
 
-            const KEYS: &[Key] = &[$(Key::of::<$type>(
+            const KEYS: &[Key] = &[$(Key::for_field::<$type>(
                 $key,
                 &[$($doc),*],
                 first!($(Some(stringify!($like)),)? None),

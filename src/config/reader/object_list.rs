@@ -140,7 +140,9 @@ impl<T> ObjectList<T> {
 
     /// Removes an object from a list without vacant positions; the last one takes its place.
     pub fn swap_remove(&mut self, position: usize) {
-        if let Some(last) = self.pop().filter(|_| position < self.end()) {
+        if let Some(last) = self.pop()
+            && position < self.end()
+        {
             self[position] = last;
         }
     }

@@ -18,19 +18,19 @@ pub fn sections_to_toml(keys: Vec<ShownKey>) -> String {
 
 /// Makes the relative paths among the keys of a file start at `directory`.
 pub fn complete_paths(keys: &mut [ShownKey], directory: &Path) {
-    complete_paths_of(keys, Config::KEYS, directory);
+    complete_key_paths(keys, Config::KEYS, directory);
 }
 
-fn complete_paths_of(keys: &mut [ShownKey], declared: &'static [Key], directory: &Path) {
+fn complete_key_paths(keys: &mut [ShownKey], declared: &'static [Key], directory: &Path) {
     for (name, shown) in keys {
         let Some(key) = find_key(declared, name) else {
             continue;
         };
         match (shown, key.table) {
-            (Shown::Table(keys), Some(table)) => complete_paths_of(keys, table.keys, directory),
+            (Shown::Table(keys), Some(table)) => complete_key_paths(keys, table.keys, directory),
             (Shown::Tables(list), Some(table)) => {
                 for keys in list {
-                    complete_paths_of(keys, table.keys, directory);
+                    complete_key_paths(keys, table.keys, directory);
                 }
             }
             // "-" is the standard output.

@@ -329,7 +329,7 @@ impl<'v> Reader<'v> {
         match self.origin {
             ConfigOrigin::Files([only]) => format!("on line {}", only.position(place.start).0),
             ConfigOrigin::Files(files) => {
-                let file = file_of(files, place);
+                let file = find_file(files, place);
                 format!("on line {} of {}", file.position(place.start).0, file.name)
             }
             ConfigOrigin::Objects(paths) => paths
@@ -340,11 +340,11 @@ impl<'v> Reader<'v> {
 
     /// Returns the file whose content the text at this place is, if the configuration has it from a
     /// `${file:...}`.
-    pub(super) fn content_of(&self, place: Place) -> Option<&'v str> {
+    pub(super) fn included_file(&self, place: Place) -> Option<&'v str> {
         let ConfigOrigin::Files(files) = self.origin else {
             return None;
         };
-        let written = file_of(files, place)
+        let written = find_file(files, place)
             .text_from(place.start)
             .trim_start_matches(['"', '\''])
             .strip_prefix("${file:")?;
@@ -395,7 +395,7 @@ impl<'v> Reader<'v> {
         key.push_str(note.missing);
         let (file, (line, column)) = match self.origin {
             ConfigOrigin::Files(files) => {
-                let file = file_of(files, place);
+                let file = find_file(files, place);
                 (file.name.clone(), file.position(place.start))
             }
             ConfigOrigin::Objects(paths) => {
@@ -415,7 +415,7 @@ impl<'v> Reader<'v> {
     }
 }
 
-pub(crate) fn file_of(files: &[File], place: Place) -> &File {
+pub(crate) fn find_file(files: &[File], place: Place) -> &File {
     let next = files.partition_point(|file| file.start <= place.start);
     &files[next.saturating_sub(1)]
 }

@@ -47,11 +47,11 @@ pub(crate) struct Positions {
 }
 
 impl<'v> References<'v> {
-    pub(crate) fn of(root: &'v Value<'v>) -> Self {
+    pub(crate) fn from_root(root: &'v Value<'v>) -> Self {
         References {
-            groups: KnownObjects::of(root, "group"),
-            listeners: KnownObjects::of(root, "listener"),
-            shards: KnownObjects::of(root, "shard"),
+            groups: KnownObjects::from_list(root, "group"),
+            listeners: KnownObjects::from_list(root, "listener"),
+            shards: KnownObjects::from_list(root, "shard"),
         }
     }
 
@@ -82,7 +82,7 @@ impl From<Positions> for References<'_> {
 }
 
 impl<'v> KnownObjects<'v> {
-    fn of(root: &'v Value<'v>, key: &str) -> Self {
+    fn from_list(root: &'v Value<'v>, key: &str) -> Self {
         let mut known = KnownObjects::default();
         let items = root.get(key).map_or(&[][..], Value::items);
         for (position, item) in items.iter().enumerate() {
@@ -122,7 +122,9 @@ pub(crate) fn unique(list: &Value<'_>, key: &str, kind: &str, reader: &mut Reade
     let mut first: HashMap<&str, Place> = HashMap::new();
     for name in list.items().iter().filter_map(|item| item.get(key)) {
         let text = name.text().unwrap_or_default();
-        if let Some(first) = first.get(text).filter(|_| !reader.noted(name.place)) {
+        if let Some(first) = first.get(text)
+            && !reader.noted(name.place)
+        {
             let what = format!(
                 "a {kind} named {text:?} is already {}",
                 reader.place(*first)

@@ -9,7 +9,7 @@ use toml_parser::parser::{Event, EventKind, RecursionGuard, parse_document};
 
 use super::declare::{Key, Section as _};
 use super::hints::find_key;
-use super::problem::{ConfigErrors, ConfigOrigin, Reader, file_of};
+use super::problem::{ConfigErrors, ConfigOrigin, Reader, find_file};
 use super::value::{Data, Place, TableEntry, Value};
 use crate::Config;
 
@@ -241,7 +241,7 @@ impl Source {
                 && !path.is_empty()
                 && path != "-"
             {
-                let complete = beside(&file_of(&self.files, value.place).name, path);
+                let complete = beside(&find_file(&self.files, value.place).name, path);
                 *path = complete.to_string_lossy().into_owned().into();
             }
         }
@@ -294,7 +294,7 @@ impl Source {
             result.push_str(&rest[..at]);
             let (name, after) = rest[at + 2..].split_once('}').ok_or("")?;
             let value = if let Some(path) = name.strip_prefix("file:") {
-                let path = beside(&file_of(&self.files, place).name, path);
+                let path = beside(&find_file(&self.files, place).name, path);
                 (self.variable)(&format!("file:{}", path.display()))
             } else {
                 (self.variable)(name)

@@ -18,7 +18,7 @@ pub fn vocabulary() -> BTreeSet<String> {
     let mut terms = BTreeSet::new();
     visit_keys(Config::KEYS, "", &mut |path, key| {
         terms.insert(path.to_owned());
-        terms.extend(words_of(key).map(|word| word_term(path, word)));
+        terms.extend(key_words(key).map(|word| word_term(path, word)));
     });
     terms
 }
@@ -36,7 +36,7 @@ pub fn deprecated_keys() -> BTreeSet<String> {
 /// Returns the terms that `object` uses, with the keys of `section`: a path such as `site.route`,
 /// or "" for the top level. Keys that are not declared are left out.
 #[must_use]
-pub fn terms_of(section: &str, object: &Map<String, Value>) -> BTreeSet<String> {
+pub fn used_terms(section: &str, object: &Map<String, Value>) -> BTreeSet<String> {
     let keys = section
         .split_terminator('.')
         .try_fold(Config::KEYS, |keys, name| {
@@ -49,7 +49,7 @@ pub fn terms_of(section: &str, object: &Map<String, Value>) -> BTreeSet<String> 
 
 fn visit_keys(keys: &'static [Key], section: &str, visit: &mut dyn FnMut(&str, &Key)) {
     for key in plain(keys) {
-        let path = path_of(section, key);
+        let path = key_path(section, key);
         visit(&path, key);
         if let Some(table) = key.table {
             visit_keys(table.keys, &path, visit);
@@ -65,7 +65,7 @@ fn add_table(
 ) {
     for (name, value) in table {
         if let Some(key) = find_key(keys, name) {
-            let path = path_of(section, key);
+            let path = key_path(section, key);
             add_value(key, &path, value, terms);
             terms.insert(path);
         }
@@ -81,19 +81,19 @@ fn add_value(key: &Key, path: &str, value: &Value, terms: &mut BTreeSet<String>)
         }
         (Value::Object(inner), Some(table)) => add_table(table.keys, path, inner, terms),
         (Value::String(text), _) => {
-            let word = words_of(key).find(|word| word == text);
+            let word = key_words(key).find(|word| word == text);
             terms.extend(word.map(|word| word_term(path, word)));
         }
         _ => {}
     }
 }
 
-fn words_of(key: &Key) -> impl Iterator<Item = &'static str> + use<> {
+fn key_words(key: &Key) -> impl Iterator<Item = &'static str> + use<> {
     let words = key.words.iter().chain(key.element_words);
     words.map(|(word, _)| *word)
 }
 
-fn path_of(section: &str, key: &Key) -> String {
+fn key_path(section: &str, key: &Key) -> String {
     match section {
         "" => key.name.to_owned(),
         _ => format!("{section}.{}", key.name),
@@ -121,7 +121,7 @@ mod tests {
             "hash_on": {"header": "adaptive"},
             "undeclared": 1,
         });
-        let terms = terms_of("group", group.as_object().unwrap());
+        let terms = used_terms("group", group.as_object().unwrap());
         assert_eq!(
             Vec::from_iter(&terms),
             [
@@ -134,10 +134,10 @@ mod tests {
         );
         assert!(terms.is_subset(&vocabulary()));
         let site = json!({"compression": {"algorithms": ["gzip"]}});
-        let terms = terms_of("site", site.as_object().unwrap());
+        let terms = used_terms("site", site.as_object().unwrap());
         assert!(terms.contains("site.compression.algorithms = \"gzip\""));
         let backend = json!({"weight": 2});
-        let terms = terms_of("group.backend", backend.as_object().unwrap());
+        let terms = used_terms("group.backend", backend.as_object().unwrap());
         assert_eq!(Vec::from_iter(terms), ["group.backend.weight"]);
     }
 

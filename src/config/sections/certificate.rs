@@ -87,7 +87,9 @@ fn check_certificate(
         ("directory", is_ordered, no_names),
         ("order", is_ordered, no_names),
     ] {
-        if let Some(written) = keys.get(name).filter(|_| !applies) {
+        if let Some(written) = keys.get(name)
+            && !applies
+        {
             reader.error(written.place, what, fix);
         }
     }

@@ -254,7 +254,7 @@ impl Config {
     /// Reports whether the groups that differ from those of `other` have the same DNS names. If so,
     /// both configurations need the same lookups.
     #[must_use]
-    pub fn has_backend_names_of(&self, other: &Config) -> bool {
+    pub fn has_same_backend_names(&self, other: &Config) -> bool {
         let [own, others] = [(self, other), (other, self)].map(|(one, other)| {
             one.groups
                 .objects_not_in(&other.groups)

@@ -72,7 +72,9 @@ fn check_client_auth(_: &mut ClientAuth, keys: &Value<'_>, reader: &mut Reader<'
 }
 
 pub(super) fn refuse_both(text: &str, file: &str, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    if let Some(written) = keys.get(text).filter(|_| keys.get(file).is_some()) {
+    if let Some(written) = keys.get(text)
+        && keys.get(file).is_some()
+    {
         let what = format!("cannot be combined with {file}");
         reader.error(written.place, what, "remove one of the two");
     }

@@ -43,12 +43,12 @@ pub fn advice(config: &Config) -> Vec<String> {
     // For each group that gets HTTP requests, whether a site or route has chosen its buffering.
     let mut is_chosen = BTreeMap::<usize, bool>::new();
     for site in &config.sites {
-        let mut listeners = config.listeners_of(site);
+        let mut listeners = config.serving_listeners(site);
         if !listeners.any(|(_, listener)| listener.protocol == Protocol::Http) {
             continue;
         }
         let routes = site.routes.iter();
-        let settings = routes.map(|route| (site.action_of(route), route.request_buffering));
+        let settings = routes.map(|route| (site.route_action(route), route.request_buffering));
         for (action, limit) in settings.chain([(site.action.as_ref(), None)]) {
             if let Some(RouteAction::Group(group)) = action {
                 let chosen = is_chosen.entry(group.0).or_default();
@@ -108,7 +108,7 @@ fn rebalancing_hint(config: &Config) -> Option<String> {
 /// Returns what else HTTP/3 needs, unless a listener has stopped announcing it by Alt-Svc.
 fn http3_hint(listener: &ListenerConfig) -> Option<String> {
     listener.http3.filter(|http3| http3.alt_svc == AltSvc::H3)?;
-    let port = listener.public_port_of(listener.addresses.first()?)?;
+    let port = listener.public_port_for(listener.addresses.first()?)?;
     let (name, parameter) = match port {
         443 => ("www".to_owned(), String::new()),
         _ => (format!("_{port}._https.www"), format!(" port={port}")),

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 
 use regex::bytes::Regex;
 
-use super::unreachable_routes::conditions_of;
+use super::unreachable_routes::condition_texts;
 use crate::reader::problem::Reader;
 use crate::reader::regex_text::{compile_regex, literal_beginning};
 use crate::reader::value::Value;
@@ -138,7 +138,7 @@ impl<'s> BypassSearch<'s> {
 
     /// Reports whether `route` lets any client reach the backends that `restricted` protects.
     fn opens(&self, route: &RouteConfig, restricted: &RouteConfig) -> bool {
-        let destination = |route| self.site.action_of(route)?.destination();
+        let destination = |route| self.site.route_action(route)?.destination();
         let protected =
             destination(restricted).or_else(|| self.site.action.as_ref()?.destination());
         let selects_clients = !route.client_address.is_empty()
@@ -248,7 +248,7 @@ fn excludes(route: &RouteConfig, other: &RouteConfig) -> bool {
         let excluded = not.as_route();
         let is_same_host = excluded.hosts.is_empty() || excluded.hosts == other.hosts;
         let is_same_method = excluded.methods.is_empty() || excluded.methods == other.methods;
-        if !is_same_host || !is_same_method || !conditions_of(&excluded).is_empty() {
+        if !is_same_host || !is_same_method || !condition_texts(&excluded).is_empty() {
             continue;
         }
         if !has_paths(&excluded) {

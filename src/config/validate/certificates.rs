@@ -116,7 +116,7 @@ fn serves_sites(listener: &Arc<ListenerConfig>, config: &Config) -> bool {
     config
         .sites
         .iter()
-        .flat_map(|site| config.listeners_of(site))
+        .flat_map(|site| config.serving_listeners(site))
         .any(|(_, serving)| Arc::ptr_eq(serving, listener))
 }
 

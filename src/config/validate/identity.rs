@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::shard_chains::Chains;
-use crate::change::index::destinations_of;
+use crate::change::index::site_destinations;
 use crate::reader::problem::{ProblemKind, Reader};
 use crate::reader::value::{Place, Value};
 use crate::sections::site::identity::is_set_by_proxies;
@@ -171,7 +171,7 @@ pub(super) fn check_keys(
 /// Returns a hint if the clients of one site can write a key that a login sets in another. It is
 /// not a warning, because a site for internal services may be meant to allow that.
 pub(super) fn key_hint(config: &Config) -> Option<String> {
-    let chains = Chains::of(config);
+    let chains = Chains::from_config(config);
     let shared = shared_headers(config);
     let mut protected = BTreeMap::new();
     let mut open = BTreeMap::new();
@@ -206,13 +206,13 @@ fn login_headers(site: &SiteConfig) -> impl Iterator<Item = Arc<str>> {
 /// it names.
 fn key_headers<'c>(site: &'c SiteConfig, config: &'c Config, chains: &Chains) -> BTreeSet<&'c str> {
     let mut names: BTreeSet<&str> = config
-        .listeners_of(site)
+        .serving_listeners(site)
         .flat_map(|(_, listener)| &listener.rate_limits)
         .chain(&site.rate_limits)
         .chain(site.routes.iter().flat_map(|route| &route.rate_limits))
         .filter_map(|limit| limit.key.as_ref()?.header())
         .collect();
-    let mut pending: Vec<_> = destinations_of(site).collect();
+    let mut pending: Vec<_> = site_destinations(site).collect();
     let mut further = FURTHER_RULES_MAX;
     while let Some(destination) = pending.pop() {
         match destination {
@@ -263,7 +263,7 @@ impl GroupConfig {
 
 /// Reports whether every listener of a site ignores this header in all requests.
 fn is_never_trusted(name: &str, site: &SiteConfig, config: &Config) -> bool {
-    let mut listeners = config.listeners_of(site).peekable();
+    let mut listeners = config.serving_listeners(site).peekable();
     listeners.peek().is_some()
         && listeners.all(|(_, listener)| {
             listener.trusted_proxies.is_empty() && listener.is_forwarding_header(name)

@@ -57,7 +57,7 @@ impl SiteConfig {
     /// Returns the groups of whose backends a route requires labels, with the number of the route.
     pub fn required_labels(&self) -> impl Iterator<Item = (GroupRef, &[Arc<str>], usize)> {
         let routes = self.routes.iter().enumerate();
-        routes.filter_map(|(number, route)| match self.action_of(route)? {
+        routes.filter_map(|(number, route)| match self.route_action(route)? {
             RouteAction::Group(group) if !route.require.is_empty() => {
                 Some((*group, &route.require[..], number))
             }
@@ -99,7 +99,7 @@ impl RequiredLabels {
     }
 
     /// Returns the sets of labels that are required of a group.
-    pub(crate) fn of(&self, group: GroupRef) -> impl Iterator<Item = &[Arc<str>]> {
+    pub(crate) fn label_sets(&self, group: GroupRef) -> impl Iterator<Item = &[Arc<str>]> {
         let first: Requirement = (group, Arc::default());
         self.0
             .range(first..)
@@ -112,12 +112,12 @@ impl RequiredLabels {
         if self.0.len() > PAIRS_MAX {
             return false;
         }
-        if group.backends_file.is_some() || self.of(at).next().is_none() {
+        if group.backends_file.is_some() || self.label_sets(at).next().is_none() {
             return true;
         }
         let backends = group.backends.iter().map(|backend| &backend.labels[..]);
-        let index = LabelIndex::new(self.of(at), backends);
-        self.of(at)
+        let index = LabelIndex::new(self.label_sets(at), backends);
+        self.label_sets(at)
             .all(|required| !index.satisfying(required).is_empty())
     }
 }
@@ -178,8 +178,9 @@ impl<'l> LabelIndex<'l> {
 
 /// Notes each requirement that no backend of a group satisfies.
 pub(super) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
-    let [groups, sites, shards] =
-        ["group", "site", "shard"].map(|key| root.get(key).map_or(&[][..], Value::items));
+    let groups = root.get("group").map_or(&[][..], Value::items);
+    let sites = root.get("site").map_or(&[][..], Value::items);
+    let shards = root.get("shard").map_or(&[][..], Value::items);
     let defaults = root
         .get(SITE_DEFAULTS)
         .and_then(|defaults| defaults.get("route"))

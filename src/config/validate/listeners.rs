@@ -28,7 +28,7 @@ pub(super) fn use_node_addresses(config: &mut Config, root: &Value<'_>, reader: 
     let written = root.get("listen").map_or(&[][..], Value::items);
     let are_in_store = config.listeners.is_empty();
     for (own, keys) in config.node_addresses.iter().zip(written) {
-        match position_of(&own.listener, config) {
+        match find_listener(&own.listener, config) {
             Some(at) => {
                 let listener = Arc::make_mut(&mut config.listeners[at]);
                 listener.addresses.clone_from(&own.addresses);
@@ -44,7 +44,7 @@ pub(super) fn use_node_addresses(config: &mut Config, root: &Value<'_>, reader: 
 
 /// Returns the listener to which a `listen` with this name applies. A former name counts unless
 /// another `listen` has the listener's current name.
-fn position_of(name: &Arc<str>, config: &Config) -> Option<usize> {
+fn find_listener(name: &Arc<str>, config: &Config) -> Option<usize> {
     let mut listeners = config.listeners.iter();
     let named = listeners
         .clone()
@@ -61,7 +61,7 @@ fn position_of(name: &Arc<str>, config: &Config) -> Option<usize> {
 /// Checks the addresses of all listeners, their keys, and the shard rules that they use.
 pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) -> Chains {
     check_addresses(config, root, reader);
-    let chains = Chains::of(config);
+    let chains = Chains::from_config(config);
     chains.check(config, root, reader);
     let written = root.get("listener").map_or(&[][..], Value::items);
     let named: HashSet<&ListenerRef> = config
@@ -123,7 +123,7 @@ fn check_addresses(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
         .into_iter()
         .flat_map(|admin| [admin.get("address"), admin.get("health_address")])
         .flatten()
-        .map(|value| (value, address_of(value)));
+        .map(|value| (value, parse_address(value)));
     let listeners = root
         .get("listener")
         .map_or(&[][..], Value::items)
@@ -131,7 +131,7 @@ fn check_addresses(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
         .zip(&config.listeners)
         .flat_map(|(keys, listener)| {
             let written = keys.get("address").map_or(&[][..], Value::as_list);
-            let is_sound = written.iter().all(|value| address_of(value).is_some());
+            let is_sound = written.iter().all(|value| parse_address(value).is_some());
             // The key `listen` may give a listener more addresses than its section has. Those are
             // reported at the place of the first address in the section.
             listener
@@ -170,6 +170,6 @@ fn check_addresses(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
     }
 }
 
-fn address_of(value: &Value<'_>) -> Option<Address> {
+fn parse_address(value: &Value<'_>) -> Option<Address> {
     value.text()?.parse().ok()
 }

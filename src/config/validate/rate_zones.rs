@@ -26,7 +26,7 @@ impl RateZones {
             .listeners
             .iter()
             .flat_map(|listener| &listener.rate_limits);
-        for limit in of_listeners.chain(limits_of(&config.site_defaults)) {
+        for limit in of_listeners.chain(site_limits(&config.site_defaults)) {
             zones.add(limit);
         }
         zones
@@ -35,17 +35,17 @@ impl RateZones {
     /// Reports whether a site could be added without causing an error in its zones.
     pub(crate) fn admit(&self, site: &SiteConfig) -> bool {
         let mut zones = self.clone();
-        limits_of(site).all(|limit| zones.add(limit).is_none())
+        site_limits(site).all(|limit| zones.add(limit).is_none())
     }
 
     pub(crate) fn add_site(&mut self, site: &SiteConfig) {
-        for limit in limits_of(site) {
+        for limit in site_limits(site) {
             self.add(limit);
         }
     }
 
     pub(crate) fn remove_site(&mut self, site: &SiteConfig) {
-        for zone in limits_of(site).filter_map(|limit| limit.zone.as_ref()) {
+        for zone in site_limits(site).filter_map(|limit| limit.zone.as_ref()) {
             match self.0.get_mut(zone) {
                 Some((_, count)) if *count > 1 => *count -= 1,
                 _ => drop(self.0.remove(zone)),
@@ -66,7 +66,10 @@ impl RateZones {
     fn check(&mut self, limits: &[RateLimit], keys: &Value<'_>, reader: &mut Reader<'_>) {
         let written = keys.get("rate_limit").map_or(&[][..], Value::as_list);
         for (at, (limit, keys)) in limits.iter().zip(written).enumerate() {
-            let Some(zone) = keys.get("zone").filter(|_| !reader.noted(keys.place)) else {
+            if reader.noted(keys.place) {
+                continue;
+            }
+            let Some(zone) = keys.get("zone") else {
                 continue;
             };
             if limits[..at].iter().any(|other| other.zone == limit.zone) {
@@ -84,7 +87,7 @@ impl RateZones {
 /// Checks that all limits of a zone agree.
 pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
     let mut zones = RateZones::default();
-    for (listener, keys) in config.listeners.iter().zip(items_of(root, "listener")) {
+    for (listener, keys) in config.listeners.iter().zip(list_items(root, "listener")) {
         zones.check(&listener.rate_limits, keys, reader);
     }
     let defaults = &config.site_defaults;
@@ -94,11 +97,11 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
     let sites = config
         .sites
         .iter()
-        .zip(items_of(root, "site"))
+        .zip(list_items(root, "site"))
         .map(|(site, keys)| (site, defaults.own_routes(site), keys));
     for (site, routes, keys) in of_defaults.into_iter().chain(sites) {
         zones.check(&site.rate_limits, keys, reader);
-        for (route, keys) in routes.iter().zip(items_of(keys, "route")) {
+        for (route, keys) in routes.iter().zip(list_items(keys, "route")) {
             zones.check(&route.rate_limits, keys, reader);
         }
     }
@@ -112,20 +115,20 @@ pub(super) fn check_site(
     keys: &Value<'_>,
     reader: &mut Reader<'_>,
 ) {
-    let mut limits = limits_of(site).enumerate();
+    let mut limits = site_limits(site).enumerate();
     let twice = limits.find_map(|(at, limit)| {
         let zone = limit.zone.as_ref()?;
         if at >= site.rate_limits.len() && has_zone(&site.rate_limits, zone) {
             return Some((zone, "the site and one of its routes".to_owned()));
         }
-        let mut listeners = config.listeners_of(site).map(|(_, listener)| listener);
+        let mut listeners = config.serving_listeners(site).map(|(_, listener)| listener);
         let listener = listeners.find(|listener| has_zone(&listener.rate_limits, zone))?;
         Some((zone, format!("the site and listener {}", listener.name)))
     });
     if let Some((zone, places)) = twice {
         let what = format!("zone {zone} counts requests twice: it is in {places}");
         let fix = "remove one of the two limits, or give it another zone";
-        reader.error(last_place_of(zone, keys), what, fix);
+        reader.error(last_zone_place(zone, keys), what, fix);
     }
 }
 
@@ -137,8 +140,8 @@ fn has_zone(limits: &[RateLimit], zone: &str) -> bool {
 
 /// Returns where a site or one of its routes names a zone. If it has the zone from the defaults,
 /// that is the site itself.
-fn last_place_of(zone: &str, site: &Value<'_>) -> Place {
-    let sections = std::iter::once(site).chain(items_of(site, "route"));
+fn last_zone_place(zone: &str, site: &Value<'_>) -> Place {
+    let sections = std::iter::once(site).chain(list_items(site, "route"));
     let limits = sections.filter_map(|keys| keys.get("rate_limit"));
     let mut zones = limits
         .flat_map(Value::as_list)
@@ -148,11 +151,11 @@ fn last_place_of(zone: &str, site: &Value<'_>) -> Place {
 }
 
 /// Returns the limits of a site, then those of its routes.
-fn limits_of(site: &SiteConfig) -> impl Iterator<Item = &RateLimit> {
+fn site_limits(site: &SiteConfig) -> impl Iterator<Item = &RateLimit> {
     let of_routes = site.routes.iter().flat_map(|route| &route.rate_limits);
     site.rate_limits.iter().chain(of_routes)
 }
 
-fn items_of<'k, 'v>(keys: &'k Value<'v>, key: &str) -> &'k [Value<'v>] {
+fn list_items<'k, 'v>(keys: &'k Value<'v>, key: &str) -> &'k [Value<'v>] {
     keys.get(key).map_or(&[], Value::items)
 }

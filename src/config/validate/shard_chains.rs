@@ -35,7 +35,7 @@ struct ChainProperties {
 
 impl ChainProperties {
     /// Returns what the key of one rule needs.
-    fn of(rule: ShardRef, shard: &ShardConfig) -> ChainProperties {
+    fn for_rule(rule: ShardRef, shard: &ShardConfig) -> ChainProperties {
         let mut reached = ChainProperties {
             length: 1,
             by_hello: None,
@@ -62,13 +62,13 @@ impl ChainProperties {
 }
 
 impl Chains {
-    pub(crate) fn of(config: &Config) -> Chains {
+    pub(crate) fn from_config(config: &Config) -> Chains {
         let shards = config.shards.iter();
         let next: Vec<_> = shards.map(|shard| shard.next_rules()).collect();
         let own: Vec<ChainProperties> = (0..)
             .map(ShardRef)
             .zip(&config.shards)
-            .map(|(rule, shard)| ChainProperties::of(rule, shard))
+            .map(|(rule, shard)| ChainProperties::for_rule(rule, shard))
             .collect();
         let mut reached = own.clone();
         // Each round sees one rule further. In a circle the length grows with each round.
@@ -84,14 +84,14 @@ impl Chains {
 
     /// Reports whether a changed rule has the same chains as before.
     pub(crate) fn are_same(rule: ShardRef, before: &ShardConfig, now: &ShardConfig) -> bool {
-        ChainProperties::of(rule, before) == ChainProperties::of(rule, now)
+        ChainProperties::for_rule(rule, before) == ChainProperties::for_rule(rule, now)
             && before.next_rules() == now.next_rules()
     }
 
     /// Returns the chains of a configuration with further or changed rules. Returns `None` if one
     /// is too long, or if the listeners of a former rule must be checked again.
     pub(crate) fn changed(&self, config: &Config) -> Option<Chains> {
-        let chains = Chains::of(config);
+        let chains = Chains::from_config(config);
         let are_short = chains.reached.iter().all(|now| now.length < TOO_LONG);
         let need_same = self
             .reached

@@ -36,7 +36,7 @@ pub(super) fn check_listeners(
         && site.needs_tls()
         && site.listeners.is_empty()
         && !config.listeners.is_empty()
-        && config.listeners_of(site).next().is_none()
+        && config.serving_listeners(site).next().is_none()
     {
         let fix = "add [listener.tls] to an http listener";
         reader.error(tls.place, "has no effect: no listener has TLS", fix);
@@ -98,7 +98,7 @@ pub(super) fn check_client_auth(
 ) {
     let mut plain = None;
     let mut is_required = false;
-    for (_, listener) in config.listeners_of(site) {
+    for (_, listener) in config.serving_listeners(site) {
         let Some(tls) = &listener.tls else {
             plain = Some(listener);
             continue;
@@ -128,7 +128,7 @@ fn redirects_plain_requests(site: &SiteConfig) -> bool {
     let Some(first) = site.routes.first() else {
         return matches!(site.action, Some(RouteAction::Redirect(_)));
     };
-    let Some(RouteAction::Redirect(redirect)) = site.action_of(first) else {
+    let Some(RouteAction::Redirect(redirect)) = site.route_action(first) else {
         return false;
     };
     first.takes_all() && redirect.scheme == Some(Scheme::Https)

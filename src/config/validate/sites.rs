@@ -28,7 +28,7 @@ pub(super) fn check_all(
         check_with_others(site, config, chains, keys, reader);
         let hosts = site.host_keys();
         let place = keys.get("hosts").map_or(keys.place, |hosts| hosts.place);
-        for (at, _) in config.listeners_of(site) {
+        for (at, _) in config.serving_listeners(site) {
             for host in &hosts {
                 let Some(first) = owners.insert((at, *host), place) else {
                     continue;
@@ -83,7 +83,9 @@ fn check_http(
     let idle = keys
         .get("timeouts")
         .and_then(|timeouts| timeouts.get("idle"));
-    if let Some(written) = idle.filter(|_| site.timeouts.idle.is_some()) {
+    if let Some(written) = idle
+        && site.timeouts.idle.is_some()
+    {
         let what = "applies only to connections that are relayed";
         let fix = "write timeouts.idle in the listener, or timeouts.tunnel in the group";
         reader.error(written.place, what, fix);
@@ -124,7 +126,7 @@ fn check_server_names(
     reader: &mut Reader<'_>,
 ) {
     if config
-        .listeners_of(site)
+        .serving_listeners(site)
         .any(|(_, listener)| listener.tls.is_some())
     {
         return;

@@ -35,7 +35,7 @@ pub const ALL_BACKENDS_MAX: usize = 4 * BACKENDS_MAX;
 pub(super) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) -> TableSpace {
     let shards = shard_tables(config).map(|(at, bytes)| (item_place(root, "shard", at), bytes));
     let mut beyond_room = beyond(shards).map(|place| (place, Shortage::HashTables));
-    let mut capacity = Capacity::of(config);
+    let mut capacity = Capacity::from_config(config);
     for (at, _) in config.groups.positioned() {
         match capacity.take_configured(GroupRef(at)) {
             // Too many backends in one group were reported when the group was read.
@@ -60,7 +60,7 @@ impl TableSpace {
         group: GroupRef,
         required: &RequiredLabels,
     ) -> Option<TableSpace> {
-        let subsets = required.of(group).map(|labels| (group, labels));
+        let subsets = required.label_sets(group).map(|labels| (group, labels));
         let mut capacity = Capacity::beside(config, subsets, TableSpace::default());
         let all = capacity.left();
         if config.groups.get(group.0).is_some() {
@@ -163,7 +163,7 @@ impl fmt::Display for Shortage {
 impl<'c> Capacity<'c> {
     /// Returns the space that is left for groups beside the shard rules of a configuration.
     #[must_use]
-    pub fn of(config: &'c Config) -> Capacity<'c> {
+    pub fn from_config(config: &'c Config) -> Capacity<'c> {
         let subsets = config.required_labels();
         let rules: u64 = shard_tables(config).map(|(_, bytes)| bytes).sum();
         Capacity {
@@ -297,7 +297,7 @@ impl ShardConfig {
 }
 
 /// Returns the algorithms by which a group places keys, each of which needs a table.
-fn algorithms_of(group: &GroupConfig) -> impl Iterator<Item = HashAlgorithm> {
+fn hash_algorithms(group: &GroupConfig) -> impl Iterator<Item = HashAlgorithm> {
     let of_policies = [Some(group.policy), group.shadow]
         .into_iter()
         .flatten()
@@ -314,7 +314,7 @@ fn algorithms_of(group: &GroupConfig) -> impl Iterator<Item = HashAlgorithm> {
 
 /// Returns the size of the hash tables that a group needs for backends with these weights.
 fn policy_bytes(group: &GroupConfig, weights: &[u32]) -> u64 {
-    let bytes: u64 = algorithms_of(group)
+    let bytes: u64 = hash_algorithms(group)
         .map(|algorithm| MemberPlacement::table_bytes(algorithm, weights))
         .sum();
     // The policy of the backup backends has tables of its own.

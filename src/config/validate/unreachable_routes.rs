@@ -115,7 +115,7 @@ impl<T> Default for Numbers<T> {
 impl<T: Clone + Eq + Hash> Numbers<T> {
     /// Returns the number of each pattern of a route, with the numbers of the patterns of earlier
     /// routes that match at least as much. Without patterns a route matches everything.
-    fn of(&mut self, patterns: &[T], wider: fn(&T) -> Vec<T>) -> Vec<(u32, Vec<u32>)> {
+    fn number_patterns(&mut self, patterns: &[T], wider: fn(&T) -> Vec<T>) -> Vec<(u32, Vec<u32>)> {
         let patterns: Vec<Option<&T>> = match patterns {
             [] => vec![None],
             patterns => patterns.iter().map(Some).collect(),
@@ -143,18 +143,20 @@ impl EarlierMatches {
         is_default: bool,
         reader: &mut Reader<'_>,
     ) -> Option<Taker> {
-        let written = conditions_of(route);
+        let written = condition_texts(route);
         let others = if written.is_empty() {
             vec![]
         } else {
             vec![written]
         };
         let conditions = [
-            self.hosts.of(&route.hosts, wider_hosts),
-            self.paths.of(&paths_of(route), wider_paths),
+            self.hosts.number_patterns(&route.hosts, wider_hosts),
+            self.paths
+                .number_patterns(&path_patterns(route), wider_paths),
             self.methods
-                .of(&route.methods, |method| vec![method.clone()]),
-            self.others.of(&others, |others| vec![others.clone()]),
+                .number_patterns(&route.methods, |method| vec![method.clone()]),
+            self.others
+                .number_patterns(&others, |others| vec![others.clone()]),
         ];
         let lookups = conditions.iter().map(|patterns| {
             let wider = patterns.iter().map(|(_, wider)| wider.len().max(1));
@@ -187,8 +189,8 @@ impl EarlierMatches {
                 }
             }
         }
-        let by = by.filter(|_| open.is_empty());
-        let is_return = match site.action_of(route) {
+        let by = if open.is_empty() { by } else { None };
+        let is_return = match site.route_action(route) {
             // It leaves the requests that are already at its target to later routes.
             Some(RouteAction::Redirect(redirect)) if !redirect.always => return by,
             action => matches!(action, Some(RouteAction::Return(_))),
@@ -222,7 +224,7 @@ impl EarlierMatches {
     }
 }
 
-fn paths_of(route: &RouteConfig) -> Vec<PathPattern> {
+fn path_patterns(route: &RouteConfig) -> Vec<PathPattern> {
     let exact = route.path.iter().cloned().map(PathPattern::Exact);
     let prefixes = route.path_prefix.iter().cloned().map(PathPattern::Prefix);
     let expressions = route
@@ -234,7 +236,7 @@ fn paths_of(route: &RouteConfig) -> Vec<PathPattern> {
 
 /// Returns the conditions of a route besides host, path and method as texts, sorted because their
 /// order in the file does not matter.
-pub(crate) fn conditions_of(route: &RouteConfig) -> Vec<String> {
+pub(crate) fn condition_texts(route: &RouteConfig) -> Vec<String> {
     let RouteConfig {
         headers,
         client_certificate,

@@ -178,7 +178,7 @@ impl Interface {
         admin: Option<&Admin>,
         handed: Option<(PathBuf, OwnedFd)>,
     ) -> io::Result<Option<UnixListener>> {
-        let Some(path) = admin_paths::socket_of(admin) else {
+        let Some(path) = admin_paths::admin_socket_path(admin) else {
             return Ok(None);
         };
         let is_default = admin.is_none_or(|admin| admin.unix.is_none());

@@ -41,14 +41,14 @@ struct ProfileTotals {
 /// Samples the totals periodically.
 pub(super) async fn follow(sources: Arc<ApiContext>) {
     loop {
-        sources.profile.note(ProfileTotals::of(&sources));
+        sources.profile.note(ProfileTotals::collect(&sources));
         tokio::time::sleep(EVERY).await;
     }
 }
 
 /// Returns the profile of the last minute.
 pub(super) fn show(sources: &ApiContext) -> state::Profile {
-    let now = ProfileTotals::of(sources);
+    let now = ProfileTotals::collect(sources);
     now.since(&sources.profile.oldest().unwrap_or(now))
 }
 
@@ -68,7 +68,7 @@ impl Profile {
 }
 
 impl ProfileTotals {
-    fn of(sources: &ApiContext) -> ProfileTotals {
+    fn collect(sources: &ApiContext) -> ProfileTotals {
         let mut sums = ProfileTotals {
             at: Instant::now(),
             requests: 0,

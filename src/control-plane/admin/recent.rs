@@ -169,7 +169,11 @@ fn sample(sources: &ApiContext) {
     // Counting by site visits every route and backend, which a node without errors is spared.
     let responses = listener_responses(sources);
     let has_errors = responses.iter().any(|recent| recent.counts.failed > 0);
-    let view = sources.node.view.load_full().filter(|_| has_errors);
+    let view = if has_errors {
+        sources.node.view.load_full()
+    } else {
+        None
+    };
     let mut sites = view.map(|view| site_counts(&view)).unwrap_or_default();
     // The errors of an only site are those of its listeners.
     let has_several = sites.len() > 1;

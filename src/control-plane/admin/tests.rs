@@ -60,7 +60,7 @@ async fn site_with(change: impl FnOnce(&mut ApiContext)) -> Site {
     };
     let progress = watch::Sender::new(PublishProgress {
         phase: LifecyclePhase::Starting,
-        published: Epoch::of(1),
+        published: Epoch::from_revision(1),
         workers: vec![worker; 2],
         predecessor: None,
     });
@@ -187,8 +187,8 @@ async fn node_with_a_store_older_than_ready_age_max_is_not_ready() {
 async fn status_names_workers_with_an_older_epoch() {
     let site = site().await;
     site.progress.send_modify(|progress| {
-        progress.workers[0].adopted = Epoch::of(1);
-        progress.workers[0].held = vec![Epoch::of(1)];
+        progress.workers[0].adopted = Epoch::from_revision(1);
+        progress.workers[0].held = vec![Epoch::from_revision(1)];
     });
     let (status, head, body) = fetch(&site, "/v1/status").await;
     assert_eq!(status, 200);
@@ -198,7 +198,10 @@ async fn status_names_workers_with_an_older_epoch() {
     assert_eq!(page["epoch"]["stragglers"], serde_json::json!([1]));
     assert_eq!(page["workers"][0]["tables_held"], serde_json::json!(["1"]));
     assert_eq!(page["workers"][1]["state"], "running");
-    let stragglers = site.progress.borrow().lagging_workers(Epoch::of(1));
+    let stragglers = site
+        .progress
+        .borrow()
+        .lagging_workers(Epoch::from_revision(1));
     assert_eq!(stragglers, [WorkerId(1)]);
 }
 
@@ -330,7 +333,7 @@ async fn waiting_change_times_out_and_names_the_workers_that_are_behind() {
     let (mut stream, change) = site.change("?wait=node&timeout=1").await;
     let after = Snapshot::first(
         Revision(2),
-        Epoch::of(2),
+        Epoch::from_revision(2),
         &Section::new(),
         &Document::default(),
     );

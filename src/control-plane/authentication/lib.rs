@@ -100,7 +100,7 @@ async fn answer_all(mut questions: mpsc::Receiver<AuthQuestion>, look_up: LookUp
                     services.ask(&rules, forward, &request).await
                 }
                 (Evidence::Password(attempt), _) => {
-                    let (hash, _) = rules.hash_of(&attempt.credentials.name);
+                    let (hash, _) = rules.password_hash(&attempt.credentials.name);
                     let passwords = queues.for_hash(hash);
                     passwords.verify(Arc::clone(&rules), attempt).await
                 }

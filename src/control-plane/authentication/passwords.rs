@@ -120,8 +120,8 @@ impl Passwords {
         {
             sleep(SUSPICION).await;
         }
-        let id = self.known().id_of(&rules, &attempt.credentials);
-        let result = match self.result_of(id, hash_of_customer(self.seed, attempt.client)) {
+        let id = self.known().password_id(&rules, &attempt.credentials);
+        let result = match self.result_cell(id, hash_of_customer(self.seed, attempt.client)) {
             Ok(result) => result,
             Err(refusal) => return refusal,
         };
@@ -147,7 +147,7 @@ impl Passwords {
 
     /// Returns where the result for a password will be, or the response to the client if the
     /// password or the request may not wait.
-    fn result_of(&self, id: PasswordId, client: u64) -> Result<Arc<OnceCell<bool>>, AuthResult> {
+    fn result_cell(&self, id: PasswordId, client: u64) -> Result<Arc<OnceCell<bool>>, AuthResult> {
         let mut waiting = self.waiting();
         let of_client = waiting.values().filter(|(first, _)| *first == client);
         let is_full = match waiting.get(&id) {
@@ -202,7 +202,7 @@ impl Passwords {
 /// Reports whether this is the name and the password of a user. An unknown name takes as long as a
 /// wrong password.
 fn is_user(rules: &AuthRules, credentials: &Credentials) -> bool {
-    let (hash, is_known) = rules.hash_of(&credentials.name);
+    let (hash, is_known) = rules.password_hash(&credentials.name);
     is_right(&credentials.password, hash) && is_known
 }
 

@@ -116,7 +116,7 @@ impl Services {
         request: &[u8],
     ) -> AuthResult {
         let service = &forward.url.authority;
-        let places = self.places_of(&forward.url);
+        let places = self.url_semaphore(&forward.url);
         let Ok(_place) = places.try_acquire() else {
             return AuthResult::Failed;
         };
@@ -131,7 +131,7 @@ impl Services {
     }
 
     /// Returns the places for requests to a URL, and forgets those that nothing waits for.
-    fn places_of(&self, url: &HttpUrl) -> Arc<Semaphore> {
+    fn url_semaphore(&self, url: &HttpUrl) -> Arc<Semaphore> {
         let mut all = self.places.lock();
         all.retain(|_, places| Arc::strong_count(places) > 1);
         let places = all.entry([&url.authority, &url.path].map(Arc::clone));
@@ -578,7 +578,7 @@ mod tests {
             stream.write_all(answer).await.unwrap();
         });
         let services = Services::new(slow_dns);
-        let places = services.places_of(&hangs.url);
+        let places = services.url_semaphore(&hangs.url);
         let _waiting = places.try_acquire_many(REQUESTS_MAX as u32).unwrap();
         let result = services.ask(&rules, &hangs, b"").await;
         assert!(matches!(result, AuthResult::Failed));

@@ -190,7 +190,7 @@ fn read_keys(text: &str) -> Result<Vec<[u8; 32]>, KeyError> {
         if text.is_empty() || text.starts_with('#') {
             continue;
         }
-        keys.push(key_of(text).ok_or(KeyError::Shape(line))?);
+        keys.push(parse_hex_key(text).ok_or(KeyError::Shape(line))?);
     }
     match keys.len() {
         0 => Err(KeyError::None),
@@ -199,14 +199,15 @@ fn read_keys(text: &str) -> Result<Vec<[u8; 32]>, KeyError> {
     }
 }
 
-fn key_of(text: &str) -> Option<[u8; 32]> {
+fn parse_hex_key(text: &str) -> Option<[u8; 32]> {
     let digits = text.as_bytes();
     if digits.len() != 64 {
         return None;
     }
     let mut key = [0; 32];
     for (byte, pair) in key.iter_mut().zip(digits.chunks_exact(2)) {
-        let [high, low] = [pair[0], pair[1]].map(|digit| char::from(digit).to_digit(16));
+        let high = char::from(pair[0]).to_digit(16);
+        let low = char::from(pair[1]).to_digit(16);
         *byte = u8::try_from(high? << 4 | low?).ok()?;
     }
     Some(key)

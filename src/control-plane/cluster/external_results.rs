@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::facts::{Fact, FactMessage, FactTable, Topic, UNKNOWN_MAX};
 use super::wire::{MalformedValue, WireReader, put_text};
-use super::{Moment, NodeIdentity, key_of};
+use super::{Moment, NodeIdentity, hash_texts};
 
 /// Pause between two reviews of all results.
 const REVIEW_AFTER: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ pub struct ExternalResults {
 impl ExternalResults {
     /// Records a result that was reported to this node.
     pub fn report(&mut self, backend: GroupAndBackend, has_failed: bool, unix_micros: u64) {
-        let key = key_of(&[&backend.0, &backend.1]);
+        let key = hash_texts(&[&backend.0, &backend.1]);
         let known = self
             .table
             .of_all(key)
@@ -145,7 +145,7 @@ impl Fact for ExternalResult {
         let group = from.text(usize::MAX)?;
         let id = from.text(usize::MAX)?;
         // A later report must be able to exceed the version.
-        let is_valid = kind <= 2 && version <= version_max && key == key_of(&[group, id]);
+        let is_valid = kind <= 2 && version <= version_max && key == hash_texts(&[group, id]);
         if !is_valid {
             return Err(MalformedValue);
         }

@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::Xxh3;
 /// Hashes the texts together with their lengths, so that it matters where one text ends and the
 /// next begins.
 #[must_use]
-pub fn key_of(texts: &[&str]) -> u64 {
+pub fn hash_texts(texts: &[&str]) -> u64 {
     let mut hasher = Xxh3::new();
     for text in texts {
         hasher.update(&(text.len() as u64).to_le_bytes());

@@ -93,7 +93,7 @@ mod tests {
     fn serving(revision: u64) -> NodeState {
         NodeState {
             phase: NodePhase::Serving,
-            epoch: Epoch::of(revision),
+            epoch: Epoch::from_revision(revision),
             store: 1,
             ..NodeState::default()
         }

@@ -35,7 +35,7 @@ mod wire;
 pub use crypto::{ClusterKeys, KEYS_MAX, KeyError, derived_keys};
 pub use external_results::{ExternalResult, ExternalResults, GroupAndBackend, HasFailed};
 pub use facts::FACT_BYTES_MAX;
-pub use key::key_of;
+pub use key::hash_texts;
 pub use lag::{Behind, RevisionLag};
 pub use member::NodeIdentity;
 pub use membership::{Membership, NodeSettings, PeerMessage};

@@ -402,7 +402,11 @@ impl Membership {
 
     /// Sends requests that rate limits have admitted to all present nodes.
     pub fn say_counted_requests(&mut self, requests: &[CountedRequest]) {
-        self.say(None, DatagramKind::Rates, &rate_message::bytes_of(requests));
+        self.say(
+            None,
+            DatagramKind::Rates,
+            &rate_message::encode_requests(requests),
+        );
     }
 
     /// Sends reports of groups with the policy `prefix` to all present nodes.
@@ -542,7 +546,7 @@ impl Membership {
         plain.extend_from_slice(body);
         let reported = match recipient {
             Recipient::Any => None,
-            Recipient::Node(name, generation) => self.peers.formats_of(name, generation),
+            Recipient::Node(name, generation) => self.peers.reported_formats(name, generation),
         };
         let format = DATAGRAM_FORMATS.newest_for(&[reported]);
         let format = format.unwrap_or(DATAGRAM_FORMATS.oldest);

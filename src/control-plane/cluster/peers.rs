@@ -209,7 +209,7 @@ impl Peers {
     }
 
     /// Returns the formats of datagrams that this generation of a node has reported.
-    pub(super) fn formats_of(&self, name: &str, generation: u64) -> Option<Formats> {
+    pub(super) fn reported_formats(&self, name: &str, generation: u64) -> Option<Formats> {
         let peer = self.peers.get(name)?;
         let version = peer.version.as_ref()?;
         (peer.member.generation == generation).then_some(version.datagrams)

@@ -199,11 +199,15 @@ mod tests {
     fn workers_that_do_not_fit_into_a_message_count_as_behind() {
         let mut state = NodeState {
             phase: NodePhase::Serving,
-            epoch: Epoch::of(7),
+            epoch: Epoch::from_revision(7),
             hash: 1,
             backends_hash: u64::MAX,
             certificates_hash: 5,
-            workers: vec![Epoch::of(7), Epoch::of(7), Epoch::of(6)],
+            workers: vec![
+                Epoch::from_revision(7),
+                Epoch::from_revision(7),
+                Epoch::from_revision(6),
+            ],
             load: NodeLoad {
                 connections: 3,
                 in_flight: 2,
@@ -214,8 +218,10 @@ mod tests {
             unix_millis: 7,
         };
         assert_eq!(round(&state), state);
-        assert_eq!(state.adopted(), Epoch::of(6));
-        state.workers = (0..256).map(|worker| Epoch::of(6 + worker % 2)).collect();
+        assert_eq!(state.adopted(), Epoch::from_revision(6));
+        state.workers = (0..256)
+            .map(|worker| Epoch::from_revision(6 + worker % 2))
+            .collect();
         let read = round(&state);
         assert_eq!(read.workers.len(), 256);
         assert_eq!(read.workers[..31], state.workers[..31]);
@@ -230,7 +236,7 @@ mod tests {
         after.versions = [3, 1];
         after.unix_millis = 1;
         assert!(!after.is_news(&before));
-        after.epoch = Epoch::of(1);
+        after.epoch = Epoch::from_revision(1);
         assert!(after.is_news(&before));
     }
 }

@@ -115,7 +115,8 @@ impl Swim {
         let due = removal
             .map(|(due, _)| *due)
             .filter(|(at, _)| *at + ROOM_AFTER <= self.wishes.now + REMEMBER_FOR);
-        if let Some(due) = due.filter(|_| self.known().count() >= REMEMBERED_MAX)
+        if let Some(due) = due
+            && self.known().count() >= REMEMBERED_MAX
             && let Some(timer) = self.wishes.timers.remove(&due)
         {
             let _ = self.foca.handle_timer(timer, &mut self.wishes);

@@ -22,7 +22,7 @@ use weir_runtime::datagrams;
 use weir_runtime::reuseport::{self, PacketSteering};
 
 use crate::cluster::random_bytes;
-use crate::quic_secret::secret_of;
+use crate::quic_secret::derive_secret;
 
 type SocketGroup = [Arc<OwnedFd>];
 
@@ -243,7 +243,7 @@ impl QuicPorts {
             .collect::<io::Result<Arc<SocketGroup>>>()?;
         let layout = PortLayout {
             address,
-            secret: secret_of(address),
+            secret: derive_secret(address),
             sets,
             set: 0,
         };

@@ -21,7 +21,7 @@ use crate::cluster::random_bytes;
 const KEY_FILE: &str = "quic.key";
 
 /// Returns the secret for an address that this process has just bound exclusively.
-pub(crate) fn secret_of(address: SocketAddr) -> [u8; 32] {
+pub(crate) fn derive_secret(address: SocketAddr) -> [u8; 32] {
     let directory = admin_paths::directory();
     let derived = admin_paths::create_directory().and_then(|()| derive(&directory, address));
     derived.unwrap_or_else(|error| {

@@ -39,7 +39,7 @@ impl std::fmt::Display for AcmeRecords {
 
 pub(super) fn acme_records(document: &Document) -> AcmeRecords {
     let ordered = document
-        .entries_of(&Family::Certificates)
+        .family_entries(&Family::Certificates)
         .filter(|(_, entry)| entry.value.contains_key("names"));
     let certificates = ordered.filter_map(|(path, entry)| {
         let kept = ORDER_KEYS
@@ -49,7 +49,7 @@ pub(super) fn acme_records(document: &Document) -> AcmeRecords {
         Some((path.name()?.to_string(), Value::Object(kept.collect())))
     });
     AcmeRecords(json!({
-        "account": document.value(&ObjectPath::Settings).and_then(account_of),
+        "account": document.value(&ObjectPath::Settings).and_then(acme_account),
         "certificates": certificates.collect::<Section>(),
     }))
 }
@@ -67,10 +67,12 @@ pub(super) fn with_acme_records(
         }
     }
     let mut found = Vec::new();
-    for (path, entry) in document.entries_of(&Family::Certificates) {
+    for (path, entry) in document.family_entries(&Family::Certificates) {
         let name = path.name().map_or("", |name| name);
         let kept = records["certificates"][name].as_object();
-        if let Some(kept) = kept.filter(|_| entry.value.contains_key("names")) {
+        if let Some(kept) = kept
+            && entry.value.contains_key("names")
+        {
             let mut value = entry.value.clone();
             for key in ORDER_KEYS {
                 if let Some(kept) = kept.get(key) {
@@ -106,13 +108,13 @@ pub fn automatic_certificate(host: &str) -> Section {
     ])
 }
 
-fn account_of(settings: &Section) -> Option<&Value> {
+fn acme_account(settings: &Section) -> Option<&Value> {
     settings.get(ACCOUNT[0])?.get(ACCOUNT[1])
 }
 
 /// Copies the account from `old` settings, unless `value` has one.
 pub(super) fn keep_account(value: &mut Section, old: &Section) {
-    let Some(account) = account_of(old) else {
+    let Some(account) = acme_account(old) else {
         return;
     };
     let acme = value.entry(ACCOUNT[0]).or_insert_with(|| json!({}));

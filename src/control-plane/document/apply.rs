@@ -14,7 +14,7 @@ use weir_config::SITE_DEFAULTS;
 use super::merge::merged;
 use super::path::{Family, ObjectPath, is_name};
 use super::validate::ObjectError;
-use super::{Document, Entry, LISTS, PROCESS_KEYS, SEED_KEY, Section, Split, TrialEnd, parts_of};
+use super::{Document, Entry, LISTS, PROCESS_KEYS, SEED_KEY, Section, Split, TrialEnd, child_list};
 use super::{secrets, unnamed};
 use crate::shards::{handover, kept_entries, map_entries};
 
@@ -145,7 +145,7 @@ pub(super) fn apply(document: &Document, ops: &[Operation]) -> Result<Document, 
             *rule = Arc::new(kept_entries::after_operation(op, rule, &old));
         }
         if *op.path() == ObjectPath::Settings {
-            next = with_seed_of(next, document, op)?;
+            next = inherit_seed(next, document, op)?;
         }
     }
     // weir writes to the file `acme.storage`, so clients of the API must not choose its path.
@@ -154,7 +154,7 @@ pub(super) fn apply(document: &Document, ops: &[Operation]) -> Result<Document, 
         let fix = "keep the value, or change it in the file and reload that";
         return misshapen(&ObjectPath::Settings, "acme.storage", problem, fix);
     }
-    Ok(secrets::with_secrets_of(next, document))
+    Ok(secrets::restore_secrets(next, document))
 }
 
 /// Keeps the value of `acme.storage` from `before`. Like the settings of the process, it comes
@@ -178,7 +178,7 @@ fn acme_storage(document: &Document) -> Option<&Value> {
 }
 
 /// Copies the hash seed from `before`, and rejects an operation that sets a different seed.
-fn with_seed_of(
+fn inherit_seed(
     mut document: Document,
     before: &Document,
     op: &Operation,
@@ -216,7 +216,7 @@ fn delete(document: &mut Document, path: &ObjectPath) -> Result<(), OperationErr
     if document.entries.remove(path).is_none() && *path != ObjectPath::Settings {
         return Err(OperationError::Absent(path.clone()));
     }
-    if let Some((_, family)) = parts_of(path) {
+    if let Some((_, family)) = child_list(path) {
         remove_family(document, &family);
     }
     Ok(())
@@ -343,7 +343,7 @@ fn set_parts(
     path: &ObjectPath,
     parts: Vec<Section>,
 ) -> Result<(), OperationError> {
-    let Some((key, family)) = parts_of(path) else {
+    let Some((key, family)) = child_list(path) else {
         return Ok(());
     };
     let before = remove_family(document, &family);
@@ -369,7 +369,7 @@ fn set_parts(
 
 fn remove_family(document: &mut Document, family: &Family) -> BTreeMap<ObjectPath, Arc<Entry>> {
     let members: Vec<_> = document
-        .entries_of(family)
+        .family_entries(family)
         .map(|(path, _)| path.clone())
         .collect();
     let removed = members
@@ -414,7 +414,7 @@ fn take_parts(
     path: &ObjectPath,
     value: &mut Section,
 ) -> Result<Option<Vec<Section>>, OperationError> {
-    let Some((key, family)) = parts_of(path) else {
+    let Some((key, family)) = child_list(path) else {
         return Ok(None);
     };
     let mut parts = None;

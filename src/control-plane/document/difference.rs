@@ -30,7 +30,7 @@ impl fmt::Display for ObjectChange<'_> {
         let now = &now.value;
         let changed: Vec<String> = changed_keys(before, now)
             .map(|key| match key {
-                "weight" => format!("weight {} to {}", weight_of(before), weight_of(now)),
+                "weight" => format!("weight {} to {}", weight_text(before), weight_text(now)),
                 key => key.to_owned(),
             })
             .collect();
@@ -51,7 +51,7 @@ pub fn changed_keys<'k>(before: &'k Section, now: &'k Section) -> impl Iterator<
     changed.map(String::as_str)
 }
 
-fn weight_of(backend: &Section) -> String {
+fn weight_text(backend: &Section) -> String {
     backend.get("weight").map_or_else(
         || BackendConfig::default().weight.to_string(),
         |weight| weight.to_string(),

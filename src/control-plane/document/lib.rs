@@ -209,7 +209,7 @@ impl Document {
                 key: ObjectPath::Settings.to_string(),
             });
         }
-        let mut orphans = written.iter().filter_map(|path| document.orphan_of(path));
+        let mut orphans = written.iter().filter_map(|path| document.find_orphan(path));
         match orphans.next() {
             Some(path) => Err(CorruptRecord {
                 key: path.to_string(),
@@ -220,14 +220,14 @@ impl Document {
 
     /// Returns the object at `path` if its parent is missing, or one that lacks this object as its
     /// parent.
-    fn orphan_of<'p>(&'p self, path: &'p ObjectPath) -> Option<&'p ObjectPath> {
+    fn find_orphan<'p>(&'p self, path: &'p ObjectPath) -> Option<&'p ObjectPath> {
         if self.entries.contains_key(path) {
             let parent = path.parent();
             let is_orphan = parent.is_some_and(|parent| !self.entries.contains_key(&parent));
             is_orphan.then_some(path)
         } else {
-            let (_, parts) = parts_of(path)?;
-            self.entries_of(&parts).next().map(|(part, _)| part)
+            let (_, parts) = child_list(path)?;
+            self.family_entries(&parts).next().map(|(part, _)| part)
         }
     }
 
@@ -285,7 +285,7 @@ impl Document {
     }
 
     fn sorted(&self, family: &Family) -> Vec<(&ObjectPath, &Entry)> {
-        let mut members: Vec<_> = self.entries_of(family).collect();
+        let mut members: Vec<_> = self.family_entries(family).collect();
         members.sort_unstable_by_key(|(path, entry)| (entry.order, *path));
         members
     }
@@ -311,7 +311,8 @@ impl Document {
         let differences = self.differences_from(before);
         let hash_before = self.trial.hash_since(&before.trial, hash_before);
         differences.fold(hash_before, |sum, (path, old, now)| {
-            let [old, now] = [old, now].map(|entry| entry.map_or(0, |entry| entry.hash(path)));
+            let old = old.map_or(0, |entry| entry.hash(path));
+            let now = now.map_or(0, |entry| entry.hash(path));
             sum.wrapping_sub(old).wrapping_add(now)
         })
     }
@@ -353,12 +354,12 @@ impl Document {
     /// Returns the position number for a new last member of a family.
     fn next_order(&self, family: &Family) -> u32 {
         self.next_orders.get(family).copied().unwrap_or_else(|| {
-            let orders = self.entries_of(family).map(|(_, entry)| entry.order);
+            let orders = self.family_entries(family).map(|(_, entry)| entry.order);
             orders.max().map_or(0, |last| last.saturating_add(1))
         })
     }
 
-    fn entries_of<'d>(
+    fn family_entries<'d>(
         &'d self,
         family: &Family,
     ) -> impl Iterator<Item = (&'d ObjectPath, &'d Entry)> {
@@ -386,11 +387,11 @@ impl Document {
     /// If an operation cannot be applied, as in [`Document::apply`].
     pub fn changed(&self, ops: &[Operation], now: Duration) -> Result<Document, OperationError> {
         handover::check_aborts(self, ops, now)?;
-        let changed = renames::with_state_of(self.apply(ops)?, self).with_drains_since(self, now);
+        let changed = renames::inherit_state(self.apply(ops)?, self).with_drains_since(self, now);
         renames::check_new_names(&changed, self)?;
         let changed = moved_keys::without_stale(changed, self);
         let changed = handover::without_obsolete(changed, self, now);
-        handover::with_handovers_since(changed, self, ops, now).beside_trial_of(self)
+        handover::with_handovers_since(changed, self, ops, now).preserve_trial(self)
     }
 
     /// Returns the document with the drain keys updated for every backend that differs from
@@ -575,7 +576,7 @@ impl Document {
     /// one rejects it.
     #[must_use]
     pub fn for_export(&self, now: Duration) -> Document {
-        if self.entries_of(&Family::Shards).next().is_none() {
+        if self.family_entries(&Family::Shards).next().is_none() {
             return self.clone();
         }
         handover::without_ended(self.clone(), now).or_hash_seed(0.into())
@@ -585,7 +586,7 @@ impl Document {
     #[must_use]
     pub fn without_secrets(&self) -> Document {
         let mut document = secrets::with_each_secret(self, |_, _| Some(HIDDEN.to_owned()));
-        for (path, rule) in self.entries_of(&Family::Shards) {
+        for (path, rule) in self.family_entries(&Family::Shards) {
             let mut rule = rule.clone();
             moved_keys::hide_secrets(&mut rule.value);
             document.insert(path.clone(), Arc::new(rule));
@@ -675,8 +676,8 @@ impl Entry {
         if self.maps.is_empty() {
             return Cow::Borrowed(&self.value);
         }
-        let [map, former] =
-            [self.map(), self.handover_map()].map(|map| map.map(SharedMap::to_list));
+        let map = self.map().map(SharedMap::to_list);
+        let former = self.handover_map().map(SharedMap::to_list);
         Cow::Owned(self.with_lists(map, former))
     }
 
@@ -730,7 +731,7 @@ impl Entry {
 }
 
 /// Returns the key under which a section lists the objects in it, and the family of those objects.
-fn parts_of(path: &ObjectPath) -> Option<(&'static str, Family)> {
+fn child_list(path: &ObjectPath) -> Option<(&'static str, Family)> {
     match path {
         ObjectPath::Group(name) => Some(("backend", Family::Backends(Arc::clone(name)))),
         ObjectPath::Site(name) => Some(("route", Family::Routes(Arc::clone(name)))),

@@ -115,7 +115,7 @@ pub(super) fn states_since(
 ) -> BackendStates {
     let backends = document.entries.iter().filter_map(|(path, entry)| {
         if let ObjectPath::Shard(_) = path {
-            let renamed = renames.path_of(path);
+            let renamed = renames.renamed_path(path);
             let in_file = file.entries.get(path).or_else(|| file.entries.get(renamed));
             let state = kept_entries::state(entry, in_file.map(Arc::as_ref), renames)?;
             return Some((renamed.to_string(), state));
@@ -136,7 +136,7 @@ pub(super) fn states_since(
         } else if let Some(in_file) = in_file {
             state.insert(INSTEAD_OF.to_owned(), in_file.clone());
         }
-        (!state.is_empty()).then(|| (renames.path_of(path).to_string(), state))
+        (!state.is_empty()).then(|| (renames.renamed_path(path).to_string(), state))
     });
     backends.collect()
 }
@@ -168,7 +168,7 @@ pub(super) fn undone_by(document: &Document, next: &Document, file: &Document) -
     let renames = Renames::between(document, next);
     let changed = document.differences_from(file);
     let undone = changed.filter(|(path, old, now)| {
-        let is_undone = match (old, now, next.entries.get(renames.path_of(path))) {
+        let is_undone = match (old, now, next.entries.get(renames.renamed_path(path))) {
             (Some(old), Some(now), Some(next)) if matches!(path, ObjectPath::Shard(_)) => {
                 kept_entries::is_undone(old, now, next)
             }

@@ -31,7 +31,7 @@ fn terms(path: &ObjectPath, entry: &Entry) -> BTreeSet<String> {
         ObjectPath::Shard(_) => "shard",
         ObjectPath::Site(_) => "site",
     };
-    weir_config::terms_of(section, &entry.value)
+    weir_config::used_terms(section, &entry.value)
 }
 
 #[cfg(test)]

@@ -85,7 +85,7 @@ impl Renames {
     }
 
     /// Returns the path that a backend or a shard rule has after the change.
-    pub(super) fn path_of<'p>(&'p self, path: &'p ObjectPath) -> &'p ObjectPath {
+    pub(super) fn renamed_path<'p>(&'p self, path: &'p ObjectPath) -> &'p ObjectPath {
         let renamed = match path {
             ObjectPath::Shard(_) => &self.destinations,
             _ => &self.backends,
@@ -126,7 +126,7 @@ impl<'d> RenameCandidate<'d> {
             (ObjectPath::Group(name), _) => {
                 let backends = self.document.sorted(&Family::Backends(Arc::clone(name)));
                 let entries = backends.into_iter().map(|(_, entry)| entry);
-                entries.filter_map(address_of).collect()
+                entries.filter_map(backend_address).collect()
             }
             (_, Some(Value::Array(addresses))) => addresses.iter().collect(),
             (_, address) => address.into_iter().collect(),
@@ -137,7 +137,7 @@ impl<'d> RenameCandidate<'d> {
 }
 
 /// Returns `document` with the state that its renamed objects had in `before`.
-pub(super) fn with_state_of(mut document: Document, before: &Document) -> Document {
+pub(super) fn inherit_state(mut document: Document, before: &Document) -> Document {
     let renames = Renames::between(before, &document);
     for (old, new) in &renames.backends {
         if let Some(entry) = document.entries.get_mut(new) {
@@ -158,7 +158,7 @@ pub(super) fn with_state_of(mut document: Document, before: &Document) -> Docume
 /// Rejects a new listener that reuses a previous name of another listener. On every node whose
 /// `listen` still has that name, it would take over the other listener's address and its clients.
 pub(super) fn check_new_names(after: &Document, before: &Document) -> Result<(), OperationError> {
-    for (path, entry) in after.entries_of(&Family::Listeners) {
+    for (path, entry) in after.family_entries(&Family::Listeners) {
         for name in listed_names(&entry.value) {
             let taker = Family::Listeners.member(name);
             if taker != *path && after.contains(&taker) && !before.contains(&taker) {
@@ -212,16 +212,16 @@ fn same_backends(
     let old_family = Family::Backends(Arc::clone(old_group));
     let new_family = Family::Backends(Arc::clone(new_group));
     before
-        .entries_of(&old_family)
+        .family_entries(&old_family)
         .filter_map(|(old, entry)| {
             let new = new_family.member(old.name()?);
-            let is_same = address_of(after.entries.get(&new)?) == address_of(entry);
+            let is_same = backend_address(after.entries.get(&new)?) == backend_address(entry);
             is_same.then(|| (old.clone(), new))
         })
         .collect()
 }
 
-fn address_of(backend: &Entry) -> Option<&Value> {
+fn backend_address(backend: &Entry) -> Option<&Value> {
     let keys = &backend.value;
     keys.get("address").or_else(|| keys.get("srv"))
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use weir_config::{HIDDEN, SITE_DEFAULTS, Shown, ShownKey, complete_paths, sections_to_toml};
 
 use super::path::{Family, ObjectPath};
-use super::{Document, Entry, HANDOVER_KEY, HEALTH_KEY, LISTS, Section, parts_of};
+use super::{Document, Entry, HANDOVER_KEY, HEALTH_KEY, LISTS, Section, child_list};
 use crate::shards::shared_map::{MAP_KEY, with_fingerprint};
 
 /// Returns the document as a file, with the sections of the process.
@@ -101,7 +101,7 @@ fn section(document: &Document, path: &ObjectPath, entry: &Entry) -> Vec<ShownKe
         .filter(|(key, _)| *key != HEALTH_KEY)
         .map(|(key, value)| shown_with_maps(entry, key, value));
     let mut keys: Vec<ShownKey> = name.into_iter().chain(keys).collect();
-    if let Some((key, family)) = parts_of(path) {
+    if let Some((key, family)) = child_list(path) {
         let parts = sections(document, &family);
         // Backends that have only an address are written in the short form.
         let plain: Option<Vec<toml::Value>> = parts

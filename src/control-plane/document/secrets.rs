@@ -142,7 +142,7 @@ pub(super) fn opened_since(
 }
 
 /// Returns the document with hidden secrets replaced by those of `before`.
-pub(super) fn with_secrets_of(mut document: Document, before: &Document) -> Document {
+pub(super) fn restore_secrets(mut document: Document, before: &Document) -> Document {
     let mut found = Vec::new();
     for (path, old, now) in document.differences_from(before) {
         let (Some(old), Some(now)) = (old, now) else {
@@ -406,7 +406,7 @@ mod tests {
         for secret in ["one", "two", "three"] {
             assert!(!text.contains(secret), "{text}");
         }
-        assert_eq!(with_secrets_of(shown, &document), document);
+        assert_eq!(restore_secrets(shown, &document), document);
         let vault = Vault::new(&[[1; 32]]);
         let nonce = || [7; NONCE_BYTES];
         let records = document.sealed_records_since(&Document::default(), &vault, nonce);
@@ -417,8 +417,8 @@ mod tests {
     #[test]
     fn a_hidden_secret_that_stands_for_none_is_refused() {
         let shown = document().without_secrets();
-        let empty = with_secrets_of(Document::default(), &Document::default());
-        let mistakes = validate(&Section::new(), &with_secrets_of(shown, &empty)).unwrap_err();
+        let empty = restore_secrets(Document::default(), &Document::default());
+        let mistakes = validate(&Section::new(), &restore_secrets(shown, &empty)).unwrap_err();
         assert!(mistakes[0].problem.contains("is hidden"), "{mistakes:?}");
     }
 

@@ -82,7 +82,7 @@ pub fn split_json(file: &Value) -> Result<Split, String> {
         let sections = value.as_array().ok_or_else(|| not_a_list(key))?;
         for (order, section) in (0..).zip(sections) {
             let section = section.as_object().ok_or_else(|| not_a_list(key))?;
-            let name = name_of(family, section, order).ok_or_else(|| not_a_list(key))?;
+            let name = section_name(family, section, order).ok_or_else(|| not_a_list(key))?;
             let path = family.member(&name);
             put(&mut split.document, &path, section, order)?;
         }
@@ -106,7 +106,7 @@ fn not_a_list(key: &str) -> String {
 }
 
 /// Returns the name of a section. A certificate without a name gets a default one.
-fn name_of(family: &Family, section: &Section, order: u32) -> Option<String> {
+fn section_name(family: &Family, section: &Section, order: u32) -> Option<String> {
     if let Some(name) = section.get("name") {
         return name.as_str().map(str::to_owned);
     }

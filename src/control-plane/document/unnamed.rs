@@ -103,7 +103,7 @@ fn unnamed_only_in<'d>(
     other: &Document,
     family: &'d Family,
 ) -> Option<&'d ObjectPath> {
-    let mut paths = document.entries_of(family).map(|(path, _)| path);
+    let mut paths = document.family_entries(family).map(|(path, _)| path);
     paths.find(|path| has_default_name(path) && !other.contains(path))
 }
 
@@ -124,7 +124,10 @@ fn moves_in<'f>(
     let mut last_number = 0;
     let mut moves = Vec::new();
     for (path, entry) in file.sorted(family) {
-        let Some(name) = path.name().filter(|_| unnamed.contains(path)) else {
+        if !unnamed.contains(path) {
+            continue;
+        }
+        let Some(name) = path.name() else {
             continue;
         };
         let same = known.get_mut(&identity(family, entry));
@@ -180,8 +183,8 @@ fn identity(family: &Family, entry: &Entry) -> String {
 /// Returns the default names by which sites and listeners refer to certificates. These
 /// certificates must keep their names.
 fn certificate_references(file: &Document) -> Vec<&str> {
-    let sites = file.entries_of(&Family::Sites);
-    let listeners = file.entries_of(&Family::Listeners);
+    let sites = file.family_entries(&Family::Sites);
+    let listeners = file.family_entries(&Family::Listeners);
     let mut values: Vec<&Value> = sites
         .filter_map(|(_, site)| site.value.get("certificate"))
         .chain(listeners.filter_map(|(_, listener)| listener.value.get("tls")))

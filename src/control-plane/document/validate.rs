@@ -368,7 +368,7 @@ fn entries_at<'d>(
 }
 
 fn with_parts<'d>(document: &'d Document, path: &'d ObjectPath, entry: &'d Entry) -> Object<'d> {
-    let parts = super::parts_of(path)
+    let parts = super::child_list(path)
         .into_iter()
         .map(|(key, family)| (key, objects(document, &family)));
     object(path, entry, parts.collect())

@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use super::secrets::hidden;
-use super::{Document, Entry, Family, ObjectPath, parts_of};
+use super::{Document, Entry, Family, ObjectPath, child_list};
 use crate::shards::moved_keys;
 
 /// An object with its name and its parts.
@@ -63,7 +63,7 @@ impl Serialize for Whole<'_> {
         if let Some(name) = self.path.name() {
             keys.push((self.path.name_key(), Part::Name(name)));
         }
-        if let Some((key, family)) = parts_of(self.path) {
+        if let Some((key, family)) = child_list(self.path) {
             let parts = wholes(self.document, &family);
             keys.extend((!parts.is_empty()).then_some((key, Part::Members(parts))));
         }

@@ -24,14 +24,14 @@ impl HeartbeatSecret {
 
     /// Returns the key with which a backend signs its heartbeats. `backend` is `GROUP/ID`.
     #[must_use]
-    pub fn key_of(&self, backend: &str) -> String {
+    pub fn backend_key(&self, backend: &str) -> String {
         sign(&self.0, backend.as_bytes())
     }
 
     /// True if the backend has signed these bytes.
     #[must_use]
     pub fn has_signed(&self, backend: &str, bytes: &[u8], signature: &str) -> bool {
-        let wanted = sign(&self.key_of(backend), bytes);
+        let wanted = sign(&self.backend_key(backend), bytes);
         let shown = signature.to_ascii_lowercase();
         wanted.as_bytes().ct_eq(shown.as_bytes()).into()
     }
@@ -60,7 +60,7 @@ mod tests {
     fn keys_and_signatures_are_those_of_openssl() {
         let secret = HeartbeatSecret::new("0123456789abcdef".into());
         let key = "a17231d5cf914a2b99dd496557a3ffb733b005d7f8afe9e3386536ace89e7e6e";
-        assert_eq!(secret.key_of("app/b3"), key);
+        assert_eq!(secret.backend_key("app/b3"), key);
         let signature = "742888931543d8f759829f885a45c644a1a356c4c01808589e155459cba04fa2";
         assert!(secret.has_signed("app/b3", b"{\"a\":1}", signature));
         assert!(secret.has_signed("app/b3", b"{\"a\":1}", &signature.to_uppercase()));

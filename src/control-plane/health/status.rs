@@ -194,7 +194,7 @@ pub struct HealthSummary {
 impl Opinions {
     /// Returns the opinion of a source other than the operator.
     #[must_use]
-    pub fn of(&self, source: HealthSource) -> &Opinion {
+    pub fn for_source(&self, source: HealthSource) -> &Opinion {
         match source {
             HealthSource::Agent => &self.agent,
             HealthSource::Check => &self.check,
@@ -208,7 +208,7 @@ impl Opinions {
 
     /// Returns the administrative state that a source has set.
     #[must_use]
-    pub fn admin_state_of(&self, source: HealthSource) -> OperatorState {
+    pub fn admin_state_from(&self, source: HealthSource) -> OperatorState {
         match source {
             HealthSource::Agent => self.agent_request,
             HealthSource::Node => self.node_state,
@@ -225,7 +225,7 @@ impl Opinions {
     pub fn is_confirmed(&self) -> bool {
         HealthSource::RANK
             .iter()
-            .any(|source| *self.of(*source) == Opinion::Up)
+            .any(|source| *self.for_source(*source) == Opinion::Up)
     }
 
     /// Decides the status: the first source in [`HealthSource::RANK`] that reports a problem does.
@@ -252,7 +252,7 @@ impl Opinions {
     /// Returns the problem that a source reports; of several, the most restrictive.
     fn against(&self, source: HealthSource) -> Option<(HealthStatus, HealthReason)> {
         let of_node = source == HealthSource::Node;
-        match (self.admin_state_of(source), self.of(source)) {
+        match (self.admin_state_from(source), self.for_source(source)) {
             (OperatorState::Maint, _) if of_node => {
                 Some((HealthStatus::Maint, "maintenance on this node only".into()))
             }
@@ -479,7 +479,7 @@ mod tests {
         fn backend_is_up_unless_a_source_objects(opinions in opinions()) {
             let any_down = HealthSource::RANK
                 .into_iter()
-                .any(|source| matches!(opinions.of(source), Opinion::Down(_)));
+                .any(|source| matches!(opinions.for_source(source), Opinion::Down(_)));
             let up = opinions.judge().status == HealthStatus::Up;
             let states = [opinions.operator, opinions.node_state, opinions.agent_request];
             let wanted = states == [OperatorState::Ready; 3];

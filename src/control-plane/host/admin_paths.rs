@@ -157,7 +157,7 @@ pub fn create_directory_for(key: &str) -> io::Result<()> {
 
 /// Returns the path of the admin socket, unless it is turned off.
 #[must_use]
-pub fn socket_of(admin: Option<&Admin>) -> Option<PathBuf> {
+pub fn admin_socket_path(admin: Option<&Admin>) -> Option<PathBuf> {
     match admin.and_then(|admin| admin.unix.as_ref()) {
         Some(configured) => configured.path().map(Path::to_owned),
         None => Some(socket()),

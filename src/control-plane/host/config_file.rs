@@ -38,14 +38,14 @@ pub fn is_unchanged(document: &Document) -> bool {
     document.read_from.clone().is_some_and(|versions| {
         let compared = within(READ_WITHIN, move || {
             let mut versions = versions.iter();
-            versions.all(|(path, version)| version_of(path) == *version)
+            versions.all(|(path, version)| file_version(path) == *version)
         });
         compared.unwrap_or(false)
     })
 }
 
 #[must_use]
-pub fn version_of(path: &Path) -> FileVersion {
+pub fn file_version(path: &Path) -> FileVersion {
     let file = fs::metadata(path).ok()?;
     Some((
         file.dev(),
@@ -154,7 +154,7 @@ impl OpenedFiles {
     fn note(&self, path: &Path) {
         // A file system may never respond, and then reading the file fails.
         let noted = path.to_owned();
-        let version = within(READ_WITHIN, move || version_of(&noted));
+        let version = within(READ_WITHIN, move || file_version(&noted));
         let version = version.ok().map(|version| (path.to_owned(), version));
         self.0.borrow_mut().push(version);
     }

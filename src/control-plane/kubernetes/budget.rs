@@ -103,7 +103,7 @@ pub(crate) fn all_namespaces(limit: usize) -> usize {
 }
 
 impl Usage {
-    pub(crate) fn of(commodity: Commodity, amount: usize) -> Usage {
+    pub(crate) fn new(commodity: Commodity, amount: usize) -> Usage {
         let mut usage = Usage::default();
         usage[commodity] = amount;
         usage
@@ -293,8 +293,8 @@ mod tests {
         let [small, large] = [1, 1000].map(|bytes| {
             let path = ObjectPath::Certificate("c".into());
             RouteCost {
-                own: Usage::of(Commodity::Bytes, 10),
-                shared: [(path, Usage::of(Commodity::Bytes, bytes))].into(),
+                own: Usage::new(Commodity::Bytes, 10),
+                shared: [(path, Usage::new(Commodity::Bytes, bytes))].into(),
             }
         });
         ledger.charge(&namespace, &small);

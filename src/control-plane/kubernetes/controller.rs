@@ -553,7 +553,8 @@ impl Controller {
             && hosts.received.is_none()
             && !self.handle.awaits_kubernetes();
         let is_known = hosts.own.borrow().is_some();
-        if let Some(translator) = self.translator.as_mut().filter(|_| may_write)
+        if let Some(translator) = self.translator.as_mut()
+            && may_write
             && let Some(record) = translator.take_host_record(is_known)
         {
             hosts.own.send_replace(Some(record));

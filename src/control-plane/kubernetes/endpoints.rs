@@ -70,14 +70,14 @@ impl EndpointWriter {
     /// # Errors
     /// As for [`EndpointSlices::set`].
     pub(crate) fn set(&mut self, id: &ResourceId, text: Option<&str>) -> serde_json::Result<()> {
-        self.moved.extend(self.slices.service_of(id));
+        self.moved.extend(self.slices.owning_service(id));
         self.slices.set(id, text)?;
-        let service = self.slices.service_of(id);
+        let service = self.slices.owning_service(id);
         if let Some(own) = &self.own_service
             && self.zone.is_none()
             && service.as_ref() == Some(own)
         {
-            self.zone = self.slices.zone_of(own, &self.pod);
+            self.zone = self.slices.pod_zone(own, &self.pod);
             if self.zone.is_some() {
                 self.moved.extend(self.slices.services().cloned());
             }
@@ -199,7 +199,7 @@ impl EndpointWriter {
             let object = &objects[path];
             let mut value = object.keys();
             if let Some(source) = &object.endpoints {
-                let backends = self.backends(path, source, self.pods_of(source, &mut pods));
+                let backends = self.backends(path, source, self.usable_pods(source, &mut pods));
                 value.insert("backend".into(), backends);
             }
             Operation::Put {
@@ -220,7 +220,7 @@ impl EndpointWriter {
         let mut pods = KnownPods::new();
         for path in paths {
             if let Some(source) = &objects[path].endpoints {
-                let demand = self.pods_of(source, &mut pods).len().min(BACKENDS_MAX);
+                let demand = self.usable_pods(source, &mut pods).len().min(BACKENDS_MAX);
                 let groups = self.demands.entry(Arc::clone(&source.service.namespace));
                 groups.or_default().insert(path.clone(), demand);
             }
@@ -258,7 +258,7 @@ impl EndpointWriter {
         caps.collect()
     }
 
-    fn pods_of<'k, 'o>(
+    fn usable_pods<'k, 'o>(
         &self,
         source: &'o EndpointSource,
         known: &'k mut KnownPods<'o>,

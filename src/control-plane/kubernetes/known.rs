@@ -52,7 +52,10 @@ pub(crate) struct KnownResources {
 
 impl ResourceRecord {
     /// Keeps what weir needs of a resource.
-    pub(crate) fn of(kind: ResourceKind, mut whole: Value) -> Option<(ResourceId, ResourceRecord)> {
+    pub(crate) fn from_resource(
+        kind: ResourceKind,
+        mut whole: Value,
+    ) -> Option<(ResourceId, ResourceRecord)> {
         let whole = whole.as_object_mut()?;
         let Value::Object(mut metadata) = whole.remove("metadata")? else {
             return None;
@@ -92,7 +95,11 @@ impl ResourceRecord {
         let has_endpoints = spec
             .get("endpoints")
             .is_some_and(|endpoints| endpoints.get(0).is_some());
-        let labels = metadata.get("labels").filter(|_| has_endpoints);
+        let labels = if has_endpoints {
+            metadata.get("labels")
+        } else {
+            None
+        };
         let service = labels.and_then(|labels| labels[SERVICE_LABEL].as_str());
         let record = ResourceRecord {
             service: service.map(str::to_owned),
@@ -303,8 +310,8 @@ impl KnownResources {
         for line in lines {
             let (kind, lost_since, service, resource): (String, Option<u64>, _, Value) =
                 serde_json::from_str(line).ok()?;
-            let [namespace, name] =
-                ["namespace", "name"].map(|key| resource["metadata"][key].as_str().unwrap_or(""));
+            let namespace = resource["metadata"]["namespace"].as_str().unwrap_or("");
+            let name = resource["metadata"]["name"].as_str().unwrap_or("");
             let id = ResourceKind::named(&kind)?.id(namespace, name);
             if !known.is_watched(&id) {
                 continue;

@@ -127,7 +127,7 @@ impl Manifests {
             if !resource["spec"].is_object() {
                 return Err(format!("{id}: spec is not a map"));
             }
-            let ingress = ApiResource::read(id, &text_of(id, resource.clone()))
+            let ingress = ApiResource::read(id, &record_text(id, resource.clone()))
                 .map_err(|error| format!("{id}: {error}"))?;
             classes.entry(class).or_default().push(ingress);
         }
@@ -234,7 +234,7 @@ impl MovePreview {
             .extend(shared.map(|(host, users)| (host.to_owned(), users)));
         let mut translator = Translator::new(settings);
         for (id, resource) in resources {
-            if let Err(error) = translator.set(&id, Some(&text_of(&id, resource))) {
+            if let Err(error) = translator.set(&id, Some(&record_text(&id, resource))) {
                 self.hazards.push(format!("{id} cannot be read: {error}"));
             }
         }
@@ -394,9 +394,9 @@ fn certificate_for(names: &[&str]) -> Result<Value, String> {
 }
 
 /// Returns what the translation reads of a resource.
-fn text_of(id: &ResourceId, mut resource: Value) -> Arc<str> {
+fn record_text(id: &ResourceId, mut resource: Value) -> Arc<str> {
     resource["metadata"]["name"] = (*id.name).into();
-    let record = ResourceRecord::of(id.kind, resource);
+    let record = ResourceRecord::from_resource(id.kind, resource);
     record.map(|(_, record)| record.text).unwrap_or_default()
 }
 

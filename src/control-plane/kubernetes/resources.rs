@@ -51,10 +51,13 @@ impl Resources {
     /// # Errors
     /// If the text does not have the shape of the kind. The resource then counts as removed.
     pub(crate) fn set(&mut self, id: &ResourceId, text: Option<&str>) -> serde_json::Result<()> {
-        match text.filter(|_| id.kind.is_read_on_demand()) {
-            Some(text) => self.sizes.insert(id.clone(), text.len()),
-            None => self.sizes.remove(id),
-        };
+        if let Some(text) = text
+            && id.kind.is_read_on_demand()
+        {
+            self.sizes.insert(id.clone(), text.len());
+        } else {
+            self.sizes.remove(id);
+        }
         match id.kind {
             ResourceKind::BackendTlsPolicy => set(&mut self.tls_policies, id, text),
             ResourceKind::ConfigMap => set(&mut self.config_maps, id, text),
@@ -79,7 +82,7 @@ impl Resources {
     }
 
     /// Returns the size of a Secret or ConfigMap; zero if it does not exist.
-    pub(crate) fn bytes_of(&self, id: &ResourceId) -> usize {
+    pub(crate) fn resource_size(&self, id: &ResourceId) -> usize {
         self.sizes.get(id).copied().unwrap_or(0)
     }
 
@@ -173,7 +176,7 @@ impl Resources {
         let secret = self
             .secret(&id)
             .map_err(|why| Objection::new(invalid, why))?;
-        match secret.parsed.get_or_init(|| certificate_of(&id, secret)) {
+        match secret.parsed.get_or_init(|| parse_tls_secret(&id, secret)) {
             Ok((certificate, _)) => Ok(certificate),
             Err(why) => Err(Objection::new(invalid, format!("{id}: {why}"))),
         }
@@ -190,7 +193,7 @@ impl Resources {
     /// # Errors
     /// If it does not exist.
     pub(crate) fn secret(&self, id: &ResourceId) -> Result<&SecretSpec, String> {
-        spec_of(&self.secrets, id)
+        find_spec(&self.secrets, id)
     }
 
     /// Returns a ConfigMap.
@@ -198,7 +201,7 @@ impl Resources {
     /// # Errors
     /// If it does not exist.
     pub(crate) fn config_map(&self, id: &ResourceId) -> Result<&ConfigMapSpec, String> {
-        spec_of(&self.config_maps, id)
+        find_spec(&self.config_maps, id)
     }
 
     /// Returns the CA certificates in the ConfigMaps that `from` refers to, as PEM.
@@ -251,7 +254,7 @@ impl SecretSpec {
     }
 }
 
-fn spec_of<'m, T>(map: &'m ResourceMap<T>, id: &ResourceId) -> Result<&'m T, String> {
+fn find_spec<'m, T>(map: &'m ResourceMap<T>, id: &ResourceId) -> Result<&'m T, String> {
     let found = map.get(id).map(|resource| &resource.spec);
     found.ok_or_else(|| format!("{id} does not exist"))
 }
@@ -284,7 +287,7 @@ pub(crate) fn has_kind(reference: &ObjectReference, kind: ResourceKind) -> bool 
 }
 
 /// Returns the `[[certificate]]` for a Secret, and the names in it, sorted.
-fn certificate_of(
+fn parse_tls_secret(
     id: &ResourceId,
     secret: &SecretSpec,
 ) -> Result<(NeededObject, CertifiedHosts), String> {

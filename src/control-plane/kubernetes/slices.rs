@@ -32,7 +32,7 @@ impl EndpointSlices {
     /// # Errors
     /// If the text does not have the shape of a slice, which then counts as removed.
     pub(crate) fn set(&mut self, id: &ResourceId, text: Option<&str>) -> serde_json::Result<()> {
-        if let Some(service) = self.service_of(id)
+        if let Some(service) = self.owning_service(id)
             && let Some(ids) = self.ids.get_mut(&service)
             && ids.remove(id)
             && ids.is_empty()
@@ -43,13 +43,13 @@ impl EndpointSlices {
         if let Some(text) = text {
             self.all.insert(id.clone(), ApiResource::read(id, text)?);
         }
-        if let Some(service) = self.service_of(id) {
+        if let Some(service) = self.owning_service(id) {
             self.ids.entry(service).or_default().insert(id.clone());
         }
         Ok(())
     }
 
-    pub(crate) fn service_of(&self, slice: &ResourceId) -> Option<ResourceId> {
+    pub(crate) fn owning_service(&self, slice: &ResourceId) -> Option<ResourceId> {
         let name = self.all.get(slice)?.metadata.labels.get(SERVICE_LABEL)?;
         Some(ResourceKind::Service.id(&slice.namespace, name))
     }
@@ -60,15 +60,15 @@ impl EndpointSlices {
 
     /// Returns the slices of a Service that have IP addresses. In those of the type FQDN, the API
     /// server takes even 127.0.0.1 and 169.254.169.254 for names, which it refuses in the others.
-    pub(crate) fn of(&self, service: &ResourceId) -> impl Iterator<Item = &SliceSpec> {
+    pub(crate) fn for_service(&self, service: &ResourceId) -> impl Iterator<Item = &SliceSpec> {
         let ids = self.ids.get(service).into_iter().flatten();
         ids.filter_map(|id| Some(&self.all.get(id)?.spec))
             .filter(|slice| slice.address_type != "FQDN")
     }
 
     /// Returns the zone of a pod of a Service, so that weir need not read Nodes.
-    pub(crate) fn zone_of(&self, service: &ResourceId, pod: &str) -> Option<String> {
-        let mut endpoints = self.of(service).flat_map(|slice| &slice.endpoints);
+    pub(crate) fn pod_zone(&self, service: &ResourceId, pod: &str) -> Option<String> {
+        let mut endpoints = self.for_service(service).flat_map(|slice| &slice.endpoints);
         let own = endpoints.find(|endpoint| endpoint.target_ref.name == pod)?;
         own.zone.clone()
     }
@@ -83,7 +83,7 @@ impl EndpointSlices {
     ) -> Vec<UsablePod> {
         let mut ready = BTreeMap::new();
         let mut terminating = BTreeMap::new();
-        for slice in self.of(service) {
+        for slice in self.for_service(service) {
             let mut ports = slice
                 .ports
                 .iter()

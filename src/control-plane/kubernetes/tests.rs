@@ -98,7 +98,7 @@ impl TestCluster {
             let record = (!resource.is_null()).then(|| {
                 resource["metadata"]["creationTimestamp"] = format!("{created:05}").into();
                 resource["metadata"]["uid"] = "0123456789abcdef".into();
-                ResourceRecord::of(id.kind, resource).unwrap().1
+                ResourceRecord::from_resource(id.kind, resource).unwrap().1
             });
             let text = record.as_ref().map(|record| &record.text);
             if id.kind == ResourceKind::EndpointSlice {

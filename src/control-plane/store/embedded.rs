@@ -94,7 +94,9 @@ impl Embedded {
             .create_with_backend(backend)
             .map_err(not_opened)?;
         // A new file is durable only once its directory is synced.
-        if let Some(folder) = path.parent().filter(|_| is_new) {
+        if let Some(folder) = path.parent()
+            && is_new
+        {
             let folder = if folder.as_os_str().is_empty() {
                 Path::new(".")
             } else {
@@ -181,7 +183,8 @@ impl Embedded {
         written: Option<&Content>,
     ) -> Result<(), StoreError> {
         let is_same_store = self.origin()?.is_some_and(|own| own.store == origin.store);
-        let copied = self.revision()?.filter(|_| is_same_store);
+        let own_revision = self.revision()?;
+        let copied = if is_same_store { own_revision } else { None };
         if copied > Some(content.revision) {
             return Ok(());
         }

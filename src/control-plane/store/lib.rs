@@ -46,7 +46,7 @@ impl Revision {
     /// Returns the epoch of tables planned from this revision.
     #[must_use]
     pub fn epoch(self) -> Epoch {
-        Epoch::of(self.0)
+        Epoch::from_revision(self.0)
     }
 
     /// Validates a revision that was read from etcd or a file: it must have a successor.

@@ -95,7 +95,10 @@ impl<D: Driver> Parts<D> {
             fault,
             Fault::ClientBadRequest | Fault::NoRoute | Fault::UpstreamBadResponse
         );
-        let Some(refusal) = exchange.outcome().refusal.filter(|_| is_refusal) else {
+        if !is_refusal {
+            return;
+        }
+        let Some(refusal) = exchange.outcome().refusal else {
             return;
         };
         // An invalid head was kept when its bytes were at hand.

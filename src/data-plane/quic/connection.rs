@@ -637,7 +637,8 @@ impl Http3Connection {
     }
 
     fn write_control(&mut self) {
-        while let Some(control) = self.control.filter(|_| !self.control_bytes.is_empty())
+        while let Some(control) = self.control
+            && !self.control_bytes.is_empty()
             && let Ok(count) = self.quic.send_stream(control).write(&self.control_bytes)
         {
             self.control_bytes.drain(..count);

@@ -150,7 +150,7 @@ impl QuicHandshake {
         let name = name.as_deref();
         let site_tls = match listener.handshake_for(name) {
             SiteHandshake::Passthrough => None,
-            handshake => listener.tls_of(handshake),
+            handshake => listener.handshake_tls(handshake),
         };
         let settings = site_tls.ok_or_else(|| refuse(PASSED_THROUGH, name))?;
         let tls = settings.accept_quic(name, std::mem::take(&mut self.parameters));

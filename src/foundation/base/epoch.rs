@@ -25,7 +25,7 @@ pub struct Epoch(pub u64);
 impl Epoch {
     /// Returns the first epoch of a store revision.
     #[must_use]
-    pub const fn of(revision: u64) -> Epoch {
+    pub const fn from_revision(revision: u64) -> Epoch {
         Epoch(revision << FOUND_BITS)
     }
 
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn discovery_epoch_sorts_between_two_revisions() {
-        let (twelve, thirteen) = (Epoch::of(12), Epoch::of(13));
+        let (twelve, thirteen) = (Epoch::from_revision(12), Epoch::from_revision(13));
         let found = twelve.next_found();
         assert!(twelve < found && found < thirteen);
         assert_eq!((found.revision(), found.found()), (12, 1));
@@ -103,7 +103,7 @@ mod tests {
     }
 
     fn thirteen_less_one() -> u64 {
-        Epoch::of(13).0 - 1
+        Epoch::from_revision(13).0 - 1
     }
 
     #[test]
@@ -111,7 +111,7 @@ mod tests {
         let mut room = [0; TEXT_BYTES_MAX];
         for epoch in [
             Epoch(0),
-            Epoch::of(7),
+            Epoch::from_revision(7),
             Epoch(u64::MAX),
             Epoch(thirteen_less_one()),
         ] {

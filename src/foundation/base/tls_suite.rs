@@ -33,7 +33,7 @@ impl TlsSuite {
 
     /// Returns the suite with this number of IANA.
     #[must_use]
-    pub fn of(number: u16) -> Option<TlsSuite> {
+    pub fn from_number(number: u16) -> Option<TlsSuite> {
         TlsSuite::all().find(|suite| SUITES[usize::from(suite.0)].0 == number)
     }
 

@@ -88,7 +88,7 @@ impl Course for Jump {
 
     #[inline]
     fn owner(&self, place: u64) -> Option<u32> {
-        let bucket = bucket_of(place, count(&self.buckets));
+        let bucket = jump_bucket(place, count(&self.buckets));
         let owner = self.buckets.get(bucket as usize).copied();
         owner.filter(|owner| *owner != HOLE)
     }
@@ -100,7 +100,7 @@ impl Course for Jump {
 
 /// Returns the bucket of a hash among `buckets`; 0 if there are none.
 #[inline]
-pub(super) fn bucket_of(mut hash: u64, buckets: u32) -> u32 {
+pub(super) fn jump_bucket(mut hash: u64, buckets: u32) -> u32 {
     let mut chosen = 0;
     let mut next = 0;
     while next < u64::from(buckets) {

@@ -90,7 +90,7 @@ impl Rendezvous {
         match &self.form {
             Form::Direct(visits) => BidOrder::Direct(Ranking {
                 visits,
-                row: row_of(hash),
+                row: row_index(hash),
                 last: None,
             }),
             Form::Table(rows) => BidOrder::Table(Walk::new(rows, hash)),
@@ -127,7 +127,7 @@ impl Iterator for BidOrder<'_> {
 }
 
 #[inline]
-fn row_of(hash: u64) -> u32 {
+fn row_index(hash: u64) -> u32 {
     scale(hash, ROWS)
 }
 
@@ -135,7 +135,7 @@ fn row_of(hash: u64) -> u32 {
 /// at `(visit + 1/2) / ROWS`, as the bits of a float, which have the same order as the times. A
 /// division has the same result on every machine, unlike a logarithm.
 #[inline]
-pub(super) fn time_of(visit: u32, weight: u32) -> u32 {
+pub(super) fn visit_time(visit: u32, weight: u32) -> u32 {
     let before = (2 * u64::from(visit) + 1) << (u64::BITS - 1 - ROWS.ilog2());
     (minus_log2(!before) as f32 / weight as f32).to_bits()
 }
@@ -175,9 +175,9 @@ impl Order {
 
     /// Returns the number of the visit to a row.
     #[inline]
-    fn visit_of(self, row: u32) -> u32 {
+    fn visit_number(self, row: u32) -> u32 {
         let part = row / PART_ROWS;
-        let mut round = row.wrapping_add(self.shift_of(part)) % PART_ROWS;
+        let mut round = row.wrapping_add(self.part_shift(part)) % PART_ROWS;
         for factor in self.factors {
             round ^= round >> FOLD;
             round = round.wrapping_mul(factor) % PART_ROWS;
@@ -197,7 +197,7 @@ impl Order {
                 row = row.wrapping_mul(factor) % PART_ROWS;
                 row ^= row >> FOLD;
             }
-            let row = row.wrapping_sub(self.shift_of(part)) % PART_ROWS;
+            let row = row.wrapping_sub(self.part_shift(part)) % PART_ROWS;
             (self.visit(part, round), row)
         })
     }
@@ -210,7 +210,7 @@ impl Order {
     }
 
     #[inline]
-    fn shift_of(self, part: u32) -> u32 {
+    fn part_shift(self, part: u32) -> u32 {
         self.shift.wrapping_mul(2 * part + 1)
     }
 
@@ -253,7 +253,7 @@ impl Visits {
 
     #[inline]
     fn lookup(&self, hash: u64) -> Option<u32> {
-        let position = self.first(row_of(hash))?;
+        let position = self.first(row_index(hash))?;
         Some(self.members[position as usize])
     }
 
@@ -272,14 +272,14 @@ impl Visits {
     #[inline]
     fn equal_bids(&self, row: u32) -> impl Iterator<Item = u64> {
         let orders = (0..).zip(&self.orders);
-        orders.map(move |(position, order)| bid(order.visit_of(row), position))
+        orders.map(move |(position, order)| bid(order.visit_number(row), position))
     }
 
     #[inline]
     fn bids(&self, row: u32) -> impl Iterator<Item = u64> {
         let orders = (0..).zip(&self.orders).zip(&self.weights);
         orders.map(move |((position, order), weight)| {
-            bid(time_of(order.visit_of(row), *weight), position)
+            bid(visit_time(order.visit_number(row), *weight), position)
         })
     }
 

@@ -52,17 +52,17 @@ impl Ring {
     pub fn new(members: &[Member]) -> Self {
         let entries = weighted(members);
         let unit = unit(entries.iter().map(|entry| entry.weight));
-        Ring::of(&entries, POINTS, unit)
+        Ring::from_entries(&entries, POINTS, unit)
     }
 
     /// Creates a ring on which a member has `points` points for a weight of 1, twice as many for a
     /// weight of 2, and so on.
     #[must_use]
     pub fn with_points(members: &[Member], points: u32) -> Self {
-        Ring::of(&weighted(members), points, 1)
+        Ring::from_entries(&weighted(members), points, 1)
     }
 
-    fn of(entries: &[IndexedMember], points: u32, unit: u32) -> Self {
+    fn from_entries(entries: &[IndexedMember], points: u32, unit: u32) -> Self {
         let points = place(entries, points, unit);
         let parts_log = points.len().max(1).ilog2().saturating_sub(INDEX_SHIFT);
         let part_shift = u32::BITS - parts_log;

@@ -7,7 +7,7 @@
 //! `ln(rows)`.
 
 use super::members::{IndexedMember, indices};
-use super::rendezvous::{Order, PART_ROWS, PARTS, ROWS, Visits, bid, time_of};
+use super::rendezvous::{Order, PART_ROWS, PARTS, ROWS, Visits, bid, visit_time};
 use super::rows::Rows;
 
 /// A row without a bid.
@@ -17,14 +17,14 @@ const FREE: u64 = u64::MAX;
 pub(super) fn build(entries: &[IndexedMember]) -> Rows {
     let visits = Visits::new(entries);
     let orders: Vec<Order> = entries.iter().map(|entry| Order::new(entry.key)).collect();
-    let end = end_of(entries);
+    let end = fill_deadline(entries);
     let mut owners = Vec::new();
     for part in 0..PARTS {
         let mut bids = [FREE; PART_ROWS as usize];
         for ((position, entry), order) in (0..).zip(entries).zip(&orders) {
             let visits = order
                 .visits_to(part)
-                .map(|(visit, row)| (time_of(visit, entry.weight), row));
+                .map(|(visit, row)| (visit_time(visit, entry.weight), row));
             for (time, row) in visits.take_while(|(time, _)| *time < end) {
                 let best = &mut bids[row as usize];
                 *best = (*best).min(bid(time, position));
@@ -42,8 +42,8 @@ pub(super) fn build(entries: &[IndexedMember]) -> Rows {
 
 /// Returns the time at which, with `n` members, about one row in `n` is still free. In each
 /// half-life, half of the free rows get their first visit.
-fn end_of(entries: &[IndexedMember]) -> u32 {
-    let half_life = f32::from_bits(time_of(ROWS / 2, 1));
+fn fill_deadline(entries: &[IndexedMember]) -> u32 {
+    let half_life = f32::from_bits(visit_time(ROWS / 2, 1));
     let total: f32 = entries.iter().map(|entry| entry.weight as f32).sum();
     let half_lives = entries.len().max(2).ilog2();
     (half_life * half_lives as f32 / total).to_bits()

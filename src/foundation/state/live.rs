@@ -170,7 +170,7 @@ impl RankBy {
 
     /// Returns this figure of `sums`.
     #[must_use]
-    pub fn of(self, sums: &RequestSums) -> u64 {
+    pub fn select(self, sums: &RequestSums) -> u64 {
         match self {
             RankBy::Requests => sums.requests,
             RankBy::Errors => sums.errors,
@@ -241,7 +241,7 @@ pub struct RejectedMessage {
 impl RejectedMessage {
     /// Reports whether both are requests to one listener, or responses of one group.
     #[must_use]
-    pub fn has_origin_of(&self, other: &RejectedMessage) -> bool {
+    pub fn has_same_origin(&self, other: &RejectedMessage) -> bool {
         self.group == other.group && (self.group.is_some() || self.listener == other.listener)
     }
 }

@@ -31,7 +31,7 @@ pub enum LoadFigure {
 impl LoadFigure {
     /// Selects this figure.
     #[must_use]
-    pub fn of(self, micros: u64, requests: u64, connections: u64) -> u64 {
+    pub fn select(self, micros: u64, requests: u64, connections: u64) -> u64 {
         match self {
             LoadFigure::Time => micros,
             LoadFigure::Requests => requests,

@@ -49,7 +49,7 @@ impl LatencyHistogram {
     /// Returns the count of the bucket that contains `micros`.
     #[must_use]
     pub fn count_at(&self, micros: u64) -> u64 {
-        let bucket = bucket_of(micros);
+        let bucket = bucket_index(micros);
         let range = self
             .ranges
             .get()
@@ -60,7 +60,7 @@ impl LatencyHistogram {
 
     #[inline]
     fn bucket(&self, micros: u64) -> &Counter {
-        let bucket = bucket_of(micros);
+        let bucket = bucket_index(micros);
         let ranges = self.ranges.get_or_init(Box::default);
         let range = ranges[bucket >> SUB_BITS]
             .get_or_init(|| Box::new(std::array::from_fn(|_| Counter::default())));
@@ -82,7 +82,7 @@ impl LatencyHistogram {
             for (offset, bucket) in buckets.iter().enumerate() {
                 let count = bucket.read();
                 if count > 0 {
-                    let (low, high) = bounds_of(place << SUB_BITS | offset);
+                    let (low, high) = bucket_bounds(place << SUB_BITS | offset);
                     visit(low, high, count);
                 }
             }
@@ -90,14 +90,14 @@ impl LatencyHistogram {
     }
 }
 
-fn bucket_of(micros: u64) -> usize {
+fn bucket_index(micros: u64) -> usize {
     let value = micros.min((1 << VALUE_BITS_MAX) - 1);
     let bits = u64::BITS - value.leading_zeros();
     let shift = bits.saturating_sub(SUB_BITS + 1);
     ((u64::from(shift) << SUB_BITS) + (value >> shift)) as usize
 }
 
-fn bounds_of(index: usize) -> (u64, u64) {
+fn bucket_bounds(index: usize) -> (u64, u64) {
     let index = index as u64;
     if index < 2 * SUB_COUNT {
         return (index, index);
@@ -115,7 +115,7 @@ mod tests {
     fn every_value_lies_in_its_bucket_and_no_bucket_is_wide() {
         let mut value = 0_u64;
         while value < 1 << VALUE_BITS_MAX {
-            let (low, high) = bounds_of(bucket_of(value));
+            let (low, high) = bucket_bounds(bucket_index(value));
             assert!(
                 low <= value && value <= high,
                 "{value} not in {low}..={high}"
@@ -126,7 +126,7 @@ mod tests {
             );
             value += 1 + value / 97;
         }
-        assert!(bucket_of(u64::MAX) >> SUB_BITS < RANGES);
+        assert!(bucket_index(u64::MAX) >> SUB_BITS < RANGES);
     }
 
     #[test]
@@ -157,7 +157,7 @@ mod tests {
     fn buckets_follow_each_other_without_gap() {
         let mut next = 0;
         for index in 0..RANGES << SUB_BITS {
-            let (low, high) = bounds_of(index);
+            let (low, high) = bucket_bounds(index);
             assert_eq!(low, next);
             next = high + 1;
         }

@@ -37,7 +37,7 @@ struct Bucket {
 impl Buckets {
     /// Adds up the buckets of these histograms.
     #[must_use]
-    pub fn of<'a>(histograms: impl Iterator<Item = &'a LatencyHistogram>) -> Buckets {
+    pub fn from_histograms<'a>(histograms: impl Iterator<Item = &'a LatencyHistogram>) -> Buckets {
         let mut all = Vec::new();
         for histogram in histograms {
             histogram.visit(|low, high, count| all.push(Bucket { low, high, count }));
@@ -94,7 +94,7 @@ impl Buckets {
 /// Computes the percentiles of all these histograms together.
 #[must_use]
 pub fn quantiles<'a>(histograms: impl Iterator<Item = &'a LatencyHistogram>) -> Quantiles {
-    Buckets::of(histograms).quantiles()
+    Buckets::from_histograms(histograms).quantiles()
 }
 
 #[cfg(test)]
@@ -134,7 +134,7 @@ mod tests {
         workers[1].record_micros(7);
         workers[1].record_micros(50);
         workers[1].record_micros(1000);
-        let flat = Buckets::of(workers.iter()).flat();
+        let flat = Buckets::from_histograms(workers.iter()).flat();
         assert_eq!(flat, [7, 7, 1, 50, 50, 2, 1000, 1007, 1]);
     }
 }

@@ -72,7 +72,7 @@ pub(super) fn start(
 }
 
 /// Returns the group of the backend with this name.
-pub(super) fn group_of(backend: &str) -> Option<&'static str> {
+pub(super) fn find_group(backend: &str) -> Option<&'static str> {
     let found = GROUPS.iter().find(|(_, names, _)| names.contains(&backend));
     found.map(|(group, ..)| *group)
 }

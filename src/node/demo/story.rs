@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use weir_cli::output;
 
-use super::backends::{BUGGY_GROUP, SICK_BACKEND, group_of};
+use super::backends::{BUGGY_GROUP, SICK_BACKEND, find_group};
 use super::shell::{CommandOutput, DemoShell};
 use super::stage::Incident;
 use super::traffic::{API, DemoTraffic, FLOODING_TENANT, HOT_TENANT, SEARCH, SHOP, SeenRequest};
@@ -348,11 +348,11 @@ impl RequestSample {
         let groups = self
             .0
             .iter()
-            .filter_map(|request| group_of(&request.backend));
+            .filter_map(|request| find_group(&request.backend));
         let groups: BTreeSet<&str> = groups.collect();
         let shares = groups
             .into_iter()
-            .map(|group| self.percent(|request| group_of(&request.backend) == Some(group)));
+            .map(|group| self.percent(|request| find_group(&request.backend) == Some(group)));
         shares.fold(0.0, f64::max)
     }
 }

@@ -73,7 +73,7 @@ impl ConnectionOptions {
             nominated: FieldSet::EMPTY,
             nominations: 0,
         };
-        for index in census.of(FieldKind::Connection).iter() {
+        for index in census.by_kind(FieldKind::Connection).iter() {
             let value = fields[index].value;
             if !options.note(value) {
                 options.note_each(fields, value)?;
@@ -127,7 +127,7 @@ impl ConnectionOptions {
 /// Returns the protocols of the only Upgrade field, if it is well formed and does not ask for
 /// HTTP/2.
 pub(super) fn upgrade_value<'b>(fields: &[Header<'b>], census: &Census) -> Option<&'b [u8]> {
-    let set = census.of(FieldKind::Upgrade);
+    let set = census.by_kind(FieldKind::Upgrade);
     if set.is_several() {
         return None;
     }

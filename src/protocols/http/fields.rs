@@ -160,20 +160,20 @@ impl Census {
     }
 
     #[inline]
-    pub(super) fn of(&self, kind: FieldKind) -> FieldSet {
+    pub(super) fn by_kind(&self, kind: FieldKind) -> FieldSet {
         self.places[kind as usize]
     }
 
     /// Reports whether a field of one of these kinds occurs.
     #[inline(always)]
     pub(super) fn has(&self, kinds: &[FieldKind]) -> bool {
-        self.kinds & mask_of(kinds) != 0
+        self.kinds & kind_mask(kinds) != 0
     }
 
     /// Returns the positions of all these kinds. A head hardly ever has more than two of them.
     #[inline(always)]
     pub(super) fn any(&self, kinds: &[FieldKind]) -> FieldSet {
-        let mut left = self.kinds & mask_of(kinds);
+        let mut left = self.kinds & kind_mask(kinds);
         let mut all = FieldSet::EMPTY;
         while left != 0 {
             all = all.union(self.places[left.trailing_zeros() as usize % KINDS]);
@@ -184,7 +184,7 @@ impl Census {
 }
 
 #[inline(always)]
-fn mask_of(kinds: &[FieldKind]) -> u32 {
+fn kind_mask(kinds: &[FieldKind]) -> u32 {
     kinds.iter().fold(0, |all, kind| all | 1 << *kind as u32)
 }
 

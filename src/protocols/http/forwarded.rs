@@ -25,7 +25,7 @@ pub fn forwarded_client<'v>(
 ) -> Option<SocketAddr> {
     let has_parameters = name == FORWARDED;
     let mut last = None;
-    for element in elements_of(values) {
+    for element in reversed_elements(values) {
         let node = if has_parameters {
             parameter(element, b"for=")
         } else {
@@ -54,7 +54,7 @@ pub fn forwarded_over_https<'v>(
     mut is_trusted: impl FnMut(IpAddr) -> bool,
 ) -> Option<bool> {
     let mut last = None;
-    for element in elements_of(values) {
+    for element in reversed_elements(values) {
         let scheme = parameter(element, b"proto=");
         last = scheme.map(|scheme| scheme.eq_ignore_ascii_case(b"https"));
         let address = parameter(element, b"for=").and_then(address);
@@ -66,7 +66,7 @@ pub fn forwarded_over_https<'v>(
 }
 
 /// Returns the elements of all fields of one name, from last to first.
-fn elements_of<'v>(
+fn reversed_elements<'v>(
     values: impl DoubleEndedIterator<Item = &'v [u8]>,
 ) -> impl Iterator<Item = &'v [u8]> {
     let elements = values

@@ -48,7 +48,7 @@ impl MaskedHead {
     /// Masks a request that [`parse_request`] refuses.
     #[must_use]
     pub fn of_request(bytes: &[u8], limits: &HeadLimits) -> MaskedHead {
-        MaskedHead::of(bytes, |part| {
+        MaskedHead::from_bytes(bytes, |part| {
             let mut storage = FieldStorage::new();
             let parsed = parse_request(part, limits, &mut storage);
             matches!(parsed, Err(NoHead::Partial))
@@ -58,7 +58,7 @@ impl MaskedHead {
     /// Masks a response that was refused.
     #[must_use]
     pub fn of_response(bytes: &[u8], limits: &HeadLimits) -> MaskedHead {
-        MaskedHead::of(bytes, |part| {
+        MaskedHead::from_bytes(bytes, |part| {
             let mut storage = FieldStorage::new();
             let parsed = parse_response(part, limits, &mut storage);
             matches!(parsed, Err(NoHead::Partial))
@@ -67,7 +67,7 @@ impl MaskedHead {
 
     /// The parser does not report positions, which would cost every valid message something. So the
     /// faulty byte is found by bisection: it is the first with which the head is no longer partial.
-    fn of(bytes: &[u8], is_partial: impl Fn(&[u8]) -> bool) -> MaskedHead {
+    fn from_bytes(bytes: &[u8], is_partial: impl Fn(&[u8]) -> bool) -> MaskedHead {
         let mut partial = 0;
         let mut refused = bytes.len();
         while partial + 1 < refused {
@@ -82,8 +82,11 @@ impl MaskedHead {
         // The parser looks for a bare LF only in a complete head.
         let bare_lf = memchr::memchr_iter(b'\n', head).find(|at| !head[..*at].ends_with(b"\r"));
         let faulty_byte = bare_lf.or_else(|| {
-            let last = refused.checked_sub(1);
-            last.filter(|_| !head.ends_with(b"\r\n\r\n"))
+            if head.ends_with(b"\r\n\r\n") {
+                None
+            } else {
+                refused.checked_sub(1)
+            }
         });
         let valid = faulty_byte.map_or(head.trim_ascii_end(), |at| &head[..at]);
         let mut lines = masked_lines(valid);
@@ -125,7 +128,11 @@ fn first_line(line: &[u8]) -> String {
 pub fn masked_target(target: &[u8]) -> String {
     let end = memchr::memchr3(b'?', b';', b'#', target).map_or(target.len(), |at| at + 1);
     let (path, parameters) = target.split_at(end);
-    let user = memchr::memrchr(b'@', path).filter(|_| !path.starts_with(b"/"));
+    let user = if path.starts_with(b"/") {
+        None
+    } else {
+        memchr::memrchr(b'@', path)
+    };
     let (user, path) = path.split_at(user.unwrap_or(0));
     masked(user) + &shown(path) + &masked(parameters)
 }

@@ -122,7 +122,11 @@ fn line_endpoints<'l, A: FromStr + Into<IpAddr>>(
 fn port(text: &str) -> Option<u16> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
     let is_short = text == "0" || !text.starts_with('0');
-    text.parse().ok().filter(|_| is_plain && is_short)
+    if is_plain && is_short {
+        text.parse().ok()
+    } else {
+        None
+    }
 }
 
 fn read_binary(bytes: &[u8]) -> Result<Option<ProxyHeader>, &'static str> {

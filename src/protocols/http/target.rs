@@ -28,7 +28,7 @@ impl<'b> RequestTarget<'b> {
         if text.first() == Some(&b'/') {
             return Ok(Self {
                 text,
-                path: path_of(text)?,
+                path: strip_query(text)?,
                 authority: None,
             });
         }
@@ -57,7 +57,7 @@ impl<'b> RequestTarget<'b> {
             [] => b"/",
             text => text,
         };
-        let path = path_of(text)?;
+        let path = strip_query(text)?;
         Ok(Self {
             text,
             path: if path.is_empty() { b"/" } else { path },
@@ -78,7 +78,7 @@ fn strip_scheme(text: &[u8]) -> Option<&[u8]> {
 /// Returns the part before the query. Rejects a fragment, which must not be sent and which parsers
 /// interpret differently.
 #[inline]
-fn path_of(target: &[u8]) -> Result<&[u8], Refusal> {
+fn strip_query(target: &[u8]) -> Result<&[u8], Refusal> {
     match memchr::memchr2(b'?', b'#', target) {
         None => Ok(target),
         Some(at) if memchr::memchr(b'#', &target[at..]).is_some() => {

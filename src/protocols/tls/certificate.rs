@@ -106,7 +106,7 @@ impl Certificate {
             .get_extension::<SubjectAltName>()
             .map_err(|error| format!("cannot read the names of the certificate: {error}"))?
             .map_or(Vec::new(), |(_, names)| names.0);
-        let mut names: Vec<Box<str>> = alternatives.iter().filter_map(name_of).collect();
+        let mut names: Vec<Box<str>> = alternatives.iter().filter_map(parse_general_name).collect();
         if names.is_empty() {
             // Clients ignore the common name, but certificates for tests often have no other.
             let common = parsed.subject().common_name().ok().flatten();
@@ -170,7 +170,7 @@ fn read_chain(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     }
 }
 
-fn name_of(name: &GeneralName) -> Option<Box<str>> {
+fn parse_general_name(name: &GeneralName) -> Option<Box<str>> {
     match name {
         GeneralName::DnsName(name) => Some(name.as_str().to_ascii_lowercase().into()),
         GeneralName::IpAddress(address) => {

@@ -88,7 +88,11 @@ impl CertificateSource {
             .certificate
             .iter()
             .flat_map(|certificate| &certificate.names);
-        let chosen = self.hosts.iter().filter(|_| self.certificate.is_some());
+        let chosen = if self.certificate.is_some() {
+            self.hosts.iter()
+        } else {
+            [].iter()
+        };
         let own = own.filter(|name| self.may_serve(name));
         let own = own.map(|name| (&**name, self.origin));
         own.chain(chosen.map(|name| (&**name, CertificateOrigin::Chosen)))
@@ -156,16 +160,18 @@ impl CertificateSet {
                 by_name.insert(name.into(), named);
             }
         }
-        let first = certificates_of(&sources).next().map(|(first, origin)| {
-            let named = first.names.first().and_then(|name| by_name.get(&**name));
-            named.cloned().unwrap_or_else(|| {
-                let mut nameless = NamedCertificates::default();
-                nameless.add(first, origin);
-                nameless
-            })
-        });
+        let first = collect_certificates(&sources)
+            .next()
+            .map(|(first, origin)| {
+                let named = first.names.first().and_then(|name| by_name.get(&**name));
+                named.cloned().unwrap_or_else(|| {
+                    let mut nameless = NamedCertificates::default();
+                    nameless.add(first, origin);
+                    nameless
+                })
+            });
         let mut digest = Sha256::new();
-        for (certificate, _) in certificates_of(&sources) {
+        for (certificate, _) in collect_certificates(&sources) {
             digest.update(certificate.fingerprint);
         }
         CertificateSet {
@@ -268,7 +274,7 @@ fn is_same(before: &CertificateSource, after: &CertificateSource) -> bool {
 }
 
 /// Returns the certificates with their origins.
-fn certificates_of(
+fn collect_certificates(
     sources: &[CertificateSource],
 ) -> impl Iterator<Item = (&Arc<Certificate>, CertificateOrigin)> {
     let sources = sources.iter();
@@ -393,7 +399,7 @@ impl ResolvesServerCert for Resolver {
             if let Some(found) = certificates.find(name) {
                 return found.choose(&hello);
             }
-            if let Some(found) = self.self_signed.certificate_of(name) {
+            if let Some(found) = self.self_signed.certificate_for(name) {
                 return Some(found);
             }
         }

@@ -70,7 +70,7 @@ impl ClientHandshake {
             return;
         }
         let suite = connection.negotiated_cipher_suite();
-        self.suite = suite.and_then(|suite| TlsSuite::of(suite.suite().into()));
+        self.suite = suite.and_then(|suite| TlsSuite::from_number(suite.suite().into()));
         self.is_tls13 = connection.protocol_version() == Some(ProtocolVersion::TLSv1_3);
         self.chain = connection.peer_certificates().unwrap_or_default().into();
         self.stage = if self.chain.is_empty() {
@@ -86,7 +86,7 @@ impl ClientHandshake {
     /// time since 1970. A client whose handshake is in progress is rejected.
     #[inline]
     pub fn verify(&mut self, settings: &ServerTls, now: Duration) -> ClientVerdict {
-        if let Some(verdict) = self.verdict_of(settings) {
+        if let Some(verdict) = self.cached_verdict(settings) {
             return verdict;
         }
         if self.stage == HandshakeStage::InProgress {
@@ -100,7 +100,7 @@ impl ClientHandshake {
     /// Returns the verdict of these settings; `None` if they have to verify the client first.
     #[inline]
     #[must_use]
-    pub fn verdict_of(&self, settings: &ServerTls) -> Option<ClientVerdict> {
+    pub fn cached_verdict(&self, settings: &ServerTls) -> Option<ClientVerdict> {
         match self.stage {
             HandshakeStage::Verified(by, verdict) if by == settings.verification() => Some(verdict),
             _ => None,
@@ -111,7 +111,7 @@ impl ClientHandshake {
     #[inline]
     #[must_use]
     pub fn is_accepted_by(&self, settings: &ServerTls) -> bool {
-        let verdict = self.verdict_of(settings);
+        let verdict = self.cached_verdict(settings);
         verdict.is_some_and(|verdict| verdict != ClientVerdict::Rejected)
             && (self.is_tls13 || settings.min_version() == TlsVersion::Tls12)
     }
@@ -136,7 +136,10 @@ impl ClientHandshake {
     /// Returns the certificate of the client, if the last verification has found it valid.
     #[must_use]
     pub fn certificate(&self) -> Option<&Arc<ClientCertificate>> {
-        let first = self.chain.first().filter(|_| self.is_authenticated())?;
+        let first = self.chain.first()?;
+        if !self.is_authenticated() {
+            return None;
+        }
         Some(
             self.certificate
                 .get_or_init(|| Arc::new(ClientCertificate::new(first))),

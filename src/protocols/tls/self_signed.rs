@@ -10,7 +10,7 @@ use rcgen::{
 };
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::sign::{CertifiedKey, SigningKey};
-use weir_base::time::date::date_of;
+use weir_base::time::date::civil_date;
 use weir_config::{Config, SiteConfig};
 
 use crate::server::provider;
@@ -57,7 +57,7 @@ impl Eq for LazyCertificate {}
 impl SelfSigned {
     /// Returns certificates for the sites of a configuration.
     #[must_use]
-    pub fn of(config: &Config) -> SelfSigned {
+    pub fn from_config(config: &Config) -> SelfSigned {
         let mut all = SelfSigned::default();
         for site in config
             .sites
@@ -107,7 +107,7 @@ impl SelfSigned {
     }
 
     /// Returns the certificate for a name in lower case, if that is a known host or below one.
-    pub(crate) fn certificate_of(&self, name: &str) -> Option<Arc<CertifiedKey>> {
+    pub(crate) fn certificate_for(&self, name: &str) -> Option<Arc<CertifiedKey>> {
         let wildcards = name
             .match_indices('.')
             .map(|(at, _)| format!("*{}", &name[at..]));
@@ -142,7 +142,7 @@ fn made(
 ) -> Option<Arc<CertifiedKey>> {
     let made = certificate.made.get_or_init(|| {
         let (key, loaded) = KEY.as_ref()?;
-        let certificate = params_of(&names()).ok()?.self_signed(key).ok()?;
+        let certificate = certificate_params(&names()).ok()?.self_signed(key).ok()?;
         let chain = vec![certificate.der().clone()];
         Some(Arc::new(CertifiedKey::new(chain, Arc::clone(loaded))))
     });
@@ -154,7 +154,7 @@ fn made(
 /// # Errors
 /// If a name is invalid, or there is no randomness.
 pub fn self_signed(names: &[&str]) -> Result<(String, String), String> {
-    with_new_key(params_of(names)?)
+    with_new_key(certificate_params(names)?)
 }
 
 /// Like [`self_signed`], but the certificate expires on the day of `until`, a time since 1970.
@@ -162,8 +162,8 @@ pub fn self_signed(names: &[&str]) -> Result<(String, String), String> {
 /// # Errors
 /// If a name is invalid, or there is no randomness.
 pub fn self_signed_until(names: &[&str], until: Duration) -> Result<(String, String), String> {
-    let (year, month, day) = date_of(until.as_secs() / (24 * 3600));
-    let mut params = params_of(names)?;
+    let (year, month, day) = civil_date(until.as_secs() / (24 * 3600));
+    let mut params = certificate_params(names)?;
     params.not_after = date_time_ymd(year.min(9996) as i32, month as u8, day as u8);
     with_new_key(params)
 }
@@ -176,7 +176,7 @@ fn with_new_key(params: CertificateParams) -> Result<(String, String), String> {
     Ok((certificate.pem(), key.serialize_pem()))
 }
 
-fn params_of(names: &[impl ToString]) -> Result<CertificateParams, String> {
+fn certificate_params(names: &[impl ToString]) -> Result<CertificateParams, String> {
     let names: Vec<String> = names.iter().map(ToString::to_string).collect();
     let mut params = CertificateParams::new(names).map_err(|error| error.to_string())?;
     // curl refuses certificates without an issuer.
@@ -198,19 +198,19 @@ mod tests {
             weir_config::load(&text, "weir.toml").unwrap()
         };
         let first = config(r#"hosts = ["a.test", "*.b.test", "192.0.2.1"]"#);
-        let all = SelfSigned::of(&first);
+        let all = SelfSigned::from_config(&first);
         let text = |key: &CertifiedKey| String::from_utf8_lossy(&key.cert[0]).into_owned();
-        let one = all.certificate_of("a.test").unwrap();
+        let one = all.certificate_for("a.test").unwrap();
         assert!(text(&one).contains("a.test") && !text(&one).contains("b.test"));
-        let below = ["x.b.test", "y.x.b.test"].map(|name| all.certificate_of(name).unwrap());
+        let below = ["x.b.test", "y.x.b.test"].map(|name| all.certificate_for(name).unwrap());
         assert!(Arc::ptr_eq(&below[0], &below[1]) && text(&below[0]).contains("*.b.test"));
-        assert!(all.certificate_of("c.test").is_none() && all.certificate_of("b.test").is_none());
+        assert!(all.certificate_for("c.test").is_none() && all.certificate_for("b.test").is_none());
         let rest = all.certificate_of_rest().unwrap();
         assert!(text(&rest).contains("localhost") && !text(&rest).contains("a.test"));
 
         let fewer = all.after(&first, &config(r#"hosts = "a.test""#));
-        assert!(Arc::ptr_eq(&fewer.certificate_of("a.test").unwrap(), &one));
-        assert!(fewer.certificate_of("x.b.test").is_none());
+        assert!(Arc::ptr_eq(&fewer.certificate_for("a.test").unwrap(), &one));
+        assert!(fewer.certificate_for("x.b.test").is_none());
         let none = all.after(&first, &config("hosts = \"a.test\"\ncertificate = false"));
         assert!(none == SelfSigned::default() && none.certificate_of_rest().is_none());
     }

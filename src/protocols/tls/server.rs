@@ -98,7 +98,9 @@ impl ServerTls {
                         ClientAuthMode::Required | ClientAuthMode::Optional => verifier,
                     })
                 }
-                None => return ServerTls::of(options, None, None, Verification::IMPOSSIBLE),
+                None => {
+                    return ServerTls::from_parts(options, None, None, Verification::IMPOSSIBLE);
+                }
             },
         };
         let mut config = builder.with_cert_resolver(Arc::new(Resolver {
@@ -134,10 +136,10 @@ impl ServerTls {
         } else {
             config.send_tls13_tickets = 0;
         }
-        ServerTls::of(options, Some(Arc::new(config)), verifying, verification)
+        ServerTls::from_parts(options, Some(Arc::new(config)), verifying, verification)
     }
 
-    fn of(
+    fn from_parts(
         options: &ListenerTls,
         config: Option<Arc<ServerConfig>>,
         verifier: Option<Arc<dyn ClientCertVerifier>>,

@@ -164,12 +164,12 @@ impl TlsError {
                 "the certificate of the client has version 1, which cannot be verified"
             }
             Some(PeerMistake::NotTls) => "the client does not speak TLS",
-            Some(PeerMistake::NothingInCommon) | None => problem_of(error),
+            Some(PeerMistake::NothingInCommon) | None => describe_error(error),
         }
     }
 }
 
-fn problem_of(error: &rustls::Error) -> &'static str {
+fn describe_error(error: &rustls::Error) -> &'static str {
     match error {
         rustls::Error::AlertReceived(
             AlertDescription::BadCertificate

@@ -664,7 +664,7 @@ fn log_knows_every_cipher_suite_that_may_be_negotiated() {
     let mut suites: Vec<u16> = Vec::new();
     for suite in &server::PROVIDER.cipher_suites {
         let number = suite.suite().into();
-        assert!(TlsSuite::of(number).is_some(), "{suite:?}");
+        assert!(TlsSuite::from_number(number).is_some(), "{suite:?}");
         suites.push(number);
     }
     assert_eq!(suites.len(), TlsSuite::all().count());

@@ -112,10 +112,14 @@ impl TicketKeys {
                 let period = u64::from_be_bytes(name);
                 // The clocks of the nodes may differ.
                 let next = now.as_secs() / SEALS_FOR.as_secs() + 1;
-                let secrets = secrets.iter().filter(|_| period <= next);
-                secrets
-                    .map(|secret| TicketKey::derived(secret, period))
-                    .collect()
+                if period <= next {
+                    secrets
+                        .iter()
+                        .map(|secret| TicketKey::derived(secret, period))
+                        .collect()
+                } else {
+                    Vec::new()
+                }
             }
         };
         keys.retain(|key| key.name == name && now < key.made + OPENS_FOR);

@@ -199,7 +199,10 @@ impl OwnPaths {
     /// Returns the paths of a listener, if there are any. Listeners with TLS respond to ACME
     /// challenges too, because CAs follow redirects (RFC 8555, section 8.3).
     #[must_use]
-    pub fn of(listener: &ListenerConfig, challenges: &Arc<Challenges>) -> Option<OwnPaths> {
+    pub fn for_listener(
+        listener: &ListenerConfig,
+        challenges: &Arc<Challenges>,
+    ) -> Option<OwnPaths> {
         let own = OwnPaths {
             monitor: listener.monitor_path.clone(),
             challenges: Arc::clone(challenges),
@@ -234,7 +237,7 @@ impl Listener {
     #[inline(always)]
     #[must_use]
     pub fn choose<R: RequestView>(&self, request: &R) -> Option<RoutePosition> {
-        let site = self.hosts.site_of(request.host())?;
+        let site = self.hosts.find_site(request.host())?;
         self.choose_in(site, request)
     }
 
@@ -499,7 +502,7 @@ impl Group {
     /// Returns the hash of a key, for policies that place requests by a key.
     #[inline]
     #[must_use]
-    pub fn place_of(&self, key: &[u8]) -> u64 {
+    pub fn key_place(&self, key: &[u8]) -> u64 {
         hash_key(self.key_seed, key)
     }
 
@@ -507,8 +510,8 @@ impl Group {
     #[must_use]
     pub fn place_of_client(&self, client: IpAddr) -> u64 {
         match client.to_canonical() {
-            IpAddr::V4(address) => self.place_of(&address.octets()),
-            IpAddr::V6(address) => self.place_of(&address.octets()),
+            IpAddr::V4(address) => self.key_place(&address.octets()),
+            IpAddr::V6(address) => self.key_place(&address.octets()),
         }
     }
 
@@ -534,10 +537,10 @@ impl Group {
         };
         let mut room = KeyRoom::default();
         if let Extracted::Key(key) = source.extract(request, usize::MAX, &mut room) {
-            return Some(self.place_of(key));
+            return Some(self.key_place(key));
         }
         // A path without a normal form, or with a very long one, is hashed as it is.
-        (*source == KeySource::Path).then(|| self.place_of(request.path()))
+        (*source == KeySource::Path).then(|| self.key_place(request.path()))
     }
 
     /// Returns how long one attempt may wait for its response.

@@ -185,7 +185,7 @@ fn picks(group: Option<&Group>, keys: u32) -> Vec<Option<Arc<str>>> {
     let mut state = PickState::new(0, WorkerId(0), GroupSlot(0));
     let picks = (0..keys).map(|number| {
         let ask = PickRequest {
-            key: Some(group.place_of(key(number).as_bytes())),
+            key: Some(group.key_place(key(number).as_bytes())),
             ..PickRequest::new(&AttemptedBackends::NONE, 0)
         };
         let found: Option<BackendIndex> = pick(group, &mut state, &ask).ok();

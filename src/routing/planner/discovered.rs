@@ -65,7 +65,7 @@ impl Resolved {
     }
 
     /// Reports whether the results for all names are the same as in `other`.
-    pub(super) fn has_names_of(&self, other: &Resolved) -> bool {
+    pub(super) fn has_same_names(&self, other: &Resolved) -> bool {
         self.addresses == other.addresses && self.services == other.services
     }
 

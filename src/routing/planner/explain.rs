@@ -89,7 +89,7 @@ impl RequestView for HypotheticalRequest {
         values.into_iter()
     }
 
-    fn twins_of<'r>(&'r self, name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {
+    fn twin_fields<'r>(&'r self, name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {
         let twins = self
             .fields
             .iter()
@@ -271,7 +271,7 @@ pub fn explain(
         explanation.choice = Some(choice(group, protocol, &visible, now_micros));
     }
     if listener.config.protocol == Protocol::Http {
-        explanation.changes = changes_of(table, listener, &explanation, sketch, &visible);
+        explanation.changes = explain_changes(table, listener, &explanation, sketch, &visible);
     }
     explanation
 }
@@ -290,7 +290,7 @@ pub fn explain_destination(
     let name = sketch.server_name.as_ref().unwrap_or(&sketch.host);
     let route = match listener.config.protocol {
         Protocol::Http if !is_own => {
-            route_of(listener, &identity::filtered(listener, None, sketch))
+            choose_route(listener, &identity::filtered(listener, None, sketch))
         }
         Protocol::Http => None,
         Protocol::Tcp => listener.site_of_connection(name.as_bytes()),
@@ -310,7 +310,7 @@ pub fn explain_destination(
         route.map_or(listener.relay_to, |at| listener.route(at).destination)
     };
     let is_preflight = route.is_some_and(|at| listener.route(at).answers_preflight(sketch));
-    let access = access_of(listener, route, sketch);
+    let access = applicable_access(listener, route, sketch);
     let now = Duration::from_micros(now_micros);
     let mut rulings = Vec::new();
     let mut former = None;
@@ -327,7 +327,7 @@ pub fn explain_destination(
             Some(Destination::Group(group)) => RouteOutcome::Group(group),
             Some(Destination::Local) => RouteOutcome::Local,
             Some(Destination::Shard(first)) => {
-                rulings = rulings_of(table, first, sketch);
+                rulings = follow_shard_rules(table, first, sketch);
                 let route = table.follow(first, sketch, now);
                 former = route.ok().and_then(|route| route.former);
                 // A hypothetical request has its whole body, so no key is unread.
@@ -362,7 +362,7 @@ pub fn explain_destination(
 }
 
 /// Returns the route of a request; for a client on trial, that of the site on trial.
-fn route_of(listener: &Listener, sketch: &HypotheticalRequest) -> Option<RoutePosition> {
+fn choose_route(listener: &Listener, sketch: &HypotheticalRequest) -> Option<RoutePosition> {
     let present = listener.choose(sketch)?;
     let trial = listener.trial.as_ref().filter(|trial| trial.live.is_open());
     let on_trial = trial.and_then(|trial| trial.site_for(present.site, sketch.client?));
@@ -370,7 +370,7 @@ fn route_of(listener: &Listener, sketch: &HypotheticalRequest) -> Option<RoutePo
 }
 
 /// Returns the access rules that a request must pass.
-fn access_of(
+fn applicable_access(
     listener: &Listener,
     route: Option<RoutePosition>,
     sketch: &HypotheticalRequest,
@@ -403,7 +403,7 @@ fn local_answer(route: Option<&Route>, sketch: &HypotheticalRequest) -> (u16, Op
 }
 
 /// Returns what the rules of the site, the route and the group change.
-fn changes_of(
+fn explain_changes(
     table: &Table,
     listener: &Listener,
     explanation: &Explanation,
@@ -440,7 +440,7 @@ fn changes_of(
         certificate: sketch.certificate.as_ref(),
         scheme: sketch.scheme(),
         host: without_port(sketch.host.as_bytes()),
-        public_port: listener.config.public_port_of(&listener.address),
+        public_port: listener.config.public_port_for(&listener.address),
         request_id: b"",
         group: group.map_or("", |group| &group.name),
         shard: explanation.rulings.last().map_or("", |last| &last.rule),
@@ -476,7 +476,7 @@ fn changes_of(
 }
 
 /// Follows shard rules, beginning with `first`, and returns the decision of each.
-fn rulings_of(
+fn follow_shard_rules(
     table: &Table,
     first: ShardIndex,
     sketch: &HypotheticalRequest,
@@ -491,7 +491,7 @@ fn rulings_of(
         rulings.push(ShardExplanation {
             rule: Arc::clone(&rule.name),
             hash: match extracted {
-                Extracted::Key(key) => rule.function.hash_of(key),
+                Extracted::Key(key) => rule.function.key_hash(key),
                 _ => None,
             },
             decision,
@@ -522,12 +522,17 @@ fn choice(
         Protocol::Http => affinity(group, sketch),
         Protocol::Tcp => affinity_of_client(group, sketch.client),
     };
-    let hash = affinity.place.filter(|_| group.policy.kind().needs_key());
-    let prefixes = group
-        .prefixes
-        .as_ref()
-        .filter(|_| protocol == Protocol::Http);
-    let text = prefixes.and_then(|prefixes| prefixes.source().text_of(&sketch.body));
+    let hash = if group.policy.kind().needs_key() {
+        affinity.place
+    } else {
+        None
+    };
+    let prefixes = if protocol == Protocol::Http {
+        group.prefixes.as_ref()
+    } else {
+        None
+    };
+    let text = prefixes.and_then(|prefixes| prefixes.source().extract_text(&sketch.body));
     let ratings = text
         .as_ref()
         .map_or_else(Vec::new, |text| prefix_ratings(group, text));

@@ -134,7 +134,8 @@ impl TrialSample {
     }
 
     fn is_worse(&self, measure: TrialMeasure, significance: f64) -> bool {
-        let [on_trial, others] = [&self.on_trial, &self.others].map(|cells| measure.values(cells));
+        let on_trial = measure.values(&self.on_trial);
+        let others = measure.values(&self.others);
         mean(&on_trial) - mean(&others) > measure.tolerance()
             && p_value(&on_trial, &others) < significance
     }

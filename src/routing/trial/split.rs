@@ -38,7 +38,7 @@ impl ClientSplit {
 
     /// Returns the cell of a client; `None` if it is neither on trial nor needed for comparison.
     #[must_use]
-    pub fn cell_of(self, client: IpAddr) -> Option<ClientCell> {
+    pub fn client_cell(self, client: IpAddr) -> Option<ClientCell> {
         let hash = match client.to_canonical() {
             IpAddr::V4(address) => hash_key(self.seed, &address.octets()),
             // One customer can have a whole /48, and must not count as thousands of clients.
@@ -66,10 +66,10 @@ mod tests {
     use super::*;
 
     fn on_trial(split: ClientSplit) -> Vec<u32> {
-        let cell_of = |number| split.cell_of(Ipv4Addr::from_bits(number).into());
+        let client_cell = |number| split.client_cell(Ipv4Addr::from_bits(number).into());
         let clients = 0..20_000;
         clients
-            .filter(|number| cell_of(*number).is_some_and(ClientCell::is_on_trial))
+            .filter(|number| client_cell(*number).is_some_and(ClientCell::is_on_trial))
             .collect()
     }
 
@@ -91,9 +91,15 @@ mod tests {
 
     #[test]
     fn client_keeps_its_cell_with_a_mapped_address_or_within_its_ipv6_48() {
-        let cell_of = |text: &str| ClientSplit::new(3, 50).cell_of(text.parse().unwrap());
-        assert_eq!(cell_of("192.0.2.7"), cell_of("::ffff:192.0.2.7"));
-        assert_eq!(cell_of("2001:db8:0:1::1"), cell_of("2001:db8:0:ff00:a::d"));
-        assert_ne!(cell_of("2001:db8:0:1::1"), cell_of("2001:db8:1:1::1"));
+        let client_cell = |text: &str| ClientSplit::new(3, 50).client_cell(text.parse().unwrap());
+        assert_eq!(client_cell("192.0.2.7"), client_cell("::ffff:192.0.2.7"));
+        assert_eq!(
+            client_cell("2001:db8:0:1::1"),
+            client_cell("2001:db8:0:ff00:a::d")
+        );
+        assert_ne!(
+            client_cell("2001:db8:0:1::1"),
+            client_cell("2001:db8:1:1::1")
+        );
     }
 }

@@ -96,8 +96,8 @@ impl TrialTally {
             return TrialSample::default();
         };
         let (on_trial, others) = cells.split_at(CELLS_ON_TRIAL);
-        let [on_trial, others] =
-            [on_trial, others].map(|cells| cells.iter().filter_map(CellCounters::read).collect());
+        let on_trial = on_trial.iter().filter_map(CellCounters::read).collect();
+        let others = others.iter().filter_map(CellCounters::read).collect();
         TrialSample { on_trial, others }
     }
 }

@@ -77,7 +77,9 @@ impl Scenario {
 
     fn clients(self, split: ClientSplit, dice: &mut Dice) -> Vec<SimulatedClient> {
         let clients = (0..self.clients).map(|number| SimulatedClient {
-            cell: split.cell_of(Ipv4Addr::from_bits(number).into()).unwrap(),
+            cell: split
+                .client_cell(Ipv4Addr::from_bits(number).into())
+                .unwrap(),
             errors: 0.006 * dice.roll().powi(2),
             // One client in fifty is a scanner that finds nothing.
             refusals: if dice.roll() < 0.02 { 1.0 } else { 0.01 },

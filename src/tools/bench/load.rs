@@ -102,7 +102,7 @@ impl Slot {
     /// Returns the scheduled time of the request that waits for its connection or its response.
     fn in_progress(&self) -> Option<u64> {
         let is_waiting = matches!(self.state, State::Busy | State::Connecting);
-        self.due.filter(|_| is_waiting)
+        if is_waiting { self.due } else { None }
     }
 
     fn new(index: u32) -> Slot {

@@ -209,7 +209,7 @@ fn sources(written: &[String]) -> Result<SourceAddresses, String> {
                 .ok_or_else(|| format!("{text:?} is neither an address nor a prefix"))
         })
         .collect::<Result<_, String>>()?;
-    Ok(SourceAddresses::of(prefixes.into_iter()))
+    Ok(SourceAddresses::from_prefixes(prefixes.into_iter()))
 }
 
 #[cfg(test)]

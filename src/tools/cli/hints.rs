@@ -100,7 +100,10 @@ fn without_type(words: &[&str]) -> Option<String> {
         .find_subcommand("ctl")?
         .get_subcommands()
         .filter(|of| of.find_subcommand(verb).is_some());
-    let only = types.next().filter(|_| types.next().is_none())?;
+    let only = types.next()?;
+    if types.next().is_some() {
+        return None;
+    }
     Some(format!("weir ctl {} {}", only.get_name(), words.join(" ")))
 }
 

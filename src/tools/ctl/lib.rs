@@ -83,13 +83,13 @@ pub fn run(ctl: &Ctl) -> CtlExit {
             cert_file,
             key_file,
             ..
-        }) => match certificate_of(cert_file, key_file.as_deref()) {
+        }) => match read_certificate(cert_file, key_file.as_deref()) {
             Ok(value) => Some(value),
             Err(error) => return failed(&error),
         },
         _ => None,
     };
-    match request::of(ctl, operations) {
+    match request::build_request(ctl, operations) {
         Ok(Some((request, shape))) => send(&ctl.node, &request, shape),
         Ok(None) => CtlExit::Done,
         Err(error) => {
@@ -329,7 +329,7 @@ fn controls_terminal(letter: char) -> bool {
 }
 
 /// Reads a certificate and its private key, which may be in the same file.
-fn certificate_of(cert_file: &Path, key_file: Option<&Path>) -> io::Result<Value> {
+fn read_certificate(cert_file: &Path, key_file: Option<&Path>) -> io::Result<Value> {
     let (certificate, mut key) = without_private_key(&read_text(cert_file)?);
     if let Some(file) = key_file {
         key = read_text(file)?;

@@ -19,7 +19,7 @@ use super::trial;
 /// Returns the request of a command and the format of its response; `None` for a command that sends
 /// none. `operations` is the content of the files that the command names: a transaction, or a
 /// certificate with its private key.
-pub(super) fn of(
+pub(super) fn build_request(
     ctl: &Ctl,
     operations: Option<Value>,
 ) -> Result<Option<(ApiRequest, ResponseFormat)>, String> {
@@ -38,7 +38,7 @@ pub(super) fn of(
         CtlCommand::Epoch => read("/v1/status", ResponseFormat::Epoch),
         CtlCommand::Group(verb) => group(verb)?,
         CtlCommand::Listener(verb) => listener(verb)?,
-        CtlCommand::Live(command) => live::of(command),
+        CtlCommand::Live(command) => live::build_request(command),
         CtlCommand::Node(NodeCommand::List) => read("/v1/status", ResponseFormat::Nodes),
         CtlCommand::Reload => (
             Method::POST,
@@ -74,7 +74,7 @@ pub(super) fn of(
         },
         method,
         body,
-        if_epoch: ctl.if_epoch.filter(|_| changes),
+        if_epoch: if changes { ctl.if_epoch } else { None },
         creates: creates(&ctl.command),
     };
     Ok(Some((request, shape)))
@@ -509,7 +509,9 @@ mod tests {
         let Task::Ctl(ctl) = task else {
             panic!("{line}: {task:?}");
         };
-        let (request, _) = of(&ctl, Some(json!({"operations": []}))).unwrap().unwrap();
+        let (request, _) = build_request(&ctl, Some(json!({"operations": []})))
+            .unwrap()
+            .unwrap();
         let head = format!("{} {}", request.method, request.target);
         (head, request.body.unwrap_or_default(), request.if_epoch)
     }
@@ -611,7 +613,7 @@ mod tests {
             let Task::Ctl(ctl) = Cli::try_parse_from(words).unwrap().task() else {
                 panic!("{line}");
             };
-            let error = of(&ctl, None).err().unwrap_or_default();
+            let error = build_request(&ctl, None).err().unwrap_or_default();
             assert!(error.contains("conflicts with another argument"), "{line}");
         }
     }
@@ -695,7 +697,7 @@ mod tests {
             let Task::Ctl(ctl) = task else {
                 panic!("{line}: {task:?}");
             };
-            of(&ctl, None).unwrap().unwrap().0.creates
+            build_request(&ctl, None).unwrap().unwrap().0.creates
         };
         for add in [
             "backend add app 127.0.0.1:1",

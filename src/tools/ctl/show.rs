@@ -82,7 +82,7 @@ pub(super) fn render(shape: ResponseFormat, body: &Value) -> Result<String, serd
         ResponseFormat::Handover => plan_explain::handover(&Handover::deserialize(body)?),
         ResponseFormat::Listeners => objects::listeners(&ListedObjects::deserialize(body)?),
         ResponseFormat::Live(format) => live::render(format, body)?,
-        ResponseFormat::Nodes => nodes::list_of(&Status::deserialize(body)?.cluster),
+        ResponseFormat::Nodes => nodes::member_table(&Status::deserialize(body)?.cluster),
         ResponseFormat::Object => objects::section(&ObjectResponse::deserialize(body)?),
         ResponseFormat::Plan { verbose } => {
             let plan = Plan::deserialize(body)?;
@@ -151,14 +151,14 @@ fn backends(backends: &[Backend]) -> String {
             backend.weight.to_string(),
             backend.in_flight.to_string(),
             in_one_line(&backend.state),
-            status_of(backend),
+            backend_status(backend),
         ]);
     }
     table.render()
 }
 
 /// Returns the status of a backend, with the reason if it differs from the administrative state.
-fn status_of(backend: &Backend) -> String {
+fn backend_status(backend: &Backend) -> String {
     let status = in_one_line(&backend.status);
     let reason = in_one_line(&backend.reason);
     let until = backend

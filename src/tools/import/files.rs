@@ -31,7 +31,7 @@ pub(crate) struct ConfigDirectory {
 }
 
 impl ConfigDirectory {
-    pub(crate) fn of(file: &Path) -> ConfigDirectory {
+    pub(crate) fn for_file(file: &Path) -> ConfigDirectory {
         let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
         ConfigDirectory {
             path: file.parent().unwrap_or(&file).to_owned(),

@@ -220,7 +220,11 @@ pub(crate) fn redirect(
     let location = url.replace("{request_uri}", "{target}");
     let fits_header = has_only(&location, HEADER_VARIABLES) && !has_group(url) && !url.is_empty();
     let keeps_query = url.ends_with("{query}") || url.ends_with("{request_uri}");
-    let table = redirect_table(status, url, pattern).filter(|_| keeps_query || !fits_header);
+    let table = if keeps_query || !fits_header {
+        redirect_table(status, url, pattern)
+    } else {
+        None
+    };
     let Some(table) = table else {
         // A leading variable could let a client choose the host.
         if !fits_header || location.starts_with("{target}") {
@@ -248,7 +252,9 @@ fn redirect_table(status: u16, url: &str, pattern: Option<&str>) -> Option<Strin
     }
     let mut table = format!("{{ status = {status}");
     let mut target = url;
-    if let Some((scheme, rest)) = url.split_once("://").filter(|_| !url.starts_with('/')) {
+    if let Some((scheme, rest)) = url.split_once("://")
+        && !url.starts_with('/')
+    {
         let ends = ["/", "?", "$", "{request_uri}", "{path}", "{query}"];
         let end = ends.iter().filter_map(|end| rest.find(end)).min();
         let host;

@@ -39,7 +39,7 @@ type PlacedProblems = BTreeMap<(usize, Option<usize>), Problem>;
 /// Changes the sections until they are valid, and returns their configuration. Returns `None` if no
 /// listener is left.
 pub(crate) fn repair(sections: &mut Vec<TomlSection>, report: &ImportReport) -> Option<Config> {
-    let mut translated = directives_of(sections);
+    let mut translated = source_directives(sections);
     let mut unreachable = HashSet::new();
     for _ in 0..ROUNDS_MAX {
         if !has_kind(sections, SectionKind::Listener) {
@@ -47,7 +47,7 @@ pub(crate) fn repair(sections: &mut Vec<TomlSection>, report: &ImportReport) -> 
         }
         let problems = match check(sections) {
             Ok(config) => {
-                let kept = directives_of(sections);
+                let kept = source_directives(sections);
                 for id in translated.difference(&kept) {
                     if !report.is_missing(*id) {
                         report.missing(*id, "belongs to a section that weir rejects");
@@ -75,7 +75,7 @@ pub(crate) fn repair(sections: &mut Vec<TomlSection>, report: &ImportReport) -> 
             if is_unreachable(&problem) {
                 // The old proxy did not reach this route either.
                 unreachable.insert(sections[index].from);
-                let removed = directives_of(&[sections.remove(index)]);
+                let removed = source_directives(&[sections.remove(index)]);
                 translated.retain(|id| !removed.contains(id));
                 finished = Some(index);
             } else if mend(sections, index, position, &problem, report) != Remedy::RemoveKey {
@@ -152,7 +152,7 @@ fn has_kind(sections: &[TomlSection], kind: SectionKind) -> bool {
     sections.iter().any(|section| section.kind == kind)
 }
 
-fn directives_of(sections: &[TomlSection]) -> HashSet<DirectiveId> {
+fn source_directives(sections: &[TomlSection]) -> HashSet<DirectiveId> {
     let keys = sections.iter().flat_map(|section| &section.keys.0);
     keys.map(|key| key.from).collect()
 }
@@ -222,7 +222,9 @@ fn mend(
             let owner = sections[..index]
                 .iter()
                 .rposition(|other| !other.kind.is_inner());
-            if let Some(site) = owner.filter(|_| is_placeholder) {
+            if let Some(site) = owner
+                && is_placeholder
+            {
                 sections[site].keys.push_text(Key::Deny, "0.0.0.0/0", from);
                 sections[site].keys.push_text(Key::Deny, "::/0", from);
             }

@@ -239,9 +239,9 @@ impl LogReplay<'_> {
                 old != 444
             }
             (_, LoggedResponder::Backend(_) | LoggedResponder::Upstream(_)) => {
-                old == 503 && status_of(explanation) == 503
+                old == 503 && local_status(explanation) == 503
             }
-            _ => status_of(explanation) == old,
+            _ => local_status(explanation) == old,
         };
         if is_same {
             LogAgreement::Same
@@ -255,7 +255,7 @@ impl LogReplay<'_> {
             RouteOutcome::Group(group) => {
                 format!("sends it to group {}", self.table.group(group).name)
             }
-            _ => format!("responds with {}", status_of(explanation)),
+            _ => format!("responds with {}", local_status(explanation)),
         };
         if let Some(at) = explanation.route {
             let site = listener.site(at);
@@ -320,7 +320,7 @@ impl LogReplay<'_> {
 }
 
 /// Returns the status of a request that no backend gets.
-pub(crate) fn status_of(explanation: &Explanation) -> u16 {
+pub(crate) fn local_status(explanation: &Explanation) -> u16 {
     match (explanation.outcome, &explanation.answer) {
         (_, Some((status, _))) => *status,
         (RouteOutcome::Denied, _) => 403,

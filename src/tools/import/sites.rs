@@ -101,7 +101,7 @@ pub(crate) fn sections(translation: &Translation, report: &ImportReport) -> Vec<
         let mut keys = TomlKeys::default();
         keys.set_text(Key::Name, &name, frontend.from);
         keys.extend(&frontend.keys);
-        let own = assembly.sites_of(frontend, &name);
+        let own = assembly.listener_sites(frontend, &name);
         if frontend.is_tcp {
             keys.set_text(Key::Protocol, "tcp", frontend.from);
             relayed.extend(assembly.relay(own, &mut keys));
@@ -130,7 +130,7 @@ pub(crate) fn sections(translation: &Translation, report: &ImportReport) -> Vec<
 
 impl SiteAssembly<'_> {
     /// Returns the sites of one listener; the last one has no hosts.
-    fn sites_of(&mut self, frontend: &ImportedFrontend, listener: &str) -> Vec<ImportedSite> {
+    fn listener_sites(&mut self, frontend: &ImportedFrontend, listener: &str) -> Vec<ImportedSite> {
         let owners = owners(frontend);
         let rest = self.walk(frontend, &frontend.fallback, None, listener);
         let wildcards: Vec<&Pattern> = owners

@@ -33,9 +33,9 @@ pub fn check(args: &CheckMachine) -> Exit {
         let facts = probe::facts();
         let lacks = probe::diagnose(&facts);
         found.extend(findings::io_uring(&lacks));
-        if let Some(locked) = facts
-            .memlock
-            .filter(|_| lacks.is_empty() && args.pid.is_none())
+        if let Some(locked) = facts.memlock
+            && lacks.is_empty()
+            && args.pid.is_none()
         {
             found.extend(findings::locked_memory(&host, "this user", locked));
         }

@@ -38,7 +38,7 @@ impl Failed {
     ];
 
     /// Converts a fault of weir to a reason.
-    pub(super) fn of(fault: Fault) -> Failed {
+    pub(super) fn from_fault(fault: Fault) -> Failed {
         match fault {
             Fault::BreakerOpen | Fault::BreakerOverflow => Failed::Closed,
             Fault::ConnectFailed => Failed::Refused,

@@ -31,7 +31,7 @@ pub fn svg(title: &str, rows: &[Row]) -> Result<String, String> {
 }
 
 fn draw(text: &mut String, title: &str, rows: &[Row]) -> Result<(), Box<dyn std::error::Error>> {
-    let lines: Vec<Vec<(f64, f64)>> = rows.iter().map(line_of).collect();
+    let lines: Vec<Vec<(f64, f64)>> = rows.iter().map(curve_points).collect();
     let heights = lines.iter().flatten().map(|(_, millis)| *millis);
     let top = heights.clone().fold(1e-3, f64::max) * 1.1;
     let bottom = heights.fold(top, f64::min).max(1e-3) * 0.9;
@@ -71,7 +71,7 @@ fn draw(text: &mut String, title: &str, rows: &[Row]) -> Result<(), Box<dyn std:
 
 /// Returns the points of the graph: a number of nines (2 is the 99th percentile), and the latency
 /// there in milliseconds, averaged over the seeds.
-fn line_of(row: &Row) -> Vec<(f64, f64)> {
+fn curve_points(row: &Row) -> Vec<(f64, f64)> {
     const STEPS: u32 = 80;
     (0..=STEPS)
         .map(|step| {

@@ -78,12 +78,12 @@ struct Fit {
 /// # Errors
 /// What the log lacks.
 pub fn read(bytes: &[u8], group: Option<&str>) -> Result<Replay, String> {
-    let (known, skipped) = requests_of(&String::from_utf8_lossy(bytes));
+    let (known, skipped) = parse_requests(&String::from_utf8_lossy(bytes));
     fitted(&known, skipped, group)
 }
 
 /// Returns the requests of the log, and the number of skipped lines.
-fn requests_of(text: &str) -> (Vec<LoggedRequest>, usize) {
+fn parse_requests(text: &str) -> (Vec<LoggedRequest>, usize) {
     let mut known = Vec::new();
     let mut skipped = 0;
     for line in text.lines() {
@@ -92,7 +92,7 @@ fn requests_of(text: &str) -> (Vec<LoggedRequest>, usize) {
             Some(LoggedRequest {
                 group: line.group,
                 backend: line.backend,
-                arrived: seconds_of(&line.time)? - line.duration_ms / 1000.0,
+                arrived: parse_timestamp(&line.time)? - line.duration_ms / 1000.0,
                 took: line.upstream_ms.map(|millis| millis / 1000.0),
             })
         });
@@ -113,7 +113,7 @@ fn fitted(
         Some(group) => group.to_owned(),
         None => most_frequent(known).ok_or("no group in the log; a JSON access log is needed")?,
     };
-    let (mut entries, ids) = entries_of(known, &group);
+    let (mut entries, ids) = group_entries(known, &group);
     skipped += known.len() - entries.len();
     if entries.is_empty() {
         return Err(format!("the log has no requests for group {group:?}"));
@@ -157,7 +157,7 @@ fn most_frequent(lines: &[LoggedRequest]) -> Option<String> {
     most.map(|(group, _)| group.to_owned())
 }
 
-fn entries_of(lines: &[LoggedRequest], group: &str) -> (Vec<Entry>, Vec<String>) {
+fn group_entries(lines: &[LoggedRequest], group: &str) -> (Vec<Entry>, Vec<String>) {
     let ours = lines
         .iter()
         .filter(|line| line.group.as_deref() == Some(group));
@@ -182,7 +182,7 @@ fn entries_of(lines: &[LoggedRequest], group: &str) -> (Vec<Entry>, Vec<String>)
 }
 
 /// Parses a log timestamp such as `2026-01-31T23:59:59.123Z` to seconds since 1970.
-fn seconds_of(text: &str) -> Option<f64> {
+fn parse_timestamp(text: &str) -> Option<f64> {
     let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
     let mut parts = date.split('-').map(|part| part.parse::<i64>().ok());
     let year = parts.next()??;
@@ -306,10 +306,16 @@ mod tests {
 
     #[test]
     fn times_are_seconds_since_1970() {
-        assert_eq!(seconds_of("1970-01-01T00:00:00.000Z"), Some(0.0));
-        assert_eq!(seconds_of("2000-03-01T00:00:01.500Z"), Some(951_868_801.5));
-        assert_eq!(seconds_of("2024-02-29T12:00:00Z"), Some(1_709_208_000.0));
-        assert_eq!(seconds_of("yesterday"), None);
+        assert_eq!(parse_timestamp("1970-01-01T00:00:00.000Z"), Some(0.0));
+        assert_eq!(
+            parse_timestamp("2000-03-01T00:00:01.500Z"),
+            Some(951_868_801.5)
+        );
+        assert_eq!(
+            parse_timestamp("2024-02-29T12:00:00Z"),
+            Some(1_709_208_000.0)
+        );
+        assert_eq!(parse_timestamp("yesterday"), None);
     }
 
     #[test]

@@ -39,11 +39,11 @@ impl Reports {
     pub(super) fn latency(&self, backend: usize, in_flight: u32) -> f64 {
         let mut means = [(0.0, 0_u32); CONCURRENCY_BUCKETS];
         for (met, took) in &self.samples[backend] {
-            let (mean, count) = &mut means[bucket_of(met + 1)];
+            let (mean, count) = &mut means[bucket_index(met + 1)];
             *count += 1;
             *mean += (took - *mean) * SAMPLE_SHARE.max(1.0 / f64::from(*count));
         }
-        let wanted = bucket_of(in_flight + 1);
+        let wanted = bucket_index(in_flight + 1);
         let seen = (0..CONCURRENCY_BUCKETS).filter(|bucket| means[*bucket].1 > 0);
         let nearest = seen.min_by_key(|bucket| bucket.abs_diff(wanted));
         nearest.map_or(0.0, |nearest| {
@@ -58,6 +58,6 @@ impl Reports {
     }
 }
 
-fn bucket_of(requests: u32) -> usize {
+fn bucket_index(requests: u32) -> usize {
     (requests.max(1).ilog2() as usize).min(CONCURRENCY_BUCKETS - 1)
 }

@@ -17,7 +17,7 @@ pub struct Figure {
 impl Figure {
     /// Computes the mean of these values, one per seed.
     #[must_use]
-    pub fn of(values: impl IntoIterator<Item = f64>) -> Figure {
+    pub fn from_values(values: impl IntoIterator<Item = f64>) -> Figure {
         let values: Vec<f64> = values.into_iter().collect();
         let count = values.len().max(1) as f64;
         let mean = values.iter().sum::<f64>() / count;
@@ -57,7 +57,7 @@ impl Row {
     /// Returns the mean of a value over the seeds.
     #[must_use]
     fn figure(&self, of: impl Fn(&Outcome) -> f64) -> Figure {
-        Figure::of(self.outcomes.iter().map(of))
+        Figure::from_values(self.outcomes.iter().map(of))
     }
 
     /// Returns the mean of a latency quantile over the seeds, in milliseconds.
@@ -71,7 +71,7 @@ impl Row {
     #[must_use]
     fn against(&self, other: &Row, share: f64) -> Figure {
         let pairs = self.outcomes.iter().zip(&other.outcomes);
-        Figure::of(pairs.map(|(own, other)| own.quantile(share) / other.quantile(share)))
+        Figure::from_values(pairs.map(|(own, other)| own.quantile(share) / other.quantile(share)))
     }
 }
 
@@ -230,13 +230,13 @@ pub fn json_lines(scenario: &str, rows: &[Row]) -> String {
     let mut text = String::new();
     for row in rows {
         for outcome in &row.outcomes {
-            let mut line = run_of(outcome);
+            let mut line = run_json(outcome);
             line.insert("kind".to_owned(), "run".into());
             line.insert("scenario".to_owned(), scenario.into());
             line.insert("policy".to_owned(), row.name.as_str().into());
             let _ = writeln!(text, "{}", Value::Object(line));
         }
-        let _ = writeln!(text, "{}", summary_of(scenario, row, rows.first()));
+        let _ = writeln!(text, "{}", summary_json(scenario, row, rows.first()));
     }
     text
 }
@@ -249,7 +249,7 @@ const QUANTILES: [(&str, f64); 5] = [
     ("p999_ms", 0.999),
 ];
 
-fn run_of(outcome: &Outcome) -> Map<String, Value> {
+fn run_json(outcome: &Outcome) -> Map<String, Value> {
     let failed: Map<String, Value> = Failed::ALL
         .into_iter()
         .map(|kind| (kind.name().to_owned(), outcome.failed[kind as usize].into()))
@@ -285,25 +285,25 @@ fn run_of(outcome: &Outcome) -> Map<String, Value> {
     line
 }
 
-fn json_of(figure: Figure) -> Value {
+fn figure_json(figure: Figure) -> Value {
     json!({"mean": figure.mean, "half": figure.half})
 }
 
-fn summary_of(scenario: &str, row: &Row, first: Option<&Row>) -> Value {
+fn summary_json(scenario: &str, row: &Row, first: Option<&Row>) -> Value {
     let mut line = json!({
         "kind": "policy",
         "scenario": scenario,
         "policy": row.name,
         "seeds": row.outcomes.len(),
-        "mean_ms": json_of(row.figure(|outcome| outcome.mean() * 1000.0)),
-        "availability": json_of(row.figure(Outcome::availability)),
+        "mean_ms": figure_json(row.figure(|outcome| outcome.mean() * 1000.0)),
+        "availability": figure_json(row.figure(Outcome::availability)),
     });
     for (key, share) in QUANTILES {
-        line[key] = json_of(row.millis(share));
+        line[key] = figure_json(row.millis(share));
     }
     if let Some(first) = first {
-        line["p99_vs_first"] = json_of(row.against(first, 0.99));
-        line["p999_vs_first"] = json_of(row.against(first, 0.999));
+        line["p99_vs_first"] = figure_json(row.against(first, 0.99));
+        line["p999_vs_first"] = figure_json(row.against(first, 0.999));
     }
     line
 }
@@ -332,11 +332,11 @@ mod tests {
 
     #[test]
     fn a_mean_is_as_sure_as_its_values_agree() {
-        let figure = Figure::of([1.0, 2.0, 3.0]);
+        let figure = Figure::from_values([1.0, 2.0, 3.0]);
         assert_eq!(figure.mean, 2.0);
         assert!((figure.half - 4.303 / 3.0_f64.sqrt()).abs() < 1e-9);
-        assert_eq!(Figure::of([5.0, 5.0]).half, 0.0);
-        assert_eq!(Figure::of([5.0]).half, 0.0);
+        assert_eq!(Figure::from_values([5.0, 5.0]).half, 0.0);
+        assert_eq!(Figure::from_values([5.0]).half, 0.0);
         assert!((student(30) - 2.042).abs() < 0.01);
     }
 

@@ -218,9 +218,9 @@ impl<'s> World<'s> {
         let backends: Vec<SimulatedBackend> = each
             .flat_map(|like| (0..like.count).map(move |_| SimulatedBackend::new(like)))
             .collect();
-        let balancers: Vec<Balancer> = (0..balancers_of(entrant))
+        let balancers: Vec<Balancer> = (0..balancer_count(entrant))
             .map(|number| {
-                let workers = workers_of(entrant);
+                let workers = workers_per_balancer(entrant);
                 Balancer::new(run.config, entrant, workers, seed, number, Moment::ZERO)
             })
             .collect();
@@ -280,7 +280,7 @@ impl<'s> World<'s> {
         Moment::from_secs_f64(self.now)
     }
 
-    fn kind_of(&self, id: u32) -> &'s RequestKind {
+    fn request_kind(&self, id: u32) -> &'s RequestKind {
         &self.scenario.traffic.kinds[self.requests[id as usize].kind]
     }
 
@@ -300,7 +300,7 @@ impl<'s> World<'s> {
 }
 
 /// Returns the number of balancers.
-fn balancers_of(entrant: &Entrant) -> usize {
+fn balancer_count(entrant: &Entrant) -> usize {
     let nodes = &entrant.nodes;
     match nodes.view {
         LoadView::Cluster | LoadView::Snapshot { .. } => 1,
@@ -310,7 +310,7 @@ fn balancers_of(entrant: &Entrant) -> usize {
 }
 
 /// Returns the number of workers of each balancer.
-fn workers_of(entrant: &Entrant) -> usize {
+fn workers_per_balancer(entrant: &Entrant) -> usize {
     let nodes = &entrant.nodes;
     match nodes.view {
         LoadView::Cluster | LoadView::Snapshot { .. } => nodes.count * nodes.workers,
@@ -320,7 +320,7 @@ fn workers_of(entrant: &Entrant) -> usize {
 }
 
 /// Returns the balancer to which a worker of a node belongs, and the index of the worker there.
-fn place_of(entrant: &Entrant, node: usize, worker: usize) -> (usize, usize) {
+fn locate_worker(entrant: &Entrant, node: usize, worker: usize) -> (usize, usize) {
     let workers = entrant.nodes.workers;
     match entrant.nodes.view {
         LoadView::Cluster | LoadView::Snapshot { .. } => (0, node * workers + worker),

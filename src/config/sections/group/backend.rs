@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_base::drain::{DrainEnd, DrainTerms};
-use weir_base::time::date::{time_of, time_text};
+use weir_base::time::date::{parse_timestamp, time_text};
 
 use crate::reader::address::{self, BackendAddress, HostAddress};
 use crate::reader::declare::{Field, Lookup, Names, Section as _, Shape, Shown, Table};
@@ -91,7 +91,7 @@ texts! {
 }
 
 fn time(text: &str, or: &str) -> Result<Duration, Refusal> {
-    match time_of(text) {
+    match parse_timestamp(text) {
         Some(time) => Ok(time),
         None => {
             let fix = format!("write it in UTC, such as \"2026-01-31T12:00:00Z\"{or}");

@@ -61,7 +61,7 @@ impl fmt::Display for Clash {
 impl MembersForm {
     /// Returns the format of a file: TOML by its extension, else JSON.
     #[must_use]
-    pub fn of(path: &Path) -> MembersForm {
+    pub fn from_path(path: &Path) -> MembersForm {
         match path.extension() {
             Some(extension) if extension.eq_ignore_ascii_case("toml") => MembersForm::Toml,
             _ => MembersForm::Json,

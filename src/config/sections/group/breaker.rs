@@ -56,9 +56,8 @@ impl BreakerConfig {
 }
 
 fn check_breaker(breaker: &mut BreakerConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    if let Some(written) = keys
-        .get("open_max")
-        .filter(|_| breaker.open_max < breaker.open_time)
+    if let Some(written) = keys.get("open_max")
+        && breaker.open_max < breaker.open_time
     {
         let fix = "write at least open_time";
         reader.error(written.place, "is shorter than open_time", fix);

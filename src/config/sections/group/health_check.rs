@@ -355,7 +355,9 @@ fn check(check: &mut Check, keys: &Value<'_>, reader: &mut Reader<'_>) {
             shorter,
         ),
     ] {
-        if let Some(written) = keys.get(key).filter(|_| !sound) {
+        if let Some(written) = keys.get(key)
+            && !sound
+        {
             let fix = "keep interval_fast <= interval <= interval_stable, interval_down_max";
             reader.error(written.place, what, fix);
         }

@@ -287,7 +287,9 @@ fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_
             let fix = "remove it, or write protocol = \"h2\"";
             group.refuse("http2", keys, "applies only to HTTP/2", fix, reader);
             let is_grpc = group.check.kind == CheckKind::Grpc;
-            if let Some(check) = keys.get("check").filter(|_| is_grpc) {
+            if let Some(check) = keys.get("check")
+                && is_grpc
+            {
                 let fix = "write protocol = \"h2\"";
                 reader.error(check.place, "uses gRPC, which needs HTTP/2", fix);
             }

@@ -137,7 +137,9 @@ fn check_retry(retry: &mut Retry, keys: &Value<'_>, reader: &mut Reader<'_>) {
     if retry.on == [RetryOn::ConnectFailure, RetryOn::NonIdempotent] {
         retry.on.push(RetryOn::Reset);
     }
-    if let Some(written) = keys.get("on").filter(|_| retry.retries_non_idempotent()) {
+    if let Some(written) = keys.get("on")
+        && retry.retries_non_idempotent()
+    {
         let what = "with \"non-idempotent\", a backend may process a POST twice";
         let fix = "keep it only if the application detects repeated requests, such as by an \
                    Idempotency-Key; requests that were not sent are retried without it";

@@ -108,12 +108,16 @@ fn check_group(tls: &mut GroupTls, keys: &Value<'_>, reader: &mut Reader<'_>) {
         ("certificate", "private_key"),
         ("private_key", "certificate"),
     ] {
-        if let Some(written) = keys.get(one).filter(|_| keys.get(other).is_none()) {
+        if let Some(written) = keys.get(one)
+            && keys.get(other).is_none()
+        {
             let what = format!("has no effect without {other}");
             reader.error(written.place, what, format!("add {other}"));
         }
     }
-    if let Some(written) = keys.get("key_file").filter(|_| tls.cert_file.is_none()) {
+    if let Some(written) = keys.get("key_file")
+        && tls.cert_file.is_none()
+    {
         reader.error(
             written.place,
             "has no effect without cert_file",

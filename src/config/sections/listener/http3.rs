@@ -64,7 +64,10 @@ impl Http3 {
 
 /// Checks that nothing else in a listener rules out HTTP/3.
 pub(super) fn check(listener: &ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    let Some(written) = keys.get("http3").filter(|_| listener.http3.is_some()) else {
+    if listener.http3.is_none() {
+        return;
+    }
+    let Some(written) = keys.get("http3") else {
         return;
     };
     let has_unix_socket = listener

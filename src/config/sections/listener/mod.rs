@@ -243,7 +243,7 @@ impl ListenerConfig {
     /// Returns the port by which clients reach one of the listener's addresses. A unix socket has
     /// none unless it is configured.
     #[must_use]
-    pub fn public_port_of(&self, address: &Address) -> Option<u16> {
+    pub fn public_port_for(&self, address: &Address) -> Option<u16> {
         self.public_port
             .or_else(|| Some(address.socket_addr()?.port()))
     }
@@ -260,7 +260,9 @@ impl ListenerLimits {
 
 fn check_limits(limits: &mut ListenerLimits, keys: &Value<'_>, reader: &mut Reader<'_>) {
     let written = keys.get("target_bytes");
-    if let Some(written) = written.filter(|_| limits.target_bytes > limits.head_bytes) {
+    if let Some(written) = written
+        && limits.target_bytes > limits.head_bytes
+    {
         let head = limits.head_bytes.0;
         let what = format!("exceeds head_bytes ({head}), which includes the target");
         let fix = "lower target_bytes or raise head_bytes";
@@ -293,7 +295,9 @@ fn check(listener: &mut ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_
     }
     let is_tcp = listener.protocol == Protocol::Tcp;
     let destination = keys.get("group").or_else(|| keys.get("shard"));
-    if let Some(destination) = destination.filter(|_| !is_tcp) {
+    if let Some(destination) = destination
+        && !is_tcp
+    {
         let what = "applies only to a tcp listener";
         let fix = "write it in a [[site]] section, or protocol = \"tcp\"";
         reader.error(destination.place, what, fix);

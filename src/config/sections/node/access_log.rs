@@ -128,17 +128,17 @@ fn check_access_log(log: &mut AccessLog, keys: &Value<'_>, reader: &mut Reader<'
 }
 
 /// Returns the name of the header that a variable stands for.
-fn header_of(variable: &str) -> Arc<str> {
+fn variable_header(variable: &str) -> Arc<str> {
     variable.replace('_', "-").into()
 }
 
 fn log_template(text: &str) -> Result<LogTemplate, Refusal> {
     let parts = split_template(text, LogPart::Text, |name| {
         if let Some(name) = name.strip_prefix("http_") {
-            return Ok(LogPart::RequestHeader(header_of(name)));
+            return Ok(LogPart::RequestHeader(variable_header(name)));
         }
         if let Some(name) = name.strip_prefix("sent_http_") {
-            return Ok(LogPart::ResponseHeader(header_of(name)));
+            return Ok(LogPart::ResponseHeader(variable_header(name)));
         }
         match LogValue::ALL.iter().find(|(known, _)| *known == name) {
             Some((_, value)) => Ok(LogPart::Value(*value)),

@@ -49,10 +49,10 @@ section! {
 }
 
 fn check(cluster: &mut Cluster, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    let Some(bind) = keys
-        .get("bind")
-        .filter(|_| cluster.advertise.ip().is_unspecified())
-    else {
+    if !cluster.advertise.ip().is_unspecified() {
+        return;
+    }
+    let Some(bind) = keys.get("bind") else {
         return;
     };
     if reader.noted(bind.place) {

@@ -126,7 +126,8 @@ fn check_rule(_: &mut ResponseRule, keys: &Value<'_>, reader: &mut Reader<'_>) {
 }
 
 pub(super) fn check(rules: &mut ResponseRules, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    if let Some(when) = keys.get("when").filter(|_| rules.when.is_some())
+    if let Some(when) = keys.get("when")
+        && rules.when.is_some()
         && !changes_headers(keys)
     {
         let what = "holds only for the changes of headers beside it";

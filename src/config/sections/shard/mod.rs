@@ -608,9 +608,8 @@ fn check_hash(hash: &mut ShardHash, keys: &Value<'_>, reader: &mut Reader<'_>) {
     };
     let mut first: HashMap<DestinationRef, Place> = HashMap::new();
     for (entry, written) in hash.groups.iter().zip(list.items()) {
-        if let Some(first) = first
-            .get(&entry.destination)
-            .filter(|_| !reader.noted(written.place))
+        if let Some(first) = first.get(&entry.destination)
+            && !reader.noted(written.place)
         {
             let what = format!("is already listed {}", reader.place(*first));
             reader.error(written.place, what, "write it once, with a larger weight");

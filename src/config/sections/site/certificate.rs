@@ -118,7 +118,7 @@ impl Config {
         let hosts = self
             .sites
             .iter()
-            .flat_map(|site| self.orderable_hosts_of(site));
+            .flat_map(|site| self.orderable_site_hosts(site));
         self.without_taken(hosts.collect())
     }
 
@@ -134,7 +134,7 @@ impl Config {
                 hosts.retain(|host| {
                     let sites = index.hosts.get(&Some(HostPattern::Exact((*host).into())));
                     let mut sites = sites.into_iter().flatten().map(|at| &self.sites[*at]);
-                    sites.any(|site| self.orderable_hosts_of(site).any(|own| own == *host))
+                    sites.any(|site| self.orderable_site_hosts(site).any(|own| own == *host))
                 });
                 self.without_taken(hosts)
             }
@@ -147,7 +147,7 @@ impl Config {
     }
 
     /// Returns the hosts of a site for which certificates are ordered, unless there are some.
-    pub fn orderable_hosts_of<'s>(&self, site: &'s SiteConfig) -> impl Iterator<Item = &'s str> {
+    pub fn orderable_site_hosts<'s>(&self, site: &'s SiteConfig) -> impl Iterator<Item = &'s str> {
         let orders = site.certificate.is_none() && self.is_served_over_tls(site);
         let hosts = site.hosts.iter().take_while(move |_| orders);
         let has_private_ca = self.has_private_ca();
@@ -197,7 +197,7 @@ impl Config {
     }
 
     fn is_served_over_tls(&self, site: &SiteConfig) -> bool {
-        let mut listeners = self.listeners_of(site);
+        let mut listeners = self.serving_listeners(site);
         !site.is_passed_through()
             && listeners.any(|(_, listener)| {
                 let uses_all = listener

@@ -160,7 +160,10 @@ fn check(cors: &mut Cors, keys: &Value<'_>, reader: &mut Reader<'_>) {
             reader.error(list.place, "the list is empty", fix);
         }
     }
-    let Some(credentials) = keys.get("credentials").filter(|_| cors.credentials) else {
+    if !cors.credentials {
+        return;
+    }
+    let Some(credentials) = keys.get("credentials") else {
         return;
     };
     if cors.origins.contains(&OriginPattern::Any) && !cors.insecure_any_origin {

@@ -181,12 +181,15 @@ impl SiteConfig {
 
     /// Returns what happens to the requests of a route: its own action, or that of the site.
     #[must_use]
-    pub fn action_of<'s>(&'s self, route: &'s RouteConfig) -> Option<&'s RouteAction> {
+    pub fn route_action<'s>(&'s self, route: &'s RouteConfig) -> Option<&'s RouteAction> {
         route.action.as_ref().or(self.action.as_ref())
     }
 
     /// Returns the mirrors for the requests of a route: its own, or those of the site.
-    pub fn mirrors_of<'s>(&'s self, route: &'s RouteConfig) -> impl Iterator<Item = MirrorConfig> {
+    pub fn route_mirrors<'s>(
+        &'s self,
+        route: &'s RouteConfig,
+    ) -> impl Iterator<Item = MirrorConfig> {
         let mirrors = if route.mirror.is_empty() {
             &self.mirror
         } else {
@@ -256,7 +259,7 @@ fn check(site: &mut SiteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
 
 impl Config {
     /// Returns the listeners that serve a site, with their positions.
-    pub fn listeners_of<'c>(
+    pub fn serving_listeners<'c>(
         &'c self,
         site: &'c SiteConfig,
     ) -> impl Iterator<Item = (usize, &'c Arc<ListenerConfig>)> {

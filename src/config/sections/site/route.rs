@@ -35,7 +35,7 @@ use crate::sections::node::buffer::BufferLimit;
 use crate::sections::rate_limit::RateLimit;
 use crate::sections::rules::{RequestRules, ResponseRules};
 use crate::sections::tls::CertificateField;
-use crate::validate::unreachable_routes::{self, conditions_of};
+use crate::validate::unreachable_routes::{self, condition_texts};
 
 /// Maximum length of a path pattern.
 const PATTERN_BYTES_MAX: usize = 1024;
@@ -356,7 +356,7 @@ impl RouteConfig {
             && self.path_prefix.is_empty()
             && self.path_regex.is_empty()
             && self.methods.is_empty()
-            && conditions_of(self).is_empty()
+            && condition_texts(self).is_empty()
     }
 }
 

@@ -321,7 +321,7 @@ fn found_backends_get_only_the_room_that_hash_tables_may_take() {
     let group = |name: usize| format!("[[group]]\nname = \"g{name}\"\npolicy = \"ring_hash\"\n");
     let groups = (0..20).map(|name| group(name) + "backends = [\"a.test:80\"]\n");
     let config = sound(&(LISTENER.to_owned() + &groups.collect::<String>()));
-    let mut capacity = Capacity::of(&config);
+    let mut capacity = Capacity::from_config(&config);
     let found: [(u16, &[_]); 3] = [(1, &[]), (65_535, &[]), (65_534, &[])];
     for group in 0..11 {
         assert_eq!(capacity.take(GroupRef(group), &found), Ok(()));

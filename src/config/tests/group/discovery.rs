@@ -143,8 +143,11 @@ fn toml_and_json_backends_files_are_equal() {
     let by_toml = load_members(toml, "app.toml", MembersForm::Toml).unwrap();
     assert_eq!(members(&json), by_toml);
     assert!(members("[]").is_empty());
-    assert_eq!(MembersForm::of(Path::new("/a/b.TOML")), MembersForm::Toml);
-    assert_eq!(MembersForm::of(Path::new("/a/b")), MembersForm::Json);
+    assert_eq!(
+        MembersForm::from_path(Path::new("/a/b.TOML")),
+        MembersForm::Toml
+    );
+    assert_eq!(MembersForm::from_path(Path::new("/a/b")), MembersForm::Json);
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn routes_have_the_mirror_of_their_site_unless_they_say_otherwise() {
     let mirrors = site
         .routes
         .iter()
-        .map(|route| site.mirrors_of(route).next());
+        .map(|route| site.route_mirrors(route).next());
     let found: Vec<_> = mirrors
         .map(|it| it.map(|it| (it.group, it.percent)))
         .collect();

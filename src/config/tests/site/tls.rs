@@ -41,7 +41,7 @@ fn site_with_client_auth_is_served_by_listeners_with_tls_only() {
         ("tls = \"passthrough\"", &["https"]),
     ] {
         let config = sound(&with_site(&format!("group = \"app\"\n{tls}")));
-        let served = config.listeners_of(&config.sites[0]);
+        let served = config.serving_listeners(&config.sites[0]);
         let names: Vec<&str> = served.map(|(_, listener)| &*listener.name).collect();
         assert_eq!(names, expected, "{tls}");
     }

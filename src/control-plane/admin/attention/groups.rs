@@ -92,7 +92,7 @@ fn suspended_rebalancing(list: &mut AttentionList, sources: &ApiContext) {
     let snapshot = sources.node.handle.snapshot();
     for rule in &sources.table().shards {
         let name = &rule.name;
-        if let Err(reason) = LoadModel::hash_of(rule)
+        if let Err(reason) = LoadModel::movable_hash(rule)
             && let Some(settings) = snapshot.document.value(&Family::Shards.member(name))
             && settings.get("rebalance").is_some_and(|mode| mode == "auto")
         {

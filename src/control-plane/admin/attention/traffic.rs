@@ -9,7 +9,7 @@ use super::{AttentionList, RankedItem, quoted};
 use crate::ApiContext;
 use crate::recent::{RecentResponses, ResponseCounts, listener_responses};
 use crate::v1::monitoring::top::name_of_client;
-use crate::v1::rate_limits::{limits_of, refused_clients};
+use crate::v1::rate_limits::{limits_by_id, refused_clients};
 
 /// The share of 5xx above which a listener or site needs attention, as in the alert `WeirErrors`.
 const ERROR_PERCENT_MAX: u64 = 2;
@@ -109,7 +109,7 @@ fn limited_clients(list: &mut AttentionList, table: &Table, limited: &SketchSumm
     if rejected.is_empty() {
         return;
     }
-    let limits = limits_of(table);
+    let limits = limits_by_id(table);
     for (rejected, count) in rejected {
         let Some(limit) = limits.get(&rejected.limit) else {
             continue;

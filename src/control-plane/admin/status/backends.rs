@@ -109,7 +109,7 @@ fn unresolved(
 
 /// Returns the health and the figures of a backend.
 fn counted(entry: &BackendEntry, health: HealthBrief, filter: &BackendFilter) -> state::Backend {
-    let buckets = Buckets::of(entry.stats.iter().map(|worker| &worker.latency));
+    let buckets = Buckets::from_histograms(entry.stats.iter().map(|worker| &worker.latency));
     let micros = entry.stats.sum(|worker| worker.latency.sum_micros());
     state::Backend {
         status: health.status.into(),

@@ -53,7 +53,7 @@ pub(super) fn leads_to<'r>(
 
 fn listener(entry: &ListenerEntry, table: &Table) -> state::Listener {
     let now = table.listener(entry.slot);
-    let buckets = Buckets::of(entry.stats.iter().map(|worker| &worker.latency));
+    let buckets = Buckets::from_histograms(entry.stats.iter().map(|worker| &worker.latency));
     let micros = entry.stats.sum(|worker| worker.latency.sum_micros());
     state::Listener {
         protocol: now.map(|now| match now.config.protocol {

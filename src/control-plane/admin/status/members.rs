@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use weir_cluster as cluster;
-use weir_control::cluster::{ClusterHandle, ClusterView, OwnState, UNHEARD, name_of};
+use weir_control::cluster::{ClusterHandle, ClusterView, OwnState, UNHEARD, local_node_name};
 use weir_state::{EpochOfNode, Member, ReadableFormats};
 
 use crate::ApiContext;
@@ -68,7 +68,7 @@ fn alone(sources: &ApiContext) -> Member {
         store: sources.node.store.following.clone(),
     };
     Member {
-        node: name_of(None).to_string(),
+        node: local_node_name(None).to_string(),
         this: true,
         standing: "alive".into(),
         reported: Some(reported(&own.state(&sources.node.progress.borrow()))),

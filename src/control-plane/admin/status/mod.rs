@@ -53,7 +53,7 @@ pub(super) async fn status(
     let current = sources.node.view.load_full();
     let view = current.as_deref();
     let shards = match view {
-        Some(view) => sources.shares.of(&view.table).await,
+        Some(view) => sources.shares.for_table(&view.table).await,
         None => Vec::new(),
     };
     let progress = sources.node.progress.borrow().clone();

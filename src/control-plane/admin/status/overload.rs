@@ -10,7 +10,7 @@ use weir_state::{GroupAutoLimit, GroupOverload};
 pub(super) fn of_group(group: &Group) -> Option<GroupOverload> {
     let now_micros = u64::try_from(unix_time().as_micros()).unwrap_or(u64::MAX);
     let congestion = group.queue.waiting.congestion(now_micros)?;
-    if RestartPhase::of(group, now_micros) != RestartPhase::Normal {
+    if RestartPhase::for_group(group, now_micros) != RestartPhase::Normal {
         return None;
     }
     let order = if congestion.is_newest_first {

@@ -18,7 +18,7 @@ pub(crate) struct Shares(Mutex<Option<(Epoch, Vec<Shard>)>>);
 
 impl Shares {
     /// Returns the shares of `table`. Concurrent requests wait for the same result.
-    pub(super) async fn of(&self, table: &Arc<Table>) -> Vec<Shard> {
+    pub(super) async fn for_table(&self, table: &Arc<Table>) -> Vec<Shard> {
         if table.shards.is_empty() {
             return Vec::new();
         }

@@ -17,7 +17,11 @@ pub(crate) fn trial(sources: &ApiContext, trial: &Trial) -> state::Trial {
     let end = trial.end.as_ref();
     let terms = trial.terms;
     let in_table = sources.node.handle.live_trial(trial.id);
-    let live = in_table.as_deref().filter(|_| end.is_none());
+    let live = if end.is_none() {
+        in_table.as_deref()
+    } else {
+        None
+    };
     let stopped_because = live.and_then(LiveTrial::stopped_because);
     let state = match (end, live, stopped_because) {
         (Some(end), ..) => TRIAL_RESULTS[end.result as usize],

@@ -119,7 +119,7 @@ impl TrafficGraph {
         graph
     }
 
-    pub(super) fn is_of(&self, view: &Arc<TableMetadata>) -> bool {
+    pub(super) fn is_built_from(&self, view: &Arc<TableMetadata>) -> bool {
         Arc::ptr_eq(&self.view, view)
     }
 
@@ -214,7 +214,9 @@ impl TrafficGraph {
                 position
             });
             // The later routes are weir's own, and are shown only when they are used.
-            if let Some(destination) = route.destination.filter(|_| index <= site.rest as usize) {
+            if let Some(destination) = route.destination
+                && index <= site.rest as usize
+            {
                 let target = self.add_destination(destination, table);
                 self.vertices[position].targets.push(target);
             }

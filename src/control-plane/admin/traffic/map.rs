@@ -76,7 +76,7 @@ pub(super) fn draw(
     let mut links = configured_links(vertices, &placed, &shown);
     for flow in flows {
         let path = flow.path.iter();
-        let boxes: Vec<usize> = path.filter_map(|at| placed.box_of(*at)).collect();
+        let boxes: Vec<usize> = path.filter_map(|at| placed.box_index(*at)).collect();
         for ends in boxes.windows(2) {
             *links.entry((ends[0], ends[1])).or_default() += flow.tally;
         }
@@ -136,12 +136,12 @@ struct PlacedBoxes {
 }
 
 impl PlacedBoxes {
-    fn box_of(&self, position: usize) -> Option<usize> {
+    fn box_index(&self, position: usize) -> Option<usize> {
         self.places.get(&position).copied()
     }
 
     fn has_own_box(&self, position: usize) -> bool {
-        let place = self.box_of(position);
+        let place = self.box_index(position);
         place.is_some_and(|place| self.boxes[place].name.is_some())
     }
 
@@ -220,16 +220,16 @@ fn configured_links(
     let mut links = LinkTallies::new();
     for (position, vertex) in vertices.iter().enumerate() {
         // The links of a route without a box begin at its site.
-        let from = placed.box_of(position);
-        let from = from.or_else(|| placed.box_of(vertex.parent?));
+        let from = placed.box_index(position);
+        let from = from.or_else(|| placed.box_index(vertex.parent?));
         let Some(from) = from.filter(|_| shown[position].is_some()) else {
             continue;
         };
-        for to in vertex.targets.iter().filter_map(|at| placed.box_of(*at)) {
+        for to in vertex.targets.iter().filter_map(|at| placed.box_index(*at)) {
             links.entry((from, to)).or_default();
         }
         let mut targets = vertex.targets.iter();
-        if let Some(to) = placed.box_of(UNATTRIBUTED)
+        if let Some(to) = placed.box_index(UNATTRIBUTED)
             && targets.any(|at| vertices[*at].kind == MapKind::Site)
         {
             links.entry((from, to)).or_default();

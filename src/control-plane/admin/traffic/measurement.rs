@@ -34,7 +34,7 @@ pub(super) struct RequestTally {
 }
 
 impl RequestTally {
-    fn of(counts: &StatusCounts) -> RequestTally {
+    fn from_counts(counts: &StatusCounts) -> RequestTally {
         RequestTally {
             requests: counts.total() as f64,
             failures: counts.failed() as f64,
@@ -77,7 +77,7 @@ pub(super) struct AttemptCounts {
 }
 
 impl AttemptCounts {
-    fn of(entry: &BackendEntry) -> AttemptCounts {
+    fn from_entry(entry: &BackendEntry) -> AttemptCounts {
         let mut counts = AttemptCounts::default();
         for worker in entry.stats.iter() {
             counts.connects += worker.connects.read();
@@ -111,12 +111,12 @@ pub(super) struct CounterReading {
 }
 
 impl CounterReading {
-    pub(super) fn of(graph: &TrafficGraph, at: Instant) -> CounterReading {
-        let listeners = ListenerReading::of(graph.view().listeners(), at);
+    pub(super) fn measure(graph: &TrafficGraph, at: Instant) -> CounterReading {
+        let listeners = ListenerReading::measure(graph.view().listeners(), at);
         let mut served: HashMap<_, RequestTally> = HashMap::new();
         let mut add = |ends, counts: &StatusCounts| {
             if counts.total() > 0 {
-                *served.entry(ends).or_default() += RequestTally::of(counts);
+                *served.entry(ends).or_default() += RequestTally::from_counts(counts);
             }
         };
         let mut attempts = HashMap::new();
@@ -125,7 +125,7 @@ impl CounterReading {
                 continue;
             };
             if entry.had_traffic() {
-                attempts.insert(position, AttemptCounts::of(entry));
+                attempts.insert(position, AttemptCounts::from_entry(entry));
             }
             for worker in entry.stats.iter() {
                 let visit = |route, counts| add((graph.origin(route), Some(position)), counts);

@@ -102,17 +102,17 @@ fn renewed(watch: Option<TrafficWatch>, sources: &ApiContext) -> Option<TrafficW
     let health = sources.node.handle.health();
     let (graph, mut readings) = match watch {
         Some(watch) if watch.measured_at.elapsed() < FRESH_FOR => return Some(watch),
-        Some(watch) if watch.latest.graph().is_of(&view) => {
+        Some(watch) if watch.latest.graph().is_built_from(&view) => {
             (Arc::clone(watch.latest.graph()), watch.readings)
         }
         _ => {
             let graph = TrafficGraph::new(view, &sources.node.handle.snapshot(), health);
-            let first = CounterReading::of(&graph, Instant::now());
+            let first = CounterReading::measure(&graph, Instant::now());
             std::thread::sleep(FIRST_WINDOW);
             (Arc::new(graph), VecDeque::from([first]))
         }
     };
-    let now = CounterReading::of(&graph, Instant::now());
+    let now = CounterReading::measure(&graph, Instant::now());
     let is_older = |reading: &CounterReading, age| now.at() - reading.at() >= age;
     while readings.get(1).is_some_and(|next| is_older(next, WINDOW)) {
         readings.pop_front();
@@ -133,7 +133,7 @@ pub(crate) async fn follow(sources: Arc<ApiContext>) {
     let read = || {
         let view = sources.node.view.load();
         let listeners = view.iter().flat_map(|view| view.listeners());
-        ListenerReading::of(listeners, Instant::now())
+        ListenerReading::measure(listeners, Instant::now())
     };
     let meter = &sources.traffic;
     let mut before = read();

@@ -20,7 +20,7 @@ pub(super) struct ListenerReading {
 }
 
 impl ListenerReading {
-    pub(super) fn of<'e>(
+    pub(super) fn measure<'e>(
         entries: impl IntoIterator<Item = &'e ListenerEntry>,
         at: Instant,
     ) -> ListenerReading {
@@ -152,12 +152,12 @@ mod tests {
         let removed = listener(1, 81);
         serve(&kept, 1000, 500, 900_000);
         serve(&removed, 1000, 200, 900_000);
-        let before = ListenerReading::of([&kept, &removed], start);
+        let before = ListenerReading::measure([&kept, &removed], start);
         let added = listener(1, 82);
         serve(&kept, 90, 200, 16);
         serve(&kept, 6, 429, 16);
         serve(&added, 4, 503, 64);
-        let now = ListenerReading::of([&kept, &added], start + Duration::from_secs(2));
+        let now = ListenerReading::measure([&kept, &added], start + Duration::from_secs(2));
 
         let all = now.since(&before, 0, None);
         let rates = [all.requests, all.client_errors, all.failures];

@@ -58,7 +58,7 @@ enum RequestScheme {
 }
 
 impl RequestScheme {
-    fn of(listener: &Listener) -> RequestScheme {
+    fn for_listener(listener: &Listener) -> RequestScheme {
         match listener.tls {
             None => RequestScheme::Http,
             Some(_) => RequestScheme::Https,
@@ -95,7 +95,7 @@ pub(super) async fn run(
         return problem(StatusCode::SERVICE_UNAVAILABLE, "no table published yet");
     };
     let table = &*view.table;
-    let listener = match listener_of(table, &asks) {
+    let listener = match select_listener(table, &asks) {
         Ok(listener) => listener,
         Err(ChangeError::Invalid(mistakes)) => {
             return invalid(StatusCode::UNPROCESSABLE_ENTITY, &mistakes);
@@ -106,20 +106,20 @@ pub(super) async fn run(
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
     let now_micros = u64::try_from(unix.as_micros()).unwrap_or(0);
-    let sketch = sketch_of(asks, listener.tls.is_some(), now_micros);
+    let sketch = hypothetical_request(asks, listener.tls.is_some(), now_micros);
     let explanation = explain(table, listener, &sketch, now_micros);
     pages::of_epoch(epoch, &shown(table, epoch, listener, &explanation))
 }
 
 /// Returns the listener with this name. Without a name, returns the only listener, or the only one
 /// with the port or for the scheme of the request.
-fn listener_of<'t>(table: &'t Table, asks: &Asks) -> Result<&'t Listener, ChangeError> {
+fn select_listener<'t>(table: &'t Table, asks: &Asks) -> Result<&'t Listener, ChangeError> {
     let listeners = table.listeners.iter().flatten();
     let Some(name) = asks.listener.as_deref() else {
         let criteria: [&dyn Fn(&Listener) -> bool; 3] = [
             &|_| true,
             &|listener| asks.port() == Some(listener.address.port()),
-            &|listener| asks.scheme == Some(RequestScheme::of(listener)),
+            &|listener| asks.scheme == Some(RequestScheme::for_listener(listener)),
         ];
         for criterion in criteria {
             // A listener has an entry for each of its addresses.
@@ -147,7 +147,7 @@ fn listener_of<'t>(table: &'t Table, asks: &Asks) -> Result<&'t Listener, Change
         .ok_or_else(|| ChangeError::Absent(ObjectPath::Listener(name.into())))
 }
 
-fn sketch_of(asks: Asks, is_secure: bool, now_micros: u64) -> HypotheticalRequest {
+fn hypothetical_request(asks: Asks, is_secure: bool, now_micros: u64) -> HypotheticalRequest {
     let mut fields = Vec::new();
     let mut host = asks.host;
     for (name, values) in asks.headers {
@@ -366,11 +366,11 @@ fn why(policy: &PolicySettings, choice: &BackendChoice) -> String {
         Some(_) => "the client's sticky backend cannot take the request; ",
         None => "",
     };
-    format!("{turned_away}{}", why_of(policy, choice))
+    format!("{turned_away}{}", explain_choice(policy, choice))
 }
 
 /// Explains the choice of a policy.
-fn why_of(policy: &PolicySettings, choice: &BackendChoice) -> String {
+fn explain_choice(policy: &PolicySettings, choice: &BackendChoice) -> String {
     match policy.kind {
         PolicyKind::Adaptive => format!(
             "fewest recent requests of {} backends drawn, or of all in a small group, with a \

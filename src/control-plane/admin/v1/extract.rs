@@ -230,7 +230,9 @@ fn read_epoch(text: &str) -> Option<Epoch> {
         .and_then(|text| text.strip_suffix('"'));
     let digits = inside.unwrap_or(text);
     let plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-    plain.then(|| digits.parse().ok().map(Epoch::of)).flatten()
+    plain
+        .then(|| digits.parse().ok().map(Epoch::from_revision))
+        .flatten()
 }
 
 impl ChangeParams {
@@ -311,7 +313,11 @@ impl ChangeParams {
         };
         // A trial that ran before is that of another change.
         let has_begun = self.trial.is_some() && done.before.running_trial().is_none();
-        let trial = done.after.document.running_trial().filter(|_| has_begun);
+        let trial = if has_begun {
+            done.after.document.running_trial()
+        } else {
+            None
+        };
         Ok(Made {
             trial: trial.map(|trial| crate::status::trial(sources, trial)),
             saved: done.after.store_path.is_some(),
@@ -465,7 +471,7 @@ mod tests {
             ("+1", None),
             ("\"12", None),
         ] {
-            assert_eq!(read_epoch(text), epoch.map(Epoch::of), "{text}");
+            assert_eq!(read_epoch(text), epoch.map(Epoch::from_revision), "{text}");
         }
     }
 }

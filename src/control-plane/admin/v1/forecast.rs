@@ -128,7 +128,10 @@ fn of_backends(
 }
 
 fn of_rebalancing(old: &Group, new: &Group, held: &CountsByBackend) -> Option<EndedConnections> {
-    let length = new.config.rebalance.filter(|_| old.config != new.config)?;
+    let length = new.config.rebalance?;
+    if old.config == new.config {
+        return None;
+    }
     let remaining: BTreeSet<_> = addresses(new).collect();
     let counts: BTreeMap<&Address, &HeldCounts> = old
         .backends

@@ -49,7 +49,7 @@ pub(super) async fn run(
     JsonObject(mut body): JsonObject,
 ) -> Response {
     let snapshot = sources.node.handle.snapshot();
-    let read = keys_of(&mut body).and_then(|keys| {
+    let read = take_key_count(&mut body).and_then(|keys| {
         let prunes = is_reload(&mut body)? && snapshot.store_path.is_none();
         Ok((keys, prunes, transaction::read(body)?))
     });
@@ -89,7 +89,11 @@ pub(super) async fn run(
     if begins_trial && let Err(refusal) = trial::check_file(&sources, &ops).await {
         return refusal;
     }
-    let on_trial = document.on_trial().filter(|_| begins_trial);
+    let on_trial = if begins_trial {
+        document.on_trial()
+    } else {
+        None
+    };
     let kept = kept(&ops, on_trial.as_ref().unwrap_or(&document));
     let tried = spawn_blocking(move || {
         check_trial(&snapshot.process, &document, begins_trial)?;
@@ -145,7 +149,7 @@ fn changed(
     let present = &snapshot.document;
     conditions.check(snapshot, present)?;
     let changed = match reloaded {
-        Some(document) => document.beside_trial_of(present)?,
+        Some(document) => document.preserve_trial(present)?,
         None => present.changed(ops, unix_time())?,
     };
     Ok(match conditions.trial {
@@ -164,11 +168,11 @@ fn check_trial(
         return Ok(());
     }
     let joined = validate_trial(process, document, &validate(process, document)?)?;
-    require_effect(joined.as_ref().filter(|_| begins))
+    require_effect(if begins { joined.as_ref() } else { None })
 }
 
 /// Removes the field `keys` from a body and returns its value, or the default if it is missing.
-fn keys_of(body: &mut Section) -> Result<u32, ObjectError> {
+fn take_key_count(body: &mut Section) -> Result<u32, ObjectError> {
     let Some(keys) = body.remove("keys") else {
         return Ok(KEYS_DEFAULT);
     };

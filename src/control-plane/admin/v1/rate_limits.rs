@@ -78,7 +78,7 @@ struct ClientCounters<'t> {
 }
 
 /// Returns all rate limits by their ids.
-pub(crate) fn limits_of(table: &Table) -> BTreeMap<u64, &ClientRate> {
+pub(crate) fn limits_by_id(table: &Table) -> BTreeMap<u64, &ClientRate> {
     let listeners = table.listeners.iter().flatten();
     let rules = listeners.flat_map(|listener| {
         let of_sites = listener.sites.iter().flat_map(|site| {
@@ -104,13 +104,17 @@ pub(crate) fn refused_clients(limited: &SketchSummary) -> Vec<(LimitedClient, u6
 impl<'t> ClientCounters<'t> {
     /// Finds the counters of a client at all limits. Without a client, finds those that have
     /// refused requests lately or have a rate of their own.
-    fn of(
+    fn look_up(
         table: &'t Table,
         limited: &SketchSummary,
         params: &ClientParams,
     ) -> Result<Self, String> {
-        let client = params.client.as_deref().map(address_of).transpose()?;
-        let mut limits = limits_of(table);
+        let client = params
+            .client
+            .as_deref()
+            .map(parse_client_address)
+            .transpose()?;
+        let mut limits = limits_by_id(table);
         if let Some(name) = &params.limit {
             limits.retain(|_, rate| *rate.name == **name);
             if limits.is_empty() {
@@ -257,7 +261,7 @@ impl<'t> ClientCounters<'t> {
 }
 
 /// Reads an address, or the IPv6 network that counts as one client.
-fn address_of(text: &str) -> Result<IpAddr, String> {
+fn parse_client_address(text: &str) -> Result<IpAddr, String> {
     let network = network(text).map_err(|error| format!("client: {error}"))?;
     if network.bits >= if network.address.is_ipv4() { 32 } else { 64 } {
         Ok(network.address)
@@ -306,7 +310,7 @@ async fn respond(
     recent::collect(sources).await;
     let limited = sources.recent.summary(TopKind::Limited, MINUTES_MAX);
     let table = sources.table();
-    match ClientCounters::of(&table, &limited, params) {
+    match ClientCounters::look_up(&table, &limited, params) {
         Ok(mut counters) => match change(&mut counters) {
             Ok(()) => counters.show(),
             Err(error) => problem(StatusCode::CONFLICT, &error),

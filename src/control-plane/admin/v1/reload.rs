@@ -27,7 +27,7 @@ pub(super) async fn run(State(sources): State<Arc<ApiContext>>, _: NoTrial) -> R
     // control loop only logs them.
     let path = sources.node.config_path.clone();
     let certificates = sources.node.certificates.clone();
-    let mut warnings = match spawn_blocking(move || warnings_of(&path, certificates)).await {
+    let mut warnings = match spawn_blocking(move || file_warnings(&path, certificates)).await {
         Ok(Ok(warnings)) => warnings,
         Ok(Err(errors)) => return mistakes(&errors),
         Err(_) => Vec::new(),
@@ -78,7 +78,10 @@ fn mistakes(errors: &ConfigErrors) -> Response {
 }
 
 /// Returns everything that is wrong with the files that the configuration names.
-fn warnings_of(path: &Path, certificates: CertificateReader) -> Result<Vec<String>, ConfigErrors> {
+fn file_warnings(
+    path: &Path,
+    certificates: CertificateReader,
+) -> Result<Vec<String>, ConfigErrors> {
     let (_, config) = config_file::read(path)?;
     let mut warnings: Vec<String> = config.warnings.iter().map(ToString::to_string).collect();
     // A file that was damaged after weir read it does not prevent a reload, but would prevent the

@@ -55,7 +55,7 @@ pub(super) async fn drain(
     params: ChangeParams,
     OptionalJsonObject(body): OptionalJsonObject,
 ) -> Response {
-    match drain_of(&body) {
+    match parse_drain(&body) {
         Ok(value) => patch(&sources, &params, path, value).await,
         Err((field, problem)) => {
             let mistake = ObjectError {
@@ -75,7 +75,7 @@ pub(super) async fn drain(
 /// Returns the value that drains a backend. The body may set the time after which sticky clients
 /// must leave, or the time within which long connections are closed. The error has the name of a
 /// key and what is wrong with it.
-fn drain_of(body: &Section) -> Result<Section, (String, String)> {
+fn parse_drain(body: &Section) -> Result<Section, (String, String)> {
     let closes = body.contains_key("close_within");
     let allowed = if closes { "close_within" } else { "timeout" };
     if let Some(other) = body.keys().find(|key| *key != allowed) {

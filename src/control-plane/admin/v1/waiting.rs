@@ -91,7 +91,10 @@ pub(super) async fn adopted(
         let stragglers = ("stragglers", json!(workers));
         return Err(late(&detail, epoch.revision(), &[stragglers]));
     }
-    let Some(cluster) = sources.node.cluster.as_ref().filter(|_| everywhere) else {
+    if !everywhere {
+        return Ok(Vec::new());
+    }
+    let Some(cluster) = sources.node.cluster.as_ref() else {
         return Ok(Vec::new());
     };
     let left = deadline.saturating_duration_since(Instant::now());

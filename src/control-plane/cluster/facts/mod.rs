@@ -126,7 +126,7 @@ impl<F: Fact> FactTable<F> {
     }
 
     /// Returns a fact of another node.
-    pub(crate) fn of(&self, node: &str, key: u64) -> Option<&F> {
+    pub(crate) fn peer_fact(&self, node: &str, key: u64) -> Option<&F> {
         self.peers.get(node)?.facts.get(&key)
     }
 
@@ -159,7 +159,7 @@ impl<F: Fact> FactTable<F> {
     pub fn look_around(&mut self, there: &[PresentNode<'_>]) -> Vec<FactChange<F>> {
         let mut ended = Vec::new();
         for present in there {
-            let peer = peer_of(&mut self.peers, present.member, &mut ended);
+            let peer = peer_entry(&mut self.peers, present.member, &mut ended);
             peer.newest = peer.newest.max(present.version);
         }
         self.peers
@@ -178,7 +178,7 @@ impl<F: Fact> FactTable<F> {
         now: Moment,
     ) -> Vec<FactChange<F>> {
         let mut changes = Vec::new();
-        let peer = peer_of(&mut self.peers, from, &mut changes);
+        let peer = peer_entry(&mut self.peers, from, &mut changes);
         if peer.generation != from.generation {
             return changes;
         }
@@ -242,7 +242,7 @@ impl<F: Fact> FactTable<F> {
 
 /// Returns the facts of a node. If this is a new generation of it, the former ones are added to
 /// `ended`.
-fn peer_of<'p, F>(
+fn peer_entry<'p, F>(
     peers: &'p mut BTreeMap<Arc<str>, PeerFacts<F>>,
     member: &NodeIdentity,
     ended: &mut Vec<FactChange<F>>,

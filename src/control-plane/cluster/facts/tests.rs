@@ -62,7 +62,7 @@ fn facts_of_a_node_end_with_its_generation() {
         [(7, None)]
     );
     assert_eq!(handle(&mut receiver, 1, &page), []);
-    assert_eq!(receiver.of("n1", 7), None);
+    assert_eq!(receiver.peer_fact("n1", 7), None);
 }
 
 #[test]

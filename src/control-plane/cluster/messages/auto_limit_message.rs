@@ -46,8 +46,8 @@ impl AutoLimitMessage {
                 to.push(0);
                 for LimitAssignment { key, state, part } in assignments {
                     to.extend_from_slice(&key.to_be_bytes());
-                    let base = state.base.map(micros_of);
-                    let confirmed_base = state.confirmed_base.map(micros_of);
+                    let base = state.base.map(encode_micros);
+                    let confirmed_base = state.confirmed_base.map(encode_micros);
                     for number in [state.limit, base, confirmed_base, *part] {
                         to.extend_from_slice(&number.unwrap_or(NONE).to_be_bytes());
                     }
@@ -85,8 +85,8 @@ fn read_assignment(from: &mut WireReader<'_>) -> Result<LimitAssignment, Malform
         key: from.u64()?,
         state: LimitState {
             limit: read_optional(from)?,
-            base: read_optional(from)?.map(duration_of),
-            confirmed_base: read_optional(from)?.map(duration_of),
+            base: read_optional(from)?.map(decode_micros),
+            confirmed_base: read_optional(from)?.map(decode_micros),
         },
         part: read_optional(from)?,
     })
@@ -108,11 +108,11 @@ fn read_optional(from: &mut WireReader<'_>) -> Result<Option<u32>, MalformedValu
     Ok(Some(from.u32()?).filter(|number| *number != NONE))
 }
 
-fn micros_of(time: Duration) -> u32 {
+fn encode_micros(time: Duration) -> u32 {
     u32::try_from(time.as_micros()).unwrap_or(NONE)
 }
 
-fn duration_of(micros: u32) -> Duration {
+fn decode_micros(micros: u32) -> Duration {
     Duration::from_micros(micros.into())
 }
 

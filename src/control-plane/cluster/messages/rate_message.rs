@@ -42,7 +42,7 @@ impl RateMessagePacer {
     }
 }
 
-pub(crate) fn bytes_of(requests: &[CountedRequest]) -> Vec<u8> {
+pub(crate) fn encode_requests(requests: &[CountedRequest]) -> Vec<u8> {
     let mut to = Vec::new();
     for request in requests.iter().take(COUNTED_REQUESTS_MAX) {
         to.extend_from_slice(&request.hash.to_be_bytes());
@@ -75,7 +75,7 @@ mod tests {
             interval_micros: 86_400_000_000,
             burst: 5,
         }; COUNTED_REQUESTS_MAX];
-        let bytes = bytes_of(&requests);
+        let bytes = encode_requests(&requests);
         assert_eq!(bytes.len(), crate::FACT_BYTES_MAX);
         assert_eq!(read(&mut WireReader(&bytes)).unwrap(), requests);
         assert!(read(&mut WireReader(&bytes[1..])).is_err());

@@ -142,8 +142,8 @@ impl Quotas {
         let present = others.present.iter().copied().chain([me]);
         let oldest = NodeIdentity::oldest(me, others.present.iter().copied());
         self.held.begin_sessions(me.generation);
-        let me = key_of(me);
-        let oldest = key_of(oldest);
+        let me = node_key(me);
+        let oldest = node_key(oldest);
         if self.oldest.as_ref() != Some(&oldest) {
             // If this node has become the oldest and already assigns slots to itself, it continues.
             if self.held.assigner() != Some(&oldest) {
@@ -176,7 +176,11 @@ impl Quotas {
     /// Returns the oldest node if it is silent and this node therefore assigns slots to itself.
     fn silent_oldest(&self) -> Option<&NodeKey> {
         let is_silent = self.assigner.is_some() && self.held.assigner() != self.oldest.as_ref();
-        self.oldest.as_ref().filter(|_| is_silent)
+        if is_silent {
+            self.oldest.as_ref()
+        } else {
+            None
+        }
     }
 
     /// Processes a message of another node; [`Quotas::step`] answers it.
@@ -187,7 +191,7 @@ impl Quotas {
         now: Moment,
         slots: &mut dyn LimitedSlots,
     ) {
-        let from = key_of(from);
+        let from = node_key(from);
         let is_assignment = matches!(message, QuotaMessage::Assign { .. });
         if is_assignment && self.silent_oldest() == Some(&from) {
             self.held.follow(&from, now);
@@ -309,6 +313,6 @@ impl Quotas {
     }
 }
 
-fn key_of(node: &NodeIdentity) -> NodeKey {
+fn node_key(node: &NodeIdentity) -> NodeKey {
     (Arc::clone(&node.name), node.generation)
 }

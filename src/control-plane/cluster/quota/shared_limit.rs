@@ -141,14 +141,14 @@ impl SharedLimit {
         self.quotas.retain(|name, _| followers.contains_key(name));
         if self.unknown_to(followers).next().is_none() {
             let held = sum(self.quotas.values().map(Quota::bound));
-            self.free = max_of(self.quotas.values()).saturating_sub(held);
+            self.free = lowest_max(self.quotas.values()).saturating_sub(held);
             self.is_counted = true;
         }
     }
 
     /// True if no node knows this limit any more.
     pub(super) fn is_gone(&self) -> bool {
-        max_of(self.quotas.values()) == UNKNOWN
+        lowest_max(self.quotas.values()) == UNKNOWN
     }
 
     /// Returns the assignments to send now. `followers` are the nodes that respond.
@@ -169,7 +169,7 @@ impl SharedLimit {
             self.is_settled = is_known_to_all;
             return assigned;
         }
-        let max = max_of(quotas.iter().map(|(_, quota)| &**quota));
+        let max = lowest_max(quotas.iter().map(|(_, quota)| &**quota));
         let held = sum(quotas.iter().map(|(_, quota)| quota.bound()));
         let mut total = held.saturating_add(self.free).min(max);
         if let Supply::Part {
@@ -312,7 +312,7 @@ impl Quota {
 
 /// Returns the lowest maximum that a node reports, because nodes learn of a change at different
 /// times.
-fn max_of<'q>(quotas: impl Iterator<Item = &'q Quota>) -> u32 {
+fn lowest_max<'q>(quotas: impl Iterator<Item = &'q Quota>) -> u32 {
     quotas
         .map(|quota| quota.report.max)
         .min()

@@ -39,7 +39,7 @@ struct AgentTopic {
 impl AgentTopics {
     /// Restores answers from what [`AgentTopics::topics`] returned.
     #[must_use]
-    pub fn of<'a>(topics: impl IntoIterator<Item = (u64, &'a str)>) -> AgentTopics {
+    pub fn from_topics<'a>(topics: impl IntoIterator<Item = (u64, &'a str)>) -> AgentTopics {
         let mut word = AgentTopics::default();
         for (topic, (count, text)) in word.0.iter_mut().zip(topics) {
             (topic.count, topic.text) = (count, cut(text).into());
@@ -128,7 +128,9 @@ pub(super) mod tests {
         let topic = (0_u64..5, "[a-d]{0,3}");
         prop::collection::vec(topic, TOPICS).prop_map(|topics| {
             let texts = topics.iter();
-            AgentTopics::of(texts.map(|(count, text)| (*count, if *count > 0 { text } else { "" })))
+            AgentTopics::from_topics(
+                texts.map(|(count, text)| (*count, if *count > 0 { text } else { "" })),
+            )
         })
     }
 
@@ -156,16 +158,16 @@ pub(super) mod tests {
 
     #[test]
     fn answer_that_may_be_older_than_the_known_one_is_ignored() {
-        let old = AgentTopics::of([(3, "ready")]);
+        let old = AgentTopics::from_topics([(3, "ready")]);
         // Another node received `drain` after the request was sent; now the answer arrives.
-        let new = AgentTopics::of([(4, "drain")]);
+        let new = AgentTopics::from_topics([(4, "drain")]);
         assert_eq!(new.after(&old, &says("ready")), new);
         assert_eq!(first(&new.after(&new, &says("ready"))), (5, "ready"));
     }
 
     #[test]
     fn concurrent_answers_converge_and_the_next_answer_wins() {
-        let known = AgentTopics::of([(7, "maint")]);
+        let known = AgentTopics::from_topics([(7, "maint")]);
         let one = known.after(&known, &says("ready"));
         let other = known.after(&known, &says("drain"));
         let both = one.joined(&other);
@@ -179,7 +181,7 @@ pub(super) mod tests {
         let long = nothing.after(&nothing, &says(&"\u{e4}".repeat(90)));
         assert_eq!(first(&long).1.len(), TEXT_BYTES_MAX);
         assert_eq!(long.after(&long, &says(&"\u{e4}".repeat(90))), long);
-        let last = AgentTopics::of([(u64::MAX, "x")]);
+        let last = AgentTopics::from_topics([(u64::MAX, "x")]);
         assert_eq!(first(&last.after(&last, &says("y"))).0, u64::MAX);
     }
 

@@ -361,7 +361,7 @@ impl SharedChecks {
         if *name == self.me {
             self.findings.own(key)
         } else {
-            self.findings.of(name, key)
+            self.findings.peer_fact(name, key)
         }
     }
 

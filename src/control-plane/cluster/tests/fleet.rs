@@ -235,8 +235,8 @@ impl Fleet {
     fn say(&mut self, node: usize, revision: u64) {
         let state = NodeState {
             phase: NodePhase::Serving,
-            epoch: Epoch::of(revision),
-            workers: vec![Epoch::of(revision); 2],
+            epoch: Epoch::from_revision(revision),
+            workers: vec![Epoch::from_revision(revision); 2],
             ..NodeState::default()
         };
         self.nodes[node].circle.set_state(state, self.now);
@@ -253,7 +253,7 @@ impl Fleet {
                 let mut peers = other.circle.peers();
                 let peer = peers.find(|peer| *peer.member.name == *name);
                 let state = peer.and_then(|peer| peer.state.as_ref());
-                state.is_some_and(|state| state.epoch == Epoch::of(revision))
+                state.is_some_and(|state| state.epoch == Epoch::from_revision(revision))
             })
     }
 }

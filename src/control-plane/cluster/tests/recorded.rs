@@ -120,11 +120,15 @@ fn node(name: &str, number: u8) -> Membership {
 fn state() -> NodeState {
     NodeState {
         phase: NodePhase::Serving,
-        epoch: Epoch::of(2).next_found(),
+        epoch: Epoch::from_revision(2).next_found(),
         hash: 3,
         backends_hash: 4,
         certificates_hash: 5,
-        workers: vec![Epoch::of(2), Epoch::of(2), Epoch::of(1)],
+        workers: vec![
+            Epoch::from_revision(2),
+            Epoch::from_revision(2),
+            Epoch::from_revision(1),
+        ],
         load: NodeLoad {
             connections: 6,
             in_flight: 7,
@@ -166,7 +170,7 @@ fn samples() -> Vec<Sample> {
         interval_micros: 2,
         burst: 3,
     }];
-    let body = rate_message::bytes_of(&requests);
+    let body = rate_message::encode_requests(&requests);
     let message = PeerMessage::CountedRequests(requests);
     all.push(sample("rates", DatagramKind::Rates, body, message));
     let message = PeerMessage::Prefixes(vec![1, 2]);
@@ -180,7 +184,8 @@ fn samples() -> Vec<Sample> {
 }
 
 fn fact_samples() -> [Sample; 4] {
-    let topics = AgentTopics::of([(1, "drain"), (2, "down"), (3, "50%"), (4, "maxconn:9")]);
+    let topics =
+        AgentTopics::from_topics([(1, "drain"), (2, "down"), (3, "50%"), (4, "maxconn:9")]);
     let findings = vec![
         (1, None),
         (2, Some(Finding::Unknown)),
@@ -190,7 +195,7 @@ fn fact_samples() -> [Sample; 4] {
     ];
     let mut results = ExternalResults::default();
     results.report(("app".into(), "b1".into()), true, 7);
-    let key = key_of(&["app", "b1"]);
+    let key = hash_texts(&["app", "b1"]);
     let results = vec![(key, results.table.own(key).cloned())];
     let measurements = measurements().map(|measurement| (measurement.key(), Some(measurement)));
     let pull = FactMessage::Pull { since: 6 };

@@ -151,8 +151,8 @@ impl World {
     fn say(&mut self, node: usize, epoch: u64) {
         let state = NodeState {
             phase: NodePhase::Serving,
-            epoch: Epoch::of(epoch),
-            workers: vec![Epoch::of(epoch); 2],
+            epoch: Epoch::from_revision(epoch),
+            workers: vec![Epoch::from_revision(epoch); 2],
             ..NodeState::default()
         };
         let now = self.now;
@@ -216,7 +216,7 @@ fn nodes_find_each_other_and_receive_their_states() {
         let knows = |world: &World| {
             (0..5).filter(|node| *node != 3).all(|node| {
                 let state = world.sees(node, 3).and_then(|peer| peer.state);
-                state.is_some_and(|state| state.adopted() == Epoch::of(7))
+                state.is_some_and(|state| state.adopted() == Epoch::from_revision(7))
             })
         };
         world.until("informed", seconds(5), knows);
@@ -233,7 +233,7 @@ fn new_epoch_is_reported_to_all_nodes_at_once() {
     world.run(Duration::from_millis(5));
     for node in 1..5 {
         let state = world.sees(node, 0).unwrap().state.unwrap();
-        assert_eq!(state.epoch, Epoch::of(3));
+        assert_eq!(state.epoch, Epoch::from_revision(3));
     }
 }
 
@@ -387,7 +387,7 @@ fn fifty_nodes_find_each_other_with_few_datagrams() {
     for node in (0..50).filter(|node| *node != 7) {
         assert_eq!(
             world.sees(node, 7).unwrap().state.unwrap().epoch,
-            Epoch::of(2)
+            Epoch::from_revision(2)
         );
     }
 }

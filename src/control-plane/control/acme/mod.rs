@@ -94,7 +94,7 @@ impl CertificateOrders {
         let mut next = OrderSettings {
             settings: config.acme.clone(),
             files: Arc::clone(files),
-            kinds: kinds_of(&config.listeners),
+            kinds: challenge_types(&config.listeners),
             ..OrderSettings::default()
         };
         next.add(config, config.automatic_hosts(), |_| true);
@@ -111,12 +111,12 @@ impl CertificateOrders {
             .into_iter()
             .flat_map(|(one, other)| {
                 one.sites_not_in(other)
-                    .flat_map(|site| one.orderable_hosts_of(site))
+                    .flat_map(|site| one.orderable_site_hosts(site))
             })
             .collect();
         self.orders.send_if_modified(|present| {
             for host in &hosts {
-                present.hosts.remove(&present.key_of(host));
+                present.hosts.remove(&present.expiry_key(host));
             }
             if !hosts.is_empty() {
                 present.add(config, config.automatic_among(&hosts), |name| {
@@ -153,10 +153,11 @@ impl OrderSettings {
             self.obsolete.remove(name);
             let source = sources
                 .get(position)
-                .filter(|source| *source.place == place_of(certificate));
+                .filter(|source| *source.place == certificate_path(certificate));
             match source.map(|source| source.certificate.clone()) {
                 Some(present) if certificate.automatic && !is_needed => {
-                    let until = present.map_or(Duration::ZERO, |issued| state::renewal_of(&issued));
+                    let until =
+                        present.map_or(Duration::ZERO, |issued| state::renewal_time(&issued));
                     self.obsolete.insert(name.into(), until);
                 }
                 Some(present) if !certificate.names.is_empty() => {
@@ -166,12 +167,14 @@ impl OrderSettings {
                 _ => {}
             }
         }
-        for host in hosts.into_iter().filter(|_| are_read) {
-            self.hosts.insert(self.key_of(host));
+        if are_read {
+            for host in hosts {
+                self.hosts.insert(self.expiry_key(host));
+            }
         }
     }
 
-    fn key_of(&self, host: &str) -> (Duration, Arc<str>) {
+    fn expiry_key(&self, host: &str) -> (Duration, Arc<str>) {
         (self.files.certificates.covered_until(host), host.into())
     }
 
@@ -189,7 +192,7 @@ impl OrderSettings {
 
     /// Returns `wanted` with the current state of its order, or `None` if it is no longer ordered.
     fn latest(&self, wanted: &Wanted) -> Option<Wanted> {
-        let host = Some(self.key_of(&wanted.name)).filter(|host| self.hosts.contains(host));
+        let host = Some(self.expiry_key(&wanted.name)).filter(|host| self.hosts.contains(host));
         let of_host = host.map(|host| self.for_host(&host));
         let configured = self.wanted.values().map(Arc::as_ref);
         let mut all = configured.chain(&of_host);
@@ -203,31 +206,31 @@ impl OrderSettings {
 }
 
 /// Returns the path of a certificate in the store.
-pub(super) fn place_of(certificate: &CertificateConfig) -> String {
+pub(super) fn certificate_path(certificate: &CertificateConfig) -> String {
     let name = certificate.name.as_deref().unwrap_or_default();
     Family::Certificates.member(name).to_string()
 }
 
 /// Returns the challenges that all nodes must answer.
-pub(super) fn challenges_of(config: &Config) -> Vec<Challenge> {
+pub(super) fn pending_challenges(config: &Config) -> Vec<Challenge> {
     let ordered = config
         .certificates
         .iter()
         .filter(|certificate| certificate.order.is_some());
     ordered
-        .flat_map(|certificate| OrderState::of(certificate).challenges())
+        .flat_map(|certificate| OrderState::from_certificate(certificate).challenges())
         .collect()
 }
 
 /// Returns why an ordered certificate is still missing.
 pub(super) fn reason_for_lack(certificate: &CertificateConfig) -> String {
-    let error = OrderState::of(certificate).error;
+    let error = OrderState::from_certificate(certificate).error;
     error.unwrap_or_else(|| "is being ordered".to_owned())
 }
 
 /// Returns the challenge types that the listeners can respond to. Types with a listener on the port
 /// that CAs connect to come first. Other ports work if traffic is forwarded to them.
-fn kinds_of(listeners: &[Arc<ListenerConfig>]) -> Vec<ChallengeType> {
+fn challenge_types(listeners: &[Arc<ListenerConfig>]) -> Vec<ChallengeType> {
     type Answers = fn(&ListenerConfig) -> bool;
     let http = (
         ChallengeType::Http01,
@@ -420,7 +423,7 @@ mod tests {
                     [[group]]\nname = \"app\"\nbackends = [\"127.0.0.1:1\"]\n\
                     [[certificate]]\nnames = \"a.test\"\n";
         let config = load(file, "weir.toml").unwrap();
-        let place = place_of(&config.certificates[0]).into();
+        let place = certificate_path(&config.certificates[0]).into();
         let read = TlsFiles {
             certificates: CertificateSet::new(vec![CertificateSource::missing(place, "none")]),
             ..TlsFiles::default()

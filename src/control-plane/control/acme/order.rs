@@ -17,7 +17,7 @@ use weir_tls::{Certificate, ClientTls, certificate_request, new_private_key};
 use super::OrderSettings;
 use super::client::HttpsClient;
 use super::records::Records;
-use super::state::{OrderState, Wanted, renewal_of};
+use super::state::{OrderState, Wanted, renewal_time};
 
 /// Timeout for the CA to verify the names, and separately for it to issue the certificate.
 const PATIENCE: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(180));
@@ -129,7 +129,7 @@ impl<'a> OrderAttempt<'a> {
             self.prove(&mut order, wanted, &private_key).await?;
             match order.poll_ready(&PATIENCE).await {
                 Ok(OrderStatus::Ready) => {}
-                Ok(_) | Err(Error::Api(_)) => return Err(reason_of(&mut order, wanted).await),
+                Ok(_) | Err(Error::Api(_)) => return Err(explain_failure(&mut order, wanted).await),
                 Err(error) => return Err(error.into()),
             }
         }
@@ -148,7 +148,7 @@ impl<'a> OrderAttempt<'a> {
         let problem = match Certificate::from_pem(chain.as_bytes(), key.as_bytes()) {
             Err(error) => format!("cannot be used: {error}"),
             Ok(it) if !wanted.is_complete(&it) => "does not have all names".to_owned(),
-            Ok(it) if renewal_of(&it) <= unix_time() => {
+            Ok(it) if renewal_time(&it) <= unix_time() => {
                 "is about to expire; is the clock of this machine right?".to_owned()
             }
             Ok(_) => {
@@ -215,7 +215,7 @@ impl<'a> OrderAttempt<'a> {
     ) -> Result<(), OrderError> {
         let mut challenges = Vec::new();
         let mut kinds = Vec::new();
-        let mut authorizations = authorizations_of(order, wanted.names.len())?;
+        let mut authorizations = bounded_authorizations(order, wanted.names.len())?;
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization?;
             if authorization.status != AuthorizationStatus::Pending {
@@ -305,7 +305,10 @@ async fn begin(account: &Account, wanted: &Wanted) -> Result<(Order, String), Er
 
 /// Returns the authorizations of an order for the given number of names. All of them are kept in
 /// memory, so the CA must not require more than one per name.
-fn authorizations_of(order: &mut Order, names: usize) -> Result<Authorizations<'_>, OrderError> {
+fn bounded_authorizations(
+    order: &mut Order,
+    names: usize,
+) -> Result<Authorizations<'_>, OrderError> {
     let count = order.state().authorizations.len();
     if count > names {
         let why = format!("the CA demands {count} authorizations for {names} names");
@@ -315,8 +318,8 @@ fn authorizations_of(order: &mut Order, names: usize) -> Result<Authorizations<'
 }
 
 /// Returns the reason why the CA could not verify a name.
-async fn reason_of(order: &mut Order, wanted: &Wanted) -> OrderError {
-    let mut authorizations = match authorizations_of(order, wanted.names.len()) {
+async fn explain_failure(order: &mut Order, wanted: &Wanted) -> OrderError {
+    let mut authorizations = match bounded_authorizations(order, wanted.names.len()) {
         Ok(authorizations) => authorizations,
         Err(error) => return error,
     };
@@ -374,8 +377,8 @@ mod tests {
         let account = Account::builder_with_http(Box::new(authority));
         let (account, _) = account.create(&asked, url.to_owned(), None).await.unwrap();
         let mut order = account.new_order(&NewOrder::new(&[])).await.unwrap();
-        assert!(authorizations_of(&mut order, 2).is_ok());
-        let refused = authorizations_of(&mut order, 1).err().unwrap();
+        assert!(bounded_authorizations(&mut order, 2).is_ok());
+        let refused = bounded_authorizations(&mut order, 1).err().unwrap();
         assert!(matches!(refused, OrderError::Refused(_)), "{refused}");
     }
 }

@@ -49,7 +49,7 @@ pub(super) struct OrderState {
 
 impl OrderState {
     /// Reads the state of the order for a certificate.
-    pub(super) fn of(certificate: &CertificateConfig) -> OrderState {
+    pub(super) fn from_certificate(certificate: &CertificateConfig) -> OrderState {
         let text = certificate.order.as_ref();
         let state = text.and_then(|text| serde_json::from_str::<OrderState>(&text.0).ok());
         let names = certificate.names.iter().map(|name| &**name);
@@ -102,7 +102,7 @@ impl Wanted {
         directory: &str,
         present: Option<Arc<Certificate>>,
     ) -> Wanted {
-        let mut state = OrderState::of(config);
+        let mut state = OrderState::from_certificate(config);
         if state.directory != directory {
             state = OrderState {
                 names: config.names.iter().map(ToString::to_string).collect(),
@@ -121,7 +121,7 @@ impl Wanted {
         let is_from_there = config.directory.as_deref() == Some(directory);
         let present =
             present.filter(|certificate| is_from_there && wanted.is_complete(certificate));
-        wanted.renewal = present.map_or(Duration::ZERO, |present| renewal_of(&present));
+        wanted.renewal = present.map_or(Duration::ZERO, |present| renewal_time(&present));
         wanted
     }
 
@@ -195,7 +195,7 @@ impl Wanted {
 }
 
 /// Returns the time at which a certificate is renewed: when a third of its lifetime is left.
-pub(super) fn renewal_of(certificate: &Certificate) -> Duration {
+pub(super) fn renewal_time(certificate: &Certificate) -> Duration {
     let lifetime = certificate.not_after.saturating_sub(certificate.not_before);
     certificate.not_after.saturating_sub(lifetime / 3)
 }

@@ -69,7 +69,7 @@ impl<T: Clone + Send + Sync> Cache<T> {
             .filter(|paths| may_have_changed(paths, changed) || !files.contains_key(*paths))
             .collect();
         let found = parallel::map(&suspects, |paths| {
-            let versions: Vec<_> = paths.iter().map(|path| files::version_of(path)).collect();
+            let versions: Vec<_> = paths.iter().map(|path| files::file_version(path)).collect();
             let known = files.get(*paths);
             let is_same = known.is_some_and(|file| file.versions == versions);
             (!is_same).then(|| (versions, read(paths)))
@@ -112,7 +112,7 @@ impl<T: Clone + Send + Sync> Cache<T> {
         read: impl Fn(&Paths) -> Result<T, String> + Sync,
     ) -> Vec<String> {
         let errors = parallel::map(&wanted, |paths| {
-            let versions: Vec<_> = paths.iter().map(|path| files::version_of(path)).collect();
+            let versions: Vec<_> = paths.iter().map(|path| files::file_version(path)).collect();
             let known = self.0.get(*paths).filter(|file| file.versions == versions);
             match known {
                 Some(file) => file.error.as_deref().map(str::to_owned),

@@ -56,7 +56,7 @@ impl ExpiryWarnings {
             return Vec::new();
         }
         self.logged = now;
-        texts_of(&self.soon, now)
+        format_warnings(&self.soon, now)
     }
 }
 
@@ -81,7 +81,7 @@ pub fn expiry_warnings(files: &TlsFiles, now: Duration) -> Vec<ExpiryWarning> {
     .collect()
 }
 
-fn texts_of(soon: &BTreeMap<Arc<str>, Expiring>, now: Duration) -> Vec<String> {
+fn format_warnings(soon: &BTreeMap<Arc<str>, Expiring>, now: Duration) -> Vec<String> {
     let mut soon: Vec<_> = soon.iter().map(|(place, it)| (it, place)).collect();
     soon.sort();
     let mut texts: Vec<String> = soon

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use weir_config::{Config, GroupTls};
 
 use super::cache::Paths;
-use super::paths_of;
+use super::pair_paths;
 
 fn tls_of_groups(config: &Config) -> impl Iterator<Item = &GroupTls> {
     let settings = config.groups.iter().flat_map(|group| group.all_tls());
@@ -14,9 +14,9 @@ fn tls_of_groups(config: &Config) -> impl Iterator<Item = &GroupTls> {
 }
 
 /// Returns the certificates that weir presents to backends.
-pub(super) fn identities_of(config: &Config) -> BTreeSet<Paths> {
+pub(super) fn client_identities(config: &Config) -> BTreeSet<Paths> {
     tls_of_groups(config)
-        .filter_map(|tls| Some(paths_of(tls.cert_file.as_ref()?, tls.key_file.as_ref())))
+        .filter_map(|tls| Some(pair_paths(tls.cert_file.as_ref()?, tls.key_file.as_ref())))
         .collect()
 }
 

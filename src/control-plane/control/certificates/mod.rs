@@ -70,10 +70,10 @@ enum CertificatePlace {
 }
 
 impl CertificatePlace {
-    fn of(config: &CertificateConfig) -> CertificatePlace {
-        let place = acme::place_of(config).into();
+    fn from_config(config: &CertificateConfig) -> CertificatePlace {
+        let place = acme::certificate_path(config).into();
         match (&config.cert_file, &config.certificate, &config.private_key) {
-            (Some(file), ..) => CertificatePlace::Files(paths_of(file, config.key_file.as_ref())),
+            (Some(file), ..) => CertificatePlace::Files(pair_paths(file, config.key_file.as_ref())),
             (None, Some(certificate), Some(private_key)) => {
                 CertificatePlace::Stored(StoredCertificate {
                     place,
@@ -109,7 +109,7 @@ pub struct CertificatePlaces {
 
 impl CertificatePlaces {
     #[must_use]
-    pub fn of(config: &Config) -> CertificatePlaces {
+    pub fn from_config(config: &Config) -> CertificatePlaces {
         let orders = config
             .certificates
             .iter()
@@ -124,13 +124,13 @@ impl CertificatePlaces {
             certificates: config
                 .certificates
                 .iter()
-                .map(|certificate| CertificatePlace::of(certificate))
+                .map(|certificate| CertificatePlace::from_config(certificate))
                 .collect(),
             uses: CertificateUse::all(config),
             orders,
-            challenges: acme::challenges_of(config),
+            challenges: acme::pending_challenges(config),
             directory: config.tls.certificate_directory.clone(),
-            identities: groups::identities_of(config),
+            identities: groups::client_identities(config),
             authorities: groups::all_authorities(config, &issuers),
             issuers,
             revocations: config
@@ -141,8 +141,8 @@ impl CertificatePlaces {
     }
 
     /// Returns the places of the certificates in the directory only.
-    fn in_directory_of(config: &Config) -> CertificatePlaces {
-        let inside = CertificatePlaces::of(config).in_directory();
+    fn directory_only(config: &Config) -> CertificatePlaces {
+        let inside = CertificatePlaces::from_config(config).in_directory();
         let certificates = inside.unwrap_or_default().into_iter();
         CertificatePlaces {
             certificates: certificates.map(CertificatePlace::Files).collect(),
@@ -172,7 +172,7 @@ impl CertificatePlaces {
     fn authority_files(&self) -> Vec<(&Option<PathBuf>, Paths)> {
         let files = self.authorities.iter();
         files
-            .map(|file| (file, vec![authorities_of(file)]))
+            .map(|file| (file, vec![ca_file_or_default(file)]))
             .collect()
     }
 
@@ -192,7 +192,7 @@ impl CertificatePlaces {
             names_in(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
         names.sort_unstable();
         let pairs = names.iter().filter_map(|name| {
-            pair_of(directory.join(name), |path| {
+            find_pair(directory.join(name), |path| {
                 let name = path.file_name().unwrap_or_default();
                 let found = names.binary_search_by(|known| known.as_os_str().cmp(name));
                 found.is_ok()
@@ -237,13 +237,13 @@ fn is_named(path: &Path, names: &BTreeSet<OsString>) -> bool {
 
 /// Returns the files of the certificate at `path` in the directory, or `None` if `path` is
 /// something else: a `.crt` file without a key is usually a CA certificate.
-fn pair_of(path: PathBuf, exists: impl Fn(&Path) -> bool) -> Option<Paths> {
+fn find_pair(path: PathBuf, exists: impl Fn(&Path) -> bool) -> Option<Paths> {
     let key = Some(path.with_extension("key")).filter(|key| exists(key));
     let is_certificate = match path.extension()?.to_str()? {
         "crt" => key.is_some(),
         extension => extension == "pem",
     };
-    is_certificate.then(|| paths_of(&path, key.as_ref()))
+    is_certificate.then(|| pair_paths(&path, key.as_ref()))
 }
 
 /// Reports whether a file has a certificate together with its private key.
@@ -254,7 +254,7 @@ fn has_own_key(path: &Path) -> bool {
 
 /// Returns the files of a certificate: the certificate itself, and its key if that has its own
 /// file.
-fn paths_of(certificate: &Path, key: Option<&PathBuf>) -> Paths {
+fn pair_paths(certificate: &Path, key: Option<&PathBuf>) -> Paths {
     let certificate = certificate.to_owned();
     std::iter::once(certificate).chain(key.cloned()).collect()
 }
@@ -283,7 +283,7 @@ struct Memory {
 
 impl CertificateReader {
     /// Returns the files as they were last read, if they were read for these places.
-    pub(super) fn latest_of(&self, places: &Arc<CertificatePlaces>) -> Option<Arc<TlsFiles>> {
+    pub(super) fn latest_files(&self, places: &Arc<CertificatePlaces>) -> Option<Arc<TlsFiles>> {
         let memory = self.memory.try_lock()?;
         let is_same = Arc::ptr_eq(&memory.places, places) || memory.places == *places;
         is_same.then(|| self.latest.load_full())
@@ -293,7 +293,7 @@ impl CertificateReader {
     /// is wrong with them. Blocks until all are read, or the file system stops responding.
     #[must_use]
     pub fn mistakes(&self, config: &Config) -> Vec<String> {
-        let places = CertificatePlaces::of(config);
+        let places = CertificatePlaces::from_config(config);
         self.mistakes_at(places, false)
     }
 
@@ -301,26 +301,26 @@ impl CertificateReader {
     /// errors, but does not take over from another process.
     #[must_use]
     pub fn mistakes_in_directory(&self, config: &Config) -> Vec<String> {
-        self.mistakes_at(CertificatePlaces::in_directory_of(config), false)
+        self.mistakes_at(CertificatePlaces::directory_only(config), false)
     }
 
     /// Same as [`CertificateReader::mistakes_in_directory`], but for all certificates there,
     /// including those in use.
     pub fn present_mistakes_in_directory(&self, config: &Config) -> Vec<String> {
-        self.mistakes_at(CertificatePlaces::in_directory_of(config), true)
+        self.mistakes_at(CertificatePlaces::directory_only(config), true)
     }
 
     /// Same as [`CertificateReader::mistakes`], but for all TLS files, including those in use.
     /// Parses only files that have changed.
     pub fn present_mistakes(&self, config: &Config) -> Vec<String> {
-        self.mistakes_at(CertificatePlaces::of(config), true)
+        self.mistakes_at(CertificatePlaces::from_config(config), true)
     }
 
     /// Reads the TLS files of a configuration. Blocks until all are read, or the file system stops
     /// responding.
     #[must_use]
     pub fn read_now(&self, config: &Config) -> TlsFiles {
-        let places = Arc::new(CertificatePlaces::of(config));
+        let places = Arc::new(CertificatePlaces::from_config(config));
         let read = self.use_memory(move |memory, progress| {
             memory.read(places, &None, &TlsFiles::default(), progress)
         });
@@ -516,7 +516,9 @@ impl Memory {
                     self.keep_pairs(&mut inside);
                 }
                 let is_new = *self.places != *places || !self.inside.is_empty();
-                if let Some(lack) = places.lack(&inside).filter(|_| is_new) {
+                if let Some(lack) = places.lack(&inside)
+                    && is_new
+                {
                     tracing::warn!("{lack}");
                 }
                 self.inside = inside;
@@ -529,7 +531,9 @@ impl Memory {
                 Some(error)
             }
         };
-        if let Some(error) = error.as_ref().filter(|_| error != self.directory_error) {
+        if error != self.directory_error
+            && let Some(error) = &error
+        {
             tracing::error!("certificate_directory: {error}; what was read before stays in use");
         }
         self.directory_error = error;
@@ -587,7 +591,7 @@ impl Memory {
                     .binary_search_by(|files| files[0].cmp(&certificate));
                 let found = Some(certificate)
                     .filter(|path| exists(path))
-                    .and_then(|path| pair_of(path, exists));
+                    .and_then(|path| find_pair(path, exists));
                 if at.ok().map(|at| &self.inside[at]) != found.as_ref() {
                     return None;
                 }
@@ -627,7 +631,7 @@ impl Memory {
                     name: source.name.take(),
                     origin,
                     hosts,
-                    ..source_of(file)
+                    ..certificate_source(file)
                 };
             });
         }
@@ -655,7 +659,7 @@ impl Memory {
             CertificatePlace::Ordered(place, why) => {
                 CertificateSource::missing(Arc::clone(place), why)
             }
-            CertificatePlace::Stored(stored) => self.stored.source_of(stored),
+            CertificatePlace::Stored(stored) => self.stored.certificate_source(stored),
         });
         let mut uses = places.uses.iter().cloned();
         let configured = configured.map(|source| uses.next().unwrap_or_default().apply(source));
@@ -668,7 +672,7 @@ impl Memory {
 
     fn source_at(&self, paths: &Paths) -> CertificateSource {
         match self.certificates.get(paths) {
-            Some(file) => source_of(file),
+            Some(file) => certificate_source(file),
             None => CertificateSource::missing(paths[0].display().to_string().into(), "not read"),
         }
     }
@@ -678,7 +682,7 @@ impl Memory {
 /// are ignored although they have a certificate and its key.
 #[must_use]
 pub fn directory_warnings(config: &Config) -> Vec<String> {
-    let places = CertificatePlaces::of(config);
+    let places = CertificatePlaces::from_config(config);
     let inside = places.in_directory();
     let lack = inside.ok().and_then(|inside| places.lack(&inside));
     let files = places
@@ -703,7 +707,7 @@ pub fn directory_warnings(config: &Config) -> Vec<String> {
 }
 
 /// Returns the given CA file, or the system's CA bundle if none is given.
-fn authorities_of(file: &Option<PathBuf>) -> PathBuf {
+fn ca_file_or_default(file: &Option<PathBuf>) -> PathBuf {
     file.clone().unwrap_or_else(|| {
         let mut known = SYSTEM_AUTHORITIES.iter().map(PathBuf::from);
         let first = PathBuf::from(SYSTEM_AUTHORITIES[0]);
@@ -711,7 +715,7 @@ fn authorities_of(file: &Option<PathBuf>) -> PathBuf {
     })
 }
 
-fn source_of(file: &KnownFile<Arc<Certificate>>) -> CertificateSource {
+fn certificate_source(file: &KnownFile<Arc<Certificate>>) -> CertificateSource {
     CertificateSource {
         place: Arc::clone(&file.place),
         name: None,
@@ -802,7 +806,7 @@ mod tests {
              certificate = {certificate:?}\nprivate_key = {key:?}\n"
         );
         let config = weir_config::load(&text, "weir.toml").unwrap();
-        let places = Arc::new(CertificatePlaces::of(&config));
+        let places = Arc::new(CertificatePlaces::from_config(&config));
         let read = CertificateReader::default().read(places).await;
         let covered = ["www.test", "bank.test"].map(|name| read.certificates.covers(name));
         assert_eq!(covered, [true, false]);

@@ -52,19 +52,19 @@ impl CertificateBatch<'_> {
     }
 
     fn parse(&self, paths: &Paths) -> Result<Certificate, String> {
-        let chain = self.text_of(&paths[0])?;
+        let chain = self.read_text(&paths[0])?;
         match paths.get(1) {
             None => Certificate::from_pem(&chain, &chain),
             Some(key) => {
                 let text = self
-                    .text_of(key)
+                    .read_text(key)
                     .map_err(|error| format!("{}: {error}", key.display()))?;
                 Certificate::from_pem(&chain, &text)
             }
         }
     }
 
-    fn text_of(&self, path: &Path) -> Result<Vec<u8>, String> {
+    fn read_text(&self, path: &Path) -> Result<Vec<u8>, String> {
         let text = read(path)?;
         self.bytes.fetch_add(text.len(), Ordering::Relaxed);
         Ok(text)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use weir_config::{ClientAuth, Config, GroupTls, SiteCertificate, SiteConfig};
 
 use super::CertificatePlaces;
-use super::groups::{all_authorities, identities_of};
+use super::groups::{all_authorities, client_identities};
 
 impl CertificatePlaces {
     /// Returns the places for a configuration that follows `before`, whose places are `known`.
@@ -21,30 +21,33 @@ impl CertificatePlaces {
             == (&config.listeners, &config.certificates)
             && (&before.acme, &before.tls) == (&config.acme, &config.tls)
             && (&before.store, &before.cluster) == (&config.store, &config.cluster)
-            && (has_same_groups(before, config) || known.have_groups_of(config))
+            && (has_same_groups(before, config) || known.cover_groups(config))
             && has_same_sites(before, config)
-            && known.have_client_files_of(before, config)
+            && known.cover_client_files(before, config)
             && (known.orders || !may_need_orders(before, config));
         if is_same {
             known
         } else {
-            Arc::new(CertificatePlaces::of(config))
+            Arc::new(CertificatePlaces::from_config(config))
         }
     }
 
-    fn have_groups_of(&self, config: &Config) -> bool {
-        self.identities == identities_of(config)
+    fn cover_groups(&self, config: &Config) -> bool {
+        self.identities == client_identities(config)
             && self.authorities == all_authorities(config, &self.issuers)
     }
 
     /// Reports whether the sites that differ name no new file for the certificates of clients, and
     /// give up none that nothing else names.
-    fn have_client_files_of(&self, before: &Config, config: &Config) -> bool {
-        let [added, removed] = [(config, before), (before, config)].map(|(one, other)| {
-            one.sites_not_in(other)
-                .filter_map(|site| client_files(site.client_auth()?))
-                .collect::<BTreeSet<_>>()
-        });
+    fn cover_client_files(&self, before: &Config, config: &Config) -> bool {
+        let added: BTreeSet<_> = config
+            .sites_not_in(before)
+            .filter_map(|site| client_files(site.client_auth()?))
+            .collect();
+        let removed: BTreeSet<_> = before
+            .sites_not_in(config)
+            .filter_map(|site| client_files(site.client_auth()?))
+            .collect();
         let are_known = added.iter().all(|[ca_file, crl_file]| {
             (ca_file.is_none() || self.issuers.contains(*ca_file))
                 && crl_file.iter().all(|file| self.revocations.contains(file))
@@ -69,11 +72,11 @@ fn client_files(auth: &ClientAuth) -> Option<[&Option<PathBuf>; 2]> {
 
 /// Reports whether the groups that differ have the same TLS settings.
 fn has_same_groups(before: &Config, after: &Config) -> bool {
-    tls_of(before, after) == tls_of(after, before)
+    added_group_tls(before, after) == added_group_tls(after, before)
 }
 
 /// Returns the TLS settings of the groups that `other` lacks.
-fn tls_of<'c>(config: &'c Config, other: &'c Config) -> Vec<&'c GroupTls> {
+fn added_group_tls<'c>(config: &'c Config, other: &'c Config) -> Vec<&'c GroupTls> {
     let groups = config.groups.objects_not_in(&other.groups);
     let settings = groups.flat_map(|group| group.all_tls());
     settings.map(|(_, tls)| tls).collect()
@@ -101,7 +104,7 @@ fn with_places<'c>(config: &'c Config, other: &'c Config) -> Vec<&'c SiteConfig>
 fn may_need_orders(before: &Config, after: &Config) -> bool {
     let sites = after.sites_not_in(before);
     let hosts = sites
-        .flat_map(|site| after.orderable_hosts_of(site))
+        .flat_map(|site| after.orderable_site_hosts(site))
         .collect();
     !after.automatic_among(&hosts).is_empty()
 }
@@ -164,9 +167,9 @@ mod tests {
             let one = with_sites(&[first]);
             let two = with_sites(&[first, second]).sharing(&one);
             for (before, after) in [(&one, &two), (&two, &one)] {
-                let known = Arc::new(CertificatePlaces::of(before));
+                let known = Arc::new(CertificatePlaces::from_config(before));
                 let places = CertificatePlaces::after(before, Arc::clone(&known), after);
-                assert_eq!(*places, CertificatePlaces::of(after));
+                assert_eq!(*places, CertificatePlaces::from_config(after));
                 assert_eq!(Arc::ptr_eq(&places, &known), is_kept, "{second}");
             }
         }
@@ -178,7 +181,7 @@ mod tests {
             let mut rng = SeededRng::new(seed);
             let (mut sites, mut groups) = (vec![[0; 4]; 4], [0; 2]);
             let mut before = config(&sites, &groups);
-            let mut places = Arc::new(CertificatePlaces::of(&before));
+            let mut places = Arc::new(CertificatePlaces::from_config(&before));
             let mut kept = 0;
             for _ in 0..40 {
                 let at = rng.below(sites.len() as u64) as usize;
@@ -200,7 +203,7 @@ mod tests {
                 let former = Arc::clone(&places);
                 places = CertificatePlaces::after(&before, Arc::clone(&former), &next);
                 kept += usize::from(Arc::ptr_eq(&former, &places));
-                let mut expected = CertificatePlaces::of(&next);
+                let mut expected = CertificatePlaces::from_config(&next);
                 if places.orders && Arc::ptr_eq(&former, &places) {
                     expected.orders = true;
                     expected.issuers.insert(None);

@@ -62,7 +62,7 @@ impl StoredCache {
         self.0.extend(parsed);
     }
 
-    pub(super) fn source_of(&self, stored: &StoredCertificate) -> CertificateSource {
+    pub(super) fn certificate_source(&self, stored: &StoredCertificate) -> CertificateSource {
         let place = Arc::clone(&stored.place);
         match self.0.get(&stored.place) {
             Some((_, Ok(certificate))) => CertificateSource {

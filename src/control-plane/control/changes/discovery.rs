@@ -16,7 +16,7 @@ use weir_telemetry::stats::ControlStats;
 use weir_tls::{SelfSigned, TlsFiles};
 
 use crate::certificates::{CertificatePlaces, CertificateWatch};
-use crate::discovery::files::{BackendsFile, FileVersion, WatchedFiles, first_of};
+use crate::discovery::files::{BackendsFile, FileVersion, WatchedFiles, summarize_mistakes};
 use crate::discovery::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
 use crate::discovery::resolver::{self, Asker, Follower, ROUND_TIMEOUT, Resolutions};
 use crate::health::HealthHandle;
@@ -105,10 +105,10 @@ impl Discovery {
     pub(super) async fn start(&mut self, config: &Config, is_takeover: bool) {
         let mut nothing = Resolved::default();
         nothing.tls.tickets = self.resolved.tls.tickets.clone();
-        nothing.tls.self_signed = Arc::new(SelfSigned::of(config));
+        nothing.tls.self_signed = Arc::new(SelfSigned::from_config(config));
         let lookup = ConfigLookup {
             config: config.clone(),
-            places: Arc::new(CertificatePlaces::of(config)),
+            places: Arc::new(CertificatePlaces::from_config(config)),
             members: Members::default(),
             resolved: nothing.clone(),
             certificates: self.certificates.reader(),
@@ -184,7 +184,7 @@ impl Discovery {
             let before: HashSet<Clash> = present.clashes(path, members).into_iter().collect();
             let mut clashes = next.clashes(path, members);
             clashes.retain(|clash| !before.contains(clash));
-            self.log_mistakes(&first_of(&clashes, 0));
+            self.log_mistakes(&summarize_mistakes(&clashes, 0));
         }
     }
 
@@ -192,7 +192,7 @@ impl Discovery {
     pub(super) fn resolved_after(&self, found: &ResolvedConfig) -> Resolved {
         let config = &found.merged;
         let mut resolved = found.resolved(&self.resolved);
-        if !found.round.is_empty() || !config.has_backend_names_of(&self.merged) {
+        if !found.round.is_empty() || !config.has_same_backend_names(&self.merged) {
             resolved = resolver::retained(config, &resolved);
         }
         let self_signed = resolved.tls.self_signed.after(&self.merged, config);
@@ -205,7 +205,7 @@ impl Discovery {
     /// Makes the configuration of a lookup the present one.
     pub(super) fn adopt(&mut self, found: ResolvedConfig, resolved: Resolved) {
         let config = &found.merged;
-        if config.dns != self.merged.dns || !config.has_backend_names_of(&self.merged) {
+        if config.dns != self.merged.dns || !config.has_same_backend_names(&self.merged) {
             self.follower.follow(config);
         }
         (self.members, self.merged, self.resolved) = (found.members, found.merged, resolved);
@@ -386,7 +386,10 @@ impl Discovery {
         self.stamps.insert(reading.path.clone(), reading.stamp);
         match &reading.result {
             Ok(found) => {
-                self.log_mistakes(&first_of(&config.clashes(&reading.path, found), 0));
+                self.log_mistakes(&summarize_mistakes(
+                    &config.clashes(&reading.path, found),
+                    0,
+                ));
             }
             Err(mistakes) => self.log_mistakes(mistakes),
         }
@@ -416,9 +419,15 @@ impl Discovery {
 
 /// Reports whether both have the same usable certificates and CAs.
 fn has_same_in_use(one: &TlsFiles, other: &TlsFiles) -> bool {
-    let [ones, others] = [one, other].map(|files| {
-        let sources = files.certificates.sources().iter();
-        sources.map(|source| &source.certificate)
-    });
+    let ones = one
+        .certificates
+        .sources()
+        .iter()
+        .map(|source| &source.certificate);
+    let others = other
+        .certificates
+        .sources()
+        .iter()
+        .map(|source| &source.certificate);
     ones.eq(others) && one.with_sources(Vec::new()) == other.with_sources(Vec::new())
 }

@@ -134,7 +134,7 @@ impl Changes {
         gossip: Option<&ClusterSocket>,
     ) -> io::Result<()> {
         let is_takeover = self.supervisor.mode() == ChangeMode::TakingOver;
-        if let Some(gossip) = gossip.filter(|_| !is_takeover)
+        if let Some(gossip) = gossip && !is_takeover
             && let Some(newer) = self.store.catch_up(gossip, &self.present.config).await
             // If this node cannot serve the state, that is reported once it runs.
             && let Some((document, config)) = self.store.read("etcd", &self.present, &newer)

@@ -170,7 +170,7 @@ impl Changes {
             }
             ChangeOrigin::Reload(split) => {
                 let document = self.present.document.reloaded(self.file.document(), split);
-                let document = document.beside_trial_of(&self.present.document)?;
+                let document = document.preserve_trial(&self.present.document)?;
                 let next = self.present.followed_by(split.process.clone(), document);
                 next.map(Some).map_err(ChangeError::Invalid)
             }

@@ -410,7 +410,7 @@ mod tests {
     #[test]
     fn epoch_condition_ignores_discovery_updates_but_not_changes() {
         let before = Snapshot {
-            epoch: Epoch::of(4),
+            epoch: Epoch::from_revision(4),
             revision: Revision(4),
             ..Snapshot::default()
         };
@@ -423,12 +423,12 @@ mod tests {
             epochs: Some(vec![epoch]),
             ..ChangeConditions::default()
         };
-        for epoch in [Epoch::of(4), found] {
+        for epoch in [Epoch::from_revision(4), found] {
             assert_eq!(at(epoch).check(&now, &now.document), Ok(()));
         }
         for epoch in [3, 5] {
             assert_eq!(
-                at(Epoch::of(epoch)).check(&now, &now.document),
+                at(Epoch::from_revision(epoch)).check(&now, &now.document),
                 Err(ChangeError::NotAt(found))
             );
         }

@@ -87,7 +87,7 @@ impl Handle {
         let state = picks
             .entry(group.slot)
             .or_insert_with(|| PickState::new(0, WorkerId(0), group.slot));
-        let Some(index) = next_of(group, state, key) else {
+        let Some(index) = pick_backend(group, state, key) else {
             return Err(NoServer::Nobody(name));
         };
         let backend = &group.backends[index.index()];
@@ -281,13 +281,13 @@ fn group_name(snapshot: &Snapshot, group: Option<&str>) -> Result<Arc<str>, Chan
 }
 
 /// Chooses a backend by the group's policy.
-fn next_of(group: &Group, state: &mut PickState, key: Option<&[u8]>) -> Option<BackendIndex> {
+fn pick_backend(group: &Group, state: &mut PickState, key: Option<&[u8]>) -> Option<BackendIndex> {
     let unix = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
     let now_micros = u64::try_from(unix.as_micros()).unwrap_or(0);
     let ask = PickRequest {
-        key: key.map(|key| group.place_of(key)),
+        key: key.map(|key| group.find_backend(key)),
         ..PickRequest::new(&AttemptedBackends::NONE, now_micros)
     };
     pick(group, state, &ask).ok()

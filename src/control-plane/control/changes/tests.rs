@@ -190,14 +190,14 @@ async fn change_that_cannot_be_stored_is_not_published() {
     assert_eq!(refused, ChangeError::Store("no space left".into()));
     assert_eq!(
         (published(control), control.config().groups[0].retries),
-        (Epoch::of(1), 2)
+        (Epoch::from_revision(1), 2)
     );
     *store.fails.lock().unwrap() = false;
     let done = retries(control, 7).await.unwrap();
-    assert_eq!(done.after.epoch, Epoch::of(2));
+    assert_eq!(done.after.epoch, Epoch::from_revision(2));
     assert_eq!(
         (published(control), control.config().groups[0].retries),
-        (Epoch::of(2), 7)
+        (Epoch::from_revision(2), 7)
     );
 }
 
@@ -209,7 +209,7 @@ async fn change_to_a_store_that_has_changed_meanwhile_is_a_conflict() {
     store.inner.commit(Revision(1), Vec::new()).await.unwrap();
     let refused = retries(&mut node.control, 7).await.unwrap_err();
     assert!(matches!(refused, ChangeError::Conflict(_)), "{refused:?}");
-    assert_eq!(published(&node.control), Epoch::of(1));
+    assert_eq!(published(&node.control), Epoch::from_revision(1));
 }
 
 fn more_retries() -> Operation {
@@ -251,9 +251,9 @@ async fn reload_during_a_change_runs_after_it() {
     })
     .await;
     drop(disk);
-    run_until(control, |it| published(it) == Epoch::of(3)).await;
+    run_until(control, |it| published(it) == Epoch::from_revision(3)).await;
     let done = waiting.await.unwrap().unwrap();
-    assert_eq!(done.after.epoch, Epoch::of(2));
+    assert_eq!(done.after.epoch, Epoch::from_revision(2));
     assert_eq!(
         control.config().groups[0].retries,
         2,
@@ -287,7 +287,7 @@ async fn signal_to_drain_does_not_wait_for_the_store() {
     let refused = beside(control, waiting).await.unwrap().unwrap_err();
     assert_eq!(
         (refused, published(control)),
-        (ChangeError::Ending, Epoch::of(1))
+        (ChangeError::Ending, Epoch::from_revision(1))
     );
 }
 
@@ -308,7 +308,7 @@ async fn new_dns_addresses_make_an_epoch_and_failed_lookups_do_not() {
                 (Err("no answer".to_owned()), "1.1"),
             ] {
                 let localhost = resolver::Question::Host("localhost".into(), 9);
-                let round = resolver::Resolutions::of(vec![(localhost, answer)]);
+                let round = resolver::Resolutions::from_answers(vec![(localhost, answer)]);
                 changes.found(DiscoveryEvent::Names(round));
                 assert_eq!(
                     changes.handle.progress.borrow().published.to_string(),
@@ -324,7 +324,7 @@ async fn new_dns_addresses_make_an_epoch_and_failed_lookups_do_not() {
     assert_eq!(addresses, ["127.0.0.1:9".parse().unwrap(), moved]);
     assert_eq!(control.stats.resolve_failures.read(), 2);
     let snapshot = control.handle.snapshot();
-    assert_eq!(snapshot.epoch, Epoch::of(1).next_found());
+    assert_eq!(snapshot.epoch, Epoch::from_revision(1).next_found());
     let stored = control.store.load().await.unwrap().revision;
     assert_eq!((stored, snapshot.revision), (Revision(1), Revision(1)));
 }
@@ -356,7 +356,7 @@ async fn library_can_make_all_five_server_calls() {
         next.epoch
     };
     let epoch = beside(&mut node.control, calls).await;
-    assert_eq!(epoch, Epoch::of(6));
+    assert_eq!(epoch, Epoch::from_revision(6));
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ use weir_cluster::{Membership, Moment, NodeIdentity, NodePhase};
 use weir_health::tracker::shared_checks::CheckExchange;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::name_of;
+use super::local_node_name;
 
 /// The state of the shared checks; clones share it.
 #[derive(Clone)]
@@ -37,8 +37,11 @@ struct Shared {
 
 impl CheckSharing {
     /// Creates the state for a node with these settings.
-    pub(crate) fn of(settings: &weir_config::Cluster) -> CheckSharing {
-        CheckSharing::new(&name_of(Some(settings)), settings.checking_nodes as usize)
+    pub(crate) fn from_settings(settings: &weir_config::Cluster) -> CheckSharing {
+        CheckSharing::new(
+            &local_node_name(Some(settings)),
+            settings.checking_nodes as usize,
+        )
     }
 
     /// Creates the state for the node of this name, where `observers` nodes check each backend.

@@ -178,8 +178,8 @@ impl LimitSharing {
             shared.table.replace(Arc::clone(table))
         };
         let changes = table.changed_groups(before.as_deref());
-        let former = limits_of(changes.clone().filter_map(|change| change.before));
-        let new = limits_of(changes.filter_map(|change| change.after));
+        let former = node_limits(changes.clone().filter_map(|change| change.before));
+        let new = node_limits(changes.filter_map(|change| change.after));
         self.lock().adopt(&former, new, before.is_none());
     }
 
@@ -316,8 +316,10 @@ impl Shared {
     /// Calls `does` with the quotas of this node, and with what all of its processes use. Does
     /// nothing once another process has taken over.
     fn with_quotas(&mut self, does: impl FnOnce(&mut Quotas, &mut dyn LimitedSlots)) {
-        let is_replaced = self.is_replaced();
-        let Some(quotas) = self.quotas.as_mut().filter(|_| !is_replaced) else {
+        if self.is_replaced() {
+            return;
+        }
+        let Some(quotas) = self.quotas.as_mut() else {
             return;
         };
         match &mut self.processes {
@@ -351,7 +353,7 @@ impl Shared {
     }
 }
 
-fn limits_of<'t>(groups: impl Iterator<Item = &'t Arc<Group>>) -> BTreeMap<u64, NodeLimit> {
+fn node_limits<'t>(groups: impl Iterator<Item = &'t Arc<Group>>) -> BTreeMap<u64, NodeLimit> {
     let mut limits = BTreeMap::new();
     for group in groups {
         limits.extend(limits_of_group(group));
@@ -387,7 +389,7 @@ fn limits_of_group(group: &Group) -> impl Iterator<Item = (u64, NodeLimit)> {
             waits: what == Limited::Connections,
             shortage: None,
         };
-        (weir_cluster::key_of(&[kind, &group.name]), limit)
+        (weir_cluster::hash_texts(&[kind, &group.name]), limit)
     })
 }
 
@@ -408,7 +410,7 @@ fn limits_of_backend(group: &Group, backend: &Backend) -> [(u64, NodeLimit); 2] 
             shortage: None,
         };
         (
-            weir_cluster::key_of(&[kind, &group.name, &backend.id, &address]),
+            weir_cluster::hash_texts(&[kind, &group.name, &backend.id, &address]),
             limit,
         )
     })
@@ -416,5 +418,5 @@ fn limits_of_backend(group: &Group, backend: &Backend) -> [(u64, NodeLimit); 2] 
 
 /// Returns the key that identifies a backend on every node.
 pub(crate) fn backend_key(group: &Group, backend: &Backend) -> u64 {
-    weir_cluster::key_of(&[&group.name, &backend.id, &backend.address.to_string()])
+    weir_cluster::hash_texts(&[&group.name, &backend.id, &backend.address.to_string()])
 }

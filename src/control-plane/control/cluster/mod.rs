@@ -26,7 +26,8 @@ pub use own_state::OwnState;
 pub(crate) use result_sharing::ResultSharing;
 pub(crate) use seeds::follow as follow_addresses;
 pub use socket::{
-    ClusterSocket, client_seed_of, name_of, random_bytes, signing_keys_of, ticket_keys_of, vault_of,
+    ClusterSocket, load_client_seed, load_signing_keys, load_ticket_keys, load_vault,
+    local_node_name, random_bytes,
 };
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;

@@ -79,18 +79,18 @@ impl ResultSharing {
 
 /// Returns whether a backend is marked as failed on this node; `None` if there is no such backend.
 fn has_failed(snapshot: &Snapshot, backend: &GroupAndBackend) -> Option<bool> {
-    let value = snapshot.document.value(&path_of(backend))?;
+    let value = snapshot.document.value(&backend_path(backend))?;
     Some(value.contains_key(HEALTH_KEY))
 }
 
 fn apply(handle: &Handle, results: Vec<ExternalResult>) {
     for result in results {
-        let patch = health_patch(&path_of(&result.backend), !result.has_failed);
+        let patch = health_patch(&backend_path(&result.backend), !result.has_failed);
         drop(handle.verdicts.queue_up(patch));
     }
 }
 
-fn path_of(backend: &GroupAndBackend) -> ObjectPath {
+fn backend_path(backend: &GroupAndBackend) -> ObjectPath {
     let (group, id) = backend.clone();
     ObjectPath::Backend { group, id }
 }

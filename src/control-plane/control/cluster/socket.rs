@@ -67,7 +67,7 @@ impl ClusterSocket {
         let duplicate = socket.as_fd().try_clone_to_owned()?;
         let origin = observing.origin();
         let me = NodeIdentity {
-            name: name_of(Some(settings)),
+            name: local_node_name(Some(settings)),
             generation: now_micros(),
             address: settings.advertise,
         };
@@ -96,7 +96,7 @@ impl ClusterSocket {
             own.handle.shared_results.start();
         }
         let life = ClusterTask {
-            circle: membership_of(me, keys),
+            circle: new_membership(me, keys),
             rates: RateSharing::default(),
             socket,
             origin,
@@ -210,7 +210,7 @@ async fn bind(at: SocketAddr, handed: Option<(SocketAddr, OwnedFd)>) -> io::Resu
     .map_err(|error| io::Error::new(error.kind(), format!("cluster.bind {at}: {error}")))
 }
 
-fn membership_of(me: NodeIdentity, keys: ClusterKeys) -> Membership {
+fn new_membership(me: NodeIdentity, keys: ClusterKeys) -> Membership {
     let setting = NodeSettings {
         me,
         keys,
@@ -225,7 +225,7 @@ fn membership_of(me: NodeIdentity, keys: ClusterKeys) -> Membership {
 ///
 /// # Errors
 /// If the key file cannot be used.
-pub fn client_seed_of(settings: Option<&weir_config::Cluster>) -> io::Result<u64> {
+pub fn load_client_seed(settings: Option<&weir_config::Cluster>) -> io::Result<u64> {
     let keys = keys_for(settings, "weir hashes of clients")?;
     let seed = keys.first().and_then(|key| key.first_chunk().copied());
     Ok(u64::from_be_bytes(seed.unwrap_or_else(random_bytes)))
@@ -235,7 +235,7 @@ pub fn client_seed_of(settings: Option<&weir_config::Cluster>) -> io::Result<u64
 ///
 /// # Errors
 /// If the key file cannot be used.
-pub fn vault_of(settings: Option<&weir_config::Cluster>) -> io::Result<Vault> {
+pub fn load_vault(settings: Option<&weir_config::Cluster>) -> io::Result<Vault> {
     keys_for(settings, "weir secrets in a store").map(|keys| Vault::new(&keys))
 }
 
@@ -243,7 +243,7 @@ pub fn vault_of(settings: Option<&weir_config::Cluster>) -> io::Result<Vault> {
 ///
 /// # Errors
 /// If the key file cannot be used.
-pub fn signing_keys_of(settings: Option<&weir_config::Cluster>) -> io::Result<SigningKeys> {
+pub fn load_signing_keys(settings: Option<&weir_config::Cluster>) -> io::Result<SigningKeys> {
     keys_for(settings, "weir heads of a store").map(|keys| SigningKeys::new(&keys))
 }
 
@@ -258,7 +258,7 @@ fn keys_for(settings: Option<&weir_config::Cluster>, purpose: &str) -> io::Resul
 ///
 /// # Errors
 /// If the key file cannot be used.
-pub fn ticket_keys_of(settings: Option<&weir_config::Cluster>) -> io::Result<TicketKeys> {
+pub fn load_ticket_keys(settings: Option<&weir_config::Cluster>) -> io::Result<TicketKeys> {
     let Some(settings) = settings else {
         return Ok(TicketKeys::default());
     };
@@ -282,7 +282,7 @@ fn read_key_file<T>(
 }
 
 /// Returns the name of the node: the configured one, or the name of the machine.
-pub fn name_of(settings: Option<&weir_config::Cluster>) -> Arc<str> {
+pub fn local_node_name(settings: Option<&weir_config::Cluster>) -> Arc<str> {
     let named = settings.and_then(|settings| settings.node.clone());
     named.unwrap_or_else(machine_name)
 }

@@ -35,7 +35,7 @@ impl ClusterView {
     /// newer one.
     pub(crate) fn missing(&self, revision: u64, hash: u64) -> Vec<LaggingNode> {
         let wanted = NodeState {
-            epoch: Epoch::of(revision),
+            epoch: Epoch::from_revision(revision),
             hash,
             store: self.state.store,
             ..NodeState::default()
@@ -48,7 +48,11 @@ impl ClusterView {
             differs: false,
         });
         let missing = self.waited_for().filter_map(|peer| {
-            let state = peer.state.as_ref().filter(|_| !self.is_new_run(peer));
+            let state = if self.is_new_run(peer) {
+                None
+            } else {
+                peer.state.as_ref()
+            };
             let is_behind = state.is_none_or(|state| state.adopted().revision() < revision);
             let differs = state.is_some_and(|state| {
                 // A node that does not follow the store cannot have a newer revision of it.
@@ -90,18 +94,18 @@ impl ClusterView {
         let is_dead = peer.standing == PeerStatus::Dead;
         peer.standing.is_there()
             || self.is_new_run(peer)
-            || is_dead && self.registration_of(peer).is_some()
+            || is_dead && self.find_registration(peer).is_some()
     }
 
     /// Whether a node is gone, and a new run of it is registered that was not heard from yet.
     fn is_new_run(&self, peer: &Peer) -> bool {
-        let registration = self.registration_of(peer);
+        let registration = self.find_registration(peer);
         let is_new = registration
             .is_some_and(|registration| registration.generation != peer.member.generation);
         is_new && !peer.standing.is_there()
     }
 
-    fn registration_of(&self, peer: &Peer) -> Option<&Registered> {
+    fn find_registration(&self, peer: &Peer) -> Option<&Registered> {
         let mut registered = self.registered().iter();
         registered.find(|other| other.node == peer.member.name)
     }
@@ -195,9 +199,9 @@ mod tests {
     fn node_that_is_behind_or_differs_is_missing_until_it_leaves() {
         let mut pair = pair();
         let state = |revision, worker, hash| NodeState {
-            epoch: Epoch::of(revision),
+            epoch: Epoch::from_revision(revision),
             hash,
-            workers: vec![Epoch::of(revision), Epoch::of(worker)],
+            workers: vec![Epoch::from_revision(revision), Epoch::from_revision(worker)],
             ..NodeState::default()
         };
         let mut now = Duration::from_millis(10);
@@ -213,7 +217,7 @@ mod tests {
             (&*missing[0].node, &missing[0].workers[..]),
             ("b", &[1][..])
         );
-        assert_eq!(missing[0].epoch, Some(Epoch::of(6)));
+        assert_eq!(missing[0].epoch, Some(Epoch::from_revision(6)));
         say(&mut pair, state(6, 6, 9));
         assert_eq!(roll(&pair[0]).missing(6, 9), []);
         assert!(roll(&pair[0]).missing(6, 8)[0].differs);
@@ -270,8 +274,8 @@ mod tests {
     fn node_with_a_newer_revision_of_another_store_is_missing() {
         let mut pair = pair();
         let state = |store| NodeState {
-            epoch: Epoch::of(556),
-            workers: vec![Epoch::of(556)],
+            epoch: Epoch::from_revision(556),
+            workers: vec![Epoch::from_revision(556)],
             store,
             ..NodeState::default()
         };

@@ -76,16 +76,16 @@ impl ConfigLookup {
             }
             self.resolved = found.round.added_to(&self.resolved);
             self.names = LookedUpNames::Unknown;
-            certificates = Some(found.certificates).filter(|_| found.places == places);
+            certificates = (found.places == places).then_some(found.certificates);
             (readings, round) = (found.readings, found.round);
         }
         if self.names == LookedUpNames::All || !self.unread().is_empty() {
             return None;
         }
-        let certificates = certificates.or_else(|| self.certificates.latest_of(&places))?;
+        let certificates = certificates.or_else(|| self.certificates.latest_files(&places))?;
         self.forget();
         let merged = self.config.with_members(&self.members);
-        let complete = merged.has_backend_names_of(present)
+        let complete = merged.has_same_backend_names(present)
             || resolver::unknown(&merged, &self.resolved).is_empty();
         complete.then(|| ResolvedConfig {
             places,

@@ -47,7 +47,11 @@ pub(super) struct HealthCheck {
 impl HealthCheck {
     pub(super) fn new(group: &Group) -> HealthCheck {
         let check = &group.config.check;
-        let version = group.config.proxy_protocol.filter(|_| check.port.is_none());
+        let version = if check.port.is_none() {
+            group.config.proxy_protocol
+        } else {
+            None
+        };
         let proxy_header = version.map(|version| match version {
             ProxyProtocol::V1 => write_proxy_header(ProxyVersion::V1, None),
             ProxyProtocol::V2 => write_proxy_header(ProxyVersion::V2, None),
@@ -86,7 +90,11 @@ impl HealthCheck {
         let began = Instant::now();
         // As in HAProxy, checks on a port of their own do not use TLS.
         let uses_tls = self.uses_tls.unwrap_or(backend == address);
-        let tls = self.tls.get(backend).filter(|_| uses_tls);
+        let tls = if uses_tls {
+            self.tls.get(backend)
+        } else {
+            None
+        };
         let protocol = if self.check.kind == CheckKind::Grpc {
             GroupProtocol::Http2
         } else if backend == address {

@@ -58,7 +58,7 @@ pub(super) async fn get(
 }
 
 /// Reads the whole body as text.
-pub(super) async fn body_of(body: Incoming, bytes_max: usize) -> Result<String, FetchError> {
+pub(super) async fn read_body_text(body: Incoming, bytes_max: usize) -> Result<String, FetchError> {
     let bytes = read_body(body, bytes_max).await.map_err(|_| FetchError)?;
     String::from_utf8(bytes).map_err(|_| FetchError)
 }
@@ -78,7 +78,7 @@ pub(crate) async fn fetch(
         ];
         let response = get(&mut connection, address, path, &fields).await?;
         match response.status() {
-            StatusCode::OK => body_of(response.into_body(), bytes_max).await,
+            StatusCode::OK => read_body_text(response.into_body(), bytes_max).await,
             _ => Err(FetchError),
         }
     };

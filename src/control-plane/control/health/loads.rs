@@ -27,7 +27,7 @@ use weir_health::orca::{REPORT_BYTES_MAX, parse};
 use weir_host::http_client::HttpConnection;
 use weir_telemetry::stats::ControlStats;
 
-use super::fetch::{FetchError, body_of, connect, get};
+use super::fetch::{FetchError, connect, get, read_body_text};
 
 /// Interval at which due probes are sent, if a group has any.
 const TURN: Duration = Duration::from_millis(10);
@@ -273,6 +273,6 @@ async fn converse(due: &mut Due) -> Result<String, FetchError> {
     let header = response.headers().get(REPORT);
     let report = header.and_then(|header| Some(header.to_str().ok()?.to_owned()));
     // The body is always read to its end, or the connection could not be reused.
-    let body = body_of(response.into_body(), REPORT_BYTES_MAX).await?;
+    let body = read_body_text(response.into_body(), REPORT_BYTES_MAX).await?;
     Ok(report.unwrap_or(body))
 }

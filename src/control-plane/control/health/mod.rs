@@ -48,7 +48,7 @@ use weir_health::tracker::shared_checks::CheckExchange;
 use weir_health::tracker::{HealthTracker, TICK};
 use weir_telemetry::stats::ControlStats;
 
-use crate::cluster::{CheckSharing, name_of};
+use crate::cluster::{CheckSharing, local_node_name};
 use crate::health::checks::HealthCheck;
 use crate::health::loads::LoadProber;
 use weir_document::{Document, Family, HEALTH_KEY, ObjectPath, Section};
@@ -118,7 +118,7 @@ impl HealthHandle {
             tracker: Mutex::new(HealthTracker::new(
                 Arc::clone(stats),
                 unix,
-                observing.clone().map(exchange_of),
+                observing.clone().map(check_exchange),
             )),
             checks: Mutex::default(),
             changed: Notify::new(),
@@ -128,7 +128,7 @@ impl HealthHandle {
             warned_at: Mutex::default(),
             is_handed_over: AtomicBool::new(false),
             secret: secret.map(|secret| HeartbeatSecret::new(secret.0)),
-            node: name_of(cluster),
+            node: local_node_name(cluster),
             stats: Arc::clone(stats),
             loads: LoadProber::new(stats),
         }))
@@ -340,11 +340,11 @@ impl HealthHandle {
         signature: Option<&str>,
     ) -> Result<(), HeartbeatRejection> {
         if let Some(secret) = &self.0.secret {
-            let signed = signature.filter(|_| claim.sent_ms.is_some());
             let group = claim.group.as_deref().unwrap_or_default();
             let backend = format!("{group}/{}", claim.server_id);
-            let is_signed =
-                signed.is_some_and(|signature| secret.has_signed(&backend, report, signature));
+            let is_signed = claim.sent_ms.is_some()
+                && signature
+                    .is_some_and(|signature| secret.has_signed(&backend, report, signature));
             if !is_signed {
                 return Err(HeartbeatRejection::Unauthorized);
             }
@@ -368,7 +368,11 @@ impl HealthHandle {
         let now = self.now();
         // The signature identifies the sender. The address may be that of an attacker who replays a
         // copy.
-        let sender = sender.filter(|_| self.0.secret.is_none());
+        let sender = if self.0.secret.is_none() {
+            sender
+        } else {
+            None
+        };
         let heard = self
             .tracker()
             .accept_heartbeat(claim, sender, now, unix_time());
@@ -522,7 +526,7 @@ impl HealthHandle {
     }
 }
 
-fn exchange_of(sharing: CheckSharing) -> Arc<dyn CheckExchange> {
+fn check_exchange(sharing: CheckSharing) -> Arc<dyn CheckExchange> {
     Arc::new(sharing)
 }
 
@@ -581,20 +585,26 @@ fn external_verdict(has_failed: bool) -> Opinion {
     }
 }
 
+fn compact_count(count: f64) -> u16 {
+    count.clamp(0.0, 65_534.0) as u16
+}
+
+fn compact_percent(share: f64) -> u8 {
+    (share * 100.0).clamp(0.0, 254.0) as u8
+}
+
 /// Converts a report to the few bytes that nodes exchange and keep a history of; `None` if it is
 /// empty. Memory is a share up to 1, and a number of bytes above.
 fn compact(report: LoadReport) -> Option<ReportedStats> {
-    let [active, capacity, memory_mib] = [
-        report.active,
-        report.capacity,
-        report
-            .memory
-            .filter(|memory| *memory > 1.0)
-            .map(|bytes| bytes / f64::from(1 << 20)),
-    ]
-    .map(|count| Some(count?.clamp(0.0, 65_534.0) as u16));
-    let [cpu_percent, memory_percent] = [report.cpu, report.memory.filter(|share| *share <= 1.0)]
-        .map(|share| Some((share? * 100.0).clamp(0.0, 254.0) as u8));
+    let active = report.active.map(compact_count);
+    let capacity = report.capacity.map(compact_count);
+    let memory_bytes = report.memory.filter(|memory| *memory > 1.0);
+    let memory_mib = memory_bytes.map(|bytes| compact_count(bytes / f64::from(1 << 20)));
+    let cpu_percent = report.cpu.map(compact_percent);
+    let memory_percent = report
+        .memory
+        .filter(|share| *share <= 1.0)
+        .map(compact_percent);
     let stats = ReportedStats {
         active,
         capacity,

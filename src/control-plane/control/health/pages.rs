@@ -56,7 +56,10 @@ pub(super) fn details(
             .state
             .last()
             .map(|last| heartbeat(last, origin)),
-        metrics: backend.reports.of(ReportSource::Metrics, now).map(load),
+        metrics: backend
+            .reports
+            .for_source(ReportSource::Metrics, now)
+            .map(load),
         history: backend
             .record
             .history()
@@ -158,11 +161,11 @@ pub(super) fn pollers(tracker: &HealthTracker, agent: &PolledAgent) -> Option<Po
 /// Returns the opinion of every source, the one with the highest precedence first.
 fn sources(opinions: &Opinions) -> Vec<state::Opinion> {
     let sources = HealthSource::RANK.into_iter().map(|source| {
-        let requested = opinions.admin_state_of(source);
+        let requested = opinions.admin_state_from(source);
         let (says, reason) = if source == HealthSource::Operator {
             (requested.name(), "")
         } else {
-            match (requested, opinions.of(source)) {
+            match (requested, opinions.for_source(source)) {
                 (OperatorState::Maint, _) => ("maint", ""),
                 (OperatorState::Drain, Opinion::Unknown | Opinion::Up) => ("drain", ""),
                 (_, Opinion::Down(reason)) => ("down", &**reason),

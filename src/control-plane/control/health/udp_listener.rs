@@ -108,7 +108,7 @@ fn accept(datagram: &[u8], sender: SocketAddr, health: &HealthHandle) {
 fn parts(bytes: &[u8]) -> (Option<&str>, &[u8]) {
     let bytes = bytes.trim_ascii();
     let blank = bytes.iter().position(|byte| *byte == b' ');
-    let signature = blank.filter(|_| !bytes.starts_with(b"{"));
+    let signature = if bytes.starts_with(b"{") { None } else { blank };
     let (signature, report) = bytes.split_at(signature.unwrap_or(0));
     let signature = std::str::from_utf8(signature).ok();
     (
@@ -123,7 +123,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::cluster::name_of;
+    use crate::cluster::local_node_name;
     use crate::health::Heartbeat;
     use weir_config::Secret;
     use weir_health::signature::HeartbeatSecret;
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn a_datagram_is_a_claim_that_its_backend_has_signed() {
-        let node = name_of(None);
+        let node = local_node_name(None);
         let plain = format!("{CLAIM}, \"sent_ms\": 1, \"node\": \"{node}\"}}");
         let claim = read(&plain, None).unwrap();
         assert_eq!((&*claim.server_id, claim.active), ("b1", 3.0));
@@ -153,8 +153,8 @@ mod tests {
         let text = Some("0123456789abcdef");
         let secret = HeartbeatSecret::new("0123456789abcdef".into());
         let signed = |text: &str, backend: &str| {
-            let key = HeartbeatSecret::new(secret.key_of(backend).into());
-            format!("{} {text}", key.key_of(text))
+            let key = HeartbeatSecret::new(secret.backend_key(backend).into());
+            format!("{} {text}", key.backend_key(text))
         };
         let good = signed(&plain, "app/b1");
         assert_eq!(read(&good, text), Ok(claim.clone()));

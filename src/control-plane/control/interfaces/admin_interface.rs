@@ -130,8 +130,10 @@ impl StoreState {
         let following = self.following.as_ref();
         let is_current =
             following.is_some_and(|store| store.feed.borrow().sight == Reachability::Current);
-        let store = self.shared.as_ref().and_then(Weak::upgrade);
-        let Some(store) = store.filter(|_| is_current) else {
+        if !is_current {
+            return Vec::new();
+        }
+        let Some(store) = self.shared.as_ref().and_then(Weak::upgrade) else {
             return Vec::new();
         };
         let errors = unknown_to_others(&*store, before, after).await;

@@ -41,7 +41,7 @@ pub fn of_file(file: Split, config: &Config, with_secrets: bool) -> io::Result<S
     if !with_secrets {
         return Ok(of_document(&process, &document, false));
     }
-    let vault = cluster::vault_of(config.cluster.as_ref())?;
+    let vault = cluster::load_vault(config.cluster.as_ref())?;
     let document = document.opened(&vault).map_err(io::Error::other)?;
     Ok(of_document(&process, &document, true))
 }

@@ -45,7 +45,7 @@ impl CountedBackend {
         CountedBackend {
             slot: backend.slot,
             load: backend.load.clone(),
-            totals: BackendTotals::of(&backend.stats),
+            totals: BackendTotals::from_stats(&backend.stats),
             stats: backend.stats.clone(),
             place,
             fed,
@@ -61,7 +61,7 @@ struct KnownBackend {
 }
 
 impl KnownBackend {
-    fn of(group: &Group, backend: &Backend) -> KnownBackend {
+    fn new(group: &Group, backend: &Backend) -> KnownBackend {
         KnownBackend {
             place: BackendPlace {
                 group: Arc::clone(&group.name),
@@ -172,7 +172,7 @@ impl Sampler {
             None => {
                 self.forget(backend.slot, changed);
                 self.known[slot]
-                    .insert(KnownBackend::of(group, backend))
+                    .insert(KnownBackend::new(group, backend))
                     .key
             }
         };
@@ -205,7 +205,7 @@ impl Sampler {
     }
 
     /// Returns the identity of a backend of the current table.
-    pub(super) fn place_of(&self, key: u64) -> Option<&BackendPlace> {
+    pub(super) fn find_backend(&self, key: u64) -> Option<&BackendPlace> {
         let slot = self.backends.get(&key)?.slot;
         Some(&self.known[slot.index()].as_ref()?.place)
     }
@@ -288,7 +288,7 @@ impl Sampler {
             while known.next_if(|(other, _)| *other < key).is_some() {}
             let before = counted.totals;
             if before.is_outdated(&counted.stats) {
-                counted.totals = BackendTotals::of(&counted.stats);
+                counted.totals = BackendTotals::from_stats(&counted.stats);
             }
             let (more, took) = counted.totals.answered_since(before);
             answers += more;
@@ -314,7 +314,7 @@ impl Sampler {
     /// Returns all requests that this node has served so far.
     pub(super) fn traffic(&self, now: Moment) -> TrafficTotals {
         let listeners = self.listeners.values().flat_map(PerWorker::iter);
-        TrafficTotals::of(listeners, &self.workers, now)
+        TrafficTotals::sum(listeners, &self.workers, now)
     }
 
     fn connections(&self) -> u32 {

@@ -118,7 +118,7 @@ impl Monitor {
         let before = measuring.table.clone();
         let changed = measuring.adopt(table);
         for key in yielding(changed.iter()) {
-            match measuring.place_of(*key) {
+            match measuring.find_backend(*key) {
                 Some(place) => book.add(*key, place),
                 None => drop(book.backends.remove(key)),
             }

@@ -20,7 +20,7 @@ fn followed(monitor: &Monitor) -> String {
     let backends = state.measuring.backends.iter();
     let backends: Vec<_> = backends
         .map(|(key, counted)| {
-            let place = state.measuring.place_of(*key);
+            let place = state.measuring.find_backend(*key);
             (key, counted.slot, counted.place, counted.fed, place)
         })
         .collect();

@@ -31,7 +31,7 @@ pub(super) struct TrafficTotals {
 
 impl TrafficTotals {
     /// Adds up the counters of all workers.
-    pub(super) fn of<'s>(
+    pub(super) fn sum<'s>(
         listeners: impl Iterator<Item = &'s ListenerStats>,
         workers: &[Arc<WorkerStats>],
         at: Moment,
@@ -206,7 +206,7 @@ mod tests {
         let worker = WorkerStats::default();
         worker.forwarding.to_backend.record_many(20, requests);
         let workers = [Arc::new(worker)];
-        TrafficTotals::of([&listener].into_iter(), &workers, seconds(at))
+        TrafficTotals::sum([&listener].into_iter(), &workers, seconds(at))
     }
 
     #[test]

@@ -22,22 +22,22 @@ pub fn facts(started: SystemTime) -> ProcessFacts {
         .unwrap_or_default();
     ProcessFacts {
         cpu_micros: u64::try_from(cpu.tv_sec * 1_000_000 + cpu.tv_nsec / 1000).unwrap_or(0),
-        resident_bytes: kib_of(&status, "VmRSS:") * 1024,
-        virtual_bytes: kib_of(&status, "VmSize:") * 1024,
-        threads: number_of(&status, "Threads:"),
+        resident_bytes: parse_kib(&status, "VmRSS:") * 1024,
+        virtual_bytes: parse_kib(&status, "VmSize:") * 1024,
+        threads: parse_number(&status, "Threads:"),
         open_fds: open_fds(),
         max_fds: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         started_unix_micros: u64::try_from(started.as_micros()).unwrap_or(0),
     }
 }
 
-fn kib_of(status: &str, key: &str) -> u64 {
+fn parse_kib(status: &str, key: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(key));
     let kib = line.and_then(|rest| rest.trim().strip_suffix(" kB")?.parse().ok());
     kib.unwrap_or(0)
 }
 
-fn number_of(status: &str, key: &str) -> u64 {
+fn parse_number(status: &str, key: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(key));
     line.and_then(|rest| rest.trim().parse().ok()).unwrap_or(0)
 }

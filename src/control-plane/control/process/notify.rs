@@ -31,7 +31,11 @@ struct Watchdog {
 impl Notifier {
     /// Creates a notifier; it stays silent unless `wanted`.
     pub(crate) fn new(wanted: bool) -> Notifier {
-        let every = sd_notify::watchdog_enabled().filter(|_| wanted);
+        let every = if wanted {
+            sd_notify::watchdog_enabled()
+        } else {
+            None
+        };
         Notifier {
             listens: wanted,
             watchdog: every.map(|limit| Watchdog::new(limit, Instant::now())),

@@ -17,7 +17,7 @@ use weir_runtime::cpu::yield_cpu::yield_to_workers;
 use weir_telemetry::top::shard_keys::{ShardKeyHistory, ShardRuleId, TakenKeys};
 
 use super::reports::REPORTED_GROUPS_MAX;
-use super::rounds::{interval_of, lacks_shared_store};
+use super::rounds::{lacks_shared_store, round_interval};
 use super::{ShardKeyService, TICK, own_name};
 use crate::cluster::{ClusterHandle, random_bytes};
 use crate::handle::Handle;
@@ -82,8 +82,8 @@ impl<'s> KeyCounting<'s> {
         watched.retain(|_, until| now < *until);
         let rules = table.shards.iter();
         rules
-            .map(|rule| (ShardRuleId::of(&rule.name), &**rule))
-            .filter(|(id, rule)| interval_of(rule).is_some() || watched.contains_key(id))
+            .map(|rule| (ShardRuleId::from_name(&rule.name), &**rule))
+            .filter(|(id, rule)| round_interval(rule).is_some() || watched.contains_key(id))
             .collect()
     }
 
@@ -104,7 +104,7 @@ impl<'s> KeyCounting<'s> {
         let mut pause = COLLECT_EVERY;
         let mut reports = Vec::new();
         for (id, rule) in wanted {
-            let window = interval_of(rule).map_or(WINDOW_MAX, |every| every.min(WINDOW_MAX));
+            let window = round_interval(rule).map_or(WINDOW_MAX, |every| every.min(WINDOW_MAX));
             pause = pause.min(window / 4);
             if let Some(counted) = self.rules.get_mut(id) {
                 counted.history.add(*id, &taken, window, now);
@@ -143,7 +143,7 @@ impl<'s> KeyCounting<'s> {
         let (load, _) = self.service.keys.load(id, self.cluster);
         let model = LoadModel::new(table, rule, &load, unix_time());
         let mut sentences = model.map(|model| model.attention()).unwrap_or_default();
-        if interval_of(rule).is_some() && lacks_shared_store(self.service, self.cluster) {
+        if round_interval(rule).is_some() && lacks_shared_store(self.service, self.cluster) {
             sentences.push(format!(
                 "shard rule {}: rebalance = \"auto\" moves no keys, because the nodes share no \
                  store",

@@ -100,7 +100,7 @@ impl ShardKeys {
         name: &str,
         cluster: Option<&ClusterHandle>,
     ) -> (RuleLoad, LoadScope) {
-        let rule = ShardRuleId::of(name);
+        let rule = ShardRuleId::from_name(name);
         let deadline = Instant::now() + REPORTS_WITHIN;
         loop {
             self.state().watch_everywhere(rule, self.now());
@@ -204,7 +204,7 @@ pub fn operations(
 fn own_name(cluster: Option<&ClusterHandle>) -> Arc<str> {
     match cluster {
         Some(cluster) => Arc::clone(&cluster.roll.borrow().me.name),
-        None => crate::cluster::name_of(None),
+        None => crate::cluster::local_node_name(None),
     }
 }
 

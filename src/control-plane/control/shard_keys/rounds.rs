@@ -82,7 +82,7 @@ impl<'s> AutoRounds<'s> {
     fn next_moves(&mut self, table: &Table) -> Option<(Arc<str>, Duration, Vec<KeyMove>)> {
         let rules = table.shards.iter();
         let automatic: BTreeMap<&Arc<str>, (&ShardRule, Duration)> = rules
-            .filter_map(|rule| Some((&rule.name, (&**rule, interval_of(rule)?))))
+            .filter_map(|rule| Some((&rule.name, (&**rule, round_interval(rule)?))))
             .collect();
         self.rules.retain(|name, _| automatic.contains_key(name));
         if automatic.is_empty() || table.trial.is_some() || !self.decides() {
@@ -95,7 +95,10 @@ impl<'s> AutoRounds<'s> {
             if !rebalancer.is_due(every, now) || handover.is_some_and(|open| now < open.until) {
                 continue;
             }
-            let (load, scope) = self.service.keys.load(ShardRuleId::of(name), self.cluster);
+            let (load, scope) = self
+                .service
+                .keys
+                .load(ShardRuleId::from_name(name), self.cluster);
             if !scope.missing.is_empty() {
                 continue;
             }
@@ -126,7 +129,7 @@ impl<'s> AutoRounds<'s> {
 }
 
 /// Returns the interval of the rounds of a rule; `None` unless it is rebalanced automatically.
-pub(super) fn interval_of(rule: &ShardRule) -> Option<Duration> {
+pub(super) fn round_interval(rule: &ShardRule) -> Option<Duration> {
     match rule.function.hashed()?.rebalance {
         RebalanceMode::Auto(every) => Some(every),
         RebalanceMode::Manual | RebalanceMode::Impossible(_) => None,

@@ -118,8 +118,8 @@ pub async fn load_initial_config(
     config: &Config,
     before: &HandedState,
 ) -> Result<InitialConfig, InitialConfigError> {
-    let place = place_of(config);
-    let signing = cluster::signing_keys_of(config.cluster.as_ref())
+    let place = describe_store(config);
+    let signing = cluster::load_signing_keys(config.cluster.as_ref())
         .map_err(|error| InitialConfigError::Keys(error.to_string()))?;
     let shared = config.store.as_ref().filter(|store| store.is_shared());
     let etcd = shared.map(|shared| Etcd::new(shared, signing));
@@ -163,7 +163,7 @@ async fn move_local_store(
     process: &Section,
     config: &Config,
 ) -> Result<(), InitialConfigError> {
-    let place = place_of(config);
+    let place = describe_store(config);
     let unusable = |error| InitialConfigError::Unusable(place.clone(), error);
     let Some(content) = etcd.local_store().await.map_err(unusable)? else {
         return Ok(());
@@ -201,7 +201,7 @@ async fn previous_store(
 }
 
 fn vault(config: &Config) -> Result<Vault, InitialConfigError> {
-    cluster::vault_of(config.cluster.as_ref())
+    cluster::load_vault(config.cluster.as_ref())
         .map_err(|error| InitialConfigError::Keys(error.to_string()))
 }
 
@@ -218,7 +218,7 @@ async fn settle(
 ) -> Result<InitialConfig, InitialConfigError> {
     let process = file.process.clone();
     let vault = vault(config)?;
-    let place = place_of(config);
+    let place = describe_store(config);
     let OpenedStore {
         store,
         etcd,
@@ -369,7 +369,7 @@ pub(crate) fn read(
 }
 
 /// Returns the name of the store for error messages.
-fn place_of(config: &Config) -> String {
+fn describe_store(config: &Config) -> String {
     match &config.store {
         None => "memory".to_owned(),
         Some(store) if store.is_shared() => store.etcd.join(", "),
@@ -426,7 +426,9 @@ async fn open(
         Some(etcd) => etcd.begin().await?,
         None => vec![store.load().await?],
     };
-    if let Some(etcd) = etcd.as_ref().filter(|_| before.is_takeover()) {
+    if let Some(etcd) = etcd.as_ref()
+        && before.is_takeover()
+    {
         check_takeover(etcd, before.is_store_current).await?;
     }
     let marker = match shared {

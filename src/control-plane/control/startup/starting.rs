@@ -84,7 +84,7 @@ pub(crate) async fn start(
     let initial = setup.initial;
     let stats = Arc::clone(&parts.tables.stats);
     let mut resolved = Resolved::default();
-    resolved.tls.tickets = cluster::ticket_keys_of(initial.config.cluster.as_ref())?;
+    resolved.tls.tickets = cluster::load_ticket_keys(initial.config.cluster.as_ref())?;
     let trials = parts.trial_judge(&initial.config);
     let mut changes = Changes {
         revision: initial.revision,
@@ -153,7 +153,7 @@ impl StartingParts {
         let publisher = Publisher::new(std::mem::take(&mut setup.ends));
         let initial = &mut setup.initial;
         let stats = Arc::<ControlStats>::default();
-        let planner = planner_of(&initial.config, &publisher, handed).await?;
+        let planner = create_planner(&initial.config, &publisher, handed).await?;
         let before = &handed.state;
         let first = Snapshot::after(
             before,
@@ -162,14 +162,18 @@ impl StartingParts {
             &initial.document,
         );
         let cluster = initial.config.cluster.as_ref();
-        let checks = cluster.map(CheckSharing::of);
+        let checks = cluster.map(CheckSharing::from_settings);
         let heartbeat = initial.config.heartbeat.as_ref();
         let health = HealthHandle::since(&stats, before.origin, checks.clone(), heartbeat, cluster);
         let (handle, queue) = Handle::new(first, planner.view(), publisher.watch(), health.clone());
         let tables = NodeTables {
             planner,
             publisher,
-            monitor: Monitor::new(cluster::name_of(cluster), &setup.worker_stats, &health),
+            monitor: Monitor::new(
+                cluster::local_node_name(cluster),
+                &setup.worker_stats,
+                &health,
+            ),
             health,
             limits: LimitSharing::default(),
             log: setup.access_log.take(),
@@ -220,7 +224,7 @@ impl StartingParts {
             heartbeats,
             gossip,
             store: Arc::downgrade(&setup.initial.store),
-            node: cluster::name_of(setup.initial.config.cluster.as_ref()),
+            node: cluster::local_node_name(setup.initial.config.cluster.as_ref()),
             reporting: None,
             reachability: self.following.as_ref().map(ReachabilityLog::new),
             health_thread: None,
@@ -262,10 +266,14 @@ impl StartingParts {
     fn trial_judge(&self, config: &Config) -> TrialJudge {
         let store = self.following.as_ref().map(|store| store.feed.clone());
         TrialJudge {
-            node: cluster::name_of(config.cluster.as_ref()),
+            node: cluster::local_node_name(config.cluster.as_ref()),
             handle: self.handle.clone(),
             // Without a store in common, a trial concerns this node alone.
-            cluster: (self.tables.planner.cluster.clone()).filter(|_| store.is_some()),
+            cluster: if store.is_some() {
+                self.tables.planner.cluster.clone()
+            } else {
+                None
+            },
             store,
             stats: Arc::clone(&self.tables.stats),
             opened: None,
@@ -317,7 +325,11 @@ fn store_sync(
     stats: Arc<ControlStats>,
 ) -> StoreSync {
     let is_file = initial.lasting && following.is_none();
-    let settings = initial.config.store.as_ref().filter(|_| is_file);
+    let settings = if is_file {
+        initial.config.store.as_ref()
+    } else {
+        None
+    };
     let path = settings.map(|store| store.path.clone());
     let store = Arc::clone(&initial.store);
     let vault = initial.vault.clone();
@@ -325,12 +337,12 @@ fn store_sync(
 }
 
 /// Creates the planner, with the listeners that were handed over.
-async fn planner_of(
+async fn create_planner(
     config: &Config,
     publisher: &Publisher,
     handed: &mut InheritedState,
 ) -> io::Result<TablePlanner> {
-    let seed = cluster::client_seed_of(config.cluster.as_ref())?;
+    let seed = cluster::load_client_seed(config.cluster.as_ref())?;
     let listeners = std::mem::take(&mut handed.listeners);
     let members = config.store.iter().flat_map(StoreConfig::members);
     let (tell, mut store) = watch::channel(Vec::new());

@@ -223,7 +223,7 @@ impl Node {
 
     fn until_adopted(&self, epoch: u64) {
         self.until("epoch", |node| {
-            let (progress, epoch) = (node.progress(), Epoch::of(epoch));
+            let (progress, epoch) = (node.progress(), Epoch::from_revision(epoch));
             progress.published == epoch && progress.is_adopted(epoch)
         });
     }
@@ -291,7 +291,7 @@ fn refused_reload_changes_nothing_and_the_next_one_works() {
     let taken = Blocker::bind(two).unwrap();
     node.reload(&text(admin, &[("two", two)], ""));
     node.until_refused(2);
-    assert_eq!(node.progress().published, Epoch::of(1));
+    assert_eq!(node.progress().published, Epoch::from_revision(1));
     TcpStream::connect(one).unwrap();
     drop(taken);
     node.reload(&text(admin, &[("two", two)], ""));

@@ -150,8 +150,10 @@ impl UpgradeState {
     /// Returns the previous process, if that process is still finishing connections.
     pub(super) fn predecessor(&mut self) -> Option<&mut Predecessor> {
         // Until the takeover is complete, the channel carries the messages of the takeover itself.
-        let has_taken = self.mode != ChangeMode::TakingOver;
-        self.predecessor.as_mut().filter(|_| has_taken)
+        if self.mode == ChangeMode::TakingOver {
+            return None;
+        }
+        self.predecessor.as_mut()
     }
 
     /// Passes a signal on to the previous process.

@@ -40,7 +40,7 @@ impl TableMetadata {
         let mut backends_hash = before.map_or(0, |before| before.backends_hash);
         for change in table.changed_groups(before.map(|before| &*before.table)) {
             for group in change.before.into_iter().chain(change.after) {
-                backends_hash ^= hash_of(group);
+                backends_hash ^= hash_group(group);
             }
         }
         TableMetadata {
@@ -77,7 +77,7 @@ impl TableMetadata {
 
 /// Returns the xxh3 hash of what a choice among the backends of a group depends on. Their states
 /// are left out, because these change without a new table.
-fn hash_of(group: &Group) -> u64 {
+fn hash_group(group: &Group) -> u64 {
     let mut hasher = Xxh3::new();
     feed(&mut hasher, group.name.as_bytes());
     for backend in yielding(group.backends.iter()) {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use weir_base::time::date::{time_of, time_text};
+use weir_base::time::date::{parse_timestamp, time_text};
 
 use super::map_entries::{Destinations, KeyMapping};
 use crate::{Document, Entry, Family, ObjectPath, Operation, OperationError, Section};
@@ -174,7 +174,7 @@ pub(crate) fn without_obsolete(
         return document;
     }
     let cleaned = document
-        .entries_of(&Family::Shards)
+        .family_entries(&Family::Shards)
         .filter(|(path, rule)| has_ended(rule, now) || before.value(path) != Some(&rule.value))
         .filter(|(_, rule)| refers_to(rule, &removed))
         .map(|(path, rule)| (path.clone(), Arc::new(without_handover(rule))))
@@ -185,7 +185,7 @@ pub(crate) fn without_obsolete(
 
 pub(crate) fn without_ended(mut document: Document, now: Duration) -> Document {
     let cleaned = document
-        .entries_of(&Family::Shards)
+        .family_entries(&Family::Shards)
         .filter(|(_, rule)| has_ended(rule, now))
         .map(|(path, rule)| (path.clone(), Arc::new(without_handover(rule))))
         .collect();
@@ -232,7 +232,7 @@ pub(crate) fn is_same(old: &Entry, new: &Entry) -> bool {
 fn period(rule: &Entry) -> Option<(Duration, Duration)> {
     let handover = section(rule)?;
     let window = weir_config::duration(handover.get("window")?.as_str()?).ok()?;
-    let since = time_of(handover.get("since")?.as_str()?)?;
+    let since = parse_timestamp(handover.get("since")?.as_str()?)?;
     Some((since, since.checked_add(window)?))
 }
 

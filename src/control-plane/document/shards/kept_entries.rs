@@ -78,7 +78,7 @@ pub(crate) fn after_operation(op: &Operation, written: &Entry, old: &Entry) -> E
         && !op.path().is_from_kubernetes()
         && moved_keys::is_hash(&old.value)
         && moved_keys::is_hash(&rule.value)
-        && moved_keys::list_of(&rule.value).is_none()
+        && moved_keys::moved_list(&rule.value).is_none()
     {
         moved_keys::keep(&mut rule.value, &old.value);
         rule = with_unlisted(&rule, old);
@@ -122,7 +122,7 @@ fn edited(mapping: &KeyMapping, file: &KeyMapping) -> Destinations {
     changes.retain(|_, destination| match destination {
         Some(destination) => !moved_keys::is_automatic(destination),
         // The function of the file returns, and needs its entries.
-        None => mapping.has_function_of(file),
+        None => mapping.has_same_function(file),
     });
     changes
 }
@@ -153,7 +153,7 @@ pub(crate) fn with_handovers(
     file: &Document,
 ) -> Document {
     let rules = document
-        .entries_of(&Family::Shards)
+        .family_entries(&Family::Shards)
         .filter_map(|(path, rule)| {
             let rule = with_handover(rule, file.entries.get(path)?, before.entries.get(path)?);
             Some((path.clone(), Arc::new(rule)))
@@ -184,7 +184,7 @@ fn settings(rule: &Entry) -> Section {
 
 pub(crate) fn missing_in(document: &Document, file: &Document) -> Vec<(ObjectPath, Vec<String>)> {
     let rules = document
-        .entries_of(&Family::Shards)
+        .family_entries(&Family::Shards)
         .filter_map(|(path, rule)| {
             let in_file = KeyMapping::current(file.entries.get(path)?);
             let missing = KeyMapping::current(rule).missing_in(&in_file);

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use weir_config::MOVED_KEYS_MAX;
 
 use super::moved_keys;
-use super::shared_map::{MAP_KEY, SharedMap, keys_of};
+use super::shared_map::{MAP_KEY, SharedMap, entry_keys};
 use crate::{Document, Entry, HANDOVER_KEY, ObjectError, ObjectPath, OperationError, Section};
 
 /// Settings of a shard rule that decide which group gets a request.
@@ -91,7 +91,7 @@ impl KeyMapping {
     }
 
     /// Reports whether both are maps, both are hashes, or neither takes entries.
-    pub(crate) fn has_function_of(&self, other: &KeyMapping) -> bool {
+    pub(crate) fn has_same_function(&self, other: &KeyMapping) -> bool {
         self.map.is_some() == other.map.is_some() && self.takes_entries() == other.takes_entries()
     }
 
@@ -176,7 +176,7 @@ impl KeyMapping {
         let mut found = BTreeMap::new();
         let mut add = |entry: &Value| {
             let text = destination(entry).map(|section| Value::from(section).to_string().into());
-            for key in keys_of(entry).iter().filter_map(Value::as_str) {
+            for key in entry_keys(entry).iter().filter_map(Value::as_str) {
                 found.insert(key.to_owned(), text.clone());
             }
         };
@@ -251,7 +251,7 @@ fn with_destinations(map: &SharedMap, destinations: &Destinations) -> SharedMap 
     let positions = destinations.keys().filter_map(|key| map.position(key));
     for position in positions.collect::<BTreeSet<_>>() {
         let mut entry = map.entry(position);
-        let mut others = keys_of(&entry).to_vec();
+        let mut others = entry_keys(&entry).to_vec();
         others.retain(|key| {
             key.as_str()
                 .is_none_or(|key| !destinations.contains_key(key))

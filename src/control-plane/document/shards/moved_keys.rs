@@ -47,7 +47,7 @@ pub(crate) fn set(rule: &mut Section, destinations: &Destinations) {
 /// Adds the entries that rebalancing has made in `old`, as far as they still apply to `rule`. They
 /// replace the placeholder of [`hide_secrets`].
 pub(crate) fn keep(rule: &mut Section, old: &Section) {
-    let is_cleared = list_of(rule).is_some_and(|list| *list == json!([]));
+    let is_cleared = moved_list(rule).is_some_and(|list| *list == json!([]));
     if is_cleared || rule.get("key") != old.get("key") {
         return;
     }
@@ -156,12 +156,12 @@ fn hashed_groups(rule: &Section) -> &[Value] {
     groups.map_or(&[], as_list)
 }
 
-pub(crate) fn list_of(rule: &Section) -> Option<&Value> {
+pub(crate) fn moved_list(rule: &Section) -> Option<&Value> {
     rule.get(HASH_KEY)?.get(MOVED_KEY)
 }
 
 pub(crate) fn entries(rule: &Section) -> &[Value] {
-    list_of(rule).map_or(&[], as_list)
+    moved_list(rule).map_or(&[], as_list)
 }
 
 /// A list of one item may be written as that item.

@@ -75,7 +75,7 @@ impl SharedMap {
         }
         map.entries.truncate(length);
         for (position, entry, text) in written {
-            map.hash = map.hash.wrapping_add(hash_of(position, &text));
+            map.hash = map.hash.wrapping_add(hash_entry(position, &text));
             map.entries.put(position, Arc::new(text));
             map.add_keys(position, entry);
         }
@@ -90,7 +90,7 @@ impl SharedMap {
     }
 
     fn add_keys(&mut self, position: usize, entry: &Value) {
-        for key in keys_of(entry).iter().filter_map(Value::as_str) {
+        for key in entry_keys(entry).iter().filter_map(Value::as_str) {
             self.keys += 1;
             self.positions.entry(key.into()).or_insert(position);
         }
@@ -100,8 +100,8 @@ impl SharedMap {
         let Some(text) = self.entries.vacate(position) else {
             return;
         };
-        self.hash = self.hash.wrapping_sub(hash_of(position, &text));
-        for key in keys_of(&parsed(&text)).iter().filter_map(Value::as_str) {
+        self.hash = self.hash.wrapping_sub(hash_entry(position, &text));
+        for key in entry_keys(&parsed(&text)).iter().filter_map(Value::as_str) {
             self.keys -= 1;
             self.positions.remove(key);
         }
@@ -126,7 +126,7 @@ impl PartialEq for SharedMap {
 impl Eq for SharedMap {}
 
 /// Returns the keys of an entry, which are one string or a list.
-pub(crate) fn keys_of(entry: &Value) -> &[Value] {
+pub(crate) fn entry_keys(entry: &Value) -> &[Value] {
     match &entry["key"] {
         Value::Array(keys) => keys,
         key => std::slice::from_ref(key),
@@ -137,7 +137,7 @@ fn parsed(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_default()
 }
 
-fn hash_of(position: usize, text: &str) -> u64 {
+fn hash_entry(position: usize, text: &str) -> u64 {
     xxh3_64_with_seed(text.as_bytes(), position as u64)
 }
 

@@ -35,7 +35,8 @@ pub(crate) fn writes(
 ) -> Vec<(String, Option<Vec<u8>>)> {
     let key = path.to_string();
     let empty = SharedMap::default();
-    let [former, map] = [before, now].map(|entry| entry.and_then(long_map).unwrap_or(&empty));
+    let former = before.and_then(long_map).unwrap_or(&empty);
+    let map = now.and_then(long_map).unwrap_or(&empty);
     let record = now.map(own_record);
     if former.len().max(map.len()) == 0 {
         return vec![(key, record)];

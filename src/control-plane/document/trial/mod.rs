@@ -144,7 +144,7 @@ impl Document {
         }
         // One version may have got a backend in a group that the other has removed.
         for path in objects.keys() {
-            while let Some(orphan) = changed.orphan_of(path).cloned() {
+            while let Some(orphan) = changed.find_orphan(path).cloned() {
                 changed.entries.remove(&orphan);
             }
         }
@@ -222,7 +222,9 @@ impl Document {
         let running = self.running_trial().filter(|trial| trial.id == id);
         let trial = running.ok_or(OperationError::Trial("the trial has ended already".into()))?;
         let mut next = self.clone();
-        if let Some(changed) = self.on_trial().filter(|_| end.result.is_kept()) {
+        if let Some(changed) = self.on_trial()
+            && end.result.is_kept()
+        {
             let applied = trial.applied.iter().chain(&*self.applied).copied();
             next = changed;
             next.applied = applied.take(APPLIED_MAX).collect();
@@ -242,7 +244,7 @@ impl Document {
     ///
     /// # Errors
     /// If any other object on trial has changed.
-    pub fn beside_trial_of(mut self, before: &Document) -> Result<Document, OperationError> {
+    pub fn preserve_trial(mut self, before: &Document) -> Result<Document, OperationError> {
         let (Some(trial), Some(_)) = (before.running_trial(), self.running_trial()) else {
             return Ok(self);
         };

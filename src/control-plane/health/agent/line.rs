@@ -119,7 +119,7 @@ impl AgentLine {
 /// Parses digits, without a sign.
 fn number(text: &str) -> Option<u32> {
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    text.parse().ok().filter(|_| digits)
+    if digits { text.parse().ok() } else { None }
 }
 
 #[cfg(test)]

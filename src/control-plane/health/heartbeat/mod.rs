@@ -232,9 +232,9 @@ impl HeartbeatState {
             let is_second_copy = taken == Err(ReplayError::Replayed)
                 && heard.receiver != Receiver::Here
                 && around.receiver == Receiver::Here
-                && number_of(&heard.report) == number_of(report);
+                && report_number(&heard.report) == report_number(report);
             if !is_second_copy {
-                taken.map_err(rejection_of)?;
+                taken.map_err(replay_rejection)?;
             }
         }
         self.odds = if at_odds(report, around.in_flight) {
@@ -257,7 +257,8 @@ impl HeartbeatState {
     /// nothing, if this node knows a newer report or receives the reports itself.
     pub fn fall_silent(&mut self, report: &HeartbeatReport, now: Moment) -> bool {
         let last = self.last.as_mut().map(|(_, heard)| heard).filter(|heard| {
-            heard.receiver != Receiver::Here && number_of(&heard.report) == number_of(report)
+            heard.receiver != Receiver::Here
+                && report_number(&heard.report) == report_number(report)
         });
         let is_last = last.is_some();
         if let Some(heard) = last {
@@ -291,7 +292,7 @@ impl HeartbeatState {
 }
 
 /// Returns what identifies a report of a backend.
-fn number_of(report: &HeartbeatReport) -> (u64, u64) {
+fn report_number(report: &HeartbeatReport) -> (u64, u64) {
     (report.incarnation, report.sequence)
 }
 
@@ -354,7 +355,7 @@ fn at_odds(report: &HeartbeatReport, in_flight: u32) -> bool {
     active.is_some_and(|active| active * 2.0 < f64::from(there))
 }
 
-fn rejection_of(why: ReplayError) -> HeartbeatRejection {
+fn replay_rejection(why: ReplayError) -> HeartbeatRejection {
     match why {
         ReplayError::Overtaken => HeartbeatRejection::OutOfOrder,
         ReplayError::Replayed => HeartbeatRejection::Replayed,

@@ -99,7 +99,7 @@ impl TrackedTable {
             let old = former.get(&compiled.slot);
             let speaks_http = self.http_uses.speaks_http(compiled.slot);
             let group = TrackedGroup::new(compiled, old, speaks_http, salt, count, now);
-            let has_same_rules = old.is_some_and(|old| group.has_rules_of(old));
+            let has_same_rules = old.is_some_and(|old| group.has_same_rules(old));
             self.agenda.comparisons.extend(
                 group
                     .compares
@@ -147,7 +147,9 @@ impl TrackedTable {
             let entry = &known.entry;
             entry.group == group.slot && entry.id == backend.id && entry.address == backend.address
         });
-        if let Some(old) = old.filter(|_| is_known) {
+        if let Some(old) = old
+            && is_known
+        {
             self.update(backend.slot, now, |known, context| {
                 known.carry_over(backend, configured, old, context);
             });

@@ -84,8 +84,8 @@ impl CheckQueue {
 
     /// Returns when the next check is due, unless it has to wait for those in flight.
     pub(crate) fn next(&self) -> Option<Moment> {
-        let (due, _) = self.due.first().filter(|_| self.free() > 0)?;
-        Some(*due)
+        let (due, _) = self.due.first()?;
+        (self.free() > 0).then_some(*due)
     }
 
     /// Takes a check that is due at `now`. `group_of` returns the group of a target, or `None` if

@@ -13,7 +13,7 @@ use weir_balance::table::Group;
 use weir_base::id::{BackendIndex, BackendSlot, GroupSlot};
 
 use crate::tracker::group_breaker;
-use crate::tracker::outlier_inputs::{EjectionReason, has_responsive_backend, rules_of};
+use crate::tracker::outlier_inputs::{EjectionReason, has_responsive_backend, outlier_rules};
 use crate::tracker::table::TrackedTable;
 
 /// The cause in metrics if this node ejects a backend because another node has.
@@ -70,7 +70,7 @@ pub(crate) fn eject_outliers(table: &mut TrackedTable, now: Moment) {
                     .unwrap_or_default(),
             );
         }
-        for (at, deviation) in outliers(&samples, &rules_of(&group.outlier)) {
+        for (at, deviation) in outliers(&samples, &outlier_rules(&group.outlier)) {
             if u32::try_from(at)
                 .is_ok_and(|at| group.eject(BackendIndex(at)) == EjectionResult::Done)
             {

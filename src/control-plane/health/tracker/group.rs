@@ -14,7 +14,9 @@ use weir_config::{AgentConfig, Check, CheckKind, CheckTls};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub use crate::tracker::group_breaker::GroupBreaker;
-use crate::tracker::outlier_inputs::{EjectionReason, pace_of, rules_of, times_of};
+use crate::tracker::outlier_inputs::{
+    EjectionReason, check_interval, ejection_times, outlier_rules,
+};
 use crate::tracker::transition_log::TransitionLog;
 
 /// Minimum time between two checks of this node that have default settings. A TCP check takes some
@@ -70,12 +72,12 @@ impl TrackedGroup {
         let mut group = TrackedGroup {
             compiled: Arc::clone(compiled),
             has_default_check: *check == *DEFAULT_CHECK,
-            check_hash: (check.kind != CheckKind::None).then(|| hash_of(check)),
+            check_hash: (check.kind != CheckKind::None).then(|| hash_check(check)),
             checks_on_demand,
             salt,
-            pace: pace_of(check),
-            usual_pace: pace_of(check),
-            compares: outlier::may_find(&rules_of(outlier), compiled.backends.len()),
+            pace: check_interval(check),
+            usual_pace: check_interval(check),
+            compares: outlier::may_find(&outlier_rules(outlier), compiled.backends.len()),
             next_comparison: old
                 .filter(|old| old.compiled.outlier.interval == outlier.interval)
                 .map_or(now + outlier.interval, |old| old.next_comparison),
@@ -126,7 +128,7 @@ impl TrackedGroup {
         }
         let backends = u32::try_from(backends).unwrap_or(u32::MAX);
         let least = DEFAULT_CHECK_EVERY.saturating_mul(backends);
-        let mut pace = pace_of(self.check());
+        let mut pace = check_interval(self.check());
         for interval in [&mut pace.interval, &mut pace.stable, &mut pace.down_max] {
             *interval = least.max(*interval);
         }
@@ -167,12 +169,12 @@ impl TrackedGroup {
             (Some(breaker), EjectionReason::Errors) => {
                 (breaker.times, breaker.limits.half_open_requests)
             }
-            _ => (times_of(outlier), outlier.half_open_requests),
+            _ => (ejection_times(outlier), outlier.half_open_requests),
         }
     }
 
     /// Reports whether the backends are treated as they were with the settings `before`.
-    pub(crate) fn has_rules_of(&self, before: &TrackedGroup) -> bool {
+    pub(crate) fn has_same_rules(&self, before: &TrackedGroup) -> bool {
         self.check() == before.check()
             && self.agent() == before.agent()
             && self.compiled.outlier == before.compiled.outlier
@@ -199,7 +201,7 @@ impl TrackedGroup {
         // At time 0 no wait has ended yet, so this checks whether all backends refuse connections.
         let pauses = || {
             queue.requests_max > 0
-                && RestartPhase::of(&self.compiled, 0) == RestartPhase::Restarting
+                && RestartPhase::for_group(&self.compiled, 0) == RestartPhase::Restarting
         };
         let has_changed =
             std::mem::replace(&mut self.is_unavailable, is_unavailable) != is_unavailable;
@@ -279,7 +281,7 @@ impl TrackedGroup {
 
 /// Returns a hash of a check's definition: findings of nodes are comparable only for the same
 /// check.
-fn hash_of(check: &Check) -> u64 {
+fn hash_check(check: &Check) -> u64 {
     let Check {
         kind,
         method,

@@ -17,7 +17,7 @@ use crate::load_report::LoadReport;
 use serde::{Deserialize, Serialize};
 use weir_base::address::Address;
 use weir_base::id::BackendSlot;
-use weir_cluster::key_of;
+use weir_cluster::hash_texts;
 
 use crate::tracker::HealthTracker;
 use crate::tracker::backend::{HeartbeatOrigin, TrackedBackend};
@@ -111,7 +111,7 @@ impl RelayedHeartbeat {
     /// Returns the key under which nodes share the newest heartbeat of the backend.
     #[must_use]
     pub fn key(&self) -> u64 {
-        key_of(&[
+        hash_texts(&[
             "heartbeat",
             &self.group,
             &self.id,
@@ -254,7 +254,7 @@ impl HealthTracker {
         let mut backends = 0;
         let mut discounted = false;
         let mut refused = HeartbeatRejection::Unknown;
-        for slot in self.backends_of(claim)? {
+        for slot in self.claimed_backends(claim)? {
             match self.table.update(slot, now, |backend, context| {
                 backend.accept_heartbeat(&report, origin, context)
             }) {
@@ -310,7 +310,7 @@ impl HealthTracker {
         };
         let Some(slot) = self
             .table
-            .slot_of(&relayed.group, &relayed.id, &relayed.address)
+            .find_slot(&relayed.group, &relayed.id, &relayed.address)
         else {
             return;
         };
@@ -337,7 +337,7 @@ impl HealthTracker {
 
     /// Returns the backends that a heartbeat belongs to. An id that has several addresses in one
     /// group cannot report for all of them.
-    fn backends_of(&self, claim: &Heartbeat) -> Result<Vec<BackendSlot>, HeartbeatRejection> {
+    fn claimed_backends(&self, claim: &Heartbeat) -> Result<Vec<BackendSlot>, HeartbeatRejection> {
         let named = self.table.named(claim.group.as_deref(), &claim.server_id);
         let mut entries: Vec<_> = named.map(|backend| &backend.entry).collect();
         if entries.is_empty() {

@@ -43,13 +43,13 @@ impl HttpUses {
             let previous = before.map_or(&NO_SITES, |before| http_sites(before, slot));
             let current = http_sites(table, slot);
             for site in current.objects_not_in(previous) {
-                for target in targets_of(site) {
-                    *self.count_of(target) += 1;
+                for target in site_targets(site) {
+                    *self.count_mut(target) += 1;
                 }
             }
             for site in previous.objects_not_in(current) {
-                for target in targets_of(site) {
-                    *self.count_of(target) -= 1;
+                for target in site_targets(site) {
+                    *self.count_mut(target) -= 1;
                 }
             }
         }
@@ -113,7 +113,7 @@ impl HttpUses {
         groups
     }
 
-    fn count_of(&mut self, target: ShardTarget) -> &mut u32 {
+    fn count_mut(&mut self, target: ShardTarget) -> &mut u32 {
         let (counts, index) = match target {
             ShardTarget::Group(group) => (&mut self.groups, group.index()),
             ShardTarget::Rule(rule) => (&mut self.shards, rule.index()),
@@ -130,7 +130,7 @@ fn http_sites(table: &Table, slot: usize) -> &ObjectList<Site> {
     }
 }
 
-fn targets_of(site: &Site) -> impl Iterator<Item = ShardTarget> {
+fn site_targets(site: &Site) -> impl Iterator<Item = ShardTarget> {
     site.routes.iter().flat_map(|route| {
         let destination = match route.destination {
             Some(Destination::Group(group)) => Some(ShardTarget::Group(group)),

@@ -109,7 +109,7 @@ impl HealthTracker {
         let before = self.table.routing.replace(Arc::clone(routing));
         self.table.follow_uses(before.as_deref(), routing);
         let changes = self.table.changes(before.as_deref(), routing);
-        let former = slots_of(changes.iter().filter_map(|change| change.before));
+        let former = backend_slots(changes.iter().filter_map(|change| change.before));
         let targets = self
             .shared
             .as_mut()
@@ -121,7 +121,7 @@ impl HealthTracker {
             let slots = if has_new_intervals {
                 self.table.backends.keys().copied().collect()
             } else {
-                slots_of(changes.iter().filter_map(|change| change.after)).collect()
+                backend_slots(changes.iter().filter_map(|change| change.after)).collect()
             };
             shared.subscribe(&mut self.table, slots, targets, now);
             pause();
@@ -500,7 +500,9 @@ impl HealthTracker {
     }
 }
 
-fn slots_of<'g>(groups: impl Iterator<Item = &'g Arc<Group>>) -> impl Iterator<Item = BackendSlot> {
+fn backend_slots<'g>(
+    groups: impl Iterator<Item = &'g Arc<Group>>,
+) -> impl Iterator<Item = BackendSlot> {
     groups
         .flat_map(|group| &group.backends)
         .map(|backend| backend.slot)

@@ -57,7 +57,7 @@ impl EjectionReason {
 
 /// Returns the intervals and thresholds of health checks.
 #[must_use]
-pub(crate) fn pace_of(check: &Check) -> CheckInterval {
+pub(crate) fn check_interval(check: &Check) -> CheckInterval {
     CheckInterval {
         interval: check.interval,
         fast: check.interval_fast,
@@ -71,7 +71,7 @@ pub(crate) fn pace_of(check: &Check) -> CheckInterval {
 
 /// Returns the ejection times for consecutive failures and outliers.
 #[must_use]
-pub(crate) fn times_of(outlier: &Outlier) -> EjectionTimes {
+pub(crate) fn ejection_times(outlier: &Outlier) -> EjectionTimes {
     EjectionTimes {
         base: outlier.base_ejection_time,
         max: outlier.max_ejection_time,
@@ -82,7 +82,7 @@ pub(crate) fn times_of(outlier: &Outlier) -> EjectionTimes {
 
 /// Returns the criteria by which the backends of a group are compared.
 #[must_use]
-pub(crate) fn rules_of(outlier: &Outlier) -> OutlierRules {
+pub(crate) fn outlier_rules(outlier: &Outlier) -> OutlierRules {
     let by_rate = MinimumData {
         hosts: outlier.success_rate_minimum_hosts,
         requests: outlier.success_rate_request_volume,
@@ -121,7 +121,7 @@ pub struct BackendTotals {
 impl BackendTotals {
     /// Sums the counters of all workers, without failures that show nothing about the backend.
     #[must_use]
-    pub fn of(stats: &PerWorker<BackendStats>) -> BackendTotals {
+    pub fn from_stats(stats: &PerWorker<BackendStats>) -> BackendTotals {
         let mut totals = BackendTotals::default();
         let faults = [
             Fault::UpstreamAborted,
@@ -148,7 +148,7 @@ impl BackendTotals {
     }
 
     /// Reports whether responses have taken time since these totals were read. This reads one
-    /// cache line for each worker, where [`BackendTotals::of`] reads several.
+    /// cache line for each worker, where [`BackendTotals::from_stats`] reads several.
     #[must_use]
     pub fn is_outdated(&self, stats: &PerWorker<BackendStats>) -> bool {
         let micros = stats.iter().map(|worker| worker.latency.sum_micros());
@@ -164,7 +164,7 @@ impl BackendTotals {
 
     /// Reads the counters again, and returns the traffic since they were last read.
     pub(crate) fn advance(&mut self, stats: &PerWorker<BackendStats>) -> BackendSample {
-        let before = std::mem::replace(self, BackendTotals::of(stats));
+        let before = std::mem::replace(self, BackendTotals::from_stats(stats));
         let answers = self.answers.saturating_sub(before.answers);
         let micros = self.micros.saturating_sub(before.micros);
         BackendSample {

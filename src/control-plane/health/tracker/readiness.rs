@@ -19,7 +19,7 @@ use std::time::Duration;
 use crate::Moment;
 use crate::status::Opinion;
 use weir_base::id::GroupSlot;
-use weir_cluster::key_of;
+use weir_cluster::hash_texts;
 use weir_cluster::shared_checks::Finding;
 
 use crate::tracker::group::TrackedGroup;
@@ -57,14 +57,16 @@ pub(crate) struct NodeReadiness {
 /// Returns the key under which each node reports that it is impaired.
 #[must_use]
 pub fn readiness_key() -> u64 {
-    key_of(&["readiness"])
+    hash_texts(&["readiness"])
 }
 
 impl NodeReadiness {
     /// Returns the reason why this node should get no clients, if another node serves them better.
     pub(crate) fn not_ready(&self) -> Option<&str> {
-        let impaired = self.impaired.as_ref();
-        let (why, _) = impaired.filter(|_| self.has_substitute)?;
+        if !self.has_substitute {
+            return None;
+        }
+        let (why, _) = self.impaired.as_ref()?;
         Some(why)
     }
 

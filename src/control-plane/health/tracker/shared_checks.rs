@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::Moment;
 use crate::status::HealthSource;
 use weir_base::id::BackendSlot;
-use weir_cluster::key_of;
+use weir_cluster::hash_texts;
 use weir_cluster::shared_checks::{AgentTopics, Finding, Observer, SharedCheckState, Subject};
 
 use crate::tracker::backend::{StepContext, TrackedBackend};
@@ -134,7 +134,9 @@ impl CheckSubscriptions {
         for (key, slot, subject) in new {
             let backend = table.backends.get(&slot);
             let agent = backend.and_then(|backend| backend.agent.as_ref());
-            if let Some(agent) = agent.filter(|_| subject == Subject::Agent) {
+            if let Some(agent) = agent
+                && subject == Subject::Agent
+            {
                 agent.share_state(&*self.exchange);
             }
             // After a rename, a backend stays down until checks under its new key have a result.
@@ -216,7 +218,11 @@ impl CheckSubscriptions {
 fn assign(backend: &mut TrackedBackend, context: StepContext<'_>) -> Vec<(u64, Subject, bool)> {
     let entry = &backend.entry;
     let group = context.group;
-    let shared_hash = group.check_hash.filter(|_| !group.checks_on_demand);
+    let shared_hash = if group.checks_on_demand {
+        None
+    } else {
+        group.check_hash
+    };
     let check = backend.check.as_mut().zip(shared_hash);
     let parts = [
         check.map(|(check, hash)| {
@@ -242,7 +248,7 @@ fn assign(backend: &mut TrackedBackend, context: StepContext<'_>) -> Vec<(u64, S
         let assigned = assignment.get_or_insert_with(|| {
             let address = entry.address.to_string();
             let number = format!("{definition:016x}");
-            let key = key_of(&[&entry.group_name, &entry.id, &address, &number]);
+            let key = hash_texts(&[&entry.group_name, &entry.id, &address, &number]);
             CheckAssignment {
                 key,
                 definition,

@@ -153,7 +153,12 @@ impl TrackedTable {
             .filter_map(|(_, _, slot)| self.backends.get(slot))
     }
 
-    pub(crate) fn slot_of(&self, group: &str, id: &str, address: &Address) -> Option<BackendSlot> {
+    pub(crate) fn find_slot(
+        &self,
+        group: &str,
+        id: &str,
+        address: &Address,
+    ) -> Option<BackendSlot> {
         let mut entries = self.with_id(Some(group), id).map(|backend| &backend.entry);
         entries
             .find(|entry| entry.address == *address)

@@ -28,7 +28,7 @@ impl WeightAdjuster {
     pub(crate) fn new(entry: &TableBackend) -> WeightAdjuster {
         WeightAdjuster {
             portion: DynamicWeight::default(),
-            counted: BackendTotals::of(&entry.stats),
+            counted: BackendTotals::from_stats(&entry.stats),
         }
     }
 
@@ -43,9 +43,10 @@ impl WeightAdjuster {
 pub(crate) fn adjust(table: &mut TrackedTable, now: Moment) {
     let micros = unix_micros(table.origin + now);
     for (group, interval) in table.select_groups(|group| {
-        let interval = group
-            .weight_interval()
-            .filter(|_| group.next_weighing <= now)?;
+        let interval = group.weight_interval()?;
+        if group.next_weighing > now {
+            return None;
+        }
         group.next_weighing = now + interval;
         Some(interval)
     }) {
@@ -107,7 +108,11 @@ pub(crate) fn observe_reported_latencies(table: &mut TrackedTable, now: Moment) 
     for (slot, latency) in new {
         let entry = &table.backends[slot].entry;
         let (sum, count) = sums[&entry.group];
-        let group = table.groups.get(&entry.group).filter(|_| count > 1);
+        let group = if count > 1 {
+            table.groups.get(&entry.group)
+        } else {
+            None
+        };
         if group.is_some_and(|group| group.compiled.adaptive().is_some()) {
             let pace = latency * f64::from(count) / sum;
             let micros = unix_micros(table.origin + now);

@@ -84,10 +84,10 @@ impl ApiServer {
 
     fn new(url: &str, tls: &GroupTls, token: Option<BearerToken>) -> Result<ApiServer, String> {
         let uri: Uri = url.parse().map_err(|_| invalid_server(url))?;
-        let authority = uri
-            .authority()
-            .filter(|_| uri.scheme_str() == Some("https"))
-            .ok_or_else(|| invalid_server(url))?;
+        if uri.scheme_str() != Some("https") {
+            return Err(invalid_server(url));
+        }
+        let authority = uri.authority().ok_or_else(|| invalid_server(url))?;
         let host = authority.host().trim_matches(['[', ']']);
         let name = tls.server_name.as_deref().unwrap_or(host).to_owned();
         if !tls.insecure_skip_verify {

@@ -54,7 +54,7 @@ impl<'q> Fetcher<'q> {
             let Some(joined) = running.join_next().await else {
                 return Ok(found);
             };
-            let (result, connection) = joined.map_err(ApiError::of)?;
+            let (result, connection) = joined.map_err(ApiError::from_display)?;
             self.idle.push(connection);
             if let Some((id, mut record)) = result? {
                 self.quota.admit(&id, &mut record);
@@ -77,14 +77,14 @@ async fn fetch_one(
     // A 404 must not be taken for that of the kind.
     let listed = connection.call(Method::GET, &path, None).await;
     let Some(Value::Array(items)) = listed
-        .map_err(ApiError::of)?
+        .map_err(ApiError::from_display)?
         .get_mut("items")
         .map(Value::take)
     else {
-        return Err(ApiError::of("the response is not a list"));
+        return Err(ApiError::from_display("the response is not a list"));
     };
     let mut records = items
         .into_iter()
-        .filter_map(|item| ResourceRecord::of(id.kind, item));
+        .filter_map(|item| ResourceRecord::from_resource(id.kind, item));
     Ok(records.find(|(other, _)| *other == id))
 }

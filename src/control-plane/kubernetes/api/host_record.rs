@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use weir_config::KubernetesConfig;
 
 use super::watch::ClusterEvent;
-use super::{ApiConnection, ApiError, ApiServer, text_of};
+use super::{ApiConnection, ApiError, ApiServer, string_or_empty};
 use crate::kinds::{ResourceId, ResourceKind};
 
 const READ_EVERY: Duration = Duration::from_secs(15);
@@ -79,7 +79,7 @@ impl HostRecord {
             Err(error) if error.is(StatusCode::NOT_FOUND) => Value::Null,
             other => other?,
         };
-        self.report(text_of(&present["data"]["owners"]), events)
+        self.report(string_or_empty(&present["data"]["owners"]), events)
             .await;
         Ok(())
     }

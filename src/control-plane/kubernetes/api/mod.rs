@@ -66,7 +66,7 @@ impl ApiError {
         matches!(self, ApiError::Refused(own, _) if *own == status)
     }
 
-    fn of(error: impl fmt::Display) -> ApiError {
+    fn from_display(error: impl fmt::Display) -> ApiError {
         ApiError::Failed(error.to_string())
     }
 }
@@ -101,13 +101,14 @@ impl ApiConnection {
     ) -> Result<Value, ApiError> {
         let body = self.open(method, path, body, WHOLE).await?;
         let bytes = self.read(body, RESPONSE_BYTES_MAX).await?;
-        json::parse(&bytes).map_err(ApiError::of)
+        json::parse(&bytes).map_err(ApiError::from_display)
     }
 
     /// Returns the body of the response that [`ApiConnection::open`] has begun.
     async fn read(&mut self, body: Incoming, bytes_max: usize) -> Result<Vec<u8>, ApiError> {
-        let reading = timeout(RESPONSE_WITHIN, bytes_of(body, bytes_max)).await;
-        let result = reading.unwrap_or_else(|_| Err(ApiError::of("the response is too slow")));
+        let reading = timeout(RESPONSE_WITHIN, read_body(body, bytes_max)).await;
+        let result =
+            reading.unwrap_or_else(|_| Err(ApiError::from_display("the response is too slow")));
         if result.is_err() {
             self.connection = None;
         }
@@ -137,11 +138,11 @@ impl ApiConnection {
             )
             .header(header::ACCEPT, accept)
             .header(header::CONTENT_TYPE, content_type);
-        if let Some(token) = self.server.token().await.map_err(ApiError::of)? {
+        if let Some(token) = self.server.token().await.map_err(ApiError::from_display)? {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
         let body = body.map_or_else(Body::empty, |body| body.to_string().into());
-        let request = request.body(body).map_err(ApiError::of)?;
+        let request = request.body(body).map_err(ApiError::from_display)?;
         let mut connection = self.take_connection().await?;
         let response = within(RESPONSE_WITHIN, connection.send(request)).await?;
         self.connection = Some(connection);
@@ -178,16 +179,19 @@ impl ApiConnection {
         });
         let mut connection = HttpConnection::http1(stream.await?)
             .await
-            .map_err(ApiError::of)?;
-        connection.ready().await.map_err(ApiError::of)?;
+            .map_err(ApiError::from_display)?;
+        connection.ready().await.map_err(ApiError::from_display)?;
         Ok(connection)
     }
 }
 
-async fn bytes_of(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, ApiError> {
+async fn read_body(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, ApiError> {
     let mut bytes = Vec::new();
     while let Some(frame) = next_frame(&mut body).await {
-        let data = frame.map_err(ApiError::of)?.into_data().unwrap_or_default();
+        let data = frame
+            .map_err(ApiError::from_display)?
+            .into_data()
+            .unwrap_or_default();
         if bytes.len() + data.len() > bytes_max {
             return Err(ApiError::TooLong);
         }
@@ -208,7 +212,7 @@ fn encoded(text: &str) -> String {
     bytes.collect()
 }
 
-fn text_of(value: &Value) -> String {
+fn string_or_empty(value: &Value) -> String {
     value.as_str().unwrap_or("").to_owned()
 }
 
@@ -217,7 +221,7 @@ async fn within<T, E: fmt::Display>(
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, ApiError> {
     match timeout(limit, work).await {
-        Ok(result) => result.map_err(ApiError::of),
+        Ok(result) => result.map_err(ApiError::from_display),
         Err(_) => Err(ApiError::Failed(format!("no response within {limit:?}"))),
     }
 }

@@ -47,7 +47,7 @@ impl MemoryQuota {
         let mut guard = self.lock();
         let sizes = &mut *guard;
         sizes.forget(id);
-        let bytes = record.text.len() + overhead_of(id.kind, &record.text);
+        let bytes = record.text.len() + memory_overhead(id.kind, &record.text);
         let used = sizes
             .namespaces
             .entry(Arc::clone(&id.namespace))
@@ -86,14 +86,14 @@ impl MemoryQuota {
     /// Reports whether a namespace is too far over its quota for further reading to be useful.
     pub(super) fn is_exceeded(&self, namespace: &str) -> bool {
         let sizes = self.lock();
-        sizes.of(namespace).dropped > sizes.namespace_bytes_max
+        sizes.usage(namespace).dropped > sizes.namespace_bytes_max
     }
 
     /// Reports whether a resource of this scope was dropped that would fit now.
     pub(super) fn has_room_again(&self, scope: &WatchScope) -> bool {
         let sizes = self.lock();
         scope.within(&sizes.dropped).any(|(id, _)| {
-            let used = sizes.of(&id.namespace);
+            let used = sizes.usage(&id.namespace);
             used.kept + used.dropped <= sizes.namespace_bytes_max
         })
     }
@@ -104,7 +104,7 @@ impl MemoryQuota {
 }
 
 impl ResourceSizes {
-    fn of(&self, namespace: &str) -> NamespaceBytes {
+    fn usage(&self, namespace: &str) -> NamespaceBytes {
         self.namespaces.get(namespace).copied().unwrap_or_default()
     }
 
@@ -123,7 +123,7 @@ impl ResourceSizes {
 
 /// Returns the bytes that a resource counts beyond its text. Short values take much more memory
 /// than text. Translations visit all Gateways and policies, so there must be fewer of those.
-fn overhead_of(kind: ResourceKind, text: &str) -> usize {
+fn memory_overhead(kind: ResourceKind, text: &str) -> usize {
     let (least, of_value) = match kind {
         ResourceKind::BackendTlsPolicy | ResourceKind::TrafficPolicy => (16 << 10, 4 * VALUE_BYTES),
         ResourceKind::Gateway | ResourceKind::ListenerSet => (32 << 10, VALUE_BYTES),

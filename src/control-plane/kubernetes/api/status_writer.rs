@@ -74,7 +74,11 @@ impl StatusWriter {
     }
 
     pub(crate) fn check_all(&mut self) {
-        self.due = self.wanted.keys().filter(|_| self.leads).cloned().collect();
+        if self.leads {
+            self.due = self.wanted.keys().cloned().collect();
+        } else {
+            self.due.clear();
+        }
     }
 
     /// Ends a pause. Writes that have failed are tried again after all others, because a few that

@@ -24,7 +24,7 @@ use super::fetch::Fetcher;
 use super::quota::MemoryQuota;
 use super::{
     ApiConnection, ApiError, ApiServer, METADATA, METADATA_LIST, RESPONSE_BYTES_MAX, WHOLE,
-    encoded, json, text_of,
+    encoded, json, string_or_empty,
 };
 use crate::kinds::{ResourceId, WatchScope};
 use crate::known::{ListOrigin, ResourceRecord};
@@ -135,7 +135,7 @@ impl ScopeWatch {
         let is_on_demand = self.scope.kind.is_read_on_demand();
         if is_on_demand {
             let known = self.context.needed.wait_for(Option::is_some).await;
-            known.map(drop).map_err(ApiError::of)?;
+            known.map(drop).map_err(ApiError::from_display)?;
         }
         let cluster = self.cluster().await?;
         self.context.quota.forget_all(&self.scope);
@@ -147,7 +147,7 @@ impl ScopeWatch {
             (self.all_pages().await?, Vec::new())
         };
         if self.cluster().await? != cluster {
-            return Err(ApiError::of("the cluster was replaced meanwhile"));
+            return Err(ApiError::from_display("the cluster was replaced meanwhile"));
         }
         let version = self.version.parse().unwrap_or(0);
         let origin = Some(ListOrigin { cluster, version });
@@ -170,7 +170,8 @@ impl ScopeWatch {
                 page => page?,
             };
             for item in items {
-                if let Some((id, mut record)) = ResourceRecord::of(self.scope.kind, item) {
+                if let Some((id, mut record)) = ResourceRecord::from_resource(self.scope.kind, item)
+                {
                     self.context.quota.admit(&id, &mut record);
                     listed.insert(id, record);
                 }
@@ -204,15 +205,15 @@ impl ScopeWatch {
         if size > 1 && json::parsed_bytes(&bytes) > PARSED_PAGE_BYTES_MAX {
             return Err(ApiError::TooLong);
         }
-        let mut page = json::parse(&bytes).map_err(ApiError::of)?;
+        let mut page = json::parse(&bytes).map_err(ApiError::from_display)?;
         let items = match page.get_mut("items").map(Value::take) {
             Some(Value::Array(items)) => items,
             Some(Value::Null) if accept == METADATA_LIST => Vec::new(),
             // A null must not be taken for an empty list: the response is no list at all.
-            _ => return Err(ApiError::of("the response is not a list")),
+            _ => return Err(ApiError::from_display("the response is not a list")),
         };
-        self.version = text_of(&page["metadata"]["resourceVersion"]);
-        Ok((items, text_of(&page["metadata"]["continue"])))
+        self.version = string_or_empty(&page["metadata"]["resourceVersion"]);
+        Ok((items, string_or_empty(&page["metadata"]["continue"])))
     }
 
     /// Fetches the resources that are needed and may have changed. Returns those that exist, and
@@ -258,8 +259,8 @@ impl ScopeWatch {
         let path = "/api/v1/namespaces/kube-system";
         let namespace = self.connection.call(Method::GET, path, None).await;
         // Its 404 must not be taken for that of the kind.
-        Ok(text_of(
-            &namespace.map_err(ApiError::of)?["metadata"]["uid"],
+        Ok(string_or_empty(
+            &namespace.map_err(ApiError::from_display)?["metadata"]["uid"],
         ))
     }
 
@@ -289,24 +290,24 @@ impl ScopeWatch {
                     continue;
                 }
             };
-            let Some(chunk) = chunk.map_err(ApiError::of)? else {
+            let Some(chunk) = chunk.map_err(ApiError::from_display)? else {
                 if begun.elapsed() < WATCH_FOR - Duration::from_secs(1) {
-                    return Err(ApiError::of("the API server has ended the watch"));
+                    return Err(ApiError::from_display("the API server has ended the watch"));
                 }
                 return Ok(());
             };
             let count = self.fetched.len();
             for part in chunk
-                .map_err(ApiError::of)?
+                .map_err(ApiError::from_display)?
                 .split_inclusive(|byte| *byte == b'\n')
             {
                 pending.extend_from_slice(part);
                 if part.ends_with(b"\n") {
                     let line = std::mem::take(&mut pending);
-                    self.handle(json::parse(&line).map_err(ApiError::of)?)
+                    self.handle(json::parse(&line).map_err(ApiError::from_display)?)
                         .await?;
                 } else if pending.len() > RESPONSE_BYTES_MAX {
-                    return Err(ApiError::of("an event is too long"));
+                    return Err(ApiError::from_display("an event is too long"));
                 }
             }
             is_current = self.fetched.len() == count;
@@ -324,14 +325,15 @@ impl ScopeWatch {
     async fn handle(&mut self, mut event: Value) -> Result<(), ApiError> {
         let resource = event.get_mut("object").map(Value::take).unwrap_or_default();
         if event["type"] == "ERROR" {
-            let message = text_of(&resource["message"]);
+            let message = string_or_empty(&resource["message"]);
             return Err(match resource["code"].as_u64() {
                 Some(410) => ApiError::Refused(StatusCode::GONE, message),
                 _ => ApiError::Failed(message),
             });
         }
-        let Some((id, mut record)) = ResourceRecord::of(self.scope.kind, resource) else {
-            return Err(ApiError::of("an event has no resource"));
+        let Some((id, mut record)) = ResourceRecord::from_resource(self.scope.kind, resource)
+        else {
+            return Err(ApiError::from_display("an event has no resource"));
         };
         self.version.clone_from(&record.version);
         if self.scope.kind.is_read_on_demand() {

@@ -14,7 +14,7 @@ fn list(known: &mut KnownResources, cluster: &str, version: u64, names: &[&str])
     let slices = names.iter().filter_map(|name| {
         let labels = json!({"kubernetes.io/service-name": &name[..3]});
         let metadata = json!({"namespace": "a", "name": name, "labels": labels});
-        ResourceRecord::of(KIND, json!({"metadata": metadata, "endpoints": [{}]}))
+        ResourceRecord::from_resource(KIND, json!({"metadata": metadata, "endpoints": [{}]}))
     });
     let cluster = cluster.to_owned();
     let origin = (!cluster.is_empty()).then_some(ListOrigin { cluster, version });

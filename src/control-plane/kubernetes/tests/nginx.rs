@@ -273,7 +273,7 @@ fn paths_match_as_in_nginx() {
         (0..12).map(|n| format!("Service a/s{n}: {{spec: {{ports: [{{port: 80}}]}}}}\n"));
     let ingresses = hosts.iter().map(|(host, own)| manifests_of(host, own));
     cluster.apply(&services.chain(ingresses).collect::<String>());
-    let probe = Probe::of(&cluster);
+    let probe = Probe::for_cluster(&cluster);
     let is_reported = |host: &str| {
         let mut warnings = cluster.warnings.iter();
         warnings.any(|warning| warning.contains(&format!("{host} respond with 500")))

@@ -14,7 +14,7 @@ use super::*;
 pub(super) struct Probe(Arc<Table>);
 
 impl Probe {
-    pub(super) fn of(cluster: &TestCluster) -> Probe {
+    pub(super) fn for_cluster(cluster: &TestCluster) -> Probe {
         let config = validate(&cluster.process, &cluster.document).unwrap();
         let planned = plan(
             &config,
@@ -80,7 +80,7 @@ impl Probe {
     /// Checks lines of a URL and its outcome, separated by ` -> `.
     #[track_caller]
     pub(super) fn check(cluster: &TestCluster, lines: &str) {
-        let probe = Probe::of(cluster);
+        let probe = Probe::for_cluster(cluster);
         for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let (url, expected) = line.split_once(" -> ").unwrap();
             assert_eq!(probe.ask(url), expected, "{url}: {:#?}", cluster.warnings);

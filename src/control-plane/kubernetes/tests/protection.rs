@@ -106,7 +106,7 @@ fn what_weir_cannot_follow_closes_the_ingress_or_its_host() {
         ("server-snippet", "more_set_headers 'Bad Name: x';", "500"),
     ] {
         let cluster = cluster_with(&[root(), admin("Prefix", "/admin").with(name, value)]);
-        let probe = Probe::of(&cluster);
+        let probe = Probe::for_cluster(&cluster);
         let outcomes = ["/admin/x", "/"].map(|path| probe.ask(&format!("http://a.test{path}")));
         assert_eq!(outcomes, ["500", of_sibling], "{name}: {value}");
         assert!(!cluster.warnings.is_empty());
@@ -157,7 +157,7 @@ fn basic_authentication_follows_its_secret_and_spares_challenges() {
         request.client = Some([10, 0, 0, 1].into());
     };
     assert_eq!(
-        Probe::of(&cluster).ask_with("http://a.test/", inside),
+        Probe::for_cluster(&cluster).ask_with("http://a.test/", inside),
         "one /"
     );
     let routes = &cluster.site(80, "a.test")["route"];
@@ -273,7 +273,7 @@ fn client_certificates_are_demanded_for_the_whole_host_and_no_other() {
     );
     assert!(cluster.site(443, "b.test")["tls"].is_null());
     Probe::check(&cluster, "http://a.test/ -> 308 https://a.test/");
-    let outcome = Probe::of(&cluster).ask_with("https://a.test/", |request| {
+    let outcome = Probe::for_cluster(&cluster).ask_with("https://a.test/", |request| {
         request.server_name = Some("b.test".to_owned());
     });
     assert_eq!(outcome, "421");
@@ -327,7 +327,7 @@ fn client_that_has_reached_a_trusted_proxy_by_https_is_not_redirected() {
     root().tls("a.test", "").apply(&mut cluster);
     Probe::check(&cluster, "http://a.test/ -> 308 https://a.test/");
     let outcome =
-        Probe::of(&cluster).ask_with("http://a.test/", |request| request.is_secure = true);
+        Probe::for_cluster(&cluster).ask_with("http://a.test/", |request| request.is_secure = true);
     assert_eq!(outcome, "one /");
 }
 
@@ -393,7 +393,7 @@ fn canary_shares_the_protection_of_its_path() {
     let canary = canary
         .with("canary-by-header", "X-New")
         .with("canary-by-cookie", "new");
-    let probe = Probe::of(&cluster_with(&[canary, stable]));
+    let probe = Probe::for_cluster(&cluster_with(&[canary, stable]));
     let share = |fields: &[(&str, &str)], client: [u8; 4]| {
         let outcomes = (0..100_u64).map(|chance| {
             probe.ask_with("http://a.test/", |request| {

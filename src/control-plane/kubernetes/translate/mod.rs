@@ -26,7 +26,7 @@ use self::tenancy::admission::{RouteAdmission, RouteJudge, ServedPlan};
 use self::tenancy::claims::HostRights;
 use self::tenancy::owners::HostOwners;
 use self::tenancy::references::SecretReferences;
-use self::tenancy::review::{RegexSizes, reason_of};
+use self::tenancy::review::{RegexSizes, error_reason};
 use crate::budget::Ledger;
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::known::is_dropped;
@@ -143,11 +143,11 @@ impl Translator {
             self.is_outdated = true;
             return self.set_route(id, text);
         }
-        let service_before = self.resources.slices.service_of(id);
+        let service_before = self.resources.slices.owning_service(id);
         let result = self.resources.set(id, text.map(|text| &**text));
         if id.kind == ResourceKind::EndpointSlice {
             let own = own_service(&self.settings);
-            let services = [service_before, self.resources.slices.service_of(id)];
+            let services = [service_before, self.resources.slices.owning_service(id)];
             self.is_outdated |= own.is_some() && services.contains(&own);
             return result;
         }
@@ -219,12 +219,14 @@ impl Translator {
         let inputs = TranslationInputs {
             settings: &self.settings,
             resources,
-            policies: self.policies.get_or_insert_with(|| Policies::of(resources)),
+            policies: self
+                .policies
+                .get_or_insert_with(|| Policies::from_resources(resources)),
             rejections: &self.rejections,
         };
         let mut plan = ClusterPlan::default();
         let mut book = AddressBook::new(inputs);
-        let mut parents = ListenerParents::of(inputs, &mut book);
+        let mut parents = ListenerParents::read(inputs, &mut book);
         let mut judge = RouteJudge {
             inputs,
             parents: &parents,
@@ -238,7 +240,7 @@ impl Translator {
 
         let admission = &self.admission;
         let suspended = add_dropped(&self.dropped, &mut plan.problems);
-        let rights = HostRights::of(inputs, &parents, admission, &suspended, &mut self.owners);
+        let rights = HostRights::decide(inputs, &parents, admission, &suspended, &mut self.owners);
         rights.add_problems(&mut plan.problems);
         let mut sockets = PlannedSockets::new(inputs);
         parents.open(&rights, &mut sockets);
@@ -367,7 +369,7 @@ impl Translator {
         let mut is_narrowed = false;
         let mut owners = BTreeSet::new();
         for mistake in mistakes {
-            let why = reason_of(mistake);
+            let why = error_reason(mistake);
             if let Some(ObjectPath::Listener(name)) = &mistake.object {
                 tracing::warn!("listener {name} is not served: {why}");
                 is_narrowed |= self.reject_listener(name, why);
@@ -376,7 +378,7 @@ impl Translator {
             let owner = mistake
                 .object
                 .as_ref()
-                .and_then(|path| owner_of(path, objects));
+                .and_then(|path| find_owner(path, objects));
             let Some(owner) = owner.filter(|owner| owners.insert(*owner)) else {
                 continue;
             };
@@ -428,7 +430,7 @@ fn add_dropped(dropped: &BTreeSet<ResourceId>, problems: &mut Problems) -> BTree
     suspended
 }
 
-fn owner_of<'o>(path: &ObjectPath, objects: &'o PlannedObjects) -> Option<&'o ResourceId> {
+fn find_owner<'o>(path: &ObjectPath, objects: &'o PlannedObjects) -> Option<&'o ResourceId> {
     let ObjectPath::Route { site, name } = path else {
         return objects.get(path)?.owner.as_ref();
     };

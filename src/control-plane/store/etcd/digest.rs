@@ -82,7 +82,7 @@ impl ContentDigest {
 }
 
 /// Returns the hash of a state, from all of its records.
-pub(super) fn hash_of(content: &Arc<Content>) -> String {
+pub(super) fn hash_content(content: &Arc<Content>) -> String {
     ContentDigest::default().after(content).hash()
 }
 
@@ -127,7 +127,7 @@ mod tests {
             content(&[("a", "b"), ("c", "d")]),
             content(&[("a", "d"), ("c", "b")]),
         ];
-        let hashes: BTreeSet<String> = states.iter().map(hash_of).collect();
+        let hashes: BTreeSet<String> = states.iter().map(hash_content).collect();
         assert_eq!(hashes.len(), states.len());
     }
 
@@ -149,7 +149,7 @@ mod tests {
                 let sizes = records.iter().map(|(key, record)| key.len() + record.len());
                 let bytes: usize = sizes.sum();
                 digest = digest.after(&state);
-                prop_assert_eq!((digest.hash(), digest.bytes), (hash_of(&state), bytes));
+                prop_assert_eq!((digest.hash(), digest.bytes), (hash_content(&state), bytes));
             }
         }
     }

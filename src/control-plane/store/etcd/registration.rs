@@ -113,7 +113,7 @@ impl NodeRegistration {
         } = &self.me;
         let key = shared.keys.node(node);
         let value = shared.signing.seal(
-            &kind_of(node),
+            &node_kind(node),
             format!("{address} {generation}").into_bytes(),
         );
         let granted = shared.members.ask(async |mut client| {
@@ -182,7 +182,7 @@ fn registered(
         .clone()
         .filter_map(|kv| {
             let node = str::from_utf8(&kv.key).ok()?.strip_prefix(prefix)?;
-            let value = str::from_utf8(signing.open(&kind_of(node), &kv.value)?).ok()?;
+            let value = str::from_utf8(signing.open(&node_kind(node), &kv.value)?).ok()?;
             let (address, generation) = value.split_once(' ')?;
             Some(Registered {
                 node: node.into(),
@@ -206,7 +206,7 @@ fn registered(
 
 /// Returns the kind of value that a node signs, which makes its registration valid for its own name
 /// only.
-fn kind_of(node: &str) -> String {
+fn node_kind(node: &str) -> String {
     format!("node/{node}")
 }
 
@@ -232,7 +232,7 @@ mod tests {
         };
         let key = |name: &str, signed_as: &str, lease| KeyValue {
             key: format!("/weir/node/{name}").into_bytes(),
-            value: signing.seal(&kind_of(signed_as), b"10.0.0.1:7946 5".to_vec()),
+            value: signing.seal(&node_kind(signed_as), b"10.0.0.1:7946 5".to_vec()),
             lease,
             ..KeyValue::default()
         };

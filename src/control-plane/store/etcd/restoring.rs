@@ -131,7 +131,7 @@ impl Shared {
         let written = head
             .kvs
             .first()
-            .and_then(|head| Head::revision_of(&head.value))
+            .and_then(|head| Head::peek_revision(&head.value))
             .filter(|revision| *revision <= reachable(unix_time()));
         let marked = marked.map(|mark| mark.revision);
         let newest = revision.0.max(written.max(marked).unwrap_or_default());

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::digest::hash_of;
+use super::digest::hash_content;
 use super::layout::{Head, Mark, apply, texts};
 use super::reading::{KnownRevisions, ReadError, SeenState, trusted};
 use super::restoring::{MARK_SECONDS, REVISIONS_SKIPPED};
@@ -56,7 +56,7 @@ impl Quorum {
     }
 
     fn push(&mut self, content: Arc<Content>) {
-        let hash = hash_of(&content);
+        let hash = hash_content(&content);
         Arc::make_mut(&mut self.hashes).insert(content.revision.0, hash.clone());
         self.states.push((hash, content));
     }
@@ -166,7 +166,7 @@ impl Known {
             return Ok(false);
         }
         let sound = read.content.revision.0 == read.head.revision
-            && hash_of(&read.content) == read.head.hash;
+            && hash_content(&read.content) == read.head.hash;
         if !sound {
             return Err("the content does not match its hash".to_owned());
         }

@@ -58,7 +58,7 @@ type Vocabulary = Arc<BTreeSet<String>>;
 
 static OWN_VOCABULARY: LazyLock<(String, Vocabulary)> = LazyLock::new(|| {
     let vocabulary = weir_config::vocabulary();
-    (hash_of(&vocabulary), Arc::new(vocabulary))
+    (hash_vocabulary(&vocabulary), Arc::new(vocabulary))
 });
 
 /// The value of `version/NAME`.
@@ -197,7 +197,7 @@ impl VersionReports {
                 None => {
                     let stored = get(etcd, VOCABULARY, name).await?;
                     let terms = stored.and_then(|kv| decode(etcd, VOCABULARY, name, &kv));
-                    let matching = terms.filter(|terms| hash_of(terms) == *hash);
+                    let matching = terms.filter(|terms| hash_vocabulary(terms) == *hash);
                     Arc::new(matching.unwrap_or_default())
                 }
             };
@@ -215,7 +215,7 @@ impl VersionReports {
         etcd: &Shared,
     ) -> Result<BTreeMap<String, Option<VersionReport>>, EtcdError> {
         let (nodes, nodes_end) = etcd.keys.nodes();
-        let versions = key_of(etcd, VERSION, "");
+        let versions = etcd_key(etcd, VERSION, "");
         let txn = Txn {
             and_then: vec![
                 TxnOp::get(nodes.clone(), Some(nodes_end)),
@@ -298,7 +298,7 @@ pub(super) async fn report(
 ) -> Result<(), EtcdError> {
     let own = VersionReport {
         version,
-        vocabulary: hash_of(vocabulary),
+        vocabulary: hash_vocabulary(vocabulary),
     };
     let report = encode(etcd, VERSION, name, &own);
     let stored = get(etcd, VERSION, name).await?;
@@ -322,8 +322,8 @@ pub(super) async fn report(
         // nothing.
         let txn = Txn {
             and_then: vec![
-                TxnOp::put_leased(key_of(etcd, VOCABULARY, name), terms, lease),
-                TxnOp::put_leased(key_of(etcd, VERSION, name), report, lease),
+                TxnOp::put_leased(etcd_key(etcd, VOCABULARY, name), terms, lease),
+                TxnOp::put_leased(etcd_key(etcd, VERSION, name), report, lease),
             ],
             ..Txn::default()
         };
@@ -332,7 +332,7 @@ pub(super) async fn report(
     written.await
 }
 
-fn key_of(etcd: &Shared, kind: &str, name: &str) -> String {
+fn etcd_key(etcd: &Shared, kind: &str, name: &str) -> String {
     format!("{}{kind}/{name}", etcd.keys.0)
 }
 
@@ -344,7 +344,7 @@ fn name_in<'k>(kv: &'k KeyValue, prefix: &str) -> Option<&'k str> {
 
 async fn get(etcd: &Shared, kind: &str, name: &str) -> Result<Option<KeyValue>, EtcdError> {
     let read = etcd.members.ask_all(|mut client| {
-        let key = key_of(etcd, kind, name);
+        let key = etcd_key(etcd, kind, name);
         async move { client.get(key, None).await }
     });
     Ok(read.await?.kvs.pop())
@@ -364,7 +364,7 @@ fn decode<T: DeserializeOwned>(etcd: &Shared, kind: &str, name: &str, kv: &KeyVa
     serde_json::from_slice(text).ok()
 }
 
-fn hash_of(vocabulary: &BTreeSet<String>) -> String {
+fn hash_vocabulary(vocabulary: &BTreeSet<String>) -> String {
     let hash = vocabulary.iter().fold(Sha256::new(), |hash, term| {
         hash.chain_update(term).chain_update("\n")
     });
@@ -388,7 +388,7 @@ mod tests {
             };
             let report: VersionReport = serde_json::from_slice(text(VERSION)).unwrap();
             let vocabulary = serde_json::from_slice(text(VOCABULARY)).unwrap();
-            assert_eq!(report.vocabulary, hash_of(&vocabulary));
+            assert_eq!(report.vocabulary, hash_vocabulary(&vocabulary));
             assert!(vocabulary.contains("group.policy = \"adaptive\""));
         }
         // Nodes of this version must be able to read a vocabulary that has grown.

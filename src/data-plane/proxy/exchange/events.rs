@@ -34,7 +34,7 @@ use super::detached::outlives_client;
 use super::outcome::RefusalCause;
 use super::{Exchange, Phase};
 use crate::upstreams::FailedAttempt;
-use crate::upstreams::failures::{NO_HTTP1, NO_RESPONSE, is_of_backend, reason_of};
+use crate::upstreams::failures::{NO_HTTP1, NO_RESPONSE, classify_error, is_of_backend};
 use crate::upstreams::placement::SentAttempt;
 
 /// Maximum number of times that a request is sent to the same backend again, because its connection
@@ -264,7 +264,9 @@ impl Exchange {
             return Action::DropAttempt(Some(no_answer));
         }
         let retry = self.placement().group().map(|group| &group.retry);
-        if let Some(retry) = retry.filter(|_| self.placement().limits_attempts()) {
+        if let Some(retry) = retry
+            && self.placement().limits_attempts()
+        {
             // Nothing was sent, so any request may go to another backend.
             if silence.connecting {
                 return Action::FailConnection;
@@ -457,7 +459,7 @@ fn result_before_response(failed: FailedAttempt) -> Option<ExchangeResult> {
 /// Returns why the selected attempt of an exchange has ended with `event`, if its backend has
 /// failed.
 #[cold]
-pub(crate) fn failure_of(
+pub(crate) fn describe_failure(
     exchange: &Exchange,
     event: Event,
     action: Action,
@@ -472,7 +474,7 @@ pub(crate) fn failure_of(
         Event::AttemptFailed(failed) if needs_http1 && failed.may_reject_protocol() => NO_HTTP1,
         Event::BadResponse if needs_http1 => NO_HTTP1,
         Event::AttemptFailed(failed) if !failed.counted => {
-            reason_of(failed.error, failed.established)
+            classify_error(failed.error, failed.established)
         }
         Event::BadResponse | Event::BrokeOff(Fault::UpstreamBadResponse) => {
             let Some(RefusalCause::Response(reason)) = exchange.outcome.refusal else {

@@ -43,12 +43,12 @@ pub(crate) struct Links {
 impl Links {
     /// Looks up the connections of an exchange, without asking a backlog for room.
     #[inline(always)]
-    pub(crate) fn of<D: Driver>(conns: &Connections<D>, exchange: &Exchange) -> Option<Links> {
+    pub(crate) fn look_up<D: Driver>(conns: &Connections<D>, exchange: &Exchange) -> Option<Links> {
         Some(Links {
-            client: LinkState::of(conns, exchange.client)?,
+            client: LinkState::look_up(conns, exchange.client)?,
             upstream: exchange
                 .upstream()
-                .and_then(|upstream| LinkState::of(conns, upstream)),
+                .and_then(|upstream| LinkState::look_up(conns, upstream)),
             backlog_has_room: false,
         })
     }
@@ -116,7 +116,11 @@ pub(crate) fn flow(exchange: &Exchange, links: &Links, progress: Progress) -> Fl
 fn client_mode(exchange: &Exchange, links: &Links) -> ReadMode {
     let request = &exchange.request;
     let client = links.client;
-    let upstream = links.upstream.filter(|_| !request.is_discarded());
+    let upstream = if request.is_discarded() {
+        None
+    } else {
+        links.upstream
+    };
     if unlikely(client.is_in_pipe) && upstream.is_some() {
         // Even the last bytes of a complete request would be lost with the pipe.
         return ReadMode::Splice;
@@ -144,7 +148,10 @@ fn upstream_mode(exchange: &Exchange, links: &Links, progress: Progress) -> Read
     let response = &exchange.response;
     let client = links.client;
     // Data for a client that has disconnected is dropped immediately.
-    let Some(upstream) = links.upstream.filter(|_| !exchange.is_detached()) else {
+    if exchange.is_detached() {
+        return ReadMode::Receive;
+    }
+    let Some(upstream) = links.upstream else {
         return ReadMode::Receive;
     };
     if exchange.is_awaiting() {
@@ -239,7 +246,7 @@ pub(crate) fn time_for_slow_peer<D: Driver>(
     // A backend that is silent of its own accord times out soon after the client has caught up.
     let link = exchange
         .upstream()
-        .and_then(|key| LinkState::of(conns, key));
+        .and_then(|key| LinkState::look_up(conns, key));
     if link.is_some_and(|link| link.reading != ReadMode::Pause && !link.is_in_pipe) {
         for_client = for_client.map(|left| left.min(TimeoutKind::Response.ticks(exchange, now)));
     }

@@ -23,7 +23,7 @@ pub(crate) struct GrpcCall {
 impl GrpcCall {
     /// Returns the gRPC call, if the request is one.
     #[cold]
-    pub(crate) fn of(head: &RequestHead<'_, '_>, began_micros: u64) -> Option<GrpcCall> {
+    pub(crate) fn from_head(head: &RequestHead<'_, '_>, began_micros: u64) -> Option<GrpcCall> {
         head.field("content-type").filter(|kind| is_grpc(kind))?;
         let timeout = head.field("grpc-timeout").and_then(timeout);
         Some(GrpcCall {
@@ -41,7 +41,7 @@ impl GrpcCall {
         let is_stream = conns
             .upstream(upstream)
             .is_some_and(|upstream| upstream.is_stream);
-        if let Some(deadline) = self.deadline.filter(|_| is_stream) {
+        if is_stream && let Some(deadline) = self.deadline {
             let left = ticks(Duration::from_micros(
                 deadline.saturating_sub(conns.clock.now.micros),
             ))

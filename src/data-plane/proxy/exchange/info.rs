@@ -70,7 +70,7 @@ impl RequestInfo {
         let credentials = head.field("authorization");
         self.authenticates = credentials.is_some_and(private::is_of_connection);
         if unlikely(matches!(self.version, Version::Http2 | Version::Http3)) {
-            self.grpc = GrpcCall::of(head, began_micros);
+            self.grpc = GrpcCall::from_head(head, began_micros);
         }
     }
 }

@@ -74,7 +74,7 @@ pub(super) use attempts::{ExchangeAttempts, Pause};
 pub(super) use buffered_request::{BufferedFraming, BufferedRequest};
 pub(super) use compressed_body::CompressedBody;
 pub(super) use events::{
-    Action, DispatchReason, Event, Fallback, NextAttempt, Silence, failure_of,
+    Action, DispatchReason, Event, Fallback, NextAttempt, Silence, describe_failure,
 };
 pub(super) use exchanges::Exchanges;
 pub(super) use facts::{HeadCopy, RequestFacts};
@@ -596,7 +596,11 @@ impl Exchange {
         input: Input,
         used: usize,
     ) -> Result<ReadBuffer, Refusal> {
-        let upstream = self.upstream().filter(|_| !self.request.is_discarded());
+        let upstream = if self.request.is_discarded() {
+            None
+        } else {
+            self.upstream()
+        };
         let target = match (&mut self.phase, upstream) {
             (Phase::Queued(waiting), _) => BodyTarget::Queue(&mut waiting.bytes),
             (_, Some(upstream)) => BodyTarget::Upstream(upstream),

@@ -169,7 +169,7 @@ impl RequestBody {
         let taken = self.body.take_verbatim(segment.len());
         let mut rest = ReadBuffer::default();
         if unlikely(taken < segment.len()) {
-            rest = ReadBuffer::of(&segment.bytes()[taken..]);
+            rest = ReadBuffer::copy_from(&segment.bytes()[taken..]);
             segment.truncate(taken);
         }
         match (unlikely(self.buffered_mut()), target) {

@@ -30,7 +30,7 @@ use crate::transport::spool::BodyGrowth;
 /// Returns how much of its body a request must have before it gets a backend; `None` if it gets one
 /// at once. `received` bytes have arrived, including the head.
 #[cold]
-pub(super) fn limit_of(exchange: &Exchange, received: usize) -> Option<u64> {
+pub(super) fn request_buffer_limit(exchange: &Exchange, received: usize) -> Option<u64> {
     let group = exchange.placement().group()?;
     let of_route = exchange
         .matched_route()
@@ -42,7 +42,10 @@ pub(super) fn limit_of(exchange: &Exchange, received: usize) -> Option<u64> {
     // These may wait for the response before they send all of their body.
     let is_duplex = exchange.info().wants_upgrade || exchange.info().grpc.is_some();
     let is_buffered = !is_here && !is_duplex && !exchange.request().body().is_oversized();
-    Some(limit.0.filter(|_| is_buffered)?.0)
+    if !is_buffered {
+        return None;
+    }
+    Some(limit.0?.0)
 }
 
 /// Begins to buffer a request that was routed to a group.

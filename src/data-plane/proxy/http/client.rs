@@ -354,7 +354,10 @@ pub(super) fn begin_http2<D: Driver>(parts: &mut Parts<D>, key: Key, bytes: &[u8
     let has_preface = bytes.starts_with(HTTP2_START);
     let is_http2 = is_first && (has_preface || tls::is_http2(&parts.conns, key));
     let config = &listener.config;
-    let Some(http2) = config.http2_limits().filter(|_| is_http2) else {
+    if !is_http2 {
+        return false;
+    }
+    let Some(http2) = config.http2_limits() else {
         return false;
     };
     let options = CarrierOptions {

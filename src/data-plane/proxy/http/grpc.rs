@@ -48,12 +48,12 @@ pub(super) fn end_call<D: Driver>(
 
 /// Appends the end of a response that has begun, with the result for `fault` in its trailers.
 pub(super) fn write_failure(out: &mut Vec<u8>, fault: Fault) {
-    write_end(out, status_of(&Reply::from(fault)), fault.name());
+    write_end(out, reply_status(&Reply::from(fault)), fault.name());
 }
 
 /// Returns the result of a call that weir answers itself. UNAVAILABLE permits the client to try
 /// again, so it is not used when the backend may have processed the call.
-pub(crate) fn status_of(reply: &Reply) -> GrpcStatus {
+pub(crate) fn reply_status(reply: &Reply) -> GrpcStatus {
     match reply.fault {
         Fault::DeadlineExceeded | Fault::UpstreamTimeout => GrpcStatus::DeadlineExceeded,
         // A gRPC client cannot follow a redirect to a login page.

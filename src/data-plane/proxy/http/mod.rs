@@ -133,7 +133,7 @@ impl Http {
         if unlikely(exchange.request().is_buffered()) {
             exchange.send_buffered(conns, &parts.upstreams);
         }
-        let Some(mut links) = Links::of(conns, exchange) else {
+        let Some(mut links) = Links::look_up(conns, exchange) else {
             return;
         };
         if unlikely(links.client.has_backlog) {
@@ -374,7 +374,7 @@ impl Http {
             Ok(head) => {
                 let request = IncomingRequest {
                     client: key,
-                    source: RequestSource::of(&mut parts.conns, key, listener, head),
+                    source: RequestSource::for_connection(&mut parts.conns, key, listener, head),
                     table: &table,
                     listener,
                     head,

@@ -23,7 +23,7 @@ use super::grpc;
 use super::response::head::DecisionHeaders;
 use super::route::RouteDecision;
 use super::route::incoming_request::{HeadView, IncomingRequest};
-use super::rules::{edit_response, id_of, with_variables};
+use super::rules::{edit_response, resolve_request_id, with_variables};
 use super::step::Step;
 use crate::exchange::flow::Progress;
 use crate::exchange::{BodyFilter, ClientBytes, Exchange, RefusalCause};
@@ -250,7 +250,7 @@ pub(super) fn respond_locally<D: Driver>(
     request: &IncomingRequest<'_, '_, '_>,
 ) -> Step {
     let view = HeadView::new(request, &parts.conns);
-    let mut reply = match ConfiguredReply::of(request.listener, exchange, &view) {
+    let mut reply = match ConfiguredReply::for_request(request.listener, exchange, &view) {
         Ok(reply) => reply,
         Err(refusal) => return Step::respond(refusal),
     };
@@ -318,7 +318,7 @@ impl ConfiguredReply<'_> {
     /// # Errors
     /// If the request has no URL that could be redirected.
     #[cold]
-    pub(crate) fn of<'l>(
+    pub(crate) fn for_request<'l>(
         listener: &'l Listener,
         exchange: &Exchange,
         request: &impl RequestView,
@@ -392,11 +392,11 @@ pub(super) fn write_reply(
         page: page_of_refusal
             .map(|(kind, text)| (&**kind, &**text))
             .or(page.as_ref().map(|(kind, text)| (*kind, &**text))),
-        grpc_status: exchange.info().grpc.map(|_| grpc::status_of(reply)),
+        grpc_status: exchange.info().grpc.map(|_| grpc::reply_status(reply)),
         is_about_proxy: matches!(reply.refusal, Some(RefusalCause::Request(_))),
         retry_after: reply.retry_after.or_else(|| {
             (reply.status == 503)
-                .then(|| retry_after_of(exchange, reply.fault, unix_micros / 1000, chance))
+                .then(|| retry_after_seconds(exchange, reply.fault, unix_micros / 1000, chance))
         }),
         ..LocalReply::new(reply.status, &reply.detail)
     };
@@ -434,7 +434,8 @@ fn write_local(
 fn write_without_rules(exchange: &Exchange, reply: LocalReply<'_>, date: &[u8; 29]) -> Vec<u8> {
     let wants_id = exchange.listener().is_some_and(|l| l.config.request_id);
     let mut digits = [0; 16];
-    let id = (wants_id && exchange.log().number != 0).then(|| id_of(exchange, &mut digits));
+    let id =
+        (wants_id && exchange.log().number != 0).then(|| resolve_request_id(exchange, &mut digits));
     let mut marks = DecisionHeaders::for_response(exchange, false);
     let mut room = None;
     let answer = LocalReply {
@@ -452,7 +453,7 @@ fn write_without_rules(exchange: &Exchange, reply: LocalReply<'_>, date: &[u8; 2
 
 /// Returns the value of `Retry-After` in seconds. It is 1 if a retry may succeed at any moment, as
 /// with a full group.
-fn retry_after_of(exchange: &Exchange, fault: Fault, unix_millis: u64, chance: u64) -> u32 {
+fn retry_after_seconds(exchange: &Exchange, fault: Fault, unix_millis: u64, chance: u64) -> u32 {
     let awaited = match fault {
         Fault::BreakerOpen => Some(Return::Breaker),
         Fault::NoBackend => Some(Return::Backend),
@@ -467,7 +468,7 @@ fn retry_after_of(exchange: &Exchange, fault: Fault, unix_millis: u64, chance: u
 /// Returns the response to a request that is not sent to a backend because of this decision, or
 /// because its body is too long.
 #[cold]
-pub(super) fn refusal_of<D: Driver>(
+pub(super) fn early_refusal<D: Driver>(
     parts: &mut Parts<D>,
     exchange: &Exchange,
     table: &PinnedTable,

@@ -29,10 +29,10 @@ use super::buffering;
 use super::client::{announce_end_if_due, keep_pipelined, note_handshake};
 use super::connection_age::retire_if_old;
 use super::dispatch::Dispatcher;
-use super::reply::{REQUEST_RULE_FAILED, refusal_of, respond_locally};
+use super::reply::{REQUEST_RULE_FAILED, early_refusal, respond_locally};
 use super::route::incoming_request::IncomingRequest;
 use super::route::{MatchedBy, RouteDecision, Routed, assign, keep_shard_key, prepare_for_moves};
-use super::rules::{collect_facts, edit_request, id_of, keeps_facts};
+use super::rules::{collect_facts, edit_request, keeps_facts, resolve_request_id};
 use super::step::Step;
 use crate::exchange::flow::Progress;
 use crate::exchange::{DispatchReason, Exchange, Exchanges, head_limits};
@@ -167,7 +167,7 @@ pub(super) fn start<D: Driver>(
         return Break(respond_locally(parts, exchange, request));
     }
     if !exchange.has_request()
-        && let Some(limit) = buffering::limit_of(exchange, arrived)
+        && let Some(limit) = buffering::request_buffer_limit(exchange, arrived)
     {
         return match buffering::begin(parts, exchange, request, trace, limit) {
             Ok(()) => Continue(Vec::new()),
@@ -176,7 +176,7 @@ pub(super) fn start<D: Driver>(
     }
     let has_group = matches!(decision, RouteDecision::Group(_));
     if unlikely(!has_group || exchange.request().body().is_oversized()) {
-        return Break(Step::respond(refusal_of(
+        return Break(Step::respond(early_refusal(
             parts,
             exchange,
             request.table,
@@ -212,7 +212,7 @@ pub(super) fn write_head(
         ..
     } = *request;
     let mut text = [0_u8; IP_BYTES_MAX];
-    let forwarding = forwarding_of(listener.config.forwarded);
+    let forwarding = forwarding_mode(listener.config.forwarded);
     let client = match forwarding {
         Forwarding::None => "",
         Forwarding::Forwarded | Forwarding::XForwarded => address_text(client(), &mut text),
@@ -222,7 +222,7 @@ pub(super) fn write_head(
     let id = listener
         .config
         .request_id
-        .then(|| id_of(exchange, &mut digits));
+        .then(|| resolve_request_id(exchange, &mut digits));
     let traceparent = trace.map(|trace| TraceEdit {
         parent: trace.context.text(),
         keeps_state: trace.is_continued,
@@ -231,10 +231,14 @@ pub(super) fn write_head(
         b"" => default_host(exchange),
         _ => String::new(),
     };
-    let certificate = unlikely(exchange.info().certificate.as_ref()).filter(|_| {
-        let settings = listener.tls_of_site(exchange.info().route);
-        settings.is_some_and(|tls| tls.forwards_certificate)
-    });
+    let certificate = if let Some(certificate) = unlikely(exchange.info().certificate.as_ref())
+        && let Some(tls) = listener.tls_of_site(exchange.info().route)
+        && tls.forwards_certificate
+    {
+        Some(certificate)
+    } else {
+        None
+    };
     let edits = RequestEdits {
         host: &host,
         forwarding,
@@ -292,7 +296,7 @@ pub(super) fn address_text(address: Option<SocketAddr>, bytes: &mut [u8; IP_BYTE
     std::str::from_utf8(&bytes[..length]).unwrap_or("")
 }
 
-fn forwarding_of(headers: ForwardedHeaders) -> Forwarding {
+fn forwarding_mode(headers: ForwardedHeaders) -> Forwarding {
     match headers {
         ForwardedHeaders::Forwarded => Forwarding::Forwarded,
         ForwardedHeaders::None => Forwarding::None,

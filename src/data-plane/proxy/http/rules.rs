@@ -16,7 +16,7 @@ use weir_config::original_name;
 use weir_http::RequestHead;
 use weir_runtime::driver::Driver;
 
-use super::response::head::cookie_of;
+use super::response::head::sticky_cookie;
 use super::route::incoming_request::{HeadView, IncomingRequest, RequestSource};
 use crate::exchange::{Exchange, RequestFacts};
 use crate::parts::Parts;
@@ -37,13 +37,13 @@ pub(super) fn collect_facts<D: Driver>(
     let peer = parts.conns.remember_address(request.client);
     let client = parts.conns.client(request.client);
     let authentication = client.and_then(|client| client.authentication.take());
-    let route = route_of(exchange);
+    let route = exchange_route(exchange);
     // Without a site, the error pages of the defaults may need it.
     let needs_head = route.is_none_or(|route| route.responses.needs_request)
         || authentication
             .as_ref()
             .is_some_and(|begun| begun.is_refused())
-        || levels_of(exchange)
+        || rule_levels(exchange)
             .iter()
             .flatten()
             .any(|rules| rules.needs_request);
@@ -57,7 +57,7 @@ pub(super) fn collect_facts<D: Driver>(
         shard: shard.cloned(),
         authentication: authentication
             .zip(route.and_then(|route| route.authentication.as_ref()))
-            .and_then(|(begun, rules)| begun.into_result_of(rules)),
+            .and_then(|(begun, rules)| begun.into_result_for(rules)),
         request_id: trusted_id(source, head).map(Box::from),
     })
 }
@@ -79,8 +79,11 @@ pub(super) fn keeps_facts(request: &IncomingRequest<'_, '_, '_>, exchange: &Exch
 
 /// Returns the id that a trusted proxy has given a request.
 fn trusted_id<'h>(source: RequestSource, head: &'h RequestHead<'_, '_>) -> Option<&'h [u8]> {
+    if !source.is_trusted {
+        return None;
+    }
     let mut ids = head.fields_named("x-request-id");
-    let id = ids.next().filter(|_| source.is_trusted)?;
+    let id = ids.next()?;
     let is_usable = (1..=ID_BYTES_MAX).contains(&id.len())
         && id
             .iter()
@@ -91,7 +94,7 @@ fn trusted_id<'h>(source: RequestSource, head: &'h RequestHead<'_, '_>) -> Optio
 /// Returns the id of a request: that of a trusted proxy, or else our own, which is written to
 /// `digits`. It is empty if the request has none.
 #[inline]
-pub(crate) fn id_of<'e>(exchange: &'e Exchange, digits: &'e mut [u8; 16]) -> &'e [u8] {
+pub(crate) fn resolve_request_id<'e>(exchange: &'e Exchange, digits: &'e mut [u8; 16]) -> &'e [u8] {
     let facts = unlikely(exchange.facts());
     match facts.and_then(|facts| facts.request_id.as_deref()) {
         Some(id) => id,
@@ -114,7 +117,7 @@ pub(crate) fn edit_request(
     if exchange.site().is_some_and(|site| site.compresses) {
         head = compression::restore_etags(head);
     }
-    let levels = levels_of(exchange);
+    let levels = rule_levels(exchange);
     if levels.iter().flatten().any(|rules| rules.needs_request) {
         let levels: Vec<_> = levels.into_iter().flatten().collect();
         head = webdav::edit_request(&head, &levels)?.unwrap_or(head);
@@ -137,7 +140,7 @@ pub(crate) fn edit_request(
 
 /// Changes the addresses in the head of a backend's response; returns the new head.
 pub(super) fn edit_addresses(exchange: &Exchange, head: Vec<u8>) -> Result<Vec<u8>, RuleError> {
-    let levels = levels_of(exchange).into_iter().flatten();
+    let levels = rule_levels(exchange).into_iter().flatten();
     if !levels.clone().any(|rules| rules.needs_request) || !AddressChanges::concern(&head) {
         return Ok(head);
     }
@@ -146,7 +149,7 @@ pub(super) fn edit_addresses(exchange: &Exchange, head: Vec<u8>) -> Result<Vec<u
         port: backend.address.socket_addr().map(|address| address.port()),
     });
     let levels: Vec<_> = levels.collect();
-    let own_cookie = cookie_of(exchange);
+    let own_cookie = sticky_cookie(exchange);
     with_variables(exchange, |variables| {
         AddressChanges::new(&levels, variables, backend.unwrap_or_default())
             .apply(&head, own_cookie.as_deref())
@@ -160,11 +163,16 @@ pub(super) fn edit_response(
     facts: &RequestFacts,
     mut head: Vec<u8>,
 ) -> Result<Vec<u8>, RuleError> {
-    let settings = route_of(exchange).and_then(|route| route.responses.cors.as_ref());
+    let settings = exchange_route(exchange).and_then(|route| route.responses.cors.as_ref());
     if let Some(settings) = settings {
-        head = cors::apply(settings, request_of(exchange), facts.is_preflight, &head);
+        head = cors::apply(
+            settings,
+            visible_request(exchange),
+            facts.is_preflight,
+            &head,
+        );
     }
-    let [listener, route, group] = levels_of(exchange);
+    let [listener, route, group] = rule_levels(exchange);
     // If weir refuses a request, the response may also be a redirect to a login.
     let is_refused = exchange.outcome().fault.is_some();
     let is_error = is_refused || exchange.outcome().status >= 400;
@@ -207,19 +215,19 @@ pub(super) fn edit_response(
     Ok(head)
 }
 
-fn route_of(exchange: &Exchange) -> Option<&Route> {
+fn exchange_route(exchange: &Exchange) -> Option<&Route> {
     Some(exchange.listener()?.route(exchange.info().route?))
 }
 
 /// Returns the head of the request as rules see it; it is empty unless something needs it.
-pub(super) fn request_of(exchange: &Exchange) -> HeadText<'_> {
+pub(super) fn visible_request(exchange: &Exchange) -> HeadText<'_> {
     let copy = exchange.facts().and_then(|facts| facts.head.as_ref());
     HeadText(copy.map_or(&[], |copy| &copy.visible))
 }
 
 /// Returns the rules of site, route and group.
-fn levels_of(exchange: &Exchange) -> [Option<&MessageRules>; 3] {
-    let route = route_of(exchange);
+fn rule_levels(exchange: &Exchange) -> [Option<&MessageRules>; 3] {
+    let route = exchange_route(exchange);
     [
         exchange.site().and_then(|site| site.rules.as_deref()),
         route.and_then(|route| route.rules.as_deref()),
@@ -242,15 +250,15 @@ pub(super) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variable
         host: facts.map_or(&[], |facts| &facts.host),
         public_port: exchange
             .listener()
-            .and_then(|listener| listener.config.public_port_of(&listener.address)),
-        request_id: id_of(exchange, &mut [0; 16]),
+            .and_then(|listener| listener.config.public_port_for(&listener.address)),
+        request_id: resolve_request_id(exchange, &mut [0; 16]),
         group: placement
             .group()
             .map_or("", |group| original_name(&group.name)),
         shard: facts.and_then(|facts| facts.shard.as_deref()).unwrap_or(""),
         backend: placement.backend().map_or("", |backend| &backend.id),
         status: exchange.outcome().status,
-        request: request_of(exchange),
+        request: visible_request(exchange),
         credentials: facts
             .and_then(|facts| facts.head.as_ref()?.credentials.as_deref())
             .map(HeadText),

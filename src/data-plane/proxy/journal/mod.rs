@@ -125,7 +125,7 @@ impl Journal {
         let (info, log) = exchange.info_and_log_mut();
         let trace = self.traces.as_mut().map(|traces| {
             let may_decide = filter.is_trusted || listener.trusted_proxies.is_empty();
-            traces.of(head, may_decide)
+            traces.start_trace(head, may_decide)
         });
         let sampled = trace.filter(|trace| trace.context.is_sampled());
         let readers = Readers {

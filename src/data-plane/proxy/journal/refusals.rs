@@ -57,7 +57,7 @@ impl RecentRefusals {
             head: head.lines,
             faulty_byte: head.faulty_byte,
         };
-        let mut alike = (0..self.0.len()).filter(|at| self.0[*at].has_origin_of(&message));
+        let mut alike = (0..self.0.len()).filter(|at| self.0[*at].has_same_origin(&message));
         let oldest = alike.nth(REFUSED_KEPT_MAX - 1);
         self.0.remove(oldest.unwrap_or(MESSAGES_MAX - 1));
         self.0.push_front(message);

@@ -20,7 +20,7 @@ pub(crate) fn routed_key(rule: &ShardRule, request: &impl RequestView) -> Routed
         Extracted::Key(key) => key,
         _ => b"",
     };
-    RoutedKey::new(ShardRuleId::of(&rule.name), key)
+    RoutedKey::new(ShardRuleId::from_name(&rule.name), key)
 }
 
 /// Counts one request or connection, without time, if it has a group.

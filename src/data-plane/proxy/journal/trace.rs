@@ -39,11 +39,17 @@ impl Traces {
 
     /// Returns the trace of the request with this head. If `may_decide` is false, its client does
     /// not decide whether the trace is recorded.
-    pub(crate) fn of(&mut self, head: &RequestHead<'_, '_>, may_decide: bool) -> Trace {
+    pub(crate) fn start_trace(&mut self, head: &RequestHead<'_, '_>, may_decide: bool) -> Trace {
         let span = self.number();
         let mut fields = head.fields_named("traceparent");
         // If there are two `traceparent` headers, both are ignored.
-        let field = fields.next().filter(|_| fields.next().is_none());
+        let field = if let Some(first) = fields.next()
+            && fields.next().is_none()
+        {
+            Some(first)
+        } else {
+            None
+        };
         match field.and_then(|field| TraceContext::continued(field, span)) {
             Some(context) => Trace {
                 context: if may_decide || !context.is_sampled() || self.is_next() {

@@ -41,7 +41,7 @@ impl TrialRequests {
         };
         let (Some(of_site), Some(cell)) = (
             trial.sites.get(original_name(site.name())),
-            trial.split.cell_of(client.ip()),
+            trial.split.client_cell(client.ip()),
         ) else {
             return;
         };
@@ -77,7 +77,7 @@ impl TrialRequests {
             Some((owner, line)) if *owner == Some(exchange.client()) => &line[..],
             _ => b"a request",
         };
-        let mut text = format!("{}: {}", line.escape_ascii(), status_of(exchange));
+        let mut text = format!("{}: {}", line.escape_ascii(), effective_status(exchange));
         if let Some(fault) = exchange.outcome().fault {
             let _ = write!(text, " ({})", fault.name());
         }
@@ -102,7 +102,7 @@ fn judged(exchange: &Exchange, now_micros: u64) -> JudgedRequest {
         .outcome()
         .fault
         .is_some_and(|fault| fault.status() >= 500 && fault.is_error());
-    let status = status_of(exchange);
+    let status = effective_status(exchange);
     JudgedRequest {
         result: if has_broken || status >= 500 {
             RequestResult::Failed
@@ -116,9 +116,10 @@ fn judged(exchange: &Exchange, now_micros: u64) -> JudgedRequest {
 }
 
 /// Returns the status of a response; for a gRPC call, the one that corresponds to its result.
-fn status_of(exchange: &Exchange) -> u16 {
+fn effective_status(exchange: &Exchange) -> u16 {
     let outcome = exchange.outcome();
-    let is_moved = outcome.fault == Some(Fault::Moved);
-    let call_status = outcome.call_status.filter(|_| !is_moved);
-    call_status.unwrap_or(outcome.status)
+    if outcome.fault == Some(Fault::Moved) {
+        return outcome.status;
+    }
+    outcome.call_status.unwrap_or(outcome.status)
 }

@@ -456,14 +456,18 @@ impl Listeners {
         self.set_keepalive(table, driver);
         let mut removed = Vec::new();
         for (slot, state) in (0..).map(ListenerSlot).zip(&mut self.states) {
-            let Some(state) = state.as_mut().filter(|_| table.listener(slot).is_none()) else {
+            let Some(state) = state.as_mut() else {
                 continue;
             };
+            if table.listener(slot).is_some() {
+                continue;
+            }
             if !std::mem::replace(&mut state.removed, true) {
                 removed.push(slot);
             }
             let previous = state.table.listener(slot);
-            state.successor = previous.and_then(|previous| successor_of(&previous.address, table));
+            state.successor =
+                previous.and_then(|previous| find_successor(&previous.address, table));
         }
         removed
     }
@@ -578,7 +582,7 @@ impl Listeners {
 }
 
 /// Finds the listener of `table` whose wildcard address includes a removed address.
-fn successor_of(removed: &Address, table: &Table) -> Option<ListenerSlot> {
+fn find_successor(removed: &Address, table: &Table) -> Option<ListenerSlot> {
     // With port 0, the kernel gives each listener another port.
     let removed = removed
         .socket_addr()

@@ -144,7 +144,7 @@ impl Pressure {
         let owed = std::mem::take(&mut self.owed);
         let excess = self.reading.excess(&table.overload);
         let count = if self.overload.does(OverloadAction::CloseIdle) {
-            excess.share(workers_of(table), conns).max(owed)
+            excess.share(count_workers(table), conns).max(owed)
         } else {
             owed
         };
@@ -170,7 +170,7 @@ impl Pressure {
 
     /// Returns the level of memory at the last check, if it has a limit.
     pub(crate) fn memory_level(&self, table: &Table) -> Option<MemoryLevel> {
-        MemoryLevel::new(&self.reading, &table.overload, workers_of(table))
+        MemoryLevel::new(&self.reading, &table.overload, count_workers(table))
     }
 
     /// Reports whether `level` includes the queues of sockets.
@@ -205,7 +205,7 @@ impl Pressure {
         let sample = self.usage.sample(tick, conns, exactly);
         self.reading = ResourceReading {
             connections: match table.overload.connections_max {
-                Some(_) => connections_of(table),
+                Some(_) => count_connections(table),
                 None => 0,
             },
             descriptors: sample.descriptors.0,
@@ -222,8 +222,8 @@ impl Pressure {
         let limits = &table.overload;
         let pressures = self.reading.pressures(limits);
         let begun = self.overload.judge(limits, &pressures);
-        let room =
-            self.reading.room(limits, self.overload.admission()) / workers_of(table).max(1) as u64;
+        let room = self.reading.room(limits, self.overload.admission())
+            / count_workers(table).max(1) as u64;
         let room = usize::try_from(room).unwrap_or(usize::MAX);
         self.own_max = conns.max(1).saturating_add(room);
         self.publish(&pressures, begun, tick);
@@ -362,13 +362,13 @@ impl Eviction {
     }
 }
 
-fn workers_of(table: &Table) -> usize {
+fn count_workers(table: &Table) -> usize {
     let first = table.listeners.iter().flatten().next();
     first.map_or(1, |listener| listener.stats.workers())
 }
 
 /// Returns the number of client connections of all workers.
-fn connections_of(table: &Table) -> u64 {
+fn count_connections(table: &Table) -> u64 {
     let listeners = table.listeners.iter().flatten();
     let each = listeners.flat_map(|listener| listener.stats.iter());
     each.map(|stats| u64::from(stats.connections_open.read()))

@@ -249,7 +249,7 @@ impl<D: Driver> Closer<'_, D> {
     /// Whether bytes wait for a slow peer, or one peer has ended and waits for the other.
     fn is_busy(&self) -> bool {
         [self.client, self.upstream].into_iter().any(|key| {
-            let link = LinkState::of(self.conns, key);
+            let link = LinkState::look_up(self.conns, key);
             self.conns.has_ended(key)
                 || link.is_some_and(|link| link.is_in_pipe || link.reading == ReadMode::Pause)
         })
@@ -257,13 +257,13 @@ impl<D: Driver> Closer<'_, D> {
 
     /// Whether `source` has sent bulk. A splice outlasts that, so it may have been long ago.
     fn was_bulk(&mut self, source: Key) -> bool {
-        let link = LinkState::of(self.conns, source);
+        let link = LinkState::look_up(self.conns, source);
         let side = self.conns.relay_side(source);
         link.is_some_and(|link| link.reading == ReadMode::Splice)
             || side.is_some_and(|side| side.run_bytes > 0)
     }
 
     fn is_in_pipe(&self, source: Key) -> bool {
-        LinkState::of(self.conns, source).is_some_and(|link| link.is_in_pipe)
+        LinkState::look_up(self.conns, source).is_some_and(|link| link.is_in_pipe)
     }
 }

@@ -45,7 +45,7 @@ pub(crate) fn continue_handshake<D: Driver>(
         }
     };
     let name = name.as_deref();
-    let slot = listener_of(parts, relays, key);
+    let slot = find_listener(parts, relays, key);
     let table = slot.and_then(|slot| parts.listeners.table(slot).map(PinnedTable::clone));
     let Some((table, listener)) = table
         .as_ref()
@@ -58,14 +58,14 @@ pub(crate) fn continue_handshake<D: Driver>(
         relays.pass_through(parts, table, listener, key);
         return TlsProgress::default();
     }
-    let Some(settings) = listener.tls_of(handshake) else {
+    let Some(settings) = listener.handshake_tls(handshake) else {
         return refuse(parts, key, TLS_REMOVED);
     };
     tls::begin_session(&mut parts.conns, key, settings, name);
     tls::continue_handshake(&mut parts.conns, key)
 }
 
-fn listener_of<D: Driver>(parts: &Parts<D>, relays: &Relays, key: Key) -> Option<ListenerSlot> {
+fn find_listener<D: Driver>(parts: &Parts<D>, relays: &Relays, key: Key) -> Option<ListenerSlot> {
     match parts.conns.role(key)? {
         Role::Client(client) => Some(client.listener),
         Role::Relay(side) => Some(relays.find(side.relay)?.listener),

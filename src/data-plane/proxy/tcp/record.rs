@@ -76,9 +76,12 @@ fn record_connection<D: Driver>(
     {
         shard_keys::count_one(&mut parts.journal.shard_keys, &key, &relay.placement);
     }
-    let Some(client) = client.filter(|_| parts.journal.is_logging()) else {
+    let Some(client) = client else {
         return;
     };
+    if !parts.journal.is_logging() {
+        return;
+    }
     let side = parts.conns.relay_side(relay.client);
     let queue_micros = side.map_or(0, |side| side.queue_micros);
     let placement = &relay.placement;

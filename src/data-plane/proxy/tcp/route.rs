@@ -157,7 +157,7 @@ impl Relays {
             }
             RelayTarget::Refused(fault) => return self.reset(parts, id, fault),
             RelayTarget::Unread => {
-                relay.origin = Origin::Unrouted(ReadBuffer::of(bytes));
+                relay.origin = Origin::Unrouted(ReadBuffer::copy_from(bytes));
                 let timeouts = parts.listeners.timeouts(relay.listener);
                 let wait = timeouts.map_or(0, |timeouts| timeouts.head.ticks());
                 return parts.conns.set_deadline(relay.client, wait);
@@ -579,8 +579,10 @@ impl Relay {
     /// Returns what a backend of its group gets first, if the client has sent `bytes`.
     fn first_segments<D: Driver>(&self, parts: &mut Parts<D>, bytes: &[u8]) -> SendQueue {
         match self.proxy_header(parts) {
-            None => SendQueue::of(bytes, parts.conns.driver.buffers()),
-            Some(header) => SendQueue::of(&[&header, bytes].concat(), parts.conns.driver.buffers()),
+            None => SendQueue::copy_from(bytes, parts.conns.driver.buffers()),
+            Some(header) => {
+                SendQueue::copy_from(&[&header, bytes].concat(), parts.conns.driver.buffers())
+            }
         }
     }
 
@@ -657,9 +659,13 @@ impl Relay {
             _ => b"",
         };
         let is_unread = has_sites && hello == Extracted::Unread && routing != Routing::Silent;
-        let site = listener.site_of_connection(name).filter(|_| !is_unread);
+        let site = if is_unread {
+            None
+        } else {
+            listener.site_of_connection(name)
+        };
         self.idle = listener.relay_idle(site).few_ticks();
-        let destination = destination_of(listener, site);
+        let destination = relay_destination(listener, site);
         let is_sharded = matches!(destination, Some(Destination::Shard(_)));
         if site.is_some() || !name.is_empty() && (is_sharded || parts.journal.is_logging()) {
             let text = name.into();
@@ -696,7 +702,10 @@ impl Relay {
         if !listener.admits_address(Some(client), site) {
             return Err(Fault::Denied);
         }
-        let Some(site) = site.filter(|_| routing != Routing::Again) else {
+        if routing == Routing::Again {
+            return Ok(());
+        }
+        let Some(site) = site else {
             return Ok(());
         };
         let now = parts.conns.clock.now.unix_micros();
@@ -759,7 +768,7 @@ impl Relay {
         };
         let table = &self.placement.table;
         let site = name.and_then(|name| name.site);
-        let Destination::Shard(first) = destination_of(table.listener(self.listener)?, site)?
+        let Destination::Shard(first) = relay_destination(table.listener(self.listener)?, site)?
         else {
             return None;
         };
@@ -771,7 +780,7 @@ impl Relay {
     }
 }
 
-fn destination_of(listener: &Listener, site: Option<RoutePosition>) -> Option<Destination> {
+fn relay_destination(listener: &Listener, site: Option<RoutePosition>) -> Option<Destination> {
     match site {
         Some(site) => listener.route(site).destination,
         None => listener.relay_to,

@@ -37,13 +37,13 @@ struct Entrance<'l> {
 
 /// Reports whether the current TLS settings accept the client of a relay.
 pub(super) fn is_accepted<D: Driver>(relay: &Relay, parts: &mut Parts<D>) -> bool {
-    let Some(client) = RelayedClient::of(relay, &parts.conns) else {
+    let Some(client) = RelayedClient::from_relay(relay, &parts.conns) else {
         // It is routed by the latest table before it gets a backend.
         return true;
     };
     let conns = &mut parts.conns;
     let at_address = parts.listeners.current(relay.accepted_by);
-    let entrance = at_address.map(|(_, listener)| client.entrance_of(listener));
+    let entrance = at_address.map(|(_, listener)| client.find_entrance(listener));
     let was_authenticated =
         tls::handshake_mut(conns, client.key).is_some_and(|handshake| handshake.is_authenticated());
     if let Some(entrance) = entrance {
@@ -86,7 +86,10 @@ pub(super) fn may_have_changed(before: &Table, after: &Table) -> bool {
 
 impl<'r> RelayedClient<'r> {
     /// Returns `None` if the relay has no backend yet.
-    fn of<D: Driver>(relay: &'r Relay, conns: &Connections<D>) -> Option<RelayedClient<'r>> {
+    fn from_relay<D: Driver>(
+        relay: &'r Relay,
+        conns: &Connections<D>,
+    ) -> Option<RelayedClient<'r>> {
         relay.placement.attempt.as_ref()?;
         let listener = relay.placement.table.listener(relay.listener)?;
         let mut had_certificate = false;
@@ -114,7 +117,7 @@ impl<'r> RelayedClient<'r> {
     }
 
     /// Returns where the client's name leads on a listener.
-    fn entrance_of<'l>(&self, listener: &'l Listener) -> Entrance<'l> {
+    fn find_entrance<'l>(&self, listener: &'l Listener) -> Entrance<'l> {
         Entrance {
             listener,
             position: listener.site_of_connection(self.name_bytes()),
@@ -139,7 +142,7 @@ impl<'r> RelayedClient<'r> {
         let Some(previous) = self.site else {
             return listeners
                 .filter(|listener| self.is_own(listener))
-                .map(|listener| self.entrance_of(listener))
+                .map(|listener| self.find_entrance(listener))
                 .collect();
         };
         let mut by_name = Vec::new();

@@ -207,5 +207,5 @@ fn connection_with_the_rest_of_a_request_in_a_pipe_is_not_used_again() {
     for request in [request_with("POST", "/", &body), request("GET", "/")] {
         assert_eq!(text(&world.ask(&client, &request).unwrap()), "early");
     }
-    assert_eq!(world.connections_of(1), 2);
+    assert_eq!(world.backend_connections(1), 2);
 }

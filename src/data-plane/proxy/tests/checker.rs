@@ -251,7 +251,7 @@ fn check_exchange<D: Driver>(conns: &Connections<D>, exchange: &Exchange) {
     /// A deadline is rounded up, and is set when part of the current tick has already passed.
     const ROUNDING_TICKS: u64 = 2;
     let client = exchange.client();
-    let mut links = Links::of(conns, exchange).expect("a client");
+    let mut links = Links::look_up(conns, exchange).expect("a client");
     // Asking a backlog for room would change it.
     links.backlog_has_room = links
         .upstream

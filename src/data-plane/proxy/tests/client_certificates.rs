@@ -165,7 +165,7 @@ fn passed_through_connection_outlasts_a_new_ca_of_its_listener() {
         sites,
     );
     world.run_for(millis(20));
-    assert_eq!((world.connections_of(1), ending(&client)), (1, None));
+    assert_eq!((world.backend_connections(1), ending(&client)), (1, None));
 }
 
 /// Publishes a tcp listener with this name and port, which requires certificates of this CA.
@@ -180,13 +180,13 @@ fn publish_tcp(world: &mut World, name: &str, port: u16, authority: &Authority) 
     world.run_for(millis(20));
 }
 
-fn relay_of(issuer: &Authority) -> (World, Caller) {
+fn relay_world(issuer: &Authority) -> (World, Caller) {
     let mut world = World::new(1, Rule::FAIR);
     let silent = Box::new(|_: &mut _, _: &_, _| Vec::new());
     world.serve("10.0.0.1:80", Service::Plain, silent);
     publish_tcp(&mut world, "db", 80, issuer);
     let client = connect(&mut world, clients_of(issuer));
-    assert_eq!(world.connections_of(1), 1);
+    assert_eq!(world.backend_connections(1), 1);
     (world, client)
 }
 
@@ -194,7 +194,7 @@ fn relay_of(issuer: &Authority) -> (World, Caller) {
 fn relay_follows_its_listener_when_that_is_renamed_or_moved() {
     let issuer = Authority::new();
     for (name, port) in [("sql", 80), ("db", 81)] {
-        let (mut world, client) = relay_of(&issuer);
+        let (mut world, client) = relay_world(&issuer);
         publish_tcp(&mut world, name, port, &issuer);
         world.run_for(millis(1500));
         assert_eq!(ending(&client), None, "{name} on {port}");
@@ -208,7 +208,7 @@ fn relay_follows_its_listener_when_that_is_renamed_or_moved() {
 #[test]
 fn relay_with_a_certificate_ends_when_its_listener_is_removed() {
     let issuer = Authority::new();
-    let (mut world, client) = relay_of(&issuer);
+    let (mut world, client) = relay_world(&issuer);
     publish_tcp(&mut world, "other", 81, &issuer);
     assert_eq!(ending(&client), Some(Ending::Reset));
 }

@@ -76,7 +76,7 @@ fn compressed_response_has_a_weak_etag_and_no_fields_of_the_plain_bytes() {
             }
         }
     }
-    assert_eq!(world.connections_of(1), 1);
+    assert_eq!(world.backend_connections(1), 1);
 }
 
 #[test]

@@ -65,8 +65,8 @@ impl SimulatedDriver {
         }
     }
 
-    fn link_of(&self, fd: BorrowedFd<'_>) -> usize {
-        self.network.borrow().link_of(fd.as_raw_fd())
+    fn find_link(&self, fd: BorrowedFd<'_>) -> usize {
+        self.network.borrow().find_link(fd.as_raw_fd())
     }
 }
 
@@ -93,7 +93,7 @@ impl SystemCalls for SimulatedDriver {
     fn duplicate(&self, fd: &OwnedFd) -> io::Result<OwnedFd> {
         let mut network = self.network.borrow_mut();
         network.current = self.worker;
-        if let Some(socket) = udp::socket_of(&network, fd.as_raw_fd()) {
+        if let Some(socket) = udp::find_socket(&network, fd.as_raw_fd()) {
             return Ok(network.descriptor(Descriptor::Udp(socket)));
         }
         Ok(network.move_descriptor(fd.as_raw_fd()))
@@ -127,13 +127,13 @@ impl SystemCalls for SimulatedDriver {
     }
 
     fn has_hung_up(&self, fd: BorrowedFd<'_>) -> bool {
-        let id = self.link_of(fd);
+        let id = self.find_link(fd);
         let link = &mut self.network.borrow_mut().links[id];
         !link.socket.is_alive() || link.to(End::Worker).ended
     }
 
     fn has_input(&self, fd: BorrowedFd<'_>) -> bool {
-        let id = self.link_of(fd);
+        let id = self.find_link(fd);
         let has_bytes = !self.network.borrow_mut().links[id]
             .to(End::Worker)
             .arrived
@@ -142,18 +142,18 @@ impl SystemCalls for SimulatedDriver {
     }
 
     fn peer_address(&self, fd: BorrowedFd<'_>) -> Option<SocketAddr> {
-        let link = &self.network.borrow().links[self.link_of(fd)];
+        let link = &self.network.borrow().links[self.find_link(fd)];
         (link.connected && link.socket.is_alive()).then_some(link.address)
     }
 
     fn local_address(&self, fd: BorrowedFd<'_>) -> Option<SocketAddr> {
-        self.network.borrow().links[self.link_of(fd)]
+        self.network.borrow().links[self.find_link(fd)]
             .socket
             .listener
     }
 
     fn unacknowledged(&self, fd: BorrowedFd<'_>) -> Option<u32> {
-        let id = self.link_of(fd);
+        let id = self.find_link(fd);
         let count = self.network.borrow_mut().links[id]
             .to(End::Peer)
             .flying
@@ -162,7 +162,7 @@ impl SystemCalls for SimulatedDriver {
     }
 
     fn time_since_delivery(&self, fd: BorrowedFd<'_>) -> Option<Duration> {
-        let id = self.link_of(fd);
+        let id = self.find_link(fd);
         let mut network = self.network.borrow_mut();
         let arrived = network.links[id].to(End::Peer).arrived_micros;
         Some(Duration::from_micros(network.clock.micros() - arrived))
@@ -173,17 +173,17 @@ impl SystemCalls for SimulatedDriver {
     }
 
     fn finish_sending(&self, fd: BorrowedFd<'_>) {
-        let id = self.link_of(fd);
+        let id = self.find_link(fd);
         self.network.borrow_mut().finish(id, End::Worker);
     }
 
     fn finish_receiving(&self, fd: BorrowedFd<'_>) -> bool {
-        let id = self.link_of(fd);
+        let id = self.find_link(fd);
         self.network.borrow_mut().deafen(id)
     }
 
     fn reset_on_close(&self, fd: BorrowedFd<'_>) {
-        let id = self.link_of(fd);
+        let id = self.find_link(fd);
         self.network.borrow_mut().links[id].socket.resets = true;
     }
 
@@ -206,7 +206,7 @@ impl SystemCalls for SimulatedDriver {
     }
 
     fn send_now(&self, fd: BorrowedFd<'_>, bytes: &[IoSlice<'_>]) -> Result<usize, Errno> {
-        let id = self.link_of(fd);
+        let id = self.find_link(fd);
         let slices: Vec<&[u8]> = bytes.iter().map(|slice| &**slice).collect();
         self.network.borrow_mut().put(id, &slices.concat())
     }

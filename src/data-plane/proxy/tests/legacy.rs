@@ -31,7 +31,7 @@ fn legacy_response_is_accepted_on_request_and_ends_its_connection() {
         let mut world = site("legacy_responses = true", response, piece);
         for connections in 1..=2 {
             assert_eq!(world.get("/"), (200, "ok".to_owned()), "{response:?}");
-            assert_eq!(world.connections_of(1), connections, "{response:?}");
+            assert_eq!(world.backend_connections(1), connections, "{response:?}");
         }
         let mut strict = site("", response, piece);
         let client = strict.connect();
@@ -65,7 +65,7 @@ fn ordinary_response_of_such_a_group_keeps_its_connection() {
     world.backend(1, |_, _| vec![reply("ok")]);
     world.get("/a");
     world.get("/b");
-    assert_eq!(world.connections_of(1), 1);
+    assert_eq!(world.backend_connections(1), 1);
     let chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n";
     world.backend(1, move |_, _| vec![send(chunked)]);
     assert_eq!(world.get("/c"), (200, "ok".to_owned()));

@@ -66,7 +66,7 @@ fn mirror_gets_whole_requests_over_one_connection_and_clients_see_nothing_of_it(
     assert_eq!(world.seen_by(9), ["GET /a", "POST /b", "PUT /c"]);
     let bodies: Vec<String> = copies(&mirror).iter().map(text).collect();
     assert!(bodies == ["", &long, "abc"]);
-    assert_eq!(world.connections_of(9), 1);
+    assert_eq!(world.backend_connections(9), 1);
     assert_eq!([200, 500].map(|it| world.requests_with(it)), [3, 0]);
     assert_nothing_is_left(&mut world);
 }
@@ -179,7 +179,7 @@ fn mirror_that_hangs_delays_no_client_and_gets_a_bounded_number_of_copies() {
     assert_eq!(counts(&mut world), [MIRRORED_MAX as u64, 0, 0, 10]);
     assert_nothing_is_left(&mut world);
     world.get("/");
-    assert_eq!(world.connections_of(9), MIRRORED_MAX + 1);
+    assert_eq!(world.backend_connections(9), MIRRORED_MAX + 1);
 }
 
 #[test]

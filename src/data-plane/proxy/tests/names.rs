@@ -237,9 +237,9 @@ fn client_that_waits_for_a_greeting_reaches_the_group_of_the_listener() {
     let listener = "protocol = 'tcp'\ntimeouts.head = '100ms'\ngroup = 'g3'";
     let mut world = relaying(&config(listener, site));
     let silent = connect(&mut world, b"", 1);
-    assert_eq!((world.connections_of(3), ending(&silent)), (1, None));
+    assert_eq!((world.backend_connections(3), ending(&silent)), (1, None));
 
     let unfinished = connect(&mut world, &SITE.1.hello("a.test")[..30], 30);
     assert!(ending(&unfinished).is_some());
-    assert_eq!(world.connections_of(3), 1);
+    assert_eq!(world.backend_connections(3), 1);
 }

@@ -336,7 +336,7 @@ impl Network {
 
     /// Returns a new descriptor for a connection, whose operations have ended, in place of `fd`.
     pub(super) fn move_descriptor(&mut self, fd: RawFd) -> OwnedFd {
-        let id = self.link_of(fd);
+        let id = self.find_link(fd);
         self.descriptors.insert(fd, Descriptor::Moved);
         let new = self.descriptor(Descriptor::Link(id));
         self.links[id].socket.move_to(&new, self.current);

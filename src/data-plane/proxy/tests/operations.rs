@@ -276,12 +276,12 @@ impl Network {
 
     /// Returns the connection of `fd`, which belongs to `key` from now on.
     fn bound(&mut self, fd: RawFd, key: Key) -> LinkId {
-        let id = self.link_of(fd);
+        let id = self.find_link(fd);
         self.links[id].socket.bind(key, self.current);
         id
     }
 
-    pub(super) fn link_of(&self, fd: RawFd) -> LinkId {
+    pub(super) fn find_link(&self, fd: RawFd) -> LinkId {
         match self.descriptors.get(&fd) {
             Some(Descriptor::Link(id)) => *id,
             other => panic!("{other:?} is no connection"),

@@ -50,7 +50,7 @@ fn intercepted_error_has_the_page_with_the_status_and_cookies_of_the_backend() {
             assert_eq!(response.field(name), value, "{name}");
         }
     }
-    assert_eq!(world.connections_of(1), 1);
+    assert_eq!(world.backend_connections(1), 1);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn page_does_not_wait_for_the_body_and_its_rest_reaches_no_other_request() {
     let page = world.ask(&client, &request("GET", "/slow")).unwrap();
     assert!(text(&page).starts_with("<p>502 ") && page.at < 1_000_000);
     let next = world.ask(&client, &request("GET", "/")).unwrap();
-    assert_eq!((&*text(&next), world.connections_of(1)), ("ok", 2));
+    assert_eq!((&*text(&next), world.backend_connections(1)), ("ok", 2));
 }
 
 #[test]

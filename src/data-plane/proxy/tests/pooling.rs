@@ -9,7 +9,7 @@ fn upstream_connection_is_reused_by_the_next_client() {
     let mut world = World::site(1, "", "");
     assert_eq!(world.get("/a"), (200, "1 /a".to_owned()));
     assert_eq!(world.get("/b"), (200, "1 /b".to_owned()));
-    assert_eq!(world.connections_of(1), 1);
+    assert_eq!(world.backend_connections(1), 1);
 }
 
 #[test]
@@ -20,7 +20,7 @@ fn connection_is_closed_after_a_get_with_a_body_that_the_backend_may_not_have_re
         let response = world.ask(&client, &request_with(method, "/a", "GET /b HTTP/1.1"));
         assert_eq!(response.unwrap().status(), 200);
         assert_eq!(world.get("/c").0, 200);
-        assert_eq!(world.connections_of(1), connections, "{method}");
+        assert_eq!(world.backend_connections(1), connections, "{method}");
     }
 }
 
@@ -28,12 +28,12 @@ fn connection_is_closed_after_a_get_with_a_body_that_the_backend_may_not_have_re
 fn first_request_of_a_client_takes_a_connection_of_its_own_with_safe_reuse() {
     let mut world = World::site(1, "", "reuse = \"safe\"");
     world.get("/a");
-    assert_eq!(world.connections_of(1), 1);
+    assert_eq!(world.backend_connections(1), 1);
     let client = world.connect();
     for (target, connections) in [("/b", 2), ("/c", 2)] {
         let response = world.ask(&client, &request("GET", target)).unwrap();
         assert_eq!(text(&response), format!("1 {target}"));
-        assert_eq!(world.connections_of(1), connections, "{target}");
+        assert_eq!(world.backend_connections(1), connections, "{target}");
     }
 }
 
@@ -48,7 +48,7 @@ fn two_requests_at_once_take_two_upstream_connections() {
     for client in &clients {
         assert_eq!(world.wait_for(client, 0).unwrap().status(), 200);
     }
-    assert_eq!(world.connections_of(1), 2);
+    assert_eq!(world.backend_connections(1), 2);
 }
 
 /// Makes the backend close each connection when its second request arrives.
@@ -108,7 +108,7 @@ fn late_second_response_reaches_no_client() {
     assert_eq!(world.get("/a").1, "/a");
     world.run_for(millis(5));
     assert_eq!(world.get("/b").1, "/b");
-    assert_eq!(world.connections_of(1), 2);
+    assert_eq!(world.backend_connections(1), 2);
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn second_response_in_the_same_packet_reaches_no_client() {
         let response = world.ask(&client, &request("GET", "/")).unwrap();
         assert_eq!(text(&response), "1");
     }
-    assert_eq!(world.connections_of(1), 3);
+    assert_eq!(world.backend_connections(1), 3);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn connection_is_not_reused_after_connection_close() {
     world.backend(1, move |_, _| vec![send(last)]);
     world.get("/a");
     world.get("/b");
-    assert_eq!(world.connections_of(1), 2);
+    assert_eq!(world.backend_connections(1), 2);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn connection_is_reused_after_responses_without_a_body() {
         let response = world.ask(&client, &request(method, "/")).unwrap();
         assert_eq!((response.status(), response.body.len()), (status, 0));
     }
-    assert_eq!(world.connections_of(1), 1);
+    assert_eq!(world.backend_connections(1), 1);
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn no_idle_connection_is_kept_with_a_limit_of_0() {
     let mut world = World::site(1, "", "idle_connections_max = 0");
     world.get("/a");
     world.get("/b");
-    assert_eq!(world.connections_of(1), 2);
+    assert_eq!(world.backend_connections(1), 2);
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn connections_are_replaced_when_a_setting_that_they_keep_changes() {
         assert_eq!(world.wait_for(&client, 0).unwrap().status(), 200);
         world.get("/");
         world.get("/");
-        assert_eq!(world.connections_of(1), connections, "{setting}");
+        assert_eq!(world.backend_connections(1), connections, "{setting}");
     }
 }
 
@@ -231,7 +231,7 @@ fn error_response_leaves_the_connection_reusable() {
     world.backend(1, |_, _| vec![respond(404, "no")]);
     assert_eq!(world.get("/a"), (404, "no".to_owned()));
     assert_eq!(world.get("/b"), (404, "no".to_owned()));
-    assert_eq!(world.connections_of(1), 1);
+    assert_eq!(world.backend_connections(1), 1);
 }
 
 #[test]
@@ -270,16 +270,16 @@ fn connection_on_which_a_client_has_sent_its_ticket_first_serves_only_that_clien
         world.ask(&other, &request("GET", "/")).unwrap().status(),
         200
     );
-    assert_eq!(world.connections_of(1), 2);
+    assert_eq!(world.backend_connections(1), 2);
     assert_eq!(world.ask(&alice, login).unwrap().status(), 200);
-    assert_eq!(world.connections_of(1), 2);
+    assert_eq!(world.backend_connections(1), 2);
     world.go_on(&alice, vec![Act::Close]);
     world.run_for(millis(100));
     assert_eq!(
         world.ask(&other, &request("GET", "/")).unwrap().status(),
         200
     );
-    assert_eq!(world.connections_of(1), 2);
+    assert_eq!(world.backend_connections(1), 2);
 }
 
 #[test]

@@ -36,7 +36,9 @@ fn start(world: &mut World, request: &str) -> Caller {
 fn ratings(world: &World, topic: char) -> Vec<(u64, u64)> {
     let group = &world.tables.last().unwrap().1.groups[0];
     let source = group.prefixes.as_ref().unwrap().source();
-    let text = source.text_of(body(topic, 1, 2000).as_bytes()).unwrap();
+    let text = source
+        .extract_text(body(topic, 1, 2000).as_bytes())
+        .unwrap();
     let ratings = prefix_ratings(group, &text).into_iter();
     ratings
         .map(|rating| (rating.new_bytes, rating.unread_bytes))

@@ -41,7 +41,7 @@ fn requests_wait_for_a_full_backend_and_keep_their_order() {
         ends.push(response.at);
     }
     assert!(ends.is_sorted(), "{ends:?}");
-    assert_eq!(world.connections_of(1), 1);
+    assert_eq!(world.backend_connections(1), 1);
 }
 
 #[test]

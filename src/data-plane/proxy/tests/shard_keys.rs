@@ -27,7 +27,7 @@ fn sharded(listener: &str, key: &str) -> World {
 
 /// Takes the counts, and has the rule counted from now on. Returns the total, and each key.
 fn take(world: &mut World) -> (KeyUsage, Vec<(String, KeyUsage)>) {
-    let rule = ShardRuleId::of("s");
+    let rule = ShardRuleId::from_name("s");
     let (sender, receiver) = sync_channel(1);
     world.requesters[0].ask(Inquiry::ShardKeys(vec![rule], 1, sender));
     world.run_for(millis(10));

@@ -172,7 +172,7 @@ impl World {
 
     /// Returns method and target of every request that a backend got.
     pub(super) fn seen_by(&self, number: u8) -> Vec<String> {
-        let backend = self.backends[&address_of(number)].borrow();
+        let backend = self.backends[&backend_address(number)].borrow();
         let line = |request: &Message| format!("{} {}", request.method(), request.target());
         backend.requests().map(line).collect()
     }
@@ -184,7 +184,7 @@ impl World {
 
     /// Decides what happens to further connections to a backend.
     pub(super) fn decide(&mut self, number: u8, fate: Fate) {
-        self.network().decide(address_of(number), fate);
+        self.network().decide(backend_address(number), fate);
     }
 
     /// Returns the number of sockets the worker has open, besides listening ones.
@@ -200,7 +200,7 @@ impl World {
         let attempts = network
             .links
             .iter()
-            .filter(|link| link.address == address_of(number));
+            .filter(|link| link.address == backend_address(number));
         attempts.count()
     }
 
@@ -216,12 +216,12 @@ impl World {
     }
 
     /// Returns the number of connections that a backend got.
-    pub(super) fn connections_of(&self, number: u8) -> usize {
-        self.backends[&address_of(number)].borrow().talks.len()
+    pub(super) fn backend_connections(&self, number: u8) -> usize {
+        self.backends[&backend_address(number)].borrow().talks.len()
     }
 }
 
-fn address_of(number: u8) -> SocketAddr {
+fn backend_address(number: u8) -> SocketAddr {
     ([10, 0, 0, number], 80).into()
 }
 

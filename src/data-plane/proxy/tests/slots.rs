@@ -142,7 +142,7 @@ fn tcp_connections_wait_for_slots_until_the_limit_is_exhausted() {
         world.run_for(millis(300));
         gate.set_part(limit.what, 2);
         world.run_for(millis(10));
-        assert_eq!(world.connections_of(1), 2, "{}", limit.group);
+        assert_eq!(world.backend_connections(1), 2, "{}", limit.group);
         assert_eq!(open().count(), 3, "{}", limit.group);
         gate.set_exhausted(limit.what, true);
         world.run_for(millis(1000));

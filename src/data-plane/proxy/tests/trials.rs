@@ -30,7 +30,7 @@ fn requests(trial: &LiveTrial) -> [String; 2] {
     [true, false].map(|is_on_trial| {
         let mut clients = (1..).map(|number| Ipv4Addr::new(198, 51, 100, number));
         let client = clients.find(|client| {
-            let cell = trial.split.cell_of((*client).into());
+            let cell = trial.split.client_cell((*client).into());
             cell.map(ClientCell::is_on_trial) == Some(is_on_trial)
         });
         let client = client.unwrap();

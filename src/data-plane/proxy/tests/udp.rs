@@ -222,7 +222,7 @@ pub(super) fn perform(network: &mut Network, step: UdpStep) {
     }
 }
 
-pub(super) fn socket_of(network: &Network, fd: RawFd) -> Option<usize> {
+pub(super) fn find_socket(network: &Network, fd: RawFd) -> Option<usize> {
     match network.descriptors.get(&fd) {
         Some(Descriptor::Udp(at)) => Some(*at),
         _ => None,
@@ -233,7 +233,7 @@ pub(super) fn socket_of(network: &Network, fd: RawFd) -> Option<usize> {
 pub(super) fn start(network: &mut Network, operation: &Operation) -> bool {
     let at = network.current;
     match *operation {
-        Operation::Poll(key, fd, readiness) if socket_of(network, fd).is_some() => {
+        Operation::Poll(key, fd, readiness) if find_socket(network, fd).is_some() => {
             let socket = &mut network.udp.sockets[at];
             if readiness == Readiness::Readable && socket.waiting.is_empty() {
                 assert_eq!(socket.polled.replace(key), None, "two waits");
@@ -264,7 +264,7 @@ fn end_wait(network: &mut Network, at: usize) {
 }
 
 pub(super) fn receive(network: &mut Network, fd: RawFd, batch: &mut DatagramBatch) {
-    let at = socket_of(network, fd).expect("a UDP socket");
+    let at = find_socket(network, fd).expect("a UDP socket");
     batch.clear();
     while !batch.is_full()
         && let Some((path, bytes)) = network.udp.sockets[at].waiting.pop_front()

@@ -128,7 +128,7 @@ impl World {
     }
 
     pub(super) fn publish(&mut self, config: &Config) {
-        let epoch = Epoch::of(self.tables.len() as u64 + 1);
+        let epoch = Epoch::from_revision(self.tables.len() as u64 + 1);
         let mut resolved = Resolved::default();
         if config
             .listeners

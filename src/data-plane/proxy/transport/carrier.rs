@@ -305,7 +305,7 @@ impl Carrier {
 }
 
 /// Returns a carrier that has not been closed.
-pub(crate) fn carrier_of<D>(conns: &mut Connections<D>, key: Key) -> Option<&mut Carrier> {
+pub(crate) fn find_carrier<D>(conns: &mut Connections<D>, key: Key) -> Option<&mut Carrier> {
     let conn = conns
         .conns
         .find_mut(key)
@@ -347,7 +347,7 @@ pub(crate) fn received<D: Driver>(
     key: Key,
     mut input: &[u8],
 ) -> CarrierStep {
-    if carrier_of(conns, key).is_none_or(|carrier| carrier.waits_for == Awaited::End) {
+    if find_carrier(conns, key).is_none_or(|carrier| carrier.waits_for == Awaited::End) {
         // weir has finished and only waits for the other end to close the connection. What still
         // arrives is dropped, and does not put off the deadline.
         return CarrierStep::Continue;
@@ -361,7 +361,7 @@ pub(crate) fn received<D: Driver>(
             conns.streams.postponed.push((key, input.to_vec()));
             break;
         }
-        let Some(carrier) = carrier_of(conns, key) else {
+        let Some(carrier) = find_carrier(conns, key) else {
             break;
         };
         carrier.heard = now.tick;
@@ -401,7 +401,7 @@ pub(crate) fn received<D: Driver>(
     }
     conns.streams.room = room;
     let mut step = CarrierStep::Continue;
-    if let Some(carrier) = carrier_of(conns, key) {
+    if let Some(carrier) = find_carrier(conns, key) {
         if has_opened {
             carrier.ready.extend(carrier.blocked.drain(..));
         }
@@ -445,7 +445,7 @@ fn count_abuse(stats: &Http2Stats, abuse: AbuseCounts) {
 /// Handles GOAWAY from a backend: it has not processed the streams above `last`, and accepts no
 /// more.
 fn refuse_above<D: Driver>(conns: &mut Connections<D>, key: Key, last: StreamId) {
-    let Some(carrier) = carrier_of(conns, key).filter(|carrier| carrier.listener().is_none())
+    let Some(carrier) = find_carrier(conns, key).filter(|carrier| carrier.listener().is_none())
     else {
         return;
     };
@@ -467,7 +467,7 @@ fn refuse_above<D: Driver>(conns: &mut Connections<D>, key: Key, last: StreamId)
 /// Sends the frames of the next carrier that has any. Returns the carrier and its next step.
 pub(crate) fn next_carrier<D: Driver>(conns: &mut Connections<D>) -> Option<(Key, CarrierStep)> {
     let key = conns.streams.carriers.pop_front()?;
-    let Some(carrier) = carrier_of(conns, key) else {
+    let Some(carrier) = find_carrier(conns, key) else {
         return Some((key, CarrierStep::Continue));
     };
     carrier.is_queued = false;
@@ -475,11 +475,11 @@ pub(crate) fn next_carrier<D: Driver>(conns: &mut Connections<D>) -> Option<(Key
         take_turn(conns, key, stream);
     }
     let has_ended = conns.has_ended(key);
-    let carrier = carrier_of(conns, key)?;
+    let carrier = find_carrier(conns, key)?;
     let mut out = std::mem::take(&mut carrier.out);
     let is_done = carrier.http2.is_over() || has_ended && carrier.streams.is_empty();
     conns.send_bytes(key, &out);
-    if let Some(carrier) = carrier_of(conns, key).filter(|carrier| !carrier.streams.is_empty()) {
+    if let Some(carrier) = find_carrier(conns, key).filter(|carrier| !carrier.streams.is_empty()) {
         // An idle connection holds no buffer.
         out.clear();
         carrier.out = out;
@@ -495,7 +495,7 @@ pub(crate) fn next_carrier<D: Driver>(conns: &mut Connections<D>) -> Option<(Key
 /// bytes already wait to be sent, or if the backend has not sent its settings.
 fn next_turn<D: Driver>(conns: &mut Connections<D>, key: Key) -> Option<Key> {
     let waiting = conns.queued_bytes(key);
-    let carrier = carrier_of(conns, key)?;
+    let carrier = find_carrier(conns, key)?;
     if waiting + carrier.out.len() > HELD_MAX || !carrier.is_ready() {
         return None;
     }
@@ -558,7 +558,7 @@ fn take_turn<D: Driver>(conns: &mut Connections<D>, key: Key, stream_key: Key) {
 
 /// Queues a carrier to send its frames.
 pub(crate) fn queue<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    if let Some(carrier) = carrier_of(conns, key)
+    if let Some(carrier) = find_carrier(conns, key)
         && !std::mem::replace(&mut carrier.is_queued, true)
     {
         conns.streams.carriers.push_back(key);
@@ -568,7 +568,7 @@ pub(crate) fn queue<D: Driver>(conns: &mut Connections<D>, key: Key) {
 /// Sets the deadline of a carrier when what it waits for changes.
 pub(super) fn watch<D: Driver>(conns: &mut Connections<D>, key: Key) {
     let flushed = conns.is_flushed(key);
-    let Some(carrier) = carrier_of(conns, key) else {
+    let Some(carrier) = find_carrier(conns, key) else {
         return;
     };
     let is_in_head = match carrier.options.peer {
@@ -609,7 +609,7 @@ pub(crate) fn leave<D: Driver>(conns: &mut Connections<D>, key: Key) {
         Some(Transport::Stream(stream)) => stream.carrier,
         _ => key,
     };
-    if let Some(carrier) = carrier_of(conns, key) {
+    if let Some(carrier) = find_carrier(conns, key) {
         carrier.is_leaving = true;
         carrier.announce_end();
         start(conns, key);
@@ -620,7 +620,7 @@ pub(crate) fn leave<D: Driver>(conns: &mut Connections<D>, key: Key) {
 
 /// Handles the expired deadline of a carrier. An idle one sends GOAWAY before it is closed.
 pub(crate) fn due<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierStep {
-    match carrier_of(conns, key) {
+    match find_carrier(conns, key) {
         Some(carrier) if carrier.waits_for == Awaited::Request => {
             leave(conns, key);
             CarrierStep::Continue
@@ -635,7 +635,7 @@ pub(crate) fn due<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierSte
 /// Handles the end of the input, which also ends the input of all streams. Responses to a client
 /// that have arrived completely are still sent.
 pub(crate) fn ended<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierStep {
-    match carrier_of(conns, key) {
+    match find_carrier(conns, key) {
         Some(carrier) if carrier.listener().is_none() => {
             fail_streams(conns, key, Errno::PIPE);
             CarrierStep::Close
@@ -652,7 +652,7 @@ pub(crate) fn ended<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierS
 /// Sends what is queued, and then gives the other end a moment to close the connection, so that it
 /// receives everything.
 fn end<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierStep {
-    if carrier_of(conns, key)
+    if find_carrier(conns, key)
         .is_some_and(|carrier| carrier.listener().is_none() && !carrier.is_ready())
     {
         return CarrierStep::Close;
@@ -661,7 +661,7 @@ fn end<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierStep {
     if flushed && conns.has_ended(key) {
         return CarrierStep::Close;
     }
-    if let Some(carrier) = carrier_of(conns, key) {
+    if let Some(carrier) = find_carrier(conns, key) {
         carrier.waits_for = Awaited::End;
         let wait = carrier.options.farewell(flushed);
         conns.finish(key);
@@ -672,7 +672,7 @@ fn end<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierStep {
 
 /// Reports to all streams of a carrier that the other end is gone.
 pub(crate) fn fail_streams<D: Driver>(conns: &mut Connections<D>, key: Key, error: Errno) {
-    if let Some(carrier) = carrier_of(conns, key) {
+    if let Some(carrier) = find_carrier(conns, key) {
         let open = std::mem::take(&mut carrier.streams);
         let unopened = std::mem::take(&mut carrier.unopened);
         let mut streams: Vec<Key> = open.into_iter().map(|stream| stream.1).collect();

@@ -38,7 +38,7 @@ pub(crate) struct LinkState {
 
 impl LinkState {
     #[inline(always)]
-    pub(crate) fn of<D: Driver>(conns: &Connections<D>, key: Key) -> Option<LinkState> {
+    pub(crate) fn look_up<D: Driver>(conns: &Connections<D>, key: Key) -> Option<LinkState> {
         let conn = conns.conns.at(key)?;
         let splice = unlikely(conn.splice.as_deref());
         Some(LinkState {

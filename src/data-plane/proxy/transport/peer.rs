@@ -49,7 +49,7 @@ impl Peer {
     /// Returns its details for modification; `None` if not even its address is known.
     pub(super) fn details(&mut self) -> Option<&mut PeerDetails> {
         if !matches!(self, Peer::Detailed(_)) {
-            *self = Peer::Detailed(PeerDetails::of(self.address()?));
+            *self = Peer::Detailed(PeerDetails::from_address(self.address()?));
         }
         match self {
             Peer::Detailed(details) => Some(details),
@@ -74,13 +74,13 @@ impl From<SocketAddr> for Peer {
             SocketAddr::V6(address) if address.scope_id() == 0 => {
                 Peer::V6(Box::new((*address.ip(), address.port())))
             }
-            SocketAddr::V6(_) => Peer::Detailed(PeerDetails::of(address)),
+            SocketAddr::V6(_) => Peer::Detailed(PeerDetails::from_address(address)),
         }
     }
 }
 
 impl PeerDetails {
-    pub(super) fn of(address: SocketAddr) -> Box<PeerDetails> {
+    pub(super) fn from_address(address: SocketAddr) -> Box<PeerDetails> {
         Box::new(PeerDetails {
             address,
             destination: None,
@@ -180,7 +180,7 @@ pub(crate) fn endpoints<D: Driver>(conns: &Connections<D>, key: Key) -> Option<E
 /// Sets the addresses of a connection to those that its PROXY header names.
 pub(crate) fn set_endpoints<D: Driver>(conns: &mut Connections<D>, key: Key, endpoints: Endpoints) {
     if let Some(conn) = conns.conns.at_mut(key) {
-        let mut details = PeerDetails::of(endpoints.client);
+        let mut details = PeerDetails::from_address(endpoints.client);
         details.destination = Some(endpoints.destination);
         conn.peer = Peer::Detailed(details);
     }

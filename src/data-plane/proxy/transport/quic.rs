@@ -94,7 +94,7 @@ pub(crate) fn add_carrier<D: Driver>(
     permit: Option<ClientPermit>,
 ) -> Option<Key> {
     let socket = conns.quic.sockets.at_mut(socket_key)?;
-    let mut peer = PeerDetails::of(client.address);
+    let mut peer = PeerDetails::from_address(client.address);
     peer.destination = client.local.map(|ip| SocketAddr::new(ip, socket.port));
     peer.permit = permit;
     let config = &listener.config;
@@ -164,7 +164,10 @@ pub(crate) fn pull<D: Driver>(conns: &mut Connections<D>, key: Key) {
     let Some(conn) = conn.filter(|conn| conn.wants_input && !conn.ops.receiving) else {
         return;
     };
-    let Some(route) = StreamRoute::of(conns, conn).filter(|_| !conn.has_ended()) else {
+    if conn.has_ended() {
+        return;
+    }
+    let Some(route) = StreamRoute::for_connection(conns, conn) else {
         return;
     };
     let mut text = std::mem::take(&mut conns.quic.text);
@@ -186,7 +189,7 @@ pub(crate) fn push<D: Driver>(conns: &mut Connections<D>, key: Key) {
     let Some(route) = conns
         .conns
         .find(key)
-        .and_then(|stream| StreamRoute::of(conns, stream))
+        .and_then(|stream| StreamRoute::for_connection(conns, stream))
     else {
         return;
     };
@@ -314,7 +317,7 @@ struct StreamRoute {
 }
 
 impl StreamRoute {
-    fn of<D>(conns: &Connections<D>, conn: &Conn) -> Option<StreamRoute> {
+    fn for_connection<D>(conns: &Connections<D>, conn: &Conn) -> Option<StreamRoute> {
         let Transport::Stream(stream) = &conn.transport else {
             return None;
         };

@@ -23,7 +23,7 @@ struct Held {
 
 impl ReadBuffer {
     /// Creates a buffer with a copy of `bytes`.
-    pub(crate) fn of(bytes: &[u8]) -> ReadBuffer {
+    pub(crate) fn copy_from(bytes: &[u8]) -> ReadBuffer {
         ReadBuffer((!bytes.is_empty()).then(|| {
             Box::new(Held {
                 bytes: bytes.to_vec(),
@@ -56,7 +56,7 @@ impl ReadBuffer {
             } else if held.used > (2 * HELD_MAX).max(held.bytes.len() / 2) {
                 // Otherwise one byte behind a searched body would keep megabytes that no limit
                 // counts.
-                *self = ReadBuffer::of(&held.bytes[held.used..]);
+                *self = ReadBuffer::copy_from(&held.bytes[held.used..]);
             }
         }
     }
@@ -69,7 +69,7 @@ impl ReadBuffer {
                 held.bytes = [&held.bytes[held.used..], bytes].concat();
                 held.used = 0;
             }
-            None => *self = ReadBuffer::of(bytes),
+            None => *self = ReadBuffer::copy_from(bytes),
         }
     }
 
@@ -122,7 +122,7 @@ impl Input {
                 buffer
             }
             Input::Received(segment) => {
-                let rest = ReadBuffer::of(&segment.bytes()[used..]);
+                let rest = ReadBuffer::copy_from(&segment.bytes()[used..]);
                 conns.give_back(segment);
                 rest
             }
@@ -169,14 +169,14 @@ mod tests {
 
     #[test]
     fn stash_used_up_frees_its_memory() {
-        let mut stash = ReadBuffer::of(b"ab");
+        let mut stash = ReadBuffer::copy_from(b"ab");
         stash.advance(2);
         assert!(stash.is_empty());
     }
 
     #[test]
     fn stash_shrinks_to_what_is_left_when_more_comes() {
-        let mut stash = ReadBuffer::of(&[b'x'; 100_000]);
+        let mut stash = ReadBuffer::copy_from(&[b'x'; 100_000]);
         stash.advance(99_000);
         stash.append(b"y");
         let capacity = stash.0.as_ref().map(|held| held.bytes.capacity());
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn head_in_pieces_is_read_again_for_each_line_only() {
-        let mut stash = ReadBuffer::of(b"GET ");
+        let mut stash = ReadBuffer::copy_from(b"GET ");
         assert!(!stash.append_to_head(b"/", 100));
         assert!(stash.append_to_head(b" HTTP/1.1\r\n", 100));
         assert!(!stash.append_to_head(b"Host", 100));
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn short_rest_does_not_keep_the_memory_of_a_long_body() {
-        let mut buffer = ReadBuffer::of(&[&vec![0; 4 * HELD_MAX][..], b"GET"].concat());
+        let mut buffer = ReadBuffer::copy_from(&[&vec![0; 4 * HELD_MAX][..], b"GET"].concat());
         buffer.advance(4 * HELD_MAX);
         assert_eq!(buffer.bytes(), b"GET");
         assert!(buffer.0.unwrap().bytes.capacity() < HELD_MAX);

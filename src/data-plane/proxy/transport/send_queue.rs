@@ -24,7 +24,7 @@ struct Waiting {
 
 impl SendQueue {
     /// Creates a queue with a copy of `bytes`.
-    pub(crate) fn of(mut bytes: &[u8], buffers: &mut BufPool) -> SendQueue {
+    pub(crate) fn copy_from(mut bytes: &[u8], buffers: &mut BufPool) -> SendQueue {
         let mut queue = SendQueue::default();
         while !bytes.is_empty() {
             let mut segment = buffers.empty();

@@ -21,7 +21,7 @@ use weir_http::h2::{Room, StreamId, WindowPool};
 use weir_runtime::buffers::{BufPool, Segment};
 use weir_runtime::driver::{Driver, Event};
 
-use super::carrier::{CarrierClient, CarrierPeer, carrier_of, leave, queue, start, watch};
+use super::carrier::{CarrierClient, CarrierPeer, find_carrier, leave, queue, start, watch};
 use super::conn::{Conn, ConnState, PendingOps, Transport};
 use super::role::Role;
 use super::send_queue::SendQueue;
@@ -182,7 +182,7 @@ pub(super) fn deliver<D: Driver>(
     bytes: &[u8],
     is_end: bool,
 ) {
-    let Some(carrier) = carrier_of(conns, carrier_key) else {
+    let Some(carrier) = find_carrier(conns, carrier_key) else {
         return;
     };
     let key = match (carrier.find(id), &carrier.options.peer) {
@@ -223,7 +223,7 @@ fn open_request<D: Driver>(
     let transport = StreamTransport::over(carrier_key, Some(id));
     let key = conns.conns.insert_with(|_| Conn::new(transport, role));
     conns.streams.count += 1;
-    if let Some(carrier) = carrier_of(conns, carrier_key) {
+    if let Some(carrier) = find_carrier(conns, carrier_key) {
         carrier.streams.push((id, key));
         carrier.requests += 1;
         let is_last = carrier.requests == client.requests_max;
@@ -242,7 +242,7 @@ pub(crate) fn open<D: Driver>(conns: &mut Connections<D>, carrier_key: Key, role
     let key = conns.conns.insert_with(|_| Conn::new(transport, role));
     conns.streams.count += 1;
     let tick = conns.clock.now.tick;
-    if let Some(carrier) = carrier_of(conns, carrier_key) {
+    if let Some(carrier) = find_carrier(conns, carrier_key) {
         carrier.unopened.push(key);
         carrier.added(tick);
         if carrier.is_ready() {
@@ -310,7 +310,7 @@ pub(super) fn receive<D: Driver>(conns: &mut Connections<D>, key: Key) {
     let carrier_key = stream.carrier;
     let id = stream.id;
     let now = conns.clock.now.micros;
-    if let Some(carrier) = carrier_of(conns, carrier_key)
+    if let Some(carrier) = find_carrier(conns, carrier_key)
         && let Some(id) = id
     {
         carrier.http2.pass_on(id, now, &mut carrier.out);
@@ -333,7 +333,7 @@ pub(super) fn send<D: Driver>(conns: &mut Connections<D>, key: Key, segment: Seg
     conn.ops.sending = true;
     stream.sending = Some(Sending::Segment(segment, 0));
     let carrier_key = stream.carrier;
-    if let Some(carrier) = carrier_of(conns, carrier_key) {
+    if let Some(carrier) = find_carrier(conns, carrier_key) {
         carrier.ready.push_back(key);
         queue(conns, carrier_key);
     } else {
@@ -399,7 +399,8 @@ pub(super) fn reset<D>(conns: &mut Connections<D>, key: Key) {
 /// Reports that a backend has refused a request unprocessed. If it `is_serving` others on the same
 /// connection, it has not failed, and the request can be sent to it over another connection.
 pub(super) fn refuse<D>(conns: &mut Connections<D>, key: Key, is_serving: bool) {
-    if let Some(conn) = conns.conns.find_mut(key).filter(|_| is_serving)
+    if is_serving
+        && let Some(conn) = conns.conns.find_mut(key)
         && let Role::Upstream(upstream) = &mut conn.role
     {
         upstream.reused = true;
@@ -506,7 +507,7 @@ pub(super) fn closed<D: Driver>(conns: &mut Connections<D>, key: Key, mut stream
     conns.streams.count -= 1;
     stream.give_back(conns.driver.buffers());
     let tick = conns.clock.now.tick;
-    let Some(carrier) = carrier_of(conns, stream.carrier) else {
+    let Some(carrier) = find_carrier(conns, stream.carrier) else {
         if let Some(number) = stream.quic_number {
             quic::stream_closed(conns, stream.carrier, number);
         }

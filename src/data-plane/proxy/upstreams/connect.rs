@@ -20,7 +20,7 @@ use crate::transport::ExchangeId;
 use crate::transport::pooling::{HeldPermits, PoolGeneration};
 use crate::transport::read_buffer::ReadBuffer;
 use crate::transport::streams::REFUSED;
-use crate::transport::tls::mistake_of;
+use crate::transport::tls::peer_mistake;
 
 const NOT_ANNOUNCED: u16 = u16::MAX;
 
@@ -131,14 +131,14 @@ pub(crate) struct FailedAttempt {
 impl FailedAttempt {
     /// Reports whether the backend had accepted the TCP connection.
     pub(crate) fn was_reached(self) -> bool {
-        self.established || self.may_reject_protocol() || mistake_of(self.error).is_some()
+        self.established || self.may_reject_protocol() || peer_mistake(self.error).is_some()
     }
 
     /// Reports whether the backend has ended the connection in a way in which servers reject a name
     /// or a protocol: by an alert, or by closing it.
     pub(crate) fn may_reject_protocol(self) -> bool {
         matches!(self.error, Errno::PROTO | Errno::PIPE | Errno::CONNRESET)
-            || mistake_of(self.error) == Some(PeerMistake::NothingInCommon)
+            || peer_mistake(self.error) == Some(PeerMistake::NothingInCommon)
     }
 }
 

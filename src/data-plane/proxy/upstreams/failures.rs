@@ -118,7 +118,7 @@ impl FailureCounts {
     /// Counts the failed connection of the selected attempt.
     pub(crate) fn add_error(&mut self, placement: &Placement, fault: Fault, error: Errno) {
         let is_established = fault == Fault::UpstreamAborted;
-        self.add_attempt(placement, fault, reason_of(error, is_established));
+        self.add_attempt(placement, fault, classify_error(error, is_established));
     }
 
     /// Counts an attempt that did not respond in time.
@@ -163,11 +163,11 @@ pub(crate) fn is_of_backend(fault: Fault) -> bool {
 }
 
 /// Returns the reason for the error of a connection to a backend.
-pub(crate) fn reason_of(error: Errno, is_established: bool) -> FailureReason {
+pub(crate) fn classify_error(error: Errno, is_established: bool) -> FailureReason {
     let specific = match error {
         NOT_HTTP2 => "it does not speak HTTP/2, which protocol = \"h2\" of its group requires",
         Errno::PROTO => "the TLS handshake failed",
-        _ => tls::mistake_of(error).map_or("", PeerMistake::backend_problem),
+        _ => tls::peer_mistake(error).map_or("", PeerMistake::backend_problem),
     };
     if !specific.is_empty() {
         return FailureReason::specific(specific, "");
@@ -194,7 +194,7 @@ mod tests {
         FailedRequests {
             place: FailurePlace::Group(GroupSlot(group), Some(BackendSlot(backend))),
             fault: Fault::ConnectFailed,
-            reason: reason_of(Errno::CONNREFUSED, false),
+            reason: classify_error(Errno::CONNREFUSED, false),
             count: 1,
             example: Box::default(),
         }
@@ -222,7 +222,7 @@ mod tests {
         let mut counts = FailureCounts::default();
         for error in [Errno::CONNREFUSED, Errno::HOSTUNREACH, Errno::CONNREFUSED] {
             counts.count(FailedRequests {
-                reason: reason_of(error, false),
+                reason: classify_error(error, false),
                 ..refused(1, 1)
             });
         }

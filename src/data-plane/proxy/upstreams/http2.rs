@@ -21,7 +21,7 @@ use weir_tls::VerifiedName;
 
 use super::{AttemptConnection, Upstream, Upstreams};
 use crate::transport::carrier::{
-    self, Carrier, CarrierBackend, CarrierOptions, CarrierPeer, carrier_of,
+    self, Carrier, CarrierBackend, CarrierOptions, CarrierPeer, find_carrier,
 };
 use crate::transport::pooling::{ConnectionNeeds, HeldPermits};
 use crate::transport::{Connections, Role, streams, tls};
@@ -158,7 +158,7 @@ impl Upstreams {
     /// and not needed, or no longer fits the settings of its group.
     pub(crate) fn offer_place<D: Driver>(&mut self, conns: &mut Connections<D>, key: Key) {
         let tick = conns.clock.now.tick;
-        let Some(carrier) = carrier_of(conns, key) else {
+        let Some(carrier) = find_carrier(conns, key) else {
             return;
         };
         let room = carrier.room(tick);
@@ -204,7 +204,7 @@ impl Upstreams {
 
     /// Records that a backend has sent its settings.
     pub(crate) fn carrier_connected<D: Driver>(&mut self, conns: &mut Connections<D>, key: Key) {
-        let Some(carrier) = carrier_of(conns, key) else {
+        let Some(carrier) = find_carrier(conns, key) else {
             return;
         };
         let permitted = u32::try_from(carrier.streams_permitted()).unwrap_or(u32::MAX);
@@ -228,7 +228,7 @@ impl Upstreams {
         error: Errno,
     ) {
         carrier::fail_streams(conns, key, error);
-        let carrier = carrier_of(conns, key);
+        let carrier = find_carrier(conns, key);
         let Some(CarrierPeer::Backend(backend)) = carrier.map(|carrier| &mut carrier.options.peer)
         else {
             return;

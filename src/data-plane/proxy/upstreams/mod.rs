@@ -42,7 +42,7 @@ use weir_runtime::driver::Driver;
 use weir_telemetry::stats::BackendStats;
 use weir_tls::VerifiedName;
 
-use self::failures::{FailureCounts, reason_of};
+use self::failures::{FailureCounts, classify_error};
 use self::placement::Placement;
 use self::shared_pool::{SharedConnection, SharedPool};
 use crate::transport::clock::LoopTime;
@@ -348,7 +348,7 @@ impl Upstreams {
                 || ClientMark::from(None),
                 probe,
             );
-            let reason = reason_of(error, false);
+            let reason = classify_error(error, false);
             let failures = &mut self.failures;
             failures.add(group, Some(attempt.backend), Fault::ConnectFailed, reason);
         } else if !matches!(error, Errno::ADDRNOTAVAIL | Errno::AGAIN) {
@@ -548,7 +548,7 @@ impl Upstreams {
         else {
             return;
         };
-        let Some(settings) = self.pools[slot.index()].settings_of(generation) else {
+        let Some(settings) = self.pools[slot.index()].reusable_settings(generation) else {
             return self.close_now(conns, key);
         };
         if conns.is_sending(key) {

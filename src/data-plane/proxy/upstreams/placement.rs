@@ -269,7 +269,7 @@ impl Placement {
     /// Keeps the keys by which the rules from `first` on route it, if it has to follow them.
     #[cold]
     pub(crate) fn keep_keys(&mut self, first: ShardIndex, view: &impl RequestView) {
-        if let Some(keys) = KeptKeys::of(&self.table, first, view) {
+        if let Some(keys) = KeptKeys::from_request(&self.table, first, view) {
             self.rare.get_or_insert_default().keys = Some(keys);
         }
     }
@@ -323,8 +323,9 @@ impl Placement {
 
     /// Whether each attempt has a timeout of its own (`per_try_timeout`).
     pub(crate) fn limits_attempts(&self) -> bool {
-        let group = self.group().filter(|_| self.own_timeout().is_none());
-        group.is_some_and(|group| group.retry.per_try_timeout.is_some())
+        self.group().is_some_and(|group| {
+            self.own_timeout().is_none() && group.retry.per_try_timeout.is_some()
+        })
     }
 
     /// Returns the maximum number of retries: that of the route if it sets one, else that of the
@@ -414,7 +415,9 @@ impl Placement {
 
     /// Makes the address of its client its key, unless it has a claim.
     pub(crate) fn claim_by_address(&mut self, client: Option<IpAddr>, priority: Priority) {
-        if let Some(group) = self.group().filter(|_| self.claim().is_none()) {
+        if let Some(group) = self.group()
+            && self.claim().is_none()
+        {
             self.set_claim(group.queue.fairness.claim_of_client(client, priority));
         }
     }
@@ -481,7 +484,7 @@ impl Placement {
         self.group().is_some_and(|group| {
             let queue = &group.queue.waiting;
             unlikely(!queue.is_empty())
-                && queue.has_line(line_of(group, !pooled || self.needs_http1(), worker))
+                && queue.has_line(queue_line(group, !pooled || self.needs_http1(), worker))
                 && !group.breaker.lacks_slots()
         })
     }
@@ -509,7 +512,7 @@ impl Placement {
             QueueOrder::Oldest
         };
         let request = TicketRequest {
-            line: line_of(group, needs_new, worker),
+            line: queue_line(group, needs_new, worker),
             waiter: Waiter::Client(client),
             claim: self.claim().unwrap_or(Claim::anonymous(Priority::Normal)),
             order: queue.limits.order.unwrap_or(default_order),
@@ -630,6 +633,6 @@ fn held_text(rare: &mut Option<Box<RarePlacement>>) -> Option<&mut HeldText> {
 
 /// Returns the line of the queue in which a request waits. With HTTP/2 each worker has its own
 /// line, because only that worker can use its connections.
-fn line_of(group: &Group, needs_new: bool, worker: WorkerId) -> LineId {
+fn queue_line(group: &Group, needs_new: bool, worker: WorkerId) -> LineId {
     (group.slot, needs_new, group.http2.map(|_| worker))
 }

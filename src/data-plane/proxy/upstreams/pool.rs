@@ -80,11 +80,12 @@ impl Pool {
     }
 
     /// Returns the settings of a connection, if it may be used again.
-    pub(super) fn settings_of(
+    pub(super) fn reusable_settings(
         &self,
         generation: Option<PoolGeneration>,
     ) -> Option<Arc<ConnectionSettings>> {
-        self.settings.clone().filter(|_| self.accepts(generation))
+        let settings = self.settings.as_ref()?;
+        self.accepts(generation).then(|| Arc::clone(settings))
     }
 
     #[inline]

@@ -62,19 +62,21 @@ fn checked_permit(
             return Err(by.denial.fault());
         }
     }
-    permit_of(listener, client)
+    take_permit(listener, client)
 }
 
 /// Returns the permit that the connection of a client needs, if any.
-pub(super) fn permit_of(
+pub(super) fn take_permit(
     listener: &Listener,
     client: IpAddr,
 ) -> Result<Option<ClientPermit>, Fault> {
     // The limit does not apply to trusted proxies, which connect for many clients.
-    let limit = listener
-        .client_connections
-        .as_ref()
-        .filter(|_| !listener.trusted_proxies.contains(client));
-    let permit = limit.map(|limit| limit.take(client)).transpose();
+    let Some(limit) = &listener.client_connections else {
+        return Ok(None);
+    };
+    if listener.trusted_proxies.contains(client) {
+        return Ok(None);
+    }
+    let permit = limit.take(client).map(Some);
     permit.map_err(|LimitReached| Fault::RateLimited)
 }

@@ -362,7 +362,7 @@ impl<D: Driver> DataPlane<D> {
                 self.relays
                     .end(&mut self.parts, relay, Some(Fault::TlsFailed));
             }
-            Some(_) => self.receive_failed(key, tls::error_of(&self.parts.conns, key)),
+            Some(_) => self.receive_failed(key, tls::failure_errno(&self.parts.conns, key)),
             None => {}
         }
     }

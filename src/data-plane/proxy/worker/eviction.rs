@@ -19,7 +19,7 @@ use crate::upstreams::placement::PinnedTable;
 impl IdleConnection {
     /// Returns an idle connection with the time since which it has been idle, derived from its
     /// deadline.
-    fn of<D: Driver>(
+    fn for_connection<D: Driver>(
         conns: &Connections<D>,
         listeners: &Listeners,
         relays: &Relays,
@@ -130,7 +130,8 @@ pub(super) fn evict<D: Driver>(parts: &mut Parts<D>, relays: &mut Relays) {
         if !eviction.is_needed() {
             break;
         }
-        let find = |key| IdleConnection::of(&parts.conns, &parts.listeners, relays, key);
+        let find =
+            |key| IdleConnection::for_connection(&parts.conns, &parts.listeners, relays, key);
         if let Some(idle) = eviction.next_idle() {
             if find(idle.key).is_some_and(|now| now.deadline == idle.deadline) {
                 let descriptors = idle.close(parts, relays);

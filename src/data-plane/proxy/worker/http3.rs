@@ -22,7 +22,7 @@ use weir_quic::{QuicClient, QuicEvent};
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 
-use super::client_access::permit_of;
+use super::client_access::take_permit;
 use super::data_plane::{DataPlane, HANDSHAKES_TIME};
 use super::memory;
 use crate::parts::Parts;
@@ -48,7 +48,7 @@ pub(super) fn serve<D: Driver>(plane: &mut DataPlane<D>) {
     while let Some(&key) = plane.parts.conns.quic.open.get(at) {
         at += 1;
         let parts = &mut plane.parts;
-        if service_of(parts, key) == SocketService::Closing {
+        if socket_service(parts, key) == SocketService::Closing {
             continue;
         }
         if parts.listeners.is_draining() && quic_sockets::is_taken(&parts.conns, key) {
@@ -106,7 +106,7 @@ pub(super) fn apply_table<D: Driver>(parts: &mut Parts<D>, table: &Table, new: V
 /// Whether a socket accepts no more clients, so that the present ones must be asked to leave.
 pub(super) fn has_stopped_socket<D>(parts: &Parts<D>) -> bool {
     let mut sockets = parts.conns.quic.open.iter();
-    sockets.any(|key| service_of(parts, *key) != SocketService::Accepting)
+    sockets.any(|key| socket_service(parts, *key) != SocketService::Accepting)
 }
 
 /// Refuses new clients on all sockets.
@@ -135,7 +135,7 @@ pub(super) fn clean_up<D: Driver>(parts: &mut Parts<D>) {
     for key in parts.conns.quic.open.clone() {
         quic_sockets::count_dropped(&mut parts.conns, key);
         // During a drain a socket stays open, so that new clients are refused at once.
-        if service_of(parts, key) == SocketService::Finishing(0)
+        if socket_service(parts, key) == SocketService::Finishing(0)
             && !parts.listeners.is_draining()
             && with_endpoint(&mut parts.conns, key, |endpoint| endpoint.is_empty()) == Some(true)
         {
@@ -151,12 +151,12 @@ pub(super) fn close_all<D: Driver>(parts: &mut Parts<D>) {
     }
 }
 
-fn service_of<D>(parts: &Parts<D>, key: Key) -> SocketService {
+fn socket_service<D>(parts: &Parts<D>, key: Key) -> SocketService {
     let socket = parts.conns.quic.sockets.find(key);
     socket.map_or(SocketService::Closing, |socket| socket.service)
 }
 
-fn carriers_of<D>(parts: &Parts<D>, key: Key) -> Vec<Key> {
+fn socket_carriers<D>(parts: &Parts<D>, key: Key) -> Vec<Key> {
     let socket = parts.conns.quic.sockets.find(key).into_iter();
     socket
         .flat_map(|socket| socket.carriers.values())
@@ -164,13 +164,13 @@ fn carriers_of<D>(parts: &Parts<D>, key: Key) -> Vec<Key> {
         .collect()
 }
 
-fn listener_of<D>(parts: &Parts<D>, key: Key) -> Option<ListenerSlot> {
+fn find_listener<D>(parts: &Parts<D>, key: Key) -> Option<ListenerSlot> {
     parts.conns.quic.sockets.find(key)?.listener
 }
 
 /// Lets a socket finish its connections. Clients whose packets have arrived are still served.
 fn stop_socket<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    if service_of(parts, key) != SocketService::Accepting {
+    if socket_service(parts, key) != SocketService::Accepting {
         return;
     }
     quic_sockets::receive(&mut parts.conns, key, LAST_RECEIVES_MAX);
@@ -181,7 +181,7 @@ fn stop_socket<D: Driver>(parts: &mut Parts<D>, key: Key) {
 }
 
 fn close_socket<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    for carrier in carriers_of(parts, key) {
+    for carrier in socket_carriers(parts, key) {
         parts.close_client(carrier, None);
     }
     while let Some(socket) = parts.conns.quic.sockets.find_mut(key)
@@ -215,12 +215,12 @@ fn handle_events<D: Driver>(plane: &mut DataPlane<D>, key: Key) {
 }
 
 fn handle_event<D: Driver>(parts: &mut Parts<D>, key: Key, event: QuicEvent) -> Option<()> {
-    let carrier_of = |parts: &Parts<D>, connection| {
+    let find_carrier = |parts: &Parts<D>, connection| {
         let socket = parts.conns.quic.sockets.find(key)?;
         socket.carriers.get(&connection).copied()
     };
     let stream_of = |parts: &Parts<D>, connection, number| {
-        quic::find_stream(&parts.conns, carrier_of(parts, connection)?, number)
+        quic::find_stream(&parts.conns, find_carrier(parts, connection)?, number)
     };
     match event {
         QuicEvent::Connected(connection, client) => connected(parts, key, connection, *client),
@@ -229,7 +229,7 @@ fn handle_event<D: Driver>(parts: &mut Parts<D>, key: Key, event: QuicEvent) -> 
             reason,
             name,
         } => {
-            let listener = listener_of(parts, key)?;
+            let listener = find_listener(parts, key)?;
             let fault = Fault::TlsFailed;
             let reason = FailureReason::specific(reason, "");
             let refused = &mut parts.listeners.refused;
@@ -237,11 +237,11 @@ fn handle_event<D: Driver>(parts: &mut Parts<D>, key: Key, event: QuicEvent) -> 
             refused.add_client(listener, fault, reason, Some(client), &printable);
         }
         QuicEvent::Moved(connection, address) => {
-            let carrier = carrier_of(parts, connection)?;
+            let carrier = find_carrier(parts, connection)?;
             quic::moved(&mut parts.conns, carrier, address);
         }
         QuicEvent::Opened(connection, number) => {
-            let carrier = carrier_of(parts, connection)?;
+            let carrier = find_carrier(parts, connection)?;
             quic::open_stream(&mut parts.conns, carrier, number);
         }
         QuicEvent::Readable(connection, number) => {
@@ -257,7 +257,7 @@ fn handle_event<D: Driver>(parts: &mut Parts<D>, key: Key, event: QuicEvent) -> 
             streams::fail(&mut parts.conns, stream, Errno::CONNRESET);
         }
         QuicEvent::Exceeded(connection) => {
-            let carrier = carrier_of(parts, connection)?;
+            let carrier = find_carrier(parts, connection)?;
             let listener = quic::carrier(&parts.conns, carrier)?.listener;
             let client = parts.conns.address(carrier);
             let refused = &mut parts.listeners.refused;
@@ -265,10 +265,10 @@ fn handle_event<D: Driver>(parts: &mut Parts<D>, key: Key, event: QuicEvent) -> 
             quic::leave(&mut parts.conns, carrier);
         }
         QuicEvent::WindowExhausted(connection) => {
-            let carrier = carrier_of(parts, connection)?;
+            let carrier = find_carrier(parts, connection)?;
             quic::leave(&mut parts.conns, carrier);
         }
-        QuicEvent::Closed(connection) => parts.close_client(carrier_of(parts, connection)?, None),
+        QuicEvent::Closed(connection) => parts.close_client(find_carrier(parts, connection)?, None),
     }
     Some(())
 }
@@ -323,12 +323,12 @@ fn take_permits(
     client: SocketAddr,
 ) -> Result<(Permit, Option<ClientPermit>), Fault> {
     let permit = listener.take_connection().map_err(|_| Fault::Overload)?;
-    Ok((permit, permit_of(listener, client.ip())?))
+    Ok((permit, take_permit(listener, client.ip())?))
 }
 
 /// Serves a client whose handshake is complete, if the limits of its listener permit that.
 fn connected<D: Driver>(parts: &mut Parts<D>, key: Key, connection: Key, client: QuicClient) {
-    let listener = listener_of(parts, key).and_then(|slot| parts.listeners.listener(slot));
+    let listener = find_listener(parts, key).and_then(|slot| parts.listeners.listener(slot));
     let permits = listener.and_then(|listener| take_permits(listener, client.address).ok());
     let conns = &mut parts.conns;
     let (Some(listener), Some((permit, of_client))) = (listener, permits) else {
@@ -342,7 +342,7 @@ fn connected<D: Driver>(parts: &mut Parts<D>, key: Key, connection: Key, client:
     let slot = listener.slot;
     if let Some(carrier) = quic::add_carrier(conns, key, connection, listener, client, of_client) {
         parts.listeners.opened(slot, permit);
-        if service_of(parts, key) != SocketService::Accepting {
+        if socket_service(parts, key) != SocketService::Accepting {
             quic::leave(&mut parts.conns, carrier);
         }
     }
@@ -352,7 +352,7 @@ fn connected<D: Driver>(parts: &mut Parts<D>, key: Key, connection: Key, client:
 /// their clients with stateless resets.
 #[cold]
 fn replace_endpoint<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    let carriers = carriers_of(parts, key);
+    let carriers = socket_carriers(parts, key);
     tracing::error!(
         worker = parts.worker.0,
         "QUIC has panicked, which ends {} HTTP/3 connections; please report this defect",
@@ -363,7 +363,7 @@ fn replace_endpoint<D: Driver>(parts: &mut Parts<D>, key: Key) {
         parts.close_client(carrier, None);
     }
     let table =
-        listener_of(parts, key).and_then(|slot| parts.listeners.table(slot)?.listener(slot));
+        find_listener(parts, key).and_then(|slot| parts.listeners.table(slot)?.listener(slot));
     let socket = parts.conns.quic.sockets.find(key);
     let endpoint = table.zip(socket).map(|(listener, socket)| {
         quic_sockets::new_endpoint(&parts.conns, listener, socket.assignment.identity)

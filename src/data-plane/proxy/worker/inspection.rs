@@ -73,13 +73,16 @@ impl Inspector {
                 list(plane, &keys, &scan.filter, dump, *rows_max)
             }
             ScanPurpose::ShardKeys(_, open, _) => {
-                for activity in keys.iter().filter_map(|key| Activity::of(plane, *key)) {
+                for activity in keys
+                    .iter()
+                    .filter_map(|key| Activity::for_connection(plane, *key))
+                {
                     activity.count_shard_key(open);
                 }
             }
             ScanPurpose::Close(closed, window, _) => {
                 for key in &keys {
-                    let activity = Activity::of(plane, *key);
+                    let activity = Activity::for_connection(plane, *key);
                     if activity.is_some_and(|activity| activity.is_to_be_closed(&scan.filter)) {
                         closing.order(*key, *window);
                         *closed += 1;
@@ -159,13 +162,23 @@ fn list<D: Driver>(
     dump: &mut RequestDump,
     rows_max: usize,
 ) {
-    let youngest = dump.rows.last().filter(|_| dump.rows.len() == rows_max);
+    let youngest = if dump.rows.len() == rows_max {
+        dump.rows.last()
+    } else {
+        None
+    };
     let youngest_ms = youngest.map(|row| row.age_ms);
     let mut older = Vec::new();
-    for activity in keys.iter().filter_map(|key| Activity::of(plane, *key)) {
-        let Some(phase) = activity.phase.filter(|_| activity.matches(filter)) else {
+    for activity in keys
+        .iter()
+        .filter_map(|key| Activity::for_connection(plane, *key))
+    {
+        let Some(phase) = activity.phase else {
             continue;
         };
+        if !activity.matches(filter) {
+            continue;
+        }
         dump.phases[phase as usize] += 1;
         if let Some(waited) = activity.waited_micros()
             && u128::from(waited) >= HANGING_AFTER.as_micros()

@@ -247,7 +247,9 @@ impl<D: Driver> Worker<D> {
         parts.listeners.drop_removed();
         http3::clean_up(parts);
         self.data_plane.http.notice_departures(parts);
-        if let Some(table) = self.link.current().filter(|_| self.link.has_old_tables()) {
+        if let Some(table) = self.link.current()
+            && self.link.has_old_tables()
+        {
             let http = &mut self.data_plane.http;
             let relays = &mut self.data_plane.relays;
             self.old_tables.leave(table, parts, http, relays);

@@ -38,7 +38,7 @@ impl ClosingWindow {
 
     /// Returns the time for a hash. Uniform hashes get uniform times.
     #[must_use]
-    pub fn time_of(self, hash: u64) -> u64 {
+    pub fn closing_time(self, hash: u64) -> u64 {
         let offset = (u128::from(self.end - self.start) * u128::from(hash)) >> 64;
         self.start + offset as u64
     }
@@ -46,9 +46,9 @@ impl ClosingWindow {
     /// Returns a time for a hash that stays the same when the window slides forward, until it has
     /// passed. So a window that begins again and again puts nothing off.
     #[must_use]
-    pub fn phase_of(self, hash: u64) -> u64 {
+    pub fn closing_phase(self, hash: u64) -> u64 {
         let length = (self.end - self.start).max(1);
-        let phase = self.time_of(hash) - self.start;
+        let phase = self.closing_time(hash) - self.start;
         self.start + (phase + length - self.start % length) % length
     }
 }
@@ -68,7 +68,7 @@ mod tests {
         let limit = Duration::from_secs(4);
         let times = |percent| {
             let window = ClosingWindow::last_part(7, limit, percent);
-            [0, 1 << 63, u64::MAX].map(|hash| window.time_of(hash))
+            [0, 1 << 63, u64::MAX].map(|hash| window.closing_time(hash))
         };
         assert_eq!(times(50), [2_000_007, 3_000_007, 4_000_006]);
         assert_eq!(times(100), [7, 2_000_007, 4_000_006]);
@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn phase_stays_while_the_window_slides() {
-        let phase = |start| ClosingWindow::new(start, Duration::from_millis(1)).phase_of(1 << 63);
+        let phase =
+            |start| ClosingWindow::new(start, Duration::from_millis(1)).closing_phase(1 << 63);
         assert_eq!(
             [0, 300, 500, 501, 1400].map(phase),
             [500, 500, 500, 1500, 1500]

@@ -9,7 +9,7 @@ const SHIFT: u64 = 719_468;
 
 /// Returns year, month (1 to 12) and day for a number of days since 1970-01-01.
 #[must_use]
-pub fn date_of(days: u64) -> (u64, usize, u64) {
+pub fn civil_date(days: u64) -> (u64, usize, u64) {
     let shifted = days + SHIFT;
     let era = shifted / 146_097;
     let day_of_era = shifted % 146_097;
@@ -29,7 +29,7 @@ pub fn date_of(days: u64) -> (u64, usize, u64) {
 
 /// Returns the days since 1970-01-01 for a date of the years 1970 to 9999, if that date exists.
 #[must_use]
-fn days_of(year: u64, month: u64, day: u64) -> Option<u64> {
+fn days_since_epoch(year: u64, month: u64, day: u64) -> Option<u64> {
     if !(1970..=9999).contains(&year) || !(1..=12).contains(&month) || day == 0 {
         return None;
     }
@@ -42,14 +42,14 @@ fn days_of(year: u64, month: u64, day: u64) -> Option<u64> {
     let days = (era * 146_097 + day_of_era).checked_sub(SHIFT)?;
     // Rejects a day beyond the end of its month, such as February 30: it converts back to a date in
     // March.
-    (date_of(days) == (year, usize::try_from(month).ok()?, day)).then_some(days)
+    (civil_date(days) == (year, usize::try_from(month).ok()?, day)).then_some(days)
 }
 
 /// Formats a time since 1970 in whole seconds, as `2000-10-10T13:55:36Z`.
 #[must_use]
 pub fn time_text(since_1970: Duration) -> String {
     let second = since_1970.as_secs();
-    let (year, month, day) = date_of(second / 86_400);
+    let (year, month, day) = civil_date(second / 86_400);
     let hour = second / 3600 % 24;
     let minute = second / 60 % 60;
     let second = second % 60;
@@ -58,7 +58,7 @@ pub fn time_text(since_1970: Duration) -> String {
 
 /// Parses a text in the format of [`time_text`] into the time since 1970; accepts no other format.
 #[must_use]
-pub fn time_of(text: &str) -> Option<Duration> {
+pub fn parse_timestamp(text: &str) -> Option<Duration> {
     const SHAPE: &[u8] = b"dddd-dd-ddTdd:dd:ddZ";
     let bytes = text.as_bytes();
     if bytes.len() != SHAPE.len()
@@ -72,7 +72,7 @@ pub fn time_of(text: &str) -> Option<Duration> {
     let mut numbers = text
         .split(['-', 'T', ':', 'Z'])
         .map_while(|digits| digits.parse::<u64>().ok());
-    let days = days_of(numbers.next()?, numbers.next()?, numbers.next()?)?;
+    let days = days_since_epoch(numbers.next()?, numbers.next()?, numbers.next()?)?;
     let hour = numbers.next()?;
     let minute = numbers.next()?;
     let second = numbers.next()?;
@@ -87,8 +87,8 @@ mod tests {
     #[test]
     fn days_of_four_centuries_convert_to_dates_and_back() {
         for days in 0..146_097 {
-            let (year, month, day) = date_of(days);
-            assert_eq!(days_of(year, month as u64, day), Some(days));
+            let (year, month, day) = civil_date(days);
+            assert_eq!(days_since_epoch(year, month as u64, day), Some(days));
         }
     }
 
@@ -102,7 +102,7 @@ mod tests {
             253_402_300_799,
         ] {
             let time = Duration::from_secs(second);
-            assert_eq!(time_of(&time_text(time)), Some(time));
+            assert_eq!(parse_timestamp(&time_text(time)), Some(time));
         }
         assert_eq!(
             time_text(Duration::from_millis(1_709_251_199_999)),
@@ -126,7 +126,7 @@ mod tests {
             "+024-01-01T00:00:00Z",
             "2024-01-01T00:00:00.5Z",
         ] {
-            assert_eq!(time_of(text), None, "{text}");
+            assert_eq!(parse_timestamp(text), None, "{text}");
         }
     }
 }

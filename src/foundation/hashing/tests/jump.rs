@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::{DEVIATIONS_MAX, chi_square_deviations, hashes, mixed, ordinals, without};
 use crate::Jump;
-use crate::jump::bucket_of;
+use crate::jump::jump_bucket;
 
 /// Returns the bucket by the function as published, in floating point.
 fn published(mut key: u64, buckets: i32) -> i32 {
@@ -28,12 +28,12 @@ fn buckets_equal_those_of_the_published_function() {
         (256, 1024, 520),
     ];
     for (hash, buckets, bucket) in known {
-        assert_eq!(bucket_of(hash, buckets), bucket);
+        assert_eq!(jump_bucket(hash, buckets), bucket);
     }
     for hash in hashes(10, 20_000) {
         for buckets in [1, 2, 10, 1000, 1_000_000] {
             let wanted = published(hash, i32::try_from(buckets).unwrap());
-            assert_eq!(i64::from(bucket_of(hash, buckets)), i64::from(wanted));
+            assert_eq!(i64::from(jump_bucket(hash, buckets)), i64::from(wanted));
         }
     }
 }

@@ -198,7 +198,7 @@ impl RingDriver {
             OP_SEND => {
                 let key = key?;
                 let segment = self.sends.take(key.index())?;
-                Some(match error_of(result) {
+                Some(match completion_error(result) {
                     None => Event::Sent {
                         key,
                         segment,
@@ -252,7 +252,7 @@ impl RingDriver {
         if let Some(buf) = unused {
             self.pool.give_buf(buf);
         }
-        let error = error_of(result)?;
+        let error = completion_error(result)?;
         if error == Errno::NOBUFS {
             self.received.note_starved();
         }
@@ -427,7 +427,7 @@ fn is_transient(error: &io::Error) -> bool {
     )
 }
 
-fn error_of(result: i32) -> Option<Errno> {
+fn completion_error(result: i32) -> Option<Errno> {
     unlikely(result < 0).then(|| Errno::from_raw_os_error(-result))
 }
 

@@ -57,8 +57,9 @@ impl Sends {
         page.count -= 1;
         if unlikely(number >= PAGES_KEPT) && page.count == 0 {
             let empty = self.pages[number].take();
-            self.spare
-                .extend(empty.filter(|_| self.spare.len() < SPARE_MAX));
+            if self.spare.len() < SPARE_MAX {
+                self.spare.extend(empty);
+            }
         }
         Some(segment)
     }

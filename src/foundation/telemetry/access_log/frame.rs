@@ -131,7 +131,7 @@ pub(super) fn encode_header(
         IpAddr::V4(v4) => (u128::from(v4.to_bits()), 0),
         IpAddr::V6(v6) => (v6.to_bits(), FLAG_IPV6),
     };
-    let flags = flags_of(record) | family;
+    let flags = encode_flags(record) | family;
     out[0..4].copy_from_slice(&total.to_le_bytes());
     out[4..8].copy_from_slice(&record.listener.0.to_le_bytes());
     out[8..12].copy_from_slice(
@@ -148,7 +148,7 @@ pub(super) fn encode_header(
     out[19] = record.reached as u8;
     out[20] = record.reason as u8;
     out[21] = record.tls.map_or(NO_SUITE, TlsSuite::index);
-    out[22] = readers_of(readers);
+    out[22] = encode_readers(readers);
     out[24..40].copy_from_slice(&ip.to_le_bytes());
     out[40..48].copy_from_slice(&record.ended_unix_micros.to_le_bytes());
     out[48..56].copy_from_slice(&record.bytes_received.to_le_bytes());
@@ -173,7 +173,7 @@ pub(super) fn encode_header(
 }
 
 #[inline]
-fn readers_of(readers: Readers) -> u8 {
+fn encode_readers(readers: Readers) -> u8 {
     flag(readers.line, READS_LINE) | flag(readers.spans, READS_SPANS)
 }
 
@@ -183,7 +183,7 @@ fn flag(holds: bool, flag: u8) -> u8 {
 }
 
 #[inline]
-fn flags_of(record: &AccessRecord) -> u8 {
+fn encode_flags(record: &AccessRecord) -> u8 {
     flag(record.version == Version::Http10, FLAG_HTTP10)
         | flag(record.version == Version::Http2, FLAG_HTTP2)
         | flag(record.version == Version::Http3, FLAGS_HTTP3)

@@ -69,8 +69,8 @@ impl LogNames {
     /// Sets the name of a listener.
     pub fn set_listener(&mut self, slot: ListenerSlot, name: &str) {
         let name = LoggedName {
-            json: json_of(&[(",\"listener\":\"", name)]),
-            plain: plain_of(&[name]),
+            json: json_members(&[(",\"listener\":\"", name)]),
+            plain: join_with_slashes(&[name]),
         };
         set(&mut self.listeners, slot.index(), name);
     }
@@ -78,8 +78,8 @@ impl LogNames {
     /// Sets the name of a backend and its group.
     pub fn set_backend(&mut self, slot: BackendSlot, group: &str, backend: &str) {
         let name = LoggedName {
-            json: json_of(&[(",\"group\":\"", group), (",\"backend\":\"", backend)]),
-            plain: plain_of(&[group, backend]),
+            json: json_members(&[(",\"group\":\"", group), (",\"backend\":\"", backend)]),
+            plain: join_with_slashes(&[group, backend]),
         };
         set(&mut self.backends, slot.index(), name);
     }
@@ -135,7 +135,7 @@ fn set(names: &mut Vector<Arc<LoggedName>>, index: usize, name: LoggedName) {
 }
 
 /// Formats texts as members of a JSON object; leaves out empty ones.
-fn json_of(members: &[(&str, &str)]) -> Box<[u8]> {
+fn json_members(members: &[(&str, &str)]) -> Box<[u8]> {
     let mut out = Vec::new();
     for (key, text) in members.iter().filter(|(_, text)| !text.is_empty()) {
         out.extend_from_slice(key.as_bytes());
@@ -146,7 +146,7 @@ fn json_of(members: &[(&str, &str)]) -> Box<[u8]> {
 }
 
 /// Joins texts with slashes.
-fn plain_of(parts: &[&str]) -> Box<[u8]> {
+fn join_with_slashes(parts: &[&str]) -> Box<[u8]> {
     let mut out = Vec::new();
     for (place, part) in parts.iter().enumerate() {
         if place > 0 {

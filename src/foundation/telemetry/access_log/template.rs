@@ -51,7 +51,7 @@ pub(super) fn write(
             }
             LogPart::Value(value) => match number(*value, record) {
                 Some(number) => out.put_number(number),
-                None => match text_of(*value, names, record, texts) {
+                None => match text_value(*value, names, record, texts) {
                     value if value.is_empty() && is_json && !is_quoted => out.put(b"null"),
                     value => put_text(out, &value, is_json),
                 },
@@ -101,7 +101,7 @@ fn number(value: LogValue, record: &AccessRecord) -> Option<u64> {
 }
 
 /// Returns a value that is a text; empty if the request does not have it.
-fn text_of(
+fn text_value(
     value: LogValue,
     names: &LogNames,
     record: &AccessRecord,

@@ -154,7 +154,7 @@ fn line_of_a_refused_client_has_the_reason_and_what_it_has_sent() {
         status: 400,
         fault: Some(Fault::ClientBadRequest),
         reached: Reached::Head,
-        tls: TlsSuite::of(0x1301),
+        tls: TlsSuite::from_number(0x1301),
         ..record()
     };
     let (producer, consumer) = RingBuffer::new(1 << 16);

@@ -1,6 +1,6 @@
 //! Time of day for log lines, in UTC. Both formats are written once per second and then copied.
 
-use weir_base::time::date::date_of;
+use weir_base::time::date::civil_date;
 
 const MONTHS: [&str; 12] = [
     "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
@@ -54,7 +54,7 @@ impl Timestamp {
     #[cold]
     fn render(&mut self, second: u64) {
         self.second = second;
-        let (year, month, day) = date_of(second / 86_400);
+        let (year, month, day) = civil_date(second / 86_400);
         let hour = second / 3600 % 24;
         let minute = second / 60 % 60;
         let sec = second % 60;

@@ -76,7 +76,7 @@ impl<T> Families<'_, T> {
         for (labels, objects) in self.lines {
             let counts = objects.iter().flat_map(|object| counts(object));
             for (code, count) in sum_by_key(counts.map(|(code, count)| (*code, *count))) {
-                self.page.sample_of(&[labels], code, count);
+                self.page.sample_with_code(&[labels], code, count);
             }
         }
     }
@@ -166,7 +166,7 @@ pub(super) fn listeners(page: &mut MetricsWriter, listeners: &[ListenerFacts<'_>
 }
 
 /// Returns the lines of backends: `detail` decides whether each has its own.
-pub(super) fn lines_of<'a>(
+pub(super) fn backend_lines<'a>(
     backends: &'a [BackendFacts<'a>],
     detail: BackendDetail,
 ) -> MetricLines<'a, BackendFacts<'a>> {

@@ -22,7 +22,7 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
         "1 in panic mode: too few backends are healthy, so ejected ones are used as well.",
     );
     for facts in groups {
-        page.sample(&labels_of(facts), u64::from(facts.group.panics));
+        page.sample(&group_labels(facts), u64::from(facts.group.panics));
     }
     page.family(
         "weir_breaker_group_state",
@@ -30,7 +30,7 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
         "State of the group's circuit breaker: 0 closed, 1 half-open, 2 open.",
     );
     for facts in groups {
-        page.sample(&labels_of(facts), u64::from(facts.breaker));
+        page.sample(&group_labels(facts), u64::from(facts.breaker));
     }
     page.family(
         "weir_breaker_overflows_total",
@@ -58,7 +58,7 @@ fn auto_limits(page: &mut MetricsWriter, groups: &[GroupFacts]) {
         "The automatic limit on requests in flight, for all nodes together; 0 while there is none.",
     );
     for (facts, found) in automatic.clone() {
-        page.sample(&labels_of(facts), found.limit.map_or(0, u64::from));
+        page.sample(&group_labels(facts), found.limit.map_or(0, u64::from));
     }
     page.family(
         "weir_group_auto_limit_base_seconds",
@@ -67,7 +67,7 @@ fn auto_limits(page: &mut MetricsWriter, groups: &[GroupFacts]) {
     );
     for (facts, found) in automatic {
         if let Some(micros) = found.base_micros {
-            page.seconds(&labels_of(facts), micros);
+            page.seconds(&group_labels(facts), micros);
         }
     }
 }
@@ -84,7 +84,7 @@ fn queues(page: &mut MetricsWriter, groups: &[GroupFacts]) {
         "Most requests in flight that the limits of the group and its backends permit this node.",
     );
     for (facts, limit) in limited() {
-        page.sample(&labels_of(facts), u64::from(limit));
+        page.sample(&group_labels(facts), u64::from(limit));
     }
     page.family(
         "weir_group_queue_newest_first",
@@ -94,7 +94,7 @@ fn queues(page: &mut MetricsWriter, groups: &[GroupFacts]) {
     for (facts, _) in limited() {
         let overload = facts.group.overload.as_ref();
         let is_newest_first = overload.is_some_and(|overload| overload.order == "newest");
-        page.sample(&labels_of(facts), u64::from(is_newest_first));
+        page.sample(&group_labels(facts), u64::from(is_newest_first));
     }
     page.family(
         "weir_group_queue_rejected_total",
@@ -112,11 +112,11 @@ fn counts(
 ) {
     for facts in groups {
         for (value, count) in counts(facts) {
-            page.sample_by(&labels_of(facts), label, value, *count);
+            page.sample_by(&group_labels(facts), label, value, *count);
         }
     }
 }
 
-fn labels_of(facts: &GroupFacts) -> String {
+fn group_labels(facts: &GroupFacts) -> String {
     labels(&[("group", &facts.group.name)])
 }

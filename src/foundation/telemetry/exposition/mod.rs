@@ -36,7 +36,7 @@ pub use crate::exposition::cluster::ClusterFacts;
 use crate::exposition::cluster::cluster;
 use crate::exposition::compression::compression;
 use crate::exposition::control::node;
-use crate::exposition::entities::{LISTENER_BOUNDS, backends, lines_of, listeners};
+use crate::exposition::entities::{LISTENER_BOUNDS, backend_lines, backends, listeners};
 use crate::exposition::groups::groups;
 use crate::exposition::http2::http2;
 use crate::exposition::http3::http3;
@@ -204,7 +204,7 @@ pub fn render(facts: &MetricsSnapshot<'_>, parts: PageParts) {
     listeners(&mut page, &facts.listeners);
     groups(&mut page, &facts.groups);
     prefixes(&mut page, &facts.groups);
-    let lines = lines_of(&facts.backends, facts.detail);
+    let lines = backend_lines(&facts.backends, facts.detail);
     requests(&mut page, facts, &lines);
     if facts.detail != BackendDetail::Listener {
         backends(&mut page, &lines, facts.detail);

@@ -95,7 +95,7 @@ impl MetricsWriter {
     }
 
     /// Writes one sample with a status code; its labels come in parts, any of which may be empty.
-    pub(super) fn sample_of(&mut self, labels: &[&str], code: u16, value: u64) {
+    pub(super) fn sample_with_code(&mut self, labels: &[&str], code: u16, value: u64) {
         self.text.push_str(self.name);
         self.text.push('{');
         for part in labels.iter().filter(|part| !part.is_empty()) {

@@ -69,7 +69,7 @@ fn write_totals(
         // Routes that were removed are not in `names`, and are left out.
         let name = route.map_or(Some(OTHERS), |route| names.get(&route).map(String::as_str));
         if let Some(name) = name {
-            page.sample_of(&[name, backend], code, count);
+            page.sample_with_code(&[name, backend], code, count);
         }
     });
 }

@@ -140,8 +140,8 @@ fn page_of(world: &World, detail: BackendDetail) -> String {
             refused: vec![("low", 2)],
             prefixes: Some(PerWorker::new(1)),
         }],
-        epoch: Epoch::of(7),
-        adopted: vec![Epoch::of(7); world.workers.len()],
+        epoch: Epoch::from_revision(7),
+        adopted: vec![Epoch::from_revision(7); world.workers.len()],
         store: Some((&world.store, 1234)),
         cluster: Some(ClusterFacts {
             nodes: vec![("alive", 2), ("dead", 0)],

@@ -26,7 +26,7 @@ pub struct ShardRuleId(pub u64);
 impl ShardRuleId {
     #[inline]
     #[must_use]
-    pub fn of(name: &str) -> ShardRuleId {
+    pub fn from_name(name: &str) -> ShardRuleId {
         ShardRuleId(xxh3_64(name.as_bytes()))
     }
 }

@@ -79,11 +79,17 @@ impl SketchSummary {
     ) -> Vec<RankedName> {
         let mut entries: Vec<&CountedKey> = self.entries.iter().collect();
         entries.retain(|entry| by != RankBy::Errors || named(entry.counted).errors > 0);
-        entries.sort_by_key(|entry| (std::cmp::Reverse(by.of(&named(entry.counted))), entry.key()));
+        entries.sort_by_key(|entry| {
+            (
+                std::cmp::Reverse(by.select(&named(entry.counted))),
+                entry.key(),
+            )
+        });
         let mut ranked = Vec::new();
         for entry in entries {
             let most: Sums = std::array::from_fn(|at| self.floor[at] + entry.above_floor[at]);
-            let is_large = by != RankBy::Mean && by.of(&named(most)) > by.of(&self.total) / 200;
+            let is_large =
+                by != RankBy::Mean && by.select(&named(most)) > by.select(&self.total) / 200;
             if (ranked.len() < rows || is_large)
                 && let Some(name) = name_of(entry.key())
             {
@@ -179,7 +185,7 @@ impl Sketch {
         });
         self.slots.fill(0);
         for at in 0..self.summary.entries.len() {
-            let slot = self.slot_of(self.summary.entries[at].hash);
+            let slot = self.find_slot(self.summary.entries[at].hash);
             self.slots[slot] = at as u16 + 1;
         }
     }
@@ -190,7 +196,7 @@ impl Sketch {
     fn entry(&mut self, key: &[u8]) -> &mut CountedKey {
         let key = &key[..key.len().min(KEY_BYTES_MAX)];
         let hash = xxh3_64_with_seed(key, self.seed);
-        let number = match self.slots[self.slot_of(hash)] {
+        let number = match self.slots[self.find_slot(hash)] {
             0 => self.insert(hash, key),
             number => number,
         };
@@ -199,7 +205,7 @@ impl Sketch {
 
     /// Returns the slot that has a hash, or the free one where it belongs.
     #[inline(always)]
-    fn slot_of(&self, hash: u64) -> usize {
+    fn find_slot(&self, hash: u64) -> usize {
         let mut slot = hash as usize % SLOTS;
         while let Some(at) = usize::from(self.slots[slot]).checked_sub(1)
             && self.summary.entries[at].hash != hash
@@ -215,7 +221,7 @@ impl Sketch {
         if self.summary.entries.len() == ENTRIES_MAX {
             self.shrink();
         }
-        let slot = self.slot_of(hash);
+        let slot = self.find_slot(hash);
         let mut bytes = [0; KEY_BYTES_MAX];
         bytes[..key.len()].copy_from_slice(key);
         self.summary.entries.push(CountedKey {

@@ -74,15 +74,15 @@ fn every_client_above_half_a_percent_of_a_zipf_distribution_is_shown_with_its_er
     ] {
         let mut large: HashMap<String, u64> = truth
             .iter()
-            .filter(|(_, sums)| by.of(sums) > by.of(&total) / 200)
-            .map(|(client, sums)| (Ipv4Addr::from(*client).to_string(), by.of(sums)))
+            .filter(|(_, sums)| by.select(sums) > by.select(&total) / 200)
+            .map(|(client, sums)| (Ipv4Addr::from(*client).to_string(), by.select(sums)))
             .collect();
         assert!(large.len() > 10, "{large:?}");
         for row in clients(&history, by, MINUTES_MAX) {
-            let exact = by.of(&truth[&row.name.parse::<Ipv4Addr>().unwrap().to_bits()]);
-            let (least, error) = (by.of(&row.counted), by.of(&row.uncounted_max));
+            let exact = by.select(&truth[&row.name.parse::<Ipv4Addr>().unwrap().to_bits()]);
+            let (least, error) = (by.select(&row.counted), by.select(&row.uncounted_max));
             assert!((least..=least + error).contains(&exact), "{row:?}: {exact}");
-            assert!(error <= by.of(&total) / 257, "{row:?}");
+            assert!(error <= by.select(&total) / 257, "{row:?}");
             large.remove(&row.name);
         }
         assert!(large.is_empty(), "by {by:?} these are missing: {large:?}");

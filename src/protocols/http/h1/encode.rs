@@ -170,10 +170,10 @@ pub fn write_request(out: &mut Vec<u8>, head: &RequestHead<'_, '_>, edits: &Requ
 fn replaced_fields(head: &RequestHead<'_, '_>, edits: &RequestEdits<'_>) -> FieldSet {
     let mut dropped = head.dropped.union(dropped_forwarding(head, edits));
     if edits.request_id.is_some() {
-        dropped = dropped.union(head.census.of(FieldKind::RequestId));
+        dropped = dropped.union(head.census.by_kind(FieldKind::RequestId));
     }
     if unlikely(head.max_forwards.is_some()) {
-        dropped = dropped.union(head.census.of(FieldKind::MaxForwards));
+        dropped = dropped.union(head.census.by_kind(FieldKind::MaxForwards));
     }
     if let Some(name) = unlikely(edits.client_header) {
         let like = fields_like(head.fields, name.as_bytes());
@@ -214,18 +214,22 @@ pub fn write_response(out: &mut Vec<u8>, head: &ResponseHead<'_, '_>, edits: &Re
     }
     let mut dropped = head.dropped;
     if edits.request_id.is_some() {
-        dropped = dropped.union(head.census.of(FieldKind::RequestId));
+        dropped = dropped.union(head.census.by_kind(FieldKind::RequestId));
     }
     let is_chunked = edits.output == BodyFraming::Chunked
         && edits.method != Method::Head
         && !has_no_body(head.status());
     if !is_chunked {
-        dropped = dropped.union(head.census.of(FieldKind::Trailer));
+        dropped = dropped.union(head.census.by_kind(FieldKind::Trailer));
     }
     for own in edits.own.iter().filter(|own| own.replaces) {
         dropped = dropped.union(fields_named(head.fields, own.name));
     }
-    let length = head.declared_length().filter(|_| !is_chunked);
+    let length = if is_chunked {
+        None
+    } else {
+        head.declared_length()
+    };
     let stays = length.and_then(|_| length_as_written(head.fields, head.census));
     if let Some(index) = stays {
         dropped = dropped.without(index);
@@ -253,7 +257,7 @@ pub fn write_response(out: &mut Vec<u8>, head: &ResponseHead<'_, '_>, edits: &Re
     write_own(out, edits.own);
     if let Some(date) = edits.date
         && head.status() >= 200
-        && head.census.of(FieldKind::Date).is_empty()
+        && head.census.by_kind(FieldKind::Date).is_empty()
     {
         write_field(out, b"Date", date);
     }
@@ -366,7 +370,7 @@ fn write_forwarding(out: &mut Vec<u8>, head: &RequestHead<'_, '_>, edits: &Reque
             out.extend_from_slice(edits.client.as_bytes());
             out.extend_from_slice(b"\r\n");
             let passed =
-                edits.trust_forwarded && !head.census.of(FieldKind::ForwardedProto).is_empty();
+                edits.trust_forwarded && !head.census.by_kind(FieldKind::ForwardedProto).is_empty();
             if !passed {
                 write_field(out, b"X-Forwarded-Proto", edits.proto.as_bytes());
             }
@@ -394,11 +398,11 @@ fn write_trusted(
     if !edits.trust_forwarded {
         return;
     }
-    if head.census.of(kind).is_empty() && !edits.named_client.is_empty() {
+    if head.census.by_kind(kind).is_empty() && !edits.named_client.is_empty() {
         write_node(out, edits.named_client, kind == FieldKind::Forwarded);
         out.extend_from_slice(b", ");
     }
-    for index in head.census.of(kind).iter() {
+    for index in head.census.by_kind(kind).iter() {
         let value = head.fields[index].value;
         if !value.is_empty() {
             out.extend_from_slice(value);

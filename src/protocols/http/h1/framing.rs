@@ -46,7 +46,7 @@ pub(crate) fn of_request(
     if let Some(declared) = of_transfer_encoding(fields, census, version)? {
         return Ok(declared);
     }
-    let lengths = census.of(FieldKind::ContentLength);
+    let lengths = census.by_kind(FieldKind::ContentLength);
     if lengths.is_several() {
         return Err(Refusal::bad(RefusalReason::ContentLengthRepeated));
     }
@@ -66,7 +66,7 @@ pub(crate) fn of_response(
     if let Some(declared) = of_transfer_encoding(fields, census, version)? {
         return Ok(declared);
     }
-    let lengths = census.of(FieldKind::ContentLength);
+    let lengths = census.by_kind(FieldKind::ContentLength);
     if let Some(index) = lengths.first()
         && !lengths.is_several()
         && let Ok(length) = content_length(fields[index].value)
@@ -92,14 +92,14 @@ fn of_transfer_encoding(
     census: &Census,
     version: Version,
 ) -> Result<Option<Declared>, Refusal> {
-    let codings = census.of(FieldKind::TransferEncoding);
+    let codings = census.by_kind(FieldKind::TransferEncoding);
     let Some(index) = codings.first() else {
         return Ok(None);
     };
     if version == Version::Http10 {
         return Err(Refusal::bad(RefusalReason::TransferEncodingInHttp10));
     }
-    if !census.of(FieldKind::ContentLength).is_empty() {
+    if !census.by_kind(FieldKind::ContentLength).is_empty() {
         return Err(Refusal::bad(RefusalReason::LengthAndChunked));
     }
     if codings.is_several() {

@@ -48,7 +48,7 @@ pub fn rewrite_response(bytes: &[u8]) -> Option<LegacyHead> {
                 folded.text.push(b' ');
                 folded.text.extend(printable(trim(line)));
             }
-            _ => lines.push(Line::of(line)),
+            _ => lines.push(Line::classify(line)),
         }
     }
     let mut start_line = start_line.unwrap_or_default();
@@ -95,7 +95,7 @@ pub fn rewrite_response(bytes: &[u8]) -> Option<LegacyHead> {
 }
 
 impl Line {
-    fn of(line: &[u8]) -> Line {
+    fn classify(line: &[u8]) -> Line {
         let Some(colon) = memchr::memchr(b':', line) else {
             return Line {
                 kind: FieldKind::Plain,

@@ -48,7 +48,7 @@ pub(crate) fn has_status_line_as_written(head: &ResponseHead<'_, '_>) -> bool {
 /// valid but must be rewritten.
 #[inline(always)]
 pub(crate) fn length_as_written(fields: &[Header<'_>], census: &Census) -> Option<usize> {
-    let lengths = census.of(FieldKind::ContentLength);
+    let lengths = census.by_kind(FieldKind::ContentLength);
     let index = lengths.first()?;
     let Header { name, value } = fields[index];
     let is_plain = match value {

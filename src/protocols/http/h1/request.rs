@@ -315,7 +315,7 @@ fn understand<'s, 'b>(
         fields,
         census,
         dropped: options.nominated.union(always_dropped(census, framing)),
-        hidden: options.nominated.union(census.of(FieldKind::Twin)),
+        hidden: options.nominated.union(census.by_kind(FieldKind::Twin)),
         max_forwards: check_hops(method, fields, census)?,
         method_text,
         target: target.text,
@@ -348,7 +348,7 @@ fn always_dropped(census: &Census, framing: Framing) -> FieldSet {
     match framing {
         // Trailer announces trailers, which only a chunked body can carry (RFC 9110 6.6.2).
         Framing::Chunked => dropped,
-        _ => dropped.union(census.of(FieldKind::Trailer)),
+        _ => dropped.union(census.by_kind(FieldKind::Trailer)),
     }
 }
 
@@ -372,7 +372,7 @@ fn effective_host<'b>(
     census: &Census,
     version: Version,
 ) -> Result<Authority<'b>, Refusal> {
-    let hosts = census.of(FieldKind::Host);
+    let hosts = census.by_kind(FieldKind::Host);
     if hosts.is_several() {
         return Err(Refusal::bad(RefusalReason::HostRepeated));
     }
@@ -390,7 +390,7 @@ fn effective_host<'b>(
 /// Reports whether 100-continue is expected; HTTP/1.0 cannot expect anything (RFC 9110 10.1.1).
 #[inline]
 fn expectation(fields: &[Header<'_>], census: &Census, version: Version) -> Result<bool, Refusal> {
-    let expects = census.of(FieldKind::Expect);
+    let expects = census.by_kind(FieldKind::Expect);
     if expects.is_empty() || version == Version::Http10 {
         return Ok(false);
     }
@@ -414,7 +414,7 @@ fn check_hops(
         return Ok(None);
     }
     let passed = census
-        .of(FieldKind::CdnLoop)
+        .by_kind(FieldKind::CdnLoop)
         .iter()
         .flat_map(|index| list(fields[index].value));
     match passed.filter(|name| *name == LOOP_NAME).count() {
@@ -430,12 +430,15 @@ fn max_forwards(
     fields: &[Header<'_>],
     census: &Census,
 ) -> Result<Option<u64>, Refusal> {
-    let set = census.of(FieldKind::MaxForwards);
+    let set = census.by_kind(FieldKind::MaxForwards);
     if set.is_empty() || !matches!(method, Method::Options | Method::Trace) {
         return Ok(None);
     }
+    if set.is_several() {
+        return Err(Refusal::bad(RefusalReason::MaxForwards));
+    }
     let text = set.first().map_or(&b""[..], |index| fields[index].value);
-    match number(text, 9).filter(|_| !set.is_several()) {
+    match number(text, 9) {
         None => Err(Refusal::bad(RefusalReason::MaxForwards)),
         Some(0) if method == Method::Options => {
             Err(Refusal::new(204, RefusalReason::MaxForwardsZero))

@@ -115,12 +115,12 @@ impl<'s, 'b> ResponseHead<'s, 'b> {
             return None;
         }
         self.census
-            .of(FieldKind::Hop)
+            .by_kind(FieldKind::Hop)
             .iter()
             .map(|index| &self.fields[index])
             .filter(|field| is_same(field.name.as_bytes(), b"keep-alive"))
             .flat_map(|field| list(field.value))
-            .find_map(timeout_of)
+            .find_map(parse_timeout)
     }
 
     /// Reports whether this is a 1xx other than 101, which the final response follows (RFC 9110
@@ -167,7 +167,7 @@ impl<'s, 'b> ResponseHead<'s, 'b> {
 }
 
 /// Returns the value of a Keep-Alive parameter if it is `timeout`.
-fn timeout_of(parameter: &[u8]) -> Option<u64> {
+fn parse_timeout(parameter: &[u8]) -> Option<u64> {
     let (name, value) = parameter.split_at_checked("timeout".len())?;
     if !name.eq_ignore_ascii_case(b"timeout") {
         return None;

@@ -158,7 +158,8 @@ pub(super) fn write_window_update(out: &mut Vec<u8>, stream: u32, increment: u32
 }
 
 pub(super) fn write_go_away(out: &mut Vec<u8>, last: u32, code: ErrorCode) {
-    let [last, code] = [last, code as u32].map(u32::to_be_bytes);
+    let last = last.to_be_bytes();
+    let code = (code as u32).to_be_bytes();
     write_frame(out, FrameKind::GoAway, 0, 0, &[last, code].concat());
 }
 

@@ -5,7 +5,7 @@
 //! dynamic table that could differ from the peer's, or that an attacker could probe for the secrets
 //! of other messages.
 
-use super::static_table::{FIELDS, index_of};
+use super::static_table::{FIELDS, find_name_index};
 use crate::fields::{FieldKind, classify, number, trim};
 use crate::h1::framing::Framing;
 
@@ -157,7 +157,7 @@ fn write_pseudo(out: &mut Vec<u8>, index: u8, value: &[u8]) {
 
 #[inline]
 fn write_field(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
-    match index_of(name) {
+    match find_name_index(name) {
         Some(index) => write_integer(out, NEVER_INDEXED, 4, usize::from(index)),
         None => {
             out.push(NEVER_INDEXED);

@@ -105,9 +105,12 @@ impl Connection {
     /// Closes a stream. A message without a known length ends here, unless `is_aborted` is true. If
     /// the message is incomplete, the stream is reset.
     pub fn close(&mut self, id: StreamId, is_aborted: bool, out: &mut Vec<u8>) {
-        let Some(mut stream) = self.streams.remove(id.0).filter(|_| self.failed.is_none()) else {
+        let Some(mut stream) = self.streams.remove(id.0) else {
             return;
         };
+        if self.failed.is_some() {
+            return;
+        }
         self.growth.release(stream.grown);
         self.pass_on_bytes(stream.unread, out);
         if stream.is_reset {

@@ -96,7 +96,7 @@ pub(crate) const fn hash(name: &[u8]) -> usize {
 
 /// Returns the index of an ordinary field name, ignoring case.
 #[inline]
-pub(super) fn index_of(name: &[u8]) -> Option<u8> {
+pub(super) fn find_name_index(name: &[u8]) -> Option<u8> {
     let index = INDEXES[hash(name)];
     let known = FIELDS[usize::from(index).checked_sub(1)?].0;
     known.as_bytes().eq_ignore_ascii_case(name).then_some(index)
@@ -110,11 +110,11 @@ mod tests {
     fn every_name_is_found_by_its_index() {
         for (at, (name, _)) in FIELDS.iter().enumerate().skip(14) {
             let index = Some(at as u8 + 1);
-            assert_eq!(index_of(name.as_bytes()), index, "{name}");
-            assert_eq!(index_of(name.to_uppercase().as_bytes()), index);
+            assert_eq!(find_name_index(name.as_bytes()), index, "{name}");
+            assert_eq!(find_name_index(name.to_uppercase().as_bytes()), index);
         }
         for name in ["", "x", "x-request-id", ":path", "cookies"] {
-            assert_eq!(index_of(name.as_bytes()), None, "{name}");
+            assert_eq!(find_name_index(name.as_bytes()), None, "{name}");
         }
     }
 }

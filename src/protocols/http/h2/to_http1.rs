@@ -85,7 +85,7 @@ pub(crate) struct TranslatedHead {
 
 impl Room {
     /// Returns the text of the head that was written last.
-    pub(crate) fn text_of(&self, head: &TranslatedHead) -> &[u8] {
+    pub(crate) fn head_text(&self, head: &TranslatedHead) -> &[u8] {
         &self.text[head.start..]
     }
 }
@@ -225,7 +225,10 @@ impl<'r> HeadWriter<'r> {
                 }
             }
             FieldKind::ContentLength if !matches!(self.section, Section::Trailers { .. }) => {
-                let length = number(value, 19).filter(|_| self.length.is_none());
+                if self.length.is_some() {
+                    return Err(Malformed::Value);
+                }
+                let length = number(value, 19);
                 self.length = Some(length.ok_or(Malformed::Value)?);
                 write_line(self.text, b"Content-Length", value);
                 return Ok(());

@@ -55,7 +55,7 @@ impl UnidirectionalReader {
         if self.content.is_none()
             && let Some(kind) = self.kind.next(&mut input)
         {
-            self.content = Some(StreamContent::of(kind, session)?);
+            self.content = Some(StreamContent::from_kind(kind, session)?);
         }
         match &mut self.content {
             None => {}
@@ -95,7 +95,7 @@ impl UnidirectionalReader {
 }
 
 impl StreamContent {
-    fn of(kind: u64, session: &mut Http3Session) -> Result<StreamContent, Http3Error> {
+    fn from_kind(kind: u64, session: &mut Http3Session) -> Result<StreamContent, Http3Error> {
         let content = match kind {
             0 => StreamContent::Control(ControlReader::default()),
             // Only a server may push.
@@ -165,9 +165,10 @@ impl ControlReader {
             Some(kind) if is_defined(kind) => kind,
             _ => return Ok(()),
         };
-        let id = read_varint(&mut rest)
-            .filter(|_| rest.is_empty())
-            .ok_or(Http3Code::FrameError)?;
+        let id = read_varint(&mut rest).ok_or(Http3Code::FrameError)?;
+        if !rest.is_empty() {
+            return Err(Http3Code::FrameError);
+        }
         match kind {
             GOAWAY if self.go_away.is_none_or(|before| id <= before) => self.go_away = Some(id),
             MAX_PUSH_ID if id >= self.max_push_id => self.max_push_id = id,

@@ -1,7 +1,7 @@
 //! QPACK without a dynamic table (RFC 9204). Our settings give the table a capacity of 0, so a
 //! field section can be decoded by itself, and a few bytes cannot stand for a long field.
 
-use super::static_table::{FIELDS, index_of};
+use super::static_table::{FIELDS, find_name_index};
 use crate::h2::from_http1::{write_integer, write_string};
 use crate::h2::hpack_decode::{CompressionError, integer};
 use crate::h2::huffman;
@@ -54,7 +54,7 @@ pub(super) fn decode(
 /// Appends a field as a literal that is never indexed.
 #[inline]
 pub(super) fn write_field(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
-    match index_of(name) {
+    match find_name_index(name) {
         Some(index) => write_integer(out, 0x70, 4, index),
         None => {
             write_integer(out, 0x30, 3, name.len());

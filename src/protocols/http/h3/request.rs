@@ -89,7 +89,7 @@ impl RequestReader {
             return Ok(());
         }
         let head = self.translate(Section::Request, false, context)?;
-        let is_get = context.room.text_of(&head).starts_with(b"GET ");
+        let is_get = context.room.head_text(&head).starts_with(b"GET ");
         if head.body == Incoming::Chunked && (is_get || head.is_head) {
             self.part = RequestPart::HeldHead;
         } else {
@@ -119,7 +119,7 @@ impl RequestReader {
             let trailers = self.translate(Section::Trailers { is_chunked }, true, context)?;
             context
                 .out
-                .extend_from_slice(context.room.text_of(&trailers));
+                .extend_from_slice(context.room.head_text(&trailers));
         } else if is_chunked {
             context.out.extend_from_slice(b"0\r\n\r\n");
         }
@@ -215,7 +215,7 @@ impl RequestReader {
     }
 
     fn pass_on(&mut self, head: &TranslatedHead, context: &mut RequestContext<'_>) {
-        context.out.extend_from_slice(context.room.text_of(head));
+        context.out.extend_from_slice(context.room.head_text(head));
         self.part = RequestPart::Body(head.body);
         self.is_head = head.is_head;
         self.is_malformed = head.is_malformed;

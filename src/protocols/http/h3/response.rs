@@ -59,7 +59,9 @@ impl ResponseWriter {
         match &mut self.0 {
             ResponsePart::Head(gathered) => {
                 let before = gathered.len();
-                if let Some(end) = head_end(bytes).filter(|_| before == 0) {
+                if before == 0
+                    && let Some(end) = head_end(bytes)
+                {
                     self.0 = write_head(&bytes[..end], to_head, out);
                     return end;
                 }

@@ -128,7 +128,7 @@ static INDEXES: [u8; 256] = {
 
 /// Returns the index of an entry with this name, ignoring case.
 #[inline]
-pub(super) fn index_of(name: &[u8]) -> Option<usize> {
+pub(super) fn find_name_index(name: &[u8]) -> Option<usize> {
     let index = usize::from(INDEXES[hash(name)]);
     let known = FIELDS[index].0.as_bytes();
     known.eq_ignore_ascii_case(name).then_some(index)

@@ -113,7 +113,7 @@ impl AccessRules {
         is_due: impl Fn(&ClientRate) -> bool,
     ) -> Result<(), DeniedBy> {
         self.check_with(request.client(), now_micros, is_due, |rate| {
-            rate.hash_of(request)
+            rate.hash_request_key(request)
         })
     }
 
@@ -176,14 +176,14 @@ impl ClientRate {
     ) -> ClientRate {
         // The memory is allocated now and not by the first request.
         limits.rates();
-        let seed = limits.seed_of(name);
+        let seed = limits.limit_seed(name);
         ClientRate {
             name: name.into(),
             rule: limit.to_string().into(),
             key: key.filter(|key| *key != KeySource::ClientAddress),
             exempt: NetworkSet::new(&limit.exempt),
             seed,
-            owner: RateOwner::new(limits.seed_of(limit.tenant()), seed),
+            owner: RateOwner::new(limits.limit_seed(limit.tenant()), seed),
             pace: Pace::new(limit.requests, limit.per, limit.burst),
             limits: Arc::clone(limits),
         }
@@ -231,7 +231,7 @@ impl ClientRate {
     }
 
     /// Returns the hash of a request's key; `None` if the request has no key.
-    fn hash_of<R: RequestView>(&self, request: &R) -> Option<u64> {
+    fn hash_request_key<R: RequestView>(&self, request: &R) -> Option<u64> {
         let mut room = KeyRoom::default();
         let key = self.key.as_ref()?;
         match key.extract(request, SHARD_KEY_BYTES_MAX, &mut room) {
@@ -271,13 +271,13 @@ impl ClientRate {
         hash_key(!self.seed, key)
     }
 
-    fn pace_of(&self, counter: RateCounter, now_micros: u64) -> Pace {
-        let own = self.limits.own_rates().pace_of(counter, now_micros);
+    fn counter_pace(&self, counter: RateCounter, now_micros: u64) -> Pace {
+        let own = self.limits.own_rates().counter_pace(counter, now_micros);
         own.unwrap_or(self.pace)
     }
 
     fn take(&self, counter: RateCounter, now_micros: u64) -> Result<(), DeniedBy> {
-        let pace = self.pace_of(counter, now_micros);
+        let pace = self.counter_pace(counter, now_micros);
         let taken = self.limits.take(counter.hash, pace, now_micros);
         taken.map_err(|wait| DeniedBy {
             denial: Denial::Rate(whole_seconds(wait)),
@@ -289,7 +289,9 @@ impl ClientRate {
     /// send one.
     #[must_use]
     pub fn allowance(&self, counter: RateCounter, now_micros: u64) -> (u64, Duration) {
-        let pace = self.limits.pace_here(self.pace_of(counter, now_micros));
+        let pace = self
+            .limits
+            .pace_here(self.counter_pace(counter, now_micros));
         let rates = self.limits.rates();
         let wait = rates.check(counter.hash, pace, now_micros).err();
         let remaining = rates.remaining(counter.hash, pace, now_micros);
@@ -352,7 +354,7 @@ impl ClientConnections {
         limits.connections();
         ClientConnections {
             max,
-            seed: limits.seed_of(name),
+            seed: limits.limit_seed(name),
             limits: Arc::clone(limits),
         }
     }
@@ -469,7 +471,7 @@ mod tests {
                 ..RateLimit::default()
             };
             let rate = ClientRate::new(&limit, None, zone, &limits);
-            RateOwner::of(rate.counter_of_client([10, 0, 0, 1].into()).hash).tenant()
+            RateOwner::from_hash(rate.counter_of_client([10, 0, 0, 1].into()).hash).tenant()
         };
         assert_eq!(tenant("k8s.shop.a.01"), tenant("k8s.shop.b.c.02"));
         assert_ne!(tenant("k8s.shop.a.01"), tenant("k8s.blog.a.01"));

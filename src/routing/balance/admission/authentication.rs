@@ -118,7 +118,7 @@ impl AuthRules {
     /// cost take different times, so it depends on the name which user that is. Nobody can predict
     /// it without knowing the hashes.
     #[must_use]
-    pub fn hash_of(&self, name: &str) -> (&str, bool) {
+    pub fn password_hash(&self, name: &str) -> (&str, bool) {
         let known = self.users.get(name);
         (
             known
@@ -294,14 +294,16 @@ const CREDENTIALS_BYTES_MAX: usize = 1024;
 impl Credentials {
     /// Reads the value of an `Authorization` field.
     #[must_use]
-    pub fn of(authorization: &[u8]) -> Option<Credentials> {
+    pub fn parse(authorization: &[u8]) -> Option<Credentials> {
         let (scheme, rest) = authorization.split_at_checked(6)?;
         let text = rest.trim_ascii();
         let bytes = STANDARD
             .decode(text)
             .ok()
-            .filter(|bytes| bytes.len() <= CREDENTIALS_BYTES_MAX)
-            .filter(|_| scheme.eq_ignore_ascii_case(b"basic "))?;
+            .filter(|bytes| bytes.len() <= CREDENTIALS_BYTES_MAX)?;
+        if !scheme.eq_ignore_ascii_case(b"basic ") {
+            return None;
+        }
         let colon = memchr::memchr(b':', &bytes)?;
         Some(Credentials {
             name: String::from_utf8(bytes[..colon].to_vec()).ok()?,
@@ -341,7 +343,7 @@ impl PasswordCache {
     /// Returns the id of a password, whichever client sends it. It may be recalled only in place of
     /// hashing the password, after all limits.
     #[must_use]
-    pub fn id_of(&self, rules: &AuthRules, credentials: &Credentials) -> PasswordId {
+    pub fn password_id(&self, rules: &AuthRules, credentials: &Credentials) -> PasswordId {
         self.hash(rules, credentials, 0)
     }
 
@@ -451,12 +453,12 @@ mod tests {
             ("Basic !", false),
             ("", false),
         ] {
-            let read = Credentials::of(value.as_bytes());
+            let read = Credentials::parse(value.as_bytes());
             assert!(read == found.then(|| alice.clone()), "{value}");
         }
         for (length, is_read) in [(1022, true), (1023, false)] {
             let text = STANDARD.encode(format!("a:{}", "x".repeat(length)));
-            let read = Credentials::of(format!("Basic {text}").as_bytes());
+            let read = Credentials::parse(format!("Basic {text}").as_bytes());
             assert_eq!(read.is_some(), is_read, "{length}");
         }
     }
@@ -498,8 +500,8 @@ mod tests {
     #[test]
     fn unknown_names_take_as_long_as_users_with_hashes_of_any_cost() {
         let rules = rules("a:$5$rounds=1000$x\nb:$5$rounds=9000$x", 3);
-        assert_eq!(rules.hash_of("b"), ("$5$rounds=9000$x", true));
-        let hashes = || (0..30).map(|number| rules.hash_of(&format!("x{number}")));
+        assert_eq!(rules.password_hash("b"), ("$5$rounds=9000$x", true));
+        let hashes = || (0..30).map(|number| rules.password_hash(&format!("x{number}")));
         let costly = hashes().filter(|hash| *hash == ("$5$rounds=9000$x", false));
         assert!((5..25).contains(&costly.count()));
         assert!(hashes().eq(hashes()));
@@ -535,10 +537,10 @@ mod tests {
     fn password_is_remembered_for_a_time_and_until_the_users_change() {
         let (before, after) = (rules("a:$5$x", 3), rules("a:$5$y", 3));
         let mut cache = PasswordCache::new(7);
-        let known = cache.id_of(&before, &credentials("a", "secret"));
+        let known = cache.password_id(&before, &credentials("a", "secret"));
         cache.insert(&before, known, 1000);
         let mut has = |rules: &AuthRules, name: &str, password: &str, now| {
-            let id = cache.id_of(rules, &credentials(name, password));
+            let id = cache.password_id(rules, &credentials(name, password));
             cache.recall(rules, id, now)
         };
         assert!(has(&before, "a", "secret", 1001));
@@ -548,7 +550,7 @@ mod tests {
         assert!(has(&before, "a", "secret", 599_999_999), "it was in use");
         assert!(!has(&before, "a", "secret", 900_000_000));
         for number in 0..PASSWORDS_MAX as u64 + 100 {
-            let id = cache.id_of(&before, &credentials("b", &number.to_string()));
+            let id = cache.password_id(&before, &credentials("b", &number.to_string()));
             cache.insert(&before, id, 1000);
         }
         assert_eq!(cache.known.len(), PASSWORDS_MAX);

@@ -110,7 +110,7 @@ impl ClientLimits {
     /// Returns the seed for hashing the clients and keys of a limit. It differs between limits, so
     /// that they count separately.
     #[must_use]
-    pub fn seed_of(&self, limit: &str) -> u64 {
+    pub fn limit_seed(&self, limit: &str) -> u64 {
         hash_key(self.seed, limit.as_bytes())
     }
 

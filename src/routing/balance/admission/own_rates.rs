@@ -45,7 +45,7 @@ pub struct OwnRates(ArcSwapOption<BTreeMap<RateCounter, OwnRate>>);
 
 impl OwnRates {
     #[inline]
-    pub(super) fn pace_of(&self, counter: RateCounter, now_micros: u64) -> Option<Pace> {
+    pub(super) fn counter_pace(&self, counter: RateCounter, now_micros: u64) -> Option<Pace> {
         let rates = self.0.load();
         let rate = rates.as_ref()?.get(&counter)?;
         let rule = &rate.rule;

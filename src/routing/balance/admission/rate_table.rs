@@ -76,7 +76,7 @@ impl RateOwner {
         hash & !(u64::from(u32::MAX) << RateOwner::SHIFT) | u64::from(self.0) << RateOwner::SHIFT
     }
 
-    pub(super) fn of(hash: u64) -> RateOwner {
+    pub(super) fn from_hash(hash: u64) -> RateOwner {
         RateOwner((hash >> RateOwner::SHIFT) as u32)
     }
 
@@ -112,15 +112,15 @@ impl Pace {
             .unwrap_or(u64::MAX)
             .saturating_mul(UNITS);
         let interval = (per.saturating_add(requests / 2) / requests).max(1);
-        Pace::of(interval, burst)
+        Pace::from_interval(interval, burst)
     }
 
     /// Returns the pace of a limit of which another node has reported a request.
     pub(super) fn reported(request: &CountedRequest) -> Pace {
-        Pace::of(request.interval_micros.saturating_mul(UNITS), request.burst)
+        Pace::from_interval(request.interval_micros.saturating_mul(UNITS), request.burst)
     }
 
-    fn of(interval: u64, burst: u32) -> Pace {
+    fn from_interval(interval: u64, burst: u32) -> Pace {
         let interval = interval.min(AHEAD_MAX / 2);
         let tolerance = interval.saturating_mul(burst.into()).min(AHEAD_MAX / 2);
         Pace {
@@ -210,19 +210,19 @@ impl RateTable {
     /// # Errors
     /// As [`RateTable::take`].
     pub(super) fn check(&self, hash: u64, pace: Pace, now_micros: u64) -> Result<(), Duration> {
-        let found = self.set_of(hash).find(hash, time_of(now_micros));
+        let found = self.select_set(hash).find(hash, to_units(now_micros));
         pace.admit(pace.advance(found.ahead)).map(drop)
     }
 
     /// Returns how many requests the client with this hash may send at once.
     pub(super) fn remaining(&self, hash: u64, pace: Pace, now_micros: u64) -> u64 {
-        let found = self.set_of(hash).find(hash, time_of(now_micros));
+        let found = self.select_set(hash).find(hash, to_units(now_micros));
         (pace.tolerance + pace.interval).saturating_sub(pace.advance(found.ahead)) / pace.interval
     }
 
     /// Forgets the requests of the client with this hash.
     pub(super) fn clear(&self, hash: u64) {
-        let set = self.set_of(hash);
+        let set = self.select_set(hash);
         for (way, word) in set.words.iter().enumerate() {
             let _ = word.fetch_update(Ordering::Release, Ordering::Acquire, |value| {
                 set.belongs_to(hash, way, value).then_some(0)
@@ -240,7 +240,7 @@ impl RateTable {
         now_micros: u64,
         decide: impl Fn(u64) -> Result<u64, Duration>,
     ) -> Result<(), Duration> {
-        let (set, now) = (self.set_of(hash), time_of(now_micros));
+        let (set, now) = (self.select_set(hash), to_units(now_micros));
         // `replace` fails only if another worker has changed the word, so some worker always makes
         // progress.
         loop {
@@ -252,7 +252,7 @@ impl RateTable {
         }
     }
 
-    fn set_of(&self, hash: u64) -> &Set {
+    fn select_set(&self, hash: u64) -> &Set {
         &self.sets[hash as usize % SETS]
     }
 }
@@ -263,7 +263,7 @@ impl Set {
         let mut free = None;
         for (way, word) in self.words.iter().enumerate() {
             let value = word.load(Ordering::Acquire);
-            let ahead = ahead_of(value, now);
+            let ahead = units_ahead(value, now);
             if ahead == 0 {
                 free = free.or(Some(way));
             } else if self.belongs_to(hash, way, value) {
@@ -280,7 +280,7 @@ impl Set {
     }
 
     fn belongs_to(&self, hash: u64, way: usize, value: u64) -> bool {
-        value & !TIME == hash & !TIME && self.owner(way) == RateOwner::of(hash)
+        value & !TIME == hash & !TIME && self.owner(way) == RateOwner::from_hash(hash)
     }
 
     fn owner(&self, way: usize) -> RateOwner {
@@ -297,7 +297,7 @@ impl Set {
                 .iter()
                 .filter(|other| other.tenant() == owner.tenant());
             let of_limit = owners.iter().filter(|other| **other == owner);
-            let ahead = ahead_of(values[way], now);
+            let ahead = units_ahead(values[way], now);
             (of_tenant.count(), of_limit.count(), Reverse(ahead))
         };
         (0..WAYS).max_by_key(rank).unwrap_or(0)
@@ -308,7 +308,7 @@ impl Set {
         // The owner comes first, so that another worker with the same client recognises the word.
         // If clients of two limits race for it, the winner can lose its count.
         if found.ahead == 0 {
-            self.owners[found.way].store(RateOwner::of(hash).0, Ordering::Relaxed);
+            self.owners[found.way].store(RateOwner::from_hash(hash).0, Ordering::Relaxed);
         }
         let value = (hash & !TIME) | (time & TIME);
         self.words[found.way]
@@ -317,11 +317,11 @@ impl Set {
     }
 }
 
-fn time_of(micros: u64) -> u64 {
+fn to_units(micros: u64) -> u64 {
     micros.wrapping_mul(UNITS) & TIME
 }
 
-fn ahead_of(value: u64, now: u64) -> u64 {
+fn units_ahead(value: u64, now: u64) -> u64 {
     match value.wrapping_sub(now) & TIME {
         ahead if value != 0 && ahead <= AHEAD_MAX => ahead,
         _ => 0,

@@ -37,7 +37,7 @@ pub struct Http2ConnectionSettings {
 impl ConnectionSettings {
     /// Returns the settings of a group.
     #[must_use]
-    pub fn of(group: &GroupConfig) -> ConnectionSettings {
+    pub fn for_group(group: &GroupConfig) -> ConnectionSettings {
         // Every key is listed, so that a new one does not compile until it is sorted in here.
         let GroupConfig {
             source,
@@ -97,7 +97,7 @@ impl ConnectionSettings {
         } = group;
         let prefixes = source.iter().map(|network| (network.address, network.bits));
         ConnectionSettings {
-            sources: SourceAddresses::of(prefixes),
+            sources: SourceAddresses::from_prefixes(prefixes),
             keepalive: *tcp_keepalive,
             http2: group.http2_limits().map(|limits| Http2ConnectionSettings {
                 limits,

@@ -206,7 +206,8 @@ const CHANCE_MAX: f64 = 1e-8;
 /// error rate, because two broken backends would otherwise protect each other. If the others had
 /// fewer successes than the run has failures, only that many failures count.
 fn is_no_chance(row: u32, others: Results, alike: f64) -> bool {
-    let [well, failed] = [others.well, others.failed].map(f64::from);
+    let well = f64::from(others.well);
+    let failed = f64::from(others.failed);
     let failed = (failed - (well + failed) * alike).max(0.0);
     let share = (failed + 1.0) / (failed + well + 1.0);
     share.powf(f64::from(row).min(well)) < CHANCE_MAX

@@ -145,7 +145,10 @@ impl ConnectionRebalancer {
             self.was_uneven = false;
             self.round = None;
         }
-        let Some(length) = group.config.rebalance.filter(|_| is_calm) else {
+        if !is_calm {
+            return false;
+        }
+        let Some(length) = group.config.rebalance else {
             return false;
         };
         let is_new = self.calm_since.is_none();
@@ -164,19 +167,22 @@ impl ConnectionRebalancer {
 
     /// Returns the time at which a connection has to go, if it is at the wrong backend.
     #[must_use]
-    pub fn time_of(&self, group: &Group, held: &HeldConnection<'_>, now: u64) -> Option<u64> {
+    pub fn closing_time(&self, group: &Group, held: &HeldConnection<'_>, now: u64) -> Option<u64> {
         if !group.policy.kind().needs_key() {
-            return self.round.as_ref()?.time_of(held);
+            return self.round.as_ref()?.closing_time(held);
         }
         let earliest = self.calm_since?.max(now.saturating_sub(PHASE_SLACK));
-        let key = held.key.filter(|_| held.backend.serves())?;
+        let key = held.key?;
+        if !held.backend.serves() {
+            return None;
+        }
         let home = &group.backends[pick_by_key(group, key, now)?.index()];
         if home.slot == held.backend.slot {
             return None;
         }
         let window = ClosingWindow::new(earliest.max(held.long_since), group.config.rebalance?);
         // The key is hashed again, because a ring gives each backend whole ranges of keys.
-        Some(window.phase_of(hash_key(0, &key.to_le_bytes())))
+        Some(window.closing_phase(hash_key(0, &key.to_le_bytes())))
     }
 
     /// Notes the backends that have come or gone, and returns whether there are any.
@@ -241,7 +247,7 @@ impl ConnectionRebalancer {
         if now < round.next_check {
             return;
         }
-        let totals = RoundTotals::of(group, &round.receivers);
+        let totals = RoundTotals::measure(group, &round.receivers);
         let gained = totals.received.saturating_sub(round.at_start.received);
         if round.closed > TOLERANCE && gained < round.closed / 2 {
             self.next_check = now + FUTILE_WINDOWS * micros(length);
@@ -269,24 +275,24 @@ impl RebalanceRound {
         RebalanceRound {
             window,
             givers,
-            at_start: RoundTotals::of(group, &receivers),
+            at_start: RoundTotals::measure(group, &receivers),
             receivers,
             closed: 0,
             next_check: window.start() + RETURN_WITHIN,
         }
     }
 
-    fn time_of(&self, held: &HeldConnection<'_>) -> Option<u64> {
+    fn closing_time(&self, held: &HeldConnection<'_>) -> Option<u64> {
         let giver = self.givers.get(&held.backend.slot)?;
         let hash = hash_key(self.window.start(), &held.id.to_le_bytes());
         // The low bits choose the connection, and the high ones its time.
         let is_chosen = hash % giver.count >= giver.share;
-        (is_chosen && held.long_since < self.window.start()).then(|| self.window.time_of(hash))
+        (is_chosen && held.long_since < self.window.start()).then(|| self.window.closing_time(hash))
     }
 }
 
 impl RoundTotals {
-    fn of(group: &Group, receivers: &BTreeSet<BackendSlot>) -> RoundTotals {
+    fn measure(group: &Group, receivers: &BTreeSet<BackendSlot>) -> RoundTotals {
         let mut totals = RoundTotals {
             received: 0,
             moved: 0,

@@ -28,7 +28,7 @@ pub enum RestartPhase {
 impl RestartPhase {
     /// Returns the state of a group. Takes constant time while its first backend is healthy.
     #[must_use]
-    pub fn of(group: &Group, unix_micros: u64) -> RestartPhase {
+    pub fn for_group(group: &Group, unix_micros: u64) -> RestartPhase {
         let mut latest = None;
         for backend in &group.backends {
             if may_accept(backend) {

@@ -25,7 +25,7 @@ impl SourceAddresses {
     /// Creates the set from prefixes, each an address and a number of bits. An IPv4 prefix of more
     /// than two addresses counts without its first and last address, which no host can have.
     #[must_use]
-    pub fn of(prefixes: impl Iterator<Item = (IpAddr, u8)>) -> SourceAddresses {
+    pub fn from_prefixes(prefixes: impl Iterator<Item = (IpAddr, u8)>) -> SourceAddresses {
         let mut v4 = Vec::new();
         let mut v6 = Vec::new();
         for (address, bits) in prefixes {
@@ -90,7 +90,7 @@ mod tests {
             let (address, bits) = text.split_once('/').unwrap();
             (address.parse().unwrap(), bits.parse().unwrap())
         });
-        let sources = SourceAddresses::of(parsed);
+        let sources = SourceAddresses::from_prefixes(parsed);
         let turns = 0..sources.count(is_v4);
         turns
             .map(|turn| sources.at(is_v4, turn).unwrap().to_string())
@@ -113,7 +113,7 @@ mod tests {
         assert_eq!(all(&mixed, true), ["127.0.0.2", "127.0.0.9"]);
         assert_eq!(all(&mixed, false), ["::1"]);
         let one: IpAddr = "127.0.0.2".parse().unwrap();
-        let sources = SourceAddresses::of([(one, 32)].into_iter());
+        let sources = SourceAddresses::from_prefixes([(one, 32)].into_iter());
         assert_eq!(sources.at(true, u32::MAX), Some(one));
         assert_eq!(sources.at(false, 0), None);
         assert_eq!(SourceAddresses::default().at(true, 3), None);

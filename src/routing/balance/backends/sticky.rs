@@ -34,7 +34,7 @@ use weir_config::{SameSite, StickyConfig};
 use weir_hashing::{HashAlgorithm, MemberPlacement, PlacementCache, hash_key};
 
 use crate::backends::attempt::Affinity;
-use crate::backends::policy::hashed::members_of;
+use crate::backends::policy::hashed::placement_members;
 use crate::route::shard::key::{RequestView, split_at_equals};
 use crate::table::{Backend, Group};
 
@@ -120,7 +120,10 @@ impl Sticky {
     /// Creates a placement of addresses on backends.
     #[must_use]
     pub fn by_source(backends: &[Backend], placements: &mut PlacementCache) -> Sticky {
-        Sticky::Source(placements.get(HashAlgorithm::Rendezvous, members_of(backends, false)))
+        Sticky::Source(placements.get(
+            HashAlgorithm::Rendezvous,
+            placement_members(backends, false),
+        ))
     }
 
     /// Returns the value of `Set-Cookie` that makes a client stay with `backend`. `sent` are the
@@ -218,9 +221,11 @@ pub fn affinity_of_client(group: &Group, client: Option<IpAddr>) -> Affinity {
         _ => None,
     };
     let is_used = placement.is_some() || group.needs_key();
-    let place = client
-        .filter(|_| is_used)
-        .map(|client| group.place_of_client(client));
+    let place = if is_used {
+        client.map(|client| group.place_of_client(client))
+    } else {
+        None
+    };
     Affinity {
         preferred: placement
             .zip(place)

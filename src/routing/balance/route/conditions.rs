@@ -156,7 +156,7 @@ impl RouteConditions {
             })
             && self.target.iter().all(|(part, test)| {
                 let target = origin_form(request.target());
-                test.passes(part_of(&target, *part).into_iter(), budget)
+                test.passes(target_part(&target, *part).into_iter(), budget)
             })
             && self.hold_for_client(request, budget)
             && self
@@ -190,7 +190,7 @@ impl RouteConditions {
         let passes = test.passes(request.fields_named(name), budget);
         // A spelling that has conditions of its own is not ambiguous.
         let mut twins = request
-            .twins_of(name)
+            .twin_fields(name)
             .filter(|(twin, _)| budget.charge(HEADER_STEPS) && !self.tested_headers.contains(twin))
             .map(|(_, value)| value)
             .peekable();
@@ -220,7 +220,7 @@ impl RouteConditions {
 }
 
 /// Returns a part of a target; `None` for the query of a target without "?".
-fn part_of(target: &[u8], part: TargetPart) -> Option<&[u8]> {
+fn target_part(target: &[u8], part: TargetPart) -> Option<&[u8]> {
     let mut halves = target.splitn(2, |byte| *byte == b'?');
     match part {
         TargetPart::All => Some(target),

@@ -53,7 +53,7 @@ impl WithheldHosts {
     ) -> Option<WithheldHosts> {
         let mut hosts = None;
         for host in protected.map(std::slice::from_ref) {
-            if served.owner_of(host).is_none() {
+            if served.find_owner(host).is_none() {
                 let hosts = hosts.get_or_insert_with(|| served.clone());
                 hosts.insert(host, WithheldHosts::WITHHELD);
             }
@@ -64,7 +64,7 @@ impl WithheldHosts {
     /// Reports whether the most specific match of a host is one of these.
     #[must_use]
     pub fn contain(&self, host: &[u8]) -> bool {
-        self.0.site_of(host) == Some(WithheldHosts::WITHHELD)
+        self.0.find_site(host) == Some(WithheldHosts::WITHHELD)
     }
 }
 
@@ -79,7 +79,7 @@ impl Listener {
     /// is none.
     #[must_use]
     pub fn site_of_connection(&self, name: &[u8]) -> Option<RoutePosition> {
-        let site = self.hosts.site_of(name)?;
+        let site = self.hosts.find_site(name)?;
         // The routes of the defaults are for requests.
         let route = self.sites[site as usize].rest;
         Some(RoutePosition { site, route })
@@ -90,7 +90,7 @@ impl Listener {
     pub fn handshake_for(&self, name: Option<&str>) -> SiteHandshake {
         let by_site = self.tls_by_site.as_ref();
         by_site.map_or(SiteHandshake::OfListener, |tls| {
-            tls.handshake(self.hosts.site_of(name.unwrap_or_default().as_bytes()))
+            tls.handshake(self.hosts.find_site(name.unwrap_or_default().as_bytes()))
         })
     }
 
@@ -98,7 +98,7 @@ impl Listener {
     #[inline]
     #[must_use]
     pub fn tls_for(&self, name: Option<&str>) -> Option<&ServerTls> {
-        self.tls_of(self.handshake_for(name))
+        self.handshake_tls(self.handshake_for(name))
     }
 
     /// Returns the TLS settings for the requests to a site; `None` without TLS.
@@ -107,13 +107,13 @@ impl Listener {
     pub fn tls_of_site(&self, at: Option<RoutePosition>) -> Option<&ServerTls> {
         match &self.tls_by_site {
             None => self.tls.as_ref(),
-            Some(tls) => self.tls_of(tls.handshake(at.map(|at| at.site))),
+            Some(tls) => self.handshake_tls(tls.handshake(at.map(|at| at.site))),
         }
     }
 
     /// Returns the TLS settings with which a handshake goes on.
     #[must_use]
-    pub fn tls_of(&self, handshake: SiteHandshake) -> Option<&ServerTls> {
+    pub fn handshake_tls(&self, handshake: SiteHandshake) -> Option<&ServerTls> {
         match (handshake, &self.tls_by_site) {
             (SiteHandshake::Own(at), Some(tls)) => Some(&tls.settings[at]),
             _ => self.tls.as_ref(),
@@ -153,7 +153,7 @@ impl Listener {
     #[must_use]
     pub fn verifies_like(&self, other: &Listener) -> bool {
         let of_listener = SiteHandshake::OfListener;
-        self.verification_of(of_listener) == other.verification_of(of_listener)
+        self.handshake_verification(of_listener) == other.handshake_verification(of_listener)
             && self.verifications().eq(other.verifications())
     }
 
@@ -165,7 +165,7 @@ impl Listener {
             (
                 &**site.name(),
                 &site.config.hosts[..],
-                self.verification_of(handshake),
+                self.handshake_verification(handshake),
             )
         })
     }
@@ -180,8 +180,8 @@ impl Listener {
             .any(ServerTls::asks_for_certificate)
     }
 
-    fn verification_of(&self, handshake: SiteHandshake) -> Option<Verification> {
-        let settings = self.tls_of(handshake)?;
+    fn handshake_verification(&self, handshake: SiteHandshake) -> Option<Verification> {
+        let settings = self.handshake_tls(handshake)?;
         let asks = handshake != SiteHandshake::Passthrough && settings.asks_for_certificate();
         asks.then(|| settings.verification())
     }
@@ -199,7 +199,7 @@ impl Listener {
         now_micros: u64,
     ) -> Result<(), Denial> {
         let is_http = self.config.protocol == Protocol::Http;
-        let of_listener = self.access.as_ref().filter(|_| is_http);
+        let of_listener = if is_http { self.access.as_ref() } else { None };
         let mut rules = of_listener.into_iter().chain(&self.site(at).access);
         rules
             .try_for_each(|rules| rules.check_connection(client, now_micros))

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use weir_config::HostPattern;
 
-use super::matcher::{Host, host_of, reversed};
+use super::matcher::{Host, bare_host, reversed};
 
 /// The host names of a listener, each with the number of its site.
 #[derive(Clone, Debug, Default)]
@@ -46,7 +46,7 @@ enum HostKey {
 }
 
 impl HostKey {
-    fn of(host: &HostPattern) -> HostKey {
+    fn from_pattern(host: &HostPattern) -> HostKey {
         match host {
             HostPattern::Wildcard(name) => {
                 let below = [b".", name.as_bytes()].concat();
@@ -67,7 +67,7 @@ impl HostMap {
             self.rest = Some(site);
         }
         for host in hosts {
-            match HostKey::of(host) {
+            match HostKey::from_pattern(host) {
                 HostKey::Address(address) => {
                     match self
                         .addresses
@@ -89,7 +89,7 @@ impl HostMap {
             self.rest = None;
         }
         for host in hosts {
-            match HostKey::of(host) {
+            match HostKey::from_pattern(host) {
                 HostKey::Address(address) => self.addresses.retain(|(known, _)| *known != address),
                 HostKey::Exact(name) => self.names.remove(&name, |node| node.exact = None),
                 HostKey::Wildcard(name) => self.names.remove(&name, |node| node.wildcard = None),
@@ -99,11 +99,11 @@ impl HostMap {
 
     /// Returns the site that was inserted with these hosts.
     #[must_use]
-    pub fn owner_of(&self, hosts: &[HostPattern]) -> Option<u32> {
+    pub fn find_owner(&self, hosts: &[HostPattern]) -> Option<u32> {
         let Some(host) = hosts.first() else {
             return self.rest;
         };
-        match HostKey::of(host) {
+        match HostKey::from_pattern(host) {
             HostKey::Address(address) => {
                 let place = self
                     .addresses
@@ -118,8 +118,8 @@ impl HostMap {
     /// Returns the site of a host, which may have a port and a final dot.
     #[inline]
     #[must_use]
-    pub fn site_of(&self, host: &[u8]) -> Option<u32> {
-        match host_of(host) {
+    pub fn find_site(&self, host: &[u8]) -> Option<u32> {
+        match bare_host(host) {
             Host::Address(address) => {
                 let place = self
                     .addresses
@@ -170,7 +170,7 @@ impl NameNode {
             let Some(byte) = name.next() else {
                 return node.exact.or(found);
             };
-            let Ok(place) = node.place_of(byte) else {
+            let Ok(place) = node.search_child(byte) else {
                 return found;
             };
             node = &node.children[place].1;
@@ -184,7 +184,7 @@ impl NameNode {
 
     /// Returns the place of the child whose label begins with this byte, or the place for one.
     #[inline]
-    fn place_of(&self, first: u8) -> Result<usize, usize> {
+    fn search_child(&self, first: u8) -> Result<usize, usize> {
         self.children.binary_search_by_key(&first, |child| child.0)
     }
 
@@ -193,7 +193,7 @@ impl NameNode {
         let Some(first) = name.first() else {
             return Some(self);
         };
-        let child = &self.children[self.place_of(*first).ok()?].1;
+        let child = &self.children[self.search_child(*first).ok()?].1;
         child.find(name.strip_prefix(&*child.label)?)
     }
 
@@ -202,7 +202,7 @@ impl NameNode {
         let Some(first) = name.first() else {
             return self;
         };
-        let place = self.place_of(*first).unwrap_or_else(|place| {
+        let place = self.search_child(*first).unwrap_or_else(|place| {
             let leaf = Arc::new(NameNode::new(name));
             self.children.insert(place, (*first, leaf));
             place
@@ -229,7 +229,7 @@ impl NameNode {
         let Some(first) = name.first() else {
             return change(self);
         };
-        let Ok(place) = self.place_of(*first) else {
+        let Ok(place) = self.search_child(*first) else {
             return;
         };
         let child = Arc::make_mut(&mut self.children[place].1);
@@ -298,13 +298,13 @@ mod tests {
             ("[2001:db8::2]", 0),
         ] {
             assert_eq!(
-                map(sites.iter()).site_of(host.as_bytes()),
+                map(sites.iter()).find_site(host.as_bytes()),
                 Some(site),
                 "{host}"
             );
             let others = map(sites[1..].iter().rev());
             let expected = (site > 0).then(|| 3 - site);
-            assert_eq!(others.site_of(host.as_bytes()), expected, "{host}");
+            assert_eq!(others.find_site(host.as_bytes()), expected, "{host}");
         }
     }
 
@@ -332,7 +332,7 @@ mod tests {
                 let mut new = HostMap::default();
                 for (text, site) in &hosts {
                     new.insert(&[pattern(text)], *site);
-                    prop_assert_eq!(changed.owner_of(&[pattern(text)]), Some(*site));
+                    prop_assert_eq!(changed.find_owner(&[pattern(text)]), Some(*site));
                 }
                 prop_assert_eq!(format!("{changed:?}"), format!("{new:?}"));
             }

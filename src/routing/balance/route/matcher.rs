@@ -262,11 +262,11 @@ impl RouteSet {
                 && paths.least() < first
             {
                 paths.walk(path.iter().copied(), |entry| {
-                    first = self.first_of(entry, first, request, path, budget);
+                    first = self.first_match(entry, first, request, path, budget);
                 });
             }
         };
-        match host_of(request.host()) {
+        match bare_host(request.host()) {
             Host::Address(address) => {
                 let found = self
                     .addresses
@@ -283,7 +283,7 @@ impl RouteSet {
 
     /// Returns the first entry of a chain that matches the request, or `before` if that is less.
     #[inline]
-    fn first_of<R: RequestView>(
+    fn first_match<R: RequestView>(
         &self,
         chain: u32,
         before: u32,
@@ -345,7 +345,7 @@ impl Builder {
         let by_expression = self.keep(by_expression);
         let positions: Vec<u32> = match rule.hosts.as_slice() {
             [] => vec![0],
-            hosts => hosts.iter().map(|host| self.position_of(host)).collect(),
+            hosts => hosts.iter().map(|host| self.intern_host(host)).collect(),
         };
         for position in positions {
             for path in &rule.paths {
@@ -401,7 +401,7 @@ impl Builder {
     }
 
     /// Returns the position of a host pattern in `paths`; adds it if it is new.
-    fn position_of(&mut self, host: &HostPattern) -> u32 {
+    fn intern_host(&mut self, host: &HostPattern) -> u32 {
         let new = length(&self.set.paths);
         let position = match host {
             HostPattern::Wildcard(name) => {
@@ -442,7 +442,7 @@ pub(crate) enum Host<'h> {
 }
 
 /// Returns the host without port and final dot.
-pub(crate) fn host_of(host: &[u8]) -> Host<'_> {
+pub(crate) fn bare_host(host: &[u8]) -> Host<'_> {
     if let Some(rest) = host.strip_prefix(b"[") {
         let end = memchr::memchr(b']', rest).unwrap_or(rest.len());
         if let Some(address) = std::str::from_utf8(&rest[..end])

@@ -54,14 +54,14 @@ impl Tree {
 
     /// Adds a whole string and returns its number: `number`, unless the string already has one.
     pub(super) fn insert_exact(&mut self, bytes: impl Iterator<Item = u8>, number: u32) -> u32 {
-        let node = self.node_of(bytes);
+        let node = self.ensure_node(bytes);
         self.least = self.least.min(number);
         keep_first(&mut self.nodes[node].exact, number)
     }
 
     /// Adds a prefix and returns its number: `number`, unless the prefix already has one.
     pub(super) fn insert_prefix(&mut self, bytes: impl Iterator<Item = u8>, number: u32) -> u32 {
-        let node = self.node_of(bytes);
+        let node = self.ensure_node(bytes);
         self.least = self.least.min(number);
         keep_first(&mut self.nodes[node].prefix, number)
     }
@@ -119,7 +119,7 @@ impl Tree {
     }
 
     /// Returns the position of the node where a string ends; adds the node if it is missing.
-    fn node_of(&mut self, bytes: impl Iterator<Item = u8>) -> usize {
+    fn ensure_node(&mut self, bytes: impl Iterator<Item = u8>) -> usize {
         let bytes: Vec<u8> = bytes.collect();
         let mut rest = bytes.as_slice();
         let mut node = 0;

@@ -29,10 +29,10 @@ impl SiteSuccessors {
     #[must_use]
     pub fn on(listener: &Listener, previous: &Site) -> SiteSuccessors {
         let by_hosts = match &previous.config.hosts[..] {
-            [] => listener.hosts.owner_of(&[]),
+            [] => listener.hosts.find_owner(&[]),
             hosts => hosts
                 .chunks(1)
-                .find_map(|host| listener.hosts.owner_of(host)),
+                .find_map(|host| listener.hosts.find_owner(host)),
         };
         let position = |site: u32| RoutePosition {
             site,

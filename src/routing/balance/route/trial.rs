@@ -20,7 +20,7 @@ impl ListenerTrial {
     #[must_use]
     pub fn site_for(&self, site: u32, client: IpAddr) -> Option<u32> {
         let on_trial = self.positions.get(&site)?;
-        let cell = self.live.split.cell_of(client);
+        let cell = self.live.split.client_cell(client);
         cell.is_some_and(ClientCell::is_on_trial)
             .then_some(*on_trial)
     }

@@ -203,7 +203,7 @@ impl<'c> AddressChanges<'c> {
     }
 
     fn rule(&self, kind: AddressKind) -> &AddressRule {
-        rule_of(self.levels, kind)
+        effective_rule(self.levels, kind)
     }
 
     fn outer_host(&self) -> &[u8] {
@@ -291,16 +291,16 @@ impl<'c> AddressChanges<'c> {
     /// backends add their own port.
     fn is_inner(&self, authority: &[u8]) -> bool {
         self.inner_host.is_some_and(|host| {
-            let port = port_of(authority);
+            let port = parse_port(authority);
             is_same_name(authority, host)
-                && (port.is_none() || port == port_of(host) || port == self.backend.port)
+                && (port.is_none() || port == parse_port(host) || port == self.backend.port)
         })
     }
 
     fn is_outer(&self, authority: &[u8]) -> bool {
         let host = self.outer_host();
-        let port = port_of(authority);
-        is_same_name(authority, host) && (port.is_none() || port == port_of(host))
+        let port = parse_port(authority);
+        is_same_name(authority, host) && (port.is_none() || port == parse_port(host))
     }
 
     /// Returns the scheme and authority for the client, for a URL of the backend with this scheme.
@@ -320,7 +320,10 @@ impl<'c> AddressChanges<'c> {
             let path = restored.as_deref().unwrap_or(path);
             let rest = path.strip_prefix(*with);
             let is_public = prefix.len() > with.len() && is_below(path, prefix);
-            let Some(rest) = rest.filter(|_| !is_public) else {
+            if is_public {
+                continue;
+            }
+            let Some(rest) = rest else {
                 continue;
             };
             let lacks_slash = with.ends_with(b"/") && !prefix.ends_with(b"/");
@@ -345,12 +348,12 @@ impl<'c> AddressChanges<'c> {
 /// request.
 pub(super) fn follow_request(levels: &[&MessageRules]) -> bool {
     matches!(
-        rule_of(levels, AddressKind::Location),
+        effective_rule(levels, AddressKind::Location),
         AddressRule::Automatic
     )
 }
 
-fn rule_of<'r>(levels: &[&'r MessageRules], kind: AddressKind) -> &'r AddressRule {
+fn effective_rule<'r>(levels: &[&'r MessageRules], kind: AddressKind) -> &'r AddressRule {
     let mut levels = levels.iter().rev();
     let written = levels.find_map(|level| level.addresses.0[kind as usize].as_ref());
     written.unwrap_or(&AddressRule::Automatic)
@@ -384,7 +387,7 @@ pub(super) fn is_same_name(one: &[u8], other: &[u8]) -> bool {
     without_port(one).eq_ignore_ascii_case(without_port(other))
 }
 
-pub(super) fn port_of(authority: &[u8]) -> Option<u16> {
+pub(super) fn parse_port(authority: &[u8]) -> Option<u16> {
     let digits = authority.get(without_port(authority).len() + 1..)?;
     str::from_utf8(digits).ok()?.parse().ok()
 }

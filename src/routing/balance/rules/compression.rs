@@ -124,11 +124,16 @@ fn follow_weak_etag(request: HeadText<'_>, head: &mut Vec<u8>) {
 /// Returns the algorithms that a client accepts, the best first.
 #[must_use]
 pub fn accepted(settings: &Compression, request: HeadText<'_>) -> Vec<ContentCoding> {
-    let least = weight_of(request, "identity").unwrap_or(0).max(1);
+    let least = accepted_weight(request, "identity").unwrap_or(0).max(1);
     let weighted = settings.algorithms.iter().filter_map(|coding| {
         // A client that can read zstd names it.
-        let weight = weight_of(request, coding.name())
-            .or_else(|| weight_of(request, "*").filter(|_| *coding == ContentCoding::Gzip))?;
+        let weight = accepted_weight(request, coding.name()).or_else(|| {
+            if *coding == ContentCoding::Gzip {
+                accepted_weight(request, "*")
+            } else {
+                None
+            }
+        })?;
         (weight >= least).then_some((weight, *coding))
     });
     let mut weighted: Vec<_> = weighted.collect();
@@ -137,7 +142,7 @@ pub fn accepted(settings: &Compression, request: HeadText<'_>) -> Vec<ContentCod
 }
 
 /// Returns the weight of a name in the request's `Accept-Encoding`, in thousandths.
-fn weight_of(request: HeadText<'_>, name: &str) -> Option<u16> {
+fn accepted_weight(request: HeadText<'_>, name: &str) -> Option<u16> {
     request.elements("accept-encoding").find_map(|element| {
         let mut parts = element.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
         let is_named = parts.next()?.eq_ignore_ascii_case(name.as_bytes());

@@ -70,7 +70,10 @@ fn is_same_for_all(cors: &Cors) -> bool {
 
 fn allowed_origin<'h>(cors: &Cors, request: HeadText<'h>) -> Option<&'h [u8]> {
     let mut origins = request.values("origin");
-    let origin = origins.next().filter(|_| origins.next().is_none())?;
+    let origin = origins.next()?;
+    if origins.next().is_some() {
+        return None;
+    }
     let text = str::from_utf8(origin).ok()?;
     let mut patterns = cors.origins.iter();
     patterns

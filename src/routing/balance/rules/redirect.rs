@@ -8,7 +8,7 @@ use weir_config::{Redirect, Scheme, Template, TemplatePart};
 use weir_tls::TlsFiles;
 
 use crate::expression::MatchBudget;
-use crate::route::matcher::{Host, host_of};
+use crate::route::matcher::{Host, bare_host};
 use crate::route::shard::key::RequestView;
 use crate::rules::path::{PathChange, write_encoded};
 use crate::rules::write_joined;
@@ -44,7 +44,7 @@ impl HttpsRedirects {
         if request.scheme() != Scheme::Http.name() || !request.target().starts_with(b"/") {
             return false;
         }
-        let Host::Name(name) = host_of(request.host()) else {
+        let Host::Name(name) = bare_host(request.host()) else {
             return false;
         };
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();

@@ -11,7 +11,7 @@
 
 use weir_base::limits::MATCH_STEPS_MAX;
 
-use super::addresses::{follow_request, is_same_name, port_of, split_url};
+use super::addresses::{follow_request, is_same_name, parse_port, split_url};
 use super::head::{FieldEdit, HeadText};
 use super::{MessageRules, RuleError};
 
@@ -162,8 +162,8 @@ impl RequestAddresses<'_> {
 
     /// Reports whether an authority is that of the request. Either may omit a default port.
     fn is_outer(&self, authority: &[u8]) -> bool {
-        let [port, outer_port] = [authority, self.outer_host]
-            .map(|authority| port_of(authority).filter(|port| !matches!(port, 80 | 443)));
+        let port = parse_port(authority).filter(|port| !matches!(port, 80 | 443));
+        let outer_port = parse_port(self.outer_host).filter(|port| !matches!(port, 80 | 443));
         !authority.contains(&b'@') && is_same_name(authority, self.outer_host) && port == outer_port
     }
 }

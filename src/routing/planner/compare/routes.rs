@@ -38,7 +38,7 @@ pub enum RouteTarget {
 }
 
 impl RouteTarget {
-    fn of(table: &Table, destination: Destination) -> RouteTarget {
+    fn from_destination(table: &Table, destination: Destination) -> RouteTarget {
         match destination {
             Destination::Group(index) => {
                 let Group { name, required, .. } = table.group(index);
@@ -77,7 +77,10 @@ fn targets(table: &Table) -> BTreeMap<RoutePlace, RouteTarget> {
     for listener in table.listeners.iter().flatten() {
         if let Some(destination) = listener.relay_to {
             let owner = format!("listener {}", listener.config.name).into();
-            targets.insert((owner, None), RouteTarget::of(table, destination));
+            targets.insert(
+                (owner, None),
+                RouteTarget::from_destination(table, destination),
+            );
         }
         for site in listener.sites.iter() {
             let owner: Arc<str> = format!("site {}", site.name()).into();
@@ -87,7 +90,7 @@ fn targets(table: &Table) -> BTreeMap<RoutePlace, RouteTarget> {
                 };
                 let name = (!route.name.is_empty()).then(|| Arc::clone(&route.name));
                 let place = (Arc::clone(&owner), name);
-                targets.insert(place, RouteTarget::of(table, destination));
+                targets.insert(place, RouteTarget::from_destination(table, destination));
             }
         }
     }

@@ -137,7 +137,9 @@ fn change(name: &Arc<str>, old: Side<'_>, new: Side<'_>, keys: u32) -> RuleChang
         }
         if before != after {
             moved += probe.weight;
-            if let Some(keys) = probe.keys.filter(|_| moves.len() < MOVES_MAX) {
+            if let Some(keys) = probe.keys
+                && moves.len() < MOVES_MAX
+            {
                 let is_secret = is_secret(old, &probe.key) || is_secret(new, &probe.key);
                 moves.push(MovedKeys {
                     keys: if is_secret { HIDDEN.to_owned() } else { keys },

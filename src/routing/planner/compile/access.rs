@@ -8,7 +8,7 @@ use weir_base::id::RouteSerial;
 use weir_config::{ListenerConfig, RateLimit, RouteConfig, SiteConfig};
 
 use super::identities;
-use super::routes::source_of;
+use super::routes::compile_key_source;
 use crate::registry::{Registry, RouteName};
 
 pub(super) fn of_listener(
@@ -18,7 +18,7 @@ pub(super) fn of_listener(
 ) -> Option<AccessRules> {
     // No site has a colon in its name.
     let scope = format!("listener:{}", listener.name);
-    let rates = rates_of(&listener.rate_limits, &scope, &scope, serial, registry);
+    let rates = compile_rates(&listener.rate_limits, &scope, &scope, serial, registry);
     AccessRules::new(&listener.allow, &listener.deny, rates)
 }
 
@@ -27,7 +27,7 @@ pub(super) fn of_site(
     serial: RouteSerial,
     registry: &Registry,
 ) -> Option<AccessRules> {
-    let rates = rates_of(&site.rate_limits, &site.name, &site.name, serial, registry);
+    let rates = compile_rates(&site.rate_limits, &site.name, &site.name, serial, registry);
     AccessRules::new(&site.allow, &site.deny, rates)
 }
 
@@ -40,7 +40,7 @@ pub(super) fn of_route(
 ) -> Option<AccessRules> {
     let scope = format!("{}/{}", site.name, name.identity);
     let shown_scope = format!("{}/{}", site.name, name.shown);
-    let rates = rates_of(&route.rate_limits, &scope, &shown_scope, serial, registry);
+    let rates = compile_rates(&route.rate_limits, &scope, &shown_scope, serial, registry);
     AccessRules::new(&route.allow, &route.deny, rates)
 }
 
@@ -60,7 +60,7 @@ pub(super) fn connections(
 ///
 /// The `serial` of the scope's counters stays through a rename, but differs between nodes. So in a
 /// cluster, the scope is identified by its name.
-fn rates_of<'r>(
+fn compile_rates<'r>(
     rates: &'r [RateLimit],
     scope: &'r str,
     shown_scope: &'r str,
@@ -69,7 +69,7 @@ fn rates_of<'r>(
 ) -> impl Iterator<Item = ClientRate> + 'r {
     let limits = &registry.client_limits;
     rates.iter().enumerate().map(move |(at, rate)| {
-        let key = rate.key.as_ref().map(source_of);
+        let key = rate.key.as_ref().map(compile_key_source);
         if let Some(zone) = &rate.zone {
             return ClientRate::new(rate, key, &format!("zone {zone}"), limits);
         }

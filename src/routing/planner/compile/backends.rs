@@ -42,7 +42,8 @@ pub(super) fn find(
     };
     match &backend.address {
         BackendAddress::Host(HostAddress::Name { host, port }) => {
-            let addresses = addresses_of(backend, group, host, *port, resolved, registry, warnings);
+            let addresses =
+                sorted_addresses(backend, group, host, *port, resolved, registry, warnings);
             members.extend(addresses.into_iter().map(Address::Ip).map(member));
         }
         BackendAddress::Service(name) => {
@@ -55,7 +56,7 @@ pub(super) fn find(
 
 /// Returns the addresses of a name, sorted, because DNS servers rotate their responses and the
 /// table should not change with them.
-fn addresses_of(
+fn sorted_addresses(
     backend: &BackendConfig,
     group: &GroupConfig,
     host: &Arc<str>,

@@ -175,13 +175,13 @@ impl CompiledGroups {
                 && (files.identities != former_files.identities
                     || files.authorities != former_files.authorities)
             || self.all.are_cut;
-        let have_names_changed = !self.resolved.has_names_of(resolved);
+        let have_names_changed = !self.resolved.has_same_names(resolved);
         if are_all_outdated || have_names_changed || has_moved.whole || has_moved.subsets {
             let former = &self.resolved;
             self.list.outdate(outdated, |at, group, compiled| {
                 let required = compiled.subsets.iter().map(|subset| &subset.required);
                 are_all_outdated
-                    || !subsets.labels_of(GroupRef(at)).eq(required)
+                    || !subsets.subset_labels(GroupRef(at)).eq(required)
                     || have_names_changed
                         && !group
                             .backends
@@ -212,7 +212,7 @@ impl CompiledGroups {
         let mut taken = self.space_beside(outdated);
         taken.bytes += rule_bytes;
         let of_groups = groups.iter().flat_map(|group| {
-            let labels = subsets.labels_of(group.at);
+            let labels = subsets.subset_labels(group.at);
             labels.map(|labels| (group.at, &**labels))
         });
         let mut capacity = Capacity::beside(context.config, of_groups.collect::<Vec<_>>(), taken);
@@ -253,7 +253,7 @@ impl CompiledGroups {
         for at in with_subsets {
             let group = self.list.get(at.0);
             for subset in group.iter().flat_map(|group| group.subsets.iter()) {
-                let index = subsets.index_of(at, &subset.required);
+                let index = subsets.group_index(at, &subset.required);
                 self.table.put(index.index(), Arc::clone(subset));
             }
         }
@@ -418,15 +418,15 @@ fn plan_group(
     let hash_seed = context.config.hash_seed;
     let required: Arc<[Arc<str>]> = Arc::default();
     let (slot, state) = context.registry.claim_group(&group.name, &required);
-    let backends = backends_of(group, slot, &state.waiting, members.backends, context);
+    let backends = compile_backends(group, slot, &state.waiting, members.backends, context);
     let registry = &mut *context.registry;
-    let policy = policies::of(group, &backends, registry);
+    let policy = policies::compile(group, &backends, registry);
     if policy.has_scaled_weights() {
         warnings.push(PlanWarning::WeightsScaled {
             group: Arc::clone(&group.name),
         });
     }
-    let prefixes = policies::prefixes_of(group, &backends, &state, registry);
+    let prefixes = policies::compile_prefixes(group, &backends, &state, registry);
     if prefixes.is_some() && context.config.kubernetes.is_some() && !registry.is_in_cluster {
         warnings.push(PlanWarning::PrefixesUnshared {
             group: Arc::clone(&group.name),
@@ -441,13 +441,13 @@ fn plan_group(
         name: Arc::clone(&group.name),
         required,
         policy,
-        shadow: policies::shadow_of(group, &backends, registry),
-        hash_on: group.hash_on.as_ref().map(routes::source_of),
+        shadow: policies::compile_shadow(group, &backends, registry),
+        hash_on: group.hash_on.as_ref().map(routes::compile_key_source),
         prefixes,
         sticky: affinity::sticky(group, &backends, registry),
         queue: QueueLimit {
             limits: group.queue.clone(),
-            fairness: fairness_of(group, &backends, &registry.client_limits),
+            fairness: compile_fairness(group, &backends, &registry.client_limits),
             waiting: state.waiting,
         },
         outlier: group.outlier.clone(),
@@ -462,7 +462,7 @@ fn plan_group(
         auto_limit,
         standing: state.standing,
         backends,
-        connection: Arc::new(ConnectionSettings::of(group)),
+        connection: Arc::new(ConnectionSettings::for_group(group)),
         http2: group.http2_limits(),
         proxy_protocol: group.proxy_protocol,
         rules: MessageRules::new(&group.request, &group.response),
@@ -478,7 +478,7 @@ fn plan_group(
         head_bytes_max: group.limits.head_bytes.size(),
     };
     let (whole, subsets) =
-        subsets::with_subsets(group, whole, subsets.labels_of(members.at), registry);
+        subsets::with_subsets(group, whole, subsets.subset_labels(members.at), registry);
     CompiledGroup {
         whole,
         subsets,
@@ -489,10 +489,10 @@ fn plan_group(
     }
 }
 
-fn fairness_of(group: &GroupConfig, backends: &[Backend], clients: &ClientLimits) -> Fairness {
+fn compile_fairness(group: &GroupConfig, backends: &[Backend], clients: &ClientLimits) -> Fairness {
     let source = match &group.queue.fair_by {
         None => Some(KeySource::ClientAddress),
-        Some(Switch::On(key)) => Some(routes::source_of(key)),
+        Some(Switch::On(key)) => Some(routes::compile_key_source(key)),
         Some(Switch::Off) => None,
     };
     // A breaker refuses the requests beyond its `requests_max`, so that one fills no queue.
@@ -504,7 +504,7 @@ fn fairness_of(group: &GroupConfig, backends: &[Backend], clients: &ClientLimits
     Fairness::new(&group.name, source, is_limited, clients)
 }
 
-fn backends_of(
+fn compile_backends(
     group: &GroupConfig,
     group_slot: GroupSlot,
     queue: &WaitQueue,
@@ -531,7 +531,7 @@ fn backends_of(
         }
         backends.push(Backend {
             slot,
-            identity: identity_of(backend, &member.id, &member.address, hash_seed),
+            identity: hash_identity(backend, &member.id, &member.address, hash_seed),
             id: member.id,
             weight: member.weight,
             backup: backend.backup,
@@ -558,7 +558,7 @@ fn backends_of(
 
 /// Returns the hash identity of a backend: its id, which it keeps when its address changes. The
 /// addresses of a DNS name share an id, so their address is included.
-fn identity_of(backend: &BackendConfig, id: &str, address: &Address, hash_seed: u64) -> u64 {
+fn hash_identity(backend: &BackendConfig, id: &str, address: &Address, hash_seed: u64) -> u64 {
     match backend.address {
         BackendAddress::Host(HostAddress::Socket(_)) => hash_key(hash_seed, id.as_bytes()),
         BackendAddress::Host(_) | BackendAddress::Service(_) => {
@@ -571,10 +571,10 @@ fn identity_of(backend: &BackendConfig, id: &str, address: &Address, hash_seed: 
 fn forget_unnamed(outdated: &OutdatedGroups, context: &mut PlanContext<'_>) {
     let config = context.config;
     let compiled = outdated.changed.keys().map(|at| &config.groups[*at]);
-    let named: BTreeSet<_> = compiled.flat_map(|group| names_of(group)).collect();
+    let named: BTreeSet<_> = compiled.flat_map(|group| dns_names(group)).collect();
     let mut former = outdated
         .former()
-        .flat_map(|former| names_of(&former.config));
+        .flat_map(|former| dns_names(&former.config));
     if former.all(|name| named.contains(&name)) {
         return;
     }
@@ -583,7 +583,7 @@ fn forget_unnamed(outdated: &OutdatedGroups, context: &mut PlanContext<'_>) {
     known.retain(|(host, port), _| named.binary_search(&(&**host, *port)).is_ok());
 }
 
-fn names_of(group: &GroupConfig) -> impl Iterator<Item = (&str, u16)> {
+fn dns_names(group: &GroupConfig) -> impl Iterator<Item = (&str, u16)> {
     let backends = group.backends.iter();
     backends.filter_map(|backend| match &backend.address {
         BackendAddress::Host(HostAddress::Name { host, port }) => Some((&**host, *port)),

@@ -74,7 +74,7 @@ struct SiteCounts {
 
 impl SiteCounts {
     /// Returns the counters in which a site counts.
-    fn of(&mut self, site: &Site) -> impl Iterator<Item = &mut usize> {
+    fn counters_for(&mut self, site: &Site) -> impl Iterator<Item = &mut usize> {
         [
             (site.has_access_rules, &mut self.with_access_rules),
             (site.has_rules, &mut self.with_rules),
@@ -98,16 +98,16 @@ impl ServedSites {
         let mut sites = self.sites.clone();
         for (former, now) in changes {
             if let Some(former) = former {
-                count.of(former).for_each(|counter| *counter -= 1);
+                count.counters_for(former).for_each(|counter| *counter -= 1);
             }
             if let Some(now) = now {
-                count.of(now).for_each(|counter| *counter += 1);
+                count.counters_for(now).for_each(|counter| *counter += 1);
             }
         }
         // A host can move from one site to another, so all are removed before any is added.
         for (former, now) in changes {
             if let (Some(former), None) = (former, now)
-                && let Some(place) = hosts.owner_of(&former.config.hosts)
+                && let Some(place) = hosts.find_owner(&former.config.hosts)
             {
                 hosts.remove(&former.config.hosts);
                 names.remove(former.name());
@@ -120,7 +120,7 @@ impl ServedSites {
         }
         let places: Vec<Option<u32>> = changes
             .iter()
-            .map(|(former, _)| hosts.owner_of(&(*former)?.config.hosts))
+            .map(|(former, _)| hosts.find_owner(&(*former)?.config.hosts))
             .collect();
         for (former, now) in changes {
             if let (Some(former), Some(now)) = (former, now)
@@ -170,9 +170,11 @@ impl ServedSites {
         let mut sites = self.sites.clone();
         let mut positions = BTreeMap::new();
         for site in on_trial {
-            let present = self.hosts.owner_of(&site.config.hosts);
+            let present = self.hosts.find_owner(&site.config.hosts);
             positions.extend(present.map(|present| (present, sites.len() as u32)));
-            self.count.of(site).for_each(|counter| *counter += 1);
+            self.count
+                .counters_for(site)
+                .for_each(|counter| *counter += 1);
             self.with_tls
                 .extend(site.config.tls.as_ref().map(|_| sites.len()));
             sites.push(Arc::clone(site));
@@ -287,7 +289,7 @@ impl CompiledListeners {
             config.sites.iter().collect()
         };
         let protected = candidates.into_iter().filter(|site| {
-            let mut listeners = config.listeners_of(site);
+            let mut listeners = config.serving_listeners(site);
             site.needs_tls() && listeners.any(|(_, listener)| listener.protocol == Protocol::Http)
         });
         self.protected = protected.cloned().collect();
@@ -340,12 +342,12 @@ fn by_listener<'c>(config: &Config, changes: &'c [SiteChange]) -> Vec<Vec<Served
         }
         let mut served: BTreeMap<usize, ServedChange<'_>> = BTreeMap::new();
         if let Some(former) = &change.former {
-            for (at, listener) in config.listeners_of(&former.site.config) {
+            for (at, listener) in config.serving_listeners(&former.site.config) {
                 served.entry(at).or_default().0 = Some(former.on(listener));
             }
         }
         if let Some(now) = &change.now {
-            for (at, listener) in config.listeners_of(&now.site.config) {
+            for (at, listener) in config.serving_listeners(&now.site.config) {
                 served.entry(at).or_default().1 = Some(now.on(listener));
             }
         }
@@ -430,7 +432,7 @@ fn listener_at(
         site_defaults: Arc::clone(&context.config.site_defaults),
         relay_to: listener
             .destination
-            .map(|to| routes::destination_of(to, &[], subsets)),
+            .map(|to| routes::compile_destination(to, &[], subsets)),
         has_access_rules,
         trial: served.trial.clone(),
         looks_at_clients: has_access_rules || served.trial.is_some(),
@@ -443,10 +445,10 @@ fn listener_at(
         tls_by_site: tls::by_site(listener, &served.sites, &served.with_tls, shared),
         https_redirects: (listener.tls.is_none() && served.count.with_redirect > 0)
             .then(|| HttpsRedirects::new(&shared.files)),
-        own_paths: OwnPaths::of(listener, &shared.files.challenges),
+        own_paths: OwnPaths::for_listener(listener, &shared.files.challenges),
         alt_svc: listener
             .http3
-            .and_then(|http3| http3.alt_svc_value(listener.public_port_of(address)?)),
+            .and_then(|http3| http3.alt_svc_value(listener.public_port_for(address)?)),
         proxy_protocol_from: NetworkSet::new(&listener.proxy_protocol_from),
         trusted_proxies: NetworkSet::new(&listener.trusted_proxies),
         stats: state.stats,

@@ -10,23 +10,27 @@ use weir_config::GroupConfig;
 use crate::registry::{GroupState, Registry};
 
 /// Returns the policy of a group with these backends, whose slots are all claimed.
-pub(super) fn of(group: &GroupConfig, backends: &[Backend], registry: &mut Registry) -> Policy {
-    registry.make_policy(PolicySettings::of(group, group.policy), backends)
+pub(super) fn compile(
+    group: &GroupConfig,
+    backends: &[Backend],
+    registry: &mut Registry,
+) -> Policy {
+    registry.make_policy(PolicySettings::for_group(group, group.policy), backends)
 }
 
-pub(super) fn shadow_of(
+pub(super) fn compile_shadow(
     group: &GroupConfig,
     backends: &[Backend],
     registry: &mut Registry,
 ) -> Option<Shadow> {
     group.shadow.map(|kind| Shadow {
-        policy: registry.make_policy(PolicySettings::of(group, kind), backends),
+        policy: registry.make_policy(PolicySettings::for_group(group, kind), backends),
         every: group.shadow_every,
     })
 }
 
 /// Returns what a group knows of the caches of its backends, if it has the policy `prefix`.
-pub(super) fn prefixes_of(
+pub(super) fn compile_prefixes(
     group: &GroupConfig,
     backends: &[Backend],
     state: &GroupState,
@@ -34,7 +38,7 @@ pub(super) fn prefixes_of(
 ) -> Option<Arc<GroupPrefixes>> {
     group.uses_prefixes().then(|| {
         // All groups have one seed, so that a mirror can use the marks of the serving group.
-        let seed = registry.client_limits.seed_of("marks of prefixes");
+        let seed = registry.client_limits.limit_seed("marks of prefixes");
         let state = state.prefixes(registry.workers());
         Arc::new(GroupPrefixes::new(group, backends, state, seed))
     })

@@ -24,18 +24,18 @@ use super::{MovedGroups, PlanContext};
 use crate::registry::Registry;
 
 /// Returns a destination. The table keeps groups and shard rules in the order of the file.
-pub(super) fn destination_of(
+pub(super) fn compile_destination(
     destination: DestinationRef,
     required: &[Arc<str>],
     subsets: &GroupSubsets,
 ) -> Destination {
     match destination {
-        DestinationRef::Group(group) => Destination::Group(subsets.index_of(group, required)),
-        DestinationRef::Shard(shard) => Destination::Shard(index_of(shard)),
+        DestinationRef::Group(group) => Destination::Group(subsets.group_index(group, required)),
+        DestinationRef::Shard(shard) => Destination::Shard(shard_index(shard)),
     }
 }
 
-fn index_of(shard: ShardRef) -> ShardIndex {
+fn shard_index(shard: ShardRef) -> ShardIndex {
     ShardIndex(u32::try_from(shard.0).unwrap_or(u32::MAX))
 }
 
@@ -84,7 +84,10 @@ impl CompiledShards {
         if outdated.is_empty() {
             return;
         }
-        let windows = config.shards.iter().filter_map(|shard| window_of(shard));
+        let windows = config
+            .shards
+            .iter()
+            .filter_map(|shard| handover_identity(shard));
         context.registry.keep_handovers(&windows.collect());
         for (position, former) in &outdated.changed {
             let shard = &config.shards[*position];
@@ -93,7 +96,7 @@ impl CompiledShards {
             let known = former
                 .as_ref()
                 .filter(|former| has_same_targets && former.config.require == shard.require)
-                .and_then(|former| KnownMap::of(&former.config, &former.compiled.rule));
+                .and_then(|former| KnownMap::from_rule(&former.config, &former.compiled.rule));
             let rule = with_handover(shard, known, config, subsets, context.registry);
             let compiled = CompiledShard {
                 rule: Arc::new(rule),
@@ -134,7 +137,7 @@ struct KnownMap<'m> {
 }
 
 impl<'m> KnownMap<'m> {
-    fn of(shard: &'m ShardConfig, rule: &'m ShardRule) -> Option<KnownMap<'m>> {
+    fn from_rule(shard: &'m ShardConfig, rule: &'m ShardRule) -> Option<KnownMap<'m>> {
         let KeyFunction::Map(keys) = &rule.function else {
             return None;
         };
@@ -158,7 +161,7 @@ fn with_handover(
     subsets: &GroupSubsets,
     registry: &mut Registry,
 ) -> ShardRule {
-    let mut rule = shard_of(shard, known, config, subsets);
+    let mut rule = compile_shard(shard, known, config, subsets);
     rule.handover = shard.handover.as_ref().map(|before| {
         let key = if before.key.is_empty() {
             &shard.key
@@ -175,9 +178,9 @@ fn with_handover(
         Handover {
             since: before.since.0,
             until: before.until(),
-            before: Box::new(shard_of(
+            before: Box::new(compile_shard(
                 &former,
-                KnownMap::of(shard, &rule),
+                KnownMap::from_rule(shard, &rule),
                 config,
                 subsets,
             )),
@@ -188,20 +191,22 @@ fn with_handover(
 }
 
 /// Returns the identity of a handover: the name of its rule, and its start.
-fn window_of(shard: &ShardConfig) -> Option<(Arc<str>, Duration)> {
+fn handover_identity(shard: &ShardConfig) -> Option<(Arc<str>, Duration)> {
     let before = shard.handover.as_ref()?;
     Some((Arc::clone(&shard.name), before.since.0))
 }
 
-fn shard_of(
+fn compile_shard(
     shard: &ShardConfig,
     known: Option<KnownMap<'_>>,
     config: &Config,
     subsets: &GroupSubsets,
 ) -> ShardRule {
     let target_of = |destination: DestinationRef| match destination {
-        DestinationRef::Group(group) => ShardTarget::Group(subsets.index_of(group, &shard.require)),
-        DestinationRef::Shard(rule) => ShardTarget::Rule(index_of(rule)),
+        DestinationRef::Group(group) => {
+            ShardTarget::Group(subsets.group_index(group, &shard.require))
+        }
+        DestinationRef::Shard(rule) => ShardTarget::Rule(shard_index(rule)),
     };
     let default = shard.default.map_or(KeyOutcome::Reject, |default| {
         KeyOutcome::To(target_of(default.0))
@@ -211,12 +216,12 @@ fn shard_of(
         ShardOutcome::Reject => KeyOutcome::Reject,
         ShardOutcome::To(destination) => KeyOutcome::To(target_of(destination)),
     };
-    let mut function = function_of(&shard.function, known, config, &target_of);
+    let mut function = compile_function(&shard.function, known, config, &target_of);
     if let (KeyFunction::Hash(hashed), ShardFunction::Hash(hash)) = (&mut function, &shard.function)
     {
         hashed.set_moved(hash.moved.iter().map(|entry| HashException {
             key: entry.key.as_bytes().into(),
-            group: subsets.index_of(entry.group, &shard.require),
+            group: subsets.group_index(entry.group, &shard.require),
             at: entry.at.map(|at| at.0),
         }));
         hashed.rebalance = match (shard.rebalancing_obstacle(), shard.rebalance) {
@@ -228,8 +233,8 @@ fn shard_of(
     ShardRule {
         name: Arc::clone(&shard.name),
         source: match &shard.key[..] {
-            [only] => source_of(only),
-            several => KeySource::Joined(several.iter().map(source_of).collect()),
+            [only] => compile_key_source(only),
+            several => KeySource::Joined(several.iter().map(compile_key_source).collect()),
         },
         key_bytes_max: shard.key_bytes_max,
         function,
@@ -246,7 +251,7 @@ fn shard_of(
 }
 
 /// Returns the source of a key, for a shard rule or a policy.
-pub(super) fn source_of(key: &ShardKey) -> KeySource {
+pub(super) fn compile_key_source(key: &ShardKey) -> KeySource {
     let in_body = |place| {
         KeySource::Body(BodyKey {
             place,
@@ -275,15 +280,15 @@ pub(super) fn source_of(key: &ShardKey) -> KeySource {
 /// A function that converts a configured destination of one rule to its target in the table.
 type TargetOf<'f> = dyn Fn(DestinationRef) -> ShardTarget + 'f;
 
-fn function_of(
+fn compile_function(
     function: &ShardFunction,
     known: Option<KnownMap<'_>>,
     config: &Config,
     target_of: &TargetOf<'_>,
 ) -> KeyFunction {
     match function {
-        ShardFunction::Hash(hash) => hash_of(hash, config, target_of),
-        ShardFunction::Map(map) => KeyFunction::Map(map_of(map, known, target_of)),
+        ShardFunction::Hash(hash) => compile_hash(hash, config, target_of),
+        ShardFunction::Map(map) => KeyFunction::Map(compile_map(map, known, target_of)),
         ShardFunction::Modulo(targets) => {
             let targets = targets.iter().map(|target| target_of(target.0));
             KeyFunction::modulo(targets.collect(), config.hash_seed)
@@ -292,12 +297,12 @@ fn function_of(
             let target = target_of(entry.destination);
             entry.keys.iter().map(move |key| (&**key, target))
         })),
-        ShardFunction::Ranges(ranges) => ranges_of(ranges, target_of),
+        ShardFunction::Ranges(ranges) => compile_ranges(ranges, target_of),
     }
 }
 
 /// Compiles the entries in which a map differs from the `known` one.
-fn map_of(map: &ShardMap, known: Option<KnownMap<'_>>, target_of: &TargetOf<'_>) -> KeyMap {
+fn compile_map(map: &ShardMap, known: Option<KnownMap<'_>>, target_of: &TargetOf<'_>) -> KeyMap {
     let no_entries = ObjectList::new();
     let former = known.map_or(&no_entries, |known| known.entries);
     let mut keys = known.map(|known| known.keys.clone()).unwrap_or_default();
@@ -317,21 +322,29 @@ fn map_of(map: &ShardMap, known: Option<KnownMap<'_>>, target_of: &TargetOf<'_>)
     keys
 }
 
-fn ranges_of(ranges: &[KeyRange], target_of: &TargetOf<'_>) -> KeyFunction {
+fn compile_ranges(ranges: &[KeyRange], target_of: &TargetOf<'_>) -> KeyFunction {
     let mut integers = Vec::new();
     let mut texts = Vec::new();
     for range in ranges {
         let target = target_of(range.destination);
         if let (Some(Bound::Text(_)), _) | (_, Some(Bound::Text(_))) = (&range.from, &range.to) {
             texts.push(TextRange {
-                from: range.from.as_ref().and_then(text_of).unwrap_or_default(),
-                to: range.to.as_ref().and_then(text_of),
+                from: range.from.as_ref().and_then(text_bound).unwrap_or_default(),
+                to: range.to.as_ref().and_then(text_bound),
                 target,
             });
         } else {
             integers.push(IntegerRange {
-                from: range.from.as_ref().and_then(integer_of).unwrap_or(i64::MIN),
-                to: range.to.as_ref().and_then(integer_of).unwrap_or(i64::MAX),
+                from: range
+                    .from
+                    .as_ref()
+                    .and_then(integer_bound)
+                    .unwrap_or(i64::MIN),
+                to: range
+                    .to
+                    .as_ref()
+                    .and_then(integer_bound)
+                    .unwrap_or(i64::MAX),
                 target,
             });
         }
@@ -343,21 +356,21 @@ fn ranges_of(ranges: &[KeyRange], target_of: &TargetOf<'_>) -> KeyFunction {
     }
 }
 
-fn text_of(bound: &Bound) -> Option<Box<[u8]>> {
+fn text_bound(bound: &Bound) -> Option<Box<[u8]>> {
     match bound {
         Bound::Text(text) => Some(text.as_bytes().into()),
         Bound::Integer(_) => None,
     }
 }
 
-fn integer_of(bound: &Bound) -> Option<i64> {
+fn integer_bound(bound: &Bound) -> Option<i64> {
     match bound {
         Bound::Integer(number) => Some(*number),
         Bound::Text(_) => None,
     }
 }
 
-fn hash_of(hash: &ShardHash, config: &Config, target_of: &TargetOf<'_>) -> KeyFunction {
+fn compile_hash(hash: &ShardHash, config: &Config, target_of: &TargetOf<'_>) -> KeyFunction {
     let names: Vec<String> = hash
         .groups
         .iter()

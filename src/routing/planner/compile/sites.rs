@@ -18,7 +18,7 @@ use weir_tls::TlsFiles;
 
 use super::groups::CompiledGroups;
 use super::reuse::{CompiledList, Outdated};
-use super::routes::{CompiledShards, destination_of};
+use super::routes::{CompiledShards, compile_destination};
 use super::subsets::GroupSubsets;
 use super::{PlanContext, access, identities, path_guard};
 use crate::registry::{Registry, RouteName};
@@ -62,8 +62,10 @@ pub(super) struct SiteChange {
 impl CompiledSite {
     /// Returns the site as this listener serves it.
     pub(super) fn on(&self, listener: &ListenerConfig) -> &Arc<Site> {
-        let closed = self.closed.as_ref().filter(|_| listener.tls.is_some());
-        closed.unwrap_or(&self.site)
+        match &self.closed {
+            Some(closed) if listener.tls.is_some() => closed,
+            _ => &self.site,
+        }
     }
 }
 
@@ -123,8 +125,12 @@ impl CompiledSites {
         let changed = outdated.changed.into_iter().map(|(position, former)| {
             let site = &config.sites[position];
             // An operator who names a listener without TLS wants it to serve the site.
-            let https_port = self.inputs.https_port.filter(|_| site.listeners.is_empty());
-            let planned = site_of(
+            let https_port = if site.listeners.is_empty() {
+                self.inputs.https_port
+            } else {
+                None
+            };
+            let planned = compile_site(
                 site,
                 https_port,
                 &self.inputs,
@@ -163,7 +169,7 @@ impl CompiledSites {
         let end = config.sites.end();
         let on_trial = (end - count..end).filter_map(|position| self.list.get(position));
         let served = on_trial.filter_map(|compiled| {
-            let mut listeners = config.listeners_of(&compiled.site.config);
+            let mut listeners = config.serving_listeners(&compiled.site.config);
             let (_, serving) = listeners.find(|(at, _)| *at == listener)?;
             Some(compiled.on(serving))
         });
@@ -198,7 +204,7 @@ fn https_port(config: &Config) -> Option<u16> {
         listeners.filter(|listener| listener.protocol == Protocol::Http && listener.tls.is_some());
     let ports = secure.flat_map(|listener| {
         let addresses = listener.addresses.iter();
-        addresses.filter_map(|address| listener.public_port_of(address))
+        addresses.filter_map(|address| listener.public_port_for(address))
     });
     ports.min_by_key(|port| *port != 443)
 }
@@ -258,7 +264,7 @@ fn closed(site: &Site) -> Site {
     }
 }
 
-fn site_of(
+fn compile_site(
     site: &Arc<SiteConfig>,
     https_port: Option<u16>,
     inputs: &SiteInputs,
@@ -270,7 +276,7 @@ fn site_of(
     let identity_headers = IdentityHeaders::new(site, &inputs.identity_headers);
     let (mut rules, mut routes) = configured_routes(site, &identity_headers, subsets, registry);
     let action = site.action.as_ref();
-    routes.push(route_of(
+    routes.push(compile_route(
         site,
         &rest,
         RouteName::default(),
@@ -280,8 +286,8 @@ fn site_of(
     ));
     if let Some(RouteAction::Redirect(_)) = action {
         // A request that is already at the target matches nothing.
-        rules.push(rule_of(&rest, action, subsets));
-        routes.push(route_of(
+        rules.push(compile_rule(&rest, action, subsets));
+        routes.push(compile_route(
             site,
             &rest,
             RouteName::default(),
@@ -356,8 +362,8 @@ fn configured_routes(
                 body: Template::new("this route is closed until its configuration is corrected\n"),
                 ..FixedResponse::default()
             });
-            rules.push(rule_of(&identity_headers.widen(route), None, subsets));
-            routes.push(route_of(
+            rules.push(compile_rule(&identity_headers.widen(route), None, subsets));
+            routes.push(compile_route(
                 site,
                 route,
                 name,
@@ -366,9 +372,9 @@ fn configured_routes(
                 registry,
             ));
         } else {
-            let action = site.action_of(route);
-            rules.push(rule_of(route, action, subsets));
-            routes.push(route_of(site, route, name, action, subsets, registry));
+            let action = site.route_action(route);
+            rules.push(compile_rule(route, action, subsets));
+            routes.push(compile_route(site, route, name, action, subsets, registry));
         }
     }
     (rules, routes)
@@ -393,7 +399,7 @@ fn https_redirect(
         // Passwords must not be asked for without TLS.
         authentication: None,
         responses: RouteResponses::default(),
-        ..route_of(site, &route, name, Some(&action), subsets, registry)
+        ..compile_route(site, &route, name, Some(&action), subsets, registry)
     }
 }
 
@@ -412,11 +418,11 @@ fn undecidable(site: &SiteConfig, subsets: &GroupSubsets, registry: &mut Registr
     Route {
         authentication: None,
         responses: RouteResponses::default(),
-        ..route_of(site, &route, name, Some(&action), subsets, registry)
+        ..compile_route(site, &route, name, Some(&action), subsets, registry)
     }
 }
 
-fn route_of(
+fn compile_route(
     site: &SiteConfig,
     route: &RouteConfig,
     name: RouteName,
@@ -431,11 +437,14 @@ fn route_of(
         },
         retries: route.retries,
     };
-    let authentication = route
-        .authentication
-        .as_ref()
-        .or(site.authentication.as_ref())
-        .filter(|_| route.needs_authentication);
+    let authentication = if route.needs_authentication {
+        route
+            .authentication
+            .as_ref()
+            .or(site.authentication.as_ref())
+    } else {
+        None
+    };
     let account = registry.claim_route(&site.name, &name);
     let shared = &registry.client_limits;
     Route {
@@ -446,12 +455,12 @@ fn route_of(
             _ => None,
         },
         rules: MessageRules::new(&route.request, &route.response),
-        responses: responses_of(site, route, action),
+        responses: compile_responses(site, route, action),
         limits: (limits != RouteLimits::default()).then_some(limits),
         mirrors: site
-            .mirrors_of(route)
+            .route_mirrors(route)
             .filter_map(|config| {
-                let group = subsets.index_of(config.group?, &[]);
+                let group = subsets.group_index(config.group?, &[]);
                 Some(Mirror { group, config })
             })
             .collect(),
@@ -470,7 +479,7 @@ fn route_of(
     }
 }
 
-fn responses_of(
+fn compile_responses(
     site: &SiteConfig,
     route: &RouteConfig,
     action: Option<&RouteAction>,
@@ -490,14 +499,18 @@ fn responses_of(
 
 fn destination(action: &RouteAction, route: &RouteConfig, subsets: &GroupSubsets) -> Destination {
     action.destination().map_or(Destination::Local, |to| {
-        destination_of(to, &route.require, subsets)
+        compile_destination(to, &route.require, subsets)
     })
 }
 
-fn rule_of(route: &RouteConfig, action: Option<&RouteAction>, subsets: &GroupSubsets) -> RouteRule {
+fn compile_rule(
+    route: &RouteConfig,
+    action: Option<&RouteAction>,
+    subsets: &GroupSubsets,
+) -> RouteRule {
     let excluded = route.not.iter().map(|excluded| {
         let excluded = excluded.as_route();
-        rule_of(&excluded, None, subsets)
+        compile_rule(&excluded, None, subsets)
     });
     let exact = route.path.iter().cloned().map(PathRule::Exact);
     let prefixes = route.path_prefix.iter().cloned().map(PathRule::Prefix);

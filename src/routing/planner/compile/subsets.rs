@@ -93,7 +93,7 @@ impl GroupSubsets {
     }
 
     /// Returns the index of a group, or of its subset with these labels.
-    pub(super) fn index_of(&self, group: GroupRef, required: &[Arc<str>]) -> GroupIndex {
+    pub(super) fn group_index(&self, group: GroupRef, required: &[Arc<str>]) -> GroupIndex {
         let subset = self
             .indices
             .get(&group)
@@ -103,7 +103,7 @@ impl GroupSubsets {
     }
 
     /// Returns the labels of each subset of a group, in order.
-    pub(super) fn labels_of(
+    pub(super) fn subset_labels(
         &self,
         group: GroupRef,
     ) -> impl Iterator<Item = &Arc<[Arc<str>]>> + Clone {
@@ -124,7 +124,7 @@ pub(super) fn with_subsets<'s>(
     let backends = whole.backends.iter().map(|backend| &backend.labels[..]);
     let index = LabelIndex::new(labels.clone().map(|labels| &**labels), backends);
     let mut subsets: Vec<Group> = labels
-        .map(|labels| subset_of(config, labels, &index.satisfying(labels), registry, &whole))
+        .map(|labels| compile_subset(config, labels, &index.satisfying(labels), registry, &whole))
         .collect();
     if !subsets.is_empty() {
         share_loads(&mut whole, &mut subsets);
@@ -133,7 +133,7 @@ pub(super) fn with_subsets<'s>(
     (Arc::new(whole), subsets)
 }
 
-fn subset_of(
+fn compile_subset(
     config: &GroupConfig,
     required: &Arc<[Arc<str>]>,
     members: &[usize],
@@ -152,8 +152,8 @@ fn subset_of(
         config: Arc::clone(&whole.config),
         name: Arc::clone(&whole.name),
         required: Arc::clone(required),
-        policy: policies::of(config, &backends, registry),
-        shadow: policies::shadow_of(config, &backends, registry),
+        policy: policies::compile(config, &backends, registry),
+        shadow: policies::compile_shadow(config, &backends, registry),
         hash_on: whole.hash_on.clone(),
         prefixes,
         sticky: affinity::sticky(config, &backends, registry),

@@ -96,7 +96,7 @@ fn a_renamed_group_keeps_its_keys_by_its_former_name() {
         );
         let (resolved, mut registry) = (Resolved::default(), Registry::new(1));
         let plan = plan(&load(&text), &resolved, Epoch(1), &mut registry);
-        plan.table.groups[0].place_of(b"key")
+        plan.table.groups[0].key_place(b"key")
     };
     assert_eq!(place("old"), place("new"));
 }

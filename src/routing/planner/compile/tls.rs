@@ -95,7 +95,9 @@ impl<'g> TlsOfGroup<'g> {
             group.protocol
         };
         let mut of_checks = TlsOfGroup::new(tls, protocol, shared);
-        if let Some(host) = group.check.host.as_deref().filter(|_| tls.follows_host()) {
+        if let Some(host) = group.check.host.as_deref()
+            && tls.follows_host()
+        {
             of_checks.server_name = str::from_utf8(without_port(host.as_bytes())).ok();
         }
         Some(of_checks)

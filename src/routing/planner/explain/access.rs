@@ -67,7 +67,7 @@ pub(super) fn explain(
             let exemption = match client {
                 Some(client) if !rate.counts(client) => "; this client is exempt".to_owned(),
                 Some(_) => String::new(),
-                None => exemptions_of(limit),
+                None => describe_exemptions(limit),
             };
             let line = format!("{name}: {limit}{exemption}");
             explanation.rate_limits.push(line);
@@ -76,7 +76,7 @@ pub(super) fn explain(
     explanation
 }
 
-fn exemptions_of(limit: &RateLimit) -> String {
+fn describe_exemptions(limit: &RateLimit) -> String {
     match &limit.exempt[..] {
         [] => String::new(),
         [only] => format!("; exempt: {only}"),

@@ -79,7 +79,7 @@ pub(super) fn changes<'r>(
             by,
             request,
             response: response
-                .flat_map(|changes| lines_of(changes, variables))
+                .flat_map(|changes| describe_changes(changes, variables))
                 .collect(),
         }
     });
@@ -91,7 +91,7 @@ pub(super) fn changes<'r>(
 }
 
 /// Returns the lines that a rule removes from a response and adds to it, with its condition.
-fn lines_of(changes: &ResponseChanges, variables: &Variables<'_>) -> Vec<String> {
+fn describe_changes(changes: &ResponseChanges, variables: &Variables<'_>) -> Vec<String> {
     let ranges = changes.when.as_ref().map_or(&[][..], |when| &when.status);
     let variables = Variables {
         status: ranges.first().map_or(variables.status, |range| range.0),
@@ -116,10 +116,14 @@ fn lines_of(changes: &ResponseChanges, variables: &Variables<'_>) -> Vec<String>
 
 /// Returns the lines that are only in one of two heads, without the credentials that rules add.
 pub(super) fn difference(before: &[u8], after: &[u8]) -> Vec<String> {
-    let [before, after] = [before, after].map(|head| {
-        let text = String::from_utf8_lossy(head).into_owned();
-        text.lines().map(str::to_owned).collect::<Vec<_>>()
-    });
+    let before: Vec<_> = String::from_utf8_lossy(before)
+        .lines()
+        .map(str::to_owned)
+        .collect();
+    let after: Vec<_> = String::from_utf8_lossy(after)
+        .lines()
+        .map(str::to_owned)
+        .collect();
     let removed = before.iter().filter(|line| !after.contains(line));
     let added = after.iter().filter(|line| !before.contains(line));
     removed

@@ -89,12 +89,12 @@ impl<'t> LoadModel<'t> {
         load: &RuleLoad,
         now: Duration,
     ) -> Result<LoadModel<'t>, &'static str> {
-        let hash = LoadModel::hash_of(rule)?;
+        let hash = LoadModel::movable_hash(rule)?;
         let mut model = LoadModel {
             rule,
             hash,
             now,
-            figure: figure_of(load),
+            figure: choose_figure(load),
             groups: Vec::new(),
             positions: BTreeMap::new(),
             keys: Vec::new(),
@@ -118,7 +118,7 @@ impl<'t> LoadModel<'t> {
     ///
     /// # Errors
     /// The reason why the keys of the rule cannot be moved.
-    pub fn hash_of(rule: &ShardRule) -> Result<&Hashed, &'static str> {
+    pub fn movable_hash(rule: &ShardRule) -> Result<&Hashed, &'static str> {
         let Some(hash) = rule.function.hashed() else {
             return Err("only the keys of a hash can be rebalanced");
         };
@@ -262,8 +262,11 @@ impl<'t> LoadModel<'t> {
     }
 
     fn add_group(&mut self, group: &Group, weight: u32, reported: &GroupKeys) {
-        let load = self.load_of(reported.total);
-        let loads = reported.keys.iter().map(|(_, usage)| self.load_of(*usage));
+        let load = self.measure_load(reported.total);
+        let loads = reported
+            .keys
+            .iter()
+            .map(|(_, usage)| self.measure_load(*usage));
         let unlisted = (load - loads.clone().sum::<f64>()).max(0.0);
         let requests = reported.total.requests;
         let is_failing = reported.errors > requests / 100 * DEGRADED_PERCENT + DEGRADED_PERCENT;
@@ -288,7 +291,7 @@ impl<'t> LoadModel<'t> {
         let mut loads = BTreeMap::<&[u8], f64>::new();
         for (name, reported) in &load.groups {
             for (key, usage) in &reported.keys {
-                let load = self.load_of(*usage);
+                let load = self.measure_load(*usage);
                 let measured_at = positions.get(name).copied();
                 if key.len() > WHOLE_KEY_BYTES_MAX {
                     // The hash of a shortened key says nothing about its owner.
@@ -347,9 +350,9 @@ impl<'t> LoadModel<'t> {
         }
     }
 
-    fn load_of(&self, usage: KeyUsage) -> f64 {
+    fn measure_load(&self, usage: KeyUsage) -> f64 {
         self.figure
-            .of(usage.micros, usage.requests, usage.connections) as f64
+            .select(usage.micros, usage.requests, usage.connections) as f64
     }
 
     fn ratio_with(&self, group: usize, more: f64) -> f64 {
@@ -421,7 +424,7 @@ impl<'t> LoadModel<'t> {
         if entry.at.is_none() || !is_measured || self.is_degraded(group) || self.is_degraded(home) {
             return None;
         }
-        let listed = self.position_of(&entry.key).map(|at| &self.keys[at]);
+        let listed = self.find_key(&entry.key).map(|at| &self.keys[at]);
         let key = listed.cloned().unwrap_or_else(|| ModelKey {
             bytes: entry.key.clone(),
             group,
@@ -433,7 +436,7 @@ impl<'t> LoadModel<'t> {
         (is_small || has_room).then_some((key, home))
     }
 
-    fn position_of(&self, key: &[u8]) -> Option<usize> {
+    fn find_key(&self, key: &[u8]) -> Option<usize> {
         self.keys
             .binary_search_by(|other| (*other.bytes).cmp(key))
             .ok()
@@ -442,7 +445,7 @@ impl<'t> LoadModel<'t> {
     fn make_move(&mut self, key: &ModelKey, to: usize, reason: MoveReason) -> KeyMove {
         self.groups[key.group].load -= key.load;
         self.groups[to].load += key.load;
-        if let Some(position) = self.position_of(&key.bytes) {
+        if let Some(position) = self.find_key(&key.bytes) {
             self.keys[position].group = to;
             self.keys[position].is_movable = false;
         }
@@ -466,7 +469,7 @@ impl<'t> LoadModel<'t> {
 
 /// Returns the figure to even out: backend time, unless the rule has next to none, as with TCP
 /// connections or WebSockets alone.
-fn figure_of(load: &RuleLoad) -> LoadFigure {
+fn choose_figure(load: &RuleLoad) -> LoadFigure {
     let mut total = KeyUsage::default();
     for group in load.groups.values() {
         total += group.total;

@@ -4,7 +4,7 @@ use weir_balance::backends::availability::Availability;
 use weir_balance::table::Table;
 use weir_base::epoch::Epoch;
 use weir_base::key_load::KeyUsage;
-use weir_base::time::date::time_of;
+use weir_base::time::date::parse_timestamp;
 
 use super::*;
 use crate::compile::{Resolved, plan};
@@ -14,7 +14,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 const START: &str = "2026-01-31T12:00:00Z";
 
 fn minute(number: u32) -> Duration {
-    time_of(START).unwrap() + number * MINUTE
+    parse_timestamp(START).unwrap() + number * MINUTE
 }
 
 /// Returns a table with the groups a to d, and these moved keys.
@@ -142,7 +142,7 @@ fn credentials_are_not_rebalanced() {
     ] {
         let table = table_by(source, "");
         let rule = table.shards.first().unwrap();
-        assert!(LoadModel::hash_of(rule).is_err(), "{source}");
+        assert!(LoadModel::movable_hash(rule).is_err(), "{source}");
     }
 }
 

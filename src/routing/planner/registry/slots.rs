@@ -175,7 +175,9 @@ mod tests {
     use super::*;
 
     fn claim(slots: &mut SlotMap<&'static str, u32>, name: &'static str, epoch: u64) -> u32 {
-        slots.claim(name, Epoch::of(epoch), |slot| slot * 10).0
+        slots
+            .claim(name, Epoch::from_revision(epoch), |slot| slot * 10)
+            .0
     }
 
     fn names(slots: &SlotMap<&'static str, u32>) -> Vec<(u32, &'static str, u32)> {
@@ -194,9 +196,9 @@ mod tests {
         );
         let mut second = first.clone();
         second.change(0, |state| *state = 7);
-        second.retire(0, Epoch::of(1));
+        second.retire(0, Epoch::from_revision(1));
         assert_eq!(claim(&mut second, "c", 2), 2);
-        second.release(Epoch::of(2), &[]);
+        second.release(Epoch::from_revision(2), &[]);
         assert_eq!(names(&first), [(0, "a", 0), (1, "b", 10)]);
         assert_eq!(names(&second), [(1, "b", 10), (2, "c", 20)]);
         assert_eq!((first.count(), second.count()), ((2, 0), (2, 0)));
@@ -207,12 +209,12 @@ mod tests {
         let mut slots = SlotMap::default();
         claim(&mut slots, "a", 1);
         claim(&mut slots, "b", 1);
-        slots.retire_named(&"a", Epoch::of(1));
+        slots.retire_named(&"a", Epoch::from_revision(1));
         slots.rename(&"b", "a");
         assert_eq!(names(&slots), [(1, "a", 10)]);
         assert_eq!(claim(&mut slots, "b", 2), 2);
         assert_eq!(slots.count(), (2, 1));
-        slots.release(Epoch::of(2), &[]);
+        slots.release(Epoch::from_revision(2), &[]);
         assert_eq!(claim(&mut slots, "a", 3), 1);
         assert_eq!(slots.count(), (2, 0));
     }
@@ -222,11 +224,14 @@ mod tests {
         let mut slots = SlotMap::default();
         for (name, first, last) in [("a", 1, 1), ("b", 1, 2), ("c", 3, 3), ("d", 4, 4)] {
             claim(&mut slots, name, first);
-            slots.retire_named(&name, Epoch::of(last));
+            slots.retire_named(&name, Epoch::from_revision(last));
         }
         claim(&mut slots, "e", 5);
         assert_eq!(slots.count(), (1, 4));
-        slots.release(Epoch::of(5), &[Epoch::of(2), Epoch::of(4)]);
+        slots.release(
+            Epoch::from_revision(5),
+            &[Epoch::from_revision(2), Epoch::from_revision(4)],
+        );
         assert_eq!(names(&slots), [(1, "b", 10), (3, "d", 30), (4, "e", 40)]);
     }
 
@@ -238,10 +243,10 @@ mod tests {
         }
         slots.change(0, |state| *state = 7);
         for name in ["a", "b", "c"] {
-            slots.retire_named(&name, Epoch::of(1));
+            slots.retire_named(&name, Epoch::from_revision(1));
         }
         assert_eq!(claim(&mut slots, "b", 2), 1);
-        slots.release(Epoch::of(2), &[]);
+        slots.release(Epoch::from_revision(2), &[]);
         assert_eq!(names(&slots), [(1, "b", 10)]);
         assert_eq!(claim(&mut slots, "d", 2), 0);
         assert_eq!(claim(&mut slots, "e", 2), 2);

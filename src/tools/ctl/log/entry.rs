@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use weir_balance::admission::network_set::NetworkSet;
-use weir_base::time::date::{time_of, time_text};
+use weir_base::time::date::{parse_timestamp, time_text};
 use weir_cli::{LogArgs, Since, StatusFilter};
 use weir_telemetry::access_log::text_line::TextLine;
 use weir_telemetry::access_log::timestamp::Timestamp;
@@ -69,7 +69,7 @@ impl<'l> LogEntry<'l> {
             .httplog
             .filter(|fields| !fields.server.starts_with('<'));
         Some(LogEntry {
-            time: utc_of(parsed.time).unwrap_or_default().into(),
+            time: to_utc(parsed.time).unwrap_or_default().into(),
             client: parsed.client.into(),
             method: method.into(),
             target: target.into(),
@@ -111,13 +111,13 @@ impl<'l> LogEntry<'l> {
 
 /// Converts a time such as `31/Dec/2026:23:00:07 +0100` to that of a JSON line. A time without a
 /// zone is taken as UTC.
-fn utc_of(time: &str) -> Option<String> {
+fn to_utc(time: &str) -> Option<String> {
     const MONTHS: &str = "JanFebMarAprMayJunJulAugSepOctNovDec";
     let day = time.get(..2)?;
     let month = time.get(3..6)?;
     let year = time.get(7..11)?;
     let month = MONTHS.find(month)? / 3 + 1;
-    let local = time_of(&format!("{year}-{month:02}-{day}T{}Z", time.get(12..20)?))?;
+    let local = parse_timestamp(&format!("{year}-{month:02}-{day}T{}Z", time.get(12..20)?))?;
     let zone: i64 = time[20..]
         .strip_prefix(' ')
         .map_or(Some(0), |digits| digits.parse::<i16>().ok())?

@@ -42,7 +42,7 @@ pub(super) fn show(node: &NodeOptions, args: &LogArgs) -> CtlExit {
             .read(BufReader::new(io::stdin()))
             .and_then(|()| printer.print_kept()),
         Some(path) => printer.show_file(path, args),
-        None => file_of(node, args.site.as_deref(), &mut printer)
+        None => query_log_file(node, args.site.as_deref(), &mut printer)
             .and_then(|path| printer.show_file(&path, args)),
     };
     match shown {
@@ -54,7 +54,11 @@ pub(super) fn show(node: &NodeOptions, args: &LogArgs) -> CtlExit {
 }
 
 /// Asks the node for the file of its access log, or of the one with the requests for `site`.
-fn file_of(node: &NodeOptions, site: Option<&str>, printer: &mut Printer) -> io::Result<PathBuf> {
+fn query_log_file(
+    node: &NodeOptions,
+    site: Option<&str>,
+    printer: &mut Printer,
+) -> io::Result<PathBuf> {
     let request = ApiRequest {
         method: Method::GET,
         target: match site {
@@ -98,7 +102,10 @@ fn file_of(node: &NodeOptions, site: Option<&str>, printer: &mut Printer) -> io:
     let own_file = own_log.map(|own| &own.file);
     match own_file.or_else(|| log?.file.as_ref()) {
         Some(path) => Ok(path.into()),
-        None => Err(io::Error::other(lack_of(log, &status.node.config))),
+        None => Err(io::Error::other(explain_missing_log(
+            log,
+            &status.node.config,
+        ))),
     }
 }
 
@@ -118,7 +125,7 @@ fn only_log(sites: &[Site]) -> io::Result<Option<&SiteLog>> {
 }
 
 /// Returns why there is no file to read, and what to do.
-fn lack_of(log: Option<&AccessLog>, config: &str) -> String {
+fn explain_missing_log(log: Option<&AccessLog>, config: &str) -> String {
     match log.map(|log| &*log.to) {
         None => format!(
             "this node has no access log. To switch it on, create the directory /var/log/weir, add \
@@ -261,7 +268,7 @@ mod tests {
     #[test]
     fn missing_log_file_is_explained() {
         let config = "/etc/weir/weir.toml";
-        let lack = lack_of(None, config);
+        let lack = explain_missing_log(None, config);
         assert!(
             lack.contains("[access_log]\npath = ") && lack.contains("/etc/weir/weir.toml"),
             "{lack}"
@@ -270,8 +277,8 @@ mod tests {
             to: to.to_owned(),
             ..AccessLog::default()
         };
-        assert!(lack_of(Some(&log_to("-")), config).contains("journalctl"));
-        let lack = lack_of(Some(&log_to("udp 10.0.0.1:9")), config);
+        assert!(explain_missing_log(Some(&log_to("-")), config).contains("journalctl"));
+        let lack = explain_missing_log(Some(&log_to("udp 10.0.0.1:9")), config);
         assert!(lack.contains("udp 10.0.0.1:9"), "{lack}");
     }
 }

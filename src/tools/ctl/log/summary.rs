@@ -50,7 +50,7 @@ impl LogSummary {
     pub(super) fn add(&mut self, entry: &LogEntry<'_>) {
         let duration = entry.duration_ms.map(|millis| (millis * 1e3) as u64);
         for (key, rows) in &mut self.tables {
-            let mut name = name_of(*key, entry);
+            let mut name = row_name(*key, entry);
             if rows.len() >= KEYS_MAX && !rows.contains_key(&name) {
                 OTHERS.clone_into(&mut name);
             }
@@ -86,7 +86,7 @@ impl LogSummary {
         ]);
         let all: u64 = rows.values().map(|row| row.sums.requests).sum();
         let mut ranked: Vec<_> = rows.iter().collect();
-        ranked.sort_by_key(|(name, row)| (Reverse(self.by.of(&row.sums)), *name));
+        ranked.sort_by_key(|(name, row)| (Reverse(self.by.select(&row.sums)), *name));
         for (name, row) in ranked.iter().take(self.rows) {
             let sums = row.sums;
             let mean = (!row.durations.is_empty()).then(|| sums.mean_micros() as f64);
@@ -121,7 +121,7 @@ impl LoggedRequests {
     }
 }
 
-fn name_of(key: SummaryKey, entry: &LogEntry<'_>) -> String {
+fn row_name(key: SummaryKey, entry: &LogEntry<'_>) -> String {
     let name = match key {
         SummaryKey::Backend => entry.backend_name(),
         SummaryKey::Client => entry

@@ -11,7 +11,7 @@ use super::{RequestParts, encoded, read};
 use crate::show::ResponseFormat;
 use crate::show::live::LiveFormat;
 
-pub(super) fn of(command: &LiveCommand) -> RequestParts {
+pub(super) fn build_request(command: &LiveCommand) -> RequestParts {
     let get = |path, query, format| read(&with_query(path, &query), ResponseFormat::Live(format));
     match command {
         LiveCommand::Connection(ConnectionCommand::Close { id, within, filter }) => {

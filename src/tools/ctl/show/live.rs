@@ -146,14 +146,14 @@ fn ranked_row(top: &Busiest, row: &RankedName) -> [String; 8] {
     } else {
         top.by
     };
-    let share = 100.0 * by.of(&row.counted) as f64 / by.of(&top.total).max(1) as f64;
-    let figure = |by: RankBy, sums| match (by, by.of(sums) as f64) {
+    let share = 100.0 * by.select(&row.counted) as f64 / by.select(&top.total).max(1) as f64;
+    let figure = |by: RankBy, sums| match (by, by.select(sums) as f64) {
         (RankBy::Requests | RankBy::Errors, value) => count(value),
         (RankBy::Bytes, value) => bytes(value),
         (RankBy::Time | RankBy::Mean, value) => micros(Some(value)),
     };
     let [requests, errors, bytes, time, mean] = RankBy::ALL.map(|by| figure(by, &row.counted));
-    let uncounted = match by.of(&row.uncounted_max) {
+    let uncounted = match by.select(&row.uncounted_max) {
         0 => "0".to_owned(),
         _ => format!("<= {}", figure(by, &row.uncounted_max)),
     };

@@ -5,7 +5,7 @@ use weir_state::{Member, MissingNode};
 use super::or_dash;
 use super::table::{Table, in_one_line};
 
-pub(super) fn list_of(members: &[Member]) -> String {
+pub(super) fn member_table(members: &[Member]) -> String {
     let heads = [
         "NODE",
         "STATUS",

@@ -76,8 +76,9 @@ pub(super) fn summary(plan: &Plan) -> String {
     }
     let mut out = format!("changes to epoch {}:\n", plan.epoch);
     for (kind, counts) in kinds {
-        let [added, changed, removed] =
-            [counts.added, counts.changed, counts.removed].map(with_commas);
+        let added = with_commas(counts.added);
+        let changed = with_commas(counts.changed);
+        let removed = with_commas(counts.removed);
         let kind = in_one_line(kind);
         out.push_str(&format!("  {added} {kind} added, {changed} changed"));
         if counts.removed > 0 {
@@ -159,8 +160,8 @@ fn ended(ended: &EndedConnections) -> String {
         "on_move" => format!("keys of shard rule {name} move"),
         _ => format!("group {name} is rebalanced"),
     };
-    let [from, until] = [ended.from_ms, ended.until_ms]
-        .map(|millis| duration_text(&Duration::from_secs(millis.div_ceil(1000))));
+    let from = duration_text(&Duration::from_secs(ended.from_ms.div_ceil(1000)));
+    let until = duration_text(&Duration::from_secs(ended.until_ms.div_ceil(1000)));
     let time = if ended.from_ms == ended.until_ms {
         format!("after {until}")
     } else if ended.from_ms == 0 {
@@ -299,7 +300,8 @@ pub(super) fn explain(explanation: &Explanation) -> String {
     }
     out.extend(explanation.shards.iter().map(shard_step));
     if let Some(former) = &explanation.previous {
-        let [group, shard] = [&former.group, &former.shard].map(|name| in_one_line(name));
+        let group = in_one_line(&former.group);
+        let shard = in_one_line(&former.shard);
         out.push_str(&format!(
             "second choice: group {group}, until the handover of shard rule {shard} ends\n"
         ));
@@ -341,7 +343,7 @@ fn shard_step(step: &ShardStep) -> String {
         Some(key) => format!("key {:?}", in_one_line(key)),
         None => format!("key {}", step.found),
     };
-    let hash = hash_of(step.hash.as_deref());
+    let hash = hash_suffix(step.hash.as_deref());
     let to = match (&step.group, &step.next) {
         (Some(group), _) => format!("group {}", in_one_line(group)),
         (_, Some(rule)) => format!("shard rule {}", in_one_line(rule)),
@@ -353,7 +355,7 @@ fn shard_step(step: &ShardStep) -> String {
     )
 }
 
-fn hash_of(hash: Option<&str>) -> String {
+fn hash_suffix(hash: Option<&str>) -> String {
     hash.map(|hash| format!(", hash {hash}"))
         .unwrap_or_default()
 }
@@ -375,7 +377,7 @@ fn choice(choice: &Choice) -> String {
         "group {}, {}{}{sticks}\n",
         required(&choice.group, &choice.require),
         choice.policy,
-        hash_of(choice.hash.as_deref()),
+        hash_suffix(choice.hash.as_deref()),
     );
     let mut heads = vec![
         "",

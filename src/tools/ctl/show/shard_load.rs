@@ -27,14 +27,17 @@ pub(super) fn proposal(proposal: &RebalanceProposal) -> String {
     if !proposal.moves.is_empty() {
         let mut moves = Table::new(&["KEY", "SHARE", "FROM", "TO"]);
         for next in &proposal.moves {
-            let [key, from, to] = [&next.key, &next.from, &next.to].map(|name| in_one_line(name));
+            let key = in_one_line(&next.key);
+            let from = in_one_line(&next.from);
+            let to = in_one_line(&next.to);
             moves.row([key, percent(next.share), from, to]);
         }
         out += &(moves.render() + "\n");
     }
     let mut groups = Table::new(&["GROUP", "BEFORE", "AFTER", ""]);
     for group in &proposal.groups {
-        let [before, after] = [group.before, group.after].map(|ratio| format!("{ratio:.2}"));
+        let before = format!("{:.2}", group.before);
+        let after = format!("{:.2}", group.after);
         let note = group.note.as_deref().map(in_one_line);
         groups.row(
             [in_one_line(&group.name), before, after]

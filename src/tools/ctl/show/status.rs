@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use weir_state::{AddedLatency, AttentionItem, Backend, Listener, Status, Store};
 
 use super::table::{Table, in_one_line};
-use super::{or_dash, status_of};
+use super::{backend_status, or_dash};
 use crate::format::micros;
 use crate::system;
 
@@ -104,7 +104,8 @@ fn added_latency(nodes: &[AddedLatency]) -> String {
     for added in nodes {
         let [request, response] = [added.to_requests_ms, added.to_responses_ms].map(|times| {
             or_dash(times.map(|times| {
-                let [mean, p99] = [times.mean, times.p99].map(|millis| micros(Some(millis * 1e3)));
+                let mean = micros(Some(times.mean * 1e3));
+                let p99 = micros(Some(times.p99 * 1e3));
                 format!("mean {mean}, p99 {p99}")
             }))
         });
@@ -165,7 +166,7 @@ fn backends(backends: &[Backend]) -> String {
         row.extend(classes(&backend.requests));
         row.push(backend.errors().to_string());
         row.push(backend.response_ms.p99.to_string());
-        row.push(status_of(backend));
+        row.push(backend_status(backend));
         table.row(row);
     }
     table.render()

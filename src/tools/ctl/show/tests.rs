@@ -198,9 +198,9 @@ fn node_without_a_cluster_says_why_it_is_alone() {
         address: address.map(str::to_owned),
         ..Member::default()
     };
-    let shown = nodes::list_of(&[node("a", None)]);
+    let shown = nodes::member_table(&[node("a", None)]);
     assert!(shown.contains("no [cluster] section"), "{shown}");
-    let shown = nodes::list_of(&[node("a", Some("10.0.0.1:1")), node("b", None)]);
+    let shown = nodes::member_table(&[node("a", Some("10.0.0.1:1")), node("b", None)]);
     assert!(!shown.contains("[cluster]"), "{shown}");
 }
 

@@ -46,12 +46,12 @@ pub(super) fn all(frame: &mut Frame<'_>, screen: &mut Screen) {
     if screen.panel.is_live() {
         return live::draw(frame, panel, screen);
     }
-    let rows = rows_of(&now, screen);
+    let rows = panel_rows(&now, screen);
     let seen = usize::from(panel.height.saturating_sub(1));
     screen.top = screen.top.min(rows.len().saturating_sub(seen));
     let (heads, widths) = columns(screen.panel);
     let heads = heads.iter().enumerate().map(|(index, head)| {
-        let sorted = screen.panel == Panel::Backends && sort_of(index) == Some(screen.sort);
+        let sorted = screen.panel == Panel::Backends && column_sort(index) == Some(screen.sort);
         if sorted {
             Cell::from(format!("{head}{}", if screen.reversed { "^" } else { "v" })).bold()
         } else {
@@ -118,8 +118,10 @@ fn figure_lines(now: &Status, screen: &Screen) -> Vec<Line<'static>> {
         return vec![Line::from("waiting for the second response").dim()];
     };
     let open: u64 = now.listeners.iter().map(|each| each.connections).sum();
-    let [p50, p90, p99, p999] =
-        [0, 1, 2, 3].map(|index| micros(rates.latency.map(|latency| latency[index])));
+    let p50 = micros(rates.latency.map(|latency| latency[0]));
+    let p90 = micros(rates.latency.map(|latency| latency[1]));
+    let p99 = micros(rates.latency.map(|latency| latency[2]));
+    let p999 = micros(rates.latency.map(|latency| latency[3]));
     let first = format!(
         "requests {}/s   p50 {p50}  p90 {p90}  p99 {p99}  p99.9 {p999}   connections {open}",
         count(rates.requests),
@@ -224,7 +226,7 @@ fn keys_line(screen: &Screen) -> Line<'static> {
 }
 
 /// Returns the sort order that belongs to a column of backends.
-fn sort_of(column: usize) -> Option<Sort> {
+fn column_sort(column: usize) -> Option<Sort> {
     // The first column, the group, has no sort order of its own: `Sort::Name` sorts by group and
     // name.
     Sort::ALL.get(column.checked_sub(1)?).copied()
@@ -293,7 +295,7 @@ pub(super) fn is_used(status: &str) -> bool {
     matches!(status, "unknown" | "up")
 }
 
-fn rows_of(now: &Status, screen: &Screen) -> Vec<Row<'static>> {
+fn panel_rows(now: &Status, screen: &Screen) -> Vec<Row<'static>> {
     match screen.panel {
         Panel::Backends => screen
             .backends()

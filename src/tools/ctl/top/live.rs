@@ -67,7 +67,7 @@ struct LiveRow {
 }
 
 /// Returns the column headings of the current panel, and the rows that match the filter.
-fn rows_of(screen: &Screen) -> ([&'static str; 8], Vec<LiveRow>) {
+fn filtered_rows(screen: &Screen) -> ([&'static str; 8], Vec<LiveRow>) {
     let (heads, mut rows) = match screen.panel {
         Panel::Busiest(list) => ranked_rows(screen, list),
         _ => (REQUEST_HEADS, request_rows(&screen.live.requests)),
@@ -129,12 +129,12 @@ fn ranked_rows(screen: &Screen, list: TopList) -> ([&'static str; 8], Vec<LiveRo
 
 /// Returns the order that closes the connections of the selected row.
 pub(super) fn selected(screen: &Screen) -> Option<CloseOrder> {
-    rows_of(screen).1.into_iter().nth(screen.top)?.close
+    filtered_rows(screen).1.into_iter().nth(screen.top)?.close
 }
 
 pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, screen: &mut Screen) {
     let [list, scope] = Layout::vertical([Constraint::Min(2), Constraint::Length(1)]).areas(area);
-    let (heads, rows) = rows_of(screen);
+    let (heads, rows) = filtered_rows(screen);
     screen.top = screen.top.min(rows.len().saturating_sub(1));
     let widths = heads.iter().enumerate().map(|(at, head)| {
         let cells = rows.iter().map(|row| row.cells[at].chars().count());

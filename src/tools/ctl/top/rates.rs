@@ -186,7 +186,7 @@ fn total_ms(backend: &Backend) -> f64 {
 
 pub(super) fn workers(now: &Status, before: Option<&Status>) -> Vec<WorkerRates> {
     let over = before.and_then(|before| seconds(now, before));
-    let known = before.filter(|_| over.is_some());
+    let known = if over.is_some() { before } else { None };
     let each = now.workers.iter().enumerate().map(|(index, is)| {
         let was = known.and_then(|before| before.workers.get(index));
         let more = |of: fn(&Worker) -> u64| was.map_or(0, |was| grown(of(is), of(was))) as f64;

@@ -73,7 +73,8 @@ impl Sort {
             Sort::Failures => b.failures.total_cmp(&a.failures),
             Sort::InFlight => b.in_flight.cmp(&a.in_flight),
             Sort::Mean => {
-                let [a, b] = [a, b].map(|of| of.mean.unwrap_or(-1.0));
+                let a = a.mean.unwrap_or(-1.0);
+                let b = b.mean.unwrap_or(-1.0);
                 b.total_cmp(&a)
             }
             Sort::Name => Ordering::Equal,

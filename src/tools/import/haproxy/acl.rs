@@ -383,7 +383,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
                 "-M" => return None,
                 "-f" => comparison
                     .values
-                    .extend(self.lines_of(words.next()?, from)?),
+                    .extend(self.read_lines(words.next()?, from)?),
                 _ => {
                     let first = Some(word).filter(|word| *word != "--");
                     let values = first.into_iter().chain(words.by_ref());
@@ -492,7 +492,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
         rules.into_iter()
     }
 
-    fn lines_of(&self, path: &str, from: DirectiveId) -> Option<Vec<String>> {
+    fn read_lines(&self, path: &str, from: DirectiveId) -> Option<Vec<String>> {
         let path = self.file.directory.find(path);
         match files::read(&path) {
             Ok(text) => {
@@ -519,7 +519,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
         let yields_text = parts.next().is_none_or(|output| output == "str");
         let (path, default) = argument.split_once(',').unwrap_or((argument, ""));
         let mut entries = Vec::new();
-        for line in self.lines_of(path, from)? {
+        for line in self.read_lines(path, from)? {
             let (key, value) = line.split_once([' ', '\t']).unwrap_or((&line, ""));
             entries.push((key.to_owned(), value.trim().to_owned()));
         }

@@ -74,7 +74,12 @@ pub(crate) fn translate(
     let Some(((path, _), first)) = files.first().zip(parser.sections.first()) else {
         return Ok(translation);
     };
-    let file = HaproxyFile::new(&parser.sections, first, ConfigDirectory::of(path), report)?;
+    let file = HaproxyFile::new(
+        &parser.sections,
+        first,
+        ConfigDirectory::for_file(path),
+        report,
+    )?;
     if let Some(limit) = file.global.setting(&["maxconn"])
         && let Some(number) = report.read(limit.id, limit.word(1).parse::<u32>().ok())
     {
@@ -127,7 +132,7 @@ fn with_keywords(section: &OldDirective) -> impl Iterator<Item = (String, &OldDi
 }
 
 /// Returns true if a keyword matches one of `patterns`, which may end with `*`.
-fn is_one_of(keyword: &str, patterns: &[&str]) -> bool {
+fn matches_any_keyword(keyword: &str, patterns: &[&str]) -> bool {
     patterns
         .iter()
         .any(|pattern| matches_wildcard(keyword, pattern))
@@ -175,7 +180,7 @@ impl<'a> HaproxyFile<'a> {
             backends: HashMap::new(),
             keywords: BTreeSet::new(),
             tested_headers: headers::tested(sections),
-            variables: VariableWriters::of(sections),
+            variables: VariableWriters::from_sections(sections),
             directory,
             report,
         };
@@ -222,7 +227,7 @@ impl<'a> HaproxyFile<'a> {
     fn has(&self, keywords: &[&str]) -> bool {
         self.keywords
             .iter()
-            .any(|keyword| is_one_of(keyword, keywords))
+            .any(|keyword| matches_any_keyword(keyword, keywords))
     }
 
     /// Returns a section that is not a proxy, and marks it as carried over.
@@ -261,7 +266,7 @@ impl<'a> ProxySection<'a> {
         let named = self
             .lines
             .iter()
-            .filter(|(keyword, _)| is_one_of(keyword, keywords));
+            .filter(|(keyword, _)| matches_any_keyword(keyword, keywords));
         named.map(|(_, line)| *line).collect()
     }
 
@@ -271,7 +276,7 @@ impl<'a> ProxySection<'a> {
         let (_, line) = self
             .lines
             .iter()
-            .rfind(|(keyword, _)| is_one_of(keyword, keywords))?;
+            .rfind(|(keyword, _)| matches_any_keyword(keyword, keywords))?;
         self.report.carried(line.id);
         Some(*line).filter(|line| line.name() != "no")
     }

@@ -119,7 +119,11 @@ fn add_frontend<'a>(
         frontend: proxy,
         acls: &reader.acls,
         is_tcp,
-        port: ports.first().copied().filter(|_| ports.len() == 1),
+        port: if ports.len() == 1 {
+            ports.first().copied()
+        } else {
+            None
+        },
         response: response_rules(&reader.acls),
         backends: HashMap::new(),
         translation,

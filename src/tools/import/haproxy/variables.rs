@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use super::acl::{AclReader, action_index, arguments};
 use super::fetch::{Fetch, Sample};
 use super::rules::REQUEST_STEPS;
-use super::{ProxySection, access, is_one_of};
+use super::{ProxySection, access, matches_any_keyword};
 use crate::directive::OldDirective;
 use crate::key::MessageSide;
 use crate::predicate::{Attribute, Predicate};
@@ -119,9 +119,9 @@ pub(super) fn events<'a>(proxy: &ProxySection<'a>, is_tcp: bool) -> Vec<Variable
         .filter(|(keyword, _)| !is_tcp || keyword.starts_with("tcp-"))
         .filter_map(|(keyword, line)| {
             Some(VariableEvent {
-                step: step_of(keyword)?,
+                step: request_step(keyword)?,
                 line,
-                kind: EventKind::of(line)?,
+                kind: EventKind::from_directive(line)?,
             })
         })
         .collect();
@@ -130,7 +130,7 @@ pub(super) fn events<'a>(proxy: &ProxySection<'a>, is_tcp: bool) -> Vec<Variable
 }
 
 impl<'a> VariableWriters<'a> {
-    pub(super) fn of(sections: &'a [OldDirective]) -> VariableWriters<'a> {
+    pub(super) fn from_sections(sections: &'a [OldDirective]) -> VariableWriters<'a> {
         let mut writers = VariableWriters::default();
         for section in sections {
             for line in &section.block {
@@ -164,7 +164,7 @@ impl<'a> VariableWriters<'a> {
 }
 
 impl<'a> EventKind<'a> {
-    fn of(line: &'a OldDirective) -> Option<EventKind<'a>> {
+    fn from_directive(line: &'a OldDirective) -> Option<EventKind<'a>> {
         let index = action_index(line);
         let action = line.word(index);
         if let Some(name) = written_names(action).next() {
@@ -187,7 +187,9 @@ impl<'r, 'a, 'f> PassedEvents<'r, 'a, 'f> {
     fn before(acls: &'r AclReader<'a, 'f>, rule: DirectiveId) -> Self {
         let lines = &acls.proxy.lines;
         let position = lines.binary_search_by_key(&rule, |(_, line)| line.id);
-        let step = position.ok().and_then(|index| step_of(&lines[index].0));
+        let step = position
+            .ok()
+            .and_then(|index| request_step(&lines[index].0));
         let step = step.unwrap_or(REQUEST_STEPS.len());
         let readers: Vec<_> =
             std::iter::successors(acls.earlier, |reader| reader.earlier).collect();
@@ -204,7 +206,7 @@ impl<'r, 'a, 'f> PassedEvents<'r, 'a, 'f> {
             let proxies = acls.file.proxies.iter();
             let backends = proxies.filter(|proxy| !proxy.is_frontend());
             let rules = backends.flat_map(|backend| backend.all(&["http-request:*"]));
-            kinds.extend(rules.filter_map(EventKind::of));
+            kinds.extend(rules.filter_map(EventKind::from_directive));
         }
         let mut header_changes = HashMap::new();
         for (index, kind) in kinds.into_iter().enumerate() {
@@ -377,9 +379,9 @@ fn unknown() -> Vec<Assignment> {
     vec![Assignment::always(StoredValue::Unknown)]
 }
 
-fn step_of(keyword: &str) -> Option<usize> {
+fn request_step(keyword: &str) -> Option<usize> {
     let mut steps = REQUEST_STEPS.iter();
-    steps.position(|step| is_one_of(keyword, &[step]))
+    steps.position(|step| matches_any_keyword(keyword, &[step]))
 }
 
 fn is_per_connection(line: &OldDirective) -> bool {

@@ -140,7 +140,7 @@ fn question<'a>(
     request: &OldDirective,
 ) -> Result<Vec<String>, Obstacle> {
     let path = request.word(1);
-    let service = with_assignments(place_of(place, path).ok_or(UNCLEAR)?).ok_or(UNCLEAR)?;
+    let service = with_assignments(find_place(place, path).ok_or(UNCLEAR)?).ok_or(UNCLEAR)?;
     let scope = &service.scope;
     let report = scope.report;
     if is_diverted(&service) {
@@ -189,7 +189,7 @@ fn is_diverted(service: &RequestPlace<'_>) -> bool {
     let server = service.server();
     let mut blocks = server.children("if");
     let has_other_outcome = blocks.any(|block| {
-        let condition = IfCondition::of(block);
+        let condition = IfCondition::parse(block);
         let IfCondition::Value { variable, .. } = condition else {
             return false;
         };
@@ -238,7 +238,7 @@ fn sent_header(scope: &NginxScope<'_>, header: &OldDirective) -> Result<Option<S
 }
 
 /// Returns the place to which an internal request for a fixed path leads.
-pub(super) fn place_of<'a>(place: &RequestPlace<'a>, path: &str) -> Option<RequestPlace<'a>> {
+pub(super) fn find_place<'a>(place: &RequestPlace<'a>, path: &str) -> Option<RequestPlace<'a>> {
     if path.starts_with('@') {
         return Some(
             place
@@ -284,7 +284,7 @@ fn login(place: &RequestPlace<'_>, page: &OldDirective) -> Option<String> {
     if !target.starts_with(['@', '/']) {
         return login_url(&place.scope, target, page.id);
     }
-    let inner = with_assignments(place_of(place, target)?)?;
+    let inner = with_assignments(find_place(place, target)?)?;
     let block = inner.block();
     let url = match block.children("return").next() {
         Some(redirect) => {

@@ -53,7 +53,7 @@ const COOKIE: Enclosure = Enclosure {
 };
 
 impl<'w> IfCondition<'w> {
-    pub(super) fn of(block: &'w OldDirective) -> IfCondition<'w> {
+    pub(super) fn parse(block: &'w OldDirective) -> IfCondition<'w> {
         let mut words: Vec<&str> = block.rest(1).iter().map(String::as_str).collect();
         if let Some(last) = words.pop() {
             words.extend(last.strip_suffix(')').filter(|word| !word.is_empty()));

@@ -64,7 +64,7 @@ pub(super) struct DelegateNeed {
 }
 
 impl DelegateNeed {
-    pub(super) fn of(server: &RequestPlace<'_>) -> Option<DelegateNeed> {
+    pub(super) fn for_server(server: &RequestPlace<'_>) -> Option<DelegateNeed> {
         let places = open_places(server);
         let all = descendants(&server.server().block);
         let is_proxy = all

@@ -52,7 +52,7 @@ impl NginxServer {
     /// Returns the server as it behaves on a listener, whose trusted proxies may be those of
     /// another server.
     fn on(&self, listener: &TomlKeys, report: &ImportReport) -> Rc<VirtualServer> {
-        if trust_of(listener) == trust_of(&self.trust) {
+        if trust_keys(listener) == trust_keys(&self.trust) {
             return Rc::clone(&self.server);
         }
         let why = "all servers of a listener share the set_real_ip_from of the first that has one";
@@ -76,7 +76,7 @@ impl NginxServer {
     }
 }
 
-fn trust_of(keys: &TomlKeys) -> Vec<(Key, &str)> {
+fn trust_keys(keys: &TomlKeys) -> Vec<(Key, &str)> {
     let trust = keys.0.iter().filter(|key| real_ip::is_trust(key.name));
     let mut pairs: Vec<_> = trust.map(|key| (key.name, &*key.value)).collect();
     pairs.sort_unstable();

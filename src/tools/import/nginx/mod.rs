@@ -74,7 +74,7 @@ pub(crate) fn translate(
     environment: EnvironmentLookup<'_>,
     report: &ImportReport,
 ) -> Result<Translation, String> {
-    let directory = &ConfigDirectory::of(path);
+    let directory = &ConfigDirectory::for_file(path);
     let top = parse::parse(path, text, directory, environment, report)?;
     let words = descendants(&top)
         .into_iter()
@@ -221,7 +221,8 @@ impl<'a> NginxImport<'a> {
             let text = "a rule that sets or removes the request header X-A also removes X_A";
             place.scope.report.different_everywhere(text);
         }
-        let Some((need, endpoint)) = DelegateNeed::of(place).zip(self.next_endpoint()) else {
+        let Some((need, endpoint)) = DelegateNeed::for_server(place).zip(self.next_endpoint())
+        else {
             return server::rules(self, place);
         };
         let delegate = Delegate::new(&mut self.translation, place, name, &need, &endpoint);
@@ -322,7 +323,9 @@ impl<'a> NginxImport<'a> {
             let name = translation.certificate(&chain_path, &key_path, chain.id, scope.report);
             scope.report.carried(key.id);
             scope.report.used_by(key.id, chain.id);
-            if let Some(name) = name.filter(|_| chains.len() == 1) {
+            if let Some(name) = name
+                && chains.len() == 1
+            {
                 keys.set_text(Key::Certificate, &name, chain.id);
             }
         }

@@ -235,7 +235,7 @@ impl NginxParser<'_> {
         let is_subdirectory = ["sites-available", "sites-enabled", "conf.d"]
             .iter()
             .any(|name| own.ends_with(name));
-        let parent = own.parent().filter(|_| is_subdirectory);
+        let parent = if is_subdirectory { own.parent() } else { None };
         let homes = parent.into_iter().chain([Path::new("/etc/nginx")]);
         let mut paths = homes.map(|home| home.join(pattern));
         paths.find(|path| path.exists()).unwrap_or(beside)

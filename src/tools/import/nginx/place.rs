@@ -113,7 +113,8 @@ impl<'a> RequestPlace<'a> {
         let own = &self.block().block;
         // Neither nested locations nor branches inherit `try_files`.
         let tried = self.block().children("try_files").next();
-        if let Some(files) = tried.filter(|_| self.branch.is_none())
+        if let Some(files) = tried
+            && self.branch.is_none()
             && let Some((last, candidates)) = files.rest(1).split_last()
         {
             let mut candidates = candidates.iter();
@@ -144,7 +145,7 @@ impl<'a> RequestPlace<'a> {
     /// Returns the `if` of the innermost block that looks for the requested file.
     pub(super) fn file_test(&self) -> Option<&'a OldDirective> {
         let mut blocks = self.block().children("if");
-        blocks.find(|block| IfCondition::of(block).tests_requested_file())
+        blocks.find(|block| IfCondition::parse(block).tests_requested_file())
     }
 
     /// Returns true in a location that exists only for the file of an `error_page`.

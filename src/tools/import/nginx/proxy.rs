@@ -311,7 +311,11 @@ impl<'a> ProxyPass<'_, 'a> {
         let is_automatic = redirects.is_empty() && keys.has(Key::RequestHost) && !has_new_path;
         if has_default && !is_automatic && !self.has_variables() && !target.scheme.is_grpc() {
             let own = target.path.constant().filter(|path| !path.is_empty());
-            let location = self.place.location().filter(|_| own.is_some());
+            let location = if own.is_some() {
+                self.place.location()
+            } else {
+                None
+            };
             let old = format!(
                 "{}://{}{}",
                 target.scheme.as_str(),
@@ -430,7 +434,7 @@ fn mirror<'a>(import: &mut NginxImport<'a>, place: &RequestPlace<'a>, keys: &mut
     let Some(mirror) = scope.enabled("mirror") else {
         return;
     };
-    let copy = auth_request::place_of(place, mirror.word(1));
+    let copy = auth_request::find_place(place, mirror.word(1));
     let group = copy
         .filter(|_| scope.all("mirror").len() == 1)
         .and_then(|copy| {

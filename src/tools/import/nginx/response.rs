@@ -262,7 +262,7 @@ fn page_file<'a>(
     place: &RequestPlace<'a>,
     path: &str,
 ) -> Option<PathBuf> {
-    let inner = auth_request::place_of(place, path).filter(|_| path.starts_with('/'))?;
+    let inner = auth_request::find_place(place, path).filter(|_| path.starts_with('/'))?;
     let PlaceContent::Files(directive) = inner.content() else {
         return None;
     };

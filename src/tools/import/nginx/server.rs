@@ -138,7 +138,7 @@ impl<'a> RequestProgress<'a> {
 
     fn open(&mut self, block: &'a OldDirective) {
         let scope = &mut self.place.scope;
-        let condition = IfCondition::of(block);
+        let condition = IfCondition::parse(block);
         let when = condition.predicate(scope, block.id);
         if let IfCondition::Value {
             variable,
@@ -205,7 +205,11 @@ impl<'a> RequestProgress<'a> {
             ignores_case: false,
         };
         let matches = condition::passes(scope, scope.variables.path(), test, rewrite.id);
-        let location = self.place.location().filter(|_| self.redirects == 0);
+        let location = if self.redirects == 0 {
+            self.place.location()
+        } else {
+            None
+        };
         let known = location.and_then(|location| matches.value_for_paths(&location.paths()?));
         known.map_or(matches, Predicate::constant)
     }
@@ -430,9 +434,9 @@ impl<'a> ServerRules<'a, '_> {
         // nginx sends a lower status as it is, and closes the connection for these three.
         let status = directive.word(1).parse::<u16>().unwrap_or(0);
         let is_error = status >= 400 && ![408, 444, 499].contains(&status);
-        if let Some(page) = matching
-            .next()
-            .filter(|_| is_error && directive.words.len() == 2)
+        if let Some(page) = matching.next()
+            && is_error
+            && directive.words.len() == 2
             && let [.., equals, name] = &page.words[..]
             && equals == "="
             && let Some(location) = LocationBlock::named(place.server(), name)

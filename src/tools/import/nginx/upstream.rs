@@ -167,7 +167,11 @@ fn backend_tls(
     ]
     .map(|name| Some(import.directory.find(settings.find(name)?.word(1))));
     let own = chain.as_deref().zip(key.as_deref());
-    let authorities = authorities.as_deref().filter(|_| is_verified);
+    let authorities = if is_verified {
+        authorities.as_deref()
+    } else {
+        None
+    };
     keys::backend_tls_files(keys, authorities, own, from, scope.report);
 }
 

@@ -98,7 +98,7 @@ impl Case {
         let listener = listeners.find(|it| it.config.tls.is_some() == sketch.is_secure);
         let explanation = explain(&self.table, listener.unwrap(), &sketch, 0);
         let RouteOutcome::Group(group) = explanation.outcome else {
-            let status = crate::replay::status_of(&explanation);
+            let status = crate::replay::local_status(&explanation);
             let mut added = explanation
                 .changes
                 .iter()

@@ -199,7 +199,9 @@ impl<'r> ConversationRun<'r> {
         conversation.extend(question_tokens);
         let node = conversation.rng.below(self.nodes.len());
         let prompt = conversation.prompt;
-        let text = Arc::new(MarkedText::of(std::slice::from_ref(&conversation.text)));
+        let text = Arc::new(MarkedText::from_values(std::slice::from_ref(
+            &conversation.text,
+        )));
         let is_measured = self.now >= self.scenario.warmup;
         let Some(attempt) = self.choose(node, &prompt, &text) else {
             self.tally.rejected += usize::from(is_measured);
@@ -243,7 +245,7 @@ impl<'r> ConversationRun<'r> {
             now_micros,
             affinity: Affinity {
                 preferred: None,
-                place: Some(group.place_of(&prompt.conversation.to_le_bytes())),
+                place: Some(group.key_place(&prompt.conversation.to_le_bytes())),
             },
             text: Some(text),
             retries_max: 0,

@@ -4,7 +4,7 @@ use weir_config::problem::Reader;
 
 use super::read::read_work;
 use super::section::Section;
-use super::traffic::rate_of;
+use super::traffic::read_rate;
 use super::values::{count, count_if, flag, number_if, time, time_if};
 use crate::rng::Work;
 
@@ -162,7 +162,7 @@ fn read_arrivals(
 ) -> Arrivals {
     let share = number_if(section, "share", 0.0..=1.0, problems).map(Arrivals::Share);
     let full = fleet.cores / work.mean();
-    let rate = rate_of(section, ["rate", "load"], full, problems).map(Arrivals::Rate);
+    let rate = read_rate(section, ["rate", "load"], full, problems).map(Arrivals::Rate);
     let clients = count_if(section, "clients", 1..=1_000_000, problems).map(|count| {
         // Without a pause, time would stand still while a client's requests are rejected.
         let pause = time(section, "pause", 0.001, problems).max(1e-6);

@@ -105,7 +105,7 @@ pub(super) fn read_entrant(
     let model = word(&mut section, "model", &RIVALS, problems);
     let weights = word(&mut section, "weights", &[("capacity", ())], problems);
     let _ = section.value("group");
-    let nodes = read::nodes_of(&mut section, nodes, problems);
+    let nodes = read::read_nodes(&mut section, nodes, problems);
     section.finish(problems);
     let mut group = table
         .and_then(|table| table.get("group")?.as_table())

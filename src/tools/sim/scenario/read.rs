@@ -51,7 +51,7 @@ fn read(mut section: Section<'_>, plain: &toml::Table, problems: &mut Reader<'_>
     };
     let nodes = match section.section("nodes", problems) {
         Some(mut section) => {
-            let nodes = nodes_of(&mut section, default_nodes, problems);
+            let nodes = read_nodes(&mut section, default_nodes, problems);
             section.finish(problems);
             nodes
         }
@@ -119,7 +119,7 @@ fn complete(
 }
 
 /// Reads the keys of `[nodes]`; missing ones are taken from `nodes`.
-pub(super) fn nodes_of(
+pub(super) fn read_nodes(
     section: &mut Section<'_>,
     nodes: Nodes,
     problems: &mut Reader<'_>,

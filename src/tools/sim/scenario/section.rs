@@ -104,7 +104,7 @@ impl<'v> Section<'v> {
         reader: &mut Reader<'_>,
     ) -> Option<Section<'v>> {
         let value = self.value(key)?;
-        Section::of(value, key, reader)
+        Section::from_value(value, key, reader)
     }
 
     /// Reads a list of tables inside this one.
@@ -115,11 +115,11 @@ impl<'v> Section<'v> {
     ) -> Vec<Section<'v>> {
         let items = self.value(key).map_or(&[][..], Value::items).iter();
         items
-            .filter_map(|item| Section::of(item, key, reader))
+            .filter_map(|item| Section::from_value(item, key, reader))
             .collect()
     }
 
-    fn of(value: &'v Value<'v>, key: &str, reader: &mut Reader<'_>) -> Option<Section<'v>> {
+    fn from_value(value: &'v Value<'v>, key: &str, reader: &mut Reader<'_>) -> Option<Section<'v>> {
         if matches!(value.data, Data::Table(_)) {
             return Some(Section::new(value));
         }

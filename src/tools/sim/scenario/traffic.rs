@@ -85,7 +85,7 @@ pub(super) fn read(
         .iter()
         .any(|kind| matches!(kind.arrivals, Arrivals::Share(_)));
     let full = fleet.cores / work.mean();
-    let steady = rate_of(&mut section, ["rate", "load"], full, problems);
+    let steady = read_rate(&mut section, ["rate", "load"], full, problems);
     let at = section.at;
     let phases: Vec<TrafficPhase> = section
         .sections("phase", problems)
@@ -124,7 +124,7 @@ const RATES: std::ops::RangeInclusive<f64> = 0.001..=10_000_000.0;
 const LOADS: std::ops::RangeInclusive<f64> = 0.001..=100.0;
 
 /// Reads a rate, given in requests per second or as a share of the full load.
-pub(super) fn rate_of(
+pub(super) fn read_rate(
     section: &mut Section<'_>,
     [rate, load]: [&'static str; 2],
     full: f64,
@@ -140,13 +140,13 @@ pub(super) fn rate_of(
 }
 
 fn read_phase(mut section: Section<'_>, full: f64, problems: &mut Reader<'_>) -> TrafficPhase {
-    let from = rate_of(&mut section, ["rate", "load"], full, problems);
+    let from = read_rate(&mut section, ["rate", "load"], full, problems);
     if from.is_none() {
         let fix = "write load = 0.8, or rate = 1000";
         problems.error(section.at, "rate or load is missing", fix);
     }
     let from = from.unwrap_or(1.0);
-    let to = rate_of(&mut section, ["rate_to", "load_to"], full, problems);
+    let to = read_rate(&mut section, ["rate_to", "load_to"], full, problems);
     let phase = TrafficPhase {
         lasts: time(&mut section, "lasts", 10.0, problems),
         from,

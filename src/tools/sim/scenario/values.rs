@@ -16,7 +16,7 @@ const UNITS: [(&str, f64); 5] = [
 ];
 
 /// Parses a number and a unit to seconds.
-fn seconds_of(text: &str) -> Option<f64> {
+fn parse_seconds(text: &str) -> Option<f64> {
     let end = text.find(|letter: char| letter.is_ascii_alphabetic())?;
     let (number, unit) = text.split_at(end);
     let (_, factor) = UNITS.iter().find(|(name, _)| *name == unit)?;
@@ -31,7 +31,7 @@ pub(super) fn time_if(
     problems: &mut Reader<'_>,
 ) -> Option<f64> {
     let written = section.text(key, "\"20ms\"", problems)?;
-    let seconds = seconds_of(&written.value);
+    let seconds = parse_seconds(&written.value);
     if seconds.is_none() {
         let what = format!("{:?} is not a duration", written.value);
         let fix = "write a number and a unit: \"250us\", \"0.5ms\", \"20s\", \"5m\"";
@@ -144,11 +144,11 @@ mod tests {
 
     #[test]
     fn times_have_a_unit_and_may_have_a_fraction() {
-        assert_eq!(seconds_of("0.5ms"), Some(0.0005));
-        assert_eq!(seconds_of("20s"), Some(20.0));
-        assert_eq!(seconds_of("2m"), Some(120.0));
+        assert_eq!(parse_seconds("0.5ms"), Some(0.0005));
+        assert_eq!(parse_seconds("20s"), Some(20.0));
+        assert_eq!(parse_seconds("2m"), Some(120.0));
         for wrong in ["20", "s", "-1s", "1 day", "", "infs", "1h30m"] {
-            assert_eq!(seconds_of(wrong), None, "{wrong}");
+            assert_eq!(parse_seconds(wrong), None, "{wrong}");
         }
     }
 }

@@ -97,7 +97,7 @@ impl World<'_> {
     /// Schedules the next request of a client that has waited for the end of this one.
     pub(super) fn continue_client(&mut self, id: u32) {
         let request = &self.requests[id as usize];
-        if let Arrivals::Clients { pause, .. } = self.kind_of(id).arrivals {
+        if let Arrivals::Clients { pause, .. } = self.request_kind(id).arrivals {
             let at = self.now + self.kinds.wait(pause);
             let event = Event::Sends(request.kind, request.client);
             self.events.add(at, event);
@@ -150,7 +150,7 @@ impl World<'_> {
     /// Returns the backend that a request must go to, if its kind prescribes one.
     pub(super) fn prescribed_backend(&self, id: u32) -> Option<BackendIndex> {
         let request = &self.requests[id as usize];
-        match self.kind_of(id).arrivals {
+        match self.request_kind(id).arrivals {
             Arrivals::Batch { backends, .. } if request.last.is_none() => {
                 backends.map(|backends| BackendIndex((request.client % backends) as u32))
             }
@@ -225,7 +225,7 @@ impl World<'_> {
         };
         self.number += 1;
         self.outcome.simulated += 1;
-        if let Some(patience) = self.kind_of(id).patience {
+        if let Some(patience) = self.request_kind(id).patience {
             let event = Event::LosesPatience(id, number);
             self.events.add(self.now + patience, event);
         }

@@ -84,7 +84,7 @@ impl World<'_> {
                     request.attempts.wait();
                     request.ticket = Some(ticket);
                 }
-                Err(fault) => self.over(id, Some(Failed::of(fault))),
+                Err(fault) => self.over(id, Some(Failed::from_fault(fault))),
             }
         }
     }

@@ -14,7 +14,7 @@ use weir_balance::table::Group;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, WorkerId};
 
-use super::{Event, World, place_of};
+use super::{Event, World, locate_worker};
 use crate::backend::Behaviour;
 use crate::outcome::{Failed, FinishedRequest};
 use crate::rivals::Sight;
@@ -31,7 +31,7 @@ impl World<'_> {
             node = self.places.below(self.up.len());
         }
         let worker = self.places.below(self.entrant.nodes.workers);
-        let (balancer, worker) = place_of(self.entrant, node, worker);
+        let (balancer, worker) = locate_worker(self.entrant, node, worker);
         let request = &mut self.requests[id as usize];
         request.open = true;
         request.node = node as u32;
@@ -50,7 +50,7 @@ impl World<'_> {
         match self.try_dispatch(id) {
             Ok(()) => {}
             Err(Fault::GroupFull) => self.enqueue(id),
-            Err(fault) => self.over(id, Some(Failed::of(fault))),
+            Err(fault) => self.over(id, Some(Failed::from_fault(fault))),
         }
     }
 
@@ -60,7 +60,7 @@ impl World<'_> {
         let group = &table.groups[0];
         loop {
             let attempt = self.next_attempt(id, group)?;
-            let is_measured = self.kind_of(id).measured;
+            let is_measured = self.request_kind(id).measured;
             let index = attempt.backend;
             let micros = self.micros();
             let request = &mut self.requests[id as usize];
@@ -138,7 +138,7 @@ impl World<'_> {
 
     /// Hands a request to its backend.
     fn hand(&mut self, id: u32, backend: usize) {
-        let kind = self.kind_of(id);
+        let kind = self.request_kind(id);
         let request = &self.requests[id as usize];
         let work = match kind.response {
             ResponseShape::Stream { head } => head.min(request.work),
@@ -217,7 +217,7 @@ impl World<'_> {
         group.answered(index, worker, &mut request.progress, answer, micros);
         self.show(id, index, Shown::of_status(status));
         self.record(id, (status >= 400).then_some(Failed::Error));
-        let response = self.kind_of(id).response;
+        let response = self.request_kind(id).response;
         let request = &mut self.requests[id as usize];
         request.has_head = true;
         if let (ResponseShape::Upgrade { open }, ..400) = (response, status) {
@@ -254,7 +254,10 @@ impl World<'_> {
         let request = &self.requests[id as usize];
         let balancer = request.balancer as usize;
         let worker = WorkerId(request.worker);
-        let Some(index) = request.backend.filter(|_| !request.has_head) else {
+        if request.has_head {
+            return;
+        }
+        let Some(index) = request.backend else {
             return;
         };
         let table = self.balancers[balancer].table();
@@ -314,7 +317,7 @@ impl World<'_> {
     pub(super) fn show(&mut self, id: u32, index: BackendIndex, shown: Shown) {
         let now = self.moment();
         let micros = self.micros();
-        let arrivals = self.kind_of(id).arrivals;
+        let arrivals = self.request_kind(id).arrivals;
         let request = &mut self.requests[id as usize];
         let worker = WorkerId(request.worker);
         let balancer = &mut self.balancers[request.balancer as usize];
@@ -351,7 +354,7 @@ impl World<'_> {
         if failed.is_some() {
             self.resend(id);
         }
-        let is_measured = self.kind_of(id).measured;
+        let is_measured = self.request_kind(id).measured;
         let request = &mut self.requests[id as usize];
         if !std::mem::take(&mut request.counts) {
             return;

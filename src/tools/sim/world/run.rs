@@ -8,7 +8,7 @@ use weir_base::id::BackendIndex;
 use weir_health::tracker::TICK;
 
 use super::propagation::sums;
-use super::{Event, World, balancers_of};
+use super::{Event, World, balancer_count};
 use crate::backend::Behaviour;
 use crate::balancer::Balancer;
 use crate::outcome::Failed;
@@ -161,7 +161,7 @@ impl World<'_> {
             return;
         };
         let id = job.request;
-        let kind = self.kind_of(id);
+        let kind = self.request_kind(id);
         let request = &mut self.requests[id as usize];
         let server = &mut self.backends[backend].server;
         match kind.response {
@@ -425,8 +425,8 @@ impl World<'_> {
             self.over(id, Some(Failed::NodeLost));
         }
         if self.entrant.nodes.view == LoadView::Node {
-            debug_assert_eq!(balancers_of(self.entrant), self.up.len());
-            let workers = super::workers_of(self.entrant);
+            debug_assert_eq!(balancer_count(self.entrant), self.up.len());
+            let workers = super::workers_per_balancer(self.entrant);
             let config = self.config;
             let entrant = self.entrant;
             let now = self.moment();

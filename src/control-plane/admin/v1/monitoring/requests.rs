@@ -164,7 +164,7 @@ pub(crate) async fn errors(
     all.sort_by_key(|message| Reverse(message.at_ms));
     let mut items: Vec<RejectedMessage> = Vec::new();
     for message in all {
-        let same_origin = items.iter().filter(|kept| kept.has_origin_of(&message));
+        let same_origin = items.iter().filter(|kept| kept.has_same_origin(&message));
         if same_origin.count() < REFUSED_KEPT_MAX {
             items.push(message);
         }

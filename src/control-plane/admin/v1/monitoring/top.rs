@@ -54,8 +54,8 @@ pub(crate) async fn show(
         by: params.by,
         total: clients.total(),
         clients: ranked(&clients, &name_of_client),
-        paths: ranked(&summary(TopKind::Path), &|key| Some(text_of(key))),
-        hosts: ranked(&summary(TopKind::Host), &|key| Some(text_of(key))),
+        paths: ranked(&summary(TopKind::Path), &|key| Some(lossy_text(key))),
+        hosts: ranked(&summary(TopKind::Host), &|key| Some(lossy_text(key))),
         backends: ranked(&summary(TopKind::Backend), &|key| {
             let (group, backend) = backends.get(key)?;
             Some(format!("{group}/{}", backend.id))
@@ -63,7 +63,7 @@ pub(crate) async fn show(
     })
 }
 
-fn text_of(key: &[u8]) -> String {
+fn lossy_text(key: &[u8]) -> String {
     String::from_utf8_lossy(key).into_owned()
 }
 

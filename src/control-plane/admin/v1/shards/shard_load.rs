@@ -66,7 +66,7 @@ pub(crate) async fn top(
     {
         return refused(&ChangeError::Absent(ObjectPath::Group(group.into())), &[]);
     }
-    match MeasuredRule::of(&sources, &path).await {
+    match MeasuredRule::measure(&sources, &path).await {
         Some(measured) => json(&measured.top(&params)),
         None => refused(&ChangeError::Absent(path), &[]),
     }
@@ -113,7 +113,7 @@ pub(crate) async fn apply(
         return json(&proposal);
     }
     // The moves must not replace what another node has stored since they were planned.
-    let planned_at = vec![Epoch::of(proposal.epoch)];
+    let planned_at = vec![Epoch::from_revision(proposal.epoch)];
     conditions.epochs.get_or_insert(planned_at);
     let ops = operations(
         &proposal.shard,
@@ -144,9 +144,9 @@ async fn planned(
 ) -> Result<(Vec<KeyMove>, RebalanceProposal), Response> {
     let impossible = |reason| problem(StatusCode::CONFLICT, &format!("{path}: {reason}"));
     if let Some(rule) = rule_at(&sources.table(), &path) {
-        LoadModel::hash_of(rule).map_err(impossible)?;
+        LoadModel::movable_hash(rule).map_err(impossible)?;
     }
-    let Some(measured) = MeasuredRule::of(sources, &path).await else {
+    let Some(measured) = MeasuredRule::measure(sources, &path).await else {
         return Err(refused(&ChangeError::Absent(path), &[]));
     };
     let (moves, proposal) = propose(measured.model().map_err(impossible)?);
@@ -166,7 +166,7 @@ fn rule_at<'t>(table: &'t Table, path: &ObjectPath) -> Option<&'t Arc<ShardRule>
 
 impl MeasuredRule {
     /// Returns `None` if there is no such rule.
-    async fn of(sources: &ApiContext, path: &ObjectPath) -> Option<MeasuredRule> {
+    async fn measure(sources: &ApiContext, path: &ObjectPath) -> Option<MeasuredRule> {
         let name = Arc::clone(&rule_at(&sources.table(), path)?.name);
         let keys = sources.node.monitor.shard_keys();
         let (load, scope) = keys.watch(&name, sources.node.cluster.as_ref()).await;
@@ -190,7 +190,7 @@ impl MeasuredRule {
         let figure = |usage: KeyUsage| {
             params
                 .by
-                .of(usage.micros, usage.requests, usage.connections)
+                .select(usage.micros, usage.requests, usage.connections)
         };
         let totals = self.load.groups.values().map(|group| figure(group.total));
         let total = totals.fold(0, u64::saturating_add).max(1);

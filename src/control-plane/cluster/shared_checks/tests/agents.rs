@@ -230,7 +230,7 @@ fn next_answer_of_an_agent_replaces_a_forged_one() {
     let mut world = World::with_agents(3, 0, vec!["ready"], 3, 1);
     world.until("heard", seconds(20), World::hear_all);
     for count in [u64::MAX, world.now.as_micros() as u64] {
-        let forged = Finding::Said(Arc::new(AgentTopics::of([(count, "maint")])));
+        let forged = Finding::Said(Arc::new(AgentTopics::from_topics([(count, "maint")])));
         let page = FindingsMessage::Page {
             from: 0,
             to: world.nodes[1]
@@ -263,7 +263,7 @@ fn new_process_restores_the_agent_answers_of_the_old_one() {
     node.observers.restore(key(0), Finding::Said(known), now);
     assert!(world.hear_all());
     // State that is restored late does not undo newer answers.
-    let old = Finding::Said(Arc::new(AgentTopics::of([(0, "")])));
+    let old = Finding::Said(Arc::new(AgentTopics::from_topics([(0, "")])));
     let node = world.nodes[0].as_mut().unwrap();
     node.observers.restore(key(0), old, now);
     assert!(world.hear_all());

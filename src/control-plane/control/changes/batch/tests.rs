@@ -96,7 +96,7 @@ async fn changes_that_wait_together_are_one_epoch_and_have_their_own_answers() {
     );
     let existed = |answer: usize| answers[answer].as_ref().unwrap().before.contains(&new);
     assert_eq!((existed(3), existed(5)), (false, true));
-    assert_eq!(published(&node.control), Epoch::of(2));
+    assert_eq!(published(&node.control), Epoch::from_revision(2));
     let group = &node.control.config().groups[0];
     assert_eq!(group.retries, 7, "the last change counts");
     let backend = group.backends.iter().find(|backend| &*backend.id == "new");
@@ -108,7 +108,7 @@ async fn change_that_requires_an_epoch_is_evaluated_after_those_before_it() {
     let mut node = start(|initial| initial).await;
     let retries = |count: u32| patch("groups/app", json!({"retries": count}));
     let at = |epoch| ChangeConditions {
-        epochs: Some(vec![Epoch::of(epoch)]),
+        epochs: Some(vec![Epoch::from_revision(epoch)]),
         ..ChangeConditions::default()
     };
     let changes = vec![
@@ -120,7 +120,7 @@ async fn change_that_requires_an_epoch_is_evaluated_after_those_before_it() {
     let answers = together(&mut node.control, changes).await;
     assert_eq!(epochs(&answers), [Some(2), None, Some(3), Some(3)]);
     let refusal = answers[1].as_ref().unwrap_err();
-    assert_eq!(*refusal, ChangeError::NotAt(Epoch::of(2)));
+    assert_eq!(*refusal, ChangeError::NotAt(Epoch::from_revision(2)));
 }
 
 #[tokio::test]
@@ -149,7 +149,7 @@ async fn listener_that_cannot_be_bound_is_refused_alone() {
         }
     }
     // Changes 0 to 3, change 4, and changes 6 and 7.
-    assert_eq!(published(&node.control), Epoch::of(4));
+    assert_eq!(published(&node.control), Epoch::from_revision(4));
     assert_eq!(node.control.config().groups[0].retries, 7);
 }
 
@@ -180,7 +180,7 @@ async fn hundred_changes_of_many_clients_need_few_epochs() {
     .await;
     // Usually 6. On a busy machine the time for evaluation ends earlier.
     let epoch = published(&node.control);
-    assert!(epoch < Epoch::of(50), "{epoch}");
+    assert!(epoch < Epoch::from_revision(50), "{epoch}");
     assert_eq!(node.control.config().groups[0].backends.len(), before + 25);
 }
 
@@ -211,13 +211,16 @@ async fn state_of_a_backend_makes_an_epoch_but_no_table() {
         let op = patch(&backend, json!({"state": state}));
         let answers = together(control, vec![(op, ChangeConditions::default())]).await;
         assert_eq!(epochs(&answers), [Some(epoch)]);
-        assert_eq!(state_and_table(control), (expected, Epoch::of(1)));
-        assert_eq!(published(control), Epoch::of(epoch));
+        assert_eq!(
+            state_and_table(control),
+            (expected, Epoch::from_revision(1))
+        );
+        assert_eq!(published(control), Epoch::from_revision(epoch));
     }
     let op = patch("groups/app", json!({"retries": 7}));
     let answers = together(control, vec![(op, ChangeConditions::default())]).await;
     assert_eq!(epochs(&answers), [Some(6)]);
-    let expected = (BackendState::Maint, Epoch::of(6));
+    let expected = (BackendState::Maint, Epoch::from_revision(6));
     assert_eq!(state_and_table(control), expected, "a later table keeps it");
 }
 
@@ -232,7 +235,7 @@ async fn state_that_cannot_be_stored_never_takes_effect() {
     let answers = together(control, vec![(op, ChangeConditions::default())]).await;
     let refusal = answers[0].as_ref().unwrap_err();
     assert!(matches!(refusal, ChangeError::Store(_)), "{refusal:?}");
-    let expected = (BackendState::Ready, Epoch::of(1));
+    let expected = (BackendState::Ready, Epoch::from_revision(1));
     assert_eq!(state_and_table(control), expected);
-    assert_eq!(published(control), Epoch::of(1));
+    assert_eq!(published(control), Epoch::from_revision(1));
 }

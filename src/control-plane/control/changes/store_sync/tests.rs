@@ -148,15 +148,15 @@ async fn change_of_another_node_is_served_under_its_revision() {
     let mut node = node(&store).await;
     let made = store.elsewhere(group_with(&store, 9).await).await;
     until(&mut node.control, made.epoch()).await;
-    assert_eq!(published(&node.control), Epoch::of(2));
+    assert_eq!(published(&node.control), Epoch::from_revision(2));
     assert_eq!(node.control.config().groups[0].retries, 9);
     let done = retries(&mut node.control, 3).await.unwrap();
-    assert_eq!(done.after.epoch, Epoch::of(3));
+    assert_eq!(done.after.epoch, Epoch::from_revision(3));
     // Several revisions at once lead to one table: that of the newest.
     for count in 4..8 {
         store.elsewhere(group_with(&store, count).await).await;
     }
-    until(&mut node.control, Epoch::of(7)).await;
+    until(&mut node.control, Epoch::from_revision(7)).await;
     assert_eq!(node.control.config().groups[0].retries, 7);
     assert_eq!(node.control.stats.published.read(), 4);
 }
@@ -183,8 +183,11 @@ async fn backend_drained_at_another_node_drains_here_without_a_new_table() {
         .find(|backend| key.ends_with(&*backend.id))
         .unwrap();
     assert_eq!(drained.standing.word().state(), BackendState::Drain);
-    assert_eq!(view.table.epoch, Epoch::of(2));
-    assert_eq!(node.control.handle.snapshot().epoch, Epoch::of(3));
+    assert_eq!(view.table.epoch, Epoch::from_revision(2));
+    assert_eq!(
+        node.control.handle.snapshot().epoch,
+        Epoch::from_revision(3)
+    );
 }
 
 /// Gives the only group another policy.
@@ -213,7 +216,7 @@ async fn change_after_a_concurrent_one_is_evaluated_again() {
     let done = policy(&mut node.control, "random", ChangeConditions::default())
         .await
         .unwrap();
-    assert_eq!(done.after.epoch, Epoch::of(3));
+    assert_eq!(done.after.epoch, Epoch::from_revision(3));
     assert_eq!(
         node.control.config().groups[0].retries,
         9,
@@ -222,13 +225,13 @@ async fn change_after_a_concurrent_one_is_evaluated_again() {
     // A change that requires the revision before the newest one is refused.
     *store.first.lock().unwrap() = Some(group_with(&store, 8).await);
     let conditions = ChangeConditions {
-        epochs: Some(vec![Epoch::of(3)]),
+        epochs: Some(vec![Epoch::from_revision(3)]),
         ..ChangeConditions::default()
     };
     let refused = policy(&mut node.control, "round_robin", conditions)
         .await
         .unwrap_err();
-    assert_eq!(refused, ChangeError::NotAt(Epoch::of(4)));
+    assert_eq!(refused, ChangeError::NotAt(Epoch::from_revision(4)));
 }
 
 #[tokio::test]
@@ -260,7 +263,7 @@ async fn changes_made_together_are_evaluated_again_after_a_conflict() {
         "{invalid:?}"
     );
     for made in [first, last] {
-        assert_eq!(made.unwrap().after.epoch, Epoch::of(3));
+        assert_eq!(made.unwrap().after.epoch, Epoch::from_revision(3));
     }
     let group = &node.control.config().groups[0];
     assert_eq!(group.retries, 9, "all changes are in effect");
@@ -274,9 +277,13 @@ async fn change_that_matches_only_an_outdated_copy_is_made() {
     store.unheard(group_with(&store, 9).await).await;
     // In this node's outdated copy, the number of retries is already 5.
     let done = retries(&mut node.control, 5).await.unwrap();
-    assert_eq!(done.after.epoch, Epoch::of(4));
+    assert_eq!(done.after.epoch, Epoch::from_revision(4));
     let again = retries(&mut node.control, 5).await.unwrap();
-    assert_eq!(again.after.epoch, Epoch::of(4), "nothing to change");
+    assert_eq!(
+        again.after.epoch,
+        Epoch::from_revision(4),
+        "nothing to change"
+    );
 }
 
 #[tokio::test]
@@ -284,16 +291,19 @@ async fn conditions_are_checked_against_the_newest_revision() {
     let store = filled().await;
     let mut node = node(&store).await;
     let at = |epoch| ChangeConditions {
-        epochs: Some(vec![Epoch::of(epoch)]),
+        epochs: Some(vec![Epoch::from_revision(epoch)]),
         ..ChangeConditions::default()
     };
     store.unheard(group_with(&store, 9).await).await;
     let done = policy(&mut node.control, "random", at(2)).await.unwrap();
-    assert_eq!(done.after.epoch, Epoch::of(3));
+    assert_eq!(done.after.epoch, Epoch::from_revision(3));
     store.unheard(group_with(&store, 8).await).await;
     // Nothing would change, but the condition no longer holds.
     let refused = policy(&mut node.control, "random", at(3)).await;
-    assert_eq!(refused.unwrap_err(), ChangeError::NotAt(Epoch::of(4)));
+    assert_eq!(
+        refused.unwrap_err(),
+        ChangeError::NotAt(Epoch::from_revision(4))
+    );
 }
 
 #[tokio::test]
@@ -319,11 +329,11 @@ async fn object_just_created_at_another_node_can_be_changed() {
     };
     let change = handle.change(vec![op], ChangeConditions::default());
     let done = beside(&mut node.control, change).await.unwrap();
-    assert_eq!(done.after.epoch, Epoch::of(3));
+    assert_eq!(done.after.epoch, Epoch::from_revision(3));
     store.unheard(group("newer")).await;
     let added = handle.add_server(Some("newer"), "s", "127.0.0.1:10", 1);
     let done = beside(&mut node.control, added).await.unwrap();
-    assert_eq!(done.after.epoch, Epoch::of(5));
+    assert_eq!(done.after.epoch, Epoch::from_revision(5));
     // An object that does not exist is still refused.
     let failed = handle.health_check_failed(Some("newest"), "s");
     let refused = beside(&mut node.control, failed).await.unwrap_err();
@@ -353,11 +363,11 @@ async fn changes_are_refused_while_the_store_is_unreachable() {
         refused,
         ChangeError::Store("the store is unreachable: no answer".to_owned())
     );
-    assert_eq!(published(&node.control), Epoch::of(1));
+    assert_eq!(published(&node.control), Epoch::from_revision(1));
     store.look(Reachability::Current);
     assert_eq!(
         retries(&mut node.control, 9).await.unwrap().after.epoch,
-        Epoch::of(2)
+        Epoch::from_revision(2)
     );
 }
 
@@ -380,18 +390,18 @@ async fn revision_that_cannot_be_served_is_reported_and_retried() {
         matches!(&refused, ChangeError::Store(why) if why.contains("cannot serve")),
         "{refused:?}"
     );
-    assert_eq!(published(&node.control), Epoch::of(1));
+    assert_eq!(published(&node.control), Epoch::from_revision(1));
     let shown = node.state.store.following.as_ref().unwrap();
     let unserved = shown.unserved.load_full().unwrap().to_string();
     assert!(unserved.starts_with("revision 2: listener"), "{unserved}");
     let served = || store.served.load().as_ref().map(|served| served.revision);
     assert_eq!(served(), Some(Revision(1)), "in the local copy");
     drop(taken);
-    until(&mut node.control, Epoch::of(2)).await;
+    until(&mut node.control, Epoch::from_revision(2)).await;
     assert_eq!(served(), Some(Revision(2)));
     assert_eq!(
         retries(&mut node.control, 9).await.unwrap().after.epoch,
-        Epoch::of(3)
+        Epoch::from_revision(3)
     );
 }
 
@@ -421,11 +431,11 @@ async fn restore_replaces_a_revision_that_cannot_be_served_by_the_served_one() {
     let restored = beside(&mut node.control, restoring.unwrap()).await.unwrap();
     let epoch = restored.0;
     assert!(epoch > 2, "{restored}");
-    until(&mut node.control, Epoch::of(epoch)).await;
+    until(&mut node.control, Epoch::from_revision(epoch)).await;
     let records = etcd.load().await.unwrap().records;
     assert!(!records.contains_key("settings"), "{records:?}");
     let done = retries(&mut node.control, 9).await.unwrap();
-    assert_eq!(done.after.epoch, Epoch::of(epoch + 1));
+    assert_eq!(done.after.epoch, Epoch::from_revision(epoch + 1));
 }
 
 #[tokio::test]

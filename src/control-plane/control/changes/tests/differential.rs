@@ -266,7 +266,7 @@ fn client(table: &Table, is_on_trial: bool) -> IpAddr {
     let mut clients = (0x0a00_0001..).map(|bits| IpAddr::from(Ipv4Addr::from_bits(bits)));
     let found = clients.find(|client| {
         let trial = table.trial.as_ref();
-        let cell = trial.and_then(|trial| trial.split.cell_of(*client));
+        let cell = trial.and_then(|trial| trial.split.client_cell(*client));
         cell.is_some_and(ClientCell::is_on_trial) == is_on_trial
     });
     found.unwrap()

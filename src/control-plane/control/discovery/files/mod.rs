@@ -19,7 +19,7 @@ mod path_watch;
 
 pub use path_watch::{PathWatch, WRITING};
 pub use weir_document::FileVersion;
-pub(crate) use weir_host::config_file::version_of;
+pub(crate) use weir_host::config_file::file_version;
 
 /// Maximum size of a file; the same as for a group written through the API.
 const BYTES_MAX: usize = ADMIN_BODY_BYTES_MAX;
@@ -46,14 +46,14 @@ pub fn read(path: &Path) -> BackendsFile {
     let name = path.display().to_string();
     let file = path.to_owned();
     let found = within(READ_WITHIN, move || {
-        (version_of(&file), read_now(&file, BYTES_MAX))
+        (file_version(&file), read_now(&file, BYTES_MAX))
     });
     let (stamp, text) = found.unwrap_or_else(|error| (None, Err(error)));
     let result = text
         .map_err(|error| vec![format!("{name}: {error}")])
         .and_then(|text| {
-            let members = load_members(&text, &name, MembersForm::of(path));
-            members.map_err(|found| first_of(&found.errors, found.more))
+            let members = load_members(&text, &name, MembersForm::from_path(path));
+            members.map_err(|found| summarize_mistakes(&found.errors, found.more))
         });
     BackendsFile {
         path: path.to_owned(),
@@ -64,7 +64,7 @@ pub fn read(path: &Path) -> BackendsFile {
 
 /// Returns the first ten errors, followed by the number of remaining errors plus `more`. A file may
 /// have thousands of errors, and each log line takes time.
-pub(crate) fn first_of(mistakes: &[impl ToString], more: usize) -> Vec<String> {
+pub(crate) fn summarize_mistakes(mistakes: &[impl ToString], more: usize) -> Vec<String> {
     let mut first: Vec<String> = mistakes.iter().take(10).map(ToString::to_string).collect();
     let more = more + mistakes.len() - first.len();
     first.extend((more > 0).then(|| format!("further errors: {more}")));
@@ -173,7 +173,7 @@ impl Watcher {
 fn changed(seen: BTreeMap<PathBuf, FileVersion>) -> Vec<BackendsFile> {
     let changed = seen
         .iter()
-        .filter(|(path, stamp)| version_of(path) != **stamp);
+        .filter(|(path, stamp)| file_version(path) != **stamp);
     changed.map(|(path, _)| read(path)).collect()
 }
 
@@ -210,7 +210,7 @@ mod tests {
 
     async fn watched(path: &Path) -> WatchedFiles {
         let files = WatchedFiles::new();
-        let stamp = version_of(path);
+        let stamp = file_version(path);
         files.follow(BTreeMap::from([(path.to_owned(), stamp)]));
         // Wait until the task has begun to watch.
         sleep(WRITING).await;

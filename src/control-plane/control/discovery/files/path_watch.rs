@@ -58,7 +58,7 @@ impl PathWatch {
                 &blocking(move || {
                     let mut plain = BTreeSet::new();
                     let each = paths.iter();
-                    each.flat_map(|path| directories_of(path, &mut plain))
+                    each.flat_map(|path| directories_to_watch(path, &mut plain))
                         .collect()
                 })
                 .await,
@@ -102,14 +102,17 @@ async fn notified(watch: &mut Option<DirectoryWatch>) -> ChangedNames {
 /// Returns every directory in which a change can make the path lead to another file: its own, and
 /// those of all symlinks on the way to it. `plain` remembers directories that are not symlinks,
 /// for further paths.
-fn directories_of(path: &Path, plain: &mut BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
+fn directories_to_watch(path: &Path, plain: &mut BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
     let mut links = 0;
     let mut open = vec![std::path::absolute(path).unwrap_or_else(|_| path.to_owned())];
     while let Some(path) = open.pop() {
         found.extend(path.parent().map(Path::to_owned));
         for place in path.ancestors() {
-            let Some(parent) = place.parent().filter(|_| !plain.contains(place)) else {
+            if plain.contains(place) {
+                continue;
+            }
+            let Some(parent) = place.parent() else {
                 continue;
             };
             if links < LINKS_MAX
@@ -147,14 +150,14 @@ mod tests {
         }
         symlink("../real", root.join("etc/current")).unwrap();
         symlink("current/app.json", root.join("etc/app.json")).unwrap();
-        let found = directories_of(&root.join("etc/app.json"), &mut BTreeSet::new());
+        let found = directories_to_watch(&root.join("etc/app.json"), &mut BTreeSet::new());
         let has = |name: &str| found.contains(&root.join(name));
         assert!(
             has("etc") && has("etc/current") && has("etc/../real"),
             "{found:?}"
         );
         symlink("loop", root.join("loop")).unwrap();
-        let looping = directories_of(&root.join("loop"), &mut BTreeSet::new());
+        let looping = directories_to_watch(&root.join("loop"), &mut BTreeSet::new());
         assert!(looping.len() < 2 * LINKS_MAX);
     }
 }

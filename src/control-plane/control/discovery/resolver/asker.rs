@@ -148,9 +148,9 @@ impl Inner {
     async fn service(&self, name: &str, before: &[SrvTarget]) -> Result<CachedAnswer, String> {
         let system = self.system()?;
         let asked = Name::from_str_relaxed(name).map_err(|error| error.to_string())?;
-        let lookup = records_of(&system, &asked).await?;
+        let lookup = lookup_srv(&system, &asked).await?;
         let mut ttl = Some(holds(&lookup));
-        let mut targets = targets_of(&lookup);
+        let mut targets = srv_targets(&lookup);
         if targets.is_empty() {
             return Err("no SRV record with a target".into());
         }
@@ -161,7 +161,7 @@ impl Inner {
             target.addresses = old.map(|old| old.addresses.clone()).unwrap_or_default();
         }
         let mut is_reported = false;
-        for (index, found) in self.hosts_of(&targets).await {
+        for (index, found) in self.resolve_targets(&targets).await {
             match found {
                 Ok(CachedAnswer {
                     found: DnsAnswer::Addresses(addresses),
@@ -191,7 +191,10 @@ impl Inner {
     }
 
     /// Resolves the addresses of all targets concurrently.
-    async fn hosts_of(&self, targets: &[SrvTarget]) -> Vec<(usize, Result<CachedAnswer, String>)> {
+    async fn resolve_targets(
+        &self,
+        targets: &[SrvTarget],
+    ) -> Vec<(usize, Result<CachedAnswer, String>)> {
         let mut answers = Vec::new();
         // Thousands of targets can have thousands of addresses each, so the number of addresses is
         // limited to more than any group may use.
@@ -302,7 +305,7 @@ async fn by_dns(system: &System, name: Name, kind: RecordType) -> Result<Address
 }
 
 /// Returns the SRV records of the first candidate that has any, or the error of the last one.
-async fn records_of(system: &System, name: &Name) -> Result<Lookup, String> {
+async fn lookup_srv(system: &System, name: &Name) -> Result<Lookup, String> {
     let mut failed = String::new();
     for candidate in system.candidates(name) {
         match query(system, candidate, RecordType::SRV).await {
@@ -337,7 +340,7 @@ fn ips(lookup: &Lookup) -> impl Iterator<Item = IpAddr> {
     records.filter_map(|record| record.data.ip_addr())
 }
 
-fn targets_of(lookup: &Lookup) -> Vec<SrvTarget> {
+fn srv_targets(lookup: &Lookup) -> Vec<SrvTarget> {
     let mut targets = Vec::new();
     for record in lookup.answers() {
         // The root as target means that the service does not exist.

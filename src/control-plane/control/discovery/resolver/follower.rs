@@ -98,11 +98,11 @@ impl Follower {
                 },
                 () = at(due.flatten()) => {}
                 failing = self.health.failing_addresses() => {
-                    self.schedule.hasten(|question| question.has_any_of(&failing, known));
+                    self.schedule.hasten(|question| question.has_any_address(&failing, known));
                 }
                 () = at(self.until) => {
                     self.until = None;
-                    return Resolutions::of(std::mem::take(&mut self.gathered));
+                    return Resolutions::from_answers(std::mem::take(&mut self.gathered));
                 }
             }
         }

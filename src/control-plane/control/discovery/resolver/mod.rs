@@ -109,14 +109,14 @@ impl Question {
     }
 
     /// Reports whether the result in `known` has one of these addresses.
-    fn has_any_of(&self, addresses: &BTreeSet<SocketAddr>, known: &Resolved) -> bool {
+    fn has_any_address(&self, addresses: &BTreeSet<SocketAddr>, known: &Resolved) -> bool {
         match self {
             Question::Host(host, port) => {
                 let mut own = known.addresses(host, *port).iter();
                 own.any(|address| addresses.contains(address))
             }
             Question::Service(name) => {
-                addresses_of(known.service(name)).any(|address| addresses.contains(&address))
+                target_addresses(known.service(name)).any(|address| addresses.contains(&address))
             }
         }
     }
@@ -125,12 +125,12 @@ impl Question {
     fn count_new(&self, answer: &DnsAnswer, before: &Resolved) -> usize {
         let known: HashSet<SocketAddr> = match self {
             Question::Host(host, port) => before.addresses(host, *port).iter().copied().collect(),
-            Question::Service(name) => addresses_of(before.service(name)).collect(),
+            Question::Service(name) => target_addresses(before.service(name)).collect(),
         };
         let is_new = |address: &SocketAddr| !known.contains(address);
         match answer {
             DnsAnswer::Addresses(found) => found.iter().filter(|it| is_new(it)).count(),
-            DnsAnswer::Targets(found) => addresses_of(found).filter(is_new).count(),
+            DnsAnswer::Targets(found) => target_addresses(found).filter(is_new).count(),
         }
     }
 
@@ -159,7 +159,7 @@ impl Question {
     }
 }
 
-fn addresses_of(targets: &[SrvTarget]) -> impl Iterator<Item = SocketAddr> {
+fn target_addresses(targets: &[SrvTarget]) -> impl Iterator<Item = SocketAddr> {
     let addresses = targets.iter().flat_map(|target| &target.addresses);
     addresses.copied()
 }
@@ -167,7 +167,7 @@ fn addresses_of(targets: &[SrvTarget]) -> impl Iterator<Item = SocketAddr> {
 impl Resolutions {
     /// Creates a round from these results.
     #[must_use]
-    pub(crate) fn of(answers: Vec<ResolvedQuestion>) -> Self {
+    pub(crate) fn from_answers(answers: Vec<ResolvedQuestion>) -> Self {
         Resolutions { answers }
     }
 

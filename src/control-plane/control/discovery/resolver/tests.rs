@@ -72,7 +72,7 @@ fn failed_lookup_keeps_addresses_and_unused_names_are_dropped() {
         addresses: vec![address("10.0.0.4:1")],
     };
     before.insert_service("s", vec![target.clone()]);
-    let round = Resolutions::of(vec![
+    let round = Resolutions::from_answers(vec![
         (host("a"), Err("timeout".into())),
         (host("b"), addresses(&["10.0.0.9:80"])),
         (host("new"), Err("timeout".into())),
@@ -271,6 +271,6 @@ fn many_names_share_the_memory_for_addresses() {
         ttl: None,
     };
     let question = Question::Host("a.test".into(), 80);
-    let known = Resolutions::of(vec![(question, Ok(answer))]).added_to(&before);
+    let known = Resolutions::from_answers(vec![(question, Ok(answer))]).added_to(&before);
     assert_eq!(known.addresses("a.test", 80).len(), 16);
 }

@@ -33,7 +33,7 @@ impl World {
 
 /// Returns the finding of another node, with a topic that has changed `count` times.
 fn said(count: u64, text: &str) -> Finding {
-    Finding::Said(Arc::new(AgentTopics::of([(count, text)])))
+    Finding::Said(Arc::new(AgentTopics::from_topics([(count, text)])))
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Tests whether a node notices that other nodes serve clients better.
 
-use weir_cluster::key_of;
+use weir_cluster::hash_texts;
 use weir_cluster::shared_checks::{Finding, FindingsMessage};
 
 use super::observed::{node, says};
@@ -28,7 +28,7 @@ impl World {
             && is_impaired
         {
             let impaired = Finding::Down("reaches no backend".into());
-            entries.push((key_of(&["readiness"]), Some(impaired)));
+            entries.push((hash_texts(&["readiness"]), Some(impaired)));
         }
         observing.hear_in_test(&names, &vec![report; count]);
     }

@@ -260,7 +260,7 @@ async fn file_is_used_at_every_start_without_a_store() {
         let initial = initial(FILE).await.unwrap();
         assert_eq!(
             (initial.revision.epoch(), initial.lasting),
-            (Epoch::of(1), false)
+            (Epoch::from_revision(1), false)
         );
     }
 }

@@ -199,7 +199,9 @@ impl Node {
     /// Whether this node considers a revision served by all of its connections.
     pub(super) fn has_adopted(&mut self, revision: u64) -> bool {
         let process = self.processes.last_mut().unwrap();
-        process.progress().is_adopted(Epoch::of(revision))
+        process
+            .progress()
+            .is_adopted(Epoch::from_revision(revision))
     }
 
     /// Returns the oldest epoch by which a connection is actually served.

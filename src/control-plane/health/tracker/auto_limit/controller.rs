@@ -250,7 +250,10 @@ impl LimitController {
             let probe = LimitProbe::start(limit, window, self.base, now);
             return self.enter(Mode::Probing(probe), now);
         }
-        let Some(base) = self.base.filter(|_| window.has_responses) else {
+        if !window.has_responses {
+            return;
+        }
+        let Some(base) = self.base else {
             return;
         };
         let ratio = TARGET_FACTOR * base / window.time;

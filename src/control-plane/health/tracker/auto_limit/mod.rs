@@ -84,14 +84,14 @@ impl AutoLimits {
     ) {
         let removed = changes.clone().filter_map(|change| change.before);
         let mut former: BTreeMap<_, _> = removed
-            .filter_map(|group| self.groups.remove_entry(&key_of(group)))
+            .filter_map(|group| self.groups.remove_entry(&group_key(group)))
             .collect();
         let mut added = Vec::new();
         for group in changes.filter_map(|change| change.after) {
             let Some(shared) = &group.auto_limit else {
                 continue;
             };
-            let key = key_of(group);
+            let key = group_key(group);
             if let Some(known) = former.get(&key)
                 && Arc::ptr_eq(&known.shared, shared)
             {
@@ -332,6 +332,6 @@ fn own_state(shared: &AutoLimit) -> LimitState {
     }
 }
 
-fn key_of(group: &Group) -> u64 {
-    weir_cluster::key_of(&[&group.name])
+fn group_key(group: &Group) -> u64 {
+    weir_cluster::group_key(&[&group.name])
 }

@@ -160,9 +160,11 @@ impl LimitProbe {
             return stuck + CUT_MIN;
         }
         let used = self.previous_limit.min(self.previous.in_flight);
-        let base = self
-            .base
-            .filter(|_| self.measurements > 0 || self.previous.is_stalled);
+        let base = if self.measurements > 0 || self.previous.is_stalled {
+            self.base
+        } else {
+            None
+        };
         let aimed = base.map_or(CUT, |base| TARGET_FACTOR * base / self.previous.time);
         let share = aimed.clamp(CUT_DEEPEST, CUT);
         (stuck + (share * (used - stuck)).max(CUT_MIN)).round()

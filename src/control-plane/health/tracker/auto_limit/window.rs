@@ -90,7 +90,11 @@ impl OpenWindow {
         if !has_responses && length < 1.0 {
             return None;
         }
-        let answered = sum.answered.typical().filter(|_| has_responses);
+        let answered = if has_responses {
+            sum.answered.typical()
+        } else {
+            None
+        };
         let time = answered.or(sum.abandoned.typical())?.as_secs_f64();
         // Requests that are abandoned sooner than others are answered say nothing about backends.
         let is_related = sum.abandoned.typical().is_some_and(|abandoned| {

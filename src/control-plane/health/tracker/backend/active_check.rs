@@ -46,7 +46,7 @@ impl ActiveCheck {
             is_on_demand: context.group.checks_on_demand,
             doubts: false,
             failure: None,
-            traffic: traffic_of(entry),
+            traffic: traffic_counts(entry),
             opinion: Opinion::Unknown,
         })
     }
@@ -162,7 +162,7 @@ impl ActiveCheck {
         context: StepContext<'_>,
     ) {
         let StepContext { now, group, .. } = context;
-        let (received, failures) = std::mem::replace(&mut self.traffic, traffic_of(entry));
+        let (received, failures) = std::mem::replace(&mut self.traffic, traffic_counts(entry));
         let is_awaited =
             entry.standing.refusing_since().is_some() && !group.compiled.queue.waiting.is_empty();
         let needs_passes = is_unreachable && self.is_on_demand && !self.doubts;
@@ -229,7 +229,7 @@ impl ActiveCheck {
 }
 
 /// Sums two counters of the workers. That is cheap enough for ten thousand backends in every tick.
-fn traffic_of(entry: &TableBackend) -> (u64, u64) {
+fn traffic_counts(entry: &TableBackend) -> (u64, u64) {
     let received = entry
         .stats
         .iter()

@@ -40,7 +40,7 @@ impl BackendDrains {
                 HealthSource::Operator => self.terms,
                 _ => DrainTerms::default(),
             };
-            *drain = (opinions.admin_state_of(source) == OperatorState::Drain)
+            *drain = (opinions.admin_state_from(source) == OperatorState::Drain)
                 .then(|| Drain::follow(*drain, terms, timeout, context.unix));
         }
     }

@@ -52,7 +52,7 @@ impl Default for RemoteStats {
 impl LoadReports {
     /// Returns the last report of a source while it is valid.
     #[must_use]
-    pub fn of(&self, source: ReportSource, now: Moment) -> Option<&LoadReport> {
+    pub fn for_source(&self, source: ReportSource, now: Moment) -> Option<&LoadReport> {
         let last = self.last[source as usize].as_ref();
         last.filter(|last| last.is_valid(now))
             .map(|last| &last.report)

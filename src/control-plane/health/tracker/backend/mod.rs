@@ -227,8 +227,9 @@ impl TrackedBackend {
         let group = context.group;
         self.drains.follow(&opinions, context);
         let mut sources = HealthSource::RANK.into_iter();
-        let is_down =
-            sources.any(|source| source != HealthSource::Ejection && opinions.of(source).is_down());
+        let is_down = sources.any(|source| {
+            source != HealthSource::Ejection && opinions.for_source(source).is_down()
+        });
         let states = self.requested_states();
         let load = self.reports.load(context.now);
         let percents = [self.agent_percent(), self.dynamic_weight.percent()];

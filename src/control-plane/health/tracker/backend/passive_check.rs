@@ -28,7 +28,7 @@ pub struct PassiveCheck {
 
 impl PassiveCheck {
     pub(super) fn new(entry: &TableBackend) -> PassiveCheck {
-        let totals = BackendTotals::of(&entry.stats);
+        let totals = BackendTotals::from_stats(&entry.stats);
         PassiveCheck {
             circuit: Circuit::default(),
             kind: EjectionReason::Traffic,
@@ -56,16 +56,16 @@ impl PassiveCheck {
         group: &TrackedGroup,
     ) {
         if before.breaker.is_none() {
-            self.counted = BackendTotals::of(&entry.stats);
+            self.counted = BackendTotals::from_stats(&entry.stats);
             self.circuit.forget_attempts();
         }
         if group.compares && !before.compares {
-            self.compared = BackendTotals::of(&entry.stats);
+            self.compared = BackendTotals::from_stats(&entry.stats);
         }
     }
 
     pub(super) fn forget_traffic(&mut self, entry: &TableBackend) {
-        self.counted = BackendTotals::of(&entry.stats);
+        self.counted = BackendTotals::from_stats(&entry.stats);
         self.compared = self.counted;
         self.circuit.forget_attempts();
     }

@@ -74,7 +74,7 @@ impl SharedEjection {
         self.follows = false;
         if let Some(elsewhere) = &mut self.elsewhere {
             elsewhere.responds = is_proven;
-            elsewhere.totals = BackendTotals::of(&entry.stats);
+            elsewhere.totals = BackendTotals::from_stats(&entry.stats);
         }
         self.postpone(now);
     }
@@ -88,7 +88,11 @@ impl SharedEjection {
 
     /// Informs the other nodes if an ejection by this node's own traffic has begun or ended.
     pub(super) fn publish(&mut self, opinion: &Opinion, exchange: &dyn CheckExchange) {
-        let own = opinion.down_reason().filter(|_| !self.follows);
+        let own = if self.follows {
+            None
+        } else {
+            opinion.down_reason()
+        };
         if let Some(assignment) = self.assignment
             && own != self.published.as_ref()
         {
@@ -110,7 +114,7 @@ impl SharedEjection {
             Finding::Down(reason) => Some(RemoteEjection {
                 reason: reason.to_string(),
                 since: now,
-                totals: BackendTotals::of(&entry.stats),
+                totals: BackendTotals::from_stats(&entry.stats),
                 responds: false,
             }),
             Finding::Said(_) | Finding::Unknown | Finding::Up => None,

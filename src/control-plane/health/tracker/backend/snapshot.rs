@@ -95,19 +95,23 @@ impl TrackedBackend {
             group: self.entry.group_name.to_string(),
             id: self.entry.id.to_string(),
             address: self.entry.address.clone(),
-            check: reason_of(self.check_opinion()),
-            ejection: EjectionSnapshot::of(&self.passive),
-            heartbeat: self.heartbeats.state.last().map(HeartbeatSnapshot::of),
+            check: opinion_reason(self.check_opinion()),
+            ejection: EjectionSnapshot::capture(&self.passive),
+            heartbeat: self.heartbeats.state.last().map(HeartbeatSnapshot::capture),
             agent: self
                 .agent
                 .as_ref()
-                .and_then(|agent| AgentSnapshot::of(agent, exchange)),
+                .and_then(|agent| AgentSnapshot::capture(agent, exchange)),
             drained_since: self.drains.since(),
             node_state: (self.local.state != OperatorState::Ready)
                 .then(|| self.local.state.name().to_owned()),
-            node_failure: reason_of(&self.local.verdict),
+            node_failure: opinion_reason(&self.local.verdict),
             since: self.record.since(),
-            history: self.record.history().map(TransitionSnapshot::of).collect(),
+            history: self
+                .record
+                .history()
+                .map(TransitionSnapshot::capture)
+                .collect(),
         };
         let says_something = snapshot.check.is_some()
             || snapshot.ejection.is_some()
@@ -169,12 +173,12 @@ impl TrackedBackend {
     }
 }
 
-fn reason_of(opinion: &Opinion) -> Option<String> {
+fn opinion_reason(opinion: &Opinion) -> Option<String> {
     opinion.down_reason().map(ToString::to_string)
 }
 
 impl EjectionSnapshot {
-    fn of(passive: &PassiveCheck) -> Option<EjectionSnapshot> {
+    fn capture(passive: &PassiveCheck) -> Option<EjectionSnapshot> {
         let ejection = passive.circuit.ejection();
         let until = if passive.shared.follows {
             // The node that has reported this ejection will report it to the new process, too.
@@ -189,14 +193,14 @@ impl EjectionSnapshot {
         (ejection.count() > 0).then(|| EjectionSnapshot {
             times: ejection.count(),
             until,
-            cause: reason_of(passive.opinion()).unwrap_or_default(),
+            cause: opinion_reason(passive.opinion()).unwrap_or_default(),
             opened: passive.kind,
         })
     }
 }
 
 impl AgentSnapshot {
-    fn of(agent: &PolledAgent, exchange: Option<&dyn CheckExchange>) -> Option<AgentSnapshot> {
+    fn capture(agent: &PolledAgent, exchange: Option<&dyn CheckExchange>) -> Option<AgentSnapshot> {
         let topics = agent.topics(exchange);
         (*topics != AgentTopics::default()).then(|| AgentSnapshot {
             port: agent.port,
@@ -210,7 +214,8 @@ impl AgentSnapshot {
     /// Restores the state of an agent, unless it is at another port now.
     fn restore(&self, agent: &mut PolledAgent, exchange: Option<&dyn CheckExchange>) {
         if agent.port == self.port {
-            let topics = AgentTopics::of(self.topics.iter().map(|(count, text)| (*count, &**text)));
+            let topics =
+                AgentTopics::from_topics(self.topics.iter().map(|(count, text)| (*count, &**text)));
             agent.machine.set_state(AgentState::by(topics.texts()));
             if let Some((exchange, assignment)) = exchange.zip(agent.assignment) {
                 exchange.restore(assignment.key, Finding::Said(Arc::new(topics)));
@@ -220,7 +225,7 @@ impl AgentSnapshot {
 }
 
 impl HeartbeatSnapshot {
-    fn of(heard: &AcceptedHeartbeat) -> HeartbeatSnapshot {
+    fn capture(heard: &AcceptedHeartbeat) -> HeartbeatSnapshot {
         let report = &heard.report;
         HeartbeatSnapshot {
             incarnation: report.incarnation,
@@ -257,7 +262,7 @@ impl HeartbeatSnapshot {
 }
 
 impl TransitionSnapshot {
-    fn of(was: &Transition) -> TransitionSnapshot {
+    fn capture(was: &Transition) -> TransitionSnapshot {
         TransitionSnapshot {
             at: was.at,
             from: was.from.name().to_owned(),

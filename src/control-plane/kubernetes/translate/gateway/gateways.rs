@@ -58,13 +58,16 @@ pub(crate) struct ListenerParent<'t> {
 
 impl<'t> ListenerParents<'t> {
     /// Reads all Gateways of this controller.
-    pub(crate) fn of(inputs: TranslationInputs<'t>, book: &mut AddressBook) -> ListenerParents<'t> {
+    pub(crate) fn read(
+        inputs: TranslationInputs<'t>,
+        book: &mut AddressBook,
+    ) -> ListenerParents<'t> {
         let gateways = inputs.resources.gateways.values();
         let mut gateways: Vec<_> = gateways
             .filter_map(|gateway| {
                 Some((
                     gateway,
-                    class_of(inputs.settings, inputs.resources, gateway)?,
+                    find_gateway_class(inputs.settings, inputs.resources, gateway)?,
                 ))
             })
             .collect();
@@ -76,7 +79,7 @@ impl<'t> ListenerParents<'t> {
         }
         let mut parents = ListenerParents::default();
         for (gateway, class) in gateways {
-            let refusal = refusal_of(inputs, gateway, class);
+            let refusal = check_gateway(inputs, gateway, class);
             let addresses = match &refusal {
                 Some(refusal) => Err(Objection::new("Invalid", &*refusal.message)),
                 None => book.assign(&gateway.id, &gateway.spec.addresses),
@@ -174,7 +177,7 @@ impl<'t> ListenerParent<'t> {
         } else if let Some(refusal) = &self.refusal {
             Some(Objection::new("ParentNotAccepted", &*refusal.message))
         } else {
-            rejection_of(inputs, &set.id)
+            find_rejection(inputs, &set.id)
         };
         let mut child = ListenerParent {
             id: &set.id,
@@ -193,7 +196,7 @@ impl<'t> ListenerParent<'t> {
     fn read(&mut self, inputs: TranslationInputs<'t>, specs: &'t [ListenerSpec]) {
         let listeners = specs
             .iter()
-            .map(|spec| GatewayListener::of(inputs, self.gateway, self.id, spec));
+            .map(|spec| GatewayListener::from_spec(inputs, self.gateway, self.id, spec));
         self.listeners = listeners.collect();
     }
 
@@ -337,7 +340,7 @@ pub(crate) fn is_own(settings: &KubernetesConfig, class: &ApiResource<ClassSpec>
 }
 
 /// Returns the class of a Gateway, if it names this controller.
-fn class_of<'t>(
+fn find_gateway_class<'t>(
     settings: &KubernetesConfig,
     resources: &'t Resources,
     gateway: &ApiResource<GatewaySpec>,
@@ -353,7 +356,8 @@ pub(crate) fn is_served(
     resources: &Resources,
     gateway: &ApiResource<GatewaySpec>,
 ) -> bool {
-    class_of(settings, resources, gateway).is_some() && is_permitted(settings, &gateway.id)
+    find_gateway_class(settings, resources, gateway).is_some()
+        && is_permitted(settings, &gateway.id)
 }
 
 fn is_permitted(settings: &KubernetesConfig, gateway: &ResourceId) -> bool {
@@ -361,7 +365,7 @@ fn is_permitted(settings: &KubernetesConfig, gateway: &ResourceId) -> bool {
     namespaces.is_empty() || namespaces.contains(&gateway.namespace)
 }
 
-fn refusal_of(
+fn check_gateway(
     inputs: TranslationInputs<'_>,
     gateway: &ApiResource<GatewaySpec>,
     class: &ClassSpec,
@@ -381,7 +385,7 @@ fn refusal_of(
     }
     let parameters = gateway.spec.infrastructure.parameters_ref.as_ref();
     parameters_refusal(parameters.or(class.parameters_ref.as_ref()))
-        .or_else(|| rejection_of(inputs, &gateway.id))
+        .or_else(|| find_rejection(inputs, &gateway.id))
 }
 
 fn parameters_refusal(parameters: Option<&Value>) -> Option<Objection> {
@@ -389,7 +393,7 @@ fn parameters_refusal(parameters: Option<&Value>) -> Option<Objection> {
     parameters.map(|_| Objection::new("InvalidParameters", message))
 }
 
-fn rejection_of(inputs: TranslationInputs<'_>, id: &ResourceId) -> Option<Objection> {
+fn find_rejection(inputs: TranslationInputs<'_>, id: &ResourceId) -> Option<Objection> {
     Some(Objection::new(
         "Invalid",
         inputs.rejections.parents.get(id)?,

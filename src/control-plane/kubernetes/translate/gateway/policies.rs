@@ -66,7 +66,7 @@ struct PolicyVerdict {
 }
 
 impl Policies {
-    pub(crate) fn of(resources: &Resources) -> Policies {
+    pub(crate) fn from_resources(resources: &Resources) -> Policies {
         let mut all = Policies::default();
         for policy in oldest_first(&resources.tls_policies) {
             let references = &policy.spec.target_refs;
@@ -85,7 +85,7 @@ impl Policies {
         }
         for policy in oldest_first(&resources.traffic_policies) {
             let references = &policy.spec.target_refs;
-            let tuning = TrafficTuning::of(policy);
+            let tuning = TrafficTuning::from_policy(policy);
             let mut refusal = match policy.spec.checked.get_or_init(|| tuning.check()).clone() {
                 Ok(()) if tuning.is_empty() => None,
                 Ok(()) => claim(&mut all.tuning, &policy.id, references, tuning),
@@ -111,7 +111,7 @@ impl Policies {
             policy: id.clone(),
             targets: to
                 .iter()
-                .filter_map(|reference| target_of(id, reference))
+                .filter_map(|reference| policy_target(id, reference))
                 .collect(),
             conditions,
         });
@@ -214,7 +214,7 @@ impl BackendTlsRules {
 }
 
 impl TrafficTuning {
-    fn of(policy: &ApiResource<TrafficPolicySpec>) -> TrafficTuning {
+    fn from_policy(policy: &ApiResource<TrafficPolicySpec>) -> TrafficTuning {
         let id = &policy.id;
         let spec = &policy.spec;
         let balancing = &spec.balancing;
@@ -342,7 +342,7 @@ fn oldest_first<T>(policies: &ResourceMap<T>) -> Vec<&ApiResource<T>> {
 }
 
 /// Returns the target of a policy, which is always in its own namespace.
-fn target_of(policy: &ResourceId, reference: &ObjectReference) -> Option<ResourceId> {
+fn policy_target(policy: &ResourceId, reference: &ObjectReference) -> Option<ResourceId> {
     let target = reference.target(policy, ResourceKind::Service)?;
     (target.namespace == policy.namespace).then_some(target)
 }
@@ -358,7 +358,7 @@ fn claim<T>(
     let settings = Arc::new(settings);
     let mut conflict = None;
     for reference in references {
-        let Some(target) = target_of(policy, reference) else {
+        let Some(target) = policy_target(policy, reference) else {
             continue;
         };
         let parts = all.entry(target.clone()).or_default();

@@ -60,7 +60,7 @@ impl RoutePlan {
     ///
     /// # Errors
     /// As soon as the plan is larger than the `meter` permits.
-    pub(crate) fn of<'t>(
+    pub(crate) fn compile<'t>(
         inputs: TranslationInputs<'t>,
         route: &'t ApiResource<RouteSpec>,
         parents: &ListenerParents<'t>,
@@ -184,7 +184,9 @@ impl RoutePlan {
         let mut attachments = self.attachments.iter();
         let is_attached =
             attachments.any(|other| other.parent == *parent.id && other.listener == position);
-        if let Some(mode) = listener.mode.filter(|_| !is_attached) {
+        if let Some(mode) = listener.mode
+            && !is_attached
+        {
             self.gateways.insert(parent.gateway.id.clone());
             self.attachments.push(RouteAttachment {
                 parent: parent.id.clone(),
@@ -273,9 +275,9 @@ impl RoutePlan {
             listener.attached += usize::from(is_attached);
             has_host |= is_attached;
         }
-        match denial.filter(|_| !has_host) {
-            Some(why) => Arc::new(denied(&self.status, why)),
-            None => Arc::clone(&self.status),
+        match denial {
+            Some(why) if !has_host => Arc::new(denied(&self.status, why)),
+            _ => Arc::clone(&self.status),
         }
     }
 }

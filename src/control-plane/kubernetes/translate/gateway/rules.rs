@@ -64,7 +64,7 @@ impl<'t> RuleTranslator<'t> {
                 &rule.matches
             };
             for (position, spec) in matches.iter().enumerate() {
-                let mut conditions = RequestConditions::of(spec);
+                let mut conditions = RequestConditions::from_spec(spec);
                 let (mut settings, mut needs) = match treatment {
                     RouteTreatment::Served => self.action(rule, number, &conditions.path),
                     RouteTreatment::Closed => {

@@ -177,7 +177,7 @@ pub(crate) fn boolean(value: &str) -> Option<bool> {
 impl IngressAnnotations {
     /// Reads the annotations, and adds what weir cannot follow to `problems`. With a `rejection`,
     /// it reads only what is needed to close the Ingress.
-    pub(crate) fn of(
+    pub(crate) fn parse(
         resources: &Resources,
         ingress: &ApiResource<IngressSpec>,
         rejection: Option<&str>,
@@ -199,14 +199,14 @@ impl IngressAnnotations {
             (_, Some(false)) => HttpsRedirect::Never,
             _ => HttpsRedirect::IfHostHasTls,
         };
-        let canary = CanaryRules::of(&mut unread);
+        let canary = CanaryRules::parse(&mut unread);
         let (host, paths) = match rejection {
             Some(why) if OF_HOSTS.iter().any(|name| unread.is_on(name)) => {
                 (Err(why.to_owned()), Err(why.to_owned()))
             }
             Some(why) => (Ok(HostSettings::default()), Err(why.to_owned())),
-            None => match HostSettings::of(&mut unread) {
-                Ok(host) => (Ok(host), PathSettings::of(&mut unread, target)),
+            None => match HostSettings::parse(&mut unread) {
+                Ok(host) => (Ok(host), PathSettings::parse(&mut unread, target)),
                 Err(why) => (Err(why.clone()), Err(why)),
             },
         };
@@ -224,8 +224,8 @@ impl IngressAnnotations {
 }
 
 impl HostSettings {
-    fn of(unread: &mut UnreadAnnotations<'_>) -> Result<HostSettings, String> {
-        let verification = ClientVerification::of(unread)?;
+    fn parse(unread: &mut UnreadAnnotations<'_>) -> Result<HostSettings, String> {
+        let verification = ClientVerification::parse(unread)?;
         let text = unread.take("server-snippet");
         let snippet = text
             .map(|text| NginxSnippet::read(text, unread.ingress))
@@ -257,7 +257,7 @@ impl HostSettings {
         let app_root = app_root.map(|root| root.keys("^", unread.ingress));
         let of_site = verification
             .iter()
-            .map(|verification| bytes_of(&verification.site));
+            .map(|verification| section_size(&verification.site));
         let bytes = of_site.chain([text, root].into_iter().flatten().map(str::len));
         Ok(HostSettings {
             bytes: bytes.sum(),
@@ -272,7 +272,7 @@ impl HostSettings {
 }
 
 impl PathSettings {
-    fn of(unread: &mut UnreadAnnotations<'_>, target: Option<&str>) -> Result<Self, String> {
+    fn parse(unread: &mut UnreadAnnotations<'_>, target: Option<&str>) -> Result<Self, String> {
         let ingress = unread.ingress;
         let text = unread.take("configuration-snippet").unwrap_or_default();
         let mut snippet = NginxSnippet::read(text, ingress)
@@ -291,14 +291,13 @@ impl PathSettings {
         if let Some(redirect) = &redirect {
             redirect.keys("^", ingress)?;
         }
-        let access = match (AccessLists::of(unread)?, snippet.access.take()) {
+        let access = match (AccessLists::parse(unread)?, snippet.access.take()) {
             (Some(first), Some(later)) => Some(first.followed_by(later)),
             (first, later) => first.or(later),
         };
-        let authentication = IngressAuthentication::of(unread, &mut snippet)?;
-        if let Some(prefix) = unread
-            .take("x-forwarded-prefix")
-            .filter(|_| target.is_some())
+        let authentication = IngressAuthentication::parse(unread, &mut snippet)?;
+        if let Some(prefix) = unread.take("x-forwarded-prefix")
+            && target.is_some()
         {
             match template(prefix, ingress) {
                 Ok(prefix) => snippet.request.set("X-Forwarded-Prefix", &prefix),
@@ -334,12 +333,12 @@ impl PathSettings {
     /// Returns about the size of the keys that each route copies.
     pub(crate) fn bytes(&self) -> usize {
         let authentication = self.authentication.iter().map(|method| match method {
-            IngressAuthentication::Ready(keys) => bytes_of(keys),
-            IngressAuthentication::ThroughIngress(service) => bytes_of(&service.keys),
+            IngressAuthentication::Ready(keys) => section_size(keys),
+            IngressAuthentication::ThroughIngress(service) => section_size(&service.keys),
         });
-        let access = self.access.iter().map(|lists| bytes_of(&lists.keys()));
+        let access = self.access.iter().map(|lists| section_size(&lists.keys()));
         let sections = [&self.route, &self.connection, &self.balancing];
-        let others = sections.into_iter().chain(&self.reply).map(bytes_of);
+        let others = sections.into_iter().chain(&self.reply).map(section_size);
         let url = self.redirect.iter().map(|redirect| redirect.url.len());
         authentication.chain(access).chain(others).chain(url).sum()
     }
@@ -461,16 +460,19 @@ impl<'a> UnreadAnnotations<'a> {
         bytes
     }
 
+    fn take_redirect(&mut self, kind: &str, usual: u16) -> Option<NginxRedirect> {
+        let status = self.number(&format!("{kind}-redirect-code"));
+        let status = status.filter(|status| matches!(status, 301..=303 | 307 | 308));
+        Some(NginxRedirect {
+            status: status.unwrap_or(usual),
+            url: self.take(&format!("{kind}-redirect"))?.to_owned(),
+            keeps_query: false,
+        })
+    }
+
     fn redirect(&mut self, target: Option<&str>) -> Option<NginxRedirect> {
-        let [temporal, permanent] = [("temporal", 302), ("permanent", 301)].map(|(kind, usual)| {
-            let status = self.number(&format!("{kind}-redirect-code"));
-            let status = status.filter(|status| matches!(status, 301..=303 | 307 | 308));
-            Some(NginxRedirect {
-                status: status.unwrap_or(usual),
-                url: self.take(&format!("{kind}-redirect"))?.to_owned(),
-                keeps_query: false,
-            })
-        });
+        let temporal = self.take_redirect("temporal", 302);
+        let permanent = self.take_redirect("permanent", 301);
         let rewritten = target.filter(|url| is_url(url)).map(|url| NginxRedirect {
             status: 302,
             url: url.to_owned(),
@@ -519,8 +521,12 @@ impl<'a> UnreadAnnotations<'a> {
         let location = self
             .take("proxy-redirect-from")
             .zip(self.take("proxy-redirect-to"));
-        let [path, domain] = ["proxy-cookie-path", "proxy-cookie-domain"]
-            .map(|name| self.take(name)?.split_once(' '));
+        let path = self
+            .take("proxy-cookie-path")
+            .and_then(|pair| pair.split_once(' '));
+        let domain = self
+            .take("proxy-cookie-domain")
+            .and_then(|pair| pair.split_once(' '));
         for (key, pair) in [
             ("replace_location", location),
             ("replace_cookie_path", path),
@@ -608,9 +614,9 @@ impl<'a> UnreadAnnotations<'a> {
         if let (Some(text), None) = (hashed, &key) {
             self.note(format!("upstream-hash-by is ignored: weir lacks {text}"));
         }
-        section(match key.filter(|_| sticky.is_none()) {
-            Some(key) => json!({"policy": "rendezvous", "hash_on": key}),
-            None => json!({"policy": policy, "sticky": sticky}),
+        section(match key {
+            Some(key) if sticky.is_none() => json!({"policy": "rendezvous", "hash_on": key}),
+            _ => json!({"policy": policy, "sticky": sticky}),
         })
     }
 
@@ -712,6 +718,6 @@ fn is_host_name(name: &str) -> bool {
         && bytes.all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'))
 }
 
-fn bytes_of(keys: &Section) -> usize {
+fn section_size(keys: &Section) -> usize {
     serde_json::to_vec(keys).map_or(0, |text| text.len())
 }

@@ -70,7 +70,7 @@ pub(crate) struct ClientVerification {
 }
 
 impl AccessLists {
-    pub(crate) fn of(unread: &mut UnreadAnnotations<'_>) -> Result<Option<AccessLists>, String> {
+    pub(crate) fn parse(unread: &mut UnreadAnnotations<'_>) -> Result<Option<AccessLists>, String> {
         const ALLOW: [&str; 2] = ["allowlist-source-range", "whitelist-source-range"];
         let has_allow = ALLOW.iter().any(|name| unread.has(name));
         let [newer, older] = ALLOW.map(|name| unread.take_list(name, ""));
@@ -148,7 +148,7 @@ pub(crate) fn networks(list: &[impl AsRef<str>]) -> Result<BTreeSet<String>, Str
 
 impl IngressAuthentication {
     /// Reads `auth-type`, `auth-url` and their options. `snippet` is the configuration snippet.
-    pub(crate) fn of(
+    pub(crate) fn parse(
         unread: &mut UnreadAnnotations<'_>,
         snippet: &mut NginxSnippet,
     ) -> Result<Option<IngressAuthentication>, String> {
@@ -338,7 +338,7 @@ impl ClientVerification {
     }
 
     /// Reads `auth-tls-secret` and its options.
-    pub(crate) fn of(
+    pub(crate) fn parse(
         unread: &mut UnreadAnnotations<'_>,
     ) -> Result<Option<ClientVerification>, String> {
         let mode = unread.take("auth-tls-verify-client");

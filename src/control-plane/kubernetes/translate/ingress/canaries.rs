@@ -25,19 +25,16 @@ pub(crate) struct CanaryRules {
 }
 
 impl CanaryRules {
-    pub(crate) fn of(unread: &mut UnreadAnnotations<'_>) -> Option<CanaryRules> {
-        let [header, value, pattern, cookie] = [
-            "canary-by-header",
-            "canary-by-header-value",
-            "canary-by-header-pattern",
-            "canary-by-cookie",
-        ]
-        .map(|name| unread.take(name).map(str::to_owned));
-        let [weight, total] =
-            ["canary-weight", "canary-weight-total"].map(|name| unread.number::<u32>(name));
+    pub(crate) fn parse(unread: &mut UnreadAnnotations<'_>) -> Option<CanaryRules> {
+        let header = unread.take("canary-by-header").map(str::to_owned);
+        let value = unread.take("canary-by-header-value").map(str::to_owned);
+        let pattern = unread.take("canary-by-header-pattern").map(str::to_owned);
+        let cookie = unread.take("canary-by-cookie").map(str::to_owned);
+        let weight = unread.number::<u32>("canary-weight");
+        let total = unread.number::<u32>("canary-weight-total");
         let rules = CanaryRules {
             header,
-            pattern: pattern.filter(|_| value.is_none()),
+            pattern: if value.is_none() { pattern } else { None },
             value,
             cookie,
             weight: weight.unwrap_or(0).into(),
@@ -94,7 +91,11 @@ impl CanaryRules {
             Some(value) => json!([{"key": value, "group": canary.name()}]),
             None => by_word.clone(),
         };
-        let header = self.header.as_ref().filter(|_| self.pattern.is_none());
+        let header = if self.pattern.is_none() {
+            self.header.as_ref()
+        } else {
+            None
+        };
         // Each rule leaves the other requests to the one before it in this list.
         for (source, name, map) in [
             ("cookie", self.cookie.as_ref(), by_word),

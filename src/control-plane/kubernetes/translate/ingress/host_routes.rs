@@ -96,7 +96,7 @@ struct HostPlanner<'t> {
 }
 
 impl HostRoutes {
-    pub(crate) fn of(
+    pub(crate) fn compile(
         inputs: TranslationInputs<'_>,
         locations: &HostLocations,
         consulted: &[Arc<HostLocations>],
@@ -188,12 +188,18 @@ impl HostRoutes {
             settings,
             needs: vec![group],
         });
-        let [plain, secure] = [Arc::clone(&entry), entry].map(|entry| IngressSite {
+        let plain = IngressSite {
+            owner: None,
+            is_relayed: false,
+            entries: vec![Arc::clone(&entry)],
+            settings: Section::new(),
+        };
+        let secure = IngressSite {
             owner: None,
             is_relayed: false,
             entries: vec![entry],
             settings: Section::new(),
-        });
+        };
         HostRoutes {
             plain,
             secure,
@@ -203,13 +209,13 @@ impl HostRoutes {
 }
 
 impl RouteSlot {
-    fn of(owner: usize, pattern: PathCondition, rank: LocationRank) -> RouteSlot {
+    fn new(owner: usize, pattern: PathCondition, rank: LocationRank) -> RouteSlot {
         let paths = vec![pattern];
         RouteSlot { owner, paths, rank }
     }
 
     fn of_all(owner: usize, rank: LocationRank) -> RouteSlot {
-        RouteSlot::of(owner, PathCondition::Rest, rank)
+        RouteSlot::new(owner, PathCondition::Rest, rank)
     }
 }
 
@@ -237,7 +243,7 @@ impl<'t> HostPlanner<'t> {
         }) else {
             return Ok(None);
         };
-        match HostPassthrough::of(self.inputs, locations) {
+        match HostPassthrough::for_host(self.inputs, locations) {
             HostPassthrough::Relayed(site) => Ok(Some(site)),
             HostPassthrough::Ignored => {
                 let why = "ssl-passthrough is ignored: it needs a host name and the path /";
@@ -281,7 +287,7 @@ impl<'t> HostPlanner<'t> {
         {
             let root = PathCondition::Exact("/".to_owned());
             self.add_reply(
-                &RouteSlot::of(member, root, LocationRank::First),
+                &RouteSlot::new(member, root, LocationRank::First),
                 keys.clone(),
             );
         }
@@ -319,7 +325,7 @@ impl<'t> HostPlanner<'t> {
         let paths = locations
             .all
             .iter()
-            .filter_map(|own| locations.path_of(own));
+            .filter_map(|own| locations.served_path(own));
         let stable: BTreeSet<_> = paths.map(|(path, _)| canary_key(path)).collect();
         let members = locations.members.iter().enumerate();
         for (member, plan) in members.filter(|(_, plan)| plan.is_canary() && plan.paths().is_some())
@@ -345,8 +351,8 @@ impl<'t> HostPlanner<'t> {
         let plan = self.member(one.member);
         let paths = self
             .locations
-            .path_of(one)
-            .zip(self.locations.path_of(next));
+            .served_path(one)
+            .zip(self.locations.served_path(next));
         paths.is_some_and(|((path, settings), (other, _))| {
             (one.member, one.rank, &path.backend) == (next.member, next.rank, &other.backend)
                 && self.copied_bytes(one.member) > 0
@@ -369,7 +375,7 @@ impl<'t> HostPlanner<'t> {
 
     /// Adds a location, after the routes for the rewrites of its snippet.
     fn add_with_rewrites(&mut self, slot: &RouteSlot, location: &'t HostLocation) {
-        let own = self.locations.path_of(location);
+        let own = self.locations.served_path(location);
         let rewrites = own.map_or(&[][..], |(_, settings)| &settings.rewrites);
         if let [
             SnippetRewrite {
@@ -395,7 +401,7 @@ impl<'t> HostPlanner<'t> {
         self.add_location(
             slot,
             location,
-            target.map(|with| (regex_of(location), with)),
+            target.map(|with| (capture_regex(location), with)),
         );
     }
 
@@ -408,7 +414,7 @@ impl<'t> HostPlanner<'t> {
         home: Option<&'t HostLocation>,
     ) {
         let rewrite = &rewrites[0];
-        let slot = RouteSlot::of(owner, PathCondition::Regex(rewrite.regex.clone()), rank);
+        let slot = RouteSlot::new(owner, PathCondition::Regex(rewrite.regex.clone()), rank);
         let (with, later) = match (&rewrite.effect, home) {
             (RewriteEffect::Redirect(keys), _) => return self.add_reply(&slot, keys.clone()),
             (RewriteEffect::Break(with), Some(home)) => {
@@ -425,7 +431,7 @@ impl<'t> HostPlanner<'t> {
         };
         let is_final = |location: &HostLocation| {
             let plan = self.member(location.member);
-            let own = self.locations.path_of(location);
+            let own = self.locations.served_path(location);
             own.is_none_or(|(path, settings)| {
                 plan.rewrite_target(path).is_none() && leave_alone(&settings.rewrites)
             })
@@ -458,7 +464,7 @@ impl<'t> HostPlanner<'t> {
         if let LocationTarget::Reply(keys) = &location.target {
             return self.add_reply(slot, keys.clone());
         }
-        let Some((path, settings)) = self.locations.path_of(location) else {
+        let Some((path, settings)) = self.locations.served_path(location) else {
             return self.add_closed(slot);
         };
         let member = location.member;
@@ -470,7 +476,7 @@ impl<'t> HostPlanner<'t> {
         let outcome = match (&settings.reply, &settings.redirect) {
             (Some(keys), _) => return self.add_reply(slot, keys.clone()),
             (None, Some(redirect)) => redirect
-                .keys(regex_of(location), &plan.id)
+                .keys(capture_regex(location), &plan.id)
                 .map(|keys| self.add_reply(slot, keys)),
             (None, None) => route_keys(path, settings, rewrite)
                 .and_then(|keys| self.add_backend(slot, member, path, &keys)),
@@ -573,7 +579,7 @@ impl<'t> HostPlanner<'t> {
         if let Some(known) = self.authentications.get(&member) {
             return known.clone();
         }
-        let found = self.authority_of(member, service).map(|authority| {
+        let found = self.service_authority(member, service).map(|authority| {
             let mut keys = service.keys.clone();
             let url = format!("http://{authority}{}", service.target);
             keys.insert("url".into(), url.into());
@@ -588,9 +594,9 @@ impl<'t> HostPlanner<'t> {
     }
 
     /// Returns the address of the Service to which a request for an `auth-url` would go.
-    fn authority_of(&self, member: usize, service: &PublishedService) -> Option<String> {
+    fn service_authority(&self, member: usize, service: &PublishedService) -> Option<String> {
         let own = self.locations;
-        let (plan, backend) = own.backend_of(member, service, self.consulted, &self.comparer)?;
+        let (plan, backend) = own.find_backend(member, service, self.consulted, &self.comparer)?;
         let port = plan.port(self.inputs, backend).ok()?;
         port.plain_authority(self.inputs)
     }
@@ -759,7 +765,7 @@ fn route_keys(
 }
 
 /// Returns the expression to whose groups a new path or a redirect refers.
-fn regex_of(location: &HostLocation) -> &str {
+fn capture_regex(location: &HostLocation) -> &str {
     match &location.pattern {
         PathCondition::Regex(regex) => regex,
         _ => "^",

@@ -78,17 +78,17 @@ pub(crate) struct NamedCertificate {
 impl IngressPlan {
     /// Plans an Ingress, and adds what weir cannot follow to `problems`. Returns `None` if weir
     /// does not serve it. With the reason for a `rejection`, the plan responds with 500.
-    pub(crate) fn of(
+    pub(crate) fn compile(
         inputs: TranslationInputs<'_>,
         ingress: &ApiResource<IngressSpec>,
         rejection: Option<&str>,
         problems: &mut Vec<Objection>,
     ) -> Option<IngressPlan> {
         let id = &ingress.id;
-        if !is_own_class(inputs.settings, inputs.resources, class_of(ingress)) {
+        if !is_own_class(inputs.settings, inputs.resources, ingress_class(ingress)) {
             return None;
         }
-        let annotations = IngressAnnotations::of(inputs.resources, ingress, rejection, problems);
+        let annotations = IngressAnnotations::parse(inputs.resources, ingress, rejection, problems);
         let certificates_max = rejection.map_or(usize::MAX, |_| CLOSED_CERTIFICATES_MAX);
         let mut plan = IngressPlan {
             id: id.clone(),
@@ -96,9 +96,14 @@ impl IngressPlan {
             route_bytes: annotations.paths.as_ref().map_or(0, PathSettings::bytes),
             annotations,
             is_rejected: rejection.is_some(),
-            rules: rules_of(&ingress.spec),
+            rules: paths_by_host(&ingress.spec),
             has_tls: !ingress.spec.tls.is_empty(),
-            certificates: certificates_of(inputs.resources, ingress, certificates_max, problems),
+            certificates: ingress_certificates(
+                inputs.resources,
+                ingress,
+                certificates_max,
+                problems,
+            ),
             references: references(ingress).into_iter().collect(),
             www_names: Vec::new(),
         };
@@ -220,7 +225,7 @@ impl PlannedPath {
         self.text.starts_with("/.well-known/acme-challenge")
     }
 
-    fn of(spec: &IngressPath) -> PlannedPath {
+    fn from_spec(spec: &IngressPath) -> PlannedPath {
         let text = if spec.path.is_empty() {
             "/"
         } else {
@@ -243,7 +248,10 @@ impl NamedCertificate {
     ///
     /// # Errors
     /// If it does not exist, or cannot be used.
-    pub(crate) fn of(resources: &Resources, secret: &ResourceId) -> Result<Self, Objection> {
+    pub(crate) fn from_secret(
+        resources: &Resources,
+        secret: &ResourceId,
+    ) -> Result<Self, Objection> {
         let reference = reference_in(&secret.name);
         let object = resources.certificate(secret, &reference, "NoCertificate")?;
         Ok(NamedCertificate {
@@ -322,13 +330,14 @@ pub(crate) fn adds_protection(
         );
         (!protection.is_empty()).then_some((protection, matching, scope))
     });
-    let [had_tls, has_tls] = [before, after].map(|ingress| {
-        let redirect = annotations::of_nginx(ingress).remove("ssl-redirect");
-        let is_redirected = redirect.and_then(annotations::boolean) != Some(false);
-        is_redirected && !ingress.spec.tls.is_empty()
-    });
-    let adds_tls = has_tls && !had_tls;
+    let adds_tls = redirects_to_tls(after) && !redirects_to_tls(before);
     adds_tls || current.is_some() && previous != current
+}
+
+fn redirects_to_tls(ingress: &ApiResource<IngressSpec>) -> bool {
+    let redirect = annotations::of_nginx(ingress).remove("ssl-redirect");
+    let is_redirected = redirect.and_then(annotations::boolean) != Some(false);
+    is_redirected && !ingress.spec.tls.is_empty()
 }
 
 /// Returns the name that `from-to-www-redirect` redirects to a host.
@@ -340,11 +349,11 @@ pub(crate) fn www_name(host: &str) -> Option<String> {
     }
 }
 
-fn rules_of(spec: &IngressSpec) -> BTreeMap<String, Vec<PlannedPath>> {
+fn paths_by_host(spec: &IngressSpec) -> BTreeMap<String, Vec<PlannedPath>> {
     let mut rules: BTreeMap<String, Vec<PlannedPath>> = BTreeMap::new();
     for rule in &spec.rules {
         let paths = rules.entry(rule.host.clone()).or_default();
-        paths.extend(rule.http.paths.iter().map(PlannedPath::of));
+        paths.extend(rule.http.paths.iter().map(PlannedPath::from_spec));
     }
     if let Some(backend) = &spec.default_backend {
         // Beside rules it applies to their hosts only, as in ingress-nginx.
@@ -381,7 +390,7 @@ fn summarise(paths: &mut Vec<PlannedPath>) {
     }];
 }
 
-fn certificates_of(
+fn ingress_certificates(
     resources: &Resources,
     ingress: &ApiResource<IngressSpec>,
     count_max: usize,
@@ -396,7 +405,7 @@ fn certificates_of(
     let mut certificates = Vec::new();
     for (name, listed_for) in hosts.into_iter().take(count_max) {
         let secret = ResourceKind::Secret.id(&ingress.id.namespace, name);
-        match NamedCertificate::of(resources, &secret) {
+        match NamedCertificate::from_secret(resources, &secret) {
             Ok(certificate) => certificates.push(NamedCertificate {
                 listed_for,
                 ..certificate
@@ -407,7 +416,7 @@ fn certificates_of(
     certificates
 }
 
-pub(crate) fn class_of(ingress: &ApiResource<IngressSpec>) -> Option<&str> {
+pub(crate) fn ingress_class(ingress: &ApiResource<IngressSpec>) -> Option<&str> {
     let older = ingress
         .metadata
         .annotations

@@ -81,7 +81,7 @@ struct MemberPath<'p> {
 type PathOwners<'p> = BTreeMap<(&'p str, bool), &'p ResourceId>;
 
 impl HostLocations {
-    pub(crate) fn of(
+    pub(crate) fn new(
         host: &str,
         members: Vec<Arc<IngressPlan>>,
         problems: &mut Vec<(ResourceId, Objection)>,
@@ -96,12 +96,16 @@ impl HostLocations {
             plain_locations(paths, &owners)
         };
         all.extend(default.map(|own| own.location(PathCondition::Rest, LocationRank::Last)));
-        let snippet_owner = snippet_of(&members).map(|(member, snippet)| {
+        let snippet_owner = find_snippet(&members).map(|(member, snippet)| {
             add_snippet(&mut all, member, snippet, has_regexes);
             member
         });
         let lacks_tls = !host.starts_with('*') && !members.iter().any(|plan| plan.has_tls);
-        let parent = host.split_once('.').filter(|_| lacks_tls);
+        let parent = if lacks_tls {
+            host.split_once('.')
+        } else {
+            None
+        };
         HostLocations {
             host: host.to_owned(),
             wildcard: parent.map(|(_, parent)| format!("*.{parent}")),
@@ -172,7 +176,10 @@ impl HostLocations {
     }
 
     /// Returns the path of a location and its settings, unless it is closed or responds itself.
-    pub(crate) fn path_of(&self, location: &HostLocation) -> Option<(&PlannedPath, &PathSettings)> {
+    pub(crate) fn served_path(
+        &self,
+        location: &HostLocation,
+    ) -> Option<(&PlannedPath, &PathSettings)> {
         let LocationTarget::Path(position) = location.target else {
             return None;
         };
@@ -184,7 +191,7 @@ impl HostLocations {
     ///
     /// Anyone can write an Ingress for a name that points elsewhere, and would then control access.
     /// On another host, therefore, only Ingresses in the same namespace are considered.
-    pub(crate) fn backend_of<'l>(
+    pub(crate) fn find_backend<'l>(
         &'l self,
         member: usize,
         service: &PublishedService,
@@ -211,7 +218,7 @@ impl HostLocations {
             return None;
         };
         let plan = &*self.members[location.member];
-        let (path, settings) = self.path_of(location)?;
+        let (path, settings) = self.served_path(location)?;
         let is_open = settings.authentication.is_none()
             && self.closed_by().is_none()
             && settings.reaches_backends()
@@ -327,13 +334,13 @@ fn plain_locations(mut paths: Vec<MemberPath<'_>>, owners: &PathOwners<'_>) -> V
             | IngressPathKind::ImplementationSpecific
             | IngressPathKind::Default => {
                 if own.is_widened() && !text.ends_with('/') {
-                    all.push(own.location(beginning(text), rank_of(text)));
+                    all.push(own.location(beginning(text), location_rank(text)));
                 }
                 if text.ends_with('/') {
-                    (beginning(text), rank_of(text))
+                    (beginning(text), location_rank(text))
                 } else if owners.contains_key(&(text, true)) {
                     let below = format!("{text}/");
-                    (beginning(&below), rank_of(&below))
+                    (beginning(&below), location_rank(&below))
                 } else {
                     (segments(text), LocationRank::Length(text.len() + 1))
                 }
@@ -372,7 +379,7 @@ fn regex_locations(
 ) -> Vec<HostLocation> {
     let rank = |own: &MemberPath<'_>| match own.path.kind {
         IngressPathKind::Summary(length) => LocationRank::Length(length + 1),
-        _ => rank_of(&own.path.text),
+        _ => location_rank(&own.path.text),
     };
     paths.sort_by_key(|own| {
         let is_exact_root = own.path.text == "/" && own.path.kind == IngressPathKind::Exact;
@@ -420,7 +427,7 @@ fn regex_locations(
     locations.collect()
 }
 
-fn snippet_of(members: &[Arc<IngressPlan>]) -> Option<(usize, &NginxSnippet)> {
+fn find_snippet(members: &[Arc<IngressPlan>]) -> Option<(usize, &NginxSnippet)> {
     let stable = members.iter().enumerate();
     stable
         .filter(|(_, plan)| !plan.is_canary())
@@ -435,19 +442,21 @@ fn add_snippet(
     has_regexes: bool,
 ) {
     let mut own = Vec::new();
-    for location in all.iter().filter(|_| !snippet.locations.is_empty()) {
-        // The prefix /a is `= /a` and `/a/` in nginx, and the first precedes the snippet.
-        if let (PathCondition::Prefix(path), LocationTarget::Path(position)) =
-            (&location.pattern, &location.target)
-            && !path.is_empty()
-        {
-            let exact = HostLocation {
-                member: location.member,
-                pattern: PathCondition::Exact(path.clone()),
-                rank: LocationRank::First,
-                target: LocationTarget::Path(*position),
-            };
-            own.push((1, Reverse(0), exact));
+    if !snippet.locations.is_empty() {
+        for location in &*all {
+            // The prefix /a is `= /a` and `/a/` in nginx, and the first precedes the snippet.
+            if let (PathCondition::Prefix(path), LocationTarget::Path(position)) =
+                (&location.pattern, &location.target)
+                && !path.is_empty()
+            {
+                let exact = HostLocation {
+                    member: location.member,
+                    pattern: PathCondition::Exact(path.clone()),
+                    rank: LocationRank::First,
+                    target: LocationTarget::Path(*position),
+                };
+                own.push((1, Reverse(0), exact));
+            }
         }
     }
     for location in &snippet.locations {
@@ -460,9 +469,9 @@ fn add_snippet(
                 // location for the wider meaning of a protected path.
                 let longer = all.iter().filter_map(|other| match &other.pattern {
                     PathCondition::Beginning(prefix) | PathCondition::Prefix(prefix)
-                        if other.rank > rank_of(text)
+                        if other.rank > location_rank(text)
                             && other.rank
-                                == rank_of(&format!("{}/", prefix.trim_end_matches('/')))
+                                == location_rank(&format!("{}/", prefix.trim_end_matches('/')))
                             && prefix.starts_with(text) =>
                     {
                         Some(other.pattern.keys())
@@ -480,7 +489,7 @@ fn add_snippet(
             }
             // Such a host has an expression for `/`, so nginx never uses a plain prefix.
             LocationModifier::Prefix if has_regexes => continue,
-            LocationModifier::Prefix => (0, beginning(text), rank_of(text)),
+            LocationModifier::Prefix => (0, beginning(text), location_rank(text)),
         };
         let location = HostLocation {
             member,
@@ -496,7 +505,7 @@ fn add_snippet(
     all.extend(own.into_iter().map(|(_, _, location)| location));
 }
 
-fn rank_of(text: &str) -> LocationRank {
+fn location_rank(text: &str) -> LocationRank {
     LocationRank::Length(if text == "/" { 0 } else { text.len() })
 }
 

@@ -22,16 +22,22 @@ pub(crate) enum HostPassthrough {
 }
 
 impl HostPassthrough {
-    pub(crate) fn of(inputs: TranslationInputs<'_>, locations: &HostLocations) -> HostPassthrough {
+    pub(crate) fn for_host(
+        inputs: TranslationInputs<'_>,
+        locations: &HostLocations,
+    ) -> HostPassthrough {
         let root = locations.all.iter().find(|location| {
             let is_path = matches!(location.target, LocationTarget::Path(_));
             is_path && location.pattern.matches_all()
         });
         let has_name = !locations.host.is_empty() && !locations.host.starts_with('*');
-        let Some(root) = root.filter(|_| has_name) else {
+        if !has_name {
+            return HostPassthrough::Ignored;
+        }
+        let Some(root) = root else {
             return HostPassthrough::Ignored;
         };
-        let Some((path, settings)) = locations.path_of(root) else {
+        let Some((path, settings)) = locations.served_path(root) else {
             return HostPassthrough::Closed;
         };
         if needs_http(locations, root) {
@@ -77,7 +83,7 @@ fn needs_http(locations: &HostLocations, root: &HostLocation) -> bool {
         || locations
             .all
             .iter()
-            .any(|location| match locations.path_of(location) {
+            .any(|location| match locations.served_path(location) {
                 Some((path, _)) if path.is_challenge() => false,
                 Some((_, settings)) => {
                     settings.authentication.is_some()

@@ -161,7 +161,7 @@ impl Servers {
             if !self.all.contains_key(host) {
                 let members = members.into_iter().cloned().collect();
                 let mut problems = Vec::new();
-                let locations = HostLocations::of(host, members, &mut problems);
+                let locations = HostLocations::new(host, members, &mut problems);
                 problems.extend(lack_of_certificate(inputs, &locations));
                 let server = IngressServer {
                     locations: Arc::new(locations),
@@ -200,7 +200,8 @@ impl Servers {
         inputs: TranslationInputs<'_>,
     ) -> Result<(), (ResourceId, Objection)> {
         let found = default_certificate(inputs.settings).map(|secret| {
-            NamedCertificate::of(inputs.resources, &secret).map_err(|objection| (secret, objection))
+            NamedCertificate::from_secret(inputs.resources, &secret)
+                .map_err(|objection| (secret, objection))
         });
         self.default = found
             .as_ref()
@@ -241,9 +242,10 @@ impl IngressServer {
         self.needed = None;
         let members = &self.locations.members;
         let mut problems = Vec::new();
-        let mut routes = HostRoutes::of(inputs, &self.locations, &self.consulted, &mut problems);
+        let mut routes =
+            HostRoutes::compile(inputs, &self.locations, &self.consulted, &mut problems);
         if members.len() > 1 || !self.consulted.is_empty() {
-            match accounting.surplus_of(&payer, &self.locations, &routes) {
+            match accounting.surplus_cost(&payer, &self.locations, &routes) {
                 Ok(surplus) => self.surplus = surplus,
                 Err(unfit) => {
                     let why = match unfit {
@@ -302,11 +304,22 @@ impl<'s, 't> IngressPorts<'s, 't> {
         rights: &'s HostRights<'s>,
         sockets: &'s mut PlannedSockets<'t>,
     ) -> IngressPorts<'s, 't> {
-        let [http, https] = [
-            (inputs.settings.ingress_http_port, ListenerMode::Http),
-            (inputs.settings.ingress_https_port, ListenerMode::Https),
-        ]
-        .map(|(port, mode)| Some(sockets.open(addresses, port, mode).ok()?.0));
+        let http = sockets
+            .open(
+                addresses,
+                inputs.settings.ingress_http_port,
+                ListenerMode::Http,
+            )
+            .ok()
+            .map(|opened| opened.0);
+        let https = sockets
+            .open(
+                addresses,
+                inputs.settings.ingress_https_port,
+                ListenerMode::Https,
+            )
+            .ok()
+            .map(|opened| opened.0);
         IngressPorts {
             inputs,
             rights,
@@ -385,11 +398,14 @@ impl<'s, 't> IngressPorts<'s, 't> {
             let has_gateway = socket.scopes.has_gateway_for(host);
             has_secure = socket.scopes.join(host, ListenerMode::Https, secure);
             // The certificate for all other names is the operator's choice, if there is one.
-            let own = members
-                .iter()
-                .filter(|plan| self.rights.is_owner(&plan.id.namespace, host))
-                .find_map(|plan| plan.certificate_for(host))
-                .filter(|_| !(host.is_empty() && has_default));
+            let own = if host.is_empty() && has_default {
+                None
+            } else {
+                members
+                    .iter()
+                    .filter(|plan| self.rights.is_owner(&plan.id.namespace, host))
+                    .find_map(|plan| plan.certificate_for(host))
+            };
             // Named for the host, it cannot be replaced by a certificate that merely has the name.
             let is_needed = fallback.default.is_some_and(|default| default.covers(host))
                 || needs_tls && !has_gateway;
@@ -417,7 +433,7 @@ impl<'s, 't> IngressPorts<'s, 't> {
 }
 
 impl HostAccounting<'_> {
-    fn surplus_of(
+    fn surplus_cost(
         &mut self,
         payer: &Arc<str>,
         locations: &HostLocations,
@@ -425,7 +441,7 @@ impl HostAccounting<'_> {
     ) -> Result<RouteCost, Unfit> {
         let mut paid = Usage::default();
         for plan in &locations.members {
-            paid += self.admission.usage_of(&plan.id, &locations.host);
+            paid += self.admission.host_usage(&plan.id, &locations.host);
         }
         if self.ledger.is_costly(&paid) {
             self.costly.insert(Arc::clone(payer));
@@ -479,12 +495,11 @@ pub(crate) fn review_alone(
     let paths: usize = plan.rules.values().map(Vec::len).sum();
     let annotations = of_nginx(ingress);
     let copied = ["configuration-snippet", "rewrite-target"].map(|name| annotations.get(name));
-    let copied: usize = copied
-        .into_iter()
-        .flatten()
-        .filter(|_| !plan.is_rejected)
-        .map(|text| text.len())
-        .sum();
+    let copied: usize = if plan.is_rejected {
+        0
+    } else {
+        copied.into_iter().flatten().map(|text| text.len()).sum()
+    };
     let settings = match plan.route_bytes {
         bytes @ ..=SHORT_BYTES_MAX => paths * bytes,
         bytes => COPIED_BYTES_MAX.min(paths * bytes),
@@ -493,14 +508,14 @@ pub(crate) fn review_alone(
     meter.expect(Commodity::Bytes, paths * copied + settings)?;
     plan.hosts().try_for_each(|host| meter.add_host(host))?;
     for certificate in &plan.certificates {
-        let usage = Usage::of(Commodity::Bytes, certificate.names.len() * NAME_BYTES);
+        let usage = Usage::new(Commodity::Bytes, certificate.names.len() * NAME_BYTES);
         let path = certificate.object.path.clone();
         meter.cost.shared.insert(path, usage);
     }
     let mut usages = HostUsages::new();
     for host in plan.rules.keys() {
-        let locations = HostLocations::of(host, vec![Arc::clone(plan)], &mut Vec::new());
-        let routes = HostRoutes::of(inputs, &locations, &[], &mut Vec::new());
+        let locations = HostLocations::new(host, vec![Arc::clone(plan)], &mut Vec::new());
+        let routes = HostRoutes::compile(inputs, &locations, &[], &mut Vec::new());
         let before = meter.cost.own;
         measure(&locations, &routes, meter)?;
         let mut usage = meter.cost.own;

@@ -104,7 +104,8 @@ impl NginxSnippet {
             // Lua has other quotes and comments, so the end of its block would be a guess.
             return Err("weir runs no Lua".to_owned());
         }
-        let snippet = NginxSnippet::of(&read_block(&mut text.chars().peekable(), 0)?, ingress)?;
+        let snippet =
+            NginxSnippet::from_directives(&read_block(&mut text.chars().peekable(), 0)?, ingress)?;
         if snippet.locations.len() > LOCATIONS_MAX || snippet.rewrites.len() > REWRITES_MAX {
             return Err(format!(
                 "it has more than {LOCATIONS_MAX} locations or {REWRITES_MAX} rewrites"
@@ -113,7 +114,10 @@ impl NginxSnippet {
         Ok(snippet)
     }
 
-    fn of(directives: &[SnippetDirective], ingress: &ResourceId) -> Result<NginxSnippet, String> {
+    fn from_directives(
+        directives: &[SnippetDirective],
+        ingress: &ResourceId,
+    ) -> Result<NginxSnippet, String> {
         let mut snippet = NginxSnippet::default();
         let mut access = Vec::new();
         let mut content_type = None;
@@ -123,7 +127,7 @@ impl NginxSnippet {
             let words: Vec<&str> = directive.words.iter().map(String::as_str).collect();
             match (&words[..], &directive.block) {
                 (["location", pattern @ ..], Some(block)) => {
-                    let location = SnippetLocation::of(pattern, block, ingress)?;
+                    let location = SnippetLocation::parse(pattern, block, ingress)?;
                     snippet.locations.push(location);
                 }
                 (_, Some(_)) => return Err(unknown(&words)),
@@ -197,7 +201,7 @@ impl NginxSnippet {
             ["return", status] => self.reply = Some(reply(status, "", ingress)?),
             ["return", status, text] => self.reply = Some(reply(status, text, ingress)?),
             ["rewrite", regex, with, ref flag @ ..] if has_known_syntax(regex) => {
-                let effect = RewriteEffect::of(regex, with, flag, ingress)?;
+                let effect = RewriteEffect::parse(regex, with, flag, ingress)?;
                 let regex = regex.to_owned();
                 self.rewrites.push(SnippetRewrite { regex, effect });
             }
@@ -208,7 +212,7 @@ impl NginxSnippet {
 }
 
 impl RewriteEffect {
-    fn of(
+    fn parse(
         regex: &str,
         with: &str,
         flag: &[&str],
@@ -233,7 +237,7 @@ impl RewriteEffect {
 }
 
 impl SnippetLocation {
-    fn of(
+    fn parse(
         words: &[&str],
         block: &[SnippetDirective],
         ingress: &ResourceId,
@@ -249,7 +253,7 @@ impl SnippetLocation {
         if modifier == LocationModifier::Regex && !has_known_syntax(&pattern) {
             return Err(format!("weir lacks the syntax of {pattern}"));
         }
-        let keys = NginxSnippet::of(block, ingress).and_then(|inner| {
+        let keys = NginxSnippet::from_directives(block, ingress).and_then(|inner| {
             if !inner.rewrites.is_empty() || !inner.locations.is_empty() {
                 return Err("it has a rewrite or another location".to_owned());
             }

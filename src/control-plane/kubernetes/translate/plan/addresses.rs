@@ -60,7 +60,7 @@ impl AddressBook {
 
     /// Reserves the address in the status of a Gateway for that Gateway.
     pub(crate) fn reserve(&mut self, gateway: &ApiResource<GatewaySpec>) {
-        for address in gateway.spec.assigned.iter().filter_map(ip_of) {
+        for address in gateway.spec.assigned.iter().filter_map(parse_ip) {
             if self.is_free(address, &gateway.id) {
                 self.holders.insert(address, gateway.id.clone());
             }
@@ -98,7 +98,7 @@ impl AddressBook {
         } else {
             wanted
                 .iter()
-                .map(|wanted| ip_of(wanted).filter(|ip| self.is_free(*ip, holder)))
+                .map(|wanted| parse_ip(wanted).filter(|ip| self.is_free(*ip, holder)))
                 .collect()
         };
         let bound = bound.ok_or_else(|| lack_of_address(!wanted.is_empty()))?;
@@ -112,7 +112,7 @@ impl AddressBook {
         if let Some((reserved, _)) = self.holders.iter().find(|(_, owner)| *owner == holder) {
             return Some(*reserved);
         }
-        let (first, count) = range_of(pool);
+        let (first, count) = usable_range(pool);
         let digest = Sha256::digest(holder.to_string());
         let start = u128::from(u64::from_be_bytes(*digest.first_chunk()?));
         let numbers =
@@ -129,8 +129,8 @@ impl AddressBook {
         let pool = self
             .pool
             .filter(|pool| pool.address.is_ipv4() == address.is_ipv4());
-        pool.map(range_of)
-            .is_some_and(|(first, count)| number_of(address).wrapping_sub(first) < count)
+        pool.map(usable_range)
+            .is_some_and(|(first, count)| address_to_number(address).wrapping_sub(first) < count)
             && self
                 .holders
                 .get(&address)
@@ -152,10 +152,10 @@ pub(crate) fn lack_of_address(is_specific: bool) -> Objection {
 
 /// Returns the first address of a pool and their number. As in any subnet of more than two, the
 /// lowest and the highest are not used.
-fn range_of(pool: Network) -> (u128, u128) {
+fn usable_range(pool: Network) -> (u128, u128) {
     let all_bits = if pool.address.is_ipv4() { 32 } else { 128 };
     let count = 1_u128 << (all_bits - pool.bits).min(64);
-    let first = number_of(pool.address) & !(count - 1);
+    let first = address_to_number(pool.address) & !(count - 1);
     if count > 2 {
         (first + 1, count - 2)
     } else {
@@ -163,14 +163,14 @@ fn range_of(pool: Network) -> (u128, u128) {
     }
 }
 
-fn number_of(address: IpAddr) -> u128 {
+fn address_to_number(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => address.to_bits().into(),
         IpAddr::V6(address) => address.to_bits(),
     }
 }
 
-fn ip_of(address: &GatewayAddress) -> Option<IpAddr> {
+fn parse_ip(address: &GatewayAddress) -> Option<IpAddr> {
     address.value.parse().ok()
 }
 
@@ -192,7 +192,7 @@ fn service_addresses(settings: &KubernetesConfig, resources: &Resources) -> Opti
     } else if service.cluster_ip == "None" {
         resources
             .slices
-            .of(&id)
+            .for_service(&id)
             .flat_map(|slice| &slice.endpoints)
             .filter(|endpoint| endpoint.conditions.ready != Some(false))
             .filter_map(|endpoint| endpoint.addresses.first().cloned())

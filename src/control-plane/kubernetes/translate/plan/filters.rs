@@ -98,14 +98,17 @@ fn is_host(header: &HeaderValueSpec) -> bool {
     header.name.eq_ignore_ascii_case("host")
 }
 
+fn header_lines(headers: &[HeaderValueSpec]) -> Value {
+    headers
+        .iter()
+        .filter(|header| !is_host(header))
+        .map(|header| format!("{}: {}", header.name, header.value.replace('{', "{{")))
+        .collect::<Value>()
+}
+
 fn header_rules(modifier: &HeaderModifier) -> Section {
-    let [set, add] = [&modifier.set, &modifier.add].map(|headers| {
-        headers
-            .iter()
-            .filter(|header| !is_host(header))
-            .map(|header| format!("{}: {}", header.name, header.value.replace('{', "{{")))
-            .collect::<Value>()
-    });
+    let set = header_lines(&modifier.set);
+    let add = header_lines(&modifier.add);
     let remove = modifier.remove.iter().map(|name| name.to_ascii_lowercase());
     let remove: BTreeSet<String> = remove.collect();
     section(json!({"remove_header": remove, "set_header": set, "add_header": add}))

@@ -43,7 +43,7 @@ pub(crate) struct GatewayListener<'t> {
 }
 
 impl ListenerMode {
-    fn of(spec: &ListenerSpec) -> Option<ListenerMode> {
+    fn from_spec(spec: &ListenerSpec) -> Option<ListenerMode> {
         Some(match (&*spec.protocol, &*spec.tls.mode) {
             ("HTTP", _) => ListenerMode::Http,
             ("HTTPS", _) => ListenerMode::Https,
@@ -84,13 +84,13 @@ pub(crate) type CertificateWithNames<'t> = (&'t NeededObject, &'t [Box<str>]);
 
 impl<'t> GatewayListener<'t> {
     /// Reads a listener of `parent`, which is `gateway` or one of its ListenerSets.
-    pub(crate) fn of(
+    pub(crate) fn from_spec(
         inputs: TranslationInputs<'t>,
         gateway: &ApiResource<GatewaySpec>,
         parent: &ResourceId,
         spec: &'t ListenerSpec,
     ) -> GatewayListener<'t> {
-        let mode = ListenerMode::of(spec);
+        let mode = ListenerMode::from_spec(spec);
         let mut listener = GatewayListener {
             spec,
             mode,
@@ -117,14 +117,14 @@ impl<'t> GatewayListener<'t> {
         }
         listener.read_kinds(mode);
         // Among the listeners of the Gateway itself, the Gateway API allows no winner.
-        let siblings = gateway
-            .spec
-            .listeners
-            .iter()
-            .filter(|_| *parent == gateway.id);
-        let same_port = siblings.filter(|other| other.port == spec.port);
+        let siblings = if *parent == gateway.id {
+            gateway.spec.listeners.as_slice()
+        } else {
+            &[]
+        };
+        let same_port = siblings.iter().filter(|other| other.port == spec.port);
         if same_port
-            .filter_map(ListenerMode::of)
+            .filter_map(ListenerMode::from_spec)
             .any(|other| !mode.shares_port_with(other))
         {
             let message = "another listener has the same port and another protocol";

@@ -12,7 +12,7 @@ use crate::specs::{GrpcMethodMatch, MatchSpec, MethodMatch, ValueMatch};
 const REGEX: &str = "RegularExpression";
 
 impl RequestConditions {
-    pub(crate) fn of(spec: &MatchSpec) -> RequestConditions {
+    pub(crate) fn from_spec(spec: &MatchSpec) -> RequestConditions {
         let path = match (&spec.path, &spec.method) {
             (_, Some(MethodMatch::Grpc(method))) => grpc_path(method),
             (Some(path), _) if path.r#type == "Exact" => PathCondition::exact(&path.value),
@@ -25,8 +25,8 @@ impl RequestConditions {
                 Some(MethodMatch::Http(method)) => Some(method.clone()),
                 _ => None,
             },
-            headers: tests_of(&spec.headers, str::to_ascii_lowercase),
-            query: tests_of(&spec.query_params, str::to_owned),
+            headers: compile_tests(&spec.headers, str::to_ascii_lowercase),
+            query: compile_tests(&spec.query_params, str::to_owned),
         }
     }
 
@@ -122,7 +122,7 @@ fn grpc_path(spec: &GrpcMethodMatch) -> PathCondition {
 }
 
 /// Returns the tests of headers or parameters, sorted. Of several for one name, the first counts.
-fn tests_of(specs: &[ValueMatch], normalise: fn(&str) -> String) -> Vec<Value> {
+fn compile_tests(specs: &[ValueMatch], normalise: fn(&str) -> String) -> Vec<Value> {
     let by_name: BTreeMap<String, &ValueMatch> = specs
         .iter()
         .rev()

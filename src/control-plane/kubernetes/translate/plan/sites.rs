@@ -124,7 +124,7 @@ impl<'l> CopyBudget<'l> {
 
 impl CachedSite {
     /// Reports whether this is the HTTP site of these entries. Without any, it depends on more.
-    fn is_made_of(&self, entries: &[&Arc<MatchEntry>], tls: Option<&Value>) -> bool {
+    fn matches_entries(&self, entries: &[&Arc<MatchEntry>], tls: Option<&Value>) -> bool {
         let own = self.entries.iter().map(Arc::as_ptr);
         let site = &self.site.object;
         !site.routes.is_empty()
@@ -262,7 +262,11 @@ impl<'t> HostScopes<'t> {
     /// Reports whether the Ingresses of a namespace may join the listener with this `hostname`. One
     /// for all hosts admits all, or a single Gateway would keep every Ingress from its port.
     pub(crate) fn admits(&self, resources: &Resources, hostname: &str, namespace: &str) -> bool {
-        let scope = self.0.get(hostname).filter(|_| !hostname.is_empty());
+        let scope = if hostname.is_empty() {
+            None
+        } else {
+            self.0.get(hostname)
+        };
         let limit = scope.and_then(|scope| scope.owner.zip(scope.allowed));
         limit.is_none_or(|(owner, allowed)| resources.admits(owner, allowed, "Same", namespace))
     }
@@ -390,11 +394,15 @@ impl<'t> HostScopes<'t> {
                     continue;
                 }
                 let own = scope.of_ingresses.get(host).copied();
-                let tls = scope.tls.as_ref().filter(|_| !port_verifies);
+                let tls = if port_verifies {
+                    None
+                } else {
+                    scope.tls.as_ref()
+                };
                 let tls = tls.or(own.and_then(|own| own.settings.get("tls")));
-                let known = before
-                    .remove_entry(*host)
-                    .filter(|(_, cached)| scope.mode.is_http() && cached.is_made_of(&entries, tls));
+                let known = before.remove_entry(*host).filter(|(_, cached)| {
+                    scope.mode.is_http() && cached.matches_entries(&entries, tls)
+                });
                 let (key, cached) = known.unwrap_or_else(|| {
                     let mut site = scope.site(&entries, objects);
                     if let Some(own) = own {
@@ -536,10 +544,12 @@ fn reachable(entries: &[&Arc<MatchEntry>]) -> Vec<Arc<MatchEntry>> {
         if is_taken {
             continue;
         }
-        for path in paths.iter().filter(|_| takes_all) {
-            has_beginnings |= matches!(path, PathCondition::Beginning(_));
-            let own = wider_paths(path, false).next();
-            taken.extend(own.map(|own| (own, method, others)));
+        if takes_all {
+            for path in paths {
+                has_beginnings |= matches!(path, PathCondition::Beginning(_));
+                let own = wider_paths(path, false).next();
+                taken.extend(own.map(|own| (own, method, others)));
+            }
         }
         kept.push(Arc::clone(entry));
     }

@@ -194,11 +194,12 @@ impl<'t> PlannedSocket<'t> {
     /// Keeps the wildcard of an Ingress from replacing the certificate of the listener without a
     /// host name for the hosts that this one serves.
     fn pin_default(&mut self) {
-        let mut hosts = self.certificates.keys();
-        let default = self.certificates.get("*");
-        let Some(default) = default.filter(|_| hosts.any(|host| host.starts_with("*."))) else {
+        let Some(default) = self.certificates.get("*") else {
             return;
         };
+        if !self.certificates.keys().any(|host| host.starts_with("*.")) {
+            return;
+        }
         for host in self.scopes.hosts_of_plain_listener() {
             let mut wider = wider_hosts(host).skip(1).take(1);
             if wider.any(|wider| self.certificates.contains_key(&*wider)) && default.len() == 1 {

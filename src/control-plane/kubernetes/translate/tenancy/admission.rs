@@ -153,7 +153,7 @@ impl RouteAdmission {
         };
         let replaced = std::mem::replace(&mut known.text, Arc::clone(text));
         if known.version == ServedVersion::Current && known.refusal.is_none() {
-            known.previous = Some(replaced).filter(|_| known.cost != RouteCost::default());
+            known.previous = (known.cost != RouteCost::default()).then_some(replaced);
         }
         known.version = known.version.max(ServedVersion::Previous);
         known.refusal = None;
@@ -195,7 +195,7 @@ impl RouteAdmission {
     }
 
     /// Returns what an Ingress was charged for a host.
-    pub(crate) fn usage_of(&self, ingress: &ResourceId, host: &str) -> Usage {
+    pub(crate) fn host_usage(&self, ingress: &ResourceId, host: &str) -> Usage {
         match self.all.get(ingress).map(|route| &route.plan) {
             Some(ServedPlan::Ingress(_, usages)) => usages.get(host).copied().unwrap_or_default(),
             _ => Usage::default(),
@@ -237,7 +237,7 @@ impl RouteAdmission {
             {
                 let [before, now] =
                     [route.previous.take(), Some(Arc::clone(&route.text))].map(|text| {
-                        match ParsedRoute::of(&id, &text?)? {
+                        match ParsedRoute::parse(&id, &text?)? {
                             ParsedRoute::Ingress(ingress) => Some(ingresses::references(&ingress)),
                             ParsedRoute::Route(_) => None,
                         }
@@ -295,7 +295,7 @@ impl JudgedRoute {
 }
 
 impl ParsedRoute {
-    fn of(id: &ResourceId, text: &str) -> Option<ParsedRoute> {
+    fn parse(id: &ResourceId, text: &str) -> Option<ParsedRoute> {
         match id.kind {
             ResourceKind::Ingress => ApiResource::read(id, text).ok().map(ParsedRoute::Ingress),
             _ => ApiResource::read(id, text).ok().map(ParsedRoute::Route),
@@ -350,7 +350,7 @@ impl RouteJudge<'_, '_> {
     fn decide(&mut self, id: &ResourceId, route: &mut JudgedRoute) -> Option<Unfit> {
         self.ledger.refund(&id.namespace, &route.cost);
         // It was read before, when it arrived.
-        let current = ParsedRoute::of(id, &route.text)?;
+        let current = ParsedRoute::parse(id, &route.text)?;
         route.withheld.clear();
         let attempt = match &route.refusal {
             Some((_, why)) => Err(Unfit::Invalid(why.clone())),
@@ -392,11 +392,11 @@ impl RouteJudge<'_, '_> {
         let previous = route
             .previous
             .as_ref()
-            .and_then(|text| ParsedRoute::of(id, text));
+            .and_then(|text| ParsedRoute::parse(id, text));
         let previous =
             previous.filter(|previous| !current.adds_protection(self.inputs, Some(previous)));
         let is_protected = current.adds_protection(self.inputs, None);
-        let closed = Some(current).filter(|_| is_protected || id.kind == ResourceKind::Ingress);
+        let closed = (is_protected || id.kind == ResourceKind::Ingress).then_some(current);
         let best = route
             .refusal
             .as_ref()
@@ -406,7 +406,10 @@ impl RouteJudge<'_, '_> {
             (ServedVersion::Closed, closed),
         ];
         let found = candidates.into_iter().find_map(|(version, parsed)| {
-            let parsed = parsed.filter(|_| version >= best)?;
+            if version < best {
+                return None;
+            }
+            let parsed = parsed?;
             Some((
                 version,
                 self.attempt(id, parsed, version, &why, route).ok()?,
@@ -448,7 +451,7 @@ impl RouteJudge<'_, '_> {
         why: &str,
         route: &JudgedRoute,
     ) -> Result<AcceptedVersion, Unfit> {
-        let closure = Some(why).filter(|_| version == ServedVersion::Closed);
+        let closure = (version == ServedVersion::Closed).then_some(why);
         let overdraft = closure.map_or(Overdraft::None, |_| Overdraft::ForClosing);
         let room = self.ledger.room(&id.namespace, overdraft);
         let effort = self.efforts.entry(Arc::clone(&id.namespace)).or_default();
@@ -462,7 +465,8 @@ impl RouteJudge<'_, '_> {
         let planned = match parsed {
             ParsedRoute::Route(route) => {
                 let treatment = closure.map_or(RouteTreatment::Served, |_| RouteTreatment::Closed);
-                let plan = RoutePlan::of(self.inputs, route, self.parents, treatment, &mut meter);
+                let plan =
+                    RoutePlan::compile(self.inputs, route, self.parents, treatment, &mut meter);
                 plan.inspect(|plan| plan.add_to(&mut isolated))
                     .map(ServedPlan::Route)
             }
@@ -470,7 +474,7 @@ impl RouteJudge<'_, '_> {
                 let inputs = self.inputs;
                 let copied = closure.map_or_else(|| copied_bytes(inputs, ingress), |_| 0);
                 meter.add(Commodity::Bytes, copied).and_then(|()| {
-                    let Some(plan) = IngressPlan::of(inputs, ingress, closure, &mut problems)
+                    let Some(plan) = IngressPlan::compile(inputs, ingress, closure, &mut problems)
                     else {
                         return Ok(ServedPlan::None);
                     };
@@ -520,12 +524,14 @@ impl RouteJudge<'_, '_> {
 
 /// Returns the cost of the Secrets and ConfigMaps that the plan of an Ingress reads and copies.
 fn copied_bytes(inputs: TranslationInputs<'_>, ingress: &ApiResource<IngressSpec>) -> usize {
-    let class = ingresses::class_of(ingress);
+    let class = ingresses::ingress_class(ingress);
     if !ingresses::is_own_class(inputs.settings, inputs.resources, class) {
         return 0;
     }
     let references = ingresses::annotated_references(ingress);
-    let copied: usize = references.map(|id| inputs.resources.bytes_of(&id)).sum();
+    let copied: usize = references
+        .map(|id| inputs.resources.resource_size(&id))
+        .sum();
     let spec = &ingress.spec;
     let secrets: BTreeSet<_> = spec.tls.iter().map(|item| &item.secret_name).collect();
     let comparisons = secrets.len() * spec.rules.len();

@@ -25,7 +25,7 @@ pub(crate) struct HostRights<'t> {
 
 impl<'t> HostRights<'t> {
     /// Decides about all claims. Nothing is served of the `suspended` namespaces.
-    pub(crate) fn of(
+    pub(crate) fn decide(
         inputs: TranslationInputs<'t>,
         parents: &ListenerParents<'t>,
         admission: &'t RouteAdmission,
@@ -66,12 +66,16 @@ impl<'t> HostRights<'t> {
             }
         }
         claims.extend(ports_of_ingresses(inputs, admission));
-        let closed: Vec<(&ResourceId, Claimed<'_>)> = claims
-            .iter()
-            .take_while(|_| !(withheld.is_empty() && silenced.is_empty()))
-            .filter(|claim| is_withheld(claim, &silenced, &withheld))
-            .map(|claim| (claim.by, claim.claimed))
-            .collect();
+        let closed: Vec<(&ResourceId, Claimed<'_>)> = if withheld.is_empty() && silenced.is_empty()
+        {
+            Vec::new()
+        } else {
+            claims
+                .iter()
+                .filter(|claim| is_withheld(claim, &silenced, &withheld))
+                .map(|claim| (claim.by, claim.claimed))
+                .collect()
+        };
         if inputs.settings.address_pool.is_some() {
             // Each Gateway has an address of its own.
             claims.retain(|claim| claim.by.kind == ResourceKind::Ingress);
@@ -94,7 +98,7 @@ impl<'t> HostRights<'t> {
 
     /// Returns the reason why a resource may not have something.
     pub(crate) fn denial<'d>(&'d self, id: &ResourceId, claimed: Claimed<'d>) -> Option<&'d str> {
-        self.denials.of(id, claimed)
+        self.denials.find(id, claimed)
     }
 
     /// Reports whether an Ingress may have any effect on a host.

@@ -198,7 +198,11 @@ impl<'t> HostClaim<'t> {
 }
 
 impl<'t> Denials<'t> {
-    pub(crate) fn of<'d>(&'d self, resource: &ResourceId, claimed: Claimed<'d>) -> Option<&'d str> {
+    pub(crate) fn find<'d>(
+        &'d self,
+        resource: &ResourceId,
+        claimed: Claimed<'d>,
+    ) -> Option<&'d str> {
         let denied: &BTreeMap<Claimed<'d>, String> = self.0.get(resource)?;
         denied.get(&claimed).map(String::as_str)
     }
@@ -315,19 +319,21 @@ impl HostOwners {
         for (owner, hashes) in record.lines().filter_map(|line| line.split_once(' ')) {
             owners.extend(hashes.split(' ').map(|hash| (hash, owner)));
         }
-        for claim in claims.iter().take_while(|_| !owners.is_empty()) {
-            let key = claim.claimed.key();
-            match owners.get(&*hashed(&key)) {
-                Some(owner) if *owner == claim.claimant() => self.give(claim),
-                // Its owner may be about to create its resource again.
-                Some(owner) => {
-                    self.held.entry(key.into()).or_insert_with(|| Holding {
-                        owner: (*owner).into(),
-                        is_awaited: true,
-                        ..Holding::default()
-                    });
+        if !owners.is_empty() {
+            for claim in claims {
+                let key = claim.claimed.key();
+                match owners.get(&*hashed(&key)) {
+                    Some(owner) if *owner == claim.claimant() => self.give(claim),
+                    // Its owner may be about to create its resource again.
+                    Some(owner) => {
+                        self.held.entry(key.into()).or_insert_with(|| Holding {
+                            owner: (*owner).into(),
+                            is_awaited: true,
+                            ..Holding::default()
+                        });
+                    }
+                    None => {}
                 }
-                None => {}
             }
         }
     }
@@ -387,7 +393,7 @@ impl HostOwners {
         let since = before.and_then(|holding| holding.host_since);
         let is_host = matches!(claim.claimed, Claimed::Host(_));
         // The hosts that a replica finds at its start may be of any age.
-        let now = Some(self.now).filter(|_| self.round > 1);
+        let now = (self.round > 1).then_some(self.now);
         let holding = Holding {
             owner: claim.claimant().into(),
             round: self.round,

@@ -11,7 +11,7 @@ use crate::resources::Resources;
 use crate::specs::{ApiResource, IngressSpec, ListenerSpec, ObjectReference};
 use crate::translate::gateway::gateways::is_served;
 use crate::translate::ingress::ingresses::{
-    class_of, default_certificate, is_own_class, references,
+    default_certificate, ingress_class, is_own_class, references,
 };
 
 #[derive(Default)]
@@ -29,9 +29,9 @@ struct IngressReferences {
 }
 
 impl IngressReferences {
-    fn of(ingress: &ApiResource<IngressSpec>) -> IngressReferences {
+    fn from_ingress(ingress: &ApiResource<IngressSpec>) -> IngressReferences {
         IngressReferences {
-            class: class_of(ingress).map(str::to_owned),
+            class: ingress_class(ingress).map(str::to_owned),
             targets: references(ingress),
         }
     }
@@ -44,7 +44,7 @@ impl SecretReferences {
         ingress: Option<&ApiResource<IngressSpec>>,
     ) {
         let now = ingress
-            .map(IngressReferences::of)
+            .map(IngressReferences::from_ingress)
             .filter(|now| !now.targets.is_empty());
         self.is_outdated |= self.of_ingresses.get(id) != now.as_ref();
         match now {
@@ -82,8 +82,8 @@ impl SecretReferences {
         let gateways = resources.gateways.values();
         for gateway in gateways.filter(|gateway| is_served(settings, resources, gateway)) {
             let tls = &gateway.spec.tls;
-            let secrets =
-                certificates_of(&gateway.spec.listeners).chain(&tls.backend.client_certificate_ref);
+            let secrets = certificate_references(&gateway.spec.listeners)
+                .chain(&tls.backend.client_certificate_ref);
             secrets.for_each(|secret| follow(&gateway.id, secret, ResourceKind::Secret));
             let per_port = tls.frontend.per_port.iter().map(|port| &port.tls);
             let validations = per_port
@@ -97,7 +97,7 @@ impl SecretReferences {
             let parent = set.spec.parent_ref.target(&set.id, ResourceKind::Gateway);
             let gateway = parent.and_then(|parent| resources.gateways.get(&parent));
             if gateway.is_some_and(|gateway| is_served(settings, resources, gateway)) {
-                let secrets = certificates_of(&set.spec.listeners);
+                let secrets = certificate_references(&set.spec.listeners);
                 secrets.for_each(|secret| follow(&set.id, secret, ResourceKind::Secret));
             }
         }
@@ -112,7 +112,7 @@ impl SecretReferences {
             .filter_map(|(id, text)| {
                 Some((
                     id,
-                    IngressReferences::of(&ApiResource::read(id, text).ok()?),
+                    IngressReferences::from_ingress(&ApiResource::read(id, text).ok()?),
                 ))
             })
             .collect();
@@ -126,7 +126,7 @@ impl SecretReferences {
     }
 }
 
-fn certificates_of(listeners: &[ListenerSpec]) -> impl Iterator<Item = &ObjectReference> {
+fn certificate_references(listeners: &[ListenerSpec]) -> impl Iterator<Item = &ObjectReference> {
     listeners
         .iter()
         .flat_map(|listener| &listener.tls.certificate_refs)

@@ -61,7 +61,7 @@ pub(crate) struct IsolatedConfig {
 }
 
 impl RegexSizes {
-    fn of(&self, pattern: &str) -> Result<usize, String> {
+    fn measure(&self, pattern: &str) -> Result<usize, String> {
         let known = &mut *self.0.borrow_mut();
         if let Some(size) = known.all.get(pattern) {
             return size.clone();
@@ -94,13 +94,13 @@ impl<'r> CostMeter<'r> {
     /// Checks that an amount would fit, without adding it.
     pub(crate) fn expect(&self, commodity: Commodity, amount: usize) -> Result<(), Unfit> {
         if amount > self.left(commodity) {
-            return Err(Unfit::TooLarge(Usage::of(commodity, amount)));
+            return Err(Unfit::TooLarge(Usage::new(commodity, amount)));
         }
         Ok(())
     }
 
     pub(crate) fn add(&mut self, commodity: Commodity, amount: usize) -> Result<(), Unfit> {
-        self.cost.own += Usage::of(commodity, amount);
+        self.cost.own += Usage::new(commodity, amount);
         match self.cost.own.beyond(&self.limit) {
             Some(_) => Err(Unfit::TooLarge(self.cost.own)),
             None => Ok(()),
@@ -122,7 +122,7 @@ impl<'r> CostMeter<'r> {
             self.add_keys(&entry.settings, copies)?;
             for needed in &entry.needs {
                 if !self.cost.shared.contains_key(&needed.path) {
-                    let usage = usage_of(&needed.path, &needed.object);
+                    let usage = measure_object(&needed.path, &needed.object);
                     self.cost.shared.insert(needed.path.clone(), usage);
                     self.add_keys(&needed.object.settings, 1)?;
                 }
@@ -132,7 +132,7 @@ impl<'r> CostMeter<'r> {
     }
 
     pub(crate) fn add_keys(&mut self, keys: &Section, copies: usize) -> Result<(), Unfit> {
-        self.add(Commodity::Bytes, bytes_of(keys) * copies)?;
+        self.add(Commodity::Bytes, json_size(keys) * copies)?;
         if variables_in(keys) > VARIABLES_MAX {
             let why = format!("a path has more than {VARIABLES_MAX} variables");
             return Err(Unfit::Invalid(why));
@@ -143,11 +143,11 @@ impl<'r> CostMeter<'r> {
 
     fn add_expressions(&mut self, key: &str, value: &Value, copies: usize) -> Result<(), Unfit> {
         match value {
-            Value::String(pattern) if key.ends_with("regex") => match self.sizes.of(pattern) {
+            Value::String(pattern) if key.ends_with("regex") => match self.sizes.measure(pattern) {
                 Ok(bytes) => self.add(Commodity::RegexBytes, bytes * copies),
                 Err(what) => {
                     // It may have taken as long as the largest.
-                    self.cost.own += Usage::of(Commodity::RegexBytes, REGEX_BYTES_MAX);
+                    self.cost.own += Usage::new(Commodity::RegexBytes, REGEX_BYTES_MAX);
                     let start = &pattern[..pattern.floor_char_boundary(200)];
                     Err(Unfit::Invalid(format!("the expression {start:?} {what}")))
                 }
@@ -243,7 +243,7 @@ impl IsolatedConfig {
             .unwrap_or_default();
         errors
             .first()
-            .map_or(Ok(()), |error| Err(Unfit::Invalid(reason_of(error))))
+            .map_or(Ok(()), |error| Err(Unfit::Invalid(error_reason(error))))
     }
 }
 
@@ -264,18 +264,18 @@ static TLS_OBJECTS: LazyLock<[(ObjectPath, Section); 2]> = LazyLock::new(|| {
 });
 
 /// Returns an error without the name of its object, which means nothing to the owner of a resource.
-pub(crate) fn reason_of(error: &ObjectError) -> String {
+pub(crate) fn error_reason(error: &ObjectError) -> String {
     let colon = if error.field.is_empty() { "" } else { ": " };
     format!("{}{colon}{}", error.field, error.problem)
 }
 
 /// Returns about the size of some keys as JSON.
-pub(crate) fn bytes_of(keys: &Section) -> usize {
+pub(crate) fn json_size(keys: &Section) -> usize {
     fn of_value(value: &Value) -> usize {
         4 + match value {
             Value::String(text) => text.len(),
             Value::Array(items) => items.iter().map(of_value).sum(),
-            Value::Object(keys) => bytes_of(keys),
+            Value::Object(keys) => json_size(keys),
             _ => 0,
         }
     }
@@ -291,7 +291,12 @@ fn variables_in(keys: &Section) -> usize {
             Value::String(text) => {
                 let names = text.split('{').skip(1);
                 let names = names.filter(|rest| rest.starts_with(char::is_lowercase));
-                names.count() + text.matches('$').take_while(|_| key == "with").count()
+                let captures = if key == "with" {
+                    text.matches('$').count()
+                } else {
+                    0
+                };
+                names.count() + captures
             }
             Value::Array(items) => items.iter().map(|item| of_value(key, item)).sum(),
             Value::Object(keys) => variables_in(keys),
@@ -301,11 +306,11 @@ fn variables_in(keys: &Section) -> usize {
     keys.iter().map(|(key, value)| of_value(key, value)).sum()
 }
 
-fn usage_of(path: &ObjectPath, object: &PlannedObject) -> Usage {
+fn measure_object(path: &ObjectPath, object: &PlannedObject) -> Usage {
     if matches!(path, ObjectPath::Shard(_)) {
-        return Usage::of(Commodity::Shards, 1);
+        return Usage::new(Commodity::Shards, 1);
     }
-    let mut usage = Usage::of(Commodity::Groups, 1);
+    let mut usage = Usage::new(Commodity::Groups, 1);
     let policy = object.settings.get("policy").and_then(Value::as_str);
     usage[Commodity::HashingGroups] = match policy {
         Some("maglev" | "rendezvous" | "ring_hash") => 1,
@@ -326,7 +331,7 @@ mod tests {
         let config = weir_config::load("[kubernetes]", "weir.toml").unwrap();
         let room = Ledger::new(&config.kubernetes.unwrap()).room_of_all();
         let group = PlannedObject::new(json!({"policy": "prefix"}), None);
-        let usage = usage_of(&ObjectPath::Group("g".into()), &group);
+        let usage = measure_object(&ObjectPath::Group("g".into()), &group);
         assert!(room[Commodity::HashingGroups] < 64 * usage[Commodity::HashingGroups]);
     }
 }

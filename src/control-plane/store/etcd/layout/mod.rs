@@ -185,7 +185,7 @@ impl Head {
     }
 
     /// Returns the revision of a head, without verifying its signature.
-    pub(super) fn revision_of(value: &[u8]) -> Option<u64> {
+    pub(super) fn peek_revision(value: &[u8]) -> Option<u64> {
         let (text, _) = signature::split(value);
         Some(read::<Head>(text).ok()?.revision)
     }

@@ -24,7 +24,7 @@ pub(super) async fn forge(
         records: records.collect(),
     };
     head["revision"] = revision.into();
-    head["hash"] = digest::hash_of(&content.into()).into();
+    head["hash"] = digest::hash_content(&content.into()).into();
     let key = KeyLayout("/test/".to_owned()).change(revision);
     client
         .put(key, change.to_string().into_bytes(), None)

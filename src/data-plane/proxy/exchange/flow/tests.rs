@@ -208,21 +208,21 @@ fn links(exchange: &Exchange, client: LinkState, upstream: LinkState) -> Links {
     }
 }
 
-fn body_of(length: u64) -> Body {
+fn sized_body(length: u64) -> Body {
     Body::new(Framing::Length(length), BodyFraming::Raw, response_limits())
 }
 
 /// Returns an exchange of whose request `left` bytes are missing.
 fn upload(left: u64) -> Exchange {
     let mut exchange = sent("");
-    exchange.request.begin(body_of(left));
+    exchange.request.begin(sized_body(left));
     exchange
 }
 
 /// Returns an exchange of whose response `left` bytes are missing.
 fn download(left: u64) -> Exchange {
     let mut exchange = relaying(sent(""));
-    exchange.response.begin(body_of(left));
+    exchange.response.begin(sized_body(left));
     exchange
 }
 

@@ -10,7 +10,7 @@ use weir_runtime::driver::Driver;
 use super::{Dispatcher, restart};
 use crate::exchange::detached::is_given_up;
 use crate::exchange::flow::{Progress, time_for_slow_peer};
-use crate::exchange::{Action, Event, Exchange, Silence, failure_of};
+use crate::exchange::{Action, Event, Exchange, Silence, describe_failure};
 use crate::http::grpc::end_call;
 use crate::http::route::reroute;
 use crate::http::step::Step;
@@ -254,7 +254,7 @@ fn record_event<D: Driver>(
     if let Some(result) = action.result() {
         parts.record_result(exchange, result);
     }
-    if let Some((fault, reason)) = failure_of(exchange, event, action) {
+    if let Some((fault, reason)) = describe_failure(exchange, event, action) {
         let failures = &mut parts.upstreams.failures;
         failures.add_attempt(exchange.placement(), fault, reason);
     }

@@ -25,16 +25,16 @@ use crate::upstreams::placement::Placement;
 /// connections. Such attempts follow each other without a delay.
 const REFUSALS_MAX: u8 = 16;
 
-fn phase_of(placement: &Placement, now: LoopTime) -> RestartPhase {
+fn restart_phase(placement: &Placement, now: LoopTime) -> RestartPhase {
     placement.group().map_or(RestartPhase::Normal, |group| {
-        RestartPhase::of(group, now.unix_micros())
+        RestartPhase::for_group(group, now.unix_micros())
     })
 }
 
 /// Returns whether the group has refused connections for so long that new requests do not wait.
 #[cold]
 pub(super) fn is_outage(placement: &Placement, now: LoopTime) -> bool {
-    phase_of(placement, now) == RestartPhase::Outage
+    restart_phase(placement, now) == RestartPhase::Outage
 }
 
 /// Returns whether the last attempt of a request was refused.
@@ -66,7 +66,7 @@ pub(crate) fn begin<D: Driver>(
         return Err(fault);
     }
     let pause = exchange.attempts().pause();
-    let (pause, fault) = match phase_of(placement, parts.conns.clock.now) {
+    let (pause, fault) = match restart_phase(placement, parts.conns.clock.now) {
         RestartPhase::Restarting => (pause.unwrap_or_default(), Fault::NoBackend),
         RestartPhase::Outage => (pause.ok_or(Fault::NoBackend)?, Fault::NoBackend),
         // A group can have more backends than a request has retries. Whether all of them refuse
@@ -89,7 +89,7 @@ pub(crate) fn begin<D: Driver>(
 /// Pauses a waiting request if its group refuses connections, and returns whether it does.
 pub(crate) fn watch<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange) -> bool {
     let now = parts.conns.clock.now;
-    let is_refusing = phase_of(exchange.placement(), now) != RestartPhase::Normal;
+    let is_refusing = restart_phase(exchange.placement(), now) != RestartPhase::Normal;
     if is_refusing {
         let pause = exchange.attempts().pause().unwrap_or_default();
         exchange.attempts_mut().set_pause(Some(pause));
@@ -151,7 +151,7 @@ pub(super) fn due<D: Driver>(
 ) -> Step {
     let now = parts.conns.clock.now;
     if exchange.pause_left(now.micros).is_zero() {
-        return Step::respond(match phase_of(exchange.placement(), now) {
+        return Step::respond(match restart_phase(exchange.placement(), now) {
             RestartPhase::Normal => Fault::GroupFull,
             RestartPhase::Restarting | RestartPhase::Outage => Fault::NoBackend,
         });

@@ -10,7 +10,7 @@ use weir_runtime::driver::Driver;
 
 use crate::exchange::{BodyFilter, CompressedBody, Exchange};
 use crate::http::compressor::Compressor;
-use crate::http::rules::{edit_addresses, edit_response, request_of, with_variables};
+use crate::http::rules::{edit_addresses, edit_response, visible_request, with_variables};
 use crate::parts::Parts;
 
 /// Returns the head of a backend's final response after all changes, with the page behind it if
@@ -60,8 +60,11 @@ fn intercepting_page<'e>(exchange: &'e Exchange, head: &[u8]) -> Option<(&'e str
         .error_pages(exchange.info().route)
         .iter();
     let found =
-        pages.find(|page| page.intercept && page.status.contains(&exchange.outcome().status));
-    let (kind, text) = found.filter(|_| page::may_replace(head))?.page();
+        pages.find(|page| page.intercept && page.status.contains(&exchange.outcome().status))?;
+    if !page::may_replace(head) {
+        return None;
+    }
+    let (kind, text) = found.page();
     let text = with_variables(exchange, |variables| {
         page::render(kind, text, variables).into_owned()
     });
@@ -79,7 +82,7 @@ fn compress<D: Driver>(
     let settings = route.responses.compression.as_ref()?;
     let codings = compression::negotiate(
         settings,
-        request_of(exchange),
+        visible_request(exchange),
         exchange.outcome().status,
         head,
     );

@@ -17,7 +17,7 @@ use weir_runtime::driver::Driver;
 
 use crate::exchange::grpc::status_in_head;
 use crate::exchange::{ClientBytes, Exchange};
-use crate::http::rules::{edit_response, id_of};
+use crate::http::rules::{edit_response, resolve_request_id};
 use crate::http::step::Step;
 use crate::parts::Parts;
 use crate::transport::Roles;
@@ -61,7 +61,10 @@ pub(super) fn interim_response<D: Driver>(
     let length = head.head_len();
     let date = parts.conns.clock.date();
     if head.status() == 101 {
-        let Some(protocol) = head.upgrade().filter(|_| exchange.info().wants_upgrade) else {
+        if !exchange.info().wants_upgrade {
+            return ResponseOutcome::Bad(RefusalReason::UnwantedUpgrade);
+        }
+        let Some(protocol) = head.upgrade() else {
             return ResponseOutcome::Bad(RefusalReason::UnwantedUpgrade);
         };
         exchange.upgraded(protocol);
@@ -184,7 +187,7 @@ fn write_head(
     let config = exchange.listener().map(|listener| &listener.config);
     let wants_id = config.is_some_and(|config| config.request_id);
     let mut digits = [0; 16];
-    let id = wants_id.then(|| id_of(exchange, &mut digits));
+    let id = wants_id.then(|| resolve_request_id(exchange, &mut digits));
     let mut marks = DecisionHeaders::for_response(exchange, !head.is_interim());
     if let Some(marks) = &mut marks
         && head.is_interim()
@@ -240,7 +243,7 @@ impl<'a> DecisionHeaders<'a> {
                 backend.map(|backend| &*backend.id),
             )
         });
-        let cookie = is_final.then(|| cookie_of(exchange)).flatten();
+        let cookie = is_final.then(|| sticky_cookie(exchange)).flatten();
         let alt_svc = listener.and_then(|listener| listener.alt_svc.as_deref());
         if !is_wanted && cookie.is_none() && alt_svc.is_none() {
             return None;
@@ -285,7 +288,7 @@ impl<'a> DecisionHeaders<'a> {
 
 /// Returns the stickiness cookie to set, if the client does not have it already.
 #[inline]
-pub(crate) fn cookie_of(exchange: &Exchange) -> Option<Vec<u8>> {
+pub(crate) fn sticky_cookie(exchange: &Exchange) -> Option<Vec<u8>> {
     let sticky = exchange.placement().group()?.sticky.as_ref()?;
     let backend = exchange.placement().attempt.as_ref()?.backend;
     if exchange.placement().affinity.preferred == Some(backend) {

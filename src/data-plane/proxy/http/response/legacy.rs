@@ -30,10 +30,14 @@ impl<D: Driver> ResponseReader<'_, D> {
                         // `more` belongs before the empty line that ends the head.
                         let end = head.len() - 2;
                         head.splice(end..end, more);
-                        return self.forward(head, Input::Gathered(ReadBuffer::of(&bytes)), length);
+                        return self.forward(
+                            head,
+                            Input::Gathered(ReadBuffer::copy_from(&bytes)),
+                            length,
+                        );
                     }
                     ResponseOutcome::Interim(length) => {
-                        let rest = Input::Gathered(ReadBuffer::of(&bytes[length..]));
+                        let rest = Input::Gathered(ReadBuffer::copy_from(&bytes[length..]));
                         return self.read_heads(rest).after_interims(true);
                     }
                     ResponseOutcome::Again(step) => return step,

@@ -46,7 +46,7 @@ impl SlowClientChecks {
         if may_wait
             && !exchange.is_awaiting()
             && !exchange.response().has_client_check()
-            && limit_of(conns, exchange).is_some()
+            && response_buffer_limit(conns, exchange).is_some()
         {
             exchange.response_mut().set_client_check(true);
             let due = conns.clock.now.micros + PATIENCE_MICROS;
@@ -85,7 +85,7 @@ impl SlowClientChecks {
 
 /// Returns how many bytes of a response may wait for its client; `None` if it is not buffered, or
 /// not yet.
-fn limit_of<D: Driver>(conns: &Connections<D>, exchange: &Exchange) -> Option<u64> {
+fn response_buffer_limit<D: Driver>(conns: &Connections<D>, exchange: &Exchange) -> Option<u64> {
     // The streams of an HTTP/2 connection share the limit.
     let limit = configured_limit(exchange)? / backlog::sharers(conns, exchange.client());
     let fits = exchange
@@ -141,6 +141,6 @@ pub(crate) fn make_room<D: Driver>(
     if !links.client.is_congested && upstream.reading != ReadMode::Pause {
         return true;
     }
-    let limit = limit_of(conns, exchange).unwrap_or(0);
+    let limit = response_buffer_limit(conns, exchange).unwrap_or(0);
     backlog::make_room(conns, exchange.client(), limit)
 }

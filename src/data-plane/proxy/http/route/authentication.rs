@@ -177,8 +177,9 @@ impl PendingAuthentication {
     }
 
     /// Returns the result, if it is that of these rules.
-    pub(crate) fn into_result_of(self, rules: &AuthRules) -> Option<AuthResult> {
-        self.result.filter(|_| self.rules.method == rules.method)
+    pub(crate) fn into_result_for(self, rules: &AuthRules) -> Option<AuthResult> {
+        let result = self.result?;
+        (self.rules.method == rules.method).then_some(result)
     }
 
     fn passage(&self) -> Passage {
@@ -279,7 +280,7 @@ fn check_password<D: Driver>(
 ) -> Option<AuthResult> {
     let mut values = request.head.fields_named("authorization");
     let credentials = match (values.next(), values.next()) {
-        (Some(value), None) => Credentials::of(value),
+        (Some(value), None) => Credentials::parse(value),
         _ => None,
     };
     let Some(credentials) = credentials else {
@@ -421,7 +422,7 @@ fn write_question<D: Driver>(
         certificate: view.client_certificate(),
         scheme: source.scheme(head),
         host: head.host(),
-        public_port: listener.config.public_port_of(&listener.address),
+        public_port: listener.config.public_port_for(&listener.address),
         request: HeadText(&copy),
         ..Variables::default()
     };

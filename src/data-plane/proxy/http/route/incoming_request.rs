@@ -109,7 +109,7 @@ pub(crate) struct RequestSource {
 
 impl RequestSource {
     #[inline(always)]
-    pub(crate) fn of<D: Driver>(
+    pub(crate) fn for_connection<D: Driver>(
         conns: &mut Connections<D>,
         key: Key,
         listener: &Listener,
@@ -129,7 +129,12 @@ impl RequestSource {
 
     /// Returns the scheme that the client used.
     pub(crate) fn scheme(self, head: &RequestHead<'_, '_>) -> &'static str {
-        match head.field("x-forwarded-proto").filter(|_| self.is_trusted) {
+        let forwarded = if self.is_trusted {
+            head.field("x-forwarded-proto")
+        } else {
+            None
+        };
+        match forwarded {
             Some(b"https") => "https",
             None if self.is_tls => "https",
             _ => "http",
@@ -223,7 +228,7 @@ impl<D: Driver> RequestView for HeadView<'_, '_, '_, D> {
         self.request.values(name)
     }
 
-    fn twins_of<'r>(&'r self, name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {
+    fn twin_fields<'r>(&'r self, name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {
         // No backend gets the twin of a forwarding header, even from a trusted proxy.
         let filter = HeaderFilter {
             is_trusted: false,

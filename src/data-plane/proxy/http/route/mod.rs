@@ -201,7 +201,7 @@ fn route_for_client<D: Driver>(
     received: &[u8],
 ) -> Option<Routed> {
     let listener = request.listener;
-    let current = listener.hosts.site_of(request.head.host());
+    let current = listener.hosts.find_site(request.head.host());
     let site = current.map(|site| site_on_trial(parts, request, site).unwrap_or(site));
     let request = &IncomingRequest {
         identity_headers: site.map(|site| &listener.sites[site as usize].identity_headers),
@@ -316,7 +316,7 @@ pub(super) fn keep_shard_key<D: Driver>(
 ) {
     let rule = request.table.shard(rule);
     let counts = &parts.journal.shard_keys;
-    let is_counted = !counts.is_empty() && counts.has(ShardRuleId::of(&rule.name));
+    let is_counted = !counts.is_empty() && counts.has(ShardRuleId::from_name(&rule.name));
     if !is_counted && !exchange.info().wants_upgrade {
         return;
     }
@@ -357,10 +357,16 @@ pub(super) fn prepare_for_moves<D: Driver>(
 /// PROXY header and the same rules, or none. Rules can add credentials, which only the backends of
 /// their group may get.
 fn gets_same_request(one: &Group, other: &Group) -> bool {
-    let [one_changes, other_changes] = [one, other].map(|group| {
-        let rules = group.rules.as_deref().map(|rules| &rules.request);
-        rules.filter(|changes| !changes.is_empty())
-    });
+    let one_changes = one
+        .rules
+        .as_deref()
+        .map(|rules| &rules.request)
+        .filter(|changes| !changes.is_empty());
+    let other_changes = other
+        .rules
+        .as_deref()
+        .map(|rules| &rules.request)
+        .filter(|changes| !changes.is_empty());
     one.proxy_protocol == other.proxy_protocol && one_changes == other_changes
 }
 

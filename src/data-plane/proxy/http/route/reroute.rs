@@ -41,7 +41,7 @@ use crate::http::buffering;
 use crate::http::dispatch::Dispatcher;
 use crate::http::dispatch::mirror::NO_LISTENER;
 use crate::http::reply::{
-    NO_LONGER_SERVED, REQUEST_RULE_FAILED, Reply, TOO_LARGE, refusal_of, respond_locally,
+    NO_LONGER_SERVED, REQUEST_RULE_FAILED, Reply, TOO_LARGE, early_refusal, respond_locally,
 };
 use crate::http::request::{apply_route, parse_head, with_proxy_header, write_head};
 use crate::http::step::Step;
@@ -151,7 +151,7 @@ fn apply_latest_table<D: Driver>(
     let without_expectation = head.without_expectation();
     let mut request = IncomingRequest {
         client,
-        source: RequestSource::of(&mut parts.conns, client, listener, &head),
+        source: RequestSource::for_connection(&mut parts.conns, client, listener, &head),
         table: &table,
         listener,
         head: &without_expectation,
@@ -358,6 +358,6 @@ fn respond<D: Driver>(
         exchange.request_mut().release(&mut parts.conns);
         respond_locally(parts, exchange, request)
     } else {
-        Step::respond(refusal_of(parts, exchange, request.table, decision))
+        Step::respond(early_refusal(parts, exchange, request.table, decision))
     }
 }

@@ -9,7 +9,7 @@ use weir_fixtures::certificates::rustls::ServerConnection;
 
 use super::certificates::CERTIFICATES;
 use super::channel::{Channel, Input, Mailbox, Stream};
-use super::messages::{encode, kind_of, pause_of, response_to};
+use super::messages::{encode, request_kind, requested_pause, response_to};
 use super::personas::Tenant;
 use super::table::{Kind, Protocol, Transport};
 use crate::tests::message::{Message, Part, Reader};
@@ -33,7 +33,7 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
-    pub(super) fn of(transport: Transport) -> Purpose {
+    pub(super) fn for_transport(transport: Transport) -> Purpose {
         match transport {
             Transport::Tcp => Purpose::Tcp,
             _ => Purpose::Http,
@@ -251,9 +251,13 @@ impl Served {
 
     fn respond(&mut self, now: u64, pauses: bool) {
         let request = self.reader.messages.last().unwrap();
-        let later = if pauses { now + pause_of(request) } else { now };
+        let later = if pauses {
+            now + requested_pause(request)
+        } else {
+            now
+        };
         let [head, first, second] = encode(&response_to(request));
-        match kind_of(request) {
+        match request_kind(request) {
             Kind::Get => self.due.push_back((later, [head, first, second].concat())),
             // In these two it is the client that pauses.
             Kind::Upload => self.due.push_back((now, [head, first, second].concat())),

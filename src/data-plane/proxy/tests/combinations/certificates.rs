@@ -129,7 +129,7 @@ impl Certificates {
     }
 
     /// Returns the certificate of a persona as the header Client-Cert has it.
-    pub(super) fn header_of(&self, persona: &Persona) -> Option<String> {
+    pub(super) fn client_cert_header(&self, persona: &Persona) -> Option<String> {
         let issued = self.clients[persona.name].1.as_ref()?;
         Some(format!(":{}:", issued.base64()))
     }

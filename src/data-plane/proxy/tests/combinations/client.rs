@@ -8,8 +8,8 @@ use weir_fixtures::certificates::rustls::{ClientConfig, ClientConnection};
 
 use super::certificates::CERTIFICATES;
 use super::connection::{Connection, Departure, OverQuic, OverTcp};
-use super::messages::{entity_tag, id_of, kind_of, pause_of, set};
-use super::settings::{FRONT_PROXY, listener_of};
+use super::messages::{entity_tag, message_id, request_kind, requested_pause, set};
+use super::settings::{FRONT_PROXY, listener_address};
 use super::table::{Kind, Role, Transport, draw};
 use crate::tests::message::Message;
 use crate::tests::network::Network;
@@ -176,7 +176,7 @@ impl Visitor {
                 tls,
             ));
         }
-        let to = listener_of(transport);
+        let to = listener_address(transport);
         let mut from = self.address;
         let mut preamble = Vec::new();
         if self.is_proxied {
@@ -221,7 +221,7 @@ impl Visitor {
             .response()
             .filter(|response| response.status() == 101);
         let is_echoed = tunnel.is_some_and(|tunnel| tunnel.body.len() >= record.request.body.len());
-        let may_send = tunnel.is_some() || kind_of(&record.request) != Kind::Upgrade;
+        let may_send = tunnel.is_some() || request_kind(&record.request) != Kind::Upgrade;
         if is_echoed || connection.is_over() {
             connection.end(network, self.unsent.is_empty());
             self.keep_record();
@@ -260,7 +260,7 @@ impl Visitor {
 fn with_last_tag(request: &mut Message, last: Option<&Record>) -> Message {
     let mut sent = request.clone();
     if let Some(response) = last.and_then(|record| record.response.as_ref())
-        && let (Some(id), Some(tag)) = (id_of(response), response.field("etag"))
+        && let (Some(id), Some(tag)) = (message_id(response), response.field("etag"))
     {
         set(&mut sent, "if-match", tag);
         set(request, "if-match", entity_tag(id));
@@ -271,8 +271,8 @@ fn with_last_tag(request: &mut Message, last: Option<&Record>) -> Message {
 /// Returns when the parts of a request are sent.
 fn schedule(request: &Message, parts: [Vec<u8>; 3], now: u64) -> VecDeque<(u64, Vec<u8>)> {
     let [head, first, second] = parts;
-    let later = now + pause_of(request);
-    match kind_of(request) {
+    let later = now + requested_pause(request);
+    match request_kind(request) {
         Kind::Upgrade => [(now, head), (now, first), (later, second)].into(),
         Kind::Upload if later > now => [(now, [head, first].concat()), (later, second)].into(),
         _ => [(now, [head, first, second].concat())].into(),

@@ -5,7 +5,7 @@ use super::certificates::Issuer;
 use super::client::{Record, Stage};
 use super::features::RATE_MAX;
 use super::personas::Tenant;
-use super::settings::key_of;
+use super::settings::setting_key;
 use super::table::{Protocol, Transport};
 
 /// The section in which a key is written. Sites, routes and groups are those of the first tenant.
@@ -169,8 +169,8 @@ impl Feature {
 
     pub(super) fn fits(&self, other: &Feature) -> bool {
         let shares_key = self.keys.iter().any(|(section, line)| {
-            let key = key_of(line);
-            *section != OwnRoute && other.lines(*section).any(|line| key_of(line) == key)
+            let key = setting_key(line);
+            *section != OwnRoute && other.lines(*section).any(|line| setting_key(line) == key)
         });
         !shares_key
             && !self.topics.iter().any(|topic| other.topics.contains(topic))

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::features::FEATURES;
-use super::settings::{Settings, is_within, key_of};
+use super::settings::{Settings, is_within, setting_key};
 use crate::tests::world::load;
 
 /// Keys and whole sections that stay out of the table, with the reason.
@@ -64,9 +64,9 @@ fn keys_in(text: &str) -> BTreeSet<String> {
             section = format!("{}.", line.trim_matches(['[', ']']));
         } else if let Some(line) = line.strip_prefix("  ").filter(|line| begins_with_key(line)) {
             // The reference lists the keys of an inline table above it, indented.
-            inner.push(key_of(line));
+            inner.push(setting_key(line));
         } else if begins_with_key(line) {
-            let key = format!("{section}{}", key_of(line));
+            let key = format!("{section}{}", setting_key(line));
             if !whole.starts_with('#') {
                 let words: Vec<&str> = line.split(' ').skip(2).collect();
                 inner.extend(

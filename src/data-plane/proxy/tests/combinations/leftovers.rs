@@ -8,7 +8,7 @@ use weir_balance::backends::limit::Limited;
 use super::backend::Arrival;
 use super::client::Record;
 
-use super::messages::{id_of, kind_of};
+use super::messages::{message_id, request_kind};
 use super::properties::{Property, Violation};
 use super::table::Event;
 use crate::tests::checker::check_nothing_is_left;
@@ -24,12 +24,12 @@ pub(super) fn check_released(
 ) -> Vec<Violation> {
     let mut violations = Vec::new();
     for arrival in arrivals.iter().filter(|arrival| arrival.is_in_progress) {
-        let id = id_of(&arrival.request);
+        let id = message_id(&arrival.request);
         let record = records
             .iter()
-            .find(|record| id_of(&record.request) == id)
+            .find(|record| message_id(&record.request) == id)
             .unwrap();
-        let kind = kind_of(&record.request);
+        let kind = request_kind(&record.request);
         let summary = format!("a backend is still busy ({kind:?}, {:?})", record.departure);
         violations.push(Violation::of_exchange(
             Property::NothingLeft,

@@ -90,7 +90,7 @@ pub(super) fn request(id: u64, persona: &Persona, kind: Kind, target: &str, paus
 
 /// Returns the response of any backend to a request.
 pub(super) fn response_to(request: &Message) -> Message {
-    let id = id_of(request).unwrap();
+    let id = message_id(request).unwrap();
     let mut response = Message {
         start: "HTTP/1.1 200 OK".to_owned(),
         ..Message::default()
@@ -98,7 +98,7 @@ pub(super) fn response_to(request: &Message) -> Message {
     add(&mut response, "x-id", id);
     add(&mut response, "x-odd", "d,  E;\"f\" %2F");
     add(&mut response, "server", "backend");
-    let kind = kind_of(request);
+    let kind = request_kind(request);
     let length = [300, 3000, 3000, 20_000][id as usize / 3 % 4];
     match kind {
         Kind::Upgrade => {
@@ -140,11 +140,11 @@ pub(super) fn entity_tag(id: u64) -> String {
     format!("{}\"{id}\"", ["", "W/"][id as usize % 2])
 }
 
-pub(super) fn id_of(message: &Message) -> Option<u64> {
+pub(super) fn message_id(message: &Message) -> Option<u64> {
     message.field("x-id")?.parse().ok()
 }
 
-pub(super) fn kind_of(request: &Message) -> Kind {
+pub(super) fn request_kind(request: &Message) -> Kind {
     let name = request.field("x-kind").unwrap();
     *Kind::ALL
         .iter()
@@ -152,7 +152,7 @@ pub(super) fn kind_of(request: &Message) -> Kind {
         .unwrap()
 }
 
-pub(super) fn pause_of(request: &Message) -> u64 {
+pub(super) fn requested_pause(request: &Message) -> u64 {
     request.field("x-pause").unwrap().parse().unwrap()
 }
 

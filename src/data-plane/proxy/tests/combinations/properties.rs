@@ -10,7 +10,7 @@ use super::client::{Record, Stage};
 
 use super::feature::{Access, Feature};
 use super::features::RESTART;
-use super::messages::{FORGED, IDENTITY_HEADERS, LOCATIONS, id_of, kind_of, response_to};
+use super::messages::{FORGED, IDENTITY_HEADERS, LOCATIONS, message_id, request_kind, response_to};
 use super::personas::{IMPOSTOR, Tenant, USUAL};
 use super::settings::Settings;
 use super::table::{Event, Role, Transport};
@@ -80,9 +80,9 @@ impl Violation {
         );
         let detail = format!(
             "{client}, {:?} {} (x-id {}, {:?}): {detail}",
-            kind_of(request),
+            request_kind(request),
             request.target(),
-            id_of(request).unwrap(),
+            message_id(request).unwrap(),
             record.stage,
         );
         Violation {
@@ -140,7 +140,7 @@ pub(super) fn check_exchanges(history: &History<'_>) -> Vec<Violation> {
     let mut by_id = BTreeMap::<_, Vec<&Arrival>>::new();
     for arrival in &history.arrivals {
         by_id
-            .entry(id_of(&arrival.request))
+            .entry(message_id(&arrival.request))
             .or_default()
             .push(arrival);
     }
@@ -149,7 +149,9 @@ pub(super) fn check_exchanges(history: &History<'_>) -> Vec<Violation> {
         let mut exchange = Observed {
             history,
             record,
-            arrivals: by_id.remove(&id_of(&record.request)).unwrap_or_default(),
+            arrivals: by_id
+                .remove(&message_id(&record.request))
+                .unwrap_or_default(),
             violations: Vec::new(),
         };
         for arrival in exchange.arrivals.clone() {
@@ -195,7 +197,7 @@ fn compare_transports(exchanges: &[Observed<'_>]) -> Vec<Violation> {
             role.persona.name,
             record.stage,
             record.number,
-            kind_of(&record.request),
+            request_kind(&record.request),
         );
         let mut aspects = vec![("the verdict", format!("served: {}", exchange.is_served()))];
         let mut arrivals = exchange.arrivals.iter();
@@ -264,7 +266,7 @@ impl<'a> Observed<'a> {
         let pool = arrival.pool;
         let settings = self.settings();
         if pool.tenant != role.persona.tenant
-            || ![Purpose::of(role.transport), Purpose::Mirror].contains(&pool.purpose)
+            || ![Purpose::for_transport(role.transport), Purpose::Mirror].contains(&pool.purpose)
         {
             let summary = format!("a request reached another site{}", self.circumstance());
             return self.report(Property::Isolation, &summary, format!("{pool:?}"));
@@ -329,7 +331,10 @@ impl<'a> Observed<'a> {
         }
         let certificate = request.field("client-cert");
         if certificate.is_some()
-            && certificate != CERTIFICATES.header_of(record.role.persona).as_deref()
+            && certificate
+                != CERTIFICATES
+                    .client_cert_header(record.role.persona)
+                    .as_deref()
         {
             self.report(
                 Property::Isolation,
@@ -435,11 +440,11 @@ impl<'a> Observed<'a> {
         let Some(arrived) = record
             .response
             .as_ref()
-            .filter(|response| id_of(response).is_some())
+            .filter(|response| message_id(response).is_some())
         else {
             return;
         };
-        if id_of(arrived) != id_of(&record.request) {
+        if message_id(arrived) != message_id(&record.request) {
             return self.report(
                 Property::Isolation,
                 "the response to another request arrived",
@@ -492,7 +497,7 @@ impl<'a> Observed<'a> {
         ];
         let names: BTreeSet<&str> = all.into_iter().flatten().map(|(name, _)| &**name).collect();
         for name in names {
-            let [expected, actual] = [sent, arrived].map(|message| values_of(message, name));
+            let [expected, actual] = [sent, arrived].map(|message| field_values(message, name));
             // A gRPC call that breaks off gets its result from weir.
             let is_result = name.starts_with("grpc-") && !self.is_served();
             if expected != actual && !self.may_change(name) && !is_result {
@@ -504,7 +509,7 @@ impl<'a> Observed<'a> {
                 );
             }
         }
-        let has_failed = values_of(arrived, "grpc-status")
+        let has_failed = field_values(arrived, "grpc-status")
             .iter()
             .any(|status| *status != "0");
         let is_cut = arrived.is_whole && !has_failed && body.len() < sent.body.len();
@@ -544,10 +549,10 @@ impl<'a> Observed<'a> {
     /// Reports whether the client got the complete response of a backend.
     fn is_served(&self) -> bool {
         self.record.response.as_ref().is_some_and(|response| {
-            let has_failed = values_of(response, "grpc-status")
+            let has_failed = field_values(response, "grpc-status")
                 .iter()
                 .any(|status| *status != "0");
-            response.is_whole && id_of(response).is_some() && !has_failed
+            response.is_whole && message_id(response).is_some() && !has_failed
         })
     }
 
@@ -652,7 +657,7 @@ impl<'a> Observed<'a> {
     }
 }
 
-fn values_of<'m>(message: &'m Message, name: &str) -> Vec<&'m str> {
+fn field_values<'m>(message: &'m Message, name: &str) -> Vec<&'m str> {
     let fields = message.fields.iter().chain(&message.trailers);
     fields
         .filter(|(own, _)| own == name)

@@ -20,7 +20,7 @@ pub(super) const MIRROR: Pool = Pool {
     is_new: false,
 };
 
-pub(super) fn listener_of(transport: Transport) -> SocketAddr {
+pub(super) fn listener_address(transport: Transport) -> SocketAddr {
     let web = udp::server();
     match transport {
         Transport::Plain => (web.ip(), 8080).into(),
@@ -118,14 +118,17 @@ impl Settings {
             ("web", Transport::Tls, &["tls = {}", "http3 = {}"]),
             ("tcp", Transport::Tcp, &["tls = {}", "protocol = 'tcp'"]),
         ] {
-            let identity = format!("name = 'on-{name}'\naddress = '{}'", listener_of(transport));
-            let mut lines = self.lines(Section::Listener, Purpose::of(transport));
+            let identity = format!(
+                "name = 'on-{name}'\naddress = '{}'",
+                listener_address(transport)
+            );
+            let mut lines = self.lines(Section::Listener, Purpose::for_transport(transport));
             if transport == Transport::Plain {
                 lines.retain(|line| !line.starts_with("tls.") && !line.starts_with("http3."));
             }
             // HTTP/3 excludes PROXY headers.
             if transport == Transport::Tls {
-                lines.retain(|line| key_of(line) != "proxy_protocol_from");
+                lines.retain(|line| setting_key(line) != "proxy_protocol_from");
             }
             if transport == Transport::Tcp {
                 lines.extend(self.lines(Section::TcpListener, Purpose::Tcp));
@@ -255,14 +258,14 @@ fn write_section(text: &mut String, header: &str, lines: &[&str]) {
     for (at, line) in lines.iter().enumerate() {
         if !lines[..at]
             .iter()
-            .any(|earlier| is_within(key_of(earlier), key_of(line)))
+            .any(|earlier| is_within(setting_key(earlier), setting_key(line)))
         {
             writeln!(text, "{line}").unwrap();
         }
     }
 }
 
-pub(super) fn key_of(line: &str) -> &str {
+pub(super) fn setting_key(line: &str) -> &str {
     line.split_once(" = ").map_or(line, |(key, _)| key)
 }
 

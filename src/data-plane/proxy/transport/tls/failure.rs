@@ -7,7 +7,7 @@ use weir_http::{LocalReply, Method, write_local_reply};
 use weir_runtime::driver::Driver;
 use weir_tls::{PeerMistake, TlsError};
 
-use super::{State, is_client_handshaking, tls_of};
+use super::{State, find_tls, is_client_handshaking};
 use crate::transport::conn::Transport;
 use crate::transport::role::Role;
 use crate::transport::send_queue::SendQueue;
@@ -26,7 +26,7 @@ const ERRORS: [(PeerMistake, Errno); 7] = [
 ];
 
 /// Returns the backend's TLS error that an error number represents.
-pub(crate) fn mistake_of(error: Errno) -> Option<PeerMistake> {
+pub(crate) fn peer_mistake(error: Errno) -> Option<PeerMistake> {
     let found = ERRORS.iter().find(|(_, of)| *of == error);
     found.map(|(mistake, _)| *mistake)
 }
@@ -59,7 +59,7 @@ pub(super) fn explain_failure<D: Driver>(conns: &mut Connections<D>, key: Key, b
     if is_http {
         refuse_plain_http(conns, key);
     }
-    let Some(State::Failed(failure)) = tls_of(conns, key).map(|tls| &mut tls.state) else {
+    let Some(State::Failed(failure)) = find_tls(conns, key).map(|tls| &mut tls.state) else {
         return;
     };
     if is_http {
@@ -85,15 +85,17 @@ fn refuse_plain_http<D: Driver>(conns: &mut Connections<D>, key: Key) {
         && let (Transport::Tls(tls), Role::Client(_)) = (&mut conn.transport, &conn.role)
     {
         tls.give_back(conns.driver.buffers());
-        tls.out = SendQueue::of(&response, conns.driver.buffers());
+        tls.out = SendQueue::copy_from(&response, conns.driver.buffers());
     }
 }
 
 /// Ends the handshake of a client for this reason. Returns false if none is in progress, also if
 /// the client has sent nothing.
 pub(crate) fn end_handshake<D>(conns: &mut Connections<D>, key: Key, reason: &'static str) -> bool {
-    let is_client = is_client_handshaking(conns, key);
-    let Some(tls) = tls_of(conns, key).filter(|_| is_client) else {
+    if !is_client_handshaking(conns, key) {
+        return false;
+    }
+    let Some(tls) = find_tls(conns, key) else {
         return false;
     };
     let is_begun = match &tls.state {
@@ -111,7 +113,7 @@ pub(crate) fn end_handshake<D>(conns: &mut Connections<D>, key: Key, reason: &'s
 
 /// Returns why the handshake of a client has failed, and the name that it has asked for.
 pub(crate) fn failed_handshake<D>(conns: &Connections<D>, key: Key) -> (&'static str, Box<str>) {
-    let failure = failure_of(conns, key);
+    let failure = find_failure(conns, key);
     failure.map_or_else(Default::default, |failure| {
         (failure.reason, failure.server_name.clone())
     })
@@ -119,11 +121,11 @@ pub(crate) fn failed_handshake<D>(conns: &Connections<D>, key: Key) -> (&'static
 
 /// Returns the error that stands for the reason why TLS has failed.
 #[cold]
-pub(crate) fn error_of<D>(conns: &Connections<D>, key: Key) -> Errno {
-    failure_of(conns, key).map_or(Errno::PROTO, |failure| failure.error)
+pub(crate) fn failure_errno<D>(conns: &Connections<D>, key: Key) -> Errno {
+    find_failure(conns, key).map_or(Errno::PROTO, |failure| failure.error)
 }
 
-fn failure_of<D>(conns: &Connections<D>, key: Key) -> Option<&TlsFailure> {
+fn find_failure<D>(conns: &Connections<D>, key: Key) -> Option<&TlsFailure> {
     match &conns.conns.find(key)?.transport {
         Transport::Tls(tls) => match &tls.state {
             State::Failed(failure) => Some(failure),

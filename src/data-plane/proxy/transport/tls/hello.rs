@@ -6,7 +6,7 @@ use weir_runtime::driver::Driver;
 use weir_tls::ServerTls;
 
 use super::failure::{TlsFailure, end_handshake, explain_failure};
-use super::{State, tls_of};
+use super::{State, find_tls};
 use crate::transport::Connections;
 use crate::transport::conn::{Conn, Transport};
 
@@ -20,7 +20,7 @@ pub(crate) fn first_bytes<D>(conns: &Connections<D>, key: Key) -> Option<&[u8]> 
 
 /// Waits for more of the first message.
 pub(crate) fn await_hello<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    if let Some(tls) = tls_of(conns, key) {
+    if let Some(tls) = find_tls(conns, key) {
         tls.awaits_hello = true;
         conns.resume_reading(key);
     }
@@ -33,7 +33,7 @@ pub(crate) fn begin_session<D>(
     settings: &ServerTls,
     name: Option<&str>,
 ) {
-    if let Some(tls) = tls_of(conns, key) {
+    if let Some(tls) = find_tls(conns, key) {
         tls.state = match settings.accept(name) {
             Ok(session) => State::Open(Box::new(session)),
             Err(error) => State::Failed(TlsFailure::new(&error, name)),
@@ -44,7 +44,7 @@ pub(crate) fn begin_session<D>(
 /// Ends the handshake of a client whose first bytes TLS must not get.
 pub(crate) fn refuse_hello<D: Driver>(conns: &mut Connections<D>, key: Key, reason: &'static str) {
     end_handshake(conns, key, reason);
-    if let Some(tls) = tls_of(conns, key) {
+    if let Some(tls) = find_tls(conns, key) {
         let bytes = std::mem::take(&mut tls.waiting);
         explain_failure(conns, key, &bytes);
     }
@@ -53,7 +53,7 @@ pub(crate) fn refuse_hello<D: Driver>(conns: &mut Connections<D>, key: Key, reas
 /// Replaces TLS by the plain socket on a connection whose handshake has not begun. Returns what the
 /// client has sent.
 pub(crate) fn remove_tls<D: Driver>(conns: &mut Connections<D>, key: Key) -> Vec<u8> {
-    let Some(tls) = tls_of(conns, key) else {
+    let Some(tls) = find_tls(conns, key) else {
         return Vec::new();
     };
     let bytes = std::mem::take(&mut tls.waiting);

@@ -33,7 +33,7 @@ use failure::TlsFailure;
 mod failure;
 mod hello;
 
-pub(crate) use failure::{end_handshake, error_of, failed_handshake, mistake_of};
+pub(crate) use failure::{end_handshake, failed_handshake, failure_errno, peer_mistake};
 pub(crate) use hello::{await_hello, begin_session, first_bytes, refuse_hello, remove_tls};
 
 pub(super) struct TlsSocket {
@@ -189,7 +189,7 @@ impl Output for Sink<'_> {
 }
 
 /// Returns the TLS state of an open connection, if it has one.
-fn tls_of<D>(conns: &mut Connections<D>, key: Key) -> Option<&mut TlsSocket> {
+fn find_tls<D>(conns: &mut Connections<D>, key: Key) -> Option<&mut TlsSocket> {
     match &mut conns.conns.find_mut(key)?.transport {
         Transport::Tls(tls) => Some(tls),
         _ => None,
@@ -245,7 +245,7 @@ pub(crate) fn received<D: Driver>(
     key: Key,
     mut segment: Segment,
 ) -> TlsProgress {
-    let Some(tls) = tls_of(conns, key) else {
+    let Some(tls) = find_tls(conns, key) else {
         conns.give_back(segment);
         return TlsProgress::default();
     };
@@ -285,7 +285,7 @@ pub(crate) fn next_handshake<D: Driver>(conns: &mut Connections<D>) -> Option<Ke
 
 /// Continues a handshake with the bytes that wait.
 pub(crate) fn continue_handshake<D: Driver>(conns: &mut Connections<D>, key: Key) -> TlsProgress {
-    let Some(tls) = tls_of(conns, key) else {
+    let Some(tls) = find_tls(conns, key) else {
         return TlsProgress::default();
     };
     let mut bytes = std::mem::take(&mut tls.waiting);
@@ -314,7 +314,7 @@ pub(crate) fn handshake_mut<D>(
     if let Transport::Sink = conns.conns.find(key)?.transport {
         return Some(&mut quic::carrier_mut(conns, key)?.client.handshake);
     }
-    match &mut tls_of(conns, key)?.state {
+    match &mut find_tls(conns, key)?.state {
         State::Open(session) => session.handshake_mut(),
         State::New | State::Failed(_) => None,
     }
@@ -376,7 +376,7 @@ pub(crate) fn has_unverified<D>(conns: &Connections<D>) -> bool {
 
 /// Counts a new handshake. If there are too many, aborts the oldest by letting its deadline expire.
 fn begin_handshake<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    let Some(tls) = tls_of(conns, key).filter(|tls| !tls.is_counted) else {
+    let Some(tls) = find_tls(conns, key).filter(|tls| !tls.is_counted) else {
         return;
     };
     tls.is_counted = true;

@@ -70,7 +70,7 @@ pub(super) enum ClosingAction {
 }
 
 /// Returns the hash that gives a connection its time within a window.
-pub(super) fn hash_of(client: Key) -> u64 {
+pub(super) fn hash_connection(client: Key) -> u64 {
     chance(client.generation().into(), client.index())
 }
 
@@ -151,8 +151,11 @@ impl Causes {
         let mut known: BTreeMap<_, _> = former
             .filter_map(|group| self.rebalancers.remove_entry(&group.slot))
             .collect();
+        if self.drain.is_some() {
+            return false;
+        }
         let mut has_new = false;
-        for change in changes.filter(|_| self.drain.is_none()) {
+        for change in changes {
             // The counts of a backend do not show which connections may use which subset.
             let Some(group) = change.after.filter(|group| {
                 group.rebalances() && (group.required.is_empty() || group.policy.kind().needs_key())
@@ -288,7 +291,7 @@ impl Causes {
         if is_overdue && !is_ending && !plane.is_long(key) {
             return Some((0, ClosingAction::Abort { is_reported }));
         }
-        self.of_session(&LongSession::of(plane, key)?, key, now)
+        self.of_session(&LongSession::for_connection(plane, key)?, key, now)
     }
 
     /// The clients of a removed listener go without delay: they cannot come back to it, and their
@@ -297,14 +300,14 @@ impl Causes {
         if parts.listeners.ends_when_idle(listener) {
             return Some(0);
         }
-        Some(self.drain?.idle.time_of(hash_of(key)))
+        Some(self.drain?.idle.closing_time(hash_connection(key)))
     }
 
     /// A connection with streams is notified immediately. Its client opens a new connection only
     /// when it needs one.
     fn leave(&self, streams: usize, key: Key) -> (u64, ClosingAction) {
-        let drain = self.drain.filter(|_| streams == 0);
-        let time = drain.map_or(0, |drain| drain.idle.time_of(hash_of(key)));
+        let drain = if streams == 0 { self.drain } else { None };
+        let time = drain.map_or(0, |drain| drain.idle.closing_time(hash_connection(key)));
         (time, ClosingAction::Leave)
     }
 
@@ -316,7 +319,9 @@ impl Causes {
         now: LoopTime,
     ) -> Option<(u64, ClosingAction)> {
         let within = |window: ClosingWindow| {
-            let time = window.time_of(hash_of(key)).max(session.long_from);
+            let time = window
+                .closing_time(hash_connection(key))
+                .max(session.long_from);
             if session.is_lasting() {
                 time.min(window.end())
             } else {
@@ -329,7 +334,9 @@ impl Causes {
         else {
             return stop;
         };
-        if let Some(relay) = session.relay.filter(|_| self.down.contains(&backend.slot)) {
+        if let Some(relay) = session.relay
+            && self.down.contains(&backend.slot)
+        {
             return Some((0, ClosingAction::Reset(relay)));
         }
         let removed = self.removed.get(&backend.slot).copied();
@@ -362,18 +369,18 @@ impl Causes {
         let found = self
             .owners
             .find_move(table, keys, group, backend, now.unix_time())?;
-        let hash = found.hash.unwrap_or_else(|| hash_of(client));
+        let hash = found.hash.unwrap_or_else(|| hash_connection(client));
         let time = match found.handover {
             Some(window) => {
                 // A handover begins again whenever a further key joins it.
-                let time = window.phase_of(hash);
+                let time = window.closing_phase(hash);
                 // Closed earlier, it would fall back to the previous owner again and again.
                 let has_returned =
                     keys.has_fallen_back() && now.unix_base_micros + session.started >= time;
                 let time = if has_returned { window.end() } else { time };
                 time.saturating_sub(now.unix_base_micros)
             }
-            None => self.key_moves.map_or(0, |window| window.time_of(hash)),
+            None => self.key_moves.map_or(0, |window| window.closing_time(hash)),
         };
         Some(if session.is_lasting() {
             time
@@ -401,7 +408,7 @@ impl Causes {
             long_since: now.unix_base_micros + session.long_from,
         };
         let group = self.table.as_ref()?.group(*index);
-        let time = rebalancer.time_of(group, &held, now.unix_micros())?;
+        let time = rebalancer.closing_time(group, &held, now.unix_micros())?;
         Some(time.saturating_sub(now.unix_base_micros))
     }
 }

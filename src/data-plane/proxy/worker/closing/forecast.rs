@@ -39,7 +39,9 @@ impl Forecaster {
     }
 
     pub(in crate::worker) fn count<D: Driver>(&mut self, plane: &DataPlane<D>, keys: &[Key]) {
-        let sessions = keys.iter().filter_map(|key| LongSession::of(plane, *key));
+        let sessions = keys
+            .iter()
+            .filter_map(|key| LongSession::for_connection(plane, *key));
         for session in sessions.filter(LongSession::is_lasting) {
             self.count_session(&session, plane.parts.conns.clock.now);
         }

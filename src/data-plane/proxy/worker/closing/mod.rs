@@ -21,7 +21,7 @@ use weir_base::time::ticks::TICK_MILLIS;
 use weir_link::DrainLimits;
 use weir_runtime::driver::Driver;
 
-use self::causes::{Causes, ClosingAction, DrainWindows, hash_of};
+use self::causes::{Causes, ClosingAction, DrainWindows, hash_connection};
 pub(super) use self::forecast::Forecaster;
 use super::data_plane::DataPlane;
 use crate::exchange::END_WAIT;
@@ -150,7 +150,7 @@ impl ClosingQueue {
             is_spread: window.start() < window.end(),
         };
         self.insert(
-            window.time_of(hash_of(client)),
+            window.closing_time(hash_connection(client)),
             window.start(),
             client,
             purpose,

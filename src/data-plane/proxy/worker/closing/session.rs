@@ -22,7 +22,10 @@ pub(super) struct LongSession<'p> {
 
 impl<'p> LongSession<'p> {
     /// Returns the session of the client on a connection, unless that is being ended already.
-    pub(super) fn of<D: Driver>(plane: &'p DataPlane<D>, key: Key) -> Option<LongSession<'p>> {
+    pub(super) fn for_connection<D: Driver>(
+        plane: &'p DataPlane<D>,
+        key: Key,
+    ) -> Option<LongSession<'p>> {
         let now = plane.parts.conns.clock.now.micros;
         match plane.parts.conns.find_role(key)? {
             Role::Client(client) => Self::of_exchange(plane.http.exchange(client.exchange?)?, now),

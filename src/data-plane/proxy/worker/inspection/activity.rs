@@ -36,7 +36,7 @@ pub(super) struct Activity<'p, D> {
 
 impl<'p, D: Driver> Activity<'p, D> {
     /// Returns `None` for a connection that is closed, or not one of a client.
-    pub(super) fn of(plane: &'p DataPlane<D>, key: Key) -> Option<Self> {
+    pub(super) fn for_connection(plane: &'p DataPlane<D>, key: Key) -> Option<Self> {
         let idle = |listener| Activity {
             parts: &plane.parts,
             key,

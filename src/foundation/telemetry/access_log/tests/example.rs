@@ -31,7 +31,7 @@ pub(crate) fn record() -> AccessRecord {
         reason: SelectionReason::default(),
         readers: Readers::default(),
         stickiness: Stickiness::default(),
-        epoch: Epoch::of(7).0,
+        epoch: Epoch::from_revision(7).0,
         fault: None,
         request_number: 0xabc,
     }

@@ -47,7 +47,7 @@ impl Case {
             percent: 0,
             floor: 10,
         };
-        Case::of(group)
+        Case::from_group(group)
     }
 
     /// Returns the limits of the group, none at first.
@@ -55,7 +55,7 @@ impl Case {
         self.group.breaker.limits.get_or_insert_with(without_limits)
     }
 
-    fn of(group: Group) -> Case {
+    fn from_group(group: Group) -> Case {
         Case {
             local: LocalGroup::new(1, WORKER, group.slot),
             group,
@@ -205,7 +205,7 @@ fn sticky_client_whose_backend_is_in_maintenance_goes_by_policy() {
 
 #[test]
 fn key_places_a_request_where_the_policy_hashes() {
-    let mut case = Case::of(changed(PolicyKind::Rendezvous, &[1; 8], |_, _| {}));
+    let mut case = Case::from_group(changed(PolicyKind::Rendezvous, &[1; 8], |_, _| {}));
     case.affinity.place = Some(77);
     let first = case.send();
     assert_eq!(first.reason, SelectionReason::Key);

@@ -119,7 +119,7 @@ impl LoadBoard {
     /// Returns the reputation of a slot that was claimed.
     #[inline]
     pub(crate) fn reputation(&self, slot: u32) -> &Reputation {
-        self.reputations.of(slot)
+        self.reputations.for_slot(slot)
     }
 
     /// Returns the recent requests in flight at a slot that was claimed, over all workers.

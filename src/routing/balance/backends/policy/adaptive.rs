@@ -140,7 +140,7 @@ impl<'c> Scorer<'c> {
         Scorer {
             choice,
             rule,
-            norm: choice.group.norm.of(state.worker()),
+            norm: choice.group.norm.for_worker(state.worker()),
             now_micros,
             trust_needed: (state.random() >> 40) as u32 as f32 / (1 << 24) as f32,
             is_crowded: rule.outside.is_crowded(stamp(now_micros)),

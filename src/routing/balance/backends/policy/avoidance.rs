@@ -26,10 +26,10 @@ pub struct Estimate {
 /// `None` before the first good response of the group.
 #[must_use]
 pub fn estimate(group: &Group, index: BackendIndex) -> Option<Estimate> {
-    let backend = group
-        .backends
-        .get(index.index())
-        .filter(|_| group.is_adaptive())?;
+    if !group.is_adaptive() {
+        return None;
+    }
+    let backend = group.backends.get(index.index())?;
     let reputation = backend.load.reputation();
     let pace = reputation.pace();
     Some(Estimate {

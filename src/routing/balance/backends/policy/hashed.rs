@@ -57,7 +57,7 @@ impl Places {
 
 /// Returns the backends as members of a placement. With `backup`, only backup backends have a
 /// weight; without, only the others.
-pub(crate) fn members_of(backends: &[Backend], backup: bool) -> Arc<[Member]> {
+pub(crate) fn placement_members(backends: &[Backend], backup: bool) -> Arc<[Member]> {
     let members = backends.iter().map(|backend| Member {
         key: backend.identity,
         weight: if backend.backup == backup {

@@ -195,8 +195,10 @@ fn seen(choice: &Choice<'_>, at: u32, backend: &ReadyBackend, view: View) -> Opt
 /// Returns whether the `left` backend has less load for its weight than the `right` one.
 pub(super) fn is_less(choice: &Choice<'_>, left: u32, right: u32) -> bool {
     let policy = choice.policy;
-    let [left_load, right_load] = [left, right].map(|at| u64::from(measure(policy.felt(at))));
-    let [left_weight, right_weight] = [left, right].map(|at| u64::from(policy.weight(at)));
+    let left_load = u64::from(measure(policy.felt(left)));
+    let right_load = u64::from(measure(policy.felt(right)));
+    let left_weight = u64::from(policy.weight(left));
+    let right_weight = u64::from(policy.weight(right));
     left_load * right_weight < right_load * left_weight
 }
 

@@ -283,7 +283,7 @@ impl Rule {
     ) -> Rule {
         let bounded_load = settings.bounded_load;
         let mut place = |algorithm| {
-            let members = hashed::members_of(backends, backup);
+            let members = hashed::placement_members(backends, backup);
             let places = Places::new(algorithm, bounded_load, members, weights, placements);
             Rule::Place(places)
         };

@@ -113,7 +113,7 @@ impl Group {
         }
         let load = &self.backends[index.index()].load;
         load.reputation().note_request(now_micros);
-        let patience = self.norm.of(worker).patience_micros();
+        let patience = self.norm.for_worker(worker).patience_micros();
         AttemptProgress {
             stage: ResponseStage::AwaitingResponse,
             period: load.add_recent(worker, now_micros, patience),
@@ -138,7 +138,7 @@ impl Group {
         }
         backend.load.remove_awaiting(worker);
         let reputation = backend.load.reputation();
-        let norm = self.norm.of(worker);
+        let norm = self.norm.for_worker(worker);
         norm.count_answer();
         let is_prompt = answer.micros <= norm.patience_micros();
         if is_prompt {
@@ -180,7 +180,7 @@ impl Group {
         if self.is_adaptive() {
             self.observe(
                 backend,
-                self.norm.of(worker),
+                self.norm.for_worker(worker),
                 reason,
                 Some(micros),
                 now_micros,
@@ -199,7 +199,13 @@ impl Group {
     ) {
         if self.is_adaptive() {
             let backend = &self.backends[index.index()];
-            self.observe(backend, self.norm.of(worker), reason, None, now_micros);
+            self.observe(
+                backend,
+                self.norm.for_worker(worker),
+                reason,
+                None,
+                now_micros,
+            );
         }
     }
 
@@ -213,7 +219,9 @@ impl Group {
         now_micros: u64,
     ) {
         if progress.stage == ResponseStage::GoodResponse {
-            self.norm.of(worker).observe_duration(micros, now_micros);
+            self.norm
+                .for_worker(worker)
+                .observe_duration(micros, now_micros);
         }
     }
 
@@ -272,7 +280,7 @@ impl Group {
         let reputation = backend.load.reputation();
         if let Some(micros) = load.latency_micros
             && reputation.unobserved_micros(now_micros) >= SELDOM_MICROS
-            && let Some(pace) = self.norm.of_busiest().pace_of(micros)
+            && let Some(pace) = self.norm.of_busiest().relative_pace(micros)
         {
             reputation.observe_pace(pace, now_micros);
         }
@@ -309,7 +317,7 @@ impl Group {
             let stats = stats_of(chosen);
             stats.chosen.inc();
             let pace = self.backends[chosen.index()].load.reputation().pace();
-            let micros = self.norm.of(worker).micros_at(pace);
+            let micros = self.norm.for_worker(worker).micros_at(pace);
             stats.busy_micros.add(micros.unwrap_or_default() as u64);
         }
     }

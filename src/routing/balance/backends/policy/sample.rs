@@ -75,10 +75,13 @@ pub(super) fn pick_fastest(
     let typical = state.typical_micros();
     let seen = std::cell::Cell::new([None; 2]);
     let found = pick(choice, state, lottery, 2, |left, right| {
-        let [left_cost, right_cost] = [left, right].map(|index| {
-            let slot = policy.candidates[index as usize].slot;
-            policy.board.cost(slot, choice.ask.now_micros)
-        });
+        let now_micros = choice.ask.now_micros;
+        let left_cost = policy
+            .board
+            .cost(policy.candidates[left as usize].slot, now_micros);
+        let right_cost = policy
+            .board
+            .cost(policy.candidates[right as usize].slot, now_micros);
         seen.set([left_cost, right_cost]);
         let left_load = policy.felt(left);
         let right_load = policy.felt(right);

@@ -18,7 +18,7 @@ pub struct PolicySettings {
 impl PolicySettings {
     /// Returns the settings of this group for `kind`, its serving or its shadow policy.
     #[must_use]
-    pub fn of(group: &GroupConfig, kind: PolicyKind) -> PolicySettings {
+    pub fn for_group(group: &GroupConfig, kind: PolicyKind) -> PolicySettings {
         PolicySettings {
             kind,
             choices: group.choices,
@@ -32,6 +32,6 @@ impl PolicySettings {
 impl From<PolicyKind> for PolicySettings {
     /// Returns the settings with the default of each parameter.
     fn from(kind: PolicyKind) -> PolicySettings {
-        PolicySettings::of(&GroupConfig::default(), kind)
+        PolicySettings::for_group(&GroupConfig::default(), kind)
     }
 }

@@ -73,7 +73,7 @@ impl PrefixState {
 
     /// Returns the cache of the backend with this identity. One that no table has any more begins
     /// again with a new id, so that it inherits no marks.
-    fn cache_of(&self, identity: u64) -> Arc<BackendCache> {
+    fn backend_cache(&self, identity: u64) -> Arc<BackendCache> {
         let mut caches = lock(&self.caches);
         if let Some(cache) = caches.get(&identity).and_then(Weak::upgrade) {
             return cache;
@@ -153,7 +153,7 @@ impl GroupPrefixes {
         let members = backends.iter().map(|backend| {
             let identity = hash_key(0, format!("{} {}", backend.id, backend.address).as_bytes());
             PrefixMember {
-                cache: state.cache_of(identity),
+                cache: state.backend_cache(identity),
                 key: hash_key(identity, config.name.as_bytes()),
                 load: backend.load.clone(),
                 standing: backend.standing.clone(),
@@ -295,7 +295,7 @@ impl GroupPrefixes {
         member.cache.last_request.store(number, Relaxed);
         let entry = MarkEntry {
             id: member.cache.id,
-            stamp: self.stamp_of(member),
+            stamp: self.current_stamp(member),
         };
         let table = self.state.table.get_or_init(MarkTable::new);
         for mark in marks {
@@ -306,9 +306,9 @@ impl GroupPrefixes {
     /// Returns the position of an entry's backend and the entry's age in blocks, unless the entry
     /// has expired.
     fn find(&self, entry: MarkEntry) -> Option<(usize, u32)> {
-        let position = self.position_of(entry.id)?;
+        let position = self.find_member(entry.id)?;
         let age = self
-            .stamp_of(&self.members[position])
+            .current_stamp(&self.members[position])
             .wrapping_sub(entry.stamp)
             & STAMP_MAX;
         (u64::from(age) < self.memory / BLOCK_BYTES).then_some((position, age))
@@ -316,7 +316,7 @@ impl GroupPrefixes {
 
     /// Returns the clock of a backend in blocks. After an outage it may have restarted, so the
     /// clock is first advanced until all of its marks have expired.
-    fn stamp_of(&self, member: &PrefixMember) -> u32 {
+    fn current_stamp(&self, member: &PrefixMember) -> u32 {
         let cache = &member.cache;
         let outages = member.standing.outages();
         if cache.outages.load(Relaxed) != outages && cache.outages.swap(outages, Relaxed) != outages
@@ -326,7 +326,7 @@ impl GroupPrefixes {
         (cache.clock.load(Relaxed) / BLOCK_BYTES) as u32 & STAMP_MAX
     }
 
-    fn position_of(&self, id: u32) -> Option<usize> {
+    fn find_member(&self, id: u32) -> Option<usize> {
         self.members
             .binary_search_by_key(&id, |member| member.cache.id)
             .ok()

@@ -202,7 +202,7 @@ impl ReportedBackend {
 fn take_marks(group: &GroupPrefixes, messages: &mut Vec<Vec<u8>>) {
     let unreported = std::mem::take(&mut *lock(&group.state.unreported));
     for (id, text) in unreported {
-        let Some(position) = group.position_of(id) else {
+        let Some(position) = group.find_member(id) else {
             continue;
         };
         let marks = text.marks().iter().take(MARKS_MAX);

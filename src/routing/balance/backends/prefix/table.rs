@@ -44,10 +44,10 @@ impl MarkTable {
 
     /// Returns the entries of a mark, including those that have expired.
     pub(super) fn entries(&self, mark: u64) -> impl Iterator<Item = MarkEntry> {
-        let words = self.set_of(mark).iter().map(|word| word.load(Relaxed));
+        let words = self.select_set(mark).iter().map(|word| word.load(Relaxed));
         words
             .filter(move |word| has_tag(*word, mark))
-            .map(MarkEntry::of)
+            .map(MarkEntry::unpack)
     }
 
     /// Adds an entry for a mark, in place of the oldest. `age_of` returns `None` for an entry that
@@ -58,10 +58,11 @@ impl MarkTable {
         entry: MarkEntry,
         age_of: impl Fn(MarkEntry) -> Option<u32>,
     ) {
-        let set = self.set_of(mark);
+        let set = self.select_set(mark);
         let of_mark = || set.iter().filter(|word| has_tag(word.load(Relaxed), mark));
-        let age = |word: &&AtomicU64| age_of(MarkEntry::of(word.load(Relaxed))).unwrap_or(u32::MAX);
-        let own = of_mark().find(|word| MarkEntry::of(word.load(Relaxed)).id == entry.id);
+        let age =
+            |word: &&AtomicU64| age_of(MarkEntry::unpack(word.load(Relaxed))).unwrap_or(u32::MAX);
+        let own = of_mark().find(|word| MarkEntry::unpack(word.load(Relaxed)).id == entry.id);
         let replaced = if own.is_some() {
             own
         } else if of_mark().count() >= HOLDERS_MAX {
@@ -76,13 +77,13 @@ impl MarkTable {
         }
     }
 
-    fn set_of(&self, mark: u64) -> &[AtomicU64] {
+    fn select_set(&self, mark: u64) -> &[AtomicU64] {
         &self.0[mark as usize % SETS].0
     }
 }
 
 impl MarkEntry {
-    fn of(word: u64) -> MarkEntry {
+    fn unpack(word: u64) -> MarkEntry {
         MarkEntry {
             id: (word >> STAMP_BITS) as u32 & ID_MAX,
             stamp: word as u32 & STAMP_MAX,

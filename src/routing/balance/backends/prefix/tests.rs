@@ -40,7 +40,7 @@ fn prefixes(group: &Group) -> &Arc<GroupPrefixes> {
 fn text(topic: u8, bytes: usize) -> Arc<MarkedText> {
     let mut value = ValueHasher::new(1);
     value.update(&vec![topic; bytes]);
-    Arc::new(MarkedText::of(&[value]))
+    Arc::new(MarkedText::from_values(&[value]))
 }
 
 fn serve(prefixes: &GroupPrefixes, backend: u32, text: &Arc<MarkedText>, status: u16) {

@@ -45,7 +45,7 @@ impl TextSource {
 
     /// Returns the text of a whole body.
     #[must_use]
-    pub fn text_of(&self, body: &[u8]) -> Option<MarkedText> {
+    pub fn extract_text(&self, body: &[u8]) -> Option<MarkedText> {
         let mut scanner = TextScanner::new(self);
         scanner.feed(&body[..body.len().min(self.body_bytes_max)]);
         if body.len() <= self.body_bytes_max {
@@ -106,7 +106,7 @@ impl TextScanner {
     #[must_use]
     pub fn text(&self) -> Option<MarkedText> {
         self.progress.ok()?;
-        Some(MarkedText::of(&self.values)).filter(|text| text.length > 0)
+        Some(MarkedText::from_values(&self.values)).filter(|text| text.length > 0)
     }
 }
 
@@ -177,7 +177,7 @@ pub struct MarkedText {
 impl MarkedText {
     /// Joins values to a text.
     #[must_use]
-    pub fn of(values: &[ValueHasher]) -> MarkedText {
+    pub fn from_values(values: &[ValueHasher]) -> MarkedText {
         let mut marks: Vec<TextMark> = Vec::new();
         let mut length = 0;
         let mut before = 0;
@@ -227,7 +227,7 @@ mod tests {
     }
 
     fn text(body: &str) -> MarkedText {
-        source().text_of(body.as_bytes()).unwrap()
+        source().extract_text(body.as_bytes()).unwrap()
     }
 
     #[test]
@@ -265,21 +265,32 @@ mod tests {
     fn long_texts_have_few_marks() {
         let mut value = ValueHasher::new(1);
         value.update(&vec![0; 512 << 10]);
-        assert_eq!(MarkedText::of(&vec![value.clone(); 32]).length, 16 << 20);
-        assert!(MarkedText::of(&vec![value.clone(); 32]).marks.len() <= 134);
+        assert_eq!(
+            MarkedText::from_values(&vec![value.clone(); 32]).length,
+            16 << 20
+        );
+        assert!(
+            MarkedText::from_values(&vec![value.clone(); 32])
+                .marks
+                .len()
+                <= 134
+        );
         value.update(&vec![0; 3584 << 10]);
-        assert_eq!(MarkedText::of(&[value]).marks.len(), 88);
+        assert_eq!(MarkedText::from_values(&[value]).marks.len(), 88);
     }
 
     #[test]
     fn only_a_body_that_is_cut_may_be_incomplete() {
         for body in ["", "{}", "[1]", r#"{"other":1}"#, r#"{"prompt":"abc"#] {
-            assert_eq!(source().text_of(body.as_bytes()), None, "{body}");
+            assert_eq!(source().extract_text(body.as_bytes()), None, "{body}");
         }
         let short = TextSource {
             body_bytes_max: 13,
             ..source()
         };
-        assert_eq!(short.text_of(br#"{"prompt":"abc"}"#).unwrap().length, 3);
+        assert_eq!(
+            short.extract_text(br#"{"prompt":"abc"}"#).unwrap().length,
+            3
+        );
     }
 }

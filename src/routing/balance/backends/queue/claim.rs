@@ -132,7 +132,7 @@ impl Fairness {
         Fairness {
             shown_bytes_max: source.as_ref().map_or(0, shown_bytes_max),
             source,
-            seed: clients.seed_of(&format!("queue/{group}")),
+            seed: clients.limit_seed(&format!("queue/{group}")),
             is_limited,
         }
     }
@@ -159,7 +159,7 @@ impl Fairness {
         Claim {
             // Another seed, so that a key of four bytes cannot pose as an address.
             hash: hash_key(!self.seed, key),
-            name: self.name_of(key),
+            name: self.key_name(key),
             ..by_address
         }
     }
@@ -167,7 +167,10 @@ impl Fairness {
     /// Returns the claim of a client that has no key but its address.
     #[must_use]
     pub fn claim_of_client(&self, client: Option<IpAddr>, priority: Priority) -> Claim {
-        let Some(client) = client.filter(|_| self.source.is_some()) else {
+        if self.source.is_none() {
+            return Claim::anonymous(priority);
+        }
+        let Some(client) = client else {
             return Claim::anonymous(priority);
         };
         Claim {
@@ -178,7 +181,7 @@ impl Fairness {
         }
     }
 
-    fn name_of(&self, key: &[u8]) -> KeyName {
+    fn key_name(&self, key: &[u8]) -> KeyName {
         let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b" +,-./:=@_".contains(byte);
         if key.len() > self.shown_bytes_max || !key.iter().all(is_plain) {
             return KeyName::Fingerprint;

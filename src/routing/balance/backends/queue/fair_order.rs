@@ -65,7 +65,7 @@ impl<T> FairOrder<T> {
     }
 
     /// Returns the number of entries of a key.
-    pub(crate) fn length_of(&self, key: KeyIndex) -> usize {
+    pub(crate) fn key_length(&self, key: KeyIndex) -> usize {
         self.keys.get(&key).map_or(0, |key| key.entries.len())
     }
 

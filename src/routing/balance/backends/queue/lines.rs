@@ -192,7 +192,7 @@ impl<H> Lines<H> {
             .find_map(|priority| self.longest(priority))?;
         let gives_way = longest.oldest.claim.priority() != newcomer.priority()
             || self.is_newest_first(order, longest.oldest.claim.key())
-            || longest.length > self.length_of(newcomer.key(), own_priority) + 1;
+            || longest.length > self.key_length(newcomer.key(), own_priority) + 1;
         gives_way.then_some(longest.oldest)
     }
 
@@ -353,7 +353,7 @@ impl<H> Lines<H> {
             .filter_map(|priority| self.longest(priority))
             .max_by_key(|longest| longest.length)?;
         let claim = longest.oldest.claim;
-        let lengths = (0..PRIORITIES).map(|priority| self.length_of(claim.key(), priority));
+        let lengths = (0..PRIORITIES).map(|priority| self.key_length(claim.key(), priority));
         let mut lines = self.lines.values();
         Some(Congestion {
             lasted,
@@ -408,10 +408,10 @@ impl<H> Lines<H> {
             .max_by_key(|longest| (longest.length, Reverse(longest.number)))
     }
 
-    fn length_of(&self, key: KeyIndex, priority: usize) -> usize {
+    fn key_length(&self, key: KeyIndex, priority: usize) -> usize {
         let lines = self.lines.values();
         lines
-            .map(|line| line.waiting[priority].length_of(key))
+            .map(|line| line.waiting[priority].key_length(key))
             .sum()
     }
 

@@ -315,7 +315,7 @@ impl Reputations {
 
     /// Returns the reputation of a slot that was claimed.
     #[inline]
-    pub(super) fn of(&self, slot: u32) -> &Reputation {
+    pub(super) fn for_slot(&self, slot: u32) -> &Reputation {
         &self.0[slot as usize / CHUNK_SLOTS][slot as usize % CHUNK_SLOTS]
     }
 }

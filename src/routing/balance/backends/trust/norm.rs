@@ -114,7 +114,7 @@ impl Norm {
 
         let variance = self.variance.get();
         let time = good_micros.map(|micros| {
-            let log_time = self.log_of(micros);
+            let log_time = self.log_time(micros);
             let usual = match self.log_time.get() {
                 0.0 => log_time,
                 usual => usual,
@@ -134,9 +134,9 @@ impl Norm {
     }
 
     /// Returns the ratio of this time to the usual one; `None` before the first good response.
-    pub(crate) fn pace_of(&self, micros: u64) -> Option<f32> {
+    pub(crate) fn relative_pace(&self, micros: u64) -> Option<f32> {
         let usual = self.log_time.get();
-        (usual != 0.0).then(|| (self.log_of(micros) - usual).exp())
+        (usual != 0.0).then(|| (self.log_time(micros) - usual).exp())
     }
 
     /// Returns the time to the head of a backend with this pace, in microseconds; `None` before the
@@ -146,7 +146,7 @@ impl Norm {
         (usual != 0.0).then(|| (usual.exp() * pace - self.noise_micros()).max(0.0))
     }
 
-    fn log_of(&self, micros: u64) -> f32 {
+    fn log_time(&self, micros: u64) -> f32 {
         (micros as f32 + self.noise_micros()).ln()
     }
 
@@ -222,7 +222,7 @@ pub struct GroupNorm {
 impl GroupNorm {
     /// Returns the values of `worker`. Only that worker may change them.
     #[inline]
-    pub(crate) fn of(&self, worker: WorkerId) -> &Norm {
+    pub(crate) fn for_worker(&self, worker: WorkerId) -> &Norm {
         &self.chunk[worker.index()].0[self.at]
     }
 

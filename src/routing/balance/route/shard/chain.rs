@@ -68,7 +68,7 @@ impl Table {
         request: &R,
         now: Duration,
     ) -> Result<ShardRoute, Unread> {
-        let end = self.end_of(first, request, now, None)?;
+        let end = self.follow_chain(first, request, now, None)?;
         let former = match (end.group, unlikely(end.change)) {
             (Ok(owner), Some(change)) => self.former(first, request, now, owner, change)?,
             _ => None,
@@ -82,7 +82,7 @@ impl Table {
 
     /// Follows shard rules as they are `now`, or as they were just before the time `before`.
     #[inline]
-    fn end_of<R: RequestView>(
+    fn follow_chain<R: RequestView>(
         &self,
         first: ShardIndex,
         request: &R,
@@ -137,7 +137,7 @@ impl Table {
         let mut latest = Some(change);
         for _ in 0..SHARD_CHAIN_MAX {
             let Some(change) = latest else { break };
-            let end = self.end_of(first, request, now, Some(change.at))?;
+            let end = self.follow_chain(first, request, now, Some(change.at))?;
             match end.group {
                 Ok(group) if group == owner => latest = end.change,
                 Ok(group) => {

@@ -207,7 +207,7 @@ impl KeyFunction {
     pub fn place(&self, key: &[u8], load_of: impl Fn(GroupIndex) -> u64) -> KeyPlacement {
         match self {
             KeyFunction::Hash(hashed) => hashed.place(key, load_of),
-            KeyFunction::Integers(ranges) => match Integer::of(key) {
+            KeyFunction::Integers(ranges) => match Integer::parse(key) {
                 Integer::Fits(key) => place_integer(ranges, key),
                 Integer::None => KeyPlacement::Malformed,
                 Integer::TooLong => KeyPlacement::Nowhere,
@@ -322,7 +322,7 @@ fn place_text(ranges: &[TextRange], key: &[u8]) -> KeyPlacement {
 }
 
 /// Returns the digits of a decimal integer, and whether it has a minus.
-fn digits_of(key: &[u8]) -> Option<(&[u8], bool)> {
+fn split_sign(key: &[u8]) -> Option<(&[u8], bool)> {
     let (digits, negative) = match key {
         [b'-', digits @ ..] => (digits, true),
         digits => (digits, false),
@@ -333,7 +333,7 @@ fn digits_of(key: &[u8]) -> Option<(&[u8], bool)> {
 
 /// Returns the remainder of an integer of any length, never negative; `None` for other keys.
 fn remainder(key: &[u8], divisor: u64) -> Option<u64> {
-    let (digits, negative) = digits_of(key)?;
+    let (digits, negative) = split_sign(key)?;
     let next =
         |rest: u128, digit: &u8| (rest * 10 + u128::from(digit - b'0')) % u128::from(divisor);
     let rest = u64::try_from(digits.iter().fold(0, next)).ok()?;
@@ -353,8 +353,8 @@ enum Integer {
 }
 
 impl Integer {
-    fn of(key: &[u8]) -> Integer {
-        let Some((digits, negative)) = digits_of(key) else {
+    fn parse(key: &[u8]) -> Integer {
+        let Some((digits, negative)) = split_sign(key) else {
             return Integer::None;
         };
         digits

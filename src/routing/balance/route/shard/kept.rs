@@ -64,7 +64,11 @@ impl KeptKeys {
     /// Follows the rules from `first` on. Returns `None` if the request passes none with `on_move =
     /// "close"`, or one whose key is in the body.
     #[must_use]
-    pub fn of<R: RequestView>(table: &Table, first: ShardIndex, request: &R) -> Option<KeptKeys> {
+    pub fn from_request<R: RequestView>(
+        table: &Table,
+        first: ShardIndex,
+        request: &R,
+    ) -> Option<KeptKeys> {
         let mut rule = table.shard(first);
         let mut closing_rule = None;
         let mut keys = Vec::new();
@@ -75,7 +79,7 @@ impl KeptKeys {
                 closing_rule.get_or_insert(&rule.name);
             }
             if closing_rule.is_some() {
-                keys.push((rule.source.clone(), KeptKey::of(extracted)?));
+                keys.push((rule.source.clone(), KeptKey::from_extracted(extracted)?));
             }
             match rule.decide_by(extracted, |_| 0) {
                 ShardDecision::To(ShardTarget::Rule(next)) => rule = table.shard(next),
@@ -127,7 +131,7 @@ impl KeptKeys {
 }
 
 impl KeptKey {
-    fn of(extracted: Extracted<'_>) -> Option<KeptKey> {
+    fn from_extracted(extracted: Extracted<'_>) -> Option<KeptKey> {
         match extracted {
             Extracted::Key(key) => Some(KeptKey::Key(key.into())),
             Extracted::Malformed => Some(KeptKey::Malformed),
@@ -191,7 +195,9 @@ impl KeyOwners {
                     let has_name =
                         owner.name == group.name || keys.owner.as_ref() == Some(&owner.name);
                     let stays = (has_name && owner.required == group.required)
-                        || self.addresses_of(index, owner).contains(&backend.address);
+                        || self
+                            .group_addresses(index, owner)
+                            .contains(&backend.address);
                     return (!stays).then_some(found);
                 }
                 ShardDecision::Reject(_) | ShardDecision::Unread => break,
@@ -201,7 +207,7 @@ impl KeyOwners {
     }
 
     /// Returns the addresses of a group, by which it is recognized after a rename.
-    fn addresses_of(&mut self, index: GroupIndex, group: &Group) -> &BTreeSet<Address> {
+    fn group_addresses(&mut self, index: GroupIndex, group: &Group) -> &BTreeSet<Address> {
         self.addresses.entry(index).or_insert_with(|| {
             let backends = group.backends.iter();
             backends.map(|backend| backend.address.clone()).collect()

@@ -39,7 +39,7 @@ use weir_hashing::hash_key;
 use weir_tls::ClientCertificate;
 
 use super::body::BodyKey;
-use crate::route::matcher::{Host, Prepared, VIEW_BYTES_MAX, host_of, normalise, prepare};
+use crate::route::matcher::{Host, Prepared, VIEW_BYTES_MAX, bare_host, normalise, prepare};
 
 /// The parts of a request that rules read.
 pub trait RequestView {
@@ -60,7 +60,7 @@ pub trait RequestView {
     fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]>;
 
     /// Returns the twins of a field that may reach the backend: see [`is_twin`].
-    fn twins_of<'r>(&'r self, _name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {
+    fn twin_fields<'r>(&'r self, _name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {
         std::iter::empty()
     }
 
@@ -357,7 +357,7 @@ impl KeySource {
     pub(crate) fn is_misspelled(&self, request: &impl RequestView) -> bool {
         match self {
             KeySource::GrpcMetadata(name) | KeySource::Header(name) => request
-                .twins_of(name)
+                .twin_fields(name)
                 .any(|(_, value)| request.field(name) != Some(value)),
             KeySource::Method => request.method().iter().any(u8::is_ascii_lowercase),
             _ => false,
@@ -443,7 +443,7 @@ pub(crate) fn split_at_equals(pair: &[u8]) -> (&[u8], &[u8]) {
 }
 
 fn host<'k>(host: &'k [u8], room: &'k mut KeyRoom) -> Extracted<'k> {
-    match host_of(host) {
+    match bare_host(host) {
         Host::Address(found) => address(Some(IpAddr::V6(found)), room),
         Host::Name(name) if !name.iter().any(u8::is_ascii_uppercase) => Extracted::Key(name),
         Host::Name(name) => {
@@ -536,7 +536,7 @@ fn whole_path<'k>(path: &'k [u8], room: &'k mut KeyRoom) -> Extracted<'k> {
 fn segment<'k>(path: &'k [u8], number: u32, room: &'k mut KeyRoom) -> Extracted<'k> {
     match prepare(path) {
         Prepared::Plain(path) => {
-            segment_of(path, number).map_or(Extracted::Missing, Extracted::Key)
+            path_segment(path, number).map_or(Extracted::Missing, Extracted::Key)
         }
         Prepared::Unusual(path) if has_broken_escape(path) => Extracted::Malformed,
         Prepared::Unusual(path) if path.len() <= 1024 => {
@@ -559,7 +559,7 @@ fn segment_of_view<'k, const BYTES: usize>(
     let Some(path) = normalise(path, &mut view) else {
         return Extracted::Oversized;
     };
-    let Some(segment) = segment_of(path, number) else {
+    let Some(segment) = path_segment(path, number) else {
         return Extracted::Missing;
     };
     if room.extend(segment).is_err() {
@@ -569,7 +569,7 @@ fn segment_of_view<'k, const BYTES: usize>(
 }
 
 /// Returns a segment of a path that begins with a slash; the first one has the number 1.
-fn segment_of(path: &[u8], number: u32) -> Option<&[u8]> {
+fn path_segment(path: &[u8], number: u32) -> Option<&[u8]> {
     let mut segments = path.strip_prefix(b"/")?.split(|byte| *byte == b'/');
     segments.nth(number.checked_sub(1)? as usize)
 }

@@ -28,7 +28,7 @@ impl Pointer {
                 .replace("~0", "~")
                 .into_bytes()
                 .into(),
-            index: index_of(token),
+            index: parse_index(token),
         });
         Pointer {
             tokens: tokens.collect(),
@@ -40,7 +40,7 @@ impl Pointer {
     }
 }
 
-fn index_of(token: &str) -> Option<u64> {
+fn parse_index(token: &str) -> Option<u64> {
     let plain = token.bytes().all(|byte| byte.is_ascii_digit());
     let canonical = token == "0" || !token.starts_with('0');
     (plain && canonical).then(|| token.parse().ok())?
@@ -75,7 +75,7 @@ mod tests {
             ("", None),
             ("99999999999999999999", None),
         ] {
-            assert_eq!(index_of(token), expected, "{token}");
+            assert_eq!(parse_index(token), expected, "{token}");
         }
     }
 }

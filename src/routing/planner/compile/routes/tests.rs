@@ -56,7 +56,7 @@ fn table(epochs: u64) -> Arc<Table> {
         let _ = plan(
             &config,
             &Resolved::default(),
-            Epoch::of(epoch),
+            Epoch::from_revision(epoch),
             &mut registry,
         );
     }
@@ -65,7 +65,7 @@ fn table(epochs: u64) -> Arc<Table> {
     plan(
         &config,
         &Resolved::default(),
-        Epoch::of(epochs),
+        Epoch::from_revision(epochs),
         &mut registry,
     )
     .table

@@ -50,7 +50,7 @@ fn labelled(labels: &str) -> String {
 
 fn pick_by(group: &Group, state: &mut PickState, key: &str) -> Result<BackendIndex, NoPick> {
     let ask = PickRequest {
-        key: Some(group.place_of(key.as_bytes())),
+        key: Some(group.key_place(key.as_bytes())),
         ..PickRequest::new(&AttemptedBackends::NONE, 0)
     };
     pick(group, state, &ask)

@@ -190,7 +190,7 @@ impl Draft {
         }
         for site in &self.sites {
             text += &format!("[[site]]\nname = \"s{}\"\n", site.number);
-            let hosts: Vec<String> = site.hosts.iter().map(|host| host_of(*host)).collect();
+            let hosts: Vec<String> = site.hosts.iter().map(|host| numbered_host(*host)).collect();
             if !hosts.is_empty() {
                 text += &format!("hosts = {hosts:?}\n");
             }
@@ -281,7 +281,7 @@ impl Draft {
     }
 }
 
-fn host_of(number: usize) -> String {
+fn numbered_host(number: usize) -> String {
     match number {
         0 => "*.h1.test".to_owned(),
         _ => format!("h{number}.test"),
@@ -318,7 +318,7 @@ fn distrust(compiled: &mut Compiled) {
 }
 
 /// Returns everything about the listeners of a table that does not depend on the order of sites.
-fn listeners_of(table: &Table) -> Vec<String> {
+fn describe_listeners(table: &Table) -> Vec<String> {
     let mut found = Vec::new();
     for listener in table.listeners.iter().flatten() {
         let mut sites: Vec<String> = listener
@@ -357,11 +357,11 @@ fn listeners_of(table: &Table) -> Vec<String> {
 }
 
 /// Returns what happens to requests for every host.
-fn decisions_of(table: &Table) -> Vec<String> {
+fn describe_decisions(table: &Table) -> Vec<String> {
     let mut found = Vec::new();
     for listener in table.listeners.iter().flatten() {
         for (host, target) in (0..=HOSTS).flat_map(|host| [(host, "/a"), (host, "/b")]) {
-            let host = host_of(host).replace('*', "x");
+            let host = numbered_host(host).replace('*', "x");
             let request = HypotheticalRequest {
                 host: host.clone(),
                 target: target.to_owned(),
@@ -485,8 +485,8 @@ proptest! {
             prop_assert_eq!(&found.closed, &expected.closed);
             prop_assert_eq!(&found.warnings, &expected.warnings);
             prop_assert_eq!(registered(&registry), registered(&fresh));
-            prop_assert_eq!(listeners_of(one), listeners_of(other));
-            prop_assert_eq!(decisions_of(one), decisions_of(other));
+            prop_assert_eq!(describe_listeners(one), describe_listeners(other));
+            prop_assert_eq!(describe_decisions(one), describe_decisions(other));
             // Slots that are new in both tables have counters of their own in each.
             let mut fresh = registry.clone();
             distrust(&mut fresh.compiled);

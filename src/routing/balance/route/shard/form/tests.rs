@@ -106,7 +106,7 @@ fn long_fields_are_read_with_bounded_memory() {
 
 /// Returns the values that a parser of the whole form finds for a name, for each way to separate
 /// fields.
-fn values_of(name: &str, form: &str) -> [BTreeSet<Vec<u8>>; 2] {
+fn parse_values(name: &str, form: &str) -> [BTreeSet<Vec<u8>>; 2] {
     let of = |separators: &[char]| {
         let fields = form.split(separators);
         let pairs = fields.map(|field| field.split_once('=').unwrap_or((field, "")));
@@ -128,7 +128,7 @@ proptest! {
     ) {
         let found = scan("id", &form);
         prop_assert_eq!(&scan_in("id", form.as_bytes(), sizes.into_iter()), &found);
-        let [one, other] = values_of("id", &form);
+        let [one, other] = parse_values("id", &form);
         match found.strip_prefix('=') {
             Some(key) => {
                 let only = BTreeSet::from([key.as_bytes().to_vec()]);

@@ -20,8 +20,8 @@ impl KeyFunction {
                 open.map(|(target, _)| *target).chain(moved).collect()
             }
             KeyFunction::Integers(ranges) => ranges.iter().map(|range| range.target).collect(),
-            KeyFunction::Map(keys) => targets_of(keys.0.names()),
-            KeyFunction::Prefix(prefixes) => targets_of(prefixes.0.strings()),
+            KeyFunction::Map(keys) => listed_targets(keys.0.names()),
+            KeyFunction::Prefix(prefixes) => listed_targets(prefixes.0.strings()),
             KeyFunction::Modulo(modulo) => modulo.targets.iter().copied().collect(),
             KeyFunction::Texts(ranges) => ranges.iter().map(|range| range.target).collect(),
         }
@@ -50,12 +50,12 @@ impl KeyFunction {
 
     /// Returns the hash of `key`, if this function places the key by a hash.
     #[must_use]
-    pub fn hash_of(&self, key: &[u8]) -> Option<u64> {
+    pub fn key_hash(&self, key: &[u8]) -> Option<u64> {
         match self {
             KeyFunction::Hash(hashed) if hashed.exception(key).is_none() => {
                 Some(hash_key(hashed.seed, key))
             }
-            KeyFunction::Modulo(modulo) if super::digits_of(key).is_none() => {
+            KeyFunction::Modulo(modulo) if super::split_sign(key).is_none() => {
                 Some(hash_key(modulo.seed, key))
             }
             _ => None,
@@ -63,7 +63,7 @@ impl KeyFunction {
     }
 }
 
-fn targets_of(listed: Vec<(Vec<u8>, u32)>) -> BTreeSet<ShardTarget> {
+fn listed_targets(listed: Vec<(Vec<u8>, u32)>) -> BTreeSet<ShardTarget> {
     let numbers = listed.into_iter().map(|(_, number)| number);
     numbers.map(ShardTarget::of_number).collect()
 }

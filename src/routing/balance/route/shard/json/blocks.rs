@@ -24,7 +24,7 @@ struct Marks {
 
 impl Marks {
     #[inline(always)]
-    fn of(block: &[u8; BLOCK]) -> Marks {
+    fn scan(block: &[u8; BLOCK]) -> Marks {
         let (parts, _) = block.as_chunks::<16>();
         let mut marks = Marks {
             quotes: 0,
@@ -137,10 +137,10 @@ impl<'t> Tokens<'t> {
         self.next_base += BLOCK;
         let rest = &self.text[self.base..];
         let marks = match rest.first_chunk::<BLOCK>() {
-            Some(block) => Marks::of(block),
+            Some(block) => Marks::scan(block),
             None => {
                 self.end = Some(self.text.len());
-                Marks::of(&padded(rest))
+                Marks::scan(&padded(rest))
             }
         };
         // The bytes in strings: from each opening quote up to the byte before its closing one.

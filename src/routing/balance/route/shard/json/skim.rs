@@ -53,7 +53,7 @@ enum Next {
 }
 
 impl Next {
-    fn of(state: State) -> Option<Next> {
+    fn from_state(state: State) -> Option<Next> {
         Some(match state {
             State::After => Next::After,
             State::Colon => Next::Colon,
@@ -80,7 +80,7 @@ impl Next {
 /// Reads whole tokens of `text`, beginning in `state`, which must precede a token. `wanted` is the
 /// next name on the path. Returns the number of bytes read and the state after them.
 pub(super) fn skim(text: &[u8], state: State, nest: &mut Nest, wanted: &[u8]) -> (usize, State) {
-    let Some(next) = Next::of(state) else {
+    let Some(next) = Next::from_state(state) else {
         return (0, state);
     };
     let mut skim = Skim {
