@@ -75,7 +75,7 @@ enum Matching {
 }
 
 /// A body that is a JSON object.
-pub(super) struct JsonObject(pub(super) Section);
+pub(crate) struct JsonObject(pub(super) Section);
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -340,7 +340,7 @@ pub(super) fn removed_by(ops: &[Operation]) -> Vec<ObjectPath> {
 }
 
 /// The parameters in the query of a request.
-pub(super) struct QueryParams<T>(pub(super) T);
+pub(crate) struct QueryParams<T>(pub(super) T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for QueryParams<T> {
     type Rejection = Response;

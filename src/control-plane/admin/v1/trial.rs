@@ -22,7 +22,7 @@ use crate::{ApiContext, status};
 const PERCENT_DEFAULT: u8 = 10;
 
 /// Refuses `?trial` at an endpoint that would otherwise ignore it and act for all clients.
-pub(super) struct NoTrial;
+pub(crate) struct NoTrial;
 
 impl<S: Send + Sync> FromRequestParts<S> for NoTrial {
     type Rejection = Response;

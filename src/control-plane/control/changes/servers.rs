@@ -287,7 +287,7 @@ fn pick_backend(group: &Group, state: &mut PickState, key: Option<&[u8]>) -> Opt
         .unwrap_or_default();
     let now_micros = u64::try_from(unix.as_micros()).unwrap_or(0);
     let ask = PickRequest {
-        key: key.map(|key| group.find_backend(key)),
+        key: key.map(|key| group.key_place(key)),
         ..PickRequest::new(&AttemptedBackends::NONE, now_micros)
     };
     pick(group, state, &ask).ok()

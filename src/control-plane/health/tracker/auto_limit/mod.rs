@@ -333,5 +333,5 @@ fn own_state(shared: &AutoLimit) -> LimitState {
 }
 
 fn group_key(group: &Group) -> u64 {
-    weir_cluster::group_key(&[&group.name])
+    weir_cluster::hash_texts(&[&group.name])
 }

@@ -1,8 +1,8 @@
 //! The judgement of one backend by its responses to real traffic.
 //!
 //! An ejection opens the backend's [`Circuit`]. A worker ejects it after consecutive failures;
-//! `crate::tracker::ejections` does so for its error rate, as an outlier of its group, or because another
-//! node has. It returns by time, by half-open probes, or by health checks.
+//! `crate::tracker::ejections` does so for its error rate, as an outlier of its group, or because
+//! another node has. It returns by time, by half-open probes, or by health checks.
 
 use crate::Moment;
 use crate::circuit::{Circuit, CircuitEvent};
