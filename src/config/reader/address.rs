@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use weir_base::address::{Address, UNIX, UNIX_CLIENT, UNIX_PATH_BYTES_MAX, UnixPath};
 
 use super::macros::{one_of, texts};
@@ -73,16 +74,8 @@ impl Network {
         if other.bits == 32 && other.address == UNIX_CLIENT.ip() {
             return self == other;
         }
-        let equal_bits = match (self.address, other.address) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => {
-                (own.to_bits() ^ other.to_bits()).leading_zeros()
-            }
-            (IpAddr::V6(own), IpAddr::V6(other)) => {
-                (own.to_bits() ^ other.to_bits()).leading_zeros()
-            }
-            _ => return false,
-        };
-        self.bits <= other.bits && equal_bits >= u32::from(self.bits)
+        IpNet::new(self.address, self.bits)
+            .is_ok_and(|own| self.bits <= other.bits && own.contains(&other.address))
     }
 }
 

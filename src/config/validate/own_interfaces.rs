@@ -4,7 +4,6 @@
 //! those of other programs, such as Docker or a database.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
@@ -43,11 +42,13 @@ pub struct ClusterAddresses {
 }
 
 /// The reason why a backend or a listener may not have an address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum AddressRefusal {
     /// It is an interface of weir itself, which this section configures.
+    #[error("is weir's own [{0}] interface")]
     Own(&'static str),
     /// It is a unix socket that does not come from the node's own file.
+    #[error("is a unix socket, which a [store] in etcd or a backends_file may not name")]
     ForeignSocket,
 }
 
@@ -58,17 +59,6 @@ impl AddressRefusal {
         match self {
             AddressRefusal::Own(_) => "write the address of the application",
             AddressRefusal::ForeignSocket => "write an address with a port",
-        }
-    }
-}
-
-impl fmt::Display for AddressRefusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AddressRefusal::Own(section) => write!(f, "is weir's own [{section}] interface"),
-            AddressRefusal::ForeignSocket => f.write_str(
-                "is a unix socket, which a [store] in etcd or a backends_file may not name",
-            ),
         }
     }
 }

@@ -6,8 +6,8 @@
 //! to those that are found by DNS or in files of backends.
 
 use std::collections::BTreeSet;
+use std::iter;
 use std::sync::Arc;
-use std::{fmt, iter};
 
 use weir_hashing::MemberPlacement;
 
@@ -118,11 +118,14 @@ pub struct Capacity<'c> {
 }
 
 /// The limit that a configuration exceeds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Shortage {
     /// The number of backends in one group.
+    #[error("a group has more than {BACKENDS_MAX} backends")]
     Group,
+    #[error("all groups together have more than {ALL_BACKENDS_MAX} backends")]
     Backends,
+    #[error("all hash tables together take more than {TABLES_MIB_MAX} MiB")]
     HashTables,
 }
 
@@ -135,26 +138,6 @@ impl Shortage {
             Shortage::Backends => "use fewer backends, or require fewer different labels of them",
             Shortage::HashTables => {
                 "write smaller weights of the same ratio, or use fewer hashing policies and rules"
-            }
-        }
-    }
-}
-
-impl fmt::Display for Shortage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Shortage::Group => write!(f, "a group has more than {BACKENDS_MAX} backends"),
-            Shortage::Backends => {
-                write!(
-                    f,
-                    "all groups together have more than {ALL_BACKENDS_MAX} backends"
-                )
-            }
-            Shortage::HashTables => {
-                write!(
-                    f,
-                    "all hash tables together take more than {TABLES_MIB_MAX} MiB"
-                )
             }
         }
     }

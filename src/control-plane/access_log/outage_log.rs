@@ -1,14 +1,13 @@
 //! Limits the log lines about an output that fails and recovers, perhaps with every other request.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// Minimum time between two warnings.
-const WARN_EVERY: Duration = Duration::from_secs(60);
+use weir_base::time::throttle::Throttle;
 
 /// Decides which failures and recoveries of one output are logged.
 #[derive(Default)]
 pub struct OutageLog {
-    warned_at: Option<Instant>,
+    warnings: Throttle<Instant>,
     /// True if the last line was a warning.
     is_failing: bool,
 }
@@ -16,10 +15,9 @@ pub struct OutageLog {
 impl OutageLog {
     /// Records a failure; returns whether to log it.
     pub fn failed(&mut self, now: Instant) -> bool {
-        if self.is_failing || self.warned_at.is_some_and(|at| now < at + WARN_EVERY) {
+        if self.is_failing || !self.warnings.admit(now) {
             return false;
         }
-        self.warned_at = Some(now);
         self.is_failing = true;
         true
     }
@@ -32,6 +30,8 @@ impl OutageLog {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

@@ -110,7 +110,7 @@ impl Interface {
         // Create the token only once the sockets are bound: if another process has the address, its
         // token must not be replaced.
         let access = Access {
-            has_signed_heartbeats: sources.node.handle.health().has_signed_heartbeats(),
+            has_signed_heartbeats: sources.node.handle.health().heartbeats().need_signature(),
             ..interface.access(admin, is_taken_over)?
         };
         sources

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::SystemTime;
 
+use strum::VariantArray;
 use weir_balance::backends::breaker::Overflow;
 use weir_balance::backends::limit::Limited;
 use weir_balance::backends::policy::estimate;
@@ -140,8 +141,13 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
                 }
             }
         }
-        let overflows = Overflow::ALL.map(|what| (what.name(), breaker.overflows.read(what)));
-        let mut backends = HealthStatus::ALL.map(|status| (status.name(), 0));
+        let overflows = Overflow::VARIANTS
+            .iter()
+            .map(|&what| (what.name(), breaker.overflows.read(what)));
+        let mut backends: Vec<_> = HealthStatus::VARIANTS
+            .iter()
+            .map(|status| (status.name(), 0))
+            .collect();
         for backend in &group.backends {
             if let Some(status) = statuses.get(&backend.slot) {
                 backends[*status as usize].1 += 1;
@@ -160,10 +166,10 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
                 .prefixes
                 .as_ref()
                 .map(|prefixes| prefixes.stats().clone()),
-            backends: backends.into(),
+            backends,
             ejections: group.standing.ejections().by_cause.iter().collect(),
             breaker: group.standing.breaker() as u8,
-            overflows: overflows.into(),
+            overflows: overflows.collect(),
             in_use,
             group: state,
         }

@@ -18,6 +18,7 @@ use tokio::sync::{Semaphore, broadcast};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 use weir_balance::admission::authentication::{AuthResult, AuthRules};
+use weir_base::time::throttle::Throttle;
 use weir_config::{AuthProtocol, ForwardAuth, HeaderLine, HttpUrl, is_changeable_header};
 use weir_http::{
     Body, BodyFraming, BodyLimits, FIELDS_MAX, FieldStorage, Framing, HeadLimits, Method, NoHead,
@@ -42,9 +43,6 @@ const IDLE_MAX: usize = 64;
 
 /// Time after which the other addresses of a service are tried beside the first.
 const FALLBACK_DELAY: Duration = Duration::from_millis(250);
-
-/// Minimum time between two warnings about services that do not decide.
-const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Headers of a response that the client gets if its request may not pass.
 const PASSED_ON: [&str; 4] = ["location", "set-cookie", "www-authenticate", "x-request-id"];
@@ -79,7 +77,7 @@ pub(super) struct Services {
     /// Running lookups by host and port.
     lookups: Arc<Mutex<BTreeMap<Arc<str>, RunningLookup>>>,
     /// Time of the last warning, and the number of failures since.
-    warned: Mutex<(Option<Instant>, u64)>,
+    warned: Mutex<(Throttle<Instant>, u64)>,
 }
 
 struct Answer {
@@ -140,14 +138,14 @@ impl Services {
 
     /// Logs why a service did not decide about a request, at most once a minute.
     fn failed(&self, service: &str, why: &str) -> AuthResult {
-        let mut warned = self.warned.lock();
-        if warned.0.is_some_and(|at| at.elapsed() < WARN_EVERY) {
-            warned.1 += 1;
+        let (throttle, suppressed) = &mut *self.warned.lock();
+        if !throttle.admit(Instant::now()) {
+            *suppressed += 1;
             return AuthResult::Failed;
         }
-        let more = match std::mem::replace(&mut *warned, (Some(Instant::now()), 0)) {
-            (_, 0) => String::new(),
-            (_, count) => format!("; {count} more since the last warning"),
+        let more = match std::mem::take(suppressed) {
+            0 => String::new(),
+            count => format!("; {count} more since the last warning"),
         };
         tracing::warn!("forward_auth at {service}: {why}; a request was rejected{more}");
         AuthResult::Failed

@@ -64,29 +64,21 @@ pub struct ClusterKeys {
     cluster: String,
 }
 
+const KEY_FIX: &str = "write 64 hexadecimal digits (`openssl rand -hex 32`)";
+
 /// The reason why a text is not a valid list of keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// No line has a key.
+    #[error("has no key; {KEY_FIX}")]
     None,
     /// The line with this number, counted from 1, is not a key.
+    #[error("line {0} is not a key; {KEY_FIX}")]
     Shape(usize),
     /// There are more than [`KEYS_MAX`] keys.
+    #[error("has more than {KEYS_MAX} keys; remove old ones")]
     TooMany,
 }
-
-impl std::fmt::Display for KeyError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let fix = "write 64 hexadecimal digits (`openssl rand -hex 32`)";
-        match self {
-            KeyError::None => write!(f, "has no key; {fix}"),
-            KeyError::Shape(line) => write!(f, "line {line} is not a key; {fix}"),
-            KeyError::TooMany => write!(f, "has more than {KEYS_MAX} keys; remove old ones"),
-        }
-    }
-}
-
-impl std::error::Error for KeyError {}
 
 impl std::fmt::Debug for ClusterKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

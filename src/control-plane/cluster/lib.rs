@@ -32,6 +32,8 @@ mod tests;
 mod version;
 mod wire;
 
+use strum::{IntoStaticStr, VariantArray};
+
 pub use crypto::{ClusterKeys, KEYS_MAX, KeyError, derived_keys};
 pub use external_results::{ExternalResult, ExternalResults, GroupAndBackend, HasFailed};
 pub use facts::FACT_BYTES_MAX;
@@ -63,7 +65,8 @@ pub const DATAGRAM_BYTES_MAX: usize = 1400;
 pub const NAME_BYTES_MAX: usize = 64;
 
 /// Why a datagram is rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum DatagramRejection {
     /// The cluster has too many nodes.
     Crowded,
@@ -88,23 +91,7 @@ impl From<MalformedValue> for DatagramRejection {
 impl DatagramRejection {
     /// Returns the label in metrics.
     #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            DatagramRejection::Crowded => "crowded",
-            DatagramRejection::Foreign => "foreign",
-            DatagramRejection::Malformed => "malformed",
-            DatagramRejection::Namesake => "namesake",
-            DatagramRejection::Replayed => "replayed",
-            DatagramRejection::Stale => "stale",
-        }
+    pub fn name(self) -> &'static str {
+        self.into()
     }
-
-    pub const ALL: [DatagramRejection; 6] = [
-        DatagramRejection::Crowded,
-        DatagramRejection::Foreign,
-        DatagramRejection::Malformed,
-        DatagramRejection::Namesake,
-        DatagramRejection::Replayed,
-        DatagramRejection::Stale,
-    ];
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng as _;
+use strum::VariantArray;
 use weir_base::counted_request::CountedRequest;
 
 use super::crypto::{ClusterKeys, DecryptedDatagram, Nonce, Recipient};
@@ -283,7 +284,7 @@ impl Membership {
         let highest = self.highest_number(now);
         match kind {
             DatagramKind::Facts => {
-                let message = match Topic::ALL
+                let message = match Topic::VARIANTS
                     .get(usize::from(from.u8()?))
                     .ok_or(MalformedValue)?
                 {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foca::State as Known;
+use strum::{IntoStaticStr, VariantArray};
 
 use super::member::NodeIdentity;
 use super::receive_window::SequenceWindow;
@@ -20,7 +21,8 @@ use super::{DatagramRejection, Moment};
 /// Shortest interval between two `Stale` answers to one node.
 const TELL_STALE_EVERY: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum PeerStatus {
     /// It answers.
     Alive,
@@ -35,21 +37,9 @@ pub enum PeerStatus {
 impl PeerStatus {
     /// Returns the name in lower case.
     #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            PeerStatus::Alive => "alive",
-            PeerStatus::Dead => "dead",
-            PeerStatus::Left => "left",
-            PeerStatus::Suspect => "suspect",
-        }
+    pub fn name(self) -> &'static str {
+        self.into()
     }
-
-    pub const ALL: [PeerStatus; 4] = [
-        PeerStatus::Alive,
-        PeerStatus::Dead,
-        PeerStatus::Left,
-        PeerStatus::Suspect,
-    ];
 
     /// True if the node counts as present.
     #[must_use]

@@ -9,16 +9,9 @@ use super::NAME_BYTES_MAX;
 use super::member::NodeIdentity;
 
 /// The error for a value that is missing or invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed")]
 pub struct MalformedValue;
-
-impl std::fmt::Display for MalformedValue {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("malformed")
-    }
-}
-
-impl std::error::Error for MalformedValue {}
 
 /// Reads bytes from the front.
 pub struct WireReader<'a>(pub(super) &'a [u8]);

@@ -5,7 +5,6 @@
 //! match. Values are validated afterwards, in the whole document.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -82,38 +81,27 @@ pub enum SiblingPosition {
 }
 
 /// The reason why a change cannot be applied.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum OperationError {
     /// The object, or its parent, does not exist.
+    #[error("{0} does not exist")]
     Absent(ObjectPath),
     /// The rule has no handover to abort.
+    #[error("{0} has no running handover")]
     NoHandover(ObjectPath),
     /// The map of the rule does not have the key.
+    #[error("{0} has no entry for {1:?}")]
     NoMapEntry(ObjectPath, String),
     /// The value does not have the shape of a section.
+    #[error("{0}")]
     Shape(ObjectError),
     /// A trial does not cover these objects.
+    #[error("{} objects cannot be on trial", .0.len())]
     NotForTrial(Vec<ObjectError>),
     /// The trial that is running prevents the change, or the one to be ended is not running.
+    #[error("{0}")]
     Trial(String),
 }
-
-impl fmt::Display for OperationError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OperationError::Absent(path) => write!(f, "{path} does not exist"),
-            OperationError::NoHandover(path) => write!(f, "{path} has no running handover"),
-            OperationError::NoMapEntry(path, key) => write!(f, "{path} has no entry for {key:?}"),
-            OperationError::Shape(mistake) => write!(f, "{mistake}"),
-            OperationError::NotForTrial(mistakes) => {
-                write!(f, "{} objects cannot be on trial", mistakes.len())
-            }
-            OperationError::Trial(why) => f.write_str(why),
-        }
-    }
-}
-
-impl std::error::Error for OperationError {}
 
 pub(super) fn apply(document: &Document, ops: &[Operation]) -> Result<Document, OperationError> {
     let mut next = document.clone();

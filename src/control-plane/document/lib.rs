@@ -134,7 +134,8 @@ impl PartialEq for Document {
 }
 
 /// A record that is not an object, or has no parent.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("record {key:?} is not a configuration object")]
 pub struct CorruptRecord {
     pub key: String,
 }
@@ -144,14 +145,6 @@ impl CorruptRecord {
         CorruptRecord { key: key.into() }
     }
 }
-
-impl std::fmt::Display for CorruptRecord {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "record {:?} is not a configuration object", self.key)
-    }
-}
-
-impl std::error::Error for CorruptRecord {}
 
 impl Document {
     /// Returns the document that a store holds as paths and records.

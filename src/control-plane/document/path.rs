@@ -179,16 +179,9 @@ impl fmt::Display for ObjectPath {
 }
 
 /// The error for a text that is not the path of an object.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("not the path of an object")]
 pub struct InvalidPath;
-
-impl fmt::Display for InvalidPath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("not the path of an object")
-    }
-}
-
-impl std::error::Error for InvalidPath {}
 
 impl FromStr for ObjectPath {
     type Err = InvalidPath;

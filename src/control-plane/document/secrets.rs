@@ -33,23 +33,12 @@ pub struct Vault {
 }
 
 /// The error for a sealed secret that none of the node's keys can decrypt.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{place} is encrypted with a key that is not in cluster.key_file")]
 pub struct NotOpened {
     /// The path of the object, followed by the keys that lead to the secret in it.
     place: String,
 }
-
-impl std::fmt::Display for NotOpened {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let place = &self.place;
-        write!(
-            f,
-            "{place} is encrypted with a key that is not in cluster.key_file"
-        )
-    }
-}
-
-impl std::error::Error for NotOpened {}
 
 impl Vault {
     #[must_use]

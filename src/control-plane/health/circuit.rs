@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use strum::IntoStaticStr;
 use weir_base::time::sliding_counter::SlidingCounter;
 
 use super::Moment;
@@ -30,7 +31,8 @@ pub struct Circuit {
     has_failed: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum CircuitState {
     /// All requests go through.
     #[default]
@@ -78,11 +80,7 @@ impl CircuitState {
     /// Returns the name on pages.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            CircuitState::Closed => "closed",
-            CircuitState::HalfOpen { .. } => "half_open",
-            CircuitState::Open => "open",
-        }
+        self.into()
     }
 }
 

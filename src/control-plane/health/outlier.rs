@@ -7,6 +7,8 @@
 //! too; both are off by default. Only the counts of one interval are used, because a decaying mean
 //! would hide a short burst.
 
+use strum::IntoStaticStr;
+
 /// The counts of one backend in one interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct BackendSample {
@@ -39,7 +41,8 @@ pub struct OutlierRules {
 }
 
 /// The rule by which a backend is an outlier.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Deviation {
     /// Too many of the backend's requests failed.
     FailurePercentage,
@@ -53,11 +56,7 @@ impl Deviation {
     /// Returns the label in reasons and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Deviation::FailurePercentage => "failure_percentage",
-            Deviation::Latency => "latency",
-            Deviation::SuccessRate => "success_rate",
-        }
+        self.into()
     }
 }
 

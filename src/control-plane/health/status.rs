@@ -11,10 +11,13 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
+use strum::{EnumString, IntoStaticStr, VariantArray};
+
 use super::Moment;
 
 /// The source of an opinion.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum HealthSource {
     /// The backend's agent, whichever node has polled it.
     Agent,
@@ -47,20 +50,13 @@ impl HealthSource {
     /// Returns the label on pages and in metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            HealthSource::Agent => "agent",
-            HealthSource::Check => "check",
-            HealthSource::Ejection => "ejection",
-            HealthSource::Heartbeat => "heartbeat",
-            HealthSource::Node => "node",
-            HealthSource::Operator => "operator",
-            HealthSource::Verdict => "verdict",
-        }
+        self.into()
     }
 }
 
 /// The status of a backend, from all sources.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, VariantArray, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum HealthStatus {
     /// Some source reports that the backend does not serve.
     Down,
@@ -73,22 +69,10 @@ pub enum HealthStatus {
 }
 
 impl HealthStatus {
-    pub const ALL: [HealthStatus; 4] = [
-        HealthStatus::Down,
-        HealthStatus::Drain,
-        HealthStatus::Maint,
-        HealthStatus::Up,
-    ];
-
     /// Returns the label on pages and in metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            HealthStatus::Down => "down",
-            HealthStatus::Drain => "drain",
-            HealthStatus::Maint => "maint",
-            HealthStatus::Up => "up",
-        }
+        self.into()
     }
 }
 
@@ -126,7 +110,8 @@ impl Opinion {
 }
 
 /// The administrative state, set by the operator and possibly by the agent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum OperatorState {
     /// The backend gets nothing new; requests in flight finish.
     Drain,
@@ -138,28 +123,10 @@ pub enum OperatorState {
 }
 
 impl OperatorState {
-    pub const ALL: [OperatorState; 3] = [
-        OperatorState::Drain,
-        OperatorState::Maint,
-        OperatorState::Ready,
-    ];
-
     /// Returns the name in the configuration and on pages.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            OperatorState::Drain => "drain",
-            OperatorState::Maint => "maint",
-            OperatorState::Ready => "ready",
-        }
-    }
-
-    /// Returns the state with this name.
-    #[must_use]
-    pub fn named(name: &str) -> Option<OperatorState> {
-        OperatorState::ALL
-            .into_iter()
-            .find(|state| state.name() == name)
+        self.into()
     }
 }
 

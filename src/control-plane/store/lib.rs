@@ -94,18 +94,28 @@ impl Content {
 pub type Write = (String, Option<Vec<u8>>);
 
 /// The reason why an operation of a store has failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// Another process has the store open.
+    #[error("another process has it open")]
     Busy,
     /// The store is not at the expected revision, because something else has changed it.
+    #[error("another writer changed the store, which is at revision {now}")]
     Conflict {
         /// The present revision.
         now: Revision,
     },
     /// The store cannot be read or written.
+    #[error("{0}")]
     Failed(String),
     /// The store has a format that this binary does not read.
+    #[error(
+        "the store has format {found}, and weir {} reads {reads}; use a version that reads it. \
+         To use this version, run \"weir export --with-secrets\" with the other one, and start \
+         with that file and an empty store (another path and etcd prefix in [store]). If no other \
+         version has written to etcd, run \"weir ctl store restore\" at a running node",
+        env!("CARGO_PKG_VERSION")
+    )]
     Format {
         found: u64,
         reads: Formats,
@@ -113,57 +123,28 @@ pub enum StoreError {
         is_forged: bool,
     },
     /// None of the node's keys has signed this revision.
+    #[error(
+        "revision {revision} of the store is not signed with a key in cluster.key_file and is \
+         ignored. If other nodes serve it, copy their key file to this node. If not, an outsider \
+         has written it: run \"weir ctl store restore\" at the node with the newest epoch"
+    )]
     Unsigned {
         revision: Revision,
         /// True if it is signed with another key.
         has_signature: bool,
     },
     /// A store is not restored, because another node knows a newer revision than this one.
+    #[error(
+        "another node knows revision {revision}, which this node does not serve and which would \
+         be lost: run this at the node with the newest epoch (weir ctl node list). If no node has \
+         it, run \"etcdctl del {key}\" and repeat the command"
+    )]
     KnownElsewhere {
         revision: Revision,
         /// The etcd key that records the newer revision.
         key: String,
     },
 }
-
-impl fmt::Display for StoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StoreError::Busy => f.write_str("another process has it open"),
-            StoreError::Conflict { now } => {
-                write!(
-                    f,
-                    "another writer changed the store, which is at revision {now}"
-                )
-            }
-            StoreError::Failed(why) => f.write_str(why),
-            StoreError::Format { found, reads, .. } => write!(
-                f,
-                "the store has format {found}, and weir {} reads {reads}; use a version that \
-                 reads it. To use this version, run \"weir export --with-secrets\" with the other \
-                 one, and start with that file and an empty store (another path and etcd prefix in \
-                 [store]). If no other version has written to etcd, run \"weir ctl store \
-                 restore\" at a running node",
-                env!("CARGO_PKG_VERSION")
-            ),
-            StoreError::Unsigned { revision, .. } => write!(
-                f,
-                "revision {revision} of the store is not signed with a key in cluster.key_file and \
-                 is ignored. If other nodes serve it, copy their key file to this node. If not, an \
-                 outsider has written it: run \"weir ctl store restore\" at the node with the \
-                 newest epoch"
-            ),
-            StoreError::KnownElsewhere { revision, key } => write!(
-                f,
-                "another node knows revision {revision}, which this node does not serve and which \
-                 would be lost: run this at the node with the newest epoch (weir ctl node list). \
-                 If no node has it, run \"etcdctl del {key}\" and repeat the command"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for StoreError {}
 
 /// The future result of an operation of a store.
 pub type StoreFuture<T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send>>;

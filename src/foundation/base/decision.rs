@@ -1,8 +1,11 @@
 //! Why a backend was selected, as in logs and traces.
 
+use strum::{IntoStaticStr, VariantArray};
+
 /// The reason why the last backend of a request was selected.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, VariantArray, IntoStaticStr)]
 #[repr(u8)]
+#[strum(serialize_all = "snake_case")]
 pub enum SelectionReason {
     /// No backend was selected.
     #[default]
@@ -22,29 +25,10 @@ pub enum SelectionReason {
 }
 
 impl SelectionReason {
-    /// All reasons, in the order of their numbers.
-    pub const ALL: [SelectionReason; 7] = [
-        SelectionReason::Nobody,
-        SelectionReason::Policy,
-        SelectionReason::Key,
-        SelectionReason::Sticky,
-        SelectionReason::Retry,
-        SelectionReason::HalfOpenProbe,
-        SelectionReason::Hedge,
-    ];
-
     /// Returns the name used in logs.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            SelectionReason::Nobody => "nobody",
-            SelectionReason::Policy => "policy",
-            SelectionReason::Key => "key",
-            SelectionReason::Sticky => "sticky",
-            SelectionReason::Retry => "retry",
-            SelectionReason::HalfOpenProbe => "half_open_probe",
-            SelectionReason::Hedge => "hedge",
-        }
+        self.into()
     }
 }
 
@@ -54,7 +38,7 @@ mod tests {
 
     #[test]
     fn numbers_follow_the_order_of_all() {
-        for (position, reason) in SelectionReason::ALL.into_iter().enumerate() {
+        for (position, reason) in SelectionReason::VARIANTS.iter().copied().enumerate() {
             assert_eq!(reason as usize, position);
             assert!(!reason.name().is_empty());
         }

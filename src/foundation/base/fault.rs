@@ -3,9 +3,12 @@
 //! One list serves metrics, access log and responses, so that an operator finds the same name in
 //! all three. One table, [`Fault::status`], decides the status code for each fault.
 
+use strum::{IntoStaticStr, VariantArray};
+
 /// The reason why an exchange or a connection failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
 #[repr(u8)]
+#[strum(serialize_all = "snake_case")]
 pub enum Fault {
     /// The client closed or reset the connection before its exchange was complete.
     ClientAborted,
@@ -54,59 +57,10 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Every fault, in the order of its discriminant.
-    pub const ALL: [Fault; 22] = [
-        Fault::ClientAborted,
-        Fault::ClientBadRequest,
-        Fault::ClientTimeout,
-        Fault::TlsFailed,
-        Fault::NoRoute,
-        Fault::Denied,
-        Fault::RateLimited,
-        Fault::Unauthorized,
-        Fault::AuthUnavailable,
-        Fault::NoBackend,
-        Fault::GroupFull,
-        Fault::BreakerOpen,
-        Fault::BreakerOverflow,
-        Fault::ConnectFailed,
-        Fault::ConnectTimeout,
-        Fault::UpstreamAborted,
-        Fault::UpstreamBadResponse,
-        Fault::UpstreamTimeout,
-        Fault::Overload,
-        Fault::Shutdown,
-        Fault::DeadlineExceeded,
-        Fault::Moved,
-    ];
-
     /// Returns the name in metrics and logs.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Fault::ClientAborted => "client_aborted",
-            Fault::ClientBadRequest => "client_bad_request",
-            Fault::ClientTimeout => "client_timeout",
-            Fault::TlsFailed => "tls_failed",
-            Fault::NoRoute => "no_route",
-            Fault::Denied => "denied",
-            Fault::RateLimited => "rate_limited",
-            Fault::Unauthorized => "unauthorized",
-            Fault::AuthUnavailable => "auth_unavailable",
-            Fault::NoBackend => "no_backend",
-            Fault::GroupFull => "group_full",
-            Fault::BreakerOpen => "breaker_open",
-            Fault::BreakerOverflow => "breaker_overflow",
-            Fault::ConnectFailed => "connect_failed",
-            Fault::ConnectTimeout => "connect_timeout",
-            Fault::UpstreamAborted => "upstream_aborted",
-            Fault::UpstreamBadResponse => "upstream_bad_response",
-            Fault::UpstreamTimeout => "upstream_timeout",
-            Fault::Overload => "overload",
-            Fault::Shutdown => "shutdown",
-            Fault::DeadlineExceeded => "deadline_exceeded",
-            Fault::Moved => "moved",
-        }
+        self.into()
     }
 
     /// Returns whether it counts as an error. A moved connection has ended as intended.
@@ -147,7 +101,7 @@ mod tests {
 
     #[test]
     fn discriminants_follow_the_order_of_all() {
-        for (position, fault) in Fault::ALL.into_iter().enumerate() {
+        for (position, fault) in Fault::VARIANTS.iter().copied().enumerate() {
             assert_eq!(fault as usize, position);
         }
     }

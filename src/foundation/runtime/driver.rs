@@ -11,6 +11,7 @@ use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::io::Errno;
+use strum::IntoStaticStr;
 use weir_base::address::UnixPath;
 use weir_base::datagram::OutgoingDatagrams;
 use weir_base::slab::Key;
@@ -20,7 +21,8 @@ use crate::datagrams::{self, DatagramBatch, DatagramSocket};
 use crate::net;
 
 /// The interface of the kernel that a driver uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum IoKind {
     /// Readiness, and a system call for each operation.
     Epoll,
@@ -32,10 +34,7 @@ impl IoKind {
     /// Returns its name in the configuration, the log and the API.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            IoKind::Epoll => "epoll",
-            IoKind::IoUring => "io_uring",
-        }
+        self.into()
     }
 }
 

@@ -6,12 +6,25 @@ use std::ops::AddAssign;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr, VariantArray};
 
 /// The phase of a request in progress.
 #[derive(
-    Clone, Copy, Debug, Deserialize, Eq, JsonSchema, Ord, PartialEq, PartialOrd, Serialize,
+    Clone,
+    Copy,
+    Debug,
+    Deserialize,
+    Eq,
+    JsonSchema,
+    Ord,
+    PartialEq,
+    PartialOrd,
+    Serialize,
+    VariantArray,
+    IntoStaticStr,
 )]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "snake_case")]
 pub enum RequestPhase {
     /// The client sends the head, or the bytes that decide the route.
     Head,
@@ -32,29 +45,9 @@ pub enum RequestPhase {
 }
 
 impl RequestPhase {
-    pub const ALL: [RequestPhase; 8] = [
-        RequestPhase::Head,
-        RequestPhase::Auth,
-        RequestPhase::Queue,
-        RequestPhase::Connect,
-        RequestPhase::Upload,
-        RequestPhase::Wait,
-        RequestPhase::Download,
-        RequestPhase::Tunnel,
-    ];
-
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            RequestPhase::Head => "head",
-            RequestPhase::Auth => "auth",
-            RequestPhase::Queue => "queue",
-            RequestPhase::Connect => "connect",
-            RequestPhase::Upload => "upload",
-            RequestPhase::Wait => "wait",
-            RequestPhase::Download => "download",
-            RequestPhase::Tunnel => "tunnel",
-        }
+        self.into()
     }
 }
 
@@ -135,8 +128,22 @@ impl AddAssign for RequestSums {
 }
 
 /// The figure by which clients, paths, hosts or backends are ranked.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, JsonSchema, PartialEq, Serialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    Deserialize,
+    Eq,
+    JsonSchema,
+    PartialEq,
+    Serialize,
+    EnumString,
+    VariantArray,
+    IntoStaticStr,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "snake_case")]
 pub enum RankBy {
     #[default]
     Requests,
@@ -149,23 +156,9 @@ pub enum RankBy {
 }
 
 impl RankBy {
-    pub const ALL: [RankBy; 5] = [
-        RankBy::Requests,
-        RankBy::Errors,
-        RankBy::Bytes,
-        RankBy::Time,
-        RankBy::Mean,
-    ];
-
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            RankBy::Requests => "requests",
-            RankBy::Errors => "errors",
-            RankBy::Bytes => "bytes",
-            RankBy::Time => "time",
-            RankBy::Mean => "mean",
-        }
+        self.into()
     }
 
     /// Returns this figure of `sums`.

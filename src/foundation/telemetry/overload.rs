@@ -1,10 +1,13 @@
 //! A worker's counters and gauges for overload: how close each resource is to its limit, the
 //! actions taken, and the connections shed.
 
+use strum::{IntoStaticStr, VariantArray};
+
 use crate::counter::{Counter, Gauge};
 
 /// A resource that can run out. The order is that of the gauges.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Resource {
     Connections,
     Descriptors,
@@ -14,27 +17,16 @@ pub enum Resource {
 }
 
 impl Resource {
-    pub const ALL: [Resource; 4] = [
-        Resource::Connections,
-        Resource::Descriptors,
-        Resource::Memory,
-        Resource::Stall,
-    ];
-
     /// Returns the name in metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Resource::Connections => "connections",
-            Resource::Descriptors => "descriptors",
-            Resource::Memory => "memory",
-            Resource::Stall => "stall",
-        }
+        self.into()
     }
 }
 
 /// An action against overload, the mildest first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum OverloadAction {
     /// Responses close their connections.
     DisableKeepalive,
@@ -45,20 +37,10 @@ pub enum OverloadAction {
 }
 
 impl OverloadAction {
-    pub const ALL: [OverloadAction; 3] = [
-        OverloadAction::DisableKeepalive,
-        OverloadAction::CloseIdle,
-        OverloadAction::Reject,
-    ];
-
     /// Returns the name in metrics and in the status.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            OverloadAction::DisableKeepalive => "disable_keepalive",
-            OverloadAction::CloseIdle => "close_idle",
-            OverloadAction::Reject => "reject",
-        }
+        self.into()
     }
 }
 
@@ -67,13 +49,13 @@ impl OverloadAction {
 pub struct OverloadStats {
     /// Use of connections, descriptors, memory and stall time at the last sample, in thousandths of
     /// their limits.
-    pub pressures: [Gauge; Resource::ALL.len()],
+    pub pressures: [Gauge; Resource::VARIANTS.len()],
     /// 1 for each action in force: ending keep-alive, closing idle connections, rejecting.
-    pub on: [Gauge; OverloadAction::ALL.len()],
+    pub on: [Gauge; OverloadAction::VARIANTS.len()],
     /// The number of times that each action was started.
-    pub begun: [Counter; OverloadAction::ALL.len()],
+    pub begun: [Counter; OverloadAction::VARIANTS.len()],
     /// Connections shed, by [`Shed`].
-    pub shed: [Counter; Shed::ALL.len()],
+    pub shed: [Counter; Shed::VARIANTS.len()],
 }
 
 impl OverloadStats {
@@ -92,11 +74,13 @@ impl OverloadStats {
 }
 
 /// The way in which a connection was shed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Shed {
     /// A request or a connection was aborted, because it held memory that was about to run out.
     Aborted,
     /// A request was answered with 503.
+    #[strum(serialize = "rejected")]
     Answered,
     /// An idle client connection, or one that was slow to send a request, was closed.
     ClosedClient,
@@ -112,27 +96,9 @@ pub enum Shed {
 }
 
 impl Shed {
-    pub const ALL: [Shed; 7] = [
-        Shed::Aborted,
-        Shed::Answered,
-        Shed::ClosedClient,
-        Shed::ClosedRelay,
-        Shed::ClosedUpstream,
-        Shed::KeepAlive,
-        Shed::Reset,
-    ];
-
     /// Returns the name in metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Shed::Aborted => "aborted",
-            Shed::Answered => "rejected",
-            Shed::ClosedClient => "closed_client",
-            Shed::ClosedRelay => "closed_relay",
-            Shed::ClosedUpstream => "closed_upstream",
-            Shed::KeepAlive => "keep_alive",
-            Shed::Reset => "reset",
-        }
+        self.into()
     }
 }

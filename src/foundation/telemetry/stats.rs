@@ -9,6 +9,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use strum::VariantArray;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::WorkerId;
@@ -154,7 +155,7 @@ pub struct ListenerStats {
     /// Requests by the status sent to the client (HTTP).
     pub requests: StatusCounts,
     /// Exchanges and connections that failed, by [`Fault`].
-    pub faults: [Counter; Fault::ALL.len()],
+    pub faults: [Counter; Fault::VARIANTS.len()],
     /// Time from the first byte of the request to the last of the response, both on the client's
     /// side.
     pub latency: LatencyHistogram,
@@ -199,7 +200,7 @@ pub struct BackendStats {
     /// Requests for which this was the last backend, by route and by the status sent to the client.
     pub answered: RouteCounts,
     /// Exchanges that failed while they were at this backend, by [`Fault`].
-    pub faults: [Counter; Fault::ALL.len()],
+    pub faults: [Counter; Fault::VARIANTS.len()],
     /// Failures that show nothing about the backend, because few clients saw them. The number can
     /// fall.
     pub discounted: Counter,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use strum::VariantArray;
 use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
 use weir_base::id::WorkerId;
@@ -91,33 +92,33 @@ impl WorkerStats {
 #[must_use]
 pub fn overload_totals(workers: &[Arc<WorkerStats>]) -> Overload {
     let stats: Vec<&OverloadStats> = workers.iter().map(|worker| &worker.overload).collect();
-    let pressure = Resource::ALL.map(|resource| {
+    let pressure = Resource::VARIANTS.iter().map(|&resource| {
         let pressures = stats
             .iter()
             .map(|worker| worker.pressures[resource as usize].read());
         let most = pressures.max().unwrap_or(0);
         (resource.name().into(), f64::from(most) / 1e3)
     });
-    let actions = OverloadAction::ALL.map(|action| {
+    let actions = OverloadAction::VARIANTS.iter().map(|&action| {
         let is_on = stats
             .iter()
             .any(|worker| worker.on[action as usize].read() > 0);
         (action.name().into(), is_on)
     });
-    let shed = Shed::ALL.map(|shed| {
+    let shed = Shed::VARIANTS.iter().map(|&shed| {
         let counts = stats.iter().map(|worker| worker.shed[shed as usize].read());
         (shed.name().into(), counts.sum())
     });
     Overload {
-        pressure: pressure.into(),
-        actions: actions.into(),
-        shed: shed.into(),
+        pressure: pressure.collect(),
+        actions: actions.collect(),
+        shed: shed.collect(),
     }
 }
 
 /// Returns the errors by kind; kinds without errors are omitted.
-fn by_fault(counts: &[Counter; Fault::ALL.len()]) -> impl Iterator<Item = (Word, u64)> {
-    Fault::ALL
+fn by_fault(counts: &[Counter; Fault::VARIANTS.len()]) -> impl Iterator<Item = (Word, u64)> {
+    Fault::VARIANTS
         .iter()
         .map(|fault| (fault.name().into(), counts[*fault as usize].read()))
         .filter(|(_, count)| *count > 0)

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::process::{Signal, getpid, kill_process};
+use strum::{IntoStaticStr, VariantArray};
 use tokio::net::TcpSocket;
 use tokio::runtime;
 use tokio::signal::unix::{SignalKind, signal};
@@ -38,7 +39,8 @@ const CERTIFICATE_LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// Something that goes wrong as long as a file of its name exists, so that the user can start and
 /// end it in the same way as the story.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(super) enum Incident {
     /// One backend responds slowly.
     Sick,
@@ -49,21 +51,15 @@ pub(super) enum Incident {
 }
 
 impl Incident {
-    const ALL: [Incident; 3] = [Incident::Sick, Incident::Flood, Incident::Hot];
-
     pub(super) fn file_name(self) -> &'static str {
-        match self {
-            Incident::Sick => "sick",
-            Incident::Flood => "flood",
-            Incident::Hot => "hot",
-        }
+        self.into()
     }
 }
 
 /// The shared state that controls the threads of the demo.
 #[derive(Default)]
 pub(super) struct StageState {
-    incidents: [AtomicBool; Incident::ALL.len()],
+    incidents: [AtomicBool; Incident::VARIANTS.len()],
     is_ending: AtomicBool,
 }
 
@@ -220,7 +216,7 @@ fn start_runtime(state: Arc<StageState>) -> io::Result<runtime::Handle> {
 async fn follow_files(directory: PathBuf, state: Arc<StageState>) {
     let log = directory.join(ACCESS_LOG);
     loop {
-        for incident in Incident::ALL {
+        for &incident in Incident::VARIANTS {
             let exists = directory.join(incident.file_name()).exists();
             state.incidents[incident as usize].store(exists, Ordering::Relaxed);
         }

@@ -10,7 +10,7 @@ use rcgen::{
 };
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::sign::{CertifiedKey, SigningKey};
-use weir_base::time::date::civil_date;
+use weir_base::time::date::date_time;
 use weir_config::{Config, SiteConfig};
 
 use crate::server::provider;
@@ -162,9 +162,9 @@ pub fn self_signed(names: &[&str]) -> Result<(String, String), String> {
 /// # Errors
 /// If a name is invalid, or there is no randomness.
 pub fn self_signed_until(names: &[&str], until: Duration) -> Result<(String, String), String> {
-    let (year, month, day) = civil_date(until.as_secs() / (24 * 3600));
+    let (year, month, day) = date_time(until).to_calendar_date();
     let mut params = certificate_params(names)?;
-    params.not_after = date_time_ymd(year.min(9996) as i32, month as u8, day as u8);
+    params.not_after = date_time_ymd(year.min(9996), month.into(), day);
     with_new_key(params)
 }
 

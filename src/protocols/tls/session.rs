@@ -1,6 +1,5 @@
 //! One TLS connection: the handshake, then records in both directions.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,16 +38,20 @@ pub trait Output {
 }
 
 /// The reason why a connection cannot continue.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum TlsError {
     /// The other end has violated the protocol, or supports no version or algorithm that we
     /// support.
+    #[error("{0}")]
     Protocol(rustls::Error),
     /// The other end sent more than [`HANDSHAKE_BYTES_MAX`] bytes in its handshake.
+    #[error("handshake longer than {HANDSHAKE_BYTES_MAX} bytes")]
     HandshakeTooLong,
     /// The keys must not encrypt any more records.
+    #[error("too many records for one key")]
     KeysExhausted,
     /// Clients must be authenticated, but the files for that could not be read.
+    #[error("ca_file or crl_file of client_auth is missing")]
     NoAuthorities,
 }
 
@@ -197,21 +200,6 @@ fn describe_error(error: &rustls::Error) -> &'static str {
         _ => "the client violates the protocol",
     }
 }
-
-impl fmt::Display for TlsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TlsError::Protocol(error) => write!(f, "{error}"),
-            TlsError::HandshakeTooLong => {
-                write!(f, "handshake longer than {HANDSHAKE_BYTES_MAX} bytes")
-            }
-            TlsError::KeysExhausted => write!(f, "too many records for one key"),
-            TlsError::NoAuthorities => write!(f, "ca_file or crl_file of client_auth is missing"),
-        }
-    }
-}
-
-impl std::error::Error for TlsError {}
 
 impl From<rustls::Error> for TlsError {
     fn from(error: rustls::Error) -> TlsError {

@@ -13,6 +13,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use rtrb::{Consumer, Producer, RingBuffer};
+use strum::VariantArray;
 use weir_balance::admission::network_set::NetworkSet;
 use weir_balance::table::Table;
 use weir_base::id::{BackendSlot, ListenerSlot, WorkerId};
@@ -93,7 +94,7 @@ pub struct RequestDump {
     /// The oldest ones, the oldest first.
     pub rows: Vec<RequestInProgress>,
     /// The number of all of them, by [`RequestPhase`].
-    pub phases: [u64; RequestPhase::ALL.len()],
+    pub phases: [u64; RequestPhase::VARIANTS.len()],
     /// Those that have waited for a backend for a long time, by group and backend. Those in the
     /// queue of a group have no backend.
     pub hanging: BTreeMap<WaitingPlace, HangingRequests>,

@@ -57,27 +57,18 @@ impl WorkerProgress {
 }
 
 /// The reason why a table was not published; no worker has received it.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublishError {
     /// The threads of these workers have died.
+    #[error("workers ended: {}", WorkerIds(.0))]
     Ended(Vec<WorkerId>),
     /// The epoch is not newer than the previous one.
+    #[error("epoch not newer than the published one")]
     NotNewer,
     /// These workers have not read or acknowledged their earlier messages.
+    #[error("workers stuck: {}", WorkerIds(.0))]
     Stuck(Vec<WorkerId>),
 }
-
-impl fmt::Display for PublishError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PublishError::Ended(workers) => write!(f, "workers ended: {}", WorkerIds(workers)),
-            PublishError::NotNewer => f.write_str("epoch not newer than the published one"),
-            PublishError::Stuck(workers) => write!(f, "workers stuck: {}", WorkerIds(workers)),
-        }
-    }
-}
-
-impl std::error::Error for PublishError {}
 
 /// Formats worker numbers for messages to operators.
 pub struct WorkerIds<'a>(pub &'a [WorkerId]);

@@ -7,6 +7,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use strum::VariantArray;
+
 use crate::rank_test::p_value;
 
 /// The highest probability that a change without any effect is found to do harm, over all looks,
@@ -41,7 +43,7 @@ const LATENCY_OFFSET_MICROS: f64 = 1000.0;
 const SCORE_STEPS: f64 = 1024.0;
 
 /// A figure by which both sides are compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
 pub enum TrialMeasure {
     Errors,
     Refusals,
@@ -117,7 +119,7 @@ impl TrialLook {
             }
             TrialLook::Last => 1.0,
         };
-        FALSE_ALARM / 2.0 * part / (comparisons.max(1) * TrialMeasure::ALL.len()) as f64
+        FALSE_ALARM / 2.0 * part / (comparisons.max(1) * TrialMeasure::VARIANTS.len()) as f64
     }
 }
 
@@ -125,7 +127,7 @@ impl TrialSample {
     /// Compares both sides; `significance` is that of the look.
     #[must_use]
     pub fn judge(&self, significance: f64) -> TrialFinding {
-        let mut measures = TrialMeasure::ALL.into_iter();
+        let mut measures = TrialMeasure::VARIANTS.iter().copied();
         match measures.find(|measure| self.is_worse(*measure, significance)) {
             Some(measure) => TrialFinding::Worse(measure),
             None if self.has_enough_traffic() => TrialFinding::Harmless,
@@ -155,13 +157,12 @@ impl TrialSample {
     #[must_use]
     pub fn figures(&self) -> [ClientFigures; 2] {
         [&self.on_trial, &self.others].map(|cells| {
-            let [errors, refusals, latency] =
-                TrialMeasure::ALL.map(|measure| mean(&measure.values(cells)));
+            let latency = mean(&TrialMeasure::Latency.values(cells));
             ClientFigures {
                 clients: cells.len(),
                 requests: cells.iter().map(|cell| cell.requests).sum(),
-                errors,
-                refusals,
+                errors: mean(&TrialMeasure::Errors.values(cells)),
+                refusals: mean(&TrialMeasure::Refusals.values(cells)),
                 latency_micros: (latency.exp() - LATENCY_OFFSET_MICROS).max(0.0),
             }
         })
@@ -178,12 +179,6 @@ impl TrialSample {
 }
 
 impl TrialMeasure {
-    pub(crate) const ALL: [TrialMeasure; 3] = [
-        TrialMeasure::Errors,
-        TrialMeasure::Refusals,
-        TrialMeasure::Latency,
-    ];
-
     /// Returns the value of each cell: a share, or the mean logarithm of its latencies.
     fn values(self, cells: &[CellCounts]) -> Vec<f64> {
         let values = cells.iter().map(|cell| {

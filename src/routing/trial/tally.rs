@@ -6,6 +6,8 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
+use strum::VariantArray;
+
 use crate::judge::{CellCounts, TrialMeasure, TrialSample, latency_score};
 use crate::split::{CELLS_MAX, CELLS_ON_TRIAL, ClientCell};
 
@@ -34,7 +36,7 @@ pub struct TrialTally {
     /// The longest time that a request on trial has taken, in microseconds.
     slowest: AtomicU64,
     /// For each measure, a request on trial that shows it.
-    examples: Mutex<[Option<String>; TrialMeasure::ALL.len()]>,
+    examples: Mutex<[Option<String>; TrialMeasure::VARIANTS.len()]>,
 }
 
 #[derive(Default)]

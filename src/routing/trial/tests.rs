@@ -3,6 +3,8 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use strum::VariantArray;
+
 use super::*;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -222,6 +224,9 @@ fn examples_are_requests_on_trial() {
         let request = JudgedRequest { result, micros };
         tally.count(ClientCell(cell), request, || text.to_owned());
     }
-    let examples = TrialMeasure::ALL.map(|measure| tally.example(measure));
+    let examples: Vec<_> = TrialMeasure::VARIANTS
+        .iter()
+        .map(|&measure| tally.example(measure))
+        .collect();
     assert_eq!(examples, [Some("failed".into()), None, Some("slow".into())]);
 }

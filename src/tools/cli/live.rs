@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
+use strum::VariantArray;
 use weir_config::{LogLevel, duration};
 use weir_state::{RankBy, RequestPhase};
 
@@ -54,10 +55,12 @@ pub enum LiveCommand {
 }
 
 pub(crate) fn rank_by() -> impl TypedValueParser<Value = RankBy> {
-    PossibleValuesParser::new(RankBy::ALL.map(RankBy::name)).map(|name| {
-        let found = RankBy::ALL.into_iter().find(|by| by.name() == name);
-        found.unwrap_or_default()
-    })
+    PossibleValuesParser::new(RankBy::VARIANTS.iter().map(|by| by.name()))
+        .try_map(|name| name.parse::<RankBy>())
+}
+
+fn phase() -> PossibleValuesParser {
+    PossibleValuesParser::new(RequestPhase::VARIANTS.iter().map(|phase| phase.name()))
 }
 
 /// A list of `weir ctl top`.
@@ -125,7 +128,7 @@ pub struct RequestSelection {
     #[arg(long, value_name = "PREFIX")]
     pub path: Option<String>,
     /// Only this phase: wait is for the backend's response, tunnel a WebSocket or TCP connection
-    #[arg(long, value_parser = RequestPhase::ALL.map(RequestPhase::name))]
+    #[arg(long, value_parser = phase())]
     pub phase: Option<String>,
     /// Only requests older than this, such as 10s
     #[arg(long, value_name = "TIME", value_parser = duration)]

@@ -3,6 +3,7 @@
 mod live;
 
 use axum::http::Method;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value, json};
 use weir_cli::{
     BackendCommand, BackendName, CertificateCommand, Ctl, CtlCommand, GroupCommand, KeyAssignment,
@@ -484,16 +485,12 @@ fn path(words: &[&str]) -> String {
 
 /// Percent-encodes all characters except those that RFC 3986 calls unreserved.
 pub(super) fn encoded(word: &str) -> String {
-    let mut text = String::with_capacity(word.len());
-    for byte in word.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                text.push(char::from(byte));
-            }
-            _ => text.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    utf8_percent_encode(word, ESCAPED).to_string()
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::rc::Rc;
 
+use ipnet::IpNet;
 use regex::bytes::Regex;
 use weir_config::literal_beginning;
 
@@ -13,8 +14,8 @@ pub(crate) enum Pattern {
     Prefix(String),
     Suffix(String),
     Regex(Rc<Regex>),
-    /// An address with the number of bits that count.
-    Network(IpAddr, u32),
+    /// A network, without host bits.
+    Network(IpNet),
 }
 
 impl PartialEq for Pattern {
@@ -58,7 +59,9 @@ impl Pattern {
             Err(_) if bits.is_empty() => all,
             Err(_) => bits.parse().ok().filter(|bits| *bits <= all)?,
         };
-        Some(Pattern::Network(first_address(address, bits), bits))
+        Some(Pattern::Network(
+            IpNet::new(address, bits as u8).ok()?.trunc(),
+        ))
     }
 
     /// Returns the pattern for a host name, which may begin with `*.`; `None` if it is no name.
@@ -80,10 +83,10 @@ impl Pattern {
             Pattern::Exact(text) | Pattern::Prefix(text) => text.clone(),
             Pattern::Suffix(text) => format!("*{text}"),
             Pattern::Regex(regex) => regex.as_str().to_owned(),
-            Pattern::Network(address @ IpAddr::V4(_), 32) | Pattern::Network(address, 128) => {
-                address.to_string()
+            Pattern::Network(network) if network.prefix_len() == network.max_prefix_len() => {
+                network.addr().to_string()
             }
-            Pattern::Network(address, bits) => format!("{address}/{bits}"),
+            Pattern::Network(network) => network.to_string(),
         }
     }
 
@@ -116,11 +119,7 @@ impl Pattern {
                 beginning.starts_with(prefix) && (!ignores_case || prefix == "/")
             }
             (Pattern::Suffix(end), Pattern::Suffix(other)) => other.ends_with(end),
-            (Pattern::Network(address, bits), Pattern::Network(other, other_bits)) => {
-                address.is_ipv4() == other.is_ipv4()
-                    && bits <= other_bits
-                    && first_address(*other, *bits) == *address
-            }
+            (Pattern::Network(network), Pattern::Network(other)) => network.contains(other),
             _ => self == other,
         }
     }
@@ -167,15 +166,4 @@ fn is_label(label: &str) -> bool {
         && label
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
-}
-
-fn first_address(address: IpAddr, bits: u32) -> IpAddr {
-    match address {
-        IpAddr::V4(v4) => {
-            IpAddr::V4((v4.to_bits() & u32::MAX.checked_shl(32 - bits).unwrap_or(0)).into())
-        }
-        IpAddr::V6(v6) => {
-            IpAddr::V6((v6.to_bits() & u128::MAX.checked_shl(128 - bits).unwrap_or(0)).into())
-        }
-    }
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use strum::IntoStaticStr;
 use weir_cli::CheckMachine;
 use weir_config::Overload;
 use weir_runtime::probe::{MissingFeature, version};
@@ -31,7 +32,8 @@ const KERNEL_FEATURES: [((u32, u32), &str); 3] = [
 ];
 
 /// The severity of a finding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(super) enum Level {
     /// The machine cannot serve the expected load.
     Bad,
@@ -50,10 +52,7 @@ pub(super) struct MachineFinding {
 
 impl Level {
     pub(super) fn name(self) -> &'static str {
-        match self {
-            Level::Bad => "bad",
-            Level::Advice => "advice",
-        }
+        self.into()
     }
 
     pub(super) fn finding(

@@ -1,42 +1,36 @@
 //! The results of one run.
 
 use hdrhistogram::Histogram;
+use strum::{IntoStaticStr, VariantArray};
 use weir_base::fault::Fault;
 
 /// The reason why a request failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Failed {
     /// The client stopped waiting.
     ClientLeft,
     /// The circuit breaker of the group was open, or a limit of the group was reached.
+    #[strum(serialize = "breaker")]
     Closed,
     /// The response was an error.
     Error,
     /// The queue of the group was full, or the request waited there for too long.
+    #[strum(serialize = "group_full")]
     Full,
     /// No backend could be chosen.
+    #[strum(serialize = "no_backend")]
     Nobody,
     /// The node that handled the request was lost.
     NodeLost,
     /// No connection could be established.
     Refused,
     /// The response timed out.
+    #[strum(serialize = "timeout")]
     TimedOut,
 }
 
 impl Failed {
-    /// All reasons, in the order of their values.
-    pub const ALL: [Failed; 8] = [
-        Failed::ClientLeft,
-        Failed::Closed,
-        Failed::Error,
-        Failed::Full,
-        Failed::Nobody,
-        Failed::NodeLost,
-        Failed::Refused,
-        Failed::TimedOut,
-    ];
-
     /// Converts a fault of weir to a reason.
     pub(super) fn from_fault(fault: Fault) -> Failed {
         match fault {
@@ -51,16 +45,7 @@ impl Failed {
     /// Returns the name used in output.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Failed::ClientLeft => "client_left",
-            Failed::Closed => "breaker",
-            Failed::Error => "error",
-            Failed::Full => "group_full",
-            Failed::Nobody => "no_backend",
-            Failed::NodeLost => "node_lost",
-            Failed::Refused => "refused",
-            Failed::TimedOut => "timeout",
-        }
+        self.into()
     }
 }
 
@@ -129,7 +114,7 @@ pub struct Outcome {
     /// Successful requests.
     pub answered: u64,
     /// Failed requests, by [`Failed`].
-    pub failed: [u64; Failed::ALL.len()],
+    pub failed: [u64; Failed::VARIANTS.len()],
     /// Attempts beyond the first.
     pub retries: u64,
     /// Attempts, the first included.
@@ -175,7 +160,7 @@ impl Outcome {
             seed,
             requests: 0,
             answered: 0,
-            failed: [0; Failed::ALL.len()],
+            failed: [0; Failed::VARIANTS.len()],
             retries: 0,
             attempts: 0,
             times: histogram(),

@@ -10,8 +10,11 @@
 use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
 
+use strum::{EnumString, VariantNames};
+
 /// The scheduling of jobs on the cores.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, VariantNames)]
+#[strum(serialize_all = "lowercase")]
 pub enum Discipline {
     /// Jobs wait until a core is free.
     Queue,

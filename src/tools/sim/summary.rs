@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use serde_json::{Map, Value, json};
+use strum::VariantArray;
 
 use super::outcome::{Failed, FinishedRequest, Outcome};
 
@@ -250,8 +251,9 @@ const QUANTILES: [(&str, f64); 5] = [
 ];
 
 fn run_json(outcome: &Outcome) -> Map<String, Value> {
-    let failed: Map<String, Value> = Failed::ALL
-        .into_iter()
+    let failed: Map<String, Value> = Failed::VARIANTS
+        .iter()
+        .copied()
         .map(|kind| (kind.name().to_owned(), outcome.failed[kind as usize].into()))
         .collect();
     let mut line = Map::new();

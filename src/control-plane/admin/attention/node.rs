@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use strum::VariantArray;
 use weir_control::certificates::expiry_warnings;
 use weir_state::Severity::{Critical, Notice, Warning};
 use weir_state::{AttentionKind as Kind, AttentionSubject, Member, Overload, Status, Store, Trial};
@@ -71,7 +72,7 @@ pub(super) fn in_status(list: &mut AttentionList, status: &Status) {
 }
 
 fn resources(list: &mut AttentionList, overload: &Overload) {
-    let mut actions = OverloadAction::ALL.into_iter();
+    let mut actions = OverloadAction::VARIANTS.iter().copied();
     let Some(action) = actions.rfind(|action| overload.actions.get(action.name()) == Some(&true))
     else {
         return;
@@ -82,8 +83,9 @@ fn resources(list: &mut AttentionList, overload: &Overload) {
         OverloadAction::Reject => (Critical, "rejects new connections"),
     };
     let pressure = |resource: Resource| *overload.pressure.get(resource.name()).unwrap_or(&0.0);
-    let scarcest = Resource::ALL
-        .into_iter()
+    let scarcest = Resource::VARIANTS
+        .iter()
+        .copied()
         .max_by(|a, b| pressure(*a).total_cmp(&pressure(*b)))
         .unwrap_or(Resource::Connections);
     let advice = match scarcest {

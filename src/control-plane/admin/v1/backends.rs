@@ -168,15 +168,20 @@ pub(super) async fn heartbeat(
     let claim = match claim {
         Ok(claim) => claim,
         Err(refusal) => {
-            health.count_rejection(HeartbeatRejection::Malformed);
+            health
+                .heartbeats()
+                .count_rejection(HeartbeatRejection::Malformed);
             return *refusal;
         }
     };
     let authentic = signed.map_or(Ok(()), |signed| {
-        let result = health.authenticate(&claim, &signed.bytes, signed.signature.as_deref());
-        result.inspect_err(|rejection| health.count_rejection(*rejection))
+        let result =
+            health
+                .heartbeats()
+                .authenticate(&claim, &signed.bytes, signed.signature.as_deref());
+        result.inspect_err(|rejection| health.heartbeats().count_rejection(*rejection))
     });
-    match authentic.and_then(|()| health.accept_heartbeat(&claim, sender)) {
+    match authentic.and_then(|()| health.heartbeats().accept(&claim, sender)) {
         Ok(believed) => {
             let body = json!({"backends": believed.backends, "load_ignored": believed.discounted});
             tagged(StatusCode::OK, sources.node.handle.snapshot().epoch, &body)

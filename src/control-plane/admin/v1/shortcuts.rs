@@ -163,7 +163,7 @@ pub(super) async fn node_state(
     JsonObject(value): JsonObject,
 ) -> Response {
     let named = value.get("state").and_then(Value::as_str);
-    let state = named.and_then(OperatorState::named);
+    let state = named.and_then(|name| name.parse::<OperatorState>().ok());
     let (Some(state), 1) = (state, value.len()) else {
         let mistake = ObjectError {
             object: Some(path),

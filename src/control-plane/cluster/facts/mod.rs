@@ -19,6 +19,7 @@ use std::time::Duration;
 pub use message::FactMessage;
 use own::OwnFacts;
 use peer::PeerFacts;
+use strum::VariantArray;
 
 use super::Moment;
 use super::member::NodeIdentity;
@@ -44,17 +45,11 @@ const ANSWER_EVERY: Duration = PULL_AGAIN.checked_div(2).expect("not by zero");
 const FORGET_EVERY: Duration = Duration::from_secs(1);
 
 /// The tables that nodes replicate, those whose facts last first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
 pub enum Topic {
     Findings,
     ExternalResults,
     Measurements,
-}
-
-impl Topic {
-    /// All topics, in the order of their numbers on the wire.
-    pub(super) const ALL: [Topic; 3] =
-        [Topic::Findings, Topic::ExternalResults, Topic::Measurements];
 }
 
 /// A value in a [`FactTable`].

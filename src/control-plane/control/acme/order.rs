@@ -1,7 +1,6 @@
 //! Obtains one certificate from an ACME authority: registers an account if there is none, answers
 //! the challenges for the names, and fetches the certificate.
 
-use std::fmt;
 use std::time::Duration;
 
 use instant_acme::{
@@ -33,24 +32,18 @@ const REASON_MAX: usize = 1000;
 const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 
 /// The reason why there is no certificate.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum OrderError {
     /// Another node has changed the order.
+    #[error("another node orders it")]
     Elsewhere,
     /// The authority did not respond, or the state of the order could not be stored. The order can
     /// be continued.
+    #[error("{0:.REASON_MAX$}")]
     Failed(String),
     /// The authority has refused the order.
+    #[error("{0:.REASON_MAX$}")]
     Refused(String),
-}
-
-impl fmt::Display for OrderError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OrderError::Elsewhere => f.write_str("another node orders it"),
-            OrderError::Failed(why) | OrderError::Refused(why) => write!(f, "{why:.REASON_MAX$}"),
-        }
-    }
 }
 
 impl From<Error> for OrderError {

@@ -1,7 +1,6 @@
 //! Requests to change the configuration, as the control loop receives them, and their results.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::future::pending;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -177,45 +176,68 @@ pub struct AppliedChange {
 }
 
 /// The reason why a change was not made.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum ChangeError {
     /// An object does not exist.
+    #[error("{0} does not exist")]
     Absent(ObjectPath),
     /// The queue of changes is full.
+    #[error("too many changes are queued")]
     Busy,
     /// The store was changed by another node.
+    #[error("{0}")]
     Conflict(String),
     /// The node is shutting down.
+    #[error("the node is shutting down")]
     Ending,
     /// An object exists already.
+    #[error("{0} already exists")]
     Exists(ObjectPath),
     /// Another process is taking over, or a takeover has just failed.
+    #[error("another process is taking over; retry")]
     HandingOver,
     /// The resulting configuration would be invalid.
+    #[error("{}", summary(.0))]
     Invalid(Vec<ObjectError>),
     /// The node cannot listen on some addresses.
+    #[error("{why}")]
     Listen {
         /// The names of the listeners that have these addresses.
         listeners: Vec<String>,
         why: String,
     },
     /// The node cannot use its certificates or other TLS files.
+    #[error("{0}")]
     Machine(String),
     /// No group has a backend with this id.
+    #[error("no group has a server {0}")]
     NoBackend(String),
     /// The shard rule has no handover that could be aborted.
+    #[error("{0} has no running handover")]
     NoHandover(ObjectPath),
     /// The map of the shard rule does not have the key.
+    #[error("{0} has no entry for {1:?}")]
     NoMapEntry(ObjectPath, String),
     /// The node is at this epoch, which the conditions do not allow.
+    #[error("the node is at epoch {0}")]
     NotAt(Epoch),
     /// The store failed.
+    #[error("{0}")]
     Store(String),
     /// The workers cannot take a new table. A change that was already stored takes effect with the
     /// next table.
+    #[error("{0}")]
     Stuck(String),
     /// A trial prevents the change, or the trial to be ended is not running.
+    #[error("{0}")]
     Trial(String),
+}
+
+fn summary(errors: &[ObjectError]) -> String {
+    match errors {
+        [only] => only.to_string(),
+        _ => format!("{} errors; nothing was changed", errors.len()),
+    }
 }
 
 impl ChangeError {
@@ -259,32 +281,6 @@ impl ChangeError {
             | ChangeError::HandingOver
             | ChangeError::Store(_)
             | ChangeError::Stuck(_) => false,
-        }
-    }
-}
-
-impl fmt::Display for ChangeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ChangeError::Absent(path) => write!(f, "{path} does not exist"),
-            ChangeError::Busy => f.write_str("too many changes are queued"),
-            ChangeError::Conflict(why)
-            | ChangeError::Listen { why, .. }
-            | ChangeError::Machine(why)
-            | ChangeError::Store(why)
-            | ChangeError::Stuck(why)
-            | ChangeError::Trial(why) => f.write_str(why),
-            ChangeError::Ending => f.write_str("the node is shutting down"),
-            ChangeError::Exists(path) => write!(f, "{path} already exists"),
-            ChangeError::HandingOver => f.write_str("another process is taking over; retry"),
-            ChangeError::Invalid(mistakes) => match &mistakes[..] {
-                [only] => only.fmt(f),
-                _ => write!(f, "{} errors; nothing was changed", mistakes.len()),
-            },
-            ChangeError::NoBackend(id) => write!(f, "no group has a server {id}"),
-            ChangeError::NoHandover(path) => write!(f, "{path} has no running handover"),
-            ChangeError::NoMapEntry(path, key) => write!(f, "{path} has no entry for {key:?}"),
-            ChangeError::NotAt(epoch) => write!(f, "the node is at epoch {epoch}"),
         }
     }
 }

@@ -162,13 +162,13 @@ impl Handle {
         match &judged {
             Ok(_) => {
                 // The result is in the configuration now.
-                self.health.judge_here(group, id, true);
+                self.health.set_node_verdict(group, id, true);
                 if passed {
                     // Failures seen in traffic are cleared too, even if no check had failed.
                     self.health.readmit(group, id, HealthSource::Verdict);
                 }
             }
-            Err(ChangeError::Store(_)) if self.health.judge_here(group, id, passed) => {
+            Err(ChangeError::Store(_)) if self.health.set_node_verdict(group, id, passed) => {
                 let now = self.snapshot();
                 return Ok(AppliedChange {
                     before: now.document.clone(),
@@ -182,7 +182,7 @@ impl Handle {
 
     /// Stores the failed health checks that were reported while the store was unreachable.
     pub(crate) fn store_failures(&self) {
-        for (group, id) in self.health.failed_here() {
+        for (group, id) in self.health.failed_on_node() {
             let handle = self.clone();
             tokio::spawn(async move {
                 let path = Family::Backends(group).member(&id);

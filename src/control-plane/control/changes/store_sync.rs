@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
+use weir_base::time::throttle::Throttle;
 use weir_config::Config;
 use weir_document::{Document, ObjectError, ObjectPath, Vault};
 use weir_runtime::clock::sleep_until_some;
@@ -42,9 +43,6 @@ const TRY_AGAIN_MAX: Duration = Duration::from_secs(30);
 
 /// Delay before the next attempt to open a store that another process still has open.
 const REOPEN_AGAIN: Duration = Duration::from_millis(100);
-
-/// Minimum time between two messages of the same kind about the reachability of the store.
-const LOG_EVERY: Duration = Duration::from_secs(60);
 
 /// The store, and what this node knows about the revisions of other nodes.
 pub(crate) struct StoreSync {
@@ -471,7 +469,8 @@ pub(crate) struct ReachabilityLog {
     feed: watch::Receiver<StoreFeed>,
     /// The last message, and the time of the last one of each kind.
     sight: Reachability,
-    at: BTreeMap<&'static str, Instant>,
+    /// One for each kind of reachability.
+    throttles: BTreeMap<&'static str, Throttle<Instant>>,
 }
 
 impl ReachabilityLog {
@@ -479,7 +478,7 @@ impl ReachabilityLog {
         ReachabilityLog {
             feed: following.feed.clone(),
             sight: Reachability::default(),
-            at: BTreeMap::new(),
+            throttles: BTreeMap::new(),
         }
     }
 
@@ -507,8 +506,7 @@ impl ReachabilityLog {
             Reachability::Current => "current",
             Reachability::Untrusted(_) => "untrusted",
         };
-        let last = self.at.get(kind);
-        if *sight == self.sight || last.is_some_and(|at| now < *at + LOG_EVERY) {
+        if *sight == self.sight || !self.throttles.entry(kind).or_default().admit(now) {
             return;
         }
         match sight {
@@ -521,7 +519,6 @@ impl ReachabilityLog {
             }
         }
         self.sight.clone_from(sight);
-        self.at.insert(kind, now);
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use strum::VariantArray;
 use weir_cluster::{Moment, Peer, PeerStatus};
 use weir_config::ClusterAddresses;
 use weir_runtime::clock::unix_time;
@@ -126,12 +127,12 @@ impl ClusterHandle {
             contradicting: contradicting
                 .map(|(node, count)| (node.to_string(), *count))
                 .collect(),
-            nodes: PeerStatus::ALL
-                .map(|standing| {
+            nodes: PeerStatus::VARIANTS
+                .iter()
+                .map(|&standing| {
                     let peers = roll.peers.iter().filter(|peer| peer.standing == standing);
                     (standing.name(), peers.count() as u64)
                 })
-                .into_iter()
                 .chain([(UNHEARD, roll.unheard().count() as u64)])
                 .collect(),
             behind: roll

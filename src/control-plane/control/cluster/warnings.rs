@@ -7,13 +7,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use weir_base::time::throttle::Throttle;
 use weir_cluster::{DatagramRejection, Moment};
 use weir_runtime::clock::unix_time;
 
 use super::ClusterView;
-
-/// Minimum time between two warnings of one kind.
-const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Time for which certificates may differ without a warning, because new files reach the nodes one
 /// after the other.
@@ -26,9 +24,9 @@ const HEARD_WITHIN: Duration = Duration::from_secs(10);
 /// The time of the last warning of each kind.
 #[derive(Default)]
 pub(super) struct Warnings {
-    logged: BTreeMap<&'static str, Moment>,
+    throttles: BTreeMap<&'static str, Throttle<Moment>>,
     /// The time since which the condition for a warning has held.
-    since: BTreeMap<&'static str, Moment>,
+    true_since: BTreeMap<&'static str, Moment>,
 }
 
 impl Warnings {
@@ -117,20 +115,15 @@ impl Warnings {
     /// Reports whether a condition has held for this time, and its warning is due.
     fn lasts(&mut self, kind: &'static str, holds: bool, within: Duration, now: Moment) -> bool {
         if !holds {
-            self.since.remove(kind);
+            self.true_since.remove(kind);
             return false;
         }
-        let since = *self.since.entry(kind).or_insert(now);
+        let since = *self.true_since.entry(kind).or_insert(now);
         now >= since + within && self.is_due(kind, now)
     }
 
     fn is_due(&mut self, kind: &'static str, now: Moment) -> bool {
-        let last = self.logged.get(kind);
-        let is_due = last.is_none_or(|last| now >= *last + WARN_EVERY);
-        if is_due {
-            self.logged.insert(kind, now);
-        }
-        is_due
+        self.throttles.entry(kind).or_default().admit(now)
     }
 }
 

@@ -145,7 +145,7 @@ impl LoadProber {
     }
 
     /// Sends probes until the runtime stops.
-    pub(super) async fn live(self) {
+    pub(super) async fn run(self) {
         let mut turn = interval(TURN);
         turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

@@ -72,7 +72,9 @@ impl HealthHandle {
     pub fn statuses(&self) -> BTreeMap<BackendSlot, HealthStatus> {
         let tracker = self.tracker();
         let backends = tracker.table.backends.iter();
-        backends.map(|(slot, it)| (*slot, it.status())).collect()
+        backends
+            .map(|(slot, backend)| (*slot, backend.status()))
+            .collect()
     }
 
     /// Returns the last `most` transitions of all backends, the latest first.

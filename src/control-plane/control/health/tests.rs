@@ -1,17 +1,21 @@
 //! Tests the effect of events on backends, as the workers see it.
 
 use weir_balance::backends::availability::{Availability, EjectionCause};
+use weir_balance::table::{Backend, BackendState, Group};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 use weir_base::limits::CHECKS_MAX;
-use weir_document::split;
+use weir_document::{HEALTH_KEY, split};
 use weir_health::heartbeat::HeartbeatRejection;
 use weir_health::load_report::LoadReport;
+use weir_health::status::Opinion;
 use weir_health::status::{HealthSource, HealthStatus};
 use weir_health::tracker::TICK;
+use weir_health::tracker::backend::DeclaredState;
 use weir_health::tracker::backend::TrackedBackend;
-use weir_health::tracker::check_queue::{CheckPlace, CheckTarget};
+use weir_health::tracker::check_queue::{CheckPlace, CheckRequest, CheckTarget};
+use weir_health::tracker::shared_checks::CheckExchange;
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
 
@@ -87,7 +91,8 @@ impl World {
         if let Some(before) = &self.table {
             share(&mut planned.table, before);
         }
-        let said = |group: &Group, backend: &Backend| configured(&document, group, backend);
+        let said =
+            |group: &Group, backend: &Backend| declared::in_document(&document, group, backend);
         self.tracker
             .adopt(&planned.table, &said, self.now, &mut || ());
         self.table = Some(planned.table);

@@ -92,15 +92,17 @@ async fn receive(socket: UdpSocket, health: HealthHandle) {
 fn accept(datagram: &[u8], sender: SocketAddr, health: &HealthHandle) {
     let (signature, report) = parts(datagram);
     let claim = if datagram.len() <= HEARTBEAT_BYTES_MAX {
-        health.parse_heartbeat(report, signature)
+        health.heartbeats().parse(report, signature)
     } else {
         Err(HeartbeatRejection::Malformed)
     };
     match claim {
         Ok(claim) => {
-            let _ = health.accept_heartbeat(&claim, Some(sender.ip().to_canonical()));
+            let _ = health
+                .heartbeats()
+                .accept(&claim, Some(sender.ip().to_canonical()));
         }
-        Err(rejection) => health.count_rejection(rejection),
+        Err(rejection) => health.heartbeats().count_rejection(rejection),
     }
 }
 
@@ -138,9 +140,9 @@ mod tests {
             allow_unsigned: false,
         };
         let health =
-            HealthHandle::since(&Arc::default(), Duration::ZERO, None, Some(&config), None);
+            HealthHandle::with_origin(&Arc::default(), Duration::ZERO, None, Some(&config), None);
         let (signature, report) = parts(datagram.as_bytes());
-        health.parse_heartbeat(report, signature)
+        health.heartbeats().parse(report, signature)
     }
 
     #[test]

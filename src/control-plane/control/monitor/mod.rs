@@ -145,7 +145,7 @@ impl Monitor {
     }
 
     fn measure(&self) {
-        let claims = self.0.health.claims();
+        let claims = self.0.health.reported_loads();
         let now = self.now();
         let unix = unix_time();
         let mut state = self.state();
@@ -182,7 +182,7 @@ impl Monitor {
     /// Returns the measurements and heartbeats to send to the other nodes now, and passes their
     /// statistics to the policies.
     pub(crate) fn measurements(&self) -> Vec<Measurement> {
-        let mut all: Vec<_> = self.0.health.relayed_heartbeats().collect();
+        let mut all: Vec<_> = self.0.health.heartbeats().take_relayed().collect();
         all.extend(self.0.shard_keys.take_messages());
         let now = self.now();
         let mut state = self.state();
@@ -228,7 +228,7 @@ impl Monitor {
         }
         drop(state);
         for json in heartbeats {
-            self.0.health.accept_relayed(&json);
+            self.0.health.heartbeats().accept_relayed(&json);
         }
     }
 

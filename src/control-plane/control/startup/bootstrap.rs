@@ -1,7 +1,6 @@
 //! Loads the configuration at the start: process settings from the file, and everything else from
 //! the store. `first_document` decides what an empty store is filled with.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,57 +53,43 @@ pub struct InitialConfig {
 }
 
 /// The reason why no initial configuration could be loaded.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum InitialConfigError {
     /// Certificates that the file names cannot be used.
+    #[error("{0}")]
     Certificates(String),
     /// Neither the file nor the store has a listener.
+    #[error(
+        "no listeners: this file has none, and the store {0} is empty; add a [[listener]] and a \
+         [[group]] to the file of the first node, which fills the store"
+    )]
     Empty(String),
     /// The cluster's key file cannot be read.
+    #[error("{0}")]
     Keys(String),
     /// The store and the file together are not a valid configuration.
+    #[error(
+        "the configuration in the store conflicts with the file, or is for another version of \
+         weir:{}",
+        .0.iter().map(|error| format!("\n{error}")).collect::<String>()
+    )]
     Mistakes(Vec<ObjectError>),
     /// The tokio runtime that loads the configuration does not start.
+    #[error("{0}")]
     Runtime(String),
     /// The store has secrets that this node cannot decrypt.
+    #[error("store {0}: {1}")]
     Sealed(String, NotOpened),
     /// The file needs a `hash_seed`, because shard keys would move otherwise.
+    #[error("{0}")]
     Seed(String),
     /// The store holds a record that cannot be decoded.
+    #[error("store {0}: {1}")]
     Strange(String, CorruptRecord),
     /// The store cannot be opened, read or written.
+    #[error("store {0}: {1}")]
     Unusable(String, StoreError),
 }
-
-impl fmt::Display for InitialConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            InitialConfigError::Empty(place) => write!(
-                f,
-                "no listeners: this file has none, and the store {place} is empty; add a \
-                 [[listener]] and a [[group]] to the file of the first node, which fills the store"
-            ),
-            InitialConfigError::Certificates(error)
-            | InitialConfigError::Keys(error)
-            | InitialConfigError::Runtime(error)
-            | InitialConfigError::Seed(error) => f.write_str(error),
-            InitialConfigError::Mistakes(mistakes) => {
-                f.write_str(
-                    "the configuration in the store conflicts with the file, or is for another \
-                     version of weir:",
-                )?;
-                mistakes
-                    .iter()
-                    .try_for_each(|mistake| write!(f, "\n{mistake}"))
-            }
-            InitialConfigError::Sealed(place, error) => write!(f, "store {place}: {error}"),
-            InitialConfigError::Strange(place, error) => write!(f, "store {place}: {error}"),
-            InitialConfigError::Unusable(place, error) => write!(f, "store {place}: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for InitialConfigError {}
 
 /// Loads the initial configuration from a file, already validated as `config`, and from its store.
 /// `before` is the state of the old process in an upgrade. Without a persistent store, revisions

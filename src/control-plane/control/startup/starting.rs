@@ -164,7 +164,8 @@ impl StartingParts {
         let cluster = initial.config.cluster.as_ref();
         let checks = cluster.map(CheckSharing::from_settings);
         let heartbeat = initial.config.heartbeat.as_ref();
-        let health = HealthHandle::since(&stats, before.origin, checks.clone(), heartbeat, cluster);
+        let health =
+            HealthHandle::with_origin(&stats, before.origin, checks.clone(), heartbeat, cluster);
         let (handle, queue) = Handle::new(first, planner.view(), publisher.watch(), health.clone());
         let tables = NodeTables {
             planner,

@@ -367,7 +367,7 @@ impl Supervisor {
                 epoch: snapshot.epoch,
                 content_hash: adopted_hash(&snapshot, &tables.progress()),
                 origin: tables.health.origin(),
-                known: tables.health.known(),
+                known: tables.health.snapshots(),
                 states: snapshot.document.states_since(&snapshot.file),
                 quic: tables.planner.quic.layouts(),
                 is_store_current: store.is_some_and(ReachabilityLog::is_current),

@@ -149,7 +149,7 @@ impl NodeTables {
         self.publisher.receive();
         yield_to_workers();
         for report in self.publisher.take_reports() {
-            self.health.reported(report);
+            self.health.handle_report(report);
         }
         self.progress()
     }

@@ -1,7 +1,6 @@
 //! The new process' side of an upgrade.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -30,59 +29,43 @@ pub struct TakeoverClaim {
 }
 
 /// The reason why nothing was taken over.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum TakeoverError {
     /// The old process continues.
+    #[error("the running weir continues: {0}")]
     Kept(String),
     /// Nothing answers at the upgrade socket, but a process listens on an address of the
     /// configuration.
+    #[error(
+        "no weir responds at {0} (upgrade.socket), but a process listens on {1}; was the running \
+         weir started with another upgrade.socket, or by another user? `ss -ltnp sport = :{port}` \
+         shows the process",
+        port = .1.port()
+    )]
     Unreachable(PathBuf, SocketAddr),
     /// No process listens on the upgrade socket.
+    #[error("no weir is running at {0}: {1}")]
     Nobody(PathBuf, io::Error),
     /// A process of another user listens on the upgrade socket.
+    #[error(
+        "{0} (upgrade.socket) cannot be trusted: {1}; move it to a directory that only weir can \
+         write to, such as /run/weir"
+    )]
     Foreign(PathBuf, io::Error),
     /// `--takeover` was given, but no upgrade socket is configured.
+    #[error(
+        "--takeover needs [upgrade] socket = \"/run/weir/upgrade.sock\" in the configuration, \
+         and the running weir must have been started with the same; sending it SIGUSR2 needs \
+         neither"
+    )]
     NoSocket,
     /// The environment declares standard input to be the channel, but it is not.
+    #[error(
+        "{VARIABLE} is set, but standard input is not a connection to a running weir: {0}; unset \
+         {VARIABLE}"
+    )]
     NotALine(io::Error),
 }
-
-impl fmt::Display for TakeoverError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TakeoverError::Kept(why) => write!(f, "the running weir continues: {why}"),
-            TakeoverError::Nobody(path, error) => {
-                write!(f, "no weir is running at {}: {error}", path.display())
-            }
-            TakeoverError::Unreachable(path, address) => write!(
-                f,
-                "no weir responds at {} (upgrade.socket), but a process listens on {address}; was \
-                 the running weir started with another upgrade.socket, or by another user? \
-                 `ss -ltnp sport = :{}` shows the process",
-                path.display(),
-                address.port()
-            ),
-            TakeoverError::Foreign(path, error) => write!(
-                f,
-                "{} (upgrade.socket) cannot be trusted: {error}; move it to a directory that only \
-                 weir can write to, such as /run/weir",
-                path.display()
-            ),
-            TakeoverError::NoSocket => f.write_str(
-                "--takeover needs [upgrade] socket = \"/run/weir/upgrade.sock\" in the \
-                 configuration, and the running weir must have been started with the same; \
-                 sending it SIGUSR2 needs neither",
-            ),
-            TakeoverError::NotALine(error) => write!(
-                f,
-                "{VARIABLE} is set, but standard input is not a connection to a running weir: \
-                 {error}; unset {VARIABLE}"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for TakeoverError {}
 
 /// Requests the sockets and state of the old process: the one that started this process, or the one
 /// at `socket` if `wanted`. Returns `None` if there is nothing to take over.

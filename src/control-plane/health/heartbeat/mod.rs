@@ -14,6 +14,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use strum::{IntoStaticStr, VariantArray};
 
 use super::Moment;
 use super::load_report::LoadReport;
@@ -52,7 +53,8 @@ pub struct HeartbeatContext {
 }
 
 /// Why a report is rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum HeartbeatRejection {
     /// Another address reports for the same backend.
     Contradictory,
@@ -78,34 +80,10 @@ pub enum HeartbeatRejection {
 }
 
 impl HeartbeatRejection {
-    pub const ALL: [HeartbeatRejection; 10] = [
-        HeartbeatRejection::Contradictory,
-        HeartbeatRejection::Future,
-        HeartbeatRejection::Impossible,
-        HeartbeatRejection::Malformed,
-        HeartbeatRejection::Misdirected,
-        HeartbeatRejection::OutOfOrder,
-        HeartbeatRejection::Replayed,
-        HeartbeatRejection::Stale,
-        HeartbeatRejection::Unauthorized,
-        HeartbeatRejection::Unknown,
-    ];
-
     /// Returns the label in responses and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            HeartbeatRejection::Contradictory => "contradictory",
-            HeartbeatRejection::Future => "future",
-            HeartbeatRejection::Impossible => "impossible",
-            HeartbeatRejection::Malformed => "malformed",
-            HeartbeatRejection::Misdirected => "misdirected",
-            HeartbeatRejection::OutOfOrder => "out_of_order",
-            HeartbeatRejection::Replayed => "replayed",
-            HeartbeatRejection::Stale => "stale",
-            HeartbeatRejection::Unauthorized => "unauthorized",
-            HeartbeatRejection::Unknown => "unknown",
-        }
+        self.into()
     }
 }
 

@@ -46,13 +46,11 @@ pub(crate) fn open_failing_circuits(table: &mut TrackedTable, now: Moment) {
         let event = breaker.map_or(CircuitEvent::Nothing, |breaker| breaker.judge(&group, now));
         group_breaker::publish(event, &group, table.origin, &table.stats.health);
         // The failures that opened the circuit of the group no longer count.
-        for compiled in group
-            .backends
-            .iter()
-            .take_while(|_| event == CircuitEvent::Close)
-        {
-            if let Some(backend) = table.backends.get_mut(&compiled.slot) {
-                backend.passive.circuit.forget_attempts();
+        if event == CircuitEvent::Close {
+            for compiled in &group.backends {
+                if let Some(backend) = table.backends.get_mut(&compiled.slot) {
+                    backend.passive.circuit.forget_attempts();
+                }
             }
         }
     }
@@ -87,13 +85,13 @@ pub(crate) fn follow_other_nodes(table: &mut TrackedTable, now: Moment) {
     for slot in &table.agenda.changing {
         if let Some(backend) = table.backends.get_mut(slot)
             && backend.passive.circuit.is_closed()
-            && let Some(reason) = backend.passive.shared.compare(&backend.entry, now)
+            && let Some((cause, reason)) = backend.passive.shared.compare(&backend.entry, now)
         {
-            agreed.push((*slot, reason));
+            agreed.push((*slot, cause, reason));
         }
     }
-    for (slot, reason) in agreed {
-        let is_unreachable = reason.starts_with(EjectionCause::ConnectFailures.name());
+    for (slot, cause, reason) in agreed {
+        let is_unreachable = cause == Some(EjectionCause::ConnectFailures);
         let (kind, eject): (_, fn(&_, _) -> _) = if is_unreachable {
             (EjectionReason::Connects, Group::eject_unreachable)
         } else {

@@ -11,13 +11,11 @@ use crate::Moment;
 use crate::status::HealthStatus;
 use weir_balance::failure::{FailedRequests, FailurePlace};
 use weir_base::fault::Fault;
+use weir_base::time::throttle::Throttle;
 
 use crate::tracker::table::TrackedTable;
 
-/// Minimum time between two warnings of the same kind.
-const WARN_EVERY: Duration = Duration::from_secs(60);
-
-/// Maximum number of kinds of failures that are logged within [`WARN_EVERY`].
+/// Maximum number of kinds of failures that are logged within a minute.
 const KINDS_MAX: usize = 100;
 
 /// Refused clients have a log of their own, so that they cannot fill that of the groups.
@@ -33,8 +31,7 @@ struct FailureLog {
     kinds: Vec<FailureKind>,
     /// True if there were more than [`KINDS_MAX`] kinds, and that was not logged.
     exceeded: bool,
-    /// Earliest time of the next warning about too many kinds.
-    exceeded_next: Moment,
+    exceeded_throttle: Throttle<Moment>,
 }
 
 struct FailureKind {
@@ -42,8 +39,7 @@ struct FailureKind {
     last: FailedRequests,
     /// The time of the most recent failures.
     at: Moment,
-    /// Earliest time of the next warning.
-    next: Moment,
+    throttle: Throttle<Moment>,
 }
 
 impl FailureLog {
@@ -57,7 +53,7 @@ impl FailureLog {
             self.kinds.push(FailureKind {
                 last: failed,
                 at: now,
-                next: now,
+                throttle: Throttle::default(),
             });
         } else {
             self.exceeded = true;
@@ -67,13 +63,12 @@ impl FailureLog {
     /// Returns the failures to log now, each with its age, and forgets the kinds that have ended.
     fn due(&mut self, now: Moment) -> Vec<(FailedRequests, Duration)> {
         self.kinds
-            .retain(|kind| kind.last.count > 0 || now < kind.next);
+            .retain(|kind| kind.last.count > 0 || !kind.throttle.is_open(now));
         let mut due = Vec::new();
         for kind in &mut self.kinds {
-            if kind.last.count > 0 && now >= kind.next {
+            if kind.last.count > 0 && kind.throttle.admit(now) {
                 due.push((kind.last.clone(), now.saturating_sub(kind.at)));
                 kind.last.count = 0;
-                kind.next = now + WARN_EVERY;
             }
         }
         due
@@ -81,10 +76,9 @@ impl FailureLog {
 
     /// Reports whether to log that there are more kinds of failures.
     fn has_more(&mut self, now: Moment) -> bool {
-        let is_due = self.exceeded && now >= self.exceeded_next;
+        let is_due = self.exceeded && self.exceeded_throttle.admit(now);
         if is_due {
             self.exceeded = false;
-            self.exceeded_next = now + WARN_EVERY;
         }
         is_due
     }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{Method, Request, StatusCode, header};
 use hyper::body::Incoming;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
@@ -52,12 +53,15 @@ pub(crate) struct ApiConnection {
     connection: Option<HttpConnection>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum ApiError {
     /// The API server has responded with this status and message.
+    #[error("{0}: {1}")]
     Refused(StatusCode, String),
     /// There is no usable response.
+    #[error("{0}")]
     Failed(String),
+    #[error("the response is too long")]
     TooLong,
 }
 
@@ -68,16 +72,6 @@ impl ApiError {
 
     fn from_display(error: impl fmt::Display) -> ApiError {
         ApiError::Failed(error.to_string())
-    }
-}
-
-impl fmt::Display for ApiError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ApiError::Refused(status, message) => write!(f, "{status}: {message}"),
-            ApiError::Failed(why) => f.write_str(why),
-            ApiError::TooLong => f.write_str("the response is too long"),
-        }
     }
 }
 
@@ -202,14 +196,8 @@ async fn read_body(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, ApiE
 
 /// Returns a string as the value of a parameter.
 fn encoded(text: &str) -> String {
-    let bytes = text.bytes().map(|byte| {
-        if byte.is_ascii_alphanumeric() || byte == b'-' {
-            char::from(byte).to_string()
-        } else {
-            format!("%{byte:02X}")
-        }
-    });
-    bytes.collect()
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 fn string_or_empty(value: &Value) -> String {

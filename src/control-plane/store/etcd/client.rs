@@ -1,6 +1,5 @@
 //! The calls of etcd's API that weir uses, over one connection to one member.
 
-use std::fmt;
 use std::time::Duration;
 
 use axum::http::uri::PathAndQuery;
@@ -200,11 +199,13 @@ impl EtcdClient {
 }
 
 /// The reason why a call has failed.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub(super) enum Error {
     /// The member cannot be reached, or the connection broke.
+    #[error("{0}")]
     Connection(String),
     /// The member has answered with an error.
+    #[error("{0}")]
     Answer(String),
 }
 
@@ -212,13 +213,6 @@ impl Error {
     /// Returns the error for a stream that has ended before the first response.
     fn closed() -> Error {
         Error::Connection("the member closed the stream".to_owned())
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Error::Connection(why) | Error::Answer(why)) = self;
-        f.write_str(why)
     }
 }
 

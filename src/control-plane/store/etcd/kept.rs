@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weir_base::time::throttle::Throttle;
+
 use super::super::embedded::CopyOrigin;
 use super::super::{Content, Revision, copy};
 use super::Shared;
@@ -19,9 +21,6 @@ const KEEP_VERIFIED_EVERY: Duration = Duration::from_secs(60);
 /// each revision would be written twice, and the next one would wait for that.
 const KEEP_SERVED_AFTER: Duration = Duration::from_millis(500);
 
-/// Minimum time between two messages that the copy cannot be written.
-const LOG_EVERY: Duration = Duration::from_secs(60);
-
 /// The state of the local copy.
 #[derive(Default)]
 pub(super) struct Kept {
@@ -33,7 +32,7 @@ pub(super) struct Kept {
     /// Time of the last write by this process.
     pub(super) written: Option<Instant>,
     /// Time of the last message that the copy cannot be written.
-    pub(super) logged: Option<Instant>,
+    pub(super) logged: Throttle<Instant>,
     /// True while the file is still a local store, which no state of etcd may overwrite.
     pub(super) is_local_store: bool,
 }
@@ -93,8 +92,7 @@ pub(super) async fn keep(shared: &Shared) -> (Arc<Content>, bool) {
     };
     shared.stats.copy_failures.inc();
     let path = shared.members.settings().path.display();
-    if kept.logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
-        kept.logged = Some(Instant::now());
+    if kept.logged.admit(Instant::now()) {
         tracing::error!(%path, error, "cannot write this node's copy of the store");
     }
     let fault = format!("{path}: {error}");

@@ -43,6 +43,7 @@ use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
+use weir_base::time::throttle::Throttle;
 use weir_cluster::STORE_FORMATS;
 use weir_config::StoreConfig;
 use weir_telemetry::stats::StoreStats;
@@ -270,7 +271,7 @@ impl Store for Etcd {
             me,
             tell,
             wanted,
-            warned: None,
+            warned: Throttle::default(),
         };
         let task = tokio::spawn(meeting.run());
         Some(Registration { others, task })

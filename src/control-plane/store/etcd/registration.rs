@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
+use weir_base::time::throttle::Throttle;
 use weir_cluster::NODES_MAX;
 
 use super::members::EtcdError;
@@ -36,9 +37,6 @@ const RENEW_EVERY: Duration = Duration::from_secs(3);
 /// Delay before the next attempt after a failure.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
 
-/// Minimum time between two warnings about registrations that are ignored.
-const WARN_EVERY: Duration = Duration::from_secs(60);
-
 /// The registration of one node.
 pub(super) struct NodeRegistration {
     /// Not a weak reference: a node that stops drops its store before it leaves the cluster.
@@ -49,7 +47,7 @@ pub(super) struct NodeRegistration {
     /// Notified when the other nodes must be read at once.
     pub(super) wanted: Arc<Notify>,
     /// Time of the last warning about registrations that are ignored.
-    pub(super) warned: Option<Instant>,
+    pub(super) warned: Throttle<Instant>,
 }
 
 /// The state of this node's registration.
@@ -143,9 +141,7 @@ impl NodeRegistration {
             nodes: found.others,
             read_at: Some(read_at),
         });
-        let is_due = self.warned.is_none_or(|at| read_at >= at + WARN_EVERY);
-        if found.ignored > 0 && is_due {
-            self.warned = Some(read_at);
+        if found.ignored > 0 && self.warned.admit(read_at) {
             tracing::warn!(
                 "{} nodes are registered below {prefix} in etcd without a signature of this \
                  cluster and are ignored: they have another cluster.key_file, or do not exist",

@@ -18,6 +18,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use rustix::io::Errno;
+use strum::VariantArray;
 use weir_balance::admission::memory_reserve::{MemoryLevel, ReclaimTrigger};
 use weir_balance::admission::overload::{
     Admission, OverloadAction, OverloadState, ResourceReading,
@@ -67,7 +68,7 @@ pub(crate) struct Pressure {
     /// Tick from which it may log again that a resource has run out.
     log_tick: u64,
     /// The same for the beginning of each action.
-    action_log_ticks: [u64; OverloadAction::ALL.len()],
+    action_log_ticks: [u64; OverloadAction::VARIANTS.len()],
     /// Completions counted at the last check.
     completions: u64,
     /// Number of connections of this worker at which a check is due at once.
@@ -234,7 +235,7 @@ impl Pressure {
         for (gauge, pressure) in stats.pressures.iter().zip(pressures) {
             gauge.set(*pressure);
         }
-        for (action, begun) in OverloadAction::ALL.into_iter().zip(begun) {
+        for (action, begun) in OverloadAction::VARIANTS.iter().copied().zip(begun) {
             let on = self.overload.does(action);
             stats.on[action as usize].set(u32::from(on));
             if begun {
@@ -243,8 +244,9 @@ impl Pressure {
             let log_tick = &mut self.action_log_ticks[action as usize];
             if begun && tick >= *log_tick {
                 *log_tick = tick + LOG_TICKS;
-                let usage = Resource::ALL
-                    .into_iter()
+                let usage = Resource::VARIANTS
+                    .iter()
+                    .copied()
                     .zip(pressures)
                     .filter(|(_, usage)| **usage > 0)
                     .map(|(it, usage)| format!("{} {} %", it.name(), usage / 10))

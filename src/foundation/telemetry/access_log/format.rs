@@ -8,6 +8,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use strum::IntoStaticStr;
 use weir_base::address::{UNIX, UNIX_CLIENT};
 use weir_base::decision::SelectionReason;
 use weir_base::epoch::Epoch;
@@ -23,7 +24,8 @@ use crate::access_log::{AccessRecord, escape, httplog, template};
 /// Maximum length of a line without names and texts: keys, numbers, times, and an address.
 const FIXED_BYTES_MAX: usize = 800;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum LineFormat {
     /// The combined format of Apache and nginx.
     Combined,
@@ -39,12 +41,7 @@ impl LineFormat {
     /// Returns the name: the value of `format` in the configuration, or `template`.
     #[must_use]
     pub fn name(&self) -> &'static str {
-        match self {
-            LineFormat::Combined => "combined",
-            LineFormat::Httplog => "httplog",
-            LineFormat::Json => "json",
-            LineFormat::Template(_) => "template",
-        }
+        self.into()
     }
 }
 

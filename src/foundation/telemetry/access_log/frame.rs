@@ -7,6 +7,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use rtrb::Consumer;
+use strum::VariantArray;
 use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
 use weir_base::http_version::Version;
@@ -224,14 +225,14 @@ fn decode(bytes: &[u8]) -> Option<(AccessRecord, RecordTexts<'_>)> {
         duration_micros: u64::from_le_bytes(array(h, 72)),
         upstream_micros: u64::from_le_bytes(array(h, 80)),
         epoch: u64::from_le_bytes(array(h, 88)),
-        fault: Fault::ALL.get(usize::from(h[18])).copied(),
+        fault: Fault::VARIANTS.get(usize::from(h[18])).copied(),
         request_number: u64::from_le_bytes(array(h, 96)),
         head_micros: u64::from_le_bytes(array(h, 104)),
         queue_micros: u64::from_le_bytes(array(h, 112)),
         connect_micros: (connect != NO_TIME).then_some(connect),
         handed_micros: u64::from(u32::from_le_bytes(array(h, 128))),
-        reached: *Reached::ALL.get(usize::from(h[19]))?,
-        reason: *SelectionReason::ALL.get(usize::from(h[20]))?,
+        reached: *Reached::VARIANTS.get(usize::from(h[19]))?,
+        reason: *SelectionReason::VARIANTS.get(usize::from(h[20]))?,
         readers: Readers {
             line: h[22] & READS_LINE != 0,
             spans: h[22] & READS_SPANS != 0,

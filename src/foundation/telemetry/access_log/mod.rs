@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rtrb::Producer;
+use strum::VariantArray;
 use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
 use weir_base::hex;
@@ -124,7 +125,7 @@ impl AccessRecord {
 }
 
 /// The phase in which an exchange ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
 #[repr(u8)]
 pub enum Reached {
     /// Reading the request head, or the first bytes of a TCP connection.
@@ -141,19 +142,6 @@ pub enum Reached {
     Body,
     /// The response was sent completely, whether it came from a backend or from weir itself.
     End,
-}
-
-impl Reached {
-    /// All phases, in the order of their numbers.
-    pub const ALL: [Reached; 7] = [
-        Reached::Head,
-        Reached::Route,
-        Reached::Queue,
-        Reached::Connect,
-        Reached::Answer,
-        Reached::Body,
-        Reached::End,
-    ];
 }
 
 /// The logs that receive a record.

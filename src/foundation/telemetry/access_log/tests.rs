@@ -5,6 +5,7 @@ mod httplog;
 
 use proptest::prelude::*;
 use rtrb::RingBuffer;
+use strum::VariantArray;
 use weir_base::limits::LOG_TEXT_BYTES_MAX;
 
 use self::example::record;
@@ -344,11 +345,11 @@ proptest! {
                     [(d % 4) as usize],
                 retries: e as u8,
                 duration_micros: f,
-                fault: Fault::ALL.get((e % 21) as usize).copied(),
+                fault: Fault::VARIANTS.get((e % 21) as usize).copied(),
                 connect_micros: (a % 3 > 0).then_some(b / 2),
-                reached: Reached::ALL[(c % 7) as usize],
+                reached: Reached::VARIANTS[(c % 7) as usize],
                 tls: TlsSuite::at((b % 16) as u8),
-                reason: SelectionReason::ALL[(f % 6) as usize],
+                reason: SelectionReason::VARIANTS[(f % 6) as usize],
                 ..record()
             };
             let target = vec![b'x'; size];

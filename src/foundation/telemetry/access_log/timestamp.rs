@@ -1,6 +1,8 @@
 //! Time of day for log lines, in UTC. Both formats are written once per second and then copied.
 
-use weir_base::time::date::civil_date;
+use std::time::Duration;
+
+use weir_base::time::date::date_time;
 
 const MONTHS: [&str; 12] = [
     "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
@@ -54,14 +56,12 @@ impl Timestamp {
     #[cold]
     fn render(&mut self, second: u64) {
         self.second = second;
-        let (year, month, day) = civil_date(second / 86_400);
-        let hour = second / 3600 % 24;
-        let minute = second / 60 % 60;
-        let sec = second % 60;
-        let name = MONTHS[month - 1];
+        let time = date_time(Duration::from_secs(second));
+        let (year, month, day) = time.to_calendar_date();
+        let (hour, minute, sec) = time.as_hms();
+        let name = MONTHS[month as usize - 1];
         self.combined = format!("{day:02}/{name}/{year}:{hour:02}:{minute:02}:{sec:02} +0000");
-        let text = format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{sec:02}");
-        // Only a year after 9999 has another length.
+        let text = format!("{}T{hour:02}:{minute:02}:{sec:02}", time.date());
         if let Ok(text) = text.as_bytes().try_into() {
             self.rfc3339 = text;
         }
@@ -70,7 +70,7 @@ impl Timestamp {
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, UNIX_EPOCH};
+    use std::time::UNIX_EPOCH;
 
     use super::*;
 

@@ -1,109 +1,79 @@
-//! Metrics of groups: healthy backends, circuit breakers and queues.
+//! Metrics of groups: healthy backends, circuit breakers, queues and the policy `prefix`.
 
 use crate::exposition::GroupFacts;
-use crate::exposition::page::{MetricKind, MetricsWriter, labels};
+use crate::exposition::page::{MetricsWriter, labels, metrics};
+use crate::exposition::series::LISTENER_BOUNDS;
 
 pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
-    page.family(
-        "weir_group_backends",
-        MetricKind::Gauge,
-        "Backends of the group, by status at this node.",
-    );
-    counts(page, groups, "status", |facts| &facts.backends);
-    page.family(
-        "weir_backend_ejections_total",
-        MetricKind::Counter,
-        "Ejections of backends because of their traffic, by cause.",
-    );
-    counts(page, groups, "cause", |facts| &facts.ejections);
-    page.family(
-        "weir_group_panics",
-        MetricKind::Gauge,
-        "1 in panic mode: too few backends are healthy, so ejected ones are used as well.",
-    );
-    for facts in groups {
-        page.sample(&group_labels(facts), u64::from(facts.group.panics));
+    metrics! { page;
+        /// Backends of the group, by status at this node.
+        Gauge "weir_group_backends" => counts(page, groups, "status", |facts| &facts.backends);
+        /// Ejections of backends because of their traffic, by cause.
+        Counter "weir_backend_ejections_total" =>
+            counts(page, groups, "cause", |facts| &facts.ejections);
+        /// 1 in panic mode: too few backends are healthy, so ejected ones are used as well.
+        Gauge "weir_group_panics" => values(page, groups, |facts| Some(facts.group.panics.into()));
+        /// State of the group's circuit breaker: 0 closed, 1 half-open, 2 open.
+        Gauge "weir_breaker_group_state" =>
+            values(page, groups, |facts| Some(facts.breaker.into()));
+        /// Rejections by a limit of the group or by its open circuit breaker.
+        Counter "weir_breaker_overflows_total" =>
+            counts(page, groups, "limit", |facts| &facts.overflows);
+        /// Current use of each limit of the group.
+        Gauge "weir_breaker_in_use" => counts(page, groups, "limit", |facts| &facts.in_use);
+        /// Most requests in flight that the limits of the group and its backends permit this node.
+        Gauge "weir_group_requests_limit" =>
+            values(page, groups, |facts| facts.limit.map(u64::from));
+        /// 1 while the group is overloaded and its queue serves the newest requests first.
+        Gauge "weir_group_queue_newest_first" => values(page, groups, |facts| {
+            let overload = facts.group.overload.as_ref();
+            let is_newest_first = overload.is_some_and(|overload| overload.order == "newest");
+            facts.limit.map(|_| is_newest_first.into())
+        });
+        /// Requests and connections that found no room in the queue or waited too long, by
+        /// priority.
+        Counter "weir_group_queue_rejected_total" =>
+            counts(page, groups, "priority", |facts| &facts.refused);
+        /// The automatic limit on requests in flight, for all nodes together; 0 while there is
+        /// none.
+        Gauge "weir_group_auto_limit" => values(page, groups, |facts| {
+            Some(facts.group.auto_limit.as_ref()?.limit.map_or(0, u64::from))
+        });
+        /// The typical response time of backends without a queue, as the automatic limit knows it.
+        Gauge "weir_group_auto_limit_base_seconds" => for facts in groups {
+            let limit = facts.group.auto_limit.as_ref();
+            if let Some(micros) = limit.and_then(|limit| limit.base_micros) {
+                page.seconds(&group_labels(facts), micros);
+            }
+        };
+        /// Text of requests that their backend was expected to have in its cache.
+        Counter "weir_group_prefix_cached_bytes_total" => values(page, groups, |facts| {
+            Some(facts.prefixes.as_ref()?.sum(|worker| worker.cached_bytes.read()))
+        });
+        /// Text of requests that was expected to be new to their backend.
+        Counter "weir_group_prefix_new_bytes_total" => values(page, groups, |facts| {
+            Some(facts.prefixes.as_ref()?.sum(|worker| worker.new_bytes.read()))
+        });
+        /// Time from sending a request with text to the first byte of the body of a good response.
+        Histogram "weir_group_prefix_first_byte_seconds" => for facts in groups {
+            if let Some(stats) = &facts.prefixes {
+                let workers = stats.iter().map(|worker| &worker.first_byte);
+                page.histogram(&group_labels(facts), &LISTENER_BOUNDS, workers);
+            }
+        };
     }
-    page.family(
-        "weir_breaker_group_state",
-        MetricKind::Gauge,
-        "State of the group's circuit breaker: 0 closed, 1 half-open, 2 open.",
-    );
-    for facts in groups {
-        page.sample(&group_labels(facts), u64::from(facts.breaker));
-    }
-    page.family(
-        "weir_breaker_overflows_total",
-        MetricKind::Counter,
-        "Rejections by a limit of the group or by its open circuit breaker.",
-    );
-    counts(page, groups, "limit", |facts| &facts.overflows);
-    page.family(
-        "weir_breaker_in_use",
-        MetricKind::Gauge,
-        "Current use of each limit of the group.",
-    );
-    counts(page, groups, "limit", |facts| &facts.in_use);
-    queues(page, groups);
-    auto_limits(page, groups);
 }
 
-fn auto_limits(page: &mut MetricsWriter, groups: &[GroupFacts]) {
-    let automatic = groups
-        .iter()
-        .filter_map(|facts| Some((facts, facts.group.auto_limit.as_ref()?)));
-    page.family(
-        "weir_group_auto_limit",
-        MetricKind::Gauge,
-        "The automatic limit on requests in flight, for all nodes together; 0 while there is none.",
-    );
-    for (facts, found) in automatic.clone() {
-        page.sample(&group_labels(facts), found.limit.map_or(0, u64::from));
-    }
-    page.family(
-        "weir_group_auto_limit_base_seconds",
-        MetricKind::Gauge,
-        "The typical response time of backends without a queue, as the automatic limit knows it.",
-    );
-    for (facts, found) in automatic {
-        if let Some(micros) = found.base_micros {
-            page.seconds(&group_labels(facts), micros);
+/// Writes a sample for each group that has a value.
+fn values(page: &mut MetricsWriter, groups: &[GroupFacts], value: fn(&GroupFacts) -> Option<u64>) {
+    for facts in groups {
+        if let Some(value) = value(facts) {
+            page.sample(&group_labels(facts), value);
         }
     }
 }
 
-fn queues(page: &mut MetricsWriter, groups: &[GroupFacts]) {
-    let limited = || {
-        groups
-            .iter()
-            .filter_map(|facts| Some((facts, facts.limit?)))
-    };
-    page.family(
-        "weir_group_requests_limit",
-        MetricKind::Gauge,
-        "Most requests in flight that the limits of the group and its backends permit this node.",
-    );
-    for (facts, limit) in limited() {
-        page.sample(&group_labels(facts), u64::from(limit));
-    }
-    page.family(
-        "weir_group_queue_newest_first",
-        MetricKind::Gauge,
-        "1 while the group is overloaded and its queue serves the newest requests first.",
-    );
-    for (facts, _) in limited() {
-        let overload = facts.group.overload.as_ref();
-        let is_newest_first = overload.is_some_and(|overload| overload.order == "newest");
-        page.sample(&group_labels(facts), u64::from(is_newest_first));
-    }
-    page.family(
-        "weir_group_queue_rejected_total",
-        MetricKind::Counter,
-        "Requests and connections that found no room in the queue or waited too long, by priority.",
-    );
-    counts(page, groups, "priority", |facts| &facts.refused);
-}
-
+/// Writes a sample for each group and each value of `label`.
 fn counts(
     page: &mut MetricsWriter,
     groups: &[GroupFacts],

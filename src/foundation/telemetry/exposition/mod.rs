@@ -9,20 +9,16 @@
 //! which latencies are counted, so the cumulative counts are exact. Latencies are rounded down to
 //! whole microseconds, and a value equal to a bound counts in the next bucket.
 
-mod buffering;
+mod backends;
 mod cluster;
-mod compression;
-mod control;
-mod entities;
 mod groups;
-mod http2;
-mod http3;
-mod mirror;
-mod overload;
+mod listeners;
+mod node;
 mod page;
-mod prefix;
 mod routes;
+mod series;
 mod tally;
+mod traffic;
 mod workers;
 
 use std::sync::Arc;
@@ -31,22 +27,9 @@ use weir_base::epoch::Epoch;
 use weir_base::id::RouteSerial;
 use weir_state::{Backend, Group, Listener};
 
-use crate::exposition::buffering::buffering;
 pub use crate::exposition::cluster::ClusterFacts;
-use crate::exposition::cluster::cluster;
-use crate::exposition::compression::compression;
-use crate::exposition::control::node;
-use crate::exposition::entities::{LISTENER_BOUNDS, backend_lines, backends, listeners};
-use crate::exposition::groups::groups;
-use crate::exposition::http2::http2;
-use crate::exposition::http3::http3;
-use crate::exposition::mirror::mirror;
-use crate::exposition::overload::overload;
-use crate::exposition::page::{MetricKind, MetricsWriter};
+use crate::exposition::page::MetricsWriter;
 pub use crate::exposition::page::{PART_BYTES, PageParts};
-use crate::exposition::prefix::prefixes;
-use crate::exposition::routes::requests;
-use crate::exposition::workers::{phases, threads_of_workers, workers};
 use crate::prefix::PrefixStats;
 use crate::stats::{
     BackendStats, ControlStats, ListenerStats, LogStats, PerWorker, StatusCounts, StoreStats,
@@ -185,206 +168,27 @@ pub struct MetricsSnapshot<'a> {
 /// Writes the page in parts.
 pub fn render(facts: &MetricsSnapshot<'_>, parts: PageParts) {
     let mut page = MetricsWriter::new(parts);
-    node(&mut page, facts);
+    node::node(&mut page, facts);
     if let Some((stats, age)) = facts.store {
-        shared_store(&mut page, stats, age);
+        node::shared_store(&mut page, stats, age);
     }
     if let Some(facts) = &facts.cluster {
-        cluster(&mut page, facts);
+        cluster::cluster(&mut page, facts);
     }
-    workers(&mut page, facts);
-    threads_of_workers(&mut page, &facts.threads);
-    phases(&mut page, facts.workers);
-    overload(&mut page, facts.workers);
-    http2(&mut page, facts.workers);
-    http3(&mut page, facts.workers);
-    mirror(&mut page, facts.workers);
-    buffering(&mut page, facts.workers);
-    compression(&mut page, facts.workers);
-    listeners(&mut page, &facts.listeners);
-    groups(&mut page, &facts.groups);
-    prefixes(&mut page, &facts.groups);
-    let lines = backend_lines(&facts.backends, facts.detail);
-    requests(&mut page, facts, &lines);
+    workers::workers(&mut page, facts);
+    traffic::traffic(&mut page, facts.workers);
+    listeners::listeners(&mut page, &facts.listeners);
+    groups::groups(&mut page, &facts.groups);
+    let series = backends::backend_series(&facts.backends, facts.detail);
+    routes::requests(&mut page, facts, &series);
     if facts.detail != BackendDetail::Listener {
-        backends(&mut page, &lines, facts.detail);
+        backends::backends(&mut page, &series, facts.detail);
     }
     if let Some(log) = facts.log {
-        access_log(&mut page, log);
+        node::access_log(&mut page, log);
     }
-    process(&mut page, &facts.process);
+    node::process(&mut page, &facts.process);
     page.finish();
-}
-
-fn shared_store(page: &mut MetricsWriter, stats: &StoreStats, age_micros: u64) {
-    let help = "Time since this node last verified that it has the newest revision of the store.";
-    page.family("weir_store_age_seconds", MetricKind::Gauge, help);
-    page.seconds("", age_micros);
-    etcd_member(page, stats);
-    for (name, help, counter) in [
-        (
-            "weir_store_reads_total",
-            "Linearizable reads of changes in the store.",
-            &stats.reads,
-        ),
-        (
-            "weir_store_read_failures_total",
-            "Reads to which no member responded, or whose result was not trusted.",
-            &stats.read_failures,
-        ),
-        (
-            "weir_store_writes_total",
-            "Transactions sent to the store by this node.",
-            &stats.writes,
-        ),
-        (
-            "weir_store_write_failures_total",
-            "Failed transactions.",
-            &stats.write_failures,
-        ),
-        (
-            "weir_store_conflicts_total",
-            "Transactions that conflicted with another node's and were evaluated again.",
-            &stats.conflicts,
-        ),
-        (
-            "weir_store_watches_total",
-            "Watches started, including restarts after a failure.",
-            &stats.watches,
-        ),
-        (
-            "weir_store_watch_events_total",
-            "Times a watch reported a possible change.",
-            &stats.watch_events,
-        ),
-        (
-            "weir_store_registrations_total",
-            "Times this node registered its address in etcd under a new lease.",
-            &stats.registrations,
-        ),
-        (
-            "weir_store_copy_failures_total",
-            "Failed writes of the node's local copy of the store.",
-            &stats.copy_failures,
-        ),
-    ] {
-        page.family(name, MetricKind::Counter, help);
-        page.sample("", counter.read());
-    }
-}
-
-fn etcd_member(page: &mut MetricsWriter, stats: &StoreStats) {
-    for (name, help, gauge) in [
-        (
-            "weir_store_db_bytes",
-            "Size of the database of the etcd member in use.",
-            &stats.db_bytes,
-        ),
-        (
-            "weir_store_db_quota_bytes",
-            "Database size at which etcd rejects all writes; its default of 2 GiB if unknown.",
-            &stats.db_quota_bytes,
-        ),
-        (
-            "weir_store_member_lag",
-            "Changes that the etcd member in use has not applied yet.",
-            &stats.member_lag,
-        ),
-    ] {
-        page.family(name, MetricKind::Gauge, help);
-        page.sample("", gauge.read());
-    }
-}
-
-fn access_log(page: &mut MetricsWriter, log: &LogStats) {
-    page.single(
-        "weir_access_log_lines_total",
-        MetricKind::Counter,
-        "Lines written to the access log.",
-        log.lines.read(),
-    );
-    page.single(
-        "weir_access_log_bytes_total",
-        MetricKind::Counter,
-        "Bytes written to the access log.",
-        log.bytes.read(),
-    );
-    page.single(
-        "weir_access_log_lost_total",
-        MetricKind::Counter,
-        "Access log lines that could not be written.",
-        log.lost.read(),
-    );
-    page.single(
-        "weir_access_log_write_errors_total",
-        MetricKind::Counter,
-        "Access log batches that could not be written completely.",
-        log.write_errors.read(),
-    );
-    page.single(
-        "weir_trace_spans_exported_total",
-        MetricKind::Counter,
-        "Spans accepted by the trace collector.",
-        log.spans_exported.read(),
-    );
-    page.single(
-        "weir_trace_spans_dropped_total",
-        MetricKind::Counter,
-        "Spans dropped because the queue to the collector was full.",
-        log.spans_dropped.read(),
-    );
-    page.single(
-        "weir_trace_spans_rejected_total",
-        MetricKind::Counter,
-        "Spans not accepted by the trace collector.",
-        log.spans_rejected.read(),
-    );
-}
-
-/// Writes the metrics of the process, with the same names as Prometheus client libraries.
-fn process(page: &mut MetricsWriter, process: &ProcessFacts) {
-    page.family(
-        "process_cpu_seconds_total",
-        MetricKind::Counter,
-        "User and system CPU time used.",
-    );
-    page.seconds("", process.cpu_micros);
-    page.family(
-        "process_start_time_seconds",
-        MetricKind::Gauge,
-        "Unix time at which the process started.",
-    );
-    page.seconds("", process.started_unix_micros);
-    page.single(
-        "process_resident_memory_bytes",
-        MetricKind::Gauge,
-        "Resident memory.",
-        process.resident_bytes,
-    );
-    page.single(
-        "process_virtual_memory_bytes",
-        MetricKind::Gauge,
-        "Virtual memory.",
-        process.virtual_bytes,
-    );
-    page.single(
-        "process_threads",
-        MetricKind::Gauge,
-        "Threads.",
-        process.threads,
-    );
-    page.single(
-        "process_open_fds",
-        MetricKind::Gauge,
-        "Open descriptors.",
-        process.open_fds,
-    );
-    page.single(
-        "process_max_fds",
-        MetricKind::Gauge,
-        "Maximum number of open descriptors.",
-        process.max_fds,
-    );
 }
 
 #[cfg(test)]

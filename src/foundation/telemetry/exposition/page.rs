@@ -1,5 +1,7 @@
 //! The grammar of the Prometheus text format 0.0.4: families, labels, numbers.
 
+use strum::IntoStaticStr;
+
 use crate::batch_histogram::{BATCH_BOUNDS, BatchHistogram};
 use crate::histogram::LatencyHistogram;
 
@@ -13,6 +15,19 @@ pub const PART_BYTES: usize = 64 * 1024;
 /// The receiver of the parts of a page; the flag is true for the last part.
 pub type PageParts = Box<dyn FnMut(String, bool)>;
 
+/// Writes a table of families. A row has the help as its doc comment, the kind, the name, and an
+/// expression that writes the samples.
+macro_rules! metrics {
+    ($page:ident; $($(#[doc = $help:literal])+ $kind:ident $name:literal => $samples:expr;)+) => {
+        $(
+            let kind = $crate::exposition::page::MetricKind::$kind;
+            $page.family($name, kind, concat!($($help),+).trim_start());
+            $samples;
+        )+
+    };
+}
+pub(super) use metrics;
+
 /// Writes a page of metrics, one part at a time.
 pub(super) struct MetricsWriter {
     text: String,
@@ -21,7 +36,8 @@ pub(super) struct MetricsWriter {
 }
 
 /// The type of a family.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub(super) enum MetricKind {
     Counter,
     Gauge,
@@ -44,11 +60,6 @@ impl MetricsWriter {
     /// Begins a family, to which the following samples belong.
     pub(super) fn family(&mut self, name: &'static str, kind: MetricKind, help: &str) {
         self.name = name;
-        let kind = match kind {
-            MetricKind::Counter => "counter",
-            MetricKind::Gauge => "gauge",
-            MetricKind::Histogram => "histogram",
-        };
         for part in [
             "# HELP ",
             name,
@@ -57,17 +68,27 @@ impl MetricsWriter {
             "\n# TYPE ",
             name,
             " ",
-            kind,
+            kind.into(),
             "\n",
         ] {
             self.text.push_str(part);
         }
     }
 
-    /// Writes a family with a single sample, which has no labels.
-    pub(super) fn single(&mut self, name: &'static str, kind: MetricKind, help: &str, value: u64) {
-        self.family(name, kind, help);
+    /// Writes the only sample of a family without labels.
+    pub(super) fn value(&mut self, value: u64) {
         self.sample("", value);
+    }
+
+    /// Writes the samples of a family with one label, whose values need no escaping.
+    pub(super) fn by(
+        &mut self,
+        label: &str,
+        samples: impl IntoIterator<Item = (impl AsRef<str>, u64)>,
+    ) {
+        for (word, value) in samples {
+            self.sample_by("", label, word.as_ref(), value);
+        }
     }
 
     /// Writes one sample. The function [`labels`] formats the text for `labels`.
@@ -77,8 +98,8 @@ impl MetricsWriter {
     }
 
     /// Writes one sample with a further label, whose value needs no escaping.
-    pub(super) fn sample_by(&mut self, labels: &str, label: &str, value_of: &str, value: u64) {
-        self.series("", labels, label, value_of);
+    pub(super) fn sample_by(&mut self, labels: &str, label: &str, word: &str, value: u64) {
+        self.series("", labels, label, word);
         self.number(value);
     }
 

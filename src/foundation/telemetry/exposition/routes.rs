@@ -9,10 +9,10 @@ use std::collections::HashMap;
 
 use weir_base::id::RouteSerial;
 
-use crate::exposition::entities::MetricLines;
+use crate::exposition::backends::BackendSeries;
 use crate::exposition::page::{MetricKind, MetricsWriter, labels};
 use crate::exposition::tally::RouteTotals;
-use crate::exposition::{BackendDetail, BackendFacts, MetricsSnapshot};
+use crate::exposition::{BackendDetail, MetricsSnapshot};
 
 /// The label for the routes that a backend counts together.
 const OTHERS: &str = "route=\"*\"";
@@ -20,7 +20,7 @@ const OTHERS: &str = "route=\"*\"";
 pub(super) fn requests(
     page: &mut MetricsWriter,
     facts: &MetricsSnapshot<'_>,
-    backends: &MetricLines<'_, BackendFacts<'_>>,
+    backends: &BackendSeries<'_>,
 ) {
     page.family(
         "weir_requests_total",

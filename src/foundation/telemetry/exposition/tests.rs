@@ -8,7 +8,7 @@ mod tools;
 use weir_base::fault::Fault;
 use weir_base::id::WorkerId;
 
-use super::entities::{BACKEND_BOUNDS, LISTENER_BOUNDS};
+use super::series::{BACKEND_BOUNDS, LISTENER_BOUNDS};
 use super::*;
 use crate::cluster::ClusterStats;
 

@@ -11,6 +11,7 @@
 //! with its reserve, sozu's `max_connections` with its hysteresis. Does no I/O: readings are passed
 //! in.
 
+use strum::VariantArray;
 use weir_config::{Overload, RefuseWith};
 pub use weir_telemetry::overload::{OverloadAction, Resource};
 
@@ -30,7 +31,7 @@ pub struct ResourceReading {
 }
 
 /// The usage of each resource in thousandths of its limit; may exceed 1000.
-pub type ResourcePressures = [u32; Resource::ALL.len()];
+pub type ResourcePressures = [u32; Resource::VARIANTS.len()];
 
 impl ResourceReading {
     /// Returns the usage of each resource in thousandths of its limit.
@@ -149,7 +150,7 @@ pub enum Admission {
 /// The current overload state of one worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OverloadState {
-    on: [bool; OverloadAction::ALL.len()],
+    on: [bool; OverloadAction::VARIANTS.len()],
     beyond: bool,
     resets: bool,
 }
@@ -160,10 +161,10 @@ impl OverloadState {
         &mut self,
         limits: &Overload,
         pressures: &ResourcePressures,
-    ) -> [bool; OverloadAction::ALL.len()] {
+    ) -> [bool; OverloadAction::VARIANTS.len()] {
         let pressure = pressures.iter().copied().max().unwrap_or(0);
         let before = self.on;
-        for (on, action) in self.on.iter_mut().zip(OverloadAction::ALL) {
+        for (on, &action) in self.on.iter_mut().zip(OverloadAction::VARIANTS) {
             *on = threshold(limits, action).is_some_and(|from| {
                 if *on {
                     // An action ends at the same pressure at which `ResourceReading::excess`

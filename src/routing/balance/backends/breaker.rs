@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use strum::{IntoStaticStr, VariantArray};
 use weir_base::fault::Fault;
 use weir_config::BreakerConfig;
 
@@ -31,8 +32,9 @@ pub struct CircuitBreaker {
 }
 
 /// Why a circuit breaker rejects a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
 #[repr(u8)]
+#[strum(serialize_all = "snake_case")]
 pub enum Overflow {
     /// The limit on open connections is reached.
     Connections,
@@ -47,25 +49,10 @@ pub enum Overflow {
 }
 
 impl Overflow {
-    /// All variants, in order.
-    pub const ALL: [Overflow; 5] = [
-        Overflow::Connections,
-        Overflow::Errors,
-        Overflow::Pending,
-        Overflow::Requests,
-        Overflow::Retries,
-    ];
-
     /// Returns the name used in metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Overflow::Connections => "connections",
-            Overflow::Errors => "errors",
-            Overflow::Pending => "pending",
-            Overflow::Requests => "requests",
-            Overflow::Retries => "retries",
-        }
+        self.into()
     }
 
     /// Returns the fault of a request that is rejected for this reason.
@@ -83,7 +70,7 @@ impl Overflow {
 /// The number of rejections by each limit of a group. All workers share one cache line: it is
 /// written only for a rejection, which costs the client far more.
 #[derive(Debug, Default)]
-pub struct Overflows([AtomicU64; Overflow::ALL.len()]);
+pub struct Overflows([AtomicU64; Overflow::VARIANTS.len()]);
 
 impl Overflows {
     /// Counts one rejection.
@@ -256,7 +243,10 @@ mod tests {
         assert!(breaker.take_connection().is_err() && breaker.gate.take_starved());
         let retry = breaker.take_retry().unwrap();
         assert!(retry.is_some() && breaker.take_retry().is_err());
-        let counts = Overflow::ALL.map(|what| breaker.overflows.read(what));
+        let counts: Vec<_> = Overflow::VARIANTS
+            .iter()
+            .map(|&what| breaker.overflows.read(what))
+            .collect();
         assert_eq!(counts, [1, 0, 0, 1, 1]);
     }
 

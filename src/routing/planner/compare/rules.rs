@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::sync::Arc;
 
+use strum::IntoStaticStr;
 use weir_balance::route::shard::function::{IntegerRange, KeyFunction, TextRange};
 use weir_balance::route::shard::key::Extracted;
 use weir_balance::route::shard::{ShardDecision, ShardRule, ShardTarget};
@@ -37,7 +38,8 @@ pub struct RuleChange {
 }
 
 /// A method to measure shares.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum SamplingMethod {
     /// Every listed entry counts once.
     Entries,
@@ -52,12 +54,7 @@ pub enum SamplingMethod {
 impl SamplingMethod {
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            SamplingMethod::Entries => "entries",
-            SamplingMethod::Integers => "integers",
-            SamplingMethod::Pieces => "pieces",
-            SamplingMethod::Sampled(_) => "sampled",
-        }
+        self.into()
     }
 }
 

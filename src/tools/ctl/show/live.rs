@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::Deserialize as _;
 use serde_json::Value;
+use strum::VariantArray;
 use weir_base::time::date::time_text;
 use weir_cli::TopList;
 use weir_config::duration_text;
@@ -101,7 +102,7 @@ pub(crate) fn request_row(request: &RequestInProgress) -> [String; 8] {
 
 /// Returns the line with the number of requests in each phase.
 pub(crate) fn request_counts(list: &RequestList) -> String {
-    let each = RequestPhase::ALL.into_iter().filter_map(|phase| {
+    let each = RequestPhase::VARIANTS.iter().copied().filter_map(|phase| {
         let (name, count) = list.phases.get_key_value(phase.name())?;
         let is_hidden = phase == RequestPhase::Tunnel
             && list.items.iter().all(|request| request.phase != phase);
@@ -152,7 +153,6 @@ fn ranked_row(top: &Busiest, row: &RankedName) -> [String; 8] {
         (RankBy::Bytes, value) => bytes(value),
         (RankBy::Time | RankBy::Mean, value) => micros(Some(value)),
     };
-    let [requests, errors, bytes, time, mean] = RankBy::ALL.map(|by| figure(by, &row.counted));
     let uncounted = match by.select(&row.uncounted_max) {
         0 => "0".to_owned(),
         _ => format!("<= {}", figure(by, &row.uncounted_max)),
@@ -161,11 +161,11 @@ fn ranked_row(top: &Busiest, row: &RankedName) -> [String; 8] {
     [
         name,
         format!("{share:.1} %"),
-        requests,
-        errors,
-        bytes,
-        time,
-        mean,
+        figure(RankBy::Requests, &row.counted),
+        figure(RankBy::Errors, &row.counted),
+        figure(RankBy::Bytes, &row.counted),
+        figure(RankBy::Time, &row.counted),
+        figure(RankBy::Mean, &row.counted),
         uncounted,
     ]
 }

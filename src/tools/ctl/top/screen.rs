@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
+use strum::VariantArray;
 use weir_cli::TopList;
 use weir_state::{AttentionItem, RankBy, Status};
 
@@ -282,7 +283,7 @@ impl Screen {
 
     fn sort_by(&mut self, is_next: bool) {
         match self.panel {
-            Panel::Busiest(_) => self.rank_by = neighbour(&RankBy::ALL, self.rank_by, is_next),
+            Panel::Busiest(_) => self.rank_by = neighbour(RankBy::VARIANTS, self.rank_by, is_next),
             _ => self.sort = neighbour(&Sort::ALL, self.sort, is_next),
         }
         self.top = 0;

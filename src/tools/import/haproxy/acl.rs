@@ -526,7 +526,9 @@ impl<'a, 'f> AclReader<'a, 'f> {
         // The longest prefix or network wins.
         entries.sort_by_key(|(key, _)| match (method, Pattern::network(key)) {
             (MatchMethod::Prefix, _) => Reverse(key.len()),
-            (MatchMethod::Address, Some(Pattern::Network(_, bits))) => Reverse(bits as usize),
+            (MatchMethod::Address, Some(Pattern::Network(network))) => {
+                Reverse(network.prefix_len().into())
+            }
             _ => Reverse(0),
         });
         let default = default.to_owned();

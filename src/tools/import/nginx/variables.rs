@@ -414,11 +414,15 @@ impl<'s, 'a> WordEvaluation<'s, 'a> {
             }
             // Of two entries for one network, the later one applies.
             let networks = entries.iter().rev().map(|entry| {
-                let network @ Pattern::Network(_, bits) = Pattern::network(entry.name())? else {
+                let pattern @ Pattern::Network(network) = Pattern::network(entry.name())? else {
                     return None;
                 };
-                let when = access::client_test(self.scope, network, map.id);
-                Some((KeyRank::Range(128 - bits as usize), when, entry.word(1)))
+                let when = access::client_test(self.scope, pattern, map.id);
+                Some((
+                    KeyRank::Range(128 - usize::from(network.prefix_len())),
+                    when,
+                    entry.word(1),
+                ))
             });
             return networks.collect();
         }

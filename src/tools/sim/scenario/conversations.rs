@@ -1,9 +1,6 @@
 //! `[conversations]`: traffic whose requests repeat earlier ones, for backends with caches.
 
-use weir_config::problem::Reader;
-
 use super::section::Section;
-use super::values::{count, count_if, number, time};
 
 /// Conversations with a language model, and the servers of that model. Sizes are in tokens.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -40,35 +37,34 @@ pub enum Starts {
 }
 
 /// Reads the section of a scenario, if it has one.
-pub(super) fn read(scenario: &mut Section<'_>, problems: &mut Reader<'_>) -> Option<Conversations> {
-    const TOKENS_MAX: i64 = 1_000_000;
-    let mut section = scenario.section("conversations", problems)?;
+pub(super) fn read(scenario: &mut Section<'_, '_>) -> Option<Conversations> {
+    let conversations = scenario.section("conversations", read_keys)?;
     for key in ["traffic", "work", "failure"] {
-        if let Some(value) = scenario.value(key) {
-            problems.error(
-                value.place,
-                "has no effect with [conversations]",
-                "remove it",
-            );
+        if scenario.value(key).is_some() {
+            scenario.error_in(key, "has no effect with [conversations]", "remove it");
         }
     }
-    let keys = &mut section;
-    let conversations = Conversations {
-        starts: match count_if(keys, "clients", 1..=100_000, problems) {
-            Some(clients) => Starts::Clients(clients),
-            None => Starts::Rate(number(keys, "rate", 10.0, 0.01..=100_000.0, problems)),
-        },
-        prompts: count(keys, "prompts", 1, 1..=10_000, problems),
-        prompt_tokens: count(keys, "prompt_tokens", 0, 0..=TOKENS_MAX, problems),
-        turns: count(keys, "turns", 1, 1..=1000, problems),
-        question_tokens: count(keys, "question_tokens", 400, 2..=TOKENS_MAX, problems),
-        answer_tokens: count(keys, "answer_tokens", 200, 2..=TOKENS_MAX, problems),
-        pause: time(keys, "pause", 0.0, problems),
-        cache_tokens: count(keys, "cache_tokens", 1_000_000, 0..=i64::MAX, problems),
-        read_rate: number(keys, "read_rate", 10_000.0, 1.0..=1e9, problems),
-        token_time: time(keys, "token_time", 0.02, problems).max(1e-6),
-        lost_messages: number(keys, "lost_messages", 0.0, 0.0..=1.0, problems),
-    };
-    section.finish(problems);
     Some(conversations)
+}
+
+fn read_keys(keys: &mut Section<'_, '_>) -> Conversations {
+    const TOKENS_MAX: i64 = 1_000_000;
+    Conversations {
+        starts: match keys.count("clients", 1..=100_000) {
+            Some(clients) => Starts::Clients(clients),
+            None => Starts::Rate(keys.number("rate", 0.01..=100_000.0).unwrap_or(10.0)),
+        },
+        prompts: keys.count("prompts", 1..=10_000).unwrap_or(1),
+        prompt_tokens: keys.count("prompt_tokens", 0..=TOKENS_MAX).unwrap_or(0),
+        turns: keys.count("turns", 1..=1000).unwrap_or(1),
+        question_tokens: keys.count("question_tokens", 2..=TOKENS_MAX).unwrap_or(400),
+        answer_tokens: keys.count("answer_tokens", 2..=TOKENS_MAX).unwrap_or(200),
+        pause: keys.time("pause").unwrap_or(0.0),
+        cache_tokens: keys
+            .count("cache_tokens", 0..=i64::MAX)
+            .unwrap_or(1_000_000),
+        read_rate: keys.number("read_rate", 1.0..=1e9).unwrap_or(10_000.0),
+        token_time: keys.time("token_time").unwrap_or(0.02).max(1e-6),
+        lost_messages: keys.number("lost_messages", 0.0..=1.0).unwrap_or(0.0),
+    }
 }

@@ -1,9 +1,8 @@
 //! Simulated backends: their capacity, contention and failures.
 
-use weir_config::problem::Reader;
+use strum::{EnumString, VariantNames};
 
 use super::section::Section;
-use super::values::{count, number, number_if, time, time_if, word};
 use crate::server::Discipline;
 
 /// A number of identical backends.
@@ -107,58 +106,40 @@ pub enum Who {
     These(Vec<usize>),
 }
 
-pub(super) fn read_backends(mut section: Section<'_>, problems: &mut Reader<'_>) -> BackendBatch {
-    let words = [
-        ("sharing", Discipline::Sharing),
-        ("queue", Discipline::Queue),
-    ];
-    let cold_speed = number_if(&mut section, "cold_speed", 0.001..=1.0, problems);
-    let cold_time = time(&mut section, "cold_time", 10.0, problems).max(0.001);
-    let backends = BackendBatch {
-        count: count(&mut section, "count", 1, 1..=10_000, problems),
-        weight: count(&mut section, "weight", 1, 1..=1000, problems) as u16,
-        capacity: number(&mut section, "capacity", 1.0, 0.001..=10_000.0, problems),
-        room: number(&mut section, "room", 1.0, 0.001..=1000.0, problems),
-        speed: number(&mut section, "speed", 1.0, 0.001..=1000.0, problems),
-        discipline: word(&mut section, "discipline", &words, problems)
-            .unwrap_or(Discipline::Sharing),
-        jobs_max: max_if(&mut section, "jobs_max", problems),
-        requests_max: max_if(&mut section, "requests_max", problems),
-        contention: section
-            .section("contention", problems)
-            .map(|section| read_contention(section, problems)),
+pub(super) fn read_backends(section: &mut Section<'_, '_>) -> BackendBatch {
+    let cold_speed = section.number("cold_speed", 0.001..=1.0);
+    let cold_time = section.time("cold_time").unwrap_or(10.0).max(0.001);
+    BackendBatch {
+        count: section.count("count", 1..=10_000).unwrap_or(1),
+        weight: section.count("weight", 1..=1000).unwrap_or(1) as u16,
+        capacity: section.number("capacity", 0.001..=10_000.0).unwrap_or(1.0),
+        room: section.number("room", 0.001..=1000.0).unwrap_or(1.0),
+        speed: section.number("speed", 0.001..=1000.0).unwrap_or(1.0),
+        discipline: section.word("discipline").unwrap_or(Discipline::Sharing),
+        jobs_max: max_if(section, "jobs_max"),
+        requests_max: max_if(section, "requests_max"),
+        contention: section.section("contention", read_contention),
         cold: cold_speed.map(|speed| (speed, cold_time)),
-    };
-    section.finish(problems);
-    backends
+    }
 }
 
-fn max_if(
-    section: &mut Section<'_>,
-    key: &'static str,
-    problems: &mut Reader<'_>,
-) -> Option<usize> {
-    let max = number_if(section, key, 1.0..=1_000_000.0, problems);
+fn max_if(section: &mut Section<'_, '_>, key: &'static str) -> Option<usize> {
+    let max = section.number(key, 1.0..=1_000_000.0);
     max.map(|max| max as usize)
 }
 
-fn read_contention(mut section: Section<'_>, problems: &mut Reader<'_>) -> Contention {
-    let contention = Contention {
-        share: number(&mut section, "share", 0.1, 0.001..=0.999, problems),
-        low: number(&mut section, "low", 0.55, 0.001..=1.0, problems),
-        high: number(&mut section, "high", 0.95, 0.001..=1.0, problems),
-        lasts: time(&mut section, "lasts", 20.0, problems).max(0.001),
-    };
-    section.finish(problems);
-    contention
+fn read_contention(section: &mut Section<'_, '_>) -> Contention {
+    Contention {
+        share: section.number("share", 0.001..=0.999).unwrap_or(0.1),
+        low: section.number("low", 0.001..=1.0).unwrap_or(0.55),
+        high: section.number("high", 0.001..=1.0).unwrap_or(0.95),
+        lasts: section.time("lasts").unwrap_or(20.0).max(0.001),
+    }
 }
 
-pub(super) fn read_failure(
-    mut section: Section<'_>,
-    backends: usize,
-    problems: &mut Reader<'_>,
-) -> Outage {
-    #[derive(Clone, Copy, PartialEq)]
+pub(super) fn read_failure(section: &mut Section<'_, '_>, backends: usize) -> Outage {
+    #[derive(Clone, Copy, EnumString, VariantNames)]
+    #[strum(serialize_all = "lowercase")]
     enum OutageWord {
         Crash,
         Errors,
@@ -167,63 +148,52 @@ pub(super) fn read_failure(
         Shrink,
         Slow,
     }
-    let words = [
-        ("crash", OutageWord::Crash),
-        ("errors", OutageWord::Errors),
-        ("hang", OutageWord::Hang),
-        ("node", OutageWord::Node),
-        ("shrink", OutageWord::Shrink),
-        ("slow", OutageWord::Slow),
-    ];
-    let kind = match word(&mut section, "kind", &words, problems).unwrap_or(OutageWord::Crash) {
+    let kind = match section.word("kind").unwrap_or(OutageWord::Crash) {
         OutageWord::Crash => OutageKind::Crash,
         OutageWord::Errors => OutageKind::Errors {
-            status: count(&mut section, "status", 503, 200..=599, problems) as u16,
-            after: time(&mut section, "after", 0.001, problems),
-            portion: number(&mut section, "portion", 1.0, 0.0..=1.0, problems),
+            status: section.count("status", 200..=599).unwrap_or(503) as u16,
+            after: section.time("after").unwrap_or(0.001),
+            portion: section.number("portion", 0.0..=1.0).unwrap_or(1.0),
         },
         OutageWord::Hang => OutageKind::Hang,
         OutageWord::Node => OutageKind::Node,
         OutageWord::Shrink => OutageKind::Shrink {
-            factor: number(&mut section, "factor", 0.5, 0.0001..=1.0, problems),
+            factor: section.number("factor", 0.0001..=1.0).unwrap_or(0.5),
         },
         OutageWord::Slow => OutageKind::Slow {
-            factor: number(&mut section, "factor", 0.1, 0.0001..=1.0, problems),
+            factor: section.number("factor", 0.0001..=1.0).unwrap_or(0.1),
         },
     };
-    let failure = Outage {
+    Outage {
         kind,
-        who: read_who(&mut section, backends, problems),
-        at: time(&mut section, "at", 0.0, problems),
-        lasts: time(&mut section, "lasts", f64::INFINITY, problems),
-        every: time_if(&mut section, "every", problems).filter(|every| *every > 0.0),
-    };
-    section.finish(problems);
-    failure
+        who: read_who(section, backends),
+        at: section.time("at").unwrap_or(0.0),
+        lasts: section.time("lasts").unwrap_or(f64::INFINITY),
+        every: section.time("every").filter(|every| *every > 0.0),
+    }
 }
 
 /// Reads which backends or nodes are affected: `count` or `share` of them at random, or the one
 /// with the index `backend`.
-fn read_who(section: &mut Section<'_>, all: usize, problems: &mut Reader<'_>) -> Who {
-    let at = section.at;
+fn read_who(section: &mut Section<'_, '_>, all: usize) -> Who {
     let most = i64::try_from(all).unwrap_or(i64::MAX);
-    let one = section.integer("backend", "0", problems);
-    let share = number_if(section, "share", 0.0..=1.0, problems);
-    let any = count(section, "count", 1, 1..=most, problems);
+    let one = section.integer("backend", 0);
+    let share = section.number("share", 0.0..=1.0);
+    let any = section.count("count", 1..=most).unwrap_or(1);
     match (one, share) {
         (None, None) => Who::Any(any),
         (None, Some(share)) => Who::Any(((share * all as f64).round() as usize).max(1)),
-        (Some(one), None) if (0..most).contains(&one.value) => {
-            Who::These(vec![usize::try_from(one.value).unwrap_or_default()])
+        (Some(one), None) if (0..most).contains(&one) => {
+            Who::These(vec![usize::try_from(one).unwrap_or_default()])
         }
-        (Some(one), None) => {
+        (Some(_), None) => {
             let fix = format!("write 0 to {}", most - 1);
-            problems.error(one.at, "this backend does not exist", fix);
+            section.error_in("backend", "this backend does not exist", fix);
             Who::Any(1)
         }
         (Some(_), Some(_)) => {
             let fix = "keep one of backend, share and count";
-            problems.error(at, "backend, share and count exclude each other", fix);
+            section.error("backend, share and count exclude each other", fix);
             Who::Any(1)
         }
     }

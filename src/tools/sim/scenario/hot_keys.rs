@@ -1,9 +1,9 @@
 //! Scenarios with a `[rebalancing]` section: the keys of one shard rule, minute by minute.
 
+use strum::{EnumString, VariantNames};
 use weir_config::{ConfigErrors, Source};
 
 use super::section::Section;
-use super::values::{count, number, time, word};
 
 /// Everything a run of the rebalancer depends on, except the seed.
 #[derive(Clone, Debug)]
@@ -26,7 +26,8 @@ pub struct KeyScenario {
 }
 
 /// A strategy that a client uses to cause moves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, VariantNames)]
+#[strum(serialize_all = "lowercase")]
 pub enum KeyAttack {
     /// It uses new keys in every minute, all of one group.
     Invent,
@@ -35,12 +36,6 @@ pub enum KeyAttack {
     /// It keeps 32 keys of one group hot, and replaces each that is moved.
     Chase,
 }
-
-const ATTACKS: [(&str, KeyAttack); 3] = [
-    ("invent", KeyAttack::Invent),
-    ("heat", KeyAttack::Heat),
-    ("chase", KeyAttack::Chase),
-];
 
 impl KeyScenario {
     /// Reads a scenario; `None` if it has no `[rebalancing]`. `file_name` is only used in errors.
@@ -53,33 +48,26 @@ impl KeyScenario {
         if root.get("rebalancing").is_none() {
             return Ok(None);
         }
-        let problems = &mut reader;
-        let mut top = Section::new(&root);
-        let [name, about] = ["name", "about"].map(|key| {
-            let written = top.text(key, "\"skewed\"", problems);
-            written.map_or_else(String::new, |written| written.value)
-        });
-        let seed = count(&mut top, "seed", 1, 0..=i64::MAX, problems) as u64;
-        let seeds = count(&mut top, "seeds", 3, 1..=1000, problems) as u64;
-        let duration = time(&mut top, "duration", 3600.0, problems);
-        let scenario = top.section("rebalancing", problems).map(|mut section| {
-            let scenario = KeyScenario {
+        let scenario = Section::read(&root, &mut reader, |top| {
+            let name = top.string("name", "skewed").unwrap_or_default();
+            let about = top.string("about", "skewed").unwrap_or_default();
+            let seed = top.count("seed", 0..=i64::MAX).unwrap_or(1) as u64;
+            let seeds = top.count("seeds", 1..=1000).unwrap_or(3) as u64;
+            let duration = top.time("duration").unwrap_or(3600.0);
+            top.section("rebalancing", |section| KeyScenario {
                 name,
                 about,
                 seed,
                 seeds,
                 duration,
-                groups: count(&mut section, "groups", 16, 2..=1000, problems),
-                keys: count(&mut section, "keys", 2000, 1..=1_000_000, problems),
-                skew: number(&mut section, "skew", 0.0, 0.0..=3.0, problems),
-                noise: number(&mut section, "noise", 0.0, 0.0..=3.0, problems),
-                attack: word(&mut section, "attack", &ATTACKS, problems),
-                attack_load: number(&mut section, "attack_load", 0.2, 0.0..=100.0, problems),
-            };
-            section.finish(problems);
-            scenario
+                groups: section.count("groups", 2..=1000).unwrap_or(16),
+                keys: section.count("keys", 1..=1_000_000).unwrap_or(2000),
+                skew: section.number("skew", 0.0..=3.0).unwrap_or(0.0),
+                noise: section.number("noise", 0.0..=3.0).unwrap_or(0.0),
+                attack: section.word("attack"),
+                attack_load: section.number("attack_load", 0.0..=100.0).unwrap_or(0.2),
+            })
         });
-        top.finish(problems);
         reader.finish(&root)?;
         Ok(scenario)
     }

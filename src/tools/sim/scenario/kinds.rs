@@ -1,11 +1,8 @@
 //! Kinds of requests, for traffic in which not all requests are alike.
 
-use weir_config::problem::Reader;
-
 use super::read::read_work;
 use super::section::Section;
 use super::traffic::read_rate;
-use super::values::{count, count_if, flag, number_if, time, time_if};
 use crate::rng::Work;
 
 /// Requests that behave alike (`[[traffic.kind]]`).
@@ -112,85 +109,73 @@ pub(super) struct FleetSize {
 
 /// Reads a kind. Work and patience default to those of `ordinary`.
 pub(super) fn read(
-    mut section: Section<'_>,
+    section: &mut Section<'_, '_>,
     ordinary: &RequestKind,
     fleet: FleetSize,
-    problems: &mut Reader<'_>,
 ) -> RequestKind {
-    let name = section.text("name", "\"uploads\"", problems);
+    let name = section.string("name", "uploads");
     if name.is_none() {
-        problems.error(
-            section.at,
-            "the name is missing",
-            "write name = \"uploads\"",
-        );
+        section.error("the name is missing", "write name = \"uploads\"");
     }
-    let work = match section.section("work", problems) {
-        Some(section) => read_work(section, problems),
-        None => ordinary.work,
-    };
+    let work = section.section("work", read_work).unwrap_or(ordinary.work);
     let kind = RequestKind {
-        name: name.map(|name| name.value).unwrap_or_default(),
-        arrivals: read_arrivals(&mut section, work, fleet, problems),
-        at: time(&mut section, "at", 0.0, problems),
-        lasts: time(&mut section, "lasts", f64::INFINITY, problems),
+        name: name.unwrap_or_default(),
+        arrivals: read_arrivals(section, work, fleet),
+        at: section.time("at").unwrap_or(0.0),
+        lasts: section.time("lasts").unwrap_or(f64::INFINITY),
         work,
-        status: count(&mut section, "status", 200, 200..=599, problems) as u16,
-        response: read_response(&mut section, problems),
-        patience: time_if(&mut section, "patience", problems).or(ordinary.patience),
-        retries: count(&mut section, "retries", 0, 0..=100, problems),
-        keys: count_if(&mut section, "keys", 1..=100_000_000, problems),
-        measured: flag(&mut section, "measured", true, problems),
+        status: section.count("status", 200..=599).unwrap_or(200) as u16,
+        response: read_response(section),
+        patience: section.time("patience").or(ordinary.patience),
+        retries: section.count("retries", 0..=100).unwrap_or(0),
+        keys: section.count("keys", 1..=100_000_000),
+        measured: section.boolean("measured").unwrap_or(true),
     };
     if kind.retries > 0 && matches!(kind.arrivals, Arrivals::Clients { .. }) {
         let what = "clients and retries exclude each other";
-        problems.error(
-            section.at,
-            what,
-            "remove retries: these clients keep sending",
-        );
+        section.error(what, "remove retries: these clients keep sending");
     }
-    section.finish(problems);
     kind
 }
 
-fn read_arrivals(
-    section: &mut Section<'_>,
-    work: Work,
-    fleet: FleetSize,
-    problems: &mut Reader<'_>,
-) -> Arrivals {
-    let share = number_if(section, "share", 0.0..=1.0, problems).map(Arrivals::Share);
+fn read_arrivals(section: &mut Section<'_, '_>, work: Work, fleet: FleetSize) -> Arrivals {
+    let share = section.number("share", 0.0..=1.0).map(Arrivals::Share);
     let full = fleet.cores / work.mean();
-    let rate = read_rate(section, ["rate", "load"], full, problems).map(Arrivals::Rate);
-    let clients = count_if(section, "clients", 1..=1_000_000, problems).map(|count| {
+    let rate = read_rate(section, ["rate", "load"], full).map(Arrivals::Rate);
+    let clients = section.count("clients", 1..=1_000_000).map(|count| {
         // Without a pause, time would stand still while a client's requests are rejected.
-        let pause = time(section, "pause", 0.001, problems).max(1e-6);
+        let pause = section.time("pause").unwrap_or(0.001).max(1e-6);
         Arrivals::Clients { count, pause }
     });
-    let batch = count_if(section, "count", 1..=1_000_000, problems).map(|count| {
+    let batch = section.count("count", 1..=1_000_000).map(|count| {
         let most = i64::try_from(fleet.backends).unwrap_or(i64::MAX);
-        let backends = count_if(section, "backends", 1..=most, problems);
+        let backends = section.count("backends", 1..=most);
         Arrivals::Batch { count, backends }
     });
     let mut written = [share, rate, clients, batch].into_iter().flatten();
     let first = written.next();
     if first.is_none() || written.next().is_some() {
         let what = "exactly one of share, rate, load, clients and count is needed";
-        problems.error(section.at, what, "write share = 0.1, or rate = 100");
+        section.error(what, "write share = 0.1, or rate = 100");
     }
     first.unwrap_or(Arrivals::Share(0.0))
 }
 
-fn read_response(section: &mut Section<'_>, problems: &mut Reader<'_>) -> ResponseShape {
-    let poll = time_if(section, "poll", problems).map(|wait| ResponseShape::Poll { wait });
-    let stream = time_if(section, "head", problems).map(|head| ResponseShape::Stream { head });
-    let upgrade = time_if(section, "upgrade", problems).map(|open| ResponseShape::Upgrade { open });
+fn read_response(section: &mut Section<'_, '_>) -> ResponseShape {
+    let poll = section
+        .time("poll")
+        .map(|wait| ResponseShape::Poll { wait });
+    let stream = section
+        .time("head")
+        .map(|head| ResponseShape::Stream { head });
+    let upgrade = section
+        .time("upgrade")
+        .map(|open| ResponseShape::Upgrade { open });
     let mut written = [poll, stream, upgrade].into_iter().flatten();
     let first = written.next();
     if written.next().is_some() {
         let what = "poll, head and upgrade exclude each other";
-        problems.error(section.at, what, "keep one of them");
+        section.error(what, "keep one of them");
     }
     first.unwrap_or(ResponseShape::Whole)
 }

@@ -9,7 +9,6 @@ mod policies;
 mod read;
 mod section;
 mod traffic;
-mod values;
 
 pub use conversations::{Conversations, Starts};
 pub use fleet::{BackendBatch, Contention, Outage, OutageKind, Who};

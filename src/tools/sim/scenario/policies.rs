@@ -1,9 +1,8 @@
 //! The compared policies of weir, and models of other balancers.
 
-use weir_config::problem::Reader;
+use strum::{EnumString, IntoStaticStr, VariantNames};
 
 use super::section::Section;
-use super::values::word;
 use super::{Nodes, read};
 
 /// One of the compared policies or models.
@@ -31,7 +30,8 @@ pub enum Chooser {
 }
 
 /// A model of another balancer.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, EnumString, IntoStaticStr, VariantNames)]
+#[strum(serialize_all = "snake_case")]
 pub enum RivalKind {
     /// Weights learned from response times and failures, as by a multi-armed bandit.
     Bandit,
@@ -40,6 +40,7 @@ pub enum RivalKind {
     /// The least loaded of all; equals take turns.
     HaproxyLeastconn,
     /// The lowest real load of all backends.
+    #[strum(serialize = "join_shortest_queue")]
     JoinShortest,
     /// The score of the policy `prefix`, from the real caches and loads of all backends. Without
     /// conversations it is `JoinShortest`.
@@ -48,14 +49,12 @@ pub enum RivalKind {
     NginxLeastConn,
 }
 
-const RIVALS: [(&str, RivalKind); 6] = [
-    ("bandit", RivalKind::Bandit),
-    ("envoy_least_request", RivalKind::EnvoyLeastRequest),
-    ("haproxy_leastconn", RivalKind::HaproxyLeastconn),
-    ("join_shortest_queue", RivalKind::JoinShortest),
-    ("known_caches", RivalKind::KnownCaches),
-    ("nginx_least_conn", RivalKind::NginxLeastConn),
-];
+/// The values of the key `weights`.
+#[derive(EnumString, VariantNames)]
+#[strum(serialize_all = "snake_case")]
+enum Weights {
+    Capacity,
+}
 
 impl Entrant {
     /// Creates the entrant for a policy of weir, by the policy's name.
@@ -75,10 +74,9 @@ impl Entrant {
     /// Creates the entrant for a model, by the model's name.
     #[must_use]
     pub fn of_rival(word: &str, nodes: Nodes) -> Option<Entrant> {
-        let (name, kind) = RIVALS.iter().find(|(name, _)| *name == word)?;
         Some(Entrant {
-            name: (*name).to_owned(),
-            chooser: Chooser::Rival(*kind),
+            name: word.to_owned(),
+            chooser: Chooser::Rival(word.parse().ok()?),
             nodes,
             knows_capacity: false,
             group: toml::Table::new(),
@@ -87,47 +85,41 @@ impl Entrant {
 
     /// Returns the names of all models.
     pub fn rivals() -> impl Iterator<Item = &'static str> {
-        RIVALS.iter().map(|(name, _)| *name)
+        RivalKind::VARIANTS.iter().copied()
     }
 }
 
 /// Reads an entrant. `table` is the same section, from which the keys of the group are copied
 /// unchanged.
 pub(super) fn read_entrant(
-    mut section: Section<'_>,
+    section: &mut Section<'_, '_>,
     table: Option<&toml::Table>,
     nodes: Nodes,
-    problems: &mut Reader<'_>,
 ) -> Option<Entrant> {
-    let at = section.at;
-    let name = section.text("name", "\"adaptive\"", problems);
-    let policy = section.text("policy", "\"least_request\"", problems);
-    let model = word(&mut section, "model", &RIVALS, problems);
-    let weights = word(&mut section, "weights", &[("capacity", ())], problems);
+    let name = section.string("name", "adaptive");
+    let policy = section.string("policy", "least_request");
+    let model: Option<RivalKind> = section.word("model");
+    let weights: Option<Weights> = section.word("weights");
     let _ = section.value("group");
-    let nodes = read::read_nodes(&mut section, nodes, problems);
-    section.finish(problems);
+    let nodes = read::read_nodes(section, nodes);
     let mut group = table
         .and_then(|table| table.get("group")?.as_table())
         .cloned()
         .unwrap_or_default();
     let word = match (&policy, model) {
         (Some(policy), None) => {
-            group.insert("policy".to_owned(), policy.value.clone().into());
-            policy.value.clone()
+            group.insert("policy".to_owned(), policy.clone().into());
+            policy.clone()
         }
-        (None, Some(model)) => {
-            let known = RIVALS.iter().find(|(_, kind)| *kind == model);
-            known.map_or_else(String::new, |(word, _)| (*word).to_owned())
-        }
+        (None, Some(model)) => <&str>::from(model).to_owned(),
         _ => {
             let fix = "write policy = \"least_request\", or model = \"haproxy_leastconn\"";
-            problems.error(at, "either a policy or a model is needed", fix);
+            section.error("either a policy or a model is needed", fix);
             return None;
         }
     };
     Some(Entrant {
-        name: name.map_or(word, |name| name.value),
+        name: name.unwrap_or(word),
         chooser: model.map_or(Chooser::Weir, Chooser::Rival),
         nodes,
         knows_capacity: weights.is_some(),

@@ -1,10 +1,7 @@
 //! The arrival of requests.
 
-use weir_config::problem::Reader;
-
 use super::kinds::{self, Arrivals, FleetSize, RequestKind};
 use super::section::Section;
-use super::values::{count, number, number_if, time, time_if};
 use crate::rng::Work;
 
 /// Requests arrive as a Poisson process whose rate may change with time.
@@ -70,28 +67,17 @@ impl Traffic {
 }
 
 /// Reads the traffic. `work` is that of ordinary requests.
-pub(super) fn read(
-    mut section: Section<'_>,
-    work: Work,
-    fleet: FleetSize,
-    problems: &mut Reader<'_>,
-) -> Traffic {
-    let patience = time_if(&mut section, "patience", problems);
-    let mut kinds = vec![RequestKind::ordinary(work, patience)];
-    for section in section.sections("kind", problems) {
-        kinds.push(kinds::read(section, &kinds[0], fleet, problems));
-    }
+pub(super) fn read(section: &mut Section<'_, '_>, work: Work, fleet: FleetSize) -> Traffic {
+    let patience = section.time("patience");
+    let ordinary = RequestKind::ordinary(work, patience);
+    let mut kinds = section.sections("kind", |section| kinds::read(section, &ordinary, fleet));
+    kinds.insert(0, ordinary);
     let has_shares = kinds
         .iter()
         .any(|kind| matches!(kind.arrivals, Arrivals::Share(_)));
     let full = fleet.cores / work.mean();
-    let steady = read_rate(&mut section, ["rate", "load"], full, problems);
-    let at = section.at;
-    let phases: Vec<TrafficPhase> = section
-        .sections("phase", problems)
-        .into_iter()
-        .map(|section| read_phase(section, full, problems))
-        .collect();
+    let steady = read_rate(section, ["rate", "load"], full);
+    let phases = section.sections("phase", |section| read_phase(section, full));
     let phases = match (steady, phases.is_empty()) {
         (Some(rate), true) => vec![TrafficPhase {
             lasts: f64::INFINITY,
@@ -102,22 +88,18 @@ pub(super) fn read(
         (None, true) if kinds.len() > 1 && !has_shares => phases,
         _ => {
             let fix = "write one of rate, load and [[traffic.phase]]";
-            problems.error(at, "exactly one of rate, load and phases is needed", fix);
+            section.error("exactly one of rate, load and phases is needed", fix);
             Vec::new()
         }
     };
-    let burst = section
-        .section("burst", problems)
-        .map(|section| read_burst(section, problems));
-    let traffic = Traffic {
+    let burst = section.section("burst", read_burst);
+    Traffic {
         phases,
         burst,
-        keys: count(&mut section, "keys", 100_000, 1..=100_000_000, problems),
-        zipf: number(&mut section, "zipf", 0.0, 0.0..=10.0, problems),
+        keys: section.count("keys", 1..=100_000_000).unwrap_or(100_000),
+        zipf: section.number("zipf", 0.0..=10.0).unwrap_or(0.0),
         kinds,
-    };
-    section.finish(problems);
-    traffic
+    }
 }
 
 const RATES: std::ops::RangeInclusive<f64> = 0.001..=10_000_000.0;
@@ -125,43 +107,38 @@ const LOADS: std::ops::RangeInclusive<f64> = 0.001..=100.0;
 
 /// Reads a rate, given in requests per second or as a share of the full load.
 pub(super) fn read_rate(
-    section: &mut Section<'_>,
+    section: &mut Section<'_, '_>,
     [rate, load]: [&'static str; 2],
     full: f64,
-    problems: &mut Reader<'_>,
 ) -> Option<f64> {
-    let rate = number_if(section, rate, RATES, problems);
-    let load = number_if(section, load, LOADS, problems);
+    let rate = section.number(rate, RATES);
+    let load = section.number(load, LOADS);
     if rate.is_some() && load.is_some() {
         let fix = "keep one of rate and load";
-        problems.error(section.at, "rate and load exclude each other", fix);
+        section.error("rate and load exclude each other", fix);
     }
     rate.or(load.map(|load| load * full))
 }
 
-fn read_phase(mut section: Section<'_>, full: f64, problems: &mut Reader<'_>) -> TrafficPhase {
-    let from = read_rate(&mut section, ["rate", "load"], full, problems);
+fn read_phase(section: &mut Section<'_, '_>, full: f64) -> TrafficPhase {
+    let from = read_rate(section, ["rate", "load"], full);
     if from.is_none() {
         let fix = "write load = 0.8, or rate = 1000";
-        problems.error(section.at, "rate or load is missing", fix);
+        section.error("rate or load is missing", fix);
     }
     let from = from.unwrap_or(1.0);
-    let to = read_rate(&mut section, ["rate_to", "load_to"], full, problems);
-    let phase = TrafficPhase {
-        lasts: time(&mut section, "lasts", 10.0, problems),
+    let to = read_rate(section, ["rate_to", "load_to"], full);
+    TrafficPhase {
+        lasts: section.time("lasts").unwrap_or(10.0),
         from,
         to: to.unwrap_or(from),
-    };
-    section.finish(problems);
-    phase
+    }
 }
 
-fn read_burst(mut section: Section<'_>, problems: &mut Reader<'_>) -> Burst {
-    let burst = Burst {
-        every: time(&mut section, "every", 10.0, problems).max(0.001),
-        lasts: time(&mut section, "lasts", 1.0, problems),
-        factor: number(&mut section, "factor", 2.0, 0.0..=1000.0, problems),
-    };
-    section.finish(problems);
-    burst
+fn read_burst(section: &mut Section<'_, '_>) -> Burst {
+    Burst {
+        every: section.time("every").unwrap_or(10.0).max(0.001),
+        lasts: section.time("lasts").unwrap_or(1.0),
+        factor: section.number("factor", 0.0..=1000.0).unwrap_or(2.0),
+    }
 }

@@ -9,6 +9,7 @@ use axum::extract::State;
 use axum::response::Response;
 use serde::Deserialize;
 use serde_json::Value;
+use strum::VariantArray;
 use weir_balance::admission::network_set::NetworkSet;
 use weir_base::limits::REFUSED_KEPT_MAX;
 use weir_link::connection_dump::{Inquiry, RequestFilter};
@@ -90,7 +91,7 @@ pub(crate) async fn list(
     };
     for dump in replies.received() {
         list.items.extend(dump.rows);
-        let phases = RequestPhase::ALL.into_iter().zip(dump.phases);
+        let phases = RequestPhase::VARIANTS.iter().copied().zip(dump.phases);
         for (phase, count) in phases.filter(|(_, count)| *count > 0) {
             *list.phases.entry(phase.name().to_owned()).or_default() += count;
         }

@@ -19,7 +19,7 @@ impl World {
     pub(super) fn sharing_of(seats: usize, group: &str) -> (World, CheckSharing) {
         let observing = CheckSharing::new(&Arc::from("me"), seats);
         let mut world = World::new(group);
-        let exchange = Some(check_exchange(observing.clone()));
+        let exchange: Option<Arc<dyn CheckExchange>> = Some(Arc::new(observing.clone()));
         world.tracker = HealthTracker::new(Arc::default(), UNIX, exchange);
         world.publish(group);
         (world, observing)

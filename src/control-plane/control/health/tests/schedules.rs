@@ -138,7 +138,8 @@ impl Model {
             };
             document = document.apply(&[op]).unwrap();
         }
-        let said = |group: &Group, backend: &Backend| configured(&document, group, backend);
+        let said =
+            |group: &Group, backend: &Backend| declared::in_document(&document, group, backend);
         let world = &mut self.world;
         world.epoch += 1;
         let planned = plan(

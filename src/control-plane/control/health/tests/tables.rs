@@ -195,7 +195,7 @@ fn checks_of_new_backends_have_their_settings() {
     let wait = || loop {
         let tracker = health.tracker();
         if tracker.table.routing.is_some() {
-            return health.checks().len();
+            return health.runner.check_count();
         }
         drop(tracker);
         std::thread::yield_now();

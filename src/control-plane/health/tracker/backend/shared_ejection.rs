@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::Moment;
 use crate::status::{HealthReason, Opinion};
+use weir_balance::backends::availability::EjectionCause;
 use weir_cluster::shared_checks::Finding;
 
 use super::TableBackend;
@@ -39,8 +40,10 @@ pub struct SharedEjection {
 struct RemoteEjection {
     /// The cause and the name of the node.
     reason: String,
+    /// The kind of failure, if this version knows it.
+    cause: Option<EjectionCause>,
     /// When the comparison with this node's traffic began, and the counters at that time.
-    since: Moment,
+    compared_since: Moment,
     totals: BackendTotals,
     /// True if the backend responds to this node.
     responds: bool,
@@ -82,7 +85,7 @@ impl SharedEjection {
     /// Uses the backend for a while before the ejection by another node is considered again.
     pub(crate) fn postpone(&mut self, now: Moment) {
         if let Some(elsewhere) = &mut self.elsewhere {
-            elsewhere.since = now + TRIED_FOR;
+            elsewhere.compared_since = now + TRIED_FOR;
         }
     }
 
@@ -113,7 +116,12 @@ impl SharedEjection {
         self.elsewhere = match verdict {
             Finding::Down(reason) => Some(RemoteEjection {
                 reason: reason.to_string(),
-                since: now,
+                // Nodes send "CAUSE on NODE".
+                cause: reason
+                    .split(' ')
+                    .next()
+                    .and_then(|cause| cause.parse().ok()),
+                compared_since: now,
                 totals: BackendTotals::from_stats(&entry.stats),
                 responds: false,
             }),
@@ -123,12 +131,17 @@ impl SharedEjection {
     }
 
     /// Compares the ejection by another node with this node's traffic since the last comparison;
-    /// without requests, the last result stays. Returns the reason if this node agrees.
-    pub(crate) fn compare(&mut self, entry: &TableBackend, now: Moment) -> Option<String> {
+    /// without requests, the last result stays. If this node agrees, returns the cause and the
+    /// reason to show.
+    pub(crate) fn compare(
+        &mut self,
+        entry: &TableBackend,
+        now: Moment,
+    ) -> Option<(Option<EjectionCause>, String)> {
         let elsewhere = self
             .elsewhere
             .as_mut()
-            .filter(|elsewhere| now >= elsewhere.since + COMPARED_FOR)?;
+            .filter(|elsewhere| now >= elsewhere.compared_since + COMPARED_FOR)?;
         let sample = elsewhere.totals.advance(&entry.stats);
         let responds = match sample.requests {
             0 => elsewhere.responds,
@@ -142,7 +155,7 @@ impl SharedEjection {
                 elsewhere.reason
             );
         }
-        (elsewhere.since, elsewhere.responds) = (now, responds);
-        (!responds).then(|| elsewhere.reason.clone())
+        (elsewhere.compared_since, elsewhere.responds) = (now, responds);
+        (!responds).then(|| (elsewhere.cause, elsewhere.reason.clone()))
     }
 }

@@ -14,7 +14,7 @@ use crate::agent::AgentState;
 use crate::circuit::{Circuit, CircuitState};
 use crate::heartbeat::{AcceptedHeartbeat, HeartbeatReport, HeartbeatState, Receiver};
 use crate::load_report::LoadReport;
-use crate::status::{HealthRecord, HealthSource, HealthStatus, OperatorState, Opinion, Transition};
+use crate::status::{HealthRecord, HealthSource, OperatorState, Opinion, Transition};
 use serde::{Deserialize, Serialize};
 use weir_base::address::Address;
 use weir_cluster::shared_checks::{AgentTopics, Finding};
@@ -139,7 +139,7 @@ impl TrackedBackend {
         let state = snapshot
             .node_state
             .as_deref()
-            .and_then(OperatorState::named);
+            .and_then(|name| name.parse::<OperatorState>().ok());
         self.local.state = state.unwrap_or_default();
         if let Some(reason) = &snapshot.node_failure {
             self.local.verdict = Opinion::Down(reason.clone().into());
@@ -277,12 +277,8 @@ impl TransitionSnapshot {
         let mut sources = HealthSource::RANK.into_iter();
         Some(Transition {
             at: self.at,
-            from: HealthStatus::ALL
-                .into_iter()
-                .find(|status| status.name() == self.from)?,
-            to: HealthStatus::ALL
-                .into_iter()
-                .find(|status| status.name() == self.to)?,
+            from: self.from.parse().ok()?,
+            to: self.to.parse().ok()?,
             source: sources.find(|source| source.name() == self.source)?,
             reason: self.reason.clone().into(),
         })

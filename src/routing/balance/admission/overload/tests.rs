@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use proptest::prelude::*;
+use strum::VariantArray;
 use weir_config::Bytes;
 
 use super::*;
@@ -37,8 +38,9 @@ fn after(readings: &[u64]) -> OverloadState {
 }
 
 fn actions(overload: &OverloadState) -> Vec<&'static str> {
-    let on = OverloadAction::ALL
-        .into_iter()
+    let on = OverloadAction::VARIANTS
+        .iter()
+        .copied()
         .filter(|action| overload.does(*action));
     on.map(OverloadAction::name).collect()
 }
@@ -194,7 +196,7 @@ proptest! {
         for pressure in pressures {
             let before = overload;
             overload.judge(&LIMITS, &[0, pressure, 0, 0]);
-            for action in OverloadAction::ALL {
+            for &action in OverloadAction::VARIANTS {
                 let from = threshold(&LIMITS, action).unwrap();
                 let expected = match pressure {
                     pressure if pressure >= from => true,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
 
+use strum::IntoStaticStr;
 use weir_base::id::WorkerId;
 use weir_telemetry::health::EjectionStats;
 
@@ -12,8 +13,9 @@ use super::ExchangeResult;
 use crate::backends::restart::PROBE_INTERVAL;
 
 /// The state of a circuit breaker, as workers and metrics see it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
 #[repr(u8)]
+#[strum(serialize_all = "snake_case")]
 pub enum BreakerState {
     /// All requests pass.
     Closed = 0,
@@ -27,11 +29,7 @@ impl BreakerState {
     /// Returns the name used in metrics and status pages.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            BreakerState::Closed => "closed",
-            BreakerState::HalfOpen => "half_open",
-            BreakerState::Open => "open",
-        }
+        self.into()
     }
 }
 

@@ -27,6 +27,7 @@ use account::{Account, settle};
 pub use clients::ClientMark;
 pub use group::{BreakerState, GroupStanding, Results, Return};
 pub use half_open::HalfOpenProbe;
+use strum::{EnumString, IntoStaticStr};
 
 use crate::table::BackendState;
 
@@ -251,17 +252,23 @@ impl ExchangeResult {
 }
 
 /// Why a worker ejects a backend.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum EjectionCause {
     /// Too many consecutive responses broke off.
+    #[strum(serialize = "consecutive_broken_responses")]
     BrokenAnswers,
     /// Too many consecutive connects failed.
+    #[strum(serialize = "consecutive_connect_failures")]
     ConnectFailures,
     /// Too many consecutive gateway failures.
+    #[strum(serialize = "consecutive_gateway_failure")]
     GatewayFailures,
     /// Too many consecutive requests without a response.
+    #[strum(serialize = "consecutive_no_response")]
     NoAnswers,
     /// Too many consecutive requests that got a status of 500 and above, or no response.
+    #[strum(serialize = "consecutive_5xx")]
     ServerFailures,
 }
 
@@ -269,13 +276,7 @@ impl EjectionCause {
     /// Returns the name used in logs and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            EjectionCause::BrokenAnswers => "consecutive_broken_responses",
-            EjectionCause::ConnectFailures => "consecutive_connect_failures",
-            EjectionCause::GatewayFailures => "consecutive_gateway_failure",
-            EjectionCause::NoAnswers => "consecutive_no_response",
-            EjectionCause::ServerFailures => "consecutive_5xx",
-        }
+        self.into()
     }
 }
 
