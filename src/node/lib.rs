@@ -440,9 +440,10 @@ fn start_log(log: &weir_config::Log) {
     let refused = directives
         .as_deref()
         .is_some_and(|directives| EnvFilter::try_new(directives).is_err());
-    let level = directives
-        .filter(|_| !refused)
-        .unwrap_or_else(|| log.level.name().to_owned());
+    let level = match directives {
+        Some(directives) if !refused => directives,
+        _ => log.level.name().to_owned(),
+    };
     let builder = tracing_subscriber::fmt()
         .with_env_filter(log_filter(&level))
         .with_ansi(io::stderr().is_terminal())

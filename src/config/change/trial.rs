@@ -268,17 +268,8 @@ impl JoinedConfig<'_> {
 
     /// Returns the names of the changed groups that respond to both kinds of clients.
     fn compared_groups(&self) -> Vec<Arc<str>> {
-        let [present, on_trial] = [0, 1].map(|side| {
-            let actions = self.changed_sites.iter().flat_map(|sites| {
-                let of_routes = sites[side]
-                    .routes
-                    .iter()
-                    .filter_map(|route| route.action.as_ref());
-                of_routes.chain(&sites[side].action)
-            });
-            let destinations = actions.filter_map(RouteAction::destination);
-            destinations.collect::<BTreeSet<_>>()
-        });
+        let present = destinations(self.changed_sites.iter().map(|[site, _]| &**site));
+        let on_trial = destinations(self.changed_sites.iter().map(|[_, site]| &**site));
         let compared = self.changed_groups.iter().filter(|[one, other]| {
             present.contains(&DestinationRef::Group(*one))
                 && on_trial.contains(&DestinationRef::Group(*other))
@@ -299,4 +290,17 @@ impl JoinedConfig<'_> {
             kind: ProblemKind::Other,
         });
     }
+}
+
+/// Returns the groups and shard rules to which these sites route.
+fn destinations<'c>(sites: impl Iterator<Item = &'c SiteConfig>) -> BTreeSet<DestinationRef> {
+    sites
+        .flat_map(|site| {
+            site.routes
+                .iter()
+                .filter_map(|route| route.action.as_ref())
+                .chain(&site.action)
+        })
+        .filter_map(RouteAction::destination)
+        .collect()
 }

@@ -68,20 +68,22 @@ impl<'v> References<'v> {
 /// These references suggest no names, and do not count which objects are used.
 impl From<Positions> for References<'_> {
     fn from(positions: Positions) -> Self {
-        let [groups, listeners, shards] = [positions.groups, positions.listeners, positions.shards]
-            .map(|positions| KnownObjects {
-                positions,
-                ..KnownObjects::default()
-            });
         References {
-            groups,
-            listeners,
-            shards,
+            groups: KnownObjects::at(positions.groups),
+            listeners: KnownObjects::at(positions.listeners),
+            shards: KnownObjects::at(positions.shards),
         }
     }
 }
 
 impl<'v> KnownObjects<'v> {
+    fn at(positions: imbl::HashMap<Arc<str>, usize>) -> Self {
+        KnownObjects {
+            positions,
+            ..KnownObjects::default()
+        }
+    }
+
     fn from_list(root: &'v Value<'v>, key: &str) -> Self {
         let mut known = KnownObjects::default();
         let items = root.get(key).map_or(&[][..], Value::items);

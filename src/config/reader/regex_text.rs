@@ -109,9 +109,9 @@ pub fn byte_regex(text: &str) -> RegexBuilder {
 /// Splits an expression into the literal with which each matching value begins, and the rest.
 #[must_use]
 pub fn literal_beginning(expression: &str) -> (String, &str) {
-    let anchored = expression.strip_prefix('^');
-    let Some(mut rest) = anchored.filter(|_| !has_outer_alternative(expression)) else {
-        return (String::new(), expression);
+    let mut rest = match expression.strip_prefix('^') {
+        Some(rest) if !has_outer_alternative(expression) => rest,
+        _ => return (String::new(), expression),
     };
     let mut literal = String::new();
     loop {

@@ -145,13 +145,8 @@ fn size_refusal(text: &str, number: &str, unit: &str) -> Refusal {
         .map(|letter| letter.to_ascii_uppercase());
     let fix = match letter {
         Some(letter @ ('G' | 'K' | 'M')) if whole => {
-            let [binary, decimal] = ["iB", "B"].map(|end| {
-                let written = format!("{number}{letter}{end}");
-                match size(&written) {
-                    Ok(bytes) => format!("\"{written}\" ({bytes} bytes)"),
-                    Err(_) => format!("\"{written}\" (far too many bytes)"),
-                }
-            });
+            let binary = with_bytes(&format!("{number}{letter}iB"));
+            let decimal = with_bytes(&format!("{number}{letter}B"));
             format!("write {binary} or {decimal}")
         }
         Some('B') if whole => format!("write \"{number}B\""),
@@ -159,6 +154,14 @@ fn size_refusal(text: &str, number: &str, unit: &str) -> Refusal {
         _ => "write a whole number with a unit: \"512B\", \"16KiB\", \"10MB\"".to_owned(),
     };
     (what, fix)
+}
+
+/// Quotes a size, and adds the number of bytes that it stands for.
+fn with_bytes(written: &str) -> String {
+    match size(written) {
+        Ok(bytes) => format!("\"{written}\" ({bytes} bytes)"),
+        Err(_) => format!("\"{written}\" (far too many bytes)"),
+    }
 }
 
 #[cfg(test)]

@@ -240,7 +240,11 @@ impl Config {
         set_of: fn(&ObjectIndex) -> &OrdSet<usize>,
     ) -> impl Iterator<Item = (usize, &GroupConfig)> {
         let known = self.index.iter().flat_map(set_of).copied();
-        let all = (0..self.groups.end()).take_while(|_| self.index.is_none());
+        let all = if self.index.is_none() {
+            0..self.groups.end()
+        } else {
+            0..0
+        };
         known
             .chain(all)
             .filter_map(|at| Some((at, &**self.groups.get(at)?)))
@@ -255,15 +259,17 @@ impl Config {
     /// both configurations need the same lookups.
     #[must_use]
     pub fn has_same_backend_names(&self, other: &Config) -> bool {
-        let [own, others] = [(self, other), (other, self)].map(|(one, other)| {
-            one.groups
-                .objects_not_in(&other.groups)
-                .flat_map(|group| group.backends.iter())
-                .map(|backend| &backend.address)
-                .filter(|address| !matches!(address, BackendAddress::Host(HostAddress::Socket(_))))
-                .collect::<HashSet<_>>()
-        });
-        own == others
+        self.names_not_in(other) == other.names_not_in(self)
+    }
+
+    /// Returns the DNS names of backends in the groups that `other` does not have.
+    fn names_not_in<'c>(&'c self, other: &'c Config) -> HashSet<&'c BackendAddress> {
+        self.groups
+            .objects_not_in(&other.groups)
+            .flat_map(|group| group.backends.iter())
+            .map(|backend| &backend.address)
+            .filter(|address| !matches!(address, BackendAddress::Host(HostAddress::Socket(_))))
+            .collect()
     }
 
     /// Returns every distinct name (host, port) of a configured backend, for the resolver.

@@ -125,19 +125,20 @@ pub(super) fn keep_account(value: &mut Section, old: &Section) {
 
 /// Reports whether two versions of an object are equal except for what weir writes for orders.
 pub(super) fn differ_in_order_state(old: Option<&Arc<Entry>>, now: Option<&Arc<Entry>>) -> bool {
-    let [old, now] = [old, now].map(|entry| {
-        let mut value = entry.map(|entry| entry.value.clone()).unwrap_or_default();
-        if value.contains_key("names") {
-            value.retain(|key, _| !ORDER_KEYS.contains(&key.as_str()));
-        }
-        if let Some(Value::Object(acme)) = value.get_mut(ACCOUNT[0]) {
-            acme.remove(ACCOUNT[1]);
-            let is_empty = acme.is_empty();
-            value.retain(|key, _| key != ACCOUNT[0] || !is_empty);
-        }
-        value
-    });
-    old == now
+    without_order_state(old) == without_order_state(now)
+}
+
+fn without_order_state(entry: Option<&Arc<Entry>>) -> Section {
+    let mut value = entry.map(|entry| entry.value.clone()).unwrap_or_default();
+    if value.contains_key("names") {
+        value.retain(|key, _| !ORDER_KEYS.contains(&key.as_str()));
+    }
+    if let Some(Value::Object(acme)) = value.get_mut(ACCOUNT[0]) {
+        acme.remove(ACCOUNT[1]);
+        let is_empty = acme.is_empty();
+        value.retain(|key, _| key != ACCOUNT[0] || !is_empty);
+    }
+    value
 }
 
 #[cfg(test)]

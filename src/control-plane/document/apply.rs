@@ -259,9 +259,10 @@ fn put(
         path,
         ObjectPath::Certificate(_) | ObjectPath::Listener(_) | ObjectPath::Settings
     );
-    let complete = old
-        .filter(|_| has_records)
-        .map(|old| merged(path, value, Some(&old.value), true));
+    let complete = match old {
+        Some(old) if has_records => Some(merged(path, value, Some(&old.value), true)),
+        _ => None,
+    };
     put_at(document, path, complete.as_ref().unwrap_or(value), order)?;
     match place {
         Some(place) => move_to(document, path, place),
@@ -456,7 +457,10 @@ fn take_name(path: &ObjectPath, value: &mut Section) -> Result<(), OperationErro
 
 /// Rejects keys of the settings that are objects of their own, or belong to the process.
 fn check_settings(path: &ObjectPath, value: &Section) -> Result<(), OperationError> {
-    for key in value.keys().filter(|_| *path == ObjectPath::Settings) {
+    if *path != ObjectPath::Settings {
+        return Ok(());
+    }
+    for key in value.keys() {
         if LISTS.iter().any(|(list, _)| list == key) {
             let fix = format!("write it as a separate object under /v1/{key}s");
             return misshapen(path, key, "is a list", fix);

@@ -123,12 +123,12 @@ impl MetricsReader {
         let before = self.0.replace((page, now));
         let passed = before.map_or(Duration::ZERO, |(_, then)| now.saturating_sub(then));
         let before = before.map(|(page, _)| page).unwrap_or_default();
-        let cpu = if cpu_is_counter {
-            growth(page.cpu, before.cpu)
-                .filter(|_| !passed.is_zero())
-                .map(|seconds| seconds / passed.as_secs_f64())
-        } else {
+        let cpu = if !cpu_is_counter {
             page.cpu
+        } else if passed.is_zero() {
+            None
+        } else {
+            growth(page.cpu, before.cpu).map(|seconds| seconds / passed.as_secs_f64())
         };
         let seconds = growth(
             page.latency.map(|one| one.0),

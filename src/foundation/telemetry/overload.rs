@@ -62,14 +62,17 @@ impl OverloadStats {
     /// Reports whether an action is in force because of a lack of memory.
     #[must_use]
     pub fn is_short_of_memory(&self) -> bool {
-        let [memory, stall, connections, descriptors] = [
-            Resource::Memory,
-            Resource::Stall,
-            Resource::Connections,
-            Resource::Descriptors,
-        ]
-        .map(|resource| self.pressures[resource as usize].read());
-        self.on.iter().any(|on| on.read() > 0) && memory.max(stall) >= connections.max(descriptors)
+        let memory = self
+            .pressure(Resource::Memory)
+            .max(self.pressure(Resource::Stall));
+        let sockets = self
+            .pressure(Resource::Connections)
+            .max(self.pressure(Resource::Descriptors));
+        self.on.iter().any(|on| on.read() > 0) && memory >= sockets
+    }
+
+    fn pressure(&self, resource: Resource) -> u32 {
+        self.pressures[resource as usize].read()
     }
 }
 

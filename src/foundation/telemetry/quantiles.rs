@@ -65,29 +65,28 @@ impl Buckets {
     #[must_use]
     pub fn quantiles(&self) -> Quantiles {
         let count: u64 = self.0.iter().map(|bucket| bucket.count).sum();
-        let mut below = 0;
-        let mut rest = self.0.iter().peekable();
-        // The shares rise, so one pass finds them all.
-        let [p50, p90, p95, p99, p999, max] = [0.5, 0.9, 0.95, 0.99, 0.999, 1.0].map(|share| {
-            let rank = ((share * count as f64).ceil() as u64).clamp(1, count.max(1));
-            while let Some(bucket) = rest.peek() {
-                if below + bucket.count >= rank {
-                    return bucket.low.midpoint(bucket.high);
-                }
-                below += bucket.count;
-                rest.next();
-            }
-            0
-        });
         Quantiles {
             count,
-            p50,
-            p90,
-            p95,
-            p99,
-            p999,
-            max,
+            p50: self.quantile(0.5, count),
+            p90: self.quantile(0.9, count),
+            p95: self.quantile(0.95, count),
+            p99: self.quantile(0.99, count),
+            p999: self.quantile(0.999, count),
+            max: self.quantile(1.0, count),
         }
+    }
+
+    /// Returns the value below which this share of all `count` values lies, or 0 if there are none.
+    fn quantile(&self, share: f64, count: u64) -> u64 {
+        let rank = ((share * count as f64).ceil() as u64).clamp(1, count.max(1));
+        let mut seen = 0;
+        for bucket in &self.0 {
+            seen += bucket.count;
+            if seen >= rank {
+                return bucket.low.midpoint(bucket.high);
+            }
+        }
+        0
     }
 }
 

@@ -116,8 +116,8 @@ impl<'s> Story<'s> {
         self.await_attention(&format!("web/{SICK_BACKEND} is avoided"))?;
         let seconds = began.elapsed().as_secs_f64();
         let after = self.sample(300, is_of_shop)?.only(is_of_shop);
-        let [was, is] = [&before, &after]
-            .map(|sample| sample.percent(|request| request.backend == SICK_BACKEND));
+        let was = before.percent(|request| request.backend == SICK_BACKEND);
+        let is = after.percent(|request| request.backend == SICK_BACKEND);
         let text = format!(
             "weir reported it after {seconds:.0} s. The share of {SICK_BACKEND} went from {was:.0} \
              % to {is:.0} %. Of the next {} requests, {} failed; the median took {} ms ({} ms \
@@ -192,7 +192,8 @@ impl<'s> Story<'s> {
         print_lines(table, |_| true);
         let during = self.finish(&recording, Vec::new())?.only(is_of_api);
         let after = self.sample(300, is_of_api)?.only(is_of_api);
-        let [was, is] = [&before, &after].map(RequestSample::busiest_group_percent);
+        let was = before.busiest_group_percent();
+        let is = after.busiest_group_percent();
         let failed = during.failed() + after.failed();
         let text = format!(
             "The share of the busiest of three groups went from {was:.0} % to {is:.0} %. Of {} \

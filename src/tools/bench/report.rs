@@ -223,8 +223,8 @@ impl Report {
             "percent", "latency us", "service us"
         );
         for percent in PERCENTILES {
-            let [latency, service] = [&counts.latency, &counts.service]
-                .map(|of| of.value_at_percentile(percent) as f64 / 1e3);
+            let latency = counts.latency.value_at_percentile(percent) as f64 / 1e3;
+            let service = counts.service.value_at_percentile(percent) as f64 / 1e3;
             let _ = writeln!(out, "{percent:>9}  {latency:>12.1}  {service:>12.1}");
         }
         out

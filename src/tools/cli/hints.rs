@@ -15,15 +15,15 @@ pub fn refused(error: &clap::Error) -> u8 {
         .map(|argument| argument.to_string_lossy().into_owned())
         .collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    match meant(&words).filter(|_| code > 0) {
+    match meant(&words) {
         // The rest of clap's message suggests commands with similar names, so it is left out.
-        Some(meant) => {
+        Some(meant) if code > 0 => {
             let text = error.to_string();
             let first = text.split("\n\n").next().unwrap_or_default().trim_end();
             stderr::print_line(format_args!("{first}\n\nDid you mean: {meant}"));
         }
         // There is nothing left to do if stderr is closed.
-        None => drop(error.print()),
+        _ => drop(error.print()),
     }
     code
 }

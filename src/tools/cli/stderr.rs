@@ -9,10 +9,10 @@
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::panic;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use rustix::fs::{FileType, fstat};
 
 /// Maximum number of bytes that wait for the thread.
@@ -84,12 +84,12 @@ fn indented(message: &[u8]) -> Vec<u8> {
 pub fn never_wait() {
     let is_file =
         fstat(io::stderr()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_file());
-    if is_file || lock().has_thread {
+    if is_file || QUEUE.lock().has_thread {
         return;
     }
     let thread = thread::Builder::new().name("weir-stderr".to_owned());
     if thread.spawn(write_waiting).is_ok() {
-        lock().has_thread = true;
+        QUEUE.lock().has_thread = true;
         // The default hook would wait, and so would the clients of a worker that panics.
         panic::set_hook(Box::new(|panic| {
             let thread = thread::current();
@@ -101,17 +101,15 @@ pub fn never_wait() {
 
 /// Waits for a moment until everything is written. To be called before the process ends.
 pub fn finish() {
-    let _ = CHANGED.wait_timeout_while(lock(), LAST_LINES_WITHIN, |queue| {
-        queue.is_writing || !queue.waiting.is_empty()
-    });
-}
-
-fn lock() -> MutexGuard<'static, Queue> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+    CHANGED.wait_while_for(
+        &mut QUEUE.lock(),
+        |queue| queue.is_writing || !queue.waiting.is_empty(),
+        LAST_LINES_WITHIN,
+    );
 }
 
 fn put(lines: &[u8]) {
-    let mut queue = lock();
+    let mut queue = QUEUE.lock();
     if !queue.has_thread {
         write_lines(&mut io::stderr(), lines, &mut queue.lost);
     } else if queue.waiting.len() + lines.len() > WAITING_BYTES_MAX {
@@ -125,12 +123,11 @@ fn put(lines: &[u8]) {
 /// The thread of [`never_wait`].
 fn write_waiting() {
     let mut lost = 0;
-    let mut queue = lock();
+    let mut queue = QUEUE.lock();
     loop {
         queue.is_writing = false;
         CHANGED.notify_all();
-        let waited = CHANGED.wait_while(queue, |queue| queue.waiting.is_empty());
-        queue = waited.unwrap_or_else(PoisonError::into_inner);
+        CHANGED.wait_while(&mut queue, |queue| queue.waiting.is_empty());
         queue.is_writing = true;
         let lines = std::mem::take(&mut queue.waiting);
         // These were lost after the lines that waited.
@@ -138,7 +135,7 @@ fn write_waiting() {
         drop(queue);
         write_lines(&mut io::stderr(), &lines, &mut lost);
         lost += lost_since;
-        queue = lock();
+        queue = QUEUE.lock();
     }
 }
 

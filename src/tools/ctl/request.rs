@@ -68,10 +68,10 @@ pub(super) fn build_request(
         trial::with_terms(target, &ctl.trial)
     };
     let request = ApiRequest {
-        target: match ctl.wait.filter(|_| changes) {
-            Some(Wait::Cluster) => waiting(target, "cluster"),
-            Some(Wait::Node) => waiting(target, "node"),
-            None => target,
+        target: match ctl.wait {
+            Some(Wait::Cluster) if changes => waiting(target, "cluster"),
+            Some(Wait::Node) if changes => waiting(target, "node"),
+            _ => target,
         },
         method,
         body,

@@ -161,11 +161,12 @@ fn backends(backends: &[Backend]) -> String {
 fn backend_status(backend: &Backend) -> String {
     let status = in_one_line(&backend.status);
     let reason = in_one_line(&backend.reason);
-    let until = backend
-        .ejected_until_ms
-        .filter(|_| backend.source.as_deref() == Some("ejection"))
-        .map(|until| format!(", until {}", time_text(Duration::from_millis(until))))
-        .unwrap_or_default();
+    let until = match (backend.ejected_until_ms, backend.source.as_deref()) {
+        (Some(until), Some("ejection")) => {
+            format!(", until {}", time_text(Duration::from_millis(until)))
+        }
+        _ => String::new(),
+    };
     let panic = if backend.used_in_panic {
         "; used anyway (panic mode)"
     } else {

@@ -136,9 +136,9 @@ fn write(imported: &Imported, path: &Path, is_split: bool) -> Result<(), String>
     let others = files::matching(&path.with_file_name("sites/*.toml"));
     let nginx = imported.nginx_config.clone();
     let nginx_file = nginx.map(|text| (nginx_path(path), text));
-    let mut taken = others
+    let site_files = if is_split { &others[..] } else { &[] };
+    let mut taken = site_files
         .iter()
-        .filter(|_| is_split)
         .map(PathBuf::as_path)
         .chain(nginx_file.iter().map(|(path, _)| &**path))
         .chain([path]);

@@ -96,14 +96,13 @@ impl Imported {
         let mut sites = Vec::new();
         let mut names = UniqueNames::default();
         for object in self.sections.chunk_by(|_, next| next.kind.is_inner()) {
-            let name = object[0].keys.find(Key::Name);
-            match name.filter(|_| object[0].kind == SectionKind::Site) {
-                Some(name) => {
+            match object[0].keys.find(Key::Name) {
+                Some(name) if object[0].kind == SectionKind::Site => {
                     let file = format!("{}.toml", names.claim(&name.value));
                     let text = self.print(object).trim_start().to_owned();
                     sites.push((Path::new("sites").join(file), text));
                 }
-                None => others.extend_from_slice(object),
+                _ => others.extend_from_slice(object),
             }
         }
         let include = if sites.is_empty() {

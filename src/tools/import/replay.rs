@@ -131,7 +131,7 @@ impl LogReplay<'_> {
         self.without_responder += u64::from(request.responder == LoggedResponder::Unknown);
         self.describe(request);
         let ports = request.frontend.and_then(|name| self.hints.ports.get(name));
-        let mut candidates = self.listeners.iter().filter(|listener| {
+        let candidates = self.listeners.iter().filter(|listener| {
             let old_port = self.hints.listener_ports.get(&*listener.config.name);
             let port = old_port.copied().unwrap_or(listener.address.port());
             request
@@ -143,22 +143,24 @@ impl LogReplay<'_> {
         self.without_listener += u64::from(candidates.clone().nth(1).is_some());
         // Where the log does not tell the listener, the one that agrees best was probably it.
         let mut best: Option<(LogAgreement, &Listener, Explanation)> = None;
-        while let Some(listener) = candidates.next().filter(|_| {
-            best.as_ref()
-                .is_none_or(|(agreement, ..)| *agreement != LogAgreement::Same)
-        }) {
+        for listener in candidates {
             self.sketch.is_secure = listener.config.tls.is_some();
-            let name = self
-                .sketch
-                .host
-                .split(':')
-                .next()
-                .filter(|_| self.sketch.is_secure);
-            self.sketch.server_name = name.map(str::to_ascii_lowercase);
+            self.sketch.server_name = if self.sketch.is_secure {
+                self.sketch
+                    .host
+                    .split(':')
+                    .next()
+                    .map(str::to_ascii_lowercase)
+            } else {
+                None
+            };
             let explanation = explain_destination(self.table, listener, &self.sketch, 0);
             let agreement = self.agreement(request, &explanation);
             if best.as_ref().is_none_or(|(so_far, ..)| agreement < *so_far) {
                 best = Some((agreement, listener, explanation));
+            }
+            if agreement == LogAgreement::Same {
+                break;
             }
         }
         let (agreement, new) = match &best {

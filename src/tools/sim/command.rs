@@ -193,19 +193,15 @@ fn replayed(sim: &Sim, scenario: &mut Scenario) -> Result<Option<Replay>, Simula
 
 /// Prints the properties derived from a log.
 fn print(replay: &Replay) {
-    let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|share| {
-        let at = (replay.took.len() as f64 * share) as usize;
-        replay.took[at.min(replay.took.len() - 1)] * 1000.0
-    });
     stderr::print_line(format_args!(
         "group {}: {} requests in the log, {} lines skipped; logged p50 {:.3} ms, p99 {:.3} \
          ms, p99.9 {:.3} ms",
         replay.group,
         replay.replayed.len(),
         replay.skipped,
-        p50,
-        p99,
-        p999
+        logged_millis(replay, 0.5),
+        logged_millis(replay, 0.99),
+        logged_millis(replay, 0.999)
     ));
     for (id, like) in replay.ids.iter().zip(&replay.backends) {
         let capacity = like.capacity / like.speed;
@@ -214,6 +210,12 @@ fn print(replay: &Replay) {
             "  {id}: speed {speed:.2}, {capacity:.1} concurrent requests"
         ));
     }
+}
+
+/// Returns a quantile of the durations in a log.
+fn logged_millis(replay: &Replay, share: f64) -> f64 {
+    let at = (replay.took.len() as f64 * share) as usize;
+    replay.took[at.min(replay.took.len() - 1)] * 1000.0
 }
 
 /// Runs every entrant with every seed.

@@ -92,13 +92,19 @@ impl KeyRange {
     }
 
     fn text(&self) -> String {
-        let [from, to] = [&self.from, &self.to].map(|bound| match bound {
-            Some(Bound::Integer(number)) => number.to_string(),
-            Some(Bound::Text(text)) => format!("{text:?}"),
-            None => String::new(),
-        });
+        let from = bound_literal(self.from.as_ref());
+        let to = bound_literal(self.to.as_ref());
         let dots = if self.is_of_texts() { ".." } else { "..=" };
         format!("{from}{dots}{to}")
+    }
+}
+
+/// Formats one end of a range; an open end is empty.
+fn bound_literal(bound: Option<&Bound>) -> String {
+    match bound {
+        Some(Bound::Integer(number)) => number.to_string(),
+        Some(Bound::Text(text)) => format!("{text:?}"),
+        None => String::new(),
     }
 }
 

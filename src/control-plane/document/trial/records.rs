@@ -100,13 +100,17 @@ impl TrialRecords {
 
     /// Returns the hash of a document with these records, from that of one with those `before`.
     pub(crate) fn hash_since(&self, before: &TrialRecords, hash_before: u64) -> u64 {
-        let [added, removed] = [(self, before), (before, self)].map(|(one, other)| {
-            let writes = one.writes_since(other, &mut |_, _| None).into_iter();
-            writes
-                .filter_map(|(key, it)| Some(xxh3_64_with_seed(&it?, xxh3_64(key.as_bytes()))))
-                .fold(0, u64::wrapping_add)
-        });
+        let added = self.hash_of_writes(before);
+        let removed = before.hash_of_writes(self);
         hash_before.wrapping_sub(removed).wrapping_add(added)
+    }
+
+    /// Returns the sum of the hashes of the records that `other` lacks or has with another value.
+    fn hash_of_writes(&self, other: &TrialRecords) -> u64 {
+        self.writes_since(other, &mut |_, _| None)
+            .into_iter()
+            .filter_map(|(key, value)| Some(xxh3_64_with_seed(&value?, xxh3_64(key.as_bytes()))))
+            .fold(0, u64::wrapping_add)
     }
 
     /// Returns the objects that were added or changed since `before`.

@@ -72,7 +72,8 @@ impl AvoidedBackends {
         let mut lines = Vec::new();
         for (slot, why) in avoided {
             let known = before.remove(&slot);
-            let (since, was_logged) = known.map_or((now, false), |it| (it.since, it.is_logged));
+            let (since, was_logged) =
+                known.map_or((now, false), |known| (known.since, known.is_logged));
             let is_reported = now >= since + REPORT_AFTER;
             let is_due = is_reported && !was_logged && !self.warned.contains_key(&slot);
             if is_due {

@@ -21,9 +21,10 @@ pub mod text_line;
 pub mod timestamp;
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rtrb::Producer;
 use strum::VariantArray;
 use weir_base::decision::SelectionReason;
@@ -197,7 +198,7 @@ pub struct SenderSettings {
 impl SenderSettings {
     /// Changes the settings of all senders; `sample` is `None` if there is no access log.
     pub fn set(&self, sample: Option<u32>, captured: CapturedHeaders) {
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = (sample, captured);
+        *self.latest.lock() = (sample, captured);
         self.version.fetch_add(1, Ordering::Release);
     }
 }
@@ -246,7 +247,7 @@ impl AccessLogSender {
     pub fn follow_settings(&mut self) -> bool {
         let version = self.settings.version.load(Ordering::Acquire);
         if version != self.version
-            && let Ok(latest) = self.settings.latest.try_lock()
+            && let Some(latest) = self.settings.latest.try_lock()
         {
             (self.sample, self.captured) = latest.clone();
             self.version = version;

@@ -2,18 +2,18 @@
 
 use crate::counter::Counter;
 use crate::exposition::page::{MetricsWriter, labels, metrics};
-use crate::exposition::series::{BACKEND_BOUNDS, Series};
+use crate::exposition::series::{BACKEND_BOUNDS, SeriesByLabels};
 use crate::exposition::{BackendDetail, BackendFacts};
 use crate::stats::ShadowStats;
 
-pub(super) type BackendSeries<'a> = Series<'a, BackendFacts<'a>>;
+pub(super) type BackendSeries<'a> = SeriesByLabels<'a, BackendFacts<'a>>;
 
 /// Returns the series of backends: `detail` decides whether each has its own.
 pub(super) fn backend_series<'a>(
     backends: &'a [BackendFacts<'a>],
     detail: BackendDetail,
 ) -> BackendSeries<'a> {
-    let mut series = Series::new();
+    let mut series = SeriesByLabels::new();
     for facts in backends {
         let group = ("group", &*facts.backend.group);
         let backend = ("backend", &*facts.backend.id);
@@ -70,7 +70,9 @@ fn estimates(page: &mut MetricsWriter, series: &BackendSeries<'_>) {
     metrics! { page;
         /// Typical response time, as estimated by the adaptive policy.
         Gauge "weir_backend_expected_latency_seconds" =>
-            page.known(series, MetricsWriter::seconds, |facts| Some(facts.estimate?.latency_micros));
+            page.known(series, MetricsWriter::seconds, |facts| {
+                Some(facts.estimate?.latency_micros)
+            });
         /// Slowness relative to the group, as estimated by the adaptive policy: 2 is twice as slow.
         Gauge "weir_backend_pace_ratio" => page.known(series, MetricsWriter::thousandths, |facts| {
                 Some(facts.estimate?.pace_permille)
@@ -112,7 +114,9 @@ fn traffic(page: &mut MetricsWriter, series: &BackendSeries<'_>) {
         Gauge "weir_backend_connections" => page.sums(series, |facts| facts.backend.connections);
         /// Idle connections in the pool.
         Gauge "weir_backend_idle_connections" =>
-            page.sums(series, |facts| facts.stats.sum(|stats| stats.connections_idle.read().into()));
+            page.sums(series, |facts| {
+                facts.stats.sum(|stats| stats.connections_idle.read().into())
+            });
         /// Connections established.
         Counter "weir_backend_connects_total" => page.sums(series, |facts| facts.backend.connects);
         /// Failed connection attempts.

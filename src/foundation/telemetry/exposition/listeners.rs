@@ -4,10 +4,10 @@ use weir_state::Listener;
 
 use crate::exposition::ListenerFacts;
 use crate::exposition::page::{MetricsWriter, labels, metrics};
-use crate::exposition::series::{LISTENER_BOUNDS, Series};
+use crate::exposition::series::{LISTENER_BOUNDS, SeriesByLabels};
 
 pub(super) fn listeners(page: &mut MetricsWriter, listeners: &[ListenerFacts<'_>]) {
-    let series = &mut Series::new();
+    let series = &mut SeriesByLabels::new();
     for facts in listeners {
         let Listener { name, address, .. } = &facts.listener;
         let labels = labels(&[("listener", name), ("address", address)]);

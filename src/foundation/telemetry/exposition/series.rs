@@ -32,18 +32,18 @@ const fn powers_of_two<const N: usize>(first: u32, step: u32) -> [u64; N] {
 }
 
 /// Objects by their formatted labels. Objects with the same labels are added up.
-pub(super) type Series<'a, T> = BTreeMap<String, Vec<&'a T>>;
+pub(super) type SeriesByLabels<'a, T> = BTreeMap<String, Vec<&'a T>>;
 
 impl MetricsWriter {
     /// Writes a sample for each series.
-    pub(super) fn sums<T>(&mut self, series: &Series<'_, T>, value: impl Fn(&T) -> u64) {
+    pub(super) fn sums<T>(&mut self, series: &SeriesByLabels<'_, T>, value: impl Fn(&T) -> u64) {
         self.known(series, MetricsWriter::sample, |object| Some(value(object)));
     }
 
     /// Writes a sample, with `write`, for each series in which some object has a value.
     pub(super) fn known<T>(
         &mut self,
-        series: &Series<'_, T>,
+        series: &SeriesByLabels<'_, T>,
         write: fn(&mut MetricsWriter, &str, u64),
         value: impl Fn(&T) -> Option<u64>,
     ) {
@@ -58,7 +58,7 @@ impl MetricsWriter {
     /// Writes a sample for each series and status code.
     pub(super) fn codes<T>(
         &mut self,
-        series: &Series<'_, T>,
+        series: &SeriesByLabels<'_, T>,
         counts: fn(&T) -> &BTreeMap<u16, u64>,
     ) {
         for (labels, objects) in series {
@@ -72,7 +72,7 @@ impl MetricsWriter {
     /// Writes a sample for each series and each fault that has occurred at least `least` times.
     pub(super) fn faults<T>(
         &mut self,
-        series: &Series<'_, T>,
+        series: &SeriesByLabels<'_, T>,
         least: u64,
         counts: fn(&T) -> &BTreeMap<Word, u64>,
     ) {

@@ -5,7 +5,7 @@ use weir_state::Worker;
 
 use crate::exposition::MetricsSnapshot;
 use crate::exposition::page::{MetricsWriter, labels, metrics};
-use crate::exposition::series::{ADDED_BOUNDS, LISTENER_BOUNDS, Series};
+use crate::exposition::series::{ADDED_BOUNDS, LISTENER_BOUNDS, SeriesByLabels};
 use crate::histogram::LatencyHistogram;
 use crate::stats::WorkerStats;
 
@@ -16,7 +16,7 @@ pub(super) fn workers(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
         .zip((0..).map(WorkerId))
         .map(|((stats, epoch), id)| stats.totals(id, *epoch, listeners.clone()))
         .collect();
-    let series = &mut Series::new();
+    let series = &mut SeriesByLabels::new();
     for (index, worker) in totals.iter().enumerate() {
         series.insert(worker_labels(index), vec![worker]);
     }

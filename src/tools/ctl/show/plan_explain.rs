@@ -215,8 +215,8 @@ fn shard_rule(shard: &ShardPlan) -> String {
 
 pub(super) fn moves(moves: &[MovedKeys]) -> String {
     let lines = moves.iter().map(|moved| {
-        let [before, after] = [&moved.before, &moved.after]
-            .map(|group| group.as_deref().map_or("rejected".to_owned(), in_one_line));
+        let before = in_one_line(moved.before.as_deref().unwrap_or("rejected"));
+        let after = in_one_line(moved.after.as_deref().unwrap_or("rejected"));
         format!("  {}: {before} -> {after}\n", in_one_line(&moved.keys))
     });
     lines.collect()

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use weir_state::{AddedLatency, AttentionItem, Backend, Listener, Status, Store};
+use weir_state::{
+    AddedLatency, AttentionItem, Backend, Listener, Status, Store, TrafficPercentiles,
+};
 
 use super::table::{Table, in_one_line};
 use super::{backend_status, or_dash};
@@ -102,16 +104,17 @@ fn added_latency(nodes: &[AddedLatency]) -> String {
     let heads = ["NODE", "ADDS TO A REQUEST", "ADDS TO A RESPONSE"];
     let mut table = Table::new(&heads);
     for added in nodes {
-        let [request, response] = [added.to_requests_ms, added.to_responses_ms].map(|times| {
-            or_dash(times.map(|times| {
-                let mean = micros(Some(times.mean * 1e3));
-                let p99 = micros(Some(times.p99 * 1e3));
-                format!("mean {mean}, p99 {p99}")
-            }))
-        });
+        let request = or_dash(added.to_requests_ms.map(mean_and_p99));
+        let response = or_dash(added.to_responses_ms.map(mean_and_p99));
         table.row([in_one_line(&added.node), request, response]);
     }
     table.render()
+}
+
+fn mean_and_p99(millis: TrafficPercentiles) -> String {
+    let mean = micros(Some(millis.mean * 1e3));
+    let p99 = micros(Some(millis.p99 * 1e3));
+    format!("mean {mean}, p99 {p99}")
 }
 
 fn listeners(listeners: &[Listener]) -> String {

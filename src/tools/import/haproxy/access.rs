@@ -156,7 +156,11 @@ pub(super) fn trusted_proxies(
         .unwrap_or((&sample.call.argument, "-1"));
     let header = header.to_ascii_lowercase();
     let is_header = !line.has("expect-proxy");
-    let networks = trusted_networks(&when, &header).filter(|_| !is_header || sample.is_header());
+    let networks = if !is_header || sample.is_header() {
+        trusted_networks(&when, &header)
+    } else {
+        None
+    };
     let Some(networks) = networks else {
         let text = format!(
             "weir cannot find the client in this way, so a placeholder responds with {CLOSED}; see \

@@ -454,12 +454,14 @@ impl<'a, 'f> AclReader<'a, 'f> {
             Fetch::Counter => {
                 let number = values.get(1).and_then(|value| value.parse::<u32>().ok());
                 let is_inclusive = matches!(operator, "ge" | "lt");
+                let limit = match number {
+                    Some(number) if is_above || is_below => number.checked_sub(is_inclusive.into()),
+                    _ => None,
+                };
                 evaluation.stateful.push(StatefulTest::Exceeds {
                     counter: sample.call.name.clone(),
                     argument: sample.call.argument.clone(),
-                    limit: number
-                        .and_then(|number| number.checked_sub(is_inclusive.into()))
-                        .filter(|_| is_above || is_below),
+                    limit,
                 });
                 Some(evaluation.assumption != is_below)
             }

@@ -265,11 +265,12 @@ fn with_client_auth(
     if !line.has("ssl") {
         keys.0.retain(|key| !key.name.is_tls());
     } else if let Some(mode @ ("required" | "optional")) = words.last_value("verify") {
-        let [ca_file, crl_file] = ["ca-file", "crl-file"].map(|option| {
-            words
-                .last_value(option)
-                .map(|path| file.path("ca-base", path))
-        });
+        let ca_file = words
+            .last_value("ca-file")
+            .map(|path| file.path("ca-base", path));
+        let crl_file = words
+            .last_value("crl-file")
+            .map(|path| file.path("ca-base", path));
         let ca_file = ca_file.unwrap_or_default();
         if !keys::client_auth(
             &mut keys,
@@ -329,11 +330,11 @@ fn certificates(
             PathBuf::from(format!("{}.key", chain.display())),
             chain.with_extension("key"),
         ];
-        let key = beside
-            .into_iter()
-            .find(|key| key.exists())
-            .filter(|_| files::check_certificate(&chain, &chain).is_err());
-        found.push((chain.clone(), key.unwrap_or(chain)));
+        let key = match beside.into_iter().find(|key| key.exists()) {
+            Some(key) if files::check_certificate(&chain, &chain).is_err() => key,
+            _ => chain.clone(),
+        };
+        found.push((chain, key));
     }
 }
 

@@ -245,13 +245,11 @@ impl<'a> HaproxyFile<'a> {
     /// Returns the path of a file, which may start at the directory of a keyword such as
     /// `crt-base`.
     fn path(&self, base: &str, path: &str) -> PathBuf {
-        match self
-            .global
-            .setting(&[base])
-            .filter(|_| !path.starts_with('/'))
-        {
-            Some(base) => self.directory.find(&format!("{}/{path}", base.word(1))),
-            None => self.directory.find(path),
+        match self.global.setting(&[base]) {
+            Some(base) if !path.starts_with('/') => {
+                self.directory.find(&format!("{}/{path}", base.word(1)))
+            }
+            _ => self.directory.find(path),
         }
     }
 }

@@ -154,10 +154,17 @@ fn basic_auth<'a>(
         return Vec::new();
     };
     let cases = variables::cases(scope, realm.word(1), realm.id);
-    let path = variables::constant(scope, users.word(1), users.id);
-    let Some(path) = path.filter(|_| cases.len() <= CASES_MAX) else {
-        let why = "weir needs a fixed password file";
-        return vec![scope.untranslatable(&Predicate::constant(true), FORBIDDEN, users.id, why)];
+    let path = match variables::constant(scope, users.word(1), users.id) {
+        Some(path) if cases.len() <= CASES_MAX => path,
+        _ => {
+            let why = "weir needs a fixed password file";
+            return vec![scope.untranslatable(
+                &Predicate::constant(true),
+                FORBIDDEN,
+                users.id,
+                why,
+            )];
+        }
     };
     let content = file_content(&import.directory.find(&path));
     let header = user_header(destination).map_or(String::new(), |header| {
@@ -219,8 +226,9 @@ fn addresses(
         && named.len() <= LIST_MAX
         && allows.is_sorted()
         && denies_rest == allows.contains(&true);
-    let Some(networks) = networks.filter(|_| fits) else {
-        return Some(ProxyRule::refuse(is_denied, FORBIDDEN, from));
+    let networks = match networks {
+        Some(networks) if fits => networks,
+        _ => return Some(ProxyRule::refuse(is_denied, FORBIDDEN, from)),
     };
     let mut keys = TomlKeys::default();
     for (entry, network) in named.iter().zip(networks) {

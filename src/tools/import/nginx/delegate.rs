@@ -71,10 +71,13 @@ impl DelegateNeed {
             .iter()
             .any(|directive| matches!(directive.name(), "proxy_pass" | "grpc_pass"));
         let targets = redirect_targets(server);
-        let download = places
-            .iter()
-            .filter(|_| is_proxy)
-            .find_map(|place| download_location(place, &targets));
+        let download = if is_proxy {
+            places
+                .iter()
+                .find_map(|place| download_location(place, &targets))
+        } else {
+            None
+        };
         let content = places.iter().find_map(|place| match place.content() {
             PlaceContent::Files(files) if !place.is_error_page() => Some((files.id, FILES)),
             PlaceContent::Handler(handler) => Some((handler.id, HANDLER)),

@@ -101,9 +101,12 @@ impl ListenAddresses {
         } else {
             listen.word(1)
         };
-        let Some((address, port)) = listen_address(written).filter(|_| !listen.has("udp")) else {
-            let text = "weir listens on IP addresses with TCP, and on unix sockets";
-            return report.missing(from, text);
+        let (address, port) = match listen_address(written) {
+            Some(found) if !listen.has("udp") => found,
+            _ => {
+                let text = "weir listens on IP addresses with TCP, and on unix sockets";
+                return report.missing(from, text);
+            }
         };
         report.carried(from);
         let mut keys = listener_keys(listen, scope, &server.trust);
@@ -131,7 +134,11 @@ impl ListenAddresses {
             keys.0.retain(|key| !real_ip::is_trust(key.name));
         }
         for key in keys.0 {
-            match known.keys.find(key.name).filter(|_| key.item.is_none()) {
+            if key.item.is_some() {
+                known.keys.insert(key);
+                continue;
+            }
+            match known.keys.find(key.name) {
                 Some(first) if *first != key => {
                     let text = "applies to a whole listener in weir, so its first server decides";
                     report.different(key.from, text);
@@ -307,9 +314,9 @@ fn listen_address(text: &str) -> Option<(String, u16)> {
     if text.starts_with("unix:") {
         return Some((text.to_owned(), 0));
     }
-    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-        Some((host, port)) => (host, port.parse().ok()?),
-        None => text.parse().map_or((text, 80), |port| ("*", port)),
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if !text.ends_with(']') => (host, port.parse().ok()?),
+        _ => text.parse().map_or((text, 80), |port| ("*", port)),
     };
     let ip: IpAddr = match host {
         "*" => [0, 0, 0, 0].into(),

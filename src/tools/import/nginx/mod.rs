@@ -288,8 +288,11 @@ impl<'a> NginxImport<'a> {
             .set(address_test.map(|test| test.id));
         let is_blind =
             has_own_trust || socket.is_some() || real_ip::address_mismatch(scope).is_some();
-        let test = copy::test_of_identity(place.server(), self.context)
-            .or(address_test.filter(|_| is_blind))?;
+        let test = match copy::test_of_identity(place.server(), self.context) {
+            Some(test) => test,
+            None if is_blind => address_test?,
+            None => return None,
+        };
         let text = format!(
             "behind weir, nginx would test another connection or address here; a placeholder \
              responds with {FORBIDDEN}"
@@ -332,15 +335,17 @@ impl<'a> NginxImport<'a> {
         keys
     }
 
+    /// Returns the file that a directive specifies.
+    fn file(&self, scope: &NginxScope<'a>, directive: &str) -> Option<PathBuf> {
+        Some(self.directory.find(scope.setting(directive)?.word(1)))
+    }
+
     /// Adds the keys for client certificates. Returns a placeholder if they cannot be verified.
     fn client_auth(&self, scope: &NginxScope<'a>, keys: &mut TomlKeys) -> Option<ProxyRule> {
         let verify = scope.enabled("ssl_verify_client")?;
-        let [named, trusted, revocations] = [
-            "ssl_client_certificate",
-            "ssl_trusted_certificate",
-            "ssl_crl",
-        ]
-        .map(|name| Some(self.directory.find(scope.setting(name)?.word(1))));
+        let named = self.file(scope, "ssl_client_certificate");
+        let trusted = self.file(scope, "ssl_trusted_certificate");
+        let revocations = self.file(scope, "ssl_crl");
         let text = "weir rejects an invalid certificate in the handshake, and does not limit the \
                     length of its chain as ssl_verify_depth does";
         scope.report.different(verify.id, text);

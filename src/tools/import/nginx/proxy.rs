@@ -434,16 +434,17 @@ fn mirror<'a>(import: &mut NginxImport<'a>, place: &RequestPlace<'a>, keys: &mut
     let Some(mirror) = scope.enabled("mirror") else {
         return;
     };
-    let copy = auth_request::find_place(place, mirror.word(1));
-    let group = copy
-        .filter(|_| scope.all("mirror").len() == 1)
-        .and_then(|copy| {
-            let pass = copy.block().children("proxy_pass").next()?;
-            let target =
-                PassTarget::parse(&variables::value(&copy.scope, pass.word(1), pass.id)?, "")?;
-            scope.report.carried(pass.id);
-            Some(upstream::group(import, &copy.scope, pass, &target))
-        });
+    let copy = if scope.all("mirror").len() == 1 {
+        auth_request::find_place(place, mirror.word(1))
+    } else {
+        None
+    };
+    let group = copy.and_then(|copy| {
+        let pass = copy.block().children("proxy_pass").next()?;
+        let target = PassTarget::parse(&variables::value(&copy.scope, pass.word(1), pass.id)?, "")?;
+        scope.report.carried(pass.id);
+        Some(upstream::group(import, &copy.scope, pass, &target))
+    });
     if let Some(group) = scope.report.read(mirror.id, group) {
         let text = "the copy has the path and headers of the original";
         scope.report.different(mirror.id, text);

@@ -213,7 +213,11 @@ fn error_pages<'a>(
             continue;
         };
         let statuses: Vec<u16> = codes.iter().filter_map(|code| code.parse().ok()).collect();
-        let path = page_file(import, place, target).filter(|_| statuses.len() == codes.len());
+        let path = if statuses.len() == codes.len() {
+            page_file(import, place, target)
+        } else {
+            None
+        };
         if let Some(path) = &path
             && files::read(path).is_ok_and(|text| text.len() <= PAGE_BYTES_MAX)
         {
@@ -262,7 +266,10 @@ fn page_file<'a>(
     place: &RequestPlace<'a>,
     path: &str,
 ) -> Option<PathBuf> {
-    let inner = auth_request::find_place(place, path).filter(|_| path.starts_with('/'))?;
+    if !path.starts_with('/') {
+        return None;
+    }
+    let inner = auth_request::find_place(place, path)?;
     let PlaceContent::Files(directive) = inner.content() else {
         return None;
     };

@@ -160,12 +160,10 @@ fn backend_tls(
             scope.report.different(name.id, text);
         }
     }
-    let [chain, key, authorities] = [
-        "ssl_certificate",
-        "ssl_certificate_key",
-        "ssl_trusted_certificate",
-    ]
-    .map(|name| Some(import.directory.find(settings.find(name)?.word(1))));
+    let file = |name| Some(import.directory.find(settings.find(name)?.word(1)));
+    let chain = file("ssl_certificate");
+    let key = file("ssl_certificate_key");
+    let authorities = file("ssl_trusted_certificate");
     let own = chain.as_deref().zip(key.as_deref());
     let authorities = if is_verified {
         authorities.as_deref()

@@ -129,7 +129,7 @@ impl Question {
         };
         let is_new = |address: &SocketAddr| !known.contains(address);
         match answer {
-            DnsAnswer::Addresses(found) => found.iter().filter(|it| is_new(it)).count(),
+            DnsAnswer::Addresses(found) => found.iter().filter(|address| is_new(address)).count(),
             DnsAnswer::Targets(found) => target_addresses(found).filter(is_new).count(),
         }
     }
