@@ -106,7 +106,7 @@ fn start(
         };
         let thread = std::thread::Builder::new()
             .name(format!("weir-node-{}", index + 1))
-            .spawn(move || begin.live(ready))
+            .spawn(move || begin.run(ready))
             .map_err(|error| report_failure("start", &error, Exit::Start))?;
         nodes.push(RunningNode { thread, orders });
     }
@@ -114,7 +114,7 @@ fn start(
 }
 
 impl Begin {
-    fn live(self, ready: mpsc::Sender<ReadyNode>) -> Exit {
+    fn run(self, ready: mpsc::Sender<ReadyNode>) -> Exit {
         let setting = Setting {
             on_ready: Some(Box::new(move |now| {
                 // The receiver may have given up waiting for all nodes.

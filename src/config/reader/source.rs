@@ -40,14 +40,14 @@ pub(crate) struct File {
     /// The offset at which the file begins if all files are joined to one text.
     pub(crate) start: u32,
     /// The offsets at which its lines begin.
-    lines: Vec<usize>,
+    line_starts: Vec<usize>,
 }
 
 impl File {
     fn new(name: String, text: String, start: usize) -> File {
         let ends = text.match_indices('\n').map(|(end, _)| end + 1);
         File {
-            lines: std::iter::once(0).chain(ends).collect(),
+            line_starts: std::iter::once(0).chain(ends).collect(),
             start: u32::try_from(start).unwrap_or(u32::MAX),
             name,
             text,
@@ -75,8 +75,8 @@ impl File {
         /// From this column on, bytes are counted, because counting characters would take long.
         const COUNTED_MAX: usize = 4096;
         let offset = (start.saturating_sub(self.start) as usize).min(self.text.len());
-        let line = self.lines.partition_point(|begin| *begin <= offset);
-        let passed = &self.text.as_bytes()[self.lines[line - 1]..offset];
+        let line = self.line_starts.partition_point(|begin| *begin <= offset);
+        let passed = &self.text.as_bytes()[self.line_starts[line - 1]..offset];
         let column = match passed.len() {
             COUNTED_MAX.. => passed.len(),
             // Counts characters by leaving out the continuation bytes of UTF-8.
@@ -397,7 +397,7 @@ fn note_syntax(errors: &[Error], file: &File, reader: &mut Reader<'_>) {
         }
         line_before = line;
         let message = error.message();
-        let begin = file.lines[line - 1];
+        let begin = file.line_starts[line - 1];
         let text = file.text[begin..].lines().next().unwrap_or_default();
         let hint = if reader.is_full() {
             None

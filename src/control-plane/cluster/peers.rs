@@ -55,7 +55,7 @@ pub struct Peer {
     pub member: NodeIdentity,
     pub standing: PeerStatus,
     /// Start of the current status.
-    pub since: Moment,
+    pub changed_at: Moment,
     /// Time of the last datagram received from it.
     pub heard: Option<Moment>,
     /// The last state it reported in this generation.
@@ -84,7 +84,7 @@ impl Peer {
         Peer {
             member,
             standing: PeerStatus::Alive,
-            since: now,
+            changed_at: now,
             heard: None,
             state: None,
             state_at: now,
@@ -125,7 +125,7 @@ impl Peer {
         self.known = true;
         if self.standing != standing {
             self.standing = standing;
-            self.since = now;
+            self.changed_at = now;
         }
         standing.is_there() && !was_there
     }
@@ -257,7 +257,7 @@ impl Peers {
         for peer in self.peers.values_mut() {
             // The node is hidden, not removed: its generation and its datagram numbers are still
             // needed to reject old datagrams.
-            peer.known &= peer.standing.is_there() || now < peer.since + REMEMBER_FOR;
+            peer.known &= peer.standing.is_there() || now < peer.changed_at + REMEMBER_FOR;
         }
         come
     }
@@ -272,7 +272,7 @@ impl Peers {
             .peers
             .values()
             .filter(|peer| !(peer.known && peer.standing.is_there()))
-            .min_by_key(|peer| peer.since);
+            .min_by_key(|peer| peer.changed_at);
         let Some(name) = longest.map(|peer| Arc::clone(&peer.member.name)) else {
             return false;
         };

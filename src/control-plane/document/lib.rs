@@ -444,7 +444,7 @@ impl Document {
     /// the first such object. The objects of a trial count too.
     #[must_use]
     pub fn new_terms_since(&self, before: &Document) -> BTreeMap<String, ObjectPath> {
-        new_terms::since(self, before)
+        new_terms::find(self, before)
     }
 
     /// Adds and updates the objects in `file`. With `prune`, also removes the objects that are not

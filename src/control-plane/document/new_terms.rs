@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Document, Entry, ObjectPath};
 
-pub(super) fn since(after: &Document, before: &Document) -> BTreeMap<String, ObjectPath> {
+pub(super) fn find(after: &Document, before: &Document) -> BTreeMap<String, ObjectPath> {
     let differences = after.differences_from(before);
     let changed = differences.filter_map(|(path, _, now)| Some((path, &**now?)));
     let mut new = BTreeMap::new();

@@ -12,7 +12,7 @@ use weir_base::drain::{DrainEnd, DrainTerms};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drain {
     /// The start time of the drain.
-    pub since: Duration,
+    pub started_at: Duration,
     /// The time at which sticky clients move to other backends; `None` if they never do.
     pub until: Option<Duration>,
 }
@@ -27,14 +27,14 @@ impl Drain {
         timeout: Option<Duration>,
         now: Duration,
     ) -> Drain {
-        let begun = terms.since.or(before.map(|before| before.since));
-        let since = begun.unwrap_or(now);
+        let begun = terms.started_at.or(before.map(|before| before.started_at));
+        let started_at = begun.unwrap_or(now);
         let until = match terms.end {
             Some(DrainEnd::At(time)) => Some(time),
             Some(DrainEnd::Never) => None,
-            None => timeout.map(|timeout| since.saturating_add(timeout)),
+            None => timeout.map(|timeout| started_at.saturating_add(timeout)),
         };
-        Drain { since, until }
+        Drain { started_at, until }
     }
 
     /// True if sticky clients move to other backends now.
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     const NOTHING_SAID: DrainTerms = DrainTerms {
-        since: None,
+        started_at: None,
         end: None,
         close_by: None,
     };
@@ -61,9 +61,9 @@ mod tests {
         let at = Duration::from_secs;
         let follow = |terms| Drain::follow(None, terms, Some(at(60)), at(1000));
         let plain = follow(NOTHING_SAID);
-        assert_eq!((plain.since, plain.until), (at(1000), Some(at(1060))));
+        assert_eq!((plain.started_at, plain.until), (at(1000), Some(at(1060))));
         let stored = follow(DrainTerms {
-            since: Some(at(950)),
+            started_at: Some(at(950)),
             ..NOTHING_SAID
         });
         assert_eq!(stored.until, Some(at(1010)));
@@ -82,13 +82,13 @@ mod tests {
     proptest! {
         #[test]
         fn following_a_drain_again_does_not_change_it(
-            since in prop::option::of(0_u64..100),
+            started_at in prop::option::of(0_u64..100),
             end in prop::option::of(0_u64..200),
             timeout in prop::option::of(0_u64..100),
             looks in prop::collection::vec(0_u64..50, 1..20),
         ) {
             let terms = DrainTerms {
-                since: since.map(Duration::from_secs),
+                started_at: started_at.map(Duration::from_secs),
                 end: end.map(|end| DrainEnd::At(Duration::from_secs(end))),
                 close_by: None,
             };

@@ -8,14 +8,14 @@ use std::time::Duration;
 /// The minimum share, in percent (Envoy's default).
 const LEAST_PERCENT: u8 = 10;
 
-/// Returns the share, in percent, of a backend that returned `since` ago, if the slow start takes
+/// Returns the share, in percent, of a backend that returned `elapsed` ago, if the slow start takes
 /// `window`. The share is 100 after the window, or without a window.
 #[must_use]
-pub fn percent(since: Duration, window: Duration, aggression: f64) -> u8 {
-    if window.is_zero() || since >= window {
+pub fn percent(elapsed: Duration, window: Duration, aggression: f64) -> u8 {
+    if window.is_zero() || elapsed >= window {
         return 100;
     }
-    let time = since.max(Duration::from_secs(1)).as_secs_f64() / window.as_secs_f64();
+    let time = elapsed.max(Duration::from_secs(1)).as_secs_f64() / window.as_secs_f64();
     let share = time.min(1.0).powf(1.0 / aggression) * 100.0;
     // Rounded down, so that the share is below 100 until the window is over.
     (share as u8).clamp(LEAST_PERCENT, 99)

@@ -252,7 +252,7 @@ const HISTORY_MAX: usize = 32;
 #[derive(Clone, Debug)]
 pub struct HealthRecord {
     judgement: HealthSummary,
-    since: Moment,
+    changed_at: Moment,
     history: VecDeque<Transition>,
 }
 
@@ -262,7 +262,7 @@ impl HealthRecord {
     pub fn new(opinions: &Opinions, now: Moment) -> HealthRecord {
         HealthRecord {
             judgement: opinions.judge(),
-            since: now,
+            changed_at: now,
             history: VecDeque::new(),
         }
     }
@@ -270,11 +270,15 @@ impl HealthRecord {
     /// Restores the record of a backend from another process: its status follows from `opinions`
     /// and began at `since`.
     #[must_use]
-    pub fn restored(opinions: &Opinions, since: Moment, history: Vec<Transition>) -> HealthRecord {
+    pub fn restored(
+        opinions: &Opinions,
+        changed_at: Moment,
+        history: Vec<Transition>,
+    ) -> HealthRecord {
         let forgotten = history.len().saturating_sub(HISTORY_MAX);
         HealthRecord {
             judgement: opinions.judge(),
-            since,
+            changed_at,
             history: history.into_iter().skip(forgotten).collect(),
         }
     }
@@ -287,8 +291,8 @@ impl HealthRecord {
 
     /// Returns when the current status began.
     #[must_use]
-    pub fn since(&self) -> Moment {
-        self.since
+    pub fn changed_at(&self) -> Moment {
+        self.changed_at
     }
 
     /// Returns the transitions, oldest first.
@@ -310,7 +314,7 @@ impl HealthRecord {
         if before.status == self.judgement.status {
             return None;
         }
-        self.since = now;
+        self.changed_at = now;
         let reason = match self.judgement.status {
             HealthStatus::Up => why.clone(),
             _ => self.judgement.reason.clone(),
@@ -379,7 +383,7 @@ mod tests {
         let same = record.update(&opinions, HealthSource::Verdict, &"failed".into(), at(4));
         assert_eq!(same, None, "it was down already");
         assert_eq!(record.judgement().source, Some(HealthSource::Verdict));
-        assert_eq!(record.since(), at(3));
+        assert_eq!(record.changed_at(), at(3));
         opinions.check = Opinion::Up;
         record.update(&opinions, HealthSource::Check, &"passed".into(), at(5));
         opinions.verdict = Opinion::Unknown;

@@ -17,7 +17,7 @@ pub enum DrainEnd {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DrainTerms {
     /// The time at which the drain began.
-    pub since: Option<Duration>,
+    pub started_at: Option<Duration>,
     /// The point at which sticky clients are moved.
     pub end: Option<DrainEnd>,
     /// The time by which long connections are closed.

@@ -409,11 +409,11 @@ pub struct StoreStats {
 }
 
 fn unix_millis(time: SystemTime) -> u64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    let age = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn since(unix_millis: &Counter, now: SystemTime) -> Duration {
+fn age(unix_millis: &Counter, now: SystemTime) -> Duration {
     let at = UNIX_EPOCH + Duration::from_millis(unix_millis.read());
     now.duration_since(at).unwrap_or_default()
 }
@@ -433,13 +433,13 @@ impl StoreStats {
     /// Returns how long ago the node last knew that it had the newest revision.
     #[must_use]
     pub fn age(&self, now: SystemTime) -> Duration {
-        since(&self.verified_unix_millis, now)
+        age(&self.verified_unix_millis, now)
     }
 
     /// Returns how long ago the store last responded.
     #[must_use]
     pub fn silence(&self, now: SystemTime) -> Duration {
-        since(&self.reached_unix_millis, now)
+        age(&self.reached_unix_millis, now)
     }
 }
 

@@ -206,7 +206,7 @@ const PLACEHOLDER_COMMENT: &str =
 pub(crate) struct PrintedSections {
     pub(crate) text: String,
     /// For each line, the position of its section and of the key in that section.
-    lines: Vec<(usize, Option<usize>)>,
+    line_origins: Vec<(usize, Option<usize>)>,
     placeholders: usize,
 }
 
@@ -238,7 +238,7 @@ impl PrintedSections {
 
     /// Returns the positions of the section and key on a line, counted from 1.
     pub(crate) fn origin(&self, line: usize) -> Option<(usize, Option<usize>)> {
-        self.lines.get(line.checked_sub(1)?).copied()
+        self.line_origins.get(line.checked_sub(1)?).copied()
     }
 
     fn section(&mut self, index: usize, section: &TomlSection, joins_items: bool) {
@@ -281,7 +281,7 @@ impl PrintedSections {
 
     fn line(&mut self, section: usize, key: Option<usize>, text: impl Display) {
         let _ = writeln!(self.text, "{text}");
-        self.lines.push((section, key));
+        self.line_origins.push((section, key));
     }
 }
 

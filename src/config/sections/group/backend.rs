@@ -105,7 +105,7 @@ impl BackendConfig {
     #[must_use]
     pub fn drain(&self) -> DrainTerms {
         DrainTerms {
-            since: self.drain_since.map(|time| time.0),
+            started_at: self.drain_since.map(|time| time.0),
             end: self.drain_until,
             close_by: self.drain_close_by.map(|time| time.0),
         }

@@ -271,7 +271,7 @@ fn drain_start_and_end_are_read() {
     let said =
         drain("drain_since = \"2026-01-31T12:00:00Z\"\ndrain_until = \"2026-01-31T12:00:09Z\"\n");
     let since = Duration::from_secs(1_769_860_800);
-    assert_eq!(said.since, Some(since));
+    assert_eq!(said.started_at, Some(since));
     let until = since + Duration::from_secs(9);
     assert_eq!(said.end, Some(DrainEnd::At(until)));
     let never = drain("drain_until = \"never\"\n");

@@ -49,7 +49,7 @@ fn other(cluster: &ClusterHandle, view: &ClusterView, peer: &cluster::Peer) -> M
         this: false,
         address: Some(peer.member.address.to_string()),
         generation: Some(peer.member.generation),
-        since_ms: Some(cluster.age_millis(peer.since)),
+        since_ms: Some(cluster.age_millis(peer.changed_at)),
         heard_ms: peer.heard.map(|heard| cluster.age_millis(heard)),
         differs: view.differs(peer),
         certificates_differ: view.has_other_certificates(peer),

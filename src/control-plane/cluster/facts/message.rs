@@ -22,14 +22,14 @@ pub enum FactMessage<F> {
     /// Requests the receiver's facts after a version.
     Pull {
         /// The version the sender has.
-        since: u64,
+        version: u64,
     },
 }
 
 impl<F: Fact> FactMessage<F> {
     pub(crate) fn bytes(&self) -> Vec<u8> {
         match self {
-            FactMessage::Pull { since } => [&[0][..], &since.to_be_bytes()].concat(),
+            FactMessage::Pull { version } => [&[0][..], &version.to_be_bytes()].concat(),
             FactMessage::Page { from, to, entries } => {
                 let mut bytes = [&[1][..], &from.to_be_bytes(), &to.to_be_bytes()].concat();
                 for (key, fact) in entries {
@@ -48,7 +48,7 @@ impl<F: Fact> FactMessage<F> {
         let kind = reader.u8()?;
         let from = reader.u64()?;
         if kind == 0 {
-            return reader.end().map(|()| FactMessage::Pull { since: from });
+            return reader.end().map(|()| FactMessage::Pull { version: from });
         }
         let to = reader.u64()?;
         if kind != 1 || to < from {

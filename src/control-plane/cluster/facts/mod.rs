@@ -180,9 +180,9 @@ impl<F: Fact> FactTable<F> {
         match message {
             FactMessage::Pull { .. } if peer.answered.is_some_and(|at| now < at + ANSWER_EVERY) => {
             }
-            FactMessage::Pull { since } => {
+            FactMessage::Pull { version } => {
                 peer.answered = Some(now);
-                for page in self.own.since(since) {
+                for page in self.own.pages_after(version) {
                     self.output
                         .push_back((Some(Arc::clone(&from.name)), page.bytes()));
                 }
@@ -213,7 +213,7 @@ impl<F: Fact> FactTable<F> {
             let waits = peer.requested.is_some_and(|at| now < at + PULL_AGAIN);
             if F::LASTS && peer.have < peer.newest && !waits {
                 peer.requested = Some(now);
-                let pull = FactMessage::<F>::Pull { since: peer.have };
+                let pull = FactMessage::<F>::Pull { version: peer.have };
                 self.output
                     .push_back((Some(Arc::clone(name)), pull.bytes()));
             }

@@ -70,7 +70,7 @@ impl<F: Fact> OwnFacts<F> {
         if self.sent_version == self.version {
             return Vec::new();
         }
-        let pages = self.since(self.sent_version);
+        let pages = self.pages_after(self.sent_version);
         if let Some(FactMessage::Page { to, .. }) = pages.last() {
             self.sent_version = *to;
         }
@@ -83,8 +83,8 @@ impl<F: Fact> OwnFacts<F> {
 
     /// Returns the changes since a version, or the first pages of them if there are too many to
     /// send at one time.
-    pub(super) fn since(&self, since: u64) -> Vec<FactMessage<F>> {
-        let mut from = if since < self.floor { 0 } else { since };
+    pub(super) fn pages_after(&self, version: u64) -> Vec<FactMessage<F>> {
+        let mut from = if version < self.floor { 0 } else { version };
         let mut pages = Vec::new();
         let mut entries = Vec::new();
         let mut encoded = Vec::new();

@@ -58,7 +58,7 @@ fn facts_of_a_node_end_with_its_generation() {
     let page = sent(&mut sender, 0).remove(0);
     assert_eq!(handle(&mut receiver, 1, &page), [(7, Some(Finding::Up))]);
     assert_eq!(
-        handle(&mut receiver, 2, &FactMessage::Pull { since: 0 }),
+        handle(&mut receiver, 2, &FactMessage::Pull { version: 0 }),
         [(7, None)]
     );
     assert_eq!(handle(&mut receiver, 1, &page), []);
@@ -70,7 +70,7 @@ fn request_for_changes_after_the_highest_version_gets_an_empty_page() {
     let mut table = FactTable::default();
     table.set(7, Some(Finding::Up));
     sent(&mut table, 0);
-    handle(&mut table, 1, &FactMessage::Pull { since: u64::MAX });
+    handle(&mut table, 1, &FactMessage::Pull { version: u64::MAX });
     let (from, to, entries) = (u64::MAX, u64::MAX, Vec::new());
     assert_eq!(
         sent(&mut table, 1),
@@ -120,7 +120,7 @@ fn peer_that_lacks_forgotten_changes_is_sent_everything() {
     own.note(1, None, at(1));
     own.forget(at(30));
     assert_eq!(
-        own.since(2),
+        own.pages_after(2),
         [FactMessage::Page {
             from: 2,
             to: 3,
@@ -130,14 +130,14 @@ fn peer_that_lacks_forgotten_changes_is_sent_everything() {
     own.forget(at(90));
     let everything = vec![(2, Some(Finding::Up))];
     assert_eq!(
-        own.since(2),
+        own.pages_after(2),
         [FactMessage::Page {
             from: 0,
             to: 3,
             entries: everything
         }]
     );
-    for page in own.since(2) {
+    for page in own.pages_after(2) {
         take(&mut peer, page);
     }
     assert_eq!(peer.facts.get(&1), None);
@@ -172,7 +172,7 @@ proptest! {
         }
         let mut rounds = 0;
         while peer.have < own.version {
-            for page in own.since(peer.have) {
+            for page in own.pages_after(peer.have) {
                 take(&mut peer, page);
             }
             rounds += 1;

@@ -138,12 +138,12 @@ mod tests {
     proptest! {
         #[test]
         fn messages_decode_to_what_was_encoded(
-            since: u64, more in 0_u64..9,
+            version: u64, more in 0_u64..9,
             entries in prop::collection::vec((any::<u64>(), finding()), 0..20),
         ) {
             for words in [
-                FindingsMessage::Pull { since },
-                FindingsMessage::Page { from: since, to: since.saturating_add(more), entries },
+                FindingsMessage::Pull { version },
+                FindingsMessage::Page { from: version, to: version.saturating_add(more), entries },
             ] {
                 let bytes = words.bytes();
                 prop_assert_eq!(FindingsMessage::read(&mut WireReader(&bytes), 4), Ok(words));

@@ -455,7 +455,7 @@ fn findings_on_unknown_backends_are_limited_and_requested_again_after_a_change()
     assert_eq!(observers.finding(&other.name, key(4000)), Some(&down()));
     observers.adopt(&subjects(&[4000, 4999]), now);
     observers.step(now);
-    let request = FindingsMessage::Pull { since: 0 }.bytes();
+    let request = FindingsMessage::Pull { version: 0 }.bytes();
     let mut sent = std::iter::from_fn(|| observers.findings.poll_output());
     assert!(sent.any(|(to, bytes)| to == Some("n1".into()) && bytes == request));
     observers.handle(&other, page, now);

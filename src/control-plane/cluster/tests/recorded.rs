@@ -198,7 +198,7 @@ fn fact_samples() -> [Sample; 4] {
     let key = hash_texts(&["app", "b1"]);
     let results = vec![(key, results.table.own(key).cloned())];
     let measurements = measurements().map(|measurement| (measurement.key(), Some(measurement)));
-    let pull = FactMessage::Pull { since: 6 };
+    let pull = FactMessage::Pull { version: 6 };
     [
         facts("pull", pull, PeerMessage::Findings),
         facts("findings", page(findings), PeerMessage::Findings),

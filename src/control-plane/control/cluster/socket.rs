@@ -150,7 +150,7 @@ impl ClusterSocket {
             .as_ref()
             .map(|registration| registration.others.clone());
         life.registered.clone_from(&met);
-        self.tasks.push(tokio::spawn(life.live(addresses, left)));
+        self.tasks.push(tokio::spawn(life.run(addresses, left)));
         self.tasks
             .push(tokio::spawn(seeds::follow(given, met, tell)));
     }

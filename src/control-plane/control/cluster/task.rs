@@ -65,7 +65,7 @@ pub(super) struct ClusterTask {
 
 impl ClusterTask {
     /// Runs until the node leaves the cluster.
-    pub(super) async fn live(
+    pub(super) async fn run(
         mut self,
         mut seeds: watch::Receiver<Vec<SocketAddr>>,
         mut leave: oneshot::Receiver<()>,

@@ -55,7 +55,7 @@ struct ProbeState {
     groups: BTreeMap<GroupSlot, Probed>,
     chance: Xoshiro256PlusPlus,
     running: usize,
-    lines: BTreeMap<BackendSlot, Line>,
+    connections: BTreeMap<BackendSlot, ProbeConnection>,
 }
 
 /// A group whose backends are probed.
@@ -67,7 +67,7 @@ struct Probed {
 
 /// The probe connection to one backend.
 #[derive(Default)]
-struct Line {
+struct ProbeConnection {
     address: Option<Address>,
     busy: bool,
     open: Option<HttpConnection>,
@@ -96,7 +96,7 @@ impl LoadProber {
                 groups: BTreeMap::new(),
                 chance: Xoshiro256PlusPlus::seed_from_u64(seed),
                 running: 0,
-                lines: BTreeMap::new(),
+                connections: BTreeMap::new(),
             }),
             stats: Arc::clone(stats),
             origin: Instant::now(),
@@ -111,11 +111,11 @@ impl LoadProber {
         let changes = table.changed_groups(before.as_deref());
         let former = changes.clone().filter_map(|change| change.before);
         let mut known = BTreeMap::new();
-        let mut lines = BTreeMap::new();
+        let mut connections = BTreeMap::new();
         for group in former.filter(|group| group.config.probe.is_some()) {
             known.extend(asked.groups.remove_entry(&group.slot));
             for backend in &group.backends {
-                lines.extend(asked.lines.remove_entry(&backend.slot));
+                connections.extend(asked.connections.remove_entry(&backend.slot));
             }
         }
         for change in changes {
@@ -137,7 +137,9 @@ impl LoadProber {
             };
             asked.groups.insert(group.slot, probed);
             for backend in &group.backends {
-                asked.lines.extend(lines.remove_entry(&backend.slot));
+                asked
+                    .connections
+                    .extend(connections.remove_entry(&backend.slot));
             }
         }
         drop(asked);
@@ -167,7 +169,7 @@ impl LoadProber {
             groups,
             chance,
             running,
-            lines,
+            connections,
         } = &mut *asked;
         let Some(table) = table else {
             return Vec::new();
@@ -186,15 +188,15 @@ impl LoadProber {
                 if let Some(port) = probed.probe.port {
                     address.set_port(port);
                 }
-                let line = lines.entry(backend.slot).or_default();
-                if line.busy {
+                let connection = connections.entry(backend.slot).or_default();
+                if connection.busy {
                     continue;
                 }
-                if line.address.as_ref() != Some(&address) {
-                    line.open = None;
+                if connection.address.as_ref() != Some(&address) {
+                    connection.open = None;
                 }
-                line.address = Some(address.clone());
-                line.busy = true;
+                connection.address = Some(address.clone());
+                connection.busy = true;
                 *running += 1;
                 all.push(Due {
                     table: Arc::clone(table),
@@ -203,7 +205,7 @@ impl LoadProber {
                     slot: backend.slot,
                     address,
                     probe: probed.probe.clone(),
-                    open: line.open.take(),
+                    open: connection.open.take(),
                 });
             }
         }
@@ -230,10 +232,10 @@ impl LoadProber {
         self.0.stats.health.load_probes.inc(result);
         let mut asked = self.state();
         asked.running -= 1;
-        if let Some(line) = asked.lines.get_mut(&due.slot) {
-            line.busy = false;
-            if line.address.as_ref() == Some(&due.address) {
-                line.open = due.open.take();
+        if let Some(connection) = asked.connections.get_mut(&due.slot) {
+            connection.busy = false;
+            if connection.address.as_ref() == Some(&due.address) {
+                connection.open = due.open.take();
             }
         }
     }

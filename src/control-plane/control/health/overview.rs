@@ -51,7 +51,7 @@ impl HealthHandle {
                     status,
                     source: backend.record.judgement().source.map(HealthSource::name),
                     reason,
-                    since_ms: millis(table.origin + backend.record.since()),
+                    since_ms: millis(table.origin + backend.record.changed_at()),
                     ejected_until_ms: until.map(|until| millis(table.origin + until)),
                     used_in_panic: panics && backend.health_counts().ejected > 0,
                     avoided: table.avoided.reason(*slot),

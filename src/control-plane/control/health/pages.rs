@@ -197,7 +197,7 @@ fn drain(backend: &TrackedBackend, now: Duration) -> Option<DrainState> {
     let (source, drain) = backend.drains.first()?;
     Some(DrainState {
         source: source.name().into(),
-        since_ms: millis(drain.since),
+        since_ms: millis(drain.started_at),
         until_ms: drain.until.map(millis),
         over: drain.is_over(now),
     })

@@ -141,7 +141,7 @@ impl Monitor {
                 monitor.measure();
             }
         });
-        tokio::spawn(scraping::live(self.clone()));
+        tokio::spawn(scraping::run(self.clone()));
     }
 
     fn measure(&self) {

@@ -42,12 +42,12 @@ impl MonitorHistory {
         now: Moment,
         second: u64,
     ) -> History {
-        let since = second.saturating_sub(query.seconds.unwrap_or(PAST).into());
+        let first_second = second.saturating_sub(query.seconds.unwrap_or(PAST).into());
         let nodes = self
             .nodes
             .iter()
             .filter(|(name, _)| is_wanted(query.node.as_deref(), name))
-            .map(|(name, node)| node_part(name, node, *name == *me, now, since));
+            .map(|(name, node)| node_part(name, node, *name == *me, now, first_second));
         let mut backends: Vec<&BackendStatistics> = self
             .backends
             .values()
@@ -65,7 +65,9 @@ impl MonitorHistory {
             interval: KEEP_EVERY * MEASURE_EVERY.as_secs(),
             system,
             nodes: nodes.collect(),
-            backends: backends.map(|one| backend_part(one, now, since)).collect(),
+            backends: backends
+                .map(|one| backend_part(one, now, first_second))
+                .collect(),
             left_out,
         }
     }
@@ -76,7 +78,7 @@ fn node_part(
     node: &NodeStatistics,
     this: bool,
     now: Moment,
-    since: u64,
+    first_second: u64,
 ) -> NodeHistory {
     let silent = now.saturating_sub(node.heard).as_millis();
     NodeHistory {
@@ -84,23 +86,27 @@ fn node_part(
         this,
         heard_ms: u64::try_from(silent).unwrap_or(u64::MAX),
         now: node_sample(node.figures),
-        history: samples(&node.series, since, node_sample),
+        history: samples(&node.series, first_second, node_sample),
     }
 }
 
-fn backend_part(backend: &BackendStatistics, now: Moment, since: u64) -> BackendHistory {
+fn backend_part(backend: &BackendStatistics, now: Moment, first_second: u64) -> BackendHistory {
     BackendHistory {
         group: backend.place.group.to_string(),
         id: backend.place.id.to_string(),
         address: backend.place.address.to_string(),
         now: backend_sample(backend.sample(now)),
         in_flight_here: u32::from(backend.own.in_flight),
-        history: samples(&backend.series, since, backend_sample),
+        history: samples(&backend.series, first_second, backend_sample),
     }
 }
 
-fn samples<T: Copy, S>(series: &Series<T>, since: u64, shown: impl Fn(T) -> S) -> Samples<S> {
-    let samples = series.after(since);
+fn samples<T: Copy, S>(
+    series: &Series<T>,
+    first_second: u64,
+    shown: impl Fn(T) -> S,
+) -> Samples<S> {
+    let samples = series.after(first_second);
     let (at, samples) = samples.map(|(at, sample)| (at, shown(sample))).unzip();
     Samples { at, samples }
 }

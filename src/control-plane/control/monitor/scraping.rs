@@ -144,7 +144,7 @@ async fn parse(text: String, scrape: Arc<Scrape>) -> Option<MetricsPage> {
 }
 
 /// Reads metrics until the runtime stops.
-pub(super) async fn live(monitor: Monitor) {
+pub(super) async fn run(monitor: Monitor) {
     let mut turn = interval(TURN);
     turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

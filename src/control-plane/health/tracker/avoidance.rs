@@ -34,7 +34,7 @@ pub struct AvoidedBackends {
 
 struct AvoidedBackend {
     why: Avoidance,
-    since: Moment,
+    first_seen: Moment,
     is_reported: bool,
     is_logged: bool,
 }
@@ -72,9 +72,9 @@ impl AvoidedBackends {
         let mut lines = Vec::new();
         for (slot, why) in avoided {
             let known = before.remove(&slot);
-            let (since, was_logged) =
-                known.map_or((now, false), |known| (known.since, known.is_logged));
-            let is_reported = now >= since + REPORT_AFTER;
+            let (first_seen, was_logged) =
+                known.map_or((now, false), |known| (known.first_seen, known.is_logged));
+            let is_reported = now >= first_seen + REPORT_AFTER;
             let is_due = is_reported && !was_logged && !self.warned.contains_key(&slot);
             if is_due {
                 self.warned.insert(slot, now);
@@ -82,7 +82,7 @@ impl AvoidedBackends {
             }
             let backend = AvoidedBackend {
                 why,
-                since,
+                first_seen,
                 is_reported,
                 is_logged: was_logged || is_due,
             };

@@ -15,7 +15,7 @@ const LINES_MAX: u32 = 50;
 #[derive(Clone, Default)]
 pub(crate) struct TransitionLog {
     ends: Cell<Moment>,
-    lines: Cell<u32>,
+    written: Cell<u32>,
     left_out: Cell<u32>,
 }
 
@@ -24,11 +24,11 @@ impl TransitionLog {
     pub(crate) fn admits(&self, now: Moment) -> bool {
         if now >= self.ends.get() && self.left_out.get() == 0 {
             self.ends.set(now + WINDOW);
-            self.lines.set(0);
+            self.written.set(0);
         }
-        let is_admitted = self.lines.get() < LINES_MAX;
+        let is_admitted = self.written.get() < LINES_MAX;
         let count = if is_admitted {
-            &self.lines
+            &self.written
         } else {
             &self.left_out
         };

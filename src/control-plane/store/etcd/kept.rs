@@ -51,7 +51,7 @@ pub(super) async fn keep(shared: &Shared) -> (Arc<Content>, bool) {
         (seen.store, Arc::clone(&seen.content))
     };
     let verified = shared.stats.verified_unix_millis.read();
-    let since = Duration::from_millis(verified.saturating_sub(kept.verified_unix_millis));
+    let age = Duration::from_millis(verified.saturating_sub(kept.verified_unix_millis));
     let served = shared.served.load_full();
     let revision_served = served.as_ref().map(|served| served.revision);
     let is_recent = kept
@@ -59,7 +59,7 @@ pub(super) async fn keep(shared: &Shared) -> (Arc<Content>, bool) {
         .is_some_and(|at| at.elapsed() < KEEP_SERVED_AFTER);
     let is_kept = content.revision == kept.content.revision
         && (revision_served == kept.served || is_recent)
-        && since < KEEP_VERIFIED_EVERY;
+        && age < KEEP_VERIFIED_EVERY;
     if is_kept || store == 0 || kept.is_local_store {
         return (content, true);
     }

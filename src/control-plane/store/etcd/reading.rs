@@ -130,7 +130,7 @@ pub(super) async fn newest(etcd: &Shared, known: &SeenState) -> Result<SeenState
         head,
         changes,
         evidence,
-    } = since(etcd, have, known).await?;
+    } = read_changes(etcd, have, known).await?;
     let Some((head, head_at)) = head else {
         let marked = evidence.marks.iter().map(|mark| mark.revision).max();
         return match marked {
@@ -215,7 +215,7 @@ fn seen(head: Head, head_at: i64, digest: ContentDigest) -> SeenState {
 /// Reads the whole state: its base, and all changes since.
 async fn whole(etcd: &Shared, known: &SeenState) -> Result<SeenState, ReadError> {
     for _ in 0..READS_MAX {
-        let Some((head, _)) = since(etcd, u64::MAX - 1, known).await?.head else {
+        let Some((head, _)) = read_changes(etcd, u64::MAX - 1, known).await?.head else {
             break;
         };
         let start = match &head.base {
@@ -233,7 +233,7 @@ async fn whole(etcd: &Shared, known: &SeenState) -> Result<SeenState, ReadError>
             head: now,
             changes,
             evidence,
-        } = since(etcd, head.base_revision(), known).await?;
+        } = read_changes(etcd, head.base_revision(), known).await?;
         let (Some(start), Some((now, head_at))) = (start, now) else {
             continue;
         };
@@ -316,7 +316,11 @@ async fn parts(etcd: &Shared, place: &ContentParts) -> Result<Option<TextRecords
 
 /// Reads the head, the changes after `revision`, and what etcd has about the known revision, in one
 /// transaction.
-async fn since(etcd: &Shared, revision: u64, known: &SeenState) -> Result<Answer, ReadError> {
+async fn read_changes(
+    etcd: &Shared,
+    revision: u64,
+    known: &SeenState,
+) -> Result<Answer, ReadError> {
     let have = known.content.revision.0;
     let reading = etcd
         .members

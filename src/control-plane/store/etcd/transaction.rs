@@ -94,7 +94,7 @@ pub(super) fn waiting_nodes(answer: &TxnResponse) -> Vec<WaitingKey> {
     let ranges = answer.responses.iter().flat_map(|response| &response.get);
     let keys = ranges.flat_map(|range| &range.kvs);
     keys.map(|key| WaitingKey {
-        since: key.create_revision,
+        first_loss: key.create_revision,
         renewed: key.mod_revision,
     })
     .collect()

@@ -22,7 +22,7 @@ const DOUBLINGS_MAX: u32 = 10;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitingKey {
     /// The first loss of the node since its last commit.
-    pub(super) since: i64,
+    pub(super) first_loss: i64,
     /// Its latest loss.
     pub(super) renewed: i64,
 }
@@ -52,10 +52,12 @@ impl CommitTurns {
     /// Records a commit of this node, with the keys of the nodes that wait.
     pub(super) fn committed(&mut self, revision: Revision, waiting: &[WaitingKey], now: Instant) {
         let new = waiting.iter().filter(|key| key.renewed > self.honoured);
-        if let Some(since) = new.clone().map(|key| key.since).min() {
+        if let Some(first_loss) = new.clone().map(|key| key.first_loss).min() {
             self.longest = match self.longest {
-                (known, in_vain) if known == since => (since, DOUBLINGS_MAX.min(in_vain + 1)),
-                _ => (since, 0),
+                (known, in_vain) if known == first_loss => {
+                    (first_loss, DOUBLINGS_MAX.min(in_vain + 1))
+                }
+                _ => (first_loss, 0),
             };
         }
         let passing = (new.count() as u64) << self.longest.1;
@@ -81,7 +83,7 @@ mod tests {
         let now = Instant::now();
         let mut turns = CommitTurns::new(now);
         let waiting = [70, 71].map(|at| WaitingKey {
-            since: at,
+            first_loss: at,
             renewed: at,
         });
         turns.committed(Revision(5), &waiting, now);
@@ -106,7 +108,7 @@ mod tests {
                 revision += 1;
                 assert!(revision <= revisions_max, "{fast_nodes} fast nodes");
                 let slow = WaitingKey {
-                    since: 1,
+                    first_loss: 1,
                     renewed: revision as i64,
                 };
                 turns.committed(Revision(revision), &[slow], now);

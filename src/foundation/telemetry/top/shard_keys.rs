@@ -167,7 +167,7 @@ impl RuleSummary {
 pub struct ShardKeyHistory {
     seed: u64,
     /// The beginning of the oldest slice.
-    since: Duration,
+    started_at: Duration,
     /// The ended requests of each collection, with its time; the oldest first.
     slices: VecDeque<(Duration, RuleSummary)>,
     open: RuleSummary,
@@ -179,7 +179,7 @@ impl ShardKeyHistory {
     pub fn new(seed: u64, now: Duration) -> ShardKeyHistory {
         ShardKeyHistory {
             seed,
-            since: now,
+            started_at: now,
             slices: VecDeque::new(),
             open: RuleSummary::default(),
         }
@@ -192,16 +192,16 @@ impl ShardKeyHistory {
         let ended = taken.iter().filter_map(|worker| worker.ended.get(&rule));
         let slice = RuleSummary::merged(ended, self.seed);
         self.slices.push_back((now, slice));
-        while self.slices.len() > 1 && now.saturating_sub(self.since) > window {
-            self.since = self.slices.pop_front().map_or(now, |(end, _)| end);
+        while self.slices.len() > 1 && now.saturating_sub(self.started_at) > window {
+            self.started_at = self.slices.pop_front().map_or(now, |(end, _)| end);
         }
     }
 
     /// Returns the length of the time that [`ShardKeyHistory::groups`] covers.
     #[must_use]
     pub fn span(&self) -> Duration {
-        let end = self.slices.back().map_or(self.since, |(end, _)| *end);
-        end.saturating_sub(self.since)
+        let end = self.slices.back().map_or(self.started_at, |(end, _)| *end);
+        end.saturating_sub(self.started_at)
     }
 
     /// Returns the load and the heaviest keys of each group that has any.

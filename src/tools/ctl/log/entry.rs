@@ -140,7 +140,7 @@ pub(super) struct EntryFilter {
     slower: Option<Duration>,
     request_id: Option<String>,
     /// Lines with an earlier time do not match. This may be only the beginning of a time.
-    since: String,
+    earliest: String,
 }
 
 impl EntryFilter {
@@ -165,7 +165,7 @@ impl EntryFilter {
             client: args.client.map(|network| NetworkSet::new(&[network])),
             slower: args.slower,
             request_id: args.request_id.clone(),
-            since,
+            earliest,
         }
     }
 
@@ -201,7 +201,7 @@ impl EntryFilter {
     /// Reports whether a line is too old. This is much faster than reading all of it.
     pub(super) fn is_before(&self, line: &[u8]) -> bool {
         let time = line.strip_prefix(TIME_KEY);
-        time.is_some_and(|time| time < self.since.as_bytes())
+        time.is_some_and(|time| time < self.earliest.as_bytes())
     }
 
     pub(super) fn matches(&self, entry: &LogEntry<'_>) -> bool {
@@ -228,7 +228,7 @@ impl EntryFilter {
             && self.request_id.as_deref().is_none_or(|id| {
                 entry.request_id == id || entry.text.is_some_and(|line| line.contains(id))
             })
-            && *entry.time >= *self.since
+            && *entry.time >= *self.earliest
     }
 }
 

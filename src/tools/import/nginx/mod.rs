@@ -23,7 +23,7 @@ mod variables;
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use crate::directive::{EnvironmentLookup, OldDirective};

@@ -118,7 +118,7 @@ fn majority_of_checking_nodes_decides_and_dissent_is_flagged() {
         to: 4,
         entries: vec![(keys[0], Some(refused))],
     };
-    observing.hear_in_test(&others, &[FindingsMessage::Pull { since: 9 }, more]);
+    observing.hear_in_test(&others, &[FindingsMessage::Pull { version: 9 }, more]);
     world.pass(SECOND, |_| true);
     assert_eq!(world.status(0), HealthStatus::Down);
     let judged = world.tracker.table.backends[&world.group().backends[0].slot]

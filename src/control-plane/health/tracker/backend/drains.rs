@@ -46,15 +46,15 @@ impl BackendDrains {
     }
 
     /// Returns when the operator's drain began, as the time since 1970.
-    pub(super) fn since(&self) -> Option<Duration> {
-        self.drains[0].map(|drain| drain.since)
+    pub(super) fn started_at(&self) -> Option<Duration> {
+        self.drains[0].map(|drain| drain.started_at)
     }
 
     /// Restores the start of an operator's drain that began before this process. A configured start
     /// takes precedence.
-    pub(super) fn restore(&mut self, since: Option<Duration>) {
-        if let (Some(drain), Some(since)) = (&mut self.drains[0], since) {
-            drain.since = since;
+    pub(super) fn restore(&mut self, started_at: Option<Duration>) {
+        if let (Some(drain), Some(started_at)) = (&mut self.drains[0], started_at) {
+            drain.started_at = started_at;
         }
     }
 

@@ -102,11 +102,11 @@ impl TrackedBackend {
                 .agent
                 .as_ref()
                 .and_then(|agent| AgentSnapshot::capture(agent, exchange)),
-            drained_since: self.drains.since(),
+            drained_since: self.drains.started_at(),
             node_state: (self.local.state != OperatorState::Ready)
                 .then(|| self.local.state.name().to_owned()),
             node_failure: opinion_reason(&self.local.verdict),
-            since: self.record.since(),
+            since: self.record.changed_at(),
             history: self
                 .record
                 .history()
