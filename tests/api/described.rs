@@ -1,11 +1,12 @@
-//! schemathesis reads the API description and sends requests that match it, and some that do not.
+//! Other programs use the API description: schemathesis sends requests that match it and some that
+//! do not, and openapi-python-client generates a client from it.
 //!
-//! It is a Python program that `.ci/run` installs into a folder of the user's cache;
-//! `WEIR_SCHEMATHESIS` selects another one. Without it this test fails.
+//! `.ci/install` puts both into the user's cache; `WEIR_SCHEMATHESIS` and `WEIR_OPENAPI_PYTHON`
+//! select others. Without them these tests fail.
 
 use std::time::Duration;
 
-use crate::support::tool::{cached, run_within};
+use crate::support::tool::{cached, run, run_within};
 use crate::support::{Settings, TOKEN, Upstream, from_env};
 
 #[test]
@@ -46,4 +47,23 @@ fn schemathesis_finds_no_deviation_from_the_api_description() {
         "{said}"
     );
     assert_eq!(proxy.admin("/live").status(), 200);
+}
+
+#[test]
+#[ignore = "needs openapi-python-client"]
+fn generated_client_creates_a_site_and_a_group() {
+    let python = cached("WEIR_OPENAPI_PYTHON", "openapi-python-client/bin/python");
+    let upstream = Upstream::named("x");
+    let proxy = Settings::http_to(&[&upstream]).start();
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/api/generated_client.py");
+    let url = format!("http://{}", proxy.admin_address());
+    run(
+        &python,
+        &[script, &url, TOKEN, &upstream.address().to_string()],
+    );
+
+    let group = proxy.api().get("/v1/groups/shop").expect(200);
+    assert_eq!(group["value"]["check"]["path"], "/health");
+    let site = proxy.api().get("/v1/sites/shop").expect(200);
+    assert_eq!(site["value"]["hosts"][0], "shop.example.org");
 }

@@ -6,8 +6,6 @@ use serde_json::Value;
 
 use super::{sentence, table};
 
-const OPENAPI: &str = include_str!("../../src/control-plane/admin/v1/openapi.json");
-
 const INTRODUCTION: &str = "\
 # API
 
@@ -23,6 +21,19 @@ A node serves the complete description at `/v1/openapi.json`, from which clients
 
 const METHODS: [&str; 5] = ["get", "put", "patch", "post", "delete"];
 
+/// The bodies whose fields are on the page of the keys, with their anchors there.
+const SECTIONS: [(&str, &str); 9] = [
+    ("Backend", "group.backend"),
+    ("CertificateSource", "certificate"),
+    ("Configuration", "sections"),
+    ("Group", "group"),
+    ("Listener", "listener"),
+    ("Route", "site.route"),
+    ("Settings", "sections"),
+    ("Shard", "shard"),
+    ("Site", "site"),
+];
+
 /// Number of levels of a body that are listed. The OpenAPI description has the deeper ones.
 const LEVELS: usize = 2;
 
@@ -33,10 +44,7 @@ struct Endpoint<'d> {
 }
 
 pub(crate) fn page() -> String {
-    let mut description: Value = serde_json::from_str(OPENAPI).expect("it is JSON");
-    for (name, schema) in weir_state::schemas() {
-        description["components"]["schemas"][name] = schema.to_value();
-    }
+    let description = weir_admin::description();
     let mut text = INTRODUCTION.to_owned();
     let tags = elements(&description["tags"]);
     let rows: Vec<String> = tags
@@ -58,15 +66,28 @@ pub(crate) fn page() -> String {
     }
     let left: Vec<&str> = endpoints.iter().map(|endpoint| &*endpoint.name).collect();
     assert!(left.is_empty(), "these have no declared tag: {left:?}");
-    text += "\n## Bodies\n\nA field marked with \\* is always present, or required in a request.\n";
-    for (name, schema) in entries(&description["components"]["schemas"]) {
-        text += &format!("\n<a id=\"body.{name}\"></a>\n\n### {name} body\n");
-        if schema.get("description").is_some() {
-            text += &format!("\n{}\n", about(schema));
-        }
-        text += &table(&["field", "type", "meaning"], &fields(schema, "", LEVELS));
-    }
+    write_bodies(&description["components"]["schemas"], &mut text);
     text
+}
+
+fn write_bodies(schemas: &Value, text: &mut String) {
+    *text +=
+        "\n## Bodies\n\nA field marked with \\* is always present, or required in a request.\n";
+    let file: Value = serde_json::from_str(&weir_config::schema()).expect("it is JSON");
+    for (name, schema) in entries(schemas) {
+        if file["definitions"].get(name).is_some() {
+            continue;
+        }
+        *text += &format!("\n<a id=\"body.{name}\"></a>\n\n### {name} body\n");
+        if let Some((_, anchor)) = SECTIONS.iter().find(|(section, _)| section == name) {
+            *text += &format!("\nIt has the [keys](keys.md#{anchor}) of the configuration file.\n");
+            continue;
+        }
+        if schema.get("description").is_some() {
+            *text += &format!("\n{}\n", about(schema));
+        }
+        *text += &table(&["field", "type", "meaning"], &fields(schema, "", LEVELS));
+    }
 }
 
 fn endpoints(description: &Value) -> Vec<Endpoint<'_>> {
@@ -124,10 +145,6 @@ fn write_endpoint(endpoint: &Endpoint<'_>, components: &Value, text: &mut String
     }
     *text += &table(&["parameter", "in", "meaning"], &own);
     let body = &operation["requestBody"];
-    *text += &table(
-        &["field", "type", "meaning"],
-        &fields(content(body), "", LEVELS),
-    );
     *text += "\n";
     if let Some(name) = referenced(content(body)) {
         *text += &format!("- Request: {}\n", link(name));

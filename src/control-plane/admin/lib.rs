@@ -49,6 +49,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 pub use interface::open;
 pub use token::random_token;
+pub use v1::description;
 use weir_balance::table::Table;
 use weir_control::interfaces::admin_interface::ControlState;
 use weir_control::tables::publisher::LifecyclePhase;

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 use weir_state::{
     self as state, MapKind, RouteTarget, RowDetails, TrafficHealth, TrafficList, TrafficRow,
@@ -19,7 +20,7 @@ const ROWS_MAX: usize = 200;
 /// Maximum number of hosts, listeners and targets in one row.
 const NAMES_MAX: usize = 8;
 
-#[derive(Clone, Copy, Deserialize)]
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ListKind {
     Backends,
@@ -28,25 +29,31 @@ pub(crate) enum ListKind {
     Sites,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ListQuery {
-    /// A part of the name, of a host or of the address.
+    /// Only those with this string in the name, a host or the address.
     find: Option<String>,
+    /// Only the one with this name; GROUP/ID for a backend.
     name: Option<String>,
-    /// The site of the routes, or the group of the backends.
+    /// Only the routes of this site, or the backends of this group.
     of: Option<String>,
+    /// Only those with this health; trouble is failing or degraded.
     health: Option<HealthFilter>,
+    /// The order; default health. Figures fall, names rise.
     #[serde(default)]
     sort: ListOrder,
+    /// Reverse the order.
     #[serde(default)]
     reverse: bool,
+    /// The number of rows to skip; beyond the end, the last page is returned.
     #[serde(default)]
     offset: usize,
+    /// The number of rows; default 50, at most 200.
     limit: Option<usize>,
 }
 
-#[derive(Clone, Copy, Deserialize)]
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum HealthFilter {
     Good,
@@ -56,7 +63,7 @@ enum HealthFilter {
 }
 
 /// Figures are sorted in falling order, names in rising order.
-#[derive(Clone, Copy, Default, Deserialize)]
+#[derive(Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 enum ListOrder {
     Errors,

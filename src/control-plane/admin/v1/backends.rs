@@ -6,8 +6,8 @@ use axum::extract::{ConnectInfo, FromRequestParts, Path, Query, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
-use serde::Deserialize;
-use serde_json::json;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use weir_base::id::BackendSlot;
 use weir_control::changes::request::ChangeError;
 use weir_control::health::Heartbeat;
@@ -18,6 +18,7 @@ use weir_state::{Backend, BackendDetails, Backends};
 
 use super::extract::{JsonObject, Signed};
 use super::objects::tagged;
+use super::openapi::Component;
 use super::pages;
 use super::rpc::read;
 use crate::problem::{bad_request, problem, problem_with, refused};
@@ -27,16 +28,44 @@ use crate::{ApiContext, ClientAddress};
 /// Maximum number of backends whose latency histograms can be requested at once.
 const LATENCIES_MAX: usize = 200;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct HealthParameters {
+pub(super) struct HealthParameters {
+    /// Include the backends. The other parameters select among them, as for /v1/backends.
+    #[schemars(extend("enum" = ["", "true", "false"]))]
     backends: Option<String>,
+    /// Only backends of this group.
     group: Option<String>,
+    /// With false, the list of groups is empty.
     groups: Option<bool>,
+    /// Only backends that are down or ejected.
+    #[schemars(extend("enum" = ["", "true", "false"]))]
     down: Option<String>,
+    /// Slots of the backends whose latency histograms are returned, at most 200.
+    #[schemars(pattern("^([0-9]{1,9}(,[0-9]{1,9}){0,199})?$"))]
     latency: Option<String>,
+    /// Include the busiest sites, at most 100, whose name or one of whose hosts contains this
+    /// string.
     sites: Option<String>,
+    /// Include the site with this name.
     site: Option<String>,
+}
+
+#[derive(JsonSchema, Serialize)]
+pub(super) struct BackendDetailsList {
+    #[schemars(with = "Vec<Component<BackendDetails>>")]
+    items: Vec<BackendDetails>,
+}
+
+#[derive(JsonSchema, Serialize)]
+#[schemars(rename = "AcceptedHeartbeat")]
+pub(super) struct HeartbeatReceipt {
+    /// Number of backends the heartbeat applies to.
+    #[schemars(range(min = 1))]
+    backends: usize,
+    /// True if the heartbeat is accepted, but its load figures are ignored because they contradict
+    /// this node's measurements.
+    load_ignored: bool,
 }
 
 /// The backends that a query selects.
@@ -140,7 +169,7 @@ pub(super) async fn show(
         );
         return problem(StatusCode::NOT_FOUND, &detail);
     }
-    pages::json(&json!({"items": items}))
+    pages::json(&BackendDetailsList { items })
 }
 
 fn selected(sources: &ApiContext, filter: &BackendFilter) -> Vec<Backend> {
@@ -183,7 +212,10 @@ pub(super) async fn heartbeat(
     });
     match authentic.and_then(|()| health.heartbeats().accept(&claim, sender)) {
         Ok(believed) => {
-            let body = json!({"backends": believed.backends, "load_ignored": believed.discounted});
+            let body = HeartbeatReceipt {
+                backends: believed.backends,
+                load_ignored: believed.discounted,
+            };
             tagged(StatusCode::OK, sources.node.handle.snapshot().epoch, &body)
         }
         Err(rejection) => {

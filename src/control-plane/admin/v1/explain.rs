@@ -8,6 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use weir_balance::backends::policy::{NoPick, PolicySettings};
@@ -32,25 +33,41 @@ use crate::ApiContext;
 use crate::problem::{invalid, problem, refused};
 use crate::status::state_name;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Asks {
+#[schemars(rename = "Sketch")]
+#[schemars(extend("examples" = [{
+    "listener": "web",
+    "host": "example.org",
+    "path": "/",
+    "headers": {"x-tenant": "acme"},
+    "client": "192.0.2.1",
+}]))]
+pub(super) struct Asks {
+    /// Optional if there is only one, or only one for the port of the host or for the scheme.
     listener: Option<String>,
     scheme: Option<RequestScheme>,
+    #[schemars(extend("default" = "GET"))]
     method: Option<String>,
     host: Option<String>,
+    /// Path including the query.
+    #[schemars(extend("default" = "/"))]
     path: Option<String>,
     #[serde(default)]
     headers: BTreeMap<String, Texts>,
     #[serde(default)]
     cookies: BTreeMap<String, String>,
+    /// Client address.
     client: Option<IpAddr>,
+    /// Text or JSON.
     body: Option<Value>,
+    /// Server name (SNI) in the TLS `ClientHello`, on a tcp listener.
     sni: Option<String>,
+    /// Subject of the client's certificate, as in RFC 4514.
     subject: Option<String>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Deserialize, Eq, JsonSchema, PartialEq)]
 #[serde(rename_all = "lowercase")]
 enum RequestScheme {
     Http,
@@ -74,7 +91,7 @@ impl Asks {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(untagged)]
 enum Texts {
     Many(Vec<String>),

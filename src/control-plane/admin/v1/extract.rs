@@ -9,6 +9,7 @@ use axum::extract::{FromRequest, FromRequestParts, Query, RawPathParams, Request
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -20,9 +21,10 @@ use weir_document::{
     Family, ObjectPath, Operation, Section, SiblingPosition, TrialTerms, is_name, keys_set_by,
 };
 use weir_host::config_file::CONFIG_BYTES_MAX;
+use weir_trial::PERCENT_MAX;
 
 use super::large_body::{LargeBodyPermit, UPLOAD_TIMEOUT};
-use super::trial;
+use super::trial::{self, PERCENT_DEFAULT};
 use super::waiting::{self, Made};
 use crate::ApiContext;
 use crate::connection_limit::PeerWait;
@@ -77,15 +79,30 @@ enum Matching {
 /// A body that is a JSON object.
 pub(crate) struct JsonObject(pub(super) Section);
 
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ChangeParameters {
+pub(super) struct ChangeParameters {
+    /// Respond only once every worker of this node (node) or of every node (cluster) uses the new
+    /// epoch. The latter needs `[cluster]`; dead nodes are waited for until their etcd lease
+    /// expires. Dead and stopped nodes are listed in `not_waited_for`.
+    #[schemars(extend("enum" = ["node", "cluster"]))]
     wait: Option<String>,
+    /// Maximum time to wait, in seconds.
+    #[schemars(range(min = 1, max = WAIT_SECONDS_MAX), extend("default" = WAIT_DEFAULT.as_secs()))]
     timeout: Option<u64>,
+    /// Insert directly before this sibling.
     before: Option<String>,
+    /// Insert directly after this sibling.
     after: Option<String>,
+    /// Give the change to a share of the clients for this time, such as 5m or 2h (1s to 24h). weir
+    /// then makes it for all clients or reverts it. The response has the trial under the key trial.
+    #[schemars(pattern("^([1-9][0-9]{0,2}[sm]|([1-9]|1[0-9]|2[0-4])h)$"))]
     trial: Option<String>,
+    /// With trial: the percentage of the clients that get the change.
+    #[schemars(range(min = 1, max = PERCENT_MAX), extend("default" = PERCENT_DEFAULT))]
     share: Option<u8>,
+    /// With trial: what happens if there was too little traffic to judge the change.
+    #[schemars(extend("enum" = ["revert", "keep"], "default" = "revert"))]
     if_unsure: Option<String>,
 }
 

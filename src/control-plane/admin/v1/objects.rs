@@ -6,8 +6,9 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use weir_base::epoch::Epoch;
 use weir_control::changes::request::{ChangeError, Snapshot};
 use weir_document::{Family, ObjectPath, Operation, PREVIOUS_NAMES_KEY, Whole};
@@ -88,7 +89,12 @@ pub(super) async fn remove(
     let conditions = asked.conditions(std::slice::from_ref(&path));
     let op = Operation::Delete { path: path.clone() };
     match asked.change(&sources, vec![op], conditions).await {
-        Ok(made) => made.answer(StatusCode::OK, &json!({"path": path.to_string()})),
+        Ok(made) => made.answer(
+            StatusCode::OK,
+            &PathBody {
+                path: path.to_string(),
+            },
+        ),
         Err(refusal) => refusal,
     }
 }
@@ -144,6 +150,12 @@ pub(super) struct ShownObject<'s> {
     node_state: Option<&'static str>,
 }
 
+#[derive(JsonSchema, Serialize)]
+#[schemars(rename = "Removed")]
+pub(super) struct PathBody {
+    pub(super) path: String,
+}
+
 #[derive(Serialize)]
 struct Items<'s> {
     items: Vec<ShownObject<'s>>,
@@ -186,8 +198,10 @@ fn node_address<'s>(snapshot: &'s Snapshot, path: &ObjectPath) -> Option<&'s Val
     own.get("address")
 }
 
-#[derive(Serialize)]
-struct Tagged<'b, B> {
+#[derive(JsonSchema, Serialize)]
+#[schemars(rename = "{B}")]
+pub(super) struct Tagged<'b, B> {
+    /// The epoch in effect at the time of the response; for a change, the epoch it created.
     epoch: u64,
     #[serde(flatten)]
     body: &'b B,

@@ -7,8 +7,8 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::Response;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use weir_base::epoch::Epoch;
@@ -22,10 +22,6 @@ use crate::{ApiContext, answer, status};
 
 /// Held while an export is rendered.
 static EXPORTING: Mutex<()> = Mutex::const_new(());
-
-/// The description of every endpoint; a test compares it with the table of endpoints. Most schemas
-/// of responses are missing: `described` adds them.
-const OPENAPI: &str = include_str!("openapi.json");
 
 pub(super) async fn status(
     State(sources): State<Arc<ApiContext>>,
@@ -43,9 +39,10 @@ pub(super) async fn changes(State(sources): State<Arc<ApiContext>>) -> Response 
     json(&sources.changes.recent())
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Wanted {
+    /// Include secrets in plain text.
     #[serde(default)]
     secrets: bool,
 }
@@ -79,19 +76,9 @@ pub(super) async fn export(
     }
 }
 
-/// Returns the description of the API. The schemas of responses that show the state of a node are
-/// those of the types that make them.
 pub(super) async fn openapi() -> Response {
-    static TEXT: LazyLock<String> = LazyLock::new(|| described().to_string());
+    static TEXT: LazyLock<String> = LazyLock::new(|| super::description().to_string());
     answer(StatusCode::OK, "application/json", TEXT.clone())
-}
-
-pub(super) fn described() -> Value {
-    let mut description: Value = serde_json::from_str(OPENAPI).unwrap_or_default();
-    for (name, schema) in weir_state::schemas() {
-        description["components"]["schemas"][name] = schema.to_value();
-    }
-    description
 }
 
 /// Returns a response with a body that was made from the configuration of an epoch.

@@ -36,7 +36,7 @@ use crate::problem::{invalid, problem, refused};
 use crate::v1::shards::handover::handover_window;
 
 /// Maximum number of keys that can be requested.
-const KEYS_MAX: u32 = 1 << 20;
+pub(super) const KEYS_MAX: u32 = 1 << 20;
 
 /// Maximum number of kept keys of a shard rule that are listed one by one.
 const KEPT_KEYS_MAX: usize = 20;

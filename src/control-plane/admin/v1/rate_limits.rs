@@ -13,6 +13,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use weir_balance::admission::access::ClientRate;
 use weir_balance::admission::own_rates::{OWN_RATES_MAX, OwnRate, RateCounter};
@@ -36,20 +37,29 @@ const ROWS_MAX: usize = 100;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ClientParams {
+    /// The address of the client.
     client: Option<String>,
+    /// Instead of client: its key, for limits that have one.
     key: Option<String>,
+    /// Only the limit with this name.
     limit: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct OwnRateBody {
+#[schemars(rename = "OwnRate")]
+pub(super) struct OwnRateBody {
+    #[schemars(range(min = 1, max = 1_000_000))]
     requests: u32,
+    /// Default 1s.
     per: Option<String>,
+    /// Default: requests.
+    #[schemars(range(min = 1, max = 1_000_000))]
     burst: Option<u32>,
+    /// How long the rate applies; default 1h, at most 30 days.
     #[serde(rename = "for")]
     lasts: Option<String>,
 }

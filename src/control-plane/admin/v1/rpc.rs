@@ -7,9 +7,10 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use serde::Deserialize;
+use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use weir_control::changes::request::{AppliedChange, ChangeError};
 use weir_control::changes::servers::{NoServer, server_put};
 use weir_document::{ObjectError, ObjectPath, Operation, Section};
@@ -20,9 +21,12 @@ use super::trial::NoTrial;
 use crate::ApiContext;
 use crate::problem::{invalid, problem};
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Added {
+#[schemars(rename = "AddServer")]
+#[schemars(extend("examples" = [{"server_id": "s1", "address": "127.0.0.1:9003", "weight": 1}]))]
+pub(super) struct Added {
+    /// Optional if there is only one.
     group: Option<String>,
     server_id: String,
     address: String,
@@ -30,19 +34,32 @@ struct Added {
     weight: u16,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Named {
+#[schemars(rename = "NamedServer", extend("examples" = [{"server_id": "s1"}]))]
+pub(super) struct Named {
+    /// Needed if several groups have a server with this id.
     group: Option<String>,
     server_id: String,
 }
 
 /// The arguments of `get_next_server`: all are optional if there is only one group.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "NextServer", extend("examples" = [{}]))]
 pub(super) struct Next {
+    /// Group to choose from; needed if there are several.
     group: Option<String>,
+    /// Key for a hashing policy; without it the choice is random.
     key: Option<String>,
+}
+
+#[derive(JsonSchema, Serialize)]
+#[schemars(rename = "Server")]
+pub(super) struct ChosenServer<'s> {
+    address: String,
+    group: &'s str,
+    server_id: &'s str,
 }
 
 fn one() -> u16 {
@@ -185,11 +202,11 @@ fn chosen(sources: &ApiContext, next: &Next) -> Response {
         .get_next_server(next.group.as_deref(), key)
     {
         Ok(server) => {
-            let body = json!({
-                "server_id": &*server.server_id,
-                "address": server.address.to_string(),
-                "group": &*server.group,
-            });
+            let body = ChosenServer {
+                address: server.address.to_string(),
+                group: &server.group,
+                server_id: &server.server_id,
+            };
             tagged(StatusCode::OK, server.epoch, &body)
         }
         Err(NoServer::Nobody(group)) => {
@@ -204,13 +221,11 @@ pub(super) fn read<T: DeserializeOwned>(body: Section) -> Result<T, Box<Response
     serde_json::from_value(Value::Object(body)).map_err(|error| {
         let text = error.to_string();
         // serde puts the name of an unknown or missing key in backquotes.
-        let named = text.starts_with("unknown field") || text.starts_with("missing field");
-        let field = text
-            .split('`')
-            .nth(1)
-            .filter(|_| named)
-            .unwrap_or("")
-            .to_owned();
+        let field = if text.starts_with("unknown field") || text.starts_with("missing field") {
+            text.split('`').nth(1).unwrap_or("").to_owned()
+        } else {
+            String::new()
+        };
         let mistake = ObjectError {
             object: None,
             field,

@@ -6,7 +6,9 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::Value;
 use weir_base::drain::DrainEnd;
 use weir_control::changes::request::ChangeError;
 use weir_control::changes::servers::WEIGHT_DEFAULT;
@@ -155,6 +157,13 @@ async fn patch(
     changed(sources, params, path, op).await
 }
 
+#[derive(JsonSchema, Serialize)]
+#[schemars(rename = "NodeState")]
+pub(super) struct NodeStateBody {
+    path: String,
+    state: &'static str,
+}
+
 /// Sets the state of a backend on this node only; it is not written to the store.
 pub(super) async fn node_state(
     State(sources): State<Arc<ApiContext>>,
@@ -198,7 +207,10 @@ pub(super) async fn node_state(
             if state == OperatorState::Ready {
                 readmit(&sources, &path);
             }
-            let body = json!({"path": path.to_string(), "state": state.name()});
+            let body = NodeStateBody {
+                path: path.to_string(),
+                state: state.name(),
+            };
             tagged(StatusCode::OK, sources.node.handle.snapshot().epoch, &body)
         }
     }

@@ -5,31 +5,41 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use weir_document::{
     Family, ObjectError, ObjectPath, Operation, Section, SiblingPosition, split_json,
 };
 
 use super::extract::{ChangeParams, JsonObject};
+use super::openapi::{Component, configuration};
 use crate::ApiContext;
 use crate::problem::invalid;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Transaction {
+#[schemars(extend("examples" = [{
+    "operations": [{"op": "patch", "path": "groups/app", "value": {"retries": 1}}],
+}]))]
+pub(super) struct Transaction {
+    #[schemars(with = "Vec<Component<OperationBody>>", length(min = 1))]
     operations: Vec<OperationBody>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "lowercase", tag = "op")]
-enum OperationBody {
+#[schemars(rename = "Operation")]
+pub(super) enum OperationBody {
     Delete {
         path: String,
     },
-    /// Merges a configuration file.
+    /// Adds and changes the objects of a configuration file, given as JSON. Settings of the process
+    /// are ignored.
     Merge {
+        #[schemars(schema_with = "configuration")]
         value: Value,
+        /// Remove the objects that the file does not have.
         #[serde(default)]
         prune: bool,
     },
@@ -45,6 +55,12 @@ enum OperationBody {
     },
 }
 
+#[derive(JsonSchema, Serialize)]
+#[schemars(rename = "Committed")]
+pub(super) struct CommittedPaths {
+    paths: Vec<String>,
+}
+
 pub(super) async fn run(
     State(sources): State<Arc<ApiContext>>,
     params: ChangeParams,
@@ -58,8 +74,8 @@ pub(super) async fn run(
     let conditions = params.conditions(&paths);
     match params.change(&sources, ops, conditions).await {
         Ok(made) => {
-            let paths: Vec<String> = paths.iter().map(ToString::to_string).collect();
-            made.answer(StatusCode::OK, &json!({"paths": paths}))
+            let paths = paths.iter().map(ToString::to_string).collect();
+            made.answer(StatusCode::OK, &CommittedPaths { paths })
         }
         Err(refusal) => refusal,
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 use weir_cluster::{Moment, NodeStats};
 use weir_state::{
@@ -19,16 +20,17 @@ const BACKENDS_MAX: usize = 1000;
 const PAST: u32 = 300;
 
 /// The query parameters of the page.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MonitorQuery {
-    /// Length of the history, in seconds.
+    /// Seconds of history, at most 3600; default 300, 0 for none.
+    #[schemars(range(max = u32::MAX))]
     seconds: Option<u32>,
-    /// Only the node with this name.
+    /// Only this node; empty for no nodes.
     node: Option<String>,
     /// Only the backends of this group.
     group: Option<String>,
-    /// Only backends with this id.
+    /// Only backends with this id; empty for no backends.
     backend: Option<String>,
 }
 

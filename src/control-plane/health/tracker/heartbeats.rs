@@ -14,6 +14,7 @@ use std::time::Duration;
 use crate::Moment;
 use crate::heartbeat::{HeartbeatRejection, HeartbeatReport, Receiver};
 use crate::load_report::LoadReport;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use weir_base::address::Address;
 use weir_base::id::BackendSlot;
@@ -31,35 +32,42 @@ const RELAYED_MAX: usize = 128;
 const FAIL_TOGETHER_MAX: usize = 2;
 
 /// A heartbeat as sent by a backend.
-#[derive(Clone, Debug, Deserialize, PartialEq)]
+#[derive(Clone, Debug, Deserialize, JsonSchema, PartialEq)]
 #[serde(deny_unknown_fields)]
+#[schemars(extend("examples" = [
+    {"server_id": "s1", "incarnation": 1, "sequence": 1, "active": 0, "capacity": 100},
+]))]
 pub struct Heartbeat {
     /// Id of the backend.
     pub server_id: String,
-    /// Name of the node that the heartbeat is sent to; required if the heartbeat is signed.
+    /// Name of the node it is sent to; required if heartbeats are signed.
     pub node: Option<String>,
-    /// Group of the backend, if its id is in several; without it, the heartbeat counts in all of
-    /// them.
+    /// Default: every group that has the id.
     pub group: Option<String>,
-    /// Address of the backend, if its id has several addresses.
+    /// Selects one address if the id has several.
     pub address: Option<SocketAddr>,
-    /// Identifies the start of the backend's process.
+    /// Increases with each start of the backend.
     pub incarnation: u64,
-    /// Number of the heartbeat within its incarnation.
+    /// Increases with each report.
     pub sequence: u64,
     /// Requests in flight.
+    #[schemars(range(min = 0))]
     pub active: f64,
-    /// Maximum number of requests in flight.
+    /// Maximum number of concurrent requests.
+    #[schemars(range(min = 0))]
     pub capacity: Option<f64>,
     /// Mean response time.
+    #[schemars(range(min = 0))]
     pub latency_ms: Option<f64>,
     /// Share of the backend's processors in use.
+    #[schemars(range(min = 0, max = 1))]
     pub cpu: Option<f64>,
     /// Share of the backend's memory in use.
+    #[schemars(range(min = 0, max = 1))]
     pub memory: Option<f64>,
-    /// Time of sending, since 1970.
+    /// Time of sending, in milliseconds since 1970.
     pub sent_ms: Option<u64>,
-    /// Whether the backend accepts traffic.
+    /// False if the backend wants no traffic.
     #[serde(default = "yes")]
     pub healthy: bool,
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Response;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use strum::VariantArray;
@@ -29,18 +30,30 @@ const ROWS: usize = 50;
 const ROWS_MAX: usize = 1000;
 
 /// The conditions on requests and connections, as a query or a body has them.
-#[derive(Default, Deserialize, PartialEq)]
+#[derive(Default, Deserialize, JsonSchema, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RequestParams {
+    /// The id of a request in the list.
     id: Option<String>,
+    /// An address, or a network such as 10.0.0.0/8.
     client: Option<String>,
+    /// The name of a listener.
     listener: Option<String>,
+    /// The name of a group.
     group: Option<String>,
+    /// The id of a backend, or GROUP/ID.
     backend: Option<String>,
+    /// The host of the request, without its port.
     host: Option<String>,
+    /// The beginning of the path.
     path: Option<String>,
+    /// What the request waits for.
     phase: Option<RequestPhase>,
+    /// The minimum age.
+    #[schemars(range(max = u32::MAX))]
     older_ms: Option<u32>,
+    /// The number of rows; default 50.
+    #[schemars(range(max = ROWS_MAX))]
     limit: Option<usize>,
 }
 
@@ -141,10 +154,12 @@ pub(crate) async fn close(
     })
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RefusalParams {
+    /// Only this listener.
     listener: Option<String>,
+    /// Only responses of this group.
     group: Option<String>,
 }
 

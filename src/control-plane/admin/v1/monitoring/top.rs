@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use weir_balance::table::{Backend, Table};
 use weir_state::{Busiest, RankBy};
@@ -20,12 +21,16 @@ use crate::{ApiContext, recent};
 /// Without `limit`, a list has this many rows, and all further ones above 0.5 %.
 const ROWS: usize = 20;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TopParams {
+    /// The figure to rank by; default requests.
     #[serde(default)]
     by: RankBy,
+    /// Complete minutes before the one in progress; default 1.
+    #[schemars(range(min = 1, max = MINUTES_MAX))]
     minutes: Option<usize>,
+    /// The number of rows of each list; by default 20, and all further ones above 0.5 %.
     limit: Option<usize>,
 }
 

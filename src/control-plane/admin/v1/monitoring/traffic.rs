@@ -6,6 +6,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
 
@@ -18,16 +19,19 @@ use crate::v1::pages::json;
 /// The length of the history without `seconds`.
 const HISTORY_SECONDS: u64 = 300;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FocusParams {
+    /// Map only the requests of this site, with its routes.
     site: Option<String>,
+    /// Map only the requests of this group.
     group: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct HistoryParams {
+    /// The length of the history; default 300.
     seconds: Option<u64>,
 }
 

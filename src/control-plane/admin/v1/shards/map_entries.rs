@@ -13,7 +13,7 @@ use weir_document::{Document, HANDOVER_KEY, ObjectPath, Operation, Section};
 use crate::ApiContext;
 use crate::problem::refused;
 use crate::v1::extract::{ChangeParams, JsonObject};
-use crate::v1::objects::tagged;
+use crate::v1::objects::{PathBody, tagged};
 
 /// The rule and the key that a path names.
 type EntryPath = Path<(String, String)>;
@@ -93,7 +93,7 @@ pub(crate) async fn remove(
         destination: None,
     };
     match params.change(&sources, vec![op], conditions).await {
-        Ok(made) => made.answer(StatusCode::OK, &json!({"path": shown})),
+        Ok(made) => made.answer(StatusCode::OK, &PathBody { path: shown }),
         Err(refusal) => refusal,
     }
 }

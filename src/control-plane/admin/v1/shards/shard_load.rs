@@ -7,6 +7,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use weir_balance::route::shard::ShardRule;
 use weir_balance::table::Table;
@@ -30,20 +31,25 @@ use crate::v1::pages::json;
 /// The number of keys of each group without `limit`.
 const KEYS: usize = 5;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ShardTopParams {
+    /// The figure to rank by; default time, which is the time until backends respond.
     #[serde(default)]
     by: LoadFigure,
+    /// Only this group.
     group: Option<String>,
+    /// The number of keys of each group; default 5. At most 32 are known.
     limit: Option<usize>,
+    /// Also show keys that may be credentials, such as cookies.
     #[serde(default)]
     secrets: bool,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct RebalanceOrder {
+pub(crate) struct RebalanceOrder {
+    /// For this time, such as 10m, the previous group of a key is its second choice.
     handover: Option<String>,
 }
 
