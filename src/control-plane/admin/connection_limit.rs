@@ -32,10 +32,12 @@ use tokio::task::{AbortHandle, yield_now};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::ClientAddress;
-use crate::v1::WAIT_SECONDS_MAX;
 
 /// Time limit for a complete request head, from the end of the previous response.
 const HEAD_MAX: Duration = Duration::from_secs(10);
+
+/// Longest timeout of `?wait` that can be requested.
+pub(crate) const WAIT_SECONDS_MAX: u64 = 300;
 
 /// Longest time without progress. It exceeds the longest timeout of `?wait=cluster`, because the
 /// response begins only after the wait.

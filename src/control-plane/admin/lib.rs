@@ -19,6 +19,7 @@
 mod access;
 mod attention;
 mod change_log;
+mod clients;
 mod connection_limit;
 mod dashboard;
 mod inquiries;
@@ -29,6 +30,7 @@ mod problem;
 mod profile;
 mod recent;
 mod sessions;
+mod site_selection;
 mod status;
 mod streaming_body;
 mod token;

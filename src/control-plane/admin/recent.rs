@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
+use weir_control::tables::metadata::TableMetadata;
 use weir_link::connection_dump::Inquiry;
 use weir_telemetry::top::{SketchSummary, TopHistory, TopKind};
 
 use crate::ApiContext;
 use crate::inquiries::WorkerReplies;
-use crate::status::site_counts;
+use crate::site_selection::{SiteFilter, select};
 
 /// Longest time between two collections; a request to the API causes one, too.
 const EVERY: Duration = Duration::from_secs(5);
@@ -208,4 +209,17 @@ fn random_seed() -> u64 {
 
 pub(crate) fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     value.lock()
+}
+
+/// Returns the name of each site, with the number of its responses and of its 5xx responses.
+fn site_counts(view: &TableMetadata) -> Vec<(Arc<str>, ResponseCounts)> {
+    let all = select(view, &SiteFilter::Containing(String::new()));
+    let counts = all.iter().map(|site| {
+        let counts = ResponseCounts {
+            all: site.requests,
+            failed: site.failures,
+        };
+        (Arc::clone(&site.config.name), counts)
+    });
+    counts.collect()
 }

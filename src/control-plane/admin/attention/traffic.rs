@@ -7,9 +7,8 @@ use weir_telemetry::top::{SketchSummary, TopKind, client_name};
 
 use super::{AttentionList, RankedItem, quoted};
 use crate::ApiContext;
+use crate::clients::{limits_by_id, name_of_client, refused_clients};
 use crate::recent::{RecentResponses, ResponseCounts, listener_responses};
-use crate::v1::monitoring::top::name_of_client;
-use crate::v1::rate_limits::{limits_by_id, refused_clients};
 
 /// The share of 5xx above which a listener or site needs attention, as in the alert `WeirErrors`.
 const ERROR_PERCENT_MAX: u64 = 2;

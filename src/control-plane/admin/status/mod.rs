@@ -15,7 +15,6 @@ use std::time::SystemTime;
 pub(super) use backends::{BackendFilter, backend_counters, backends, state_name};
 pub(super) use listeners::listener_counters;
 pub(super) use shards::Shares;
-pub(super) use sites::{SiteFilter, site_counts};
 pub(super) use trial::trial;
 use weir_balance::table::Group;
 use weir_config::{AddressRefusal, PolicyKind};
@@ -25,6 +24,7 @@ use weir_telemetry::quantiles::{Buckets, Quantiles};
 use weir_telemetry::totals::overload_totals;
 
 use super::{ApiContext, attention};
+use crate::site_selection::SiteFilter;
 use weir_access_log::{AccessLogOutput, LogTarget};
 use weir_control::health::HealthHandle;
 use weir_control::tables::metadata::TableMetadata;

@@ -22,7 +22,8 @@ use super::openapi::Component;
 use super::pages;
 use super::rpc::read;
 use crate::problem::{bad_request, problem, problem_with, refused};
-use crate::status::{BackendFilter, SiteFilter, backends};
+use crate::site_selection::SiteFilter;
+use crate::status::{BackendFilter, backends};
 use crate::{ApiContext, ClientAddress};
 
 /// Maximum number of backends whose latency histograms can be requested at once.

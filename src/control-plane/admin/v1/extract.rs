@@ -27,14 +27,11 @@ use super::large_body::{LargeBodyPermit, UPLOAD_TIMEOUT};
 use super::trial::{self, PERCENT_DEFAULT};
 use super::waiting::{self, Made};
 use crate::ApiContext;
-use crate::connection_limit::PeerWait;
+use crate::connection_limit::{PeerWait, WAIT_SECONDS_MAX};
 use crate::problem::{bad_request, problem, refused};
 
 /// Default timeout of `?wait=node` and `?wait=cluster`.
 pub(super) const WAIT_DEFAULT: Duration = Duration::from_secs(30);
-
-/// Longest timeout that can be requested.
-pub(crate) const WAIT_SECONDS_MAX: u64 = 300;
 
 /// Header field with the signature of a heartbeat.
 const SIGNATURE: HeaderName = HeaderName::from_static("weir-signature");

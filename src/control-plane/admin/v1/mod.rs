@@ -14,12 +14,12 @@ mod extract;
 mod forecast;
 pub(crate) mod large_body;
 mod log_level;
-pub(crate) mod monitoring;
+mod monitoring;
 mod objects;
 mod openapi;
 mod pages;
 mod plan;
-pub(crate) mod rate_limits;
+mod rate_limits;
 mod reload;
 mod rpc;
 mod shards;
@@ -43,7 +43,6 @@ use self::openapi::{ApiDescription, bodies};
 use self::shards::{handover, map_entries, shard_load};
 use super::ApiContext;
 use crate::traffic::ListQuery;
-pub(super) use extract::WAIT_SECONDS_MAX;
 
 /// Declares the endpoints, grouped by their tags, for both the router and the description.
 ///

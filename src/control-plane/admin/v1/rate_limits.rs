@@ -21,14 +21,13 @@ use weir_balance::table::Table;
 use weir_config::{RateLimit, duration, duration_text, network};
 use weir_runtime::clock::unix_time;
 use weir_state::{ClientRateState, ClientRates};
-use weir_telemetry::top::{
-    LimitedClient, MINUTES_MAX, SketchSummary, TopKind, client_key, client_name,
-};
+use weir_telemetry::top::{MINUTES_MAX, SketchSummary, TopKind, client_key, client_name};
 
 use super::extract::{JsonObject, QueryParams};
 use super::pages::json;
 use super::rpc::read;
 use super::trial::NoTrial;
+use crate::clients::{limits_by_id, refused_clients};
 use crate::problem::{bad_request, problem};
 use crate::{ApiContext, recent};
 
@@ -85,30 +84,6 @@ struct ClientCounters<'t> {
     table: &'t Table,
     found: Vec<FoundCounter<'t>>,
     now_micros: u64,
-}
-
-/// Returns all rate limits by their ids.
-pub(crate) fn limits_by_id(table: &Table) -> BTreeMap<u64, &ClientRate> {
-    let listeners = table.listeners.iter().flatten();
-    let rules = listeners.flat_map(|listener| {
-        let of_sites = listener.sites.iter().flat_map(|site| {
-            let of_routes = site.routes.iter().flat_map(|route| &route.access);
-            site.access.iter().chain(of_routes)
-        });
-        listener.access.iter().chain(of_sites)
-    });
-    let rates = rules.flat_map(|rules| rules.rates());
-    rates.map(|rate| (rate.id(), rate)).collect()
-}
-
-/// Returns the clients that were refused with the number of times, the highest first.
-pub(crate) fn refused_clients(limited: &SketchSummary) -> Vec<(LimitedClient, u64)> {
-    let each = limited
-        .keys()
-        .filter_map(|(key, sums)| Some((LimitedClient::of_key(key)?, sums.requests)));
-    let mut refused: Vec<_> = each.collect();
-    refused.sort_by_key(|(_, count)| Reverse(*count));
-    refused
 }
 
 impl<'t> ClientCounters<'t> {

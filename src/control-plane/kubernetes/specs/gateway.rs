@@ -3,6 +3,7 @@
 use std::cell::OnceCell;
 
 use serde_json::Value;
+use weir_config::KubernetesConfig;
 use weir_document::Section;
 
 use super::{LabelSelector, ObjectReference, specs};
@@ -162,5 +163,12 @@ specs! {
     struct ShardingEntry {
         keys: Vec<String>,
         service: String,
+    }
+}
+
+impl ClassSpec {
+    /// Reports whether the class refers to this controller.
+    pub(crate) fn is_own(&self, settings: &KubernetesConfig) -> bool {
+        *self.controller_name == *settings.controller_name
     }
 }

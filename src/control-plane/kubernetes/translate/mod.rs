@@ -3,6 +3,7 @@
 //! Gateways are few, and are translated every time. The plan of each route is kept until something
 //! that it depends on changes. Endpoints are not part of any plan.
 
+mod admission;
 mod gateway;
 mod ingress;
 mod plan;
@@ -15,18 +16,17 @@ use std::time::Duration;
 use weir_config::KubernetesConfig;
 use weir_document::{ObjectError, ObjectPath};
 
+use self::admission::references::SecretReferences;
+use self::admission::{RouteAdmission, RouteJudge, ServedPlan, claims};
 use self::gateway::gateways::ListenerParents;
 use self::gateway::policies::Policies;
 use self::ingress::servers;
 use self::ingress::servers::{HostAccounting, Servers};
 use self::plan::addresses::AddressBook;
+use self::plan::review::{RegexSizes, error_reason};
 use self::plan::sites::{CopyBudget, SiteCache};
 use self::plan::sockets::PlannedSockets;
-use self::tenancy::admission::{RouteAdmission, RouteJudge, ServedPlan};
-use self::tenancy::claims::HostRights;
 use self::tenancy::owners::HostOwners;
-use self::tenancy::references::SecretReferences;
-use self::tenancy::review::{RegexSizes, error_reason};
 use crate::budget::Ledger;
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::known::is_dropped;
@@ -122,7 +122,7 @@ impl Translator {
     /// Reports whether a GatewayClass or an IngressClass names this controller.
     pub(crate) fn has_class(&self) -> bool {
         let mut classes = self.resources.classes.values();
-        classes.any(|class| *class.spec.controller_name == *self.settings.controller_name)
+        classes.any(|class| class.spec.is_own(&self.settings))
     }
 
     /// Replaces a resource, or removes it if there is no `text`.
@@ -240,7 +240,7 @@ impl Translator {
 
         let admission = &self.admission;
         let suspended = add_dropped(&self.dropped, &mut plan.problems);
-        let rights = HostRights::decide(inputs, &parents, admission, &suspended, &mut self.owners);
+        let rights = claims::decide(inputs, &parents, admission, &suspended, &mut self.owners);
         rights.add_problems(&mut plan.problems);
         let mut sockets = PlannedSockets::new(inputs);
         parents.open(&rights, &mut sockets);
@@ -264,7 +264,7 @@ impl Translator {
         }
         plan.statuses = statuses.into_iter().collect();
         let accounting = HostAccounting {
-            admission,
+            host_usage: &|ingress, host| admission.host_usage(ingress, host),
             ledger: &mut self.ledger,
             sizes: &self.regex_sizes,
             costly: &mut plan.costly,

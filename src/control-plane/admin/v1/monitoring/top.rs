@@ -9,10 +9,9 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use weir_balance::table::{Backend, Table};
 use weir_state::{Busiest, RankBy};
-use weir_telemetry::top::{
-    MINUTES_MAX, SketchSummary, TopKind, backend_key, client_name, client_of_key,
-};
+use weir_telemetry::top::{MINUTES_MAX, SketchSummary, TopKind, backend_key};
 
+use crate::clients::name_of_client;
 use crate::problem::bad_request;
 use crate::v1::extract::QueryParams;
 use crate::v1::pages::json;
@@ -70,10 +69,6 @@ pub(crate) async fn show(
 
 fn lossy_text(key: &[u8]) -> String {
     String::from_utf8_lossy(key).into_owned()
-}
-
-pub(crate) fn name_of_client(key: &[u8]) -> Option<String> {
-    client_of_key(key).map(client_name)
 }
 
 /// Returns the backends with the names of their groups. Removed backends are not among them.

@@ -18,8 +18,8 @@ use crate::translate::TranslationInputs;
 use crate::translate::plan::addresses::{AddressBook, GatewayAddresses, lack_of_address};
 use crate::translate::plan::listeners::{GatewayListener, INSECURE_FALLBACK, validation_at};
 use crate::translate::plan::sockets::PlannedSockets;
-use crate::translate::tenancy::claims::HostRights;
-use crate::translate::tenancy::owners::{HostClaim, SharingListener};
+use crate::translate::tenancy::owners::{Claimed, HostClaim, SharingListener};
+use crate::translate::tenancy::rights::HostRights;
 
 /// The features of the Gateway API that weir has, sorted as the status of a class must have them.
 const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute \
@@ -115,7 +115,7 @@ impl<'t> ListenerParents<'t> {
                 .iter()
                 .filter(|listener| listener.is_valid())
             {
-                claims.extend(listener.claims().map(|claimed| HostClaim {
+                claims.extend(Claimed::for_listener(listener).map(|claimed| HostClaim {
                     claimed,
                     by: parent.id,
                     created: &parent.metadata.creation_timestamp,
@@ -136,7 +136,7 @@ impl<'t> ListenerParents<'t> {
 
     pub(crate) fn add_statuses(&self, inputs: TranslationInputs<'_>, all: &mut WantedStatuses) {
         for class in inputs.resources.classes.values() {
-            if class.id.kind == ResourceKind::GatewayClass && is_own(inputs.settings, class) {
+            if class.id.kind == ResourceKind::GatewayClass && class.spec.is_own(inputs.settings) {
                 let refusal = parameters_refusal(class.spec.parameters_ref.as_ref());
                 let features = FEATURES.split(' ').map(|name| json!({"name": name}));
                 let accepted = condition("Accepted", refusal.as_ref(), class.metadata.generation);
@@ -209,7 +209,7 @@ impl<'t> ListenerParent<'t> {
             .iter_mut()
             .filter(|listener| listener.is_valid())
         {
-            let denial = listener.claims().find_map(|claimed| {
+            let denial = Claimed::for_listener(listener).find_map(|claimed| {
                 let reason = if claimed.is_port() {
                     "ProtocolConflict"
                 } else {
@@ -335,10 +335,6 @@ impl<'t> ListenerParent<'t> {
     }
 }
 
-pub(crate) fn is_own(settings: &KubernetesConfig, class: &ApiResource<ClassSpec>) -> bool {
-    *class.spec.controller_name == *settings.controller_name
-}
-
 /// Returns the class of a Gateway, if it names this controller.
 fn find_gateway_class<'t>(
     settings: &KubernetesConfig,
@@ -347,7 +343,7 @@ fn find_gateway_class<'t>(
 ) -> Option<&'t ClassSpec> {
     let id = ResourceKind::GatewayClass.id("", &gateway.spec.gateway_class_name);
     let class = resources.classes.get(&id)?;
-    is_own(settings, class).then_some(&class.spec)
+    class.spec.is_own(settings).then_some(&class.spec)
 }
 
 /// Reports whether a Gateway is of this controller, in a namespace that may have Gateways.

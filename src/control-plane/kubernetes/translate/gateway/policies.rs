@@ -19,7 +19,7 @@ use crate::specs::{
     ShardingSpec, TrafficPolicySpec,
 };
 use crate::status::{Objection, WantedStatuses, condition};
-use crate::translate::ingress::authentication::{AccessLists, networks};
+use crate::translate::plan::access::{AccessLists, networks};
 
 /// Maximum number of Gateways in the status of a policy.
 const ANCESTORS_MAX: usize = 16;

@@ -17,11 +17,11 @@ use crate::translate::TranslationInputs;
 use crate::translate::plan::backends::TrafficSource;
 use crate::translate::plan::filters;
 use crate::translate::plan::listeners::{GatewayListener, ListenerMode};
+use crate::translate::plan::review::{CostMeter, IsolatedConfig, Unfit};
 use crate::translate::plan::sites::wider_hosts;
 use crate::translate::plan::sockets::PlannedSockets;
-use crate::translate::tenancy::claims::HostRights;
 use crate::translate::tenancy::owners::{Claimed, HostClaim};
-use crate::translate::tenancy::review::{CostMeter, IsolatedConfig, Unfit};
+use crate::translate::tenancy::rights::HostRights;
 
 /// The translation of a route.
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! The rules of a route, as entries for the sites of one listener.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use crate::objects::{
     MatchEntry, NeededObject, PathCondition, RequestConditions, object_name, section,
 };
 use crate::specs::{
-    ApiResource, BackendReference, MatchSpec, MirrorFilter, ObjectReference, RouteSpec, RuleSpec,
-    SessionPersistence, ShardingSpec,
+    ApiResource, BackendReference, FilterSpec, MatchSpec, MirrorFilter, ObjectReference, RouteSpec,
+    RuleSpec, SessionPersistence, ShardingSpec,
 };
 use crate::status::Objection;
 use crate::translate::TranslationInputs;
-use crate::translate::ingress::authentication::external_auth;
+use crate::translate::plan::access::SERVICE_TIMEOUT;
 use crate::translate::plan::backends;
 use crate::translate::plan::backends::{ServicePort, TrafficSource, WeightedGroup};
 use crate::translate::plan::filters;
-use crate::translate::tenancy::review::{CostMeter, Unfit};
+use crate::translate::plan::review::{CostMeter, Unfit};
 
 /// The longest timeout of the configuration, which stands for none.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -282,6 +282,50 @@ pub(crate) fn service_port<'t>(
         .resources
         .follow(route, reference, ResourceKind::Service, "InvalidKind")?;
     ServicePort::find(inputs, &id, |port| Some(port.port) == reference.port)
+}
+
+/// Returns the key `forward_auth` for the filter `ExternalAuth` of a rule, if it has one.
+///
+/// # Errors
+/// If weir cannot ask the service as the filter says.
+fn external_auth(
+    inputs: TranslationInputs<'_>,
+    route: &ResourceId,
+    filters: &[FilterSpec],
+) -> Result<Option<Value>, Objection> {
+    let lack = |what: &str| {
+        let message = format!("weir has no ExternalAuth {what}; its requests get 500");
+        Objection::new("InvalidKind", message)
+    };
+    let mut filters = filters
+        .iter()
+        .filter(|filter| filter.r#type == "ExternalAuth");
+    let Some(first) = filters.next() else {
+        return Ok(None);
+    };
+    if filters.next().is_some() {
+        return Err(lack("with several services"));
+    }
+    let spec = &first.external_auth;
+    if spec.protocol != "HTTP" {
+        return Err(lack("other than by HTTP"));
+    }
+    if spec.forward_body.max_size > 0 {
+        return Err(lack("with forwardBody"));
+    }
+    let port = service_port(inputs, route, &spec.backend_ref)?;
+    let authority = port
+        .plain_authority(inputs)
+        .ok_or_else(|| lack("over TLS"))?;
+    let copied = spec.http.allowed_response_headers.iter();
+    let copied: BTreeSet<_> = copied.map(|name| name.to_ascii_lowercase()).collect();
+    let path = spec.http.path.trim_start_matches('/');
+    Ok(Some(Value::Object(section(json!({
+        "url": format!("http://{authority}/{path}"),
+        "protocol": "ext_authz",
+        "timeout": SERVICE_TIMEOUT,
+        "set_header": copied,
+    })))))
 }
 
 /// Returns the time after which an attempt is given up for a retry.

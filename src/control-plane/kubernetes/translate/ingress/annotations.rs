@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use weir_config::COOKIE_TTL_MAX;
 use weir_document::Section;
 
-use super::authentication::{AccessLists, ClientVerification, IngressAuthentication, networks};
+use super::authentication::{ClientVerification, IngressAuthentication};
 use super::canaries::CanaryRules;
 use super::snippets::{NginxSnippet, RewriteEffect, SnippetRewrite};
 use super::variables::{NginxRedirect, backend_host, is_url, merge, path_replacement, template};
@@ -19,6 +19,7 @@ use crate::objects::{object_name, section};
 use crate::resources::Resources;
 use crate::specs::{ApiResource, CorsFilter, IngressSpec, ObjectReference};
 use crate::status::Objection;
+use crate::translate::plan::access::{AccessLists, networks};
 use crate::translate::plan::filters;
 
 pub(crate) const PREFIX: &str = "nginx.ingress.kubernetes.io/";

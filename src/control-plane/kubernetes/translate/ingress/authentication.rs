@@ -1,6 +1,6 @@
 //! Who may pass: access lists, passwords, client certificates, and services that decide.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use weir_document::Section;
@@ -8,23 +8,13 @@ use weir_document::Section;
 use super::annotations::UnreadAnnotations;
 use super::snippets::NginxSnippet;
 use super::variables::{split_url, template};
-use crate::kinds::ResourceId;
 use crate::objects::section;
-use crate::specs::FilterSpec;
-use crate::status::Objection;
-use crate::translate::TranslationInputs;
-use crate::translate::gateway::rules::service_port;
-
-/// Maximum length of `allow` and `deny` in the configuration.
-const NETWORKS_MAX: usize = 4096;
+use crate::translate::plan::access::{AccessLists, SERVICE_TIMEOUT, networks};
 
 /// The most work for one password, which is about a second. All namespaces share the threads that
 /// hash, and a hash cannot be stopped.
 const BCRYPT_COST_MAX: u32 = 14;
 const SHA_ROUNDS_MAX: u32 = 1_000_000;
-
-/// The default of ingress-nginx. That of weir is too short for a service that renews a session.
-const SERVICE_TIMEOUT: &str = "1m";
 
 /// The headers by which the services that are written for ingress-nginx know the request.
 const ORIGINAL_REQUEST: [(&str, &str); 5] = [
@@ -34,13 +24,6 @@ const ORIGINAL_REQUEST: [(&str, &str); 5] = [
     ("X-Real-IP", "{client_address}"),
     ("X-Sent-From", "nginx-ingress-controller"),
 ];
-
-/// The keys `allow` and `deny`.
-#[derive(Clone, Default)]
-pub(crate) struct AccessLists {
-    pub(crate) allow: BTreeSet<String>,
-    pub(crate) deny: BTreeSet<String>,
-}
 
 /// The authentication of the paths of an Ingress.
 pub(crate) enum IngressAuthentication {
@@ -73,7 +56,8 @@ impl AccessLists {
     pub(crate) fn parse(unread: &mut UnreadAnnotations<'_>) -> Result<Option<AccessLists>, String> {
         const ALLOW: [&str; 2] = ["allowlist-source-range", "whitelist-source-range"];
         let has_allow = ALLOW.iter().any(|name| unread.has(name));
-        let [newer, older] = ALLOW.map(|name| unread.take_list(name, ""));
+        let newer = unread.take_list(ALLOW[0], "");
+        let older = unread.take_list(ALLOW[1], "");
         let lists = AccessLists {
             allow: networks(if newer.is_empty() { &older } else { &newer })?,
             deny: networks(&unread.take_list("denylist-source-range", ""))?,
@@ -123,27 +107,6 @@ impl AccessLists {
         }
         self
     }
-
-    pub(crate) fn keys(&self) -> Section {
-        section(json!({"allow": self.allow, "deny": self.deny}))
-    }
-}
-
-/// Returns networks as the configuration writes them, each once.
-pub(crate) fn networks(list: &[impl AsRef<str>]) -> Result<BTreeSet<String>, String> {
-    if list.len() > NETWORKS_MAX {
-        return Err(format!("a list has more than {NETWORKS_MAX} networks"));
-    }
-    let parsed = list.iter().map(AsRef::as_ref).map(|text| {
-        // The configuration takes 0.0.0.0/8 for a typing error, and lists of bogons have it.
-        let text = match text.strip_prefix("0.0.0.0/") {
-            Some(bits) if !matches!(bits, "0" | "32") => &format!("0.0.0.1/{bits}"),
-            _ => text,
-        };
-        let network = weir_config::network(text).map_err(|why| format!("{text:?} {why}"))?;
-        Ok(network.to_string())
-    });
-    parsed.collect()
 }
 
 impl IngressAuthentication {
@@ -382,48 +345,4 @@ impl ClientVerification {
             subject,
         }))
     }
-}
-
-/// Returns the key `forward_auth` for the filter `ExternalAuth` of a rule, if it has one.
-///
-/// # Errors
-/// If weir cannot ask the service as the filter says.
-pub(crate) fn external_auth(
-    inputs: TranslationInputs<'_>,
-    route: &ResourceId,
-    filters: &[FilterSpec],
-) -> Result<Option<Value>, Objection> {
-    let lack = |what: &str| {
-        let message = format!("weir has no ExternalAuth {what}; its requests get 500");
-        Objection::new("InvalidKind", message)
-    };
-    let mut filters = filters
-        .iter()
-        .filter(|filter| filter.r#type == "ExternalAuth");
-    let Some(first) = filters.next() else {
-        return Ok(None);
-    };
-    if filters.next().is_some() {
-        return Err(lack("with several services"));
-    }
-    let spec = &first.external_auth;
-    if spec.protocol != "HTTP" {
-        return Err(lack("other than by HTTP"));
-    }
-    if spec.forward_body.max_size > 0 {
-        return Err(lack("with forwardBody"));
-    }
-    let port = service_port(inputs, route, &spec.backend_ref)?;
-    let authority = port
-        .plain_authority(inputs)
-        .ok_or_else(|| lack("over TLS"))?;
-    let copied = spec.http.allowed_response_headers.iter();
-    let copied: BTreeSet<_> = copied.map(|name| name.to_ascii_lowercase()).collect();
-    let path = spec.http.path.trim_start_matches('/');
-    Ok(Some(Value::Object(section(json!({
-        "url": format!("http://{authority}/{path}"),
-        "protocol": "ext_authz",
-        "timeout": SERVICE_TIMEOUT,
-        "set_header": copied,
-    })))))
 }

@@ -29,6 +29,7 @@ use crate::translate::plan::backends::TrafficSource;
 use crate::translate::plan::filters;
 use crate::translate::plan::listeners::ListenerMode;
 use crate::translate::plan::patterns::{PathComparer, PathOverlap, PathSet};
+use crate::translate::plan::sites::IngressSite;
 
 /// Settings of more bytes count as long.
 pub(crate) const SHORT_BYTES_MAX: usize = 1024;
@@ -42,16 +43,6 @@ pub(crate) struct HostRoutes {
     pub(crate) secure: IngressSite,
     /// The name with or without `www.` that redirects to the host.
     pub(crate) www: Option<(String, IngressSite)>,
-}
-
-pub(crate) struct IngressSite {
-    /// True if its one entry is the destination of connections that are not decrypted.
-    pub(crate) is_relayed: bool,
-    pub(crate) entries: Vec<Arc<MatchEntry>>,
-    /// Keys of the site itself.
-    pub(crate) settings: Section,
-    /// The Ingress that is at fault if the node rejects `settings`.
-    pub(crate) owner: Option<ResourceId>,
 }
 
 /// The requests of a route, and its place among the others.

@@ -14,7 +14,6 @@ use crate::resources::Resources;
 use crate::specs::{ApiResource, CertifiedHosts, IngressBackend, IngressPath, IngressSpec};
 use crate::status::Objection;
 use crate::translate::TranslationInputs;
-use crate::translate::gateway::gateways::is_own;
 use crate::translate::plan::backends::ServicePort;
 use crate::translate::plan::patterns::literal;
 
@@ -439,7 +438,7 @@ pub(crate) fn is_own_class(
     resources
         .classes
         .values()
-        .filter(|class| class.id.kind == ResourceKind::IngressClass && is_own(settings, class))
+        .filter(|class| class.id.kind == ResourceKind::IngressClass && class.spec.is_own(settings))
         .any(|class| match name {
             Some(name) => *name == *class.id.name,
             None => class

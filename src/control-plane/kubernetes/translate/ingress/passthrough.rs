@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use weir_document::Section;
 
-use super::authentication::AccessLists;
-use super::host_routes::IngressSite;
 use super::locations::{HostLocation, HostLocations, LocationTarget};
 use crate::objects::{MatchEntry, NeededObject, RequestConditions};
 use crate::translate::TranslationInputs;
+use crate::translate::plan::access::AccessLists;
 use crate::translate::plan::backends::TrafficSource;
 use crate::translate::plan::listeners::ListenerMode;
+use crate::translate::plan::sites::IngressSite;
 
 pub(crate) enum HostPassthrough {
     Relayed(IngressSite),

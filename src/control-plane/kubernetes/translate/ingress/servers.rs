@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use weir_document::ObjectPath;
 
 use super::annotations::of_nginx;
-use super::host_routes::{HostRoutes, IngressSite, SHORT_BYTES_MAX};
+use super::host_routes::{HostRoutes, SHORT_BYTES_MAX};
 use super::ingresses::{COPIED_BYTES_MAX, IngressPlan, NamedCertificate, default_certificate};
 use super::locations::HostLocations;
 use crate::budget::{Commodity, Ledger, Overdraft, RouteCost, Usage};
@@ -22,10 +22,10 @@ use crate::status::{Objection, WantedStatuses};
 use crate::translate::TranslationInputs;
 use crate::translate::plan::addresses::AddressBook;
 use crate::translate::plan::listeners::ListenerMode;
+use crate::translate::plan::review::{CostMeter, IsolatedConfig, RegexSizes, Unfit};
+use crate::translate::plan::sites::IngressSite;
 use crate::translate::plan::sockets::{PlannedSocket, PlannedSockets};
-use crate::translate::tenancy::admission::RouteAdmission;
-use crate::translate::tenancy::claims::HostRights;
-use crate::translate::tenancy::review::{CostMeter, IsolatedConfig, RegexSizes, Unfit};
+use crate::translate::tenancy::rights::HostRights;
 
 /// The bytes charged for each name in a certificate. The node keeps an entry for each.
 const NAME_BYTES: usize = 32;
@@ -36,7 +36,8 @@ pub(crate) type HostUsages = BTreeMap<String, Usage>;
 /// Charges what the Ingresses of a host cost together beyond their own costs. One that uses
 /// expressions turns the paths of all others into expressions, for example.
 pub(crate) struct HostAccounting<'a> {
-    pub(crate) admission: &'a RouteAdmission,
+    /// Returns what an Ingress was charged for a host.
+    pub(crate) host_usage: &'a dyn Fn(&ResourceId, &str) -> Usage,
     pub(crate) ledger: &'a mut Ledger,
     pub(crate) sizes: &'a RegexSizes,
     /// Gets the namespaces of large hosts that were planned again, however small the change was.
@@ -441,7 +442,7 @@ impl HostAccounting<'_> {
     ) -> Result<RouteCost, Unfit> {
         let mut paid = Usage::default();
         for plan in &locations.members {
-            paid += self.admission.host_usage(&plan.id, &locations.host);
+            paid += (self.host_usage)(&plan.id, &locations.host);
         }
         if self.ledger.is_costly(&paid) {
             self.costly.insert(Arc::clone(payer));

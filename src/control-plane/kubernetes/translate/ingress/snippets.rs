@@ -11,12 +11,12 @@ use std::str::Chars;
 use serde_json::json;
 use weir_document::Section;
 
-use super::authentication::AccessLists;
 use super::variables::{
     HeaderEdits, NginxRedirect, backend_host, is_url, merge, path_replacement, template,
 };
 use crate::kinds::ResourceId;
 use crate::objects::section;
+use crate::translate::plan::access::AccessLists;
 use crate::translate::plan::patterns::has_known_syntax;
 
 const SNIPPET_BYTES_MAX: usize = 16 * 1024;

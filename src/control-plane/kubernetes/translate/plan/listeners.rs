@@ -10,7 +10,6 @@ use crate::resources::has_kind;
 use crate::specs::{ApiResource, FrontendValidation, GatewaySpec, ListenerSpec};
 use crate::status::{Objection, condition};
 use crate::translate::TranslationInputs;
-use crate::translate::tenancy::owners::Claimed;
 
 /// The mode of `validation` that admits clients without a valid certificate.
 pub(crate) const INSECURE_FALLBACK: &str = "AllowInsecureFallback";
@@ -193,20 +192,6 @@ impl<'t> GatewayListener<'t> {
 
     fn note_unresolved(&mut self, objection: Objection) {
         self.unresolved.get_or_insert(objection);
-    }
-
-    /// Returns its port with its protocol, and its host name.
-    pub(crate) fn claims(&self) -> impl Iterator<Item = Claimed<'t>> + use<'t> {
-        let port = self.spec.port;
-        let host = match &*self.spec.hostname {
-            "" => Claimed::PlainListener(port),
-            host => Claimed::Host(host),
-        };
-        let ports = self
-            .mode
-            .into_iter()
-            .flat_map(move |mode| Claimed::of_port(port, mode));
-        ports.chain([host])
     }
 
     /// Reports whether it is accepted, and has all that it needs to serve.

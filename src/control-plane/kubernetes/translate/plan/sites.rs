@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use weir_document::{ObjectPath, Section};
 
 use super::listeners::ListenerMode;
+use super::review::{CostMeter, RegexSizes};
 use crate::budget::{Commodity, Ledger, Overdraft, Usage};
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::objects::{
@@ -24,8 +25,17 @@ use crate::objects::{
 use crate::resources::Resources;
 use crate::specs::AllowedNamespaces;
 use crate::status::Objection;
-use crate::translate::ingress::host_routes::IngressSite;
-use crate::translate::tenancy::review::{CostMeter, RegexSizes};
+
+/// The site of a host of Ingresses.
+pub(crate) struct IngressSite {
+    /// True if its one entry is the destination of connections that are not decrypted.
+    pub(crate) is_relayed: bool,
+    pub(crate) entries: Vec<Arc<MatchEntry>>,
+    /// Keys of the site itself.
+    pub(crate) settings: Section,
+    /// The Ingress that is at fault if the node rejects `settings`.
+    pub(crate) owner: Option<ResourceId>,
+}
 
 /// The listeners of a port, by their host names; empty for all hosts.
 #[derive(Default)]

@@ -1,7 +1,4 @@
-//! Decides which hosts, Secrets and budgets each namespace may use.
+//! Decides which hosts and ports each namespace may use.
 
-pub(crate) mod admission;
-pub(crate) mod claims;
 pub(crate) mod owners;
-pub(crate) mod references;
-pub(crate) mod review;
+pub(crate) mod rights;

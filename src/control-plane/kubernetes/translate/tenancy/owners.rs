@@ -24,7 +24,7 @@ use sha2::{Digest as _, Sha256};
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::specs::AllowedNamespaces;
 use crate::translate::TranslationInputs;
-use crate::translate::plan::listeners::ListenerMode;
+use crate::translate::plan::listeners::{GatewayListener, ListenerMode};
 
 /// Time for which an owner keeps what it no longer claims.
 const KEEP_FOR: Duration = Duration::from_secs(60);
@@ -125,6 +125,22 @@ impl<'t> Claimed<'t> {
             .terminates_tls()
             .then_some(Claimed::TerminatedPort(port, mode));
         [Claimed::Port(port, mode)].into_iter().chain(inner)
+    }
+
+    /// Returns the claims of a listener: its port with its protocol, and its host name.
+    pub(crate) fn for_listener(
+        listener: &GatewayListener<'t>,
+    ) -> impl Iterator<Item = Claimed<'t>> + use<'t> {
+        let port = listener.spec.port;
+        let host = match &*listener.spec.hostname {
+            "" => Claimed::PlainListener(port),
+            host => Claimed::Host(host),
+        };
+        let ports = listener
+            .mode
+            .into_iter()
+            .flat_map(move |mode| Claimed::of_port(port, mode));
+        ports.chain([host])
     }
 
     /// Returns its name, which for a wildcard begins with the dot.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weir_config::{GROUPS_MAX, KubernetesConfig};
 
-use super::admission::RouteAdmission;
+use super::RouteAdmission;
 use crate::budget::one_namespace;
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::resources::Resources;

@@ -10,10 +10,12 @@
 //! Each resource is judged before it joins the others, so an error costs neither a validation of
 //! the whole configuration nor a route of another namespace.
 
+pub(crate) mod claims;
+pub(crate) mod references;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::review::{CostMeter, IsolatedConfig, RegexSizes, Unfit};
 use crate::budget::{Commodity, Ledger, Overdraft, RouteCost, Usage};
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::specs::{ApiResource, IngressSpec, RouteSpec};
@@ -26,6 +28,7 @@ use crate::translate::ingress::ingresses::IngressPlan;
 use crate::translate::ingress::servers;
 use crate::translate::ingress::servers::HostUsages;
 use crate::translate::plan::filters;
+use crate::translate::plan::review::{CostMeter, IsolatedConfig, RegexSizes, Unfit};
 
 /// The part of the text of a resource that costs nothing. The rest is charged, because nothing else
 /// limits the previous versions that are kept.

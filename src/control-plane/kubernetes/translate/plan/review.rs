@@ -9,10 +9,10 @@ use weir_base::limits::REGEX_BYTES_MAX;
 use weir_config::compiled_regex_bytes;
 use weir_document::{Document, ObjectError, ObjectPath, Operation, Section, validate};
 
+use super::patterns::has_unicode_flag;
+use super::sites::ordered_routes;
 use crate::budget::{Commodity, RouteCost, Usage};
 use crate::objects::{MatchEntry, PlannedObject, PlannedObjects, section};
-use crate::translate::plan::patterns::has_unicode_flag;
-use crate::translate::plan::sites::ordered_routes;
 
 /// Maximum size of the expressions whose compiled sizes are remembered.
 const REMEMBERED_BYTES_MAX: usize = 16 << 20;

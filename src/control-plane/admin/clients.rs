@@ -1,0 +1,36 @@
+//! Finds the clients and rate limits behind the keys that workers count.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use weir_balance::admission::access::ClientRate;
+use weir_balance::table::Table;
+use weir_telemetry::top::{LimitedClient, SketchSummary, client_name, client_of_key};
+
+/// Returns all rate limits by their ids.
+pub(crate) fn limits_by_id(table: &Table) -> BTreeMap<u64, &ClientRate> {
+    let listeners = table.listeners.iter().flatten();
+    let rules = listeners.flat_map(|listener| {
+        let of_sites = listener.sites.iter().flat_map(|site| {
+            let of_routes = site.routes.iter().flat_map(|route| &route.access);
+            site.access.iter().chain(of_routes)
+        });
+        listener.access.iter().chain(of_sites)
+    });
+    let rates = rules.flat_map(|rules| rules.rates());
+    rates.map(|rate| (rate.id(), rate)).collect()
+}
+
+/// Returns the clients that were refused with the number of times, the highest first.
+pub(crate) fn refused_clients(limited: &SketchSummary) -> Vec<(LimitedClient, u64)> {
+    let each = limited
+        .keys()
+        .filter_map(|(key, sums)| Some((LimitedClient::of_key(key)?, sums.requests)));
+    let mut refused: Vec<_> = each.collect();
+    refused.sort_by_key(|(_, count)| Reverse(*count));
+    refused
+}
+
+pub(crate) fn name_of_client(key: &[u8]) -> Option<String> {
+    client_of_key(key).map(client_name)
+}
