@@ -120,8 +120,8 @@ impl RecentResponses {
         now: ResponseCounts,
     ) -> Self {
         let latest = &earlier[earlier.len().saturating_sub(LATEST_SAMPLES)..];
-        let [counts, latest] =
-            [earlier, latest].map(|totals| now.since(totals.first().copied().unwrap_or_default()));
+        let counts = now.since(earlier.first().copied().unwrap_or_default());
+        let latest = now.since(latest.first().copied().unwrap_or_default());
         RecentResponses {
             name: Arc::clone(name),
             counts,

@@ -34,11 +34,11 @@ impl Token {
 pub(super) fn read(token: &weir_config::TokenSource) -> io::Result<Token> {
     match token {
         weir_config::TokenSource::Text(Secret(text)) => Ok(Token(Arc::clone(text))),
-        weir_config::TokenSource::File(path) => of_file(path),
+        weir_config::TokenSource::File(path) => token_from_file(path),
     }
 }
 
-fn of_file(path: &Path) -> io::Result<Token> {
+fn token_from_file(path: &Path) -> io::Result<Token> {
     let name = path.display();
     let text = read_text(path, SECRET_BYTES_MAX)
         .map_err(|error| io::Error::new(error.kind(), format!("token file {name}: {error}")))?;
@@ -52,7 +52,7 @@ fn of_file(path: &Path) -> io::Result<Token> {
 /// Generates the token of an address into the file at `path`, a new one at each start. A process
 /// that has taken over the address keeps the token, so that clients can continue to use it.
 pub(super) fn generate(path: &Path, is_taken_over: bool) -> io::Result<Token> {
-    if is_taken_over && let Ok(token) = of_file(path) {
+    if is_taken_over && let Ok(token) = token_from_file(path) {
         return Ok(token);
     }
     let name = path.display();
@@ -130,7 +130,7 @@ mod tests {
         assert!(generate(&path, true).unwrap().is(first.0.as_bytes()));
         let second = generate(&path, false).unwrap();
         assert!(!second.is(first.0.as_bytes()));
-        assert!(of_file(&path).unwrap().is(second.0.as_bytes()));
+        assert!(token_from_file(&path).unwrap().is(second.0.as_bytes()));
     }
 
     #[test]

@@ -290,13 +290,15 @@ mod tests {
         let config = weir_config::load("[kubernetes]", "weir.toml").unwrap();
         let mut ledger = Ledger::new(&config.kubernetes.unwrap());
         let namespace = Arc::from("a");
-        let [small, large] = [1, 1000].map(|bytes| {
+        let cost = |bytes| {
             let path = ObjectPath::Certificate("c".into());
             RouteCost {
                 own: Usage::new(Commodity::Bytes, 10),
                 shared: [(path, Usage::new(Commodity::Bytes, bytes))].into(),
             }
-        });
+        };
+        let small = cost(1);
+        let large = cost(1000);
         ledger.charge(&namespace, &small);
         ledger.charge(&namespace, &large);
         assert_eq!(ledger.total[Commodity::Bytes], 1020);

@@ -55,9 +55,9 @@ impl KubernetesLink {
     /// What is missing or wrong, with a fix.
     pub fn new(settings: &KubernetesConfig) -> Result<(KubernetesLink, LeaseRelease), String> {
         let server = match &settings.kubeconfig {
-            Some(path) => ApiServer::of_kubeconfig(path)
+            Some(path) => ApiServer::from_kubeconfig(path)
                 .map_err(|why| format!("kubernetes.kubeconfig {}: {why}", path.display()))?,
-            None => ApiServer::of_pod().map_err(|why| {
+            None => ApiServer::in_pod().map_err(|why| {
                 format!("[kubernetes]: {why}; outside of a pod, set kubeconfig = \"PATH\"")
             })?,
         };

@@ -105,7 +105,7 @@ impl Manifests {
     /// If there is none, or one cannot be read.
     pub fn preview(&self) -> Result<MovePreview, String> {
         let mut classes: BTreeMap<&str, Vec<ApiResource<IngressSpec>>> = BTreeMap::new();
-        for (id, resource) in self.of_kind(ResourceKind::Ingress) {
+        for (id, resource) in self.with_kind(ResourceKind::Ingress) {
             let older = resource["metadata"]["annotations"][CLASS_ANNOTATION].as_str();
             let class = resource["spec"]["ingressClassName"]
                 .as_str()
@@ -150,21 +150,21 @@ impl Manifests {
         Ok(preview)
     }
 
-    fn of_kind(&self, kind: ResourceKind) -> impl Iterator<Item = (&ResourceId, &Value)> {
+    fn with_kind(&self, kind: ResourceKind) -> impl Iterator<Item = (&ResourceId, &Value)> {
         let following = self.resources.range(kind.id("", "")..);
         following.take_while(move |(id, _)| id.kind == kind)
     }
 
     fn default_class(&self) -> &str {
         const DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
-        let mut classes = self.of_kind(ResourceKind::IngressClass);
+        let mut classes = self.with_kind(ResourceKind::IngressClass);
         let found = classes.find(|(_, class)| class["metadata"]["annotations"][DEFAULT] == "true");
         found.map_or("nginx", |(id, _)| &id.name)
     }
 
     /// Returns a line for each ConfigMap by which ingress-nginx protects all Ingresses.
     fn global_protection(&self) -> impl Iterator<Item = String> {
-        self.of_kind(ResourceKind::ConfigMap)
+        self.with_kind(ResourceKind::ConfigMap)
             .filter_map(|(id, config_map)| {
                 let data = config_map["data"].as_object()?.iter();
                 let keys: Vec<&str> = data

@@ -174,7 +174,7 @@ impl TestCluster {
         let routes = site["route"].as_array().into_iter().flatten();
         let texts = routes.map(|route| {
             let path = route["path_prefix"].as_str().or(route["path"].as_str());
-            format!("{} {}", path.unwrap_or("/"), service_of(&route["group"]))
+            format!("{} {}", path.unwrap_or("/"), service_name(&route["group"]))
         });
         texts.collect()
     }
@@ -203,7 +203,7 @@ fn id(text: &str) -> ResourceId {
 }
 
 /// Returns the Service in the name of a group.
-fn service_of(group: &Value) -> &str {
+fn service_name(group: &Value) -> &str {
     let name = group.as_str().unwrap_or("");
     name.split('.').nth(2).unwrap_or(name)
 }
@@ -258,7 +258,8 @@ fn patch_keeps_other_controllers_and_the_times_of_unchanged_conditions() {
         let conditions: Value = conditions.collect();
         json!({"controllerName": controller, "parentRef": "web", "conditions": conditions})
     };
-    let [own, other] = ["own", "other"].map(|it| entry(it, "True", ["old".into(), "old".into()]));
+    let own = entry("own", "True", ["old".into(), "old".into()]);
+    let other = entry("other", "True", ["old".into(), "old".into()]);
     let present = json!({"parents": [own, other]});
     let patch =
         |wanted: Value| crate::status::patch(&present, &json!({"parents": wanted}), "own", "now");

@@ -130,11 +130,15 @@ mod tests {
         ] {
             assert!(!page.contains(word), "{word}");
         }
-        for (_, kind, text) in ASSETS {
-            let quoted = text.split('"').filter(|word| word.starts_with("./"));
-            for named in quoted.filter(|_| *kind == JS || *kind == HTML) {
-                let path = named.replacen('.', "/ui", 1);
-                assert!(ASSETS.iter().any(|(is, ..)| *is == path), "{named}");
+        for (importer, _, text) in ASSETS {
+            let folder = importer.rsplit_once('/').unwrap().0;
+            for word in text.split('"') {
+                let path = match word.split_once('/') {
+                    Some((".", rest)) => format!("{folder}/{rest}"),
+                    Some(("..", rest)) => format!("/ui/{rest}"),
+                    _ => continue,
+                };
+                assert!(ASSETS.iter().any(|(is, ..)| *is == path), "{word}");
             }
         }
     }

@@ -199,7 +199,7 @@ pub(super) fn group_state(group: &Group, health: &HealthHandle) -> state::Group 
         panics: health.is_panicking(group.slot),
         breaker: group.standing.breaker().name().into(),
         waiting: group.queue.waiting(),
-        overload: overload::of_group(group),
+        overload: overload::group_overload(group),
         auto_limit: overload::auto_limit(group),
     }
 }

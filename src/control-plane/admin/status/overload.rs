@@ -7,7 +7,7 @@ use weir_runtime::clock::unix_time;
 use weir_state::{GroupAutoLimit, GroupOverload};
 
 /// Returns the state of a group whose queue is congested, unless its backends are restarting.
-pub(super) fn of_group(group: &Group) -> Option<GroupOverload> {
+pub(super) fn group_overload(group: &Group) -> Option<GroupOverload> {
     let now_micros = u64::try_from(unix_time().as_micros()).unwrap_or(u64::MAX);
     let congestion = group.queue.waiting.congestion(now_micros)?;
     if RestartPhase::for_group(group, now_micros) != RestartPhase::Normal {

@@ -219,10 +219,12 @@ fn configured_links(
 ) -> LinkTallies {
     let mut links = LinkTallies::new();
     for (position, vertex) in vertices.iter().enumerate() {
+        if shown[position].is_none() {
+            continue;
+        }
         // The links of a route without a box begin at its site.
-        let from = placed.box_index(position);
-        let from = from.or_else(|| placed.box_index(vertex.parent?));
-        let Some(from) = from.filter(|_| shown[position].is_some()) else {
+        let own = placed.box_index(position);
+        let Some(from) = own.or_else(|| placed.box_index(vertex.parent?)) else {
             continue;
         };
         for to in vertex.targets.iter().filter_map(|at| placed.box_index(*at)) {
@@ -317,7 +319,9 @@ mod tests {
         fn add(&mut self, kind: MapKind, name: &str, from: Option<usize>) -> usize {
             let position = self.vertices.len();
             let mut vertex = Vertex::new(kind, name.into(), VertexObject::None);
-            vertex.parent = from.filter(|_| matches!(kind, MapKind::Route | MapKind::Backend));
+            if matches!(kind, MapKind::Route | MapKind::Backend) {
+                vertex.parent = from;
+            }
             self.vertices.push(vertex);
             self.loads.push(VertexLoad::default());
             if let Some(from) = from {

@@ -487,9 +487,12 @@ fn judge(vertices: &[Vertex], loads: &mut [VertexLoad], health: &HealthHandle) {
     // A site must not look healthy just because it has had no requests since its group went down.
     for (position, route) in vertices.iter().enumerate() {
         let is_down = |at: &usize| vertices[*at].kind == MapKind::Group && loads[*at].up == 0;
-        let Some(site) = route.parent.filter(|_| route.targets.iter().any(is_down)) else {
+        let Some(site) = route.parent else {
             continue;
         };
+        if !route.targets.iter().any(is_down) {
+            continue;
+        }
         let health = match vertices[site].targets.len() {
             1 => TrafficHealth::Failing,
             _ => TrafficHealth::Degraded,

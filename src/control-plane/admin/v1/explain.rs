@@ -125,7 +125,7 @@ pub(super) async fn run(
     let now_micros = u64::try_from(unix.as_micros()).unwrap_or(0);
     let sketch = hypothetical_request(asks, listener.tls.is_some(), now_micros);
     let explanation = explain(table, listener, &sketch, now_micros);
-    pages::of_epoch(epoch, &shown(table, epoch, listener, &explanation))
+    pages::json_with_etag(epoch, &shown(table, epoch, listener, &explanation))
 }
 
 /// Returns the listener with this name. Without a name, returns the only listener, or the only one

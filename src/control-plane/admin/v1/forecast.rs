@@ -58,11 +58,11 @@ pub(super) async fn add_to(plan: &mut Plan, sources: &ApiContext, after: &Arc<Ta
             .push(ended("on_move", &rule, count, window));
     }
     plan.connections
-        .extend(of_groups(before, after, &held, now));
+        .extend(ended_by_groups(before, after, &held, now));
     plan.connections.retain(|ended| ended.count > 0);
 }
 
-fn of_groups(
+fn ended_by_groups(
     before: &Table,
     after: &Table,
     held: &CountsByBackend,
@@ -86,15 +86,15 @@ fn of_groups(
         let has_connections = |backend: &Backend| held.contains_key(&backend.slot);
         if old.backends.iter().any(has_connections) {
             let new = new.or_else(|| addresses(old).find_map(|at| renamed.get(at).copied()));
-            found.extend(of_backends(old, new, after.spread_percent, held, now));
-            found.extend(new.and_then(|new| of_rebalancing(old, new, held)));
+            found.extend(ended_by_backends(old, new, after.spread_percent, held, now));
+            found.extend(new.and_then(|new| ended_by_rebalancing(old, new, held)));
         }
     }
     found
 }
 
 /// Returns the connections whose backends are removed, or drained with a time for closing.
-fn of_backends(
+fn ended_by_backends(
     old: &Group,
     new: Option<&Group>,
     spread_percent: u8,
@@ -127,7 +127,11 @@ fn of_backends(
     found
 }
 
-fn of_rebalancing(old: &Group, new: &Group, held: &CountsByBackend) -> Option<EndedConnections> {
+fn ended_by_rebalancing(
+    old: &Group,
+    new: &Group,
+    held: &CountsByBackend,
+) -> Option<EndedConnections> {
     let length = new.config.rebalance?;
     if old.config == new.config {
         return None;

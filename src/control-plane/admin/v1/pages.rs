@@ -82,7 +82,7 @@ pub(super) async fn openapi() -> Response {
 }
 
 /// Returns a response with a body that was made from the configuration of an epoch.
-pub(super) fn of_epoch(epoch: Epoch, body: &impl Serialize) -> Response {
+pub(super) fn json_with_etag(epoch: Epoch, body: &impl Serialize) -> Response {
     let mut response = json(body);
     response.headers_mut().insert(header::ETAG, tag(epoch));
     response

@@ -109,7 +109,7 @@ pub(super) async fn run(
                 kept,
                 ..plan
             };
-            pages::of_epoch(epoch, &plan)
+            pages::json_with_etag(epoch, &plan)
         }
         Ok(Err(mistakes)) => refused(&ChangeError::Invalid(mistakes), &removed),
         Err(_) => problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"),

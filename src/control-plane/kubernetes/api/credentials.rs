@@ -37,7 +37,7 @@ impl ApiServer {
     ///
     /// # Errors
     /// If the process has no service account.
-    pub(crate) fn of_pod() -> Result<ApiServer, String> {
+    pub(crate) fn in_pod() -> Result<ApiServer, String> {
         let host = variable("KUBERNETES_SERVICE_HOST")?;
         let port = variable("KUBERNETES_SERVICE_PORT")?;
         let url = if host.contains(':') {
@@ -57,7 +57,7 @@ impl ApiServer {
     ///
     /// # Errors
     /// If the file lacks something, or its user needs another program to log in.
-    pub(crate) fn of_kubeconfig(path: &Path) -> Result<ApiServer, String> {
+    pub(crate) fn from_kubeconfig(path: &Path) -> Result<ApiServer, String> {
         let text = read_text(path, SECRET_BYTES_MAX).map_err(|error| error.to_string())?;
         let file: Value = yaml_serde::from_str(&text).map_err(|error| error.to_string())?;
         let context = entry(&file, "context", &file["current-context"])?;

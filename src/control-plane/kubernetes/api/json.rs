@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn deeply_nested_resource_leaves_its_list_readable() {
-        let [open, close] = [r#"{"f:\"}\\":"#, "}"].map(|text| text.repeat(5000));
+        let open = r#"{"f:\"}\\":"#.repeat(5000);
+        let close = "}".repeat(5000);
         let list = format!(r#"{{"items":[{open}[1]{close},{{"name":"[\"next"}}]}}"#);
         let parsed = parse(list.as_bytes()).unwrap();
         assert_eq!(parsed["items"][1]["name"], "[\"next");

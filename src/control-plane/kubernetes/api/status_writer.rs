@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn namespace_that_keeps_changing_does_not_starve_the_next() {
-        let [busy, quiet] = ["a", "a-b"].map(|name| ResourceKind::HttpRoute.id(name, name));
+        let busy = ResourceKind::HttpRoute.id("a", "a");
+        let quiet = ResourceKind::HttpRoute.id("a-b", "a-b");
         let mut writer = paused_writer(&quiet, &busy);
         for next in [&busy, &quiet, &busy] {
             writer.check(&busy);
@@ -177,7 +178,8 @@ mod tests {
 
     #[test]
     fn failed_write_is_repeated_after_all_others() {
-        let [bad, good] = ["a", "b"].map(|name| ResourceKind::HttpRoute.id(name, name));
+        let bad = ResourceKind::HttpRoute.id("a", "a");
+        let good = ResourceKind::HttpRoute.id("b", "b");
         let mut writer = paused_writer(&good, &bad);
         for next in [good, bad] {
             writer.retry();

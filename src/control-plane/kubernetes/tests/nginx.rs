@@ -95,7 +95,7 @@ fn random_host(seed: u64) -> Vec<RandomIngress> {
 }
 
 /// Returns the `server` that ingress-nginx writes. The backend responds with what it gets.
-fn server_of(host: &str, ingresses: &[RandomIngress], directory: &str) -> String {
+fn nginx_server(host: &str, ingresses: &[RandomIngress], directory: &str) -> String {
     let mut locations: Vec<WrittenLocation<'_>> = Vec::new();
     for ingress in ingresses {
         for (kind, path, service) in &ingress.paths {
@@ -172,7 +172,7 @@ fn server_of(host: &str, ingresses: &[RandomIngress], directory: &str) -> String
     text + "}\n"
 }
 
-fn manifests_of(host: &str, ingresses: &[RandomIngress]) -> String {
+fn ingress_manifests(host: &str, ingresses: &[RandomIngress]) -> String {
     let texts = ingresses.iter().enumerate().map(|(number, random)| {
         let mut ingress = TestIngress::new(&format!("a/{host}-{number}"), host);
         for (kind, path, service) in &random.paths {
@@ -265,13 +265,13 @@ fn paths_match_as_in_nginx() {
     let directory = folder.path().to_str().unwrap();
     let servers = hosts
         .iter()
-        .map(|(host, own)| server_of(host, own, directory));
+        .map(|(host, own)| nginx_server(host, own, directory));
     let _nginx = start_nginx(directory, &servers.collect::<String>());
 
     let mut cluster = TestCluster::new("");
     let services =
         (0..12).map(|n| format!("Service a/s{n}: {{spec: {{ports: [{{port: 80}}]}}}}\n"));
-    let ingresses = hosts.iter().map(|(host, own)| manifests_of(host, own));
+    let ingresses = hosts.iter().map(|(host, own)| ingress_manifests(host, own));
     cluster.apply(&services.chain(ingresses).collect::<String>());
     let probe = Probe::for_cluster(&cluster);
     let is_reported = |host: &str| {
@@ -291,7 +291,7 @@ fn paths_match_as_in_nginx() {
             });
             let is_closed = new == "403" && is_widened || new == "500" && is_reported(host);
             if normal(&old) != normal(&new) && !is_closed {
-                let server = server_of(host, ingresses, "");
+                let server = nginx_server(host, ingresses, "");
                 differences.push(format!("{target}: nginx {old}, weir {new}\n{server}"));
                 break;
             }

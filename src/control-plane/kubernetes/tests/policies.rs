@@ -45,8 +45,8 @@ fn route_is_sharded_by_the_map_of_its_policy_and_then_by_a_hash() {
     assert!(zone.starts_with("k8s.a.p."), "{zone}");
     let map = cluster.destination(route);
     assert_eq!(map["map"].as_array().unwrap().len(), 1);
-    assert_eq!(service_of(&map["map"][0]["group"]), "two");
-    assert_eq!(service_of(&map["missing"]["group"]), "one");
+    assert_eq!(service_name(&map["map"][0]["group"]), "two");
+    assert_eq!(service_name(&map["missing"]["group"]), "one");
     assert_eq!(
         cluster.destination(&map["default"])["key"],
         json!({"json": "/id"})

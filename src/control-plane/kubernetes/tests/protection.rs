@@ -33,7 +33,7 @@ fn authority() -> String {
 }
 
 /// Returns the namespace and name of the certificate that the port with TLS has for a host.
-fn certificate_of(cluster: &TestCluster, host: &str) -> String {
+fn served_certificate(cluster: &TestCluster, host: &str) -> String {
     let listeners = cluster.all(&Family::Listeners);
     let lists = listeners
         .iter()
@@ -299,9 +299,9 @@ fn gateway_that_verifies_clients_leaves_ingresses_their_tls() {
                 .iter()
                 .any(|own| own["tls"]["client_auth"].is_object())
         };
-        assert!(of_port(&cluster));
+        assert!(for_port(&cluster));
         root().tls("a.test", "").apply(&mut cluster);
-        assert!(!of_port(&cluster));
+        assert!(!for_port(&cluster));
         assert!(cluster.site(443, "partner.test")["tls"]["client_auth"].is_object());
         assert!(cluster.site(443, "a.test")["tls"].is_null());
         Probe::check(
@@ -344,14 +344,14 @@ fn host_gets_a_certificate_with_its_name_from_its_own_ingresses_or_the_default()
     foreign.tls("a.test", "bad").apply(&mut cluster);
     root().apply(&mut cluster);
     for host in ["a.test", "b.test", "*"] {
-        assert_eq!(certificate_of(&cluster, host), "weir.wild");
+        assert_eq!(served_certificate(&cluster, host), "weir.wild");
     }
     Probe::check(
         &cluster,
         "http://a.test/ -> one /\nhttps://a.test/ -> one /",
     );
     root().tls("a.test", "good").apply(&mut cluster);
-    assert_eq!(certificate_of(&cluster, "a.test"), "a.good");
+    assert_eq!(served_certificate(&cluster, "a.test"), "a.good");
 }
 
 #[test]
@@ -378,7 +378,7 @@ fn passthrough_keeps_its_allow_list_and_evades_no_other_protection() {
     let mut cluster = cluster_with(&[relayed.with("allowlist-source-range", OFFICE)]);
     let site = cluster.site(443, "a.test");
     assert_eq!([&site["tls"], &site["allow"][0]], ["passthrough", OFFICE]);
-    assert_eq!(service_of(&site["group"]), "one");
+    assert_eq!(service_name(&site["group"]), "one");
     Probe::check(&cluster, "http://a.test/ -> 308 https://a.test/");
     let admin = admin("Prefix", "/admin").with("auth-url", "http://login.a.svc/");
     admin.apply(&mut cluster);

@@ -77,7 +77,8 @@ fn timeout_of_a_backend_request_is_one_of_each_attempt_if_the_rule_has_retries()
         rule("Exact", "/", "one")
     );
     cluster.apply(&(route("a", "a.test", &keys) + &route("b", "", &(keys + ", retry: {}"))));
-    let [once, retried] = ["a.test", ""].map(|host| cluster.site(80, host)["route"][0].clone());
+    let once = cluster.site(80, "a.test")["route"][0].clone();
+    let retried = cluster.site(80, "")["route"][0].clone();
     let expected = weir_config::duration_text(&std::time::Duration::from_secs(90));
     assert_eq!(once["timeouts"]["response"], expected);
     assert!(retried["timeouts"].is_null());
@@ -298,7 +299,7 @@ TLSRoute a/r: {spec: {parentRefs: [{name: web}], hostnames: ['*.test'],
     );
     let site = cluster.site(443, "*.b.test");
     assert_eq!(
-        (service_of(&site["group"]), &site["tls"]),
+        (service_name(&site["group"]), &site["tls"]),
         ("two", &json!("passthrough"))
     );
     let tls = &cluster.all(&Family::Listeners)[0]["tls"];
@@ -308,7 +309,7 @@ TLSRoute a/r: {spec: {parentRefs: [{name: web}], hostnames: ['*.test'],
         cluster.reasons("Gateway a/web", "/listeners/0")[2],
         "InvalidCertificateRef"
     );
-    assert_eq!(service_of(&cluster.site(443, "*.b.test")["group"]), "two");
+    assert_eq!(service_name(&cluster.site(443, "*.b.test")["group"]), "two");
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn served_by(cluster: &TestCluster, host: &str) -> String {
     groups.collect::<Vec<_>>().join(" ")
 }
 
-fn reasons_of<'c>(cluster: &'c TestCluster, resource: &str) -> Vec<&'c str> {
+fn problem_reasons<'c>(cluster: &'c TestCluster, resource: &str) -> Vec<&'c str> {
     let problems = cluster.problems.get(&id(resource)).into_iter().flatten();
     problems.map(|problem| problem.reason).collect()
 }
@@ -61,18 +61,15 @@ fn slice(namespace: &str, pods: usize) -> String {
 
 #[test]
 fn host_stays_with_its_namespace_even_if_an_older_resource_is_edited_to_claim_it() {
-    let [old, own, edited] = [
-        ("b/old", "b.test"),
-        ("a/own", "a.test"),
-        ("b/old", "a.test"),
-    ]
-    .map(|(name, host)| ingress(name, host, &["/"], &[]));
+    let old = ingress("b/old", "b.test", &["/"], &[]);
+    let own = ingress("a/own", "a.test", &["/"], &[]);
+    let edited = ingress("b/old", "a.test", &["/"], &[]);
     let mut first = cluster("");
     for manifest in [&old, &own, &edited] {
         first.apply(manifest);
     }
     assert_eq!(served_by(&first, "a.test"), "a");
-    assert_eq!(reasons_of(&first, "Ingress b/old"), ["HostConflict"]);
+    assert_eq!(problem_reasons(&first, "Ingress b/old"), ["HostConflict"]);
 
     let mut second = cluster("");
     second.apply(&(edited.clone() + &own));
@@ -91,7 +88,7 @@ fn host_stays_with_its_namespace_even_if_an_older_resource_is_edited_to_claim_it
     third.translator.follow_host_record(record);
     third.apply(&(BASE.to_owned() + &edited));
     for replica in [&mut first, &mut third] {
-        assert_eq!(reasons_of(replica, "Ingress b/old")[0], "HostConflict");
+        assert_eq!(problem_reasons(replica, "Ingress b/old")[0], "HostConflict");
         replica.apply(&own);
         assert_eq!(served_by(replica, "a.test"), "a");
     }
@@ -138,7 +135,9 @@ fn certificates_of_a_tenant_are_offered_for_no_host_of_others() {
         let listeners = cluster.all(&Family::Listeners);
         let lists = listeners.iter().map(|own| &own["tls"]["certificates"]);
         let items = lists.filter_map(Value::as_array).flatten();
-        Vec::from_iter(items.map(|item| format!("{} {}", service_of(&item["name"]), item["hosts"])))
+        Vec::from_iter(
+            items.map(|item| format!("{} {}", service_name(&item["name"]), item["hosts"])),
+        )
     };
     let mut cluster = cluster("");
     let secrets = [
@@ -200,11 +199,13 @@ fn rejected_edit_that_protects_a_further_host_closes_it() {
     let annotations = ["server-snippet: 'deny all;'"];
     let before = ingress("a/i", "a.test", &["/"], &annotations);
     let after = before.replace("rules: [", "rules: [{host: b.test}, ");
-    let [before, after] = [before, after].map(|text| {
+    let parse = |text: &str| {
         let (_, resource) = text.split_once(": ").unwrap();
         let resource: Value = yaml_serde::from_str(resource).unwrap();
         crate::specs::ApiResource::read(&id("Ingress a/i"), &resource.to_string()).unwrap()
-    });
+    };
+    let before = parse(&before);
+    let after = parse(&after);
     assert!(crate::translate::ingress_adds_protection(&before, &after));
 }
 
@@ -222,7 +223,11 @@ fn wildcards_and_aliases_cannot_take_the_hosts_of_others_unless_those_are_shared
             let mut cluster = cluster(settings);
             cluster.apply(&ingress("a/own", own, &["/"], &[]));
             cluster.apply(&ingress("b/new", host, &["/"], annotations));
-            assert_eq!(reasons_of(&cluster, "Ingress b/new"), expected, "{host}");
+            assert_eq!(
+                problem_reasons(&cluster, "Ingress b/new"),
+                expected,
+                "{host}"
+            );
             let sites = cluster.all(&Family::Sites).len();
             assert_eq!(sites, 2 + annotations.len() - expected.len(), "{host}");
         }
@@ -300,7 +305,7 @@ fn rejected_edit_keeps_the_previous_version_unless_it_adds_protection() {
     for _ in 0..2 {
         cluster.apply(&ingress("a/i", "a.test", &too_large, &[regex]));
         assert_eq!(served_by(&cluster, "a.test"), "a");
-        assert_eq!(reasons_of(&cluster, "Ingress a/i"), ["Rejected"]);
+        assert_eq!(problem_reasons(&cluster, "Ingress a/i"), ["Rejected"]);
     }
     cluster.apply(&ingress(
         "a/i",
@@ -399,8 +404,8 @@ fn namespace_with_too_many_pods_uses_only_some_of_its_own() {
         Vec::from_iter(groups.map(|group| group["backend"].as_array().unwrap().len()))
     };
     let other = ingress("b/other", "c.test", &["/"], &["proxy-connect-timeout: '1'"]);
-    let [own, first] = [("a/own", "a.test"), ("b/first", "b.test")]
-        .map(|(name, host)| ingress(name, host, &["/"], &[]));
+    let own = ingress("a/own", "a.test", &["/"], &[]);
+    let first = ingress("b/first", "b.test", &["/"], &[]);
     cluster.apply(&[slice("a", 2), slice("b", 400), own, first, other].concat());
     assert_eq!(counts(&cluster), [2, 327, 327]);
     cluster.apply(&(slice("a", 3) + "Ingress b/other: null"));
@@ -469,7 +474,7 @@ fn ingress_pays_for_its_text_and_its_certificates() {
     let missing = (0..2000).map(|number| json!({"secretName": number.to_string()}));
     for tls in [missing.collect(), json!([{"hosts": ["a".repeat(400_000)]}])] {
         cluster.apply(&plain.replace("rules:", &format!("tls: {tls}, rules:")));
-        let reasons = reasons_of(&cluster, "Ingress a/i");
+        let reasons = problem_reasons(&cluster, "Ingress a/i");
         assert!(reasons[0] == "Closed" && reasons.len() < 20, "{reasons:?}");
     }
 
@@ -478,10 +483,14 @@ fn ingress_pays_for_its_text_and_its_certificates() {
         let mut names = vec!["z.test"; count];
         names[1] = "*.test";
         let (certificate, key) = weir_tls::self_signed(&names).unwrap();
-        let [certificate, key] = [certificate, key].map(|pem| STANDARD.encode(pem));
+        let certificate = STANDARD.encode(certificate);
+        let key = STANDARD.encode(key);
         let data = json!({"tls.crt": certificate, "tls.key": key});
         cluster.apply(&format!("{plain}Secret a/s: {{data: {data}}}"));
-        assert_eq!(reasons_of(&cluster, "Ingress a/i").is_empty(), is_usable);
+        assert_eq!(
+            problem_reasons(&cluster, "Ingress a/i").is_empty(),
+            is_usable
+        );
     }
 }
 
@@ -504,7 +513,7 @@ fn long_hosts_and_paths_pay_for_their_lookups() {
     let paths = Vec::from_iter((0..30).map(|number| format!("/{number}{}", "a".repeat(1000))));
     let paths = Vec::from_iter(paths.iter().map(String::as_str));
     cluster.apply(&ingress("a/paths", "a.test", &paths, &[]));
-    assert_eq!(reasons_of(&cluster, "Ingress a/paths"), ["Closed"]);
+    assert_eq!(problem_reasons(&cluster, "Ingress a/paths"), ["Closed"]);
 
     cluster.apply(&ingress("b/open", "b.test", &["/"], &[]));
     let protected = ingress(
@@ -518,7 +527,7 @@ fn long_hosts_and_paths_pay_for_their_lookups() {
         let hosts = (0..count).map(|number| format!("{{host: {labels}x{number}}}, "));
         let rules = format!("rules: [{}", hosts.collect::<String>());
         cluster.apply(&protected.replace("rules: [", &rules));
-        assert_eq!(reasons_of(&cluster, "Ingress b/i"), ["Closed"]);
+        assert_eq!(problem_reasons(&cluster, "Ingress b/i"), ["Closed"]);
         assert_eq!(served_by(&cluster, "b.test"), expected);
     }
 }
@@ -534,7 +543,7 @@ fn previous_versions_stay_within_the_budget() {
         let target = format!("rewrite-target: '/{}'", "$1".repeat(65));
         let invalid = ingress(name, &host, &["/(.*)"], &[&target]);
         cluster.apply(&invalid.replace("rules:", "tls: [{}], rules:"));
-        let reasons = reasons_of(&cluster, &format!("Ingress {name}"));
+        let reasons = problem_reasons(&cluster, &format!("Ingress {name}"));
         assert_eq!(reasons[0], expected, "{:?}", cluster.warnings);
     }
 }
@@ -546,7 +555,7 @@ fn secret_that_is_listed_for_each_host_is_charged_once() {
     let tls = "{secretName: s}, ".repeat(500);
     let rules = format!("tls: [{tls}], rules: [{}", "{host: a.test}, ".repeat(500));
     cluster.apply(&ingress("a/i", "a.test", &["/"], &[]).replace("rules: [", &rules));
-    assert!(!reasons_of(&cluster, "Ingress a/i").contains(&"Closed"));
+    assert!(!problem_reasons(&cluster, "Ingress a/i").contains(&"Closed"));
 }
 
 #[test]
@@ -558,5 +567,8 @@ fn host_cannot_be_snatched_just_after_a_start() {
     cluster.apply(&(BASE.to_owned() + &ingress("a/own", "a.test", &["/"], &[])));
     cluster.apply("Ingress a/own: null");
     cluster.apply(&ingress("b/quick", "a.test", &["/"], &[]));
-    assert_eq!(reasons_of(&cluster, "Ingress b/quick")[0], "HostConflict");
+    assert_eq!(
+        problem_reasons(&cluster, "Ingress b/quick")[0],
+        "HostConflict"
+    );
 }

@@ -100,7 +100,7 @@ fn ports_of_ingresses<'t>(
             is_used_by_all || plan.needs_tls()
         });
         if let Some((by, route)) = users.min_by_key(|(_, route)| &route.created) {
-            claims.extend(Claimed::of_port(port, mode).map(|claimed| HostClaim {
+            claims.extend(Claimed::for_port(port, mode).map(|claimed| HostClaim {
                 claimed,
                 by,
                 created: &route.created,

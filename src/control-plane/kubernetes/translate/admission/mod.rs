@@ -238,14 +238,12 @@ impl RouteAdmission {
                 && route.version == ServedVersion::Current
                 && route.refusal.is_none()
             {
-                let [before, now] =
-                    [route.previous.take(), Some(Arc::clone(&route.text))].map(|text| {
-                        match ParsedRoute::parse(&id, &text?)? {
-                            ParsedRoute::Ingress(ingress) => Some(ingresses::references(&ingress)),
-                            ParsedRoute::Route(_) => None,
-                        }
-                    });
-                has_fewer_references |= before != now;
+                let references = |text: &str| match ParsedRoute::parse(&id, text)? {
+                    ParsedRoute::Ingress(ingress) => Some(ingresses::references(&ingress)),
+                    ParsedRoute::Route(_) => None,
+                };
+                let before = route.previous.take().and_then(|text| references(&text));
+                has_fewer_references |= before != references(&route.text);
             }
         }
         let mut due = std::mem::take(&mut self.due);

@@ -235,7 +235,7 @@ impl RoutePlan {
                 && let Some(listener) = parent.listeners.get(attachment.listener)
             {
                 claims.extend(attachment.hosts.iter().map(|host| HostClaim {
-                    claimed: Claimed::of_route(host, listener.spec.port),
+                    claimed: Claimed::for_route(host, listener.spec.port),
                     by: id,
                     created,
                     listener: Some(parent.sharing(listener)),
@@ -263,7 +263,7 @@ impl RoutePlan {
             };
             let mut is_attached = false;
             for host in &attachment.hosts {
-                if let Some(why) = rights.denial(id, Claimed::of_route(host, listener.spec.port)) {
+                if let Some(why) = rights.denial(id, Claimed::for_route(host, listener.spec.port)) {
                     denial = Some(why);
                     continue;
                 }

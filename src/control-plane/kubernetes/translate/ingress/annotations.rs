@@ -122,7 +122,7 @@ pub(crate) struct UnreadAnnotations<'a> {
 }
 
 /// Returns the annotations for ingress-nginx, without their prefix.
-pub(crate) fn of_nginx(ingress: &ApiResource<IngressSpec>) -> BTreeMap<&str, &str> {
+pub(crate) fn nginx_annotations(ingress: &ApiResource<IngressSpec>) -> BTreeMap<&str, &str> {
     let all = ingress.metadata.annotations.iter();
     all.filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value.trim())))
         .collect()
@@ -187,7 +187,7 @@ impl IngressAnnotations {
         let mut unread = UnreadAnnotations {
             ingress: &ingress.id,
             resources,
-            values: of_nginx(ingress),
+            values: nginx_annotations(ingress),
             problems: Vec::new(),
         };
         let target = unread.take("rewrite-target");

@@ -69,7 +69,7 @@ impl AccessLists {
     }
 
     /// Reads the directives `allow` and `deny`, of which the first that matches decides.
-    pub(crate) fn of_directives(directives: &[(&str, &str)]) -> Result<AccessLists, String> {
+    pub(crate) fn from_directives(directives: &[(&str, &str)]) -> Result<AccessLists, String> {
         let mut allowed = Vec::new();
         let mut denied = Vec::new();
         let mut admits_others = true;

@@ -118,7 +118,7 @@ impl HostRoutes {
                 relay
             }
             Err(member) => {
-                planner.add_closed(&RouteSlot::of_all(member, LocationRank::First));
+                planner.add_closed(&RouteSlot::for_all_paths(member, LocationRank::First));
                 None
             }
         };
@@ -205,7 +205,7 @@ impl RouteSlot {
         RouteSlot { owner, paths, rank }
     }
 
-    fn of_all(owner: usize, rank: LocationRank) -> RouteSlot {
+    fn for_all_paths(owner: usize, rank: LocationRank) -> RouteSlot {
         RouteSlot::new(owner, PathCondition::Rest, rank)
     }
 }
@@ -257,7 +257,7 @@ impl<'t> HostPlanner<'t> {
         {
             let not = json!({"client_certificate": [{"field": "subject", "regex": subject}]});
             let keys = section(json!({"not": not, "return": {"status": 403}}));
-            self.add_reply(&RouteSlot::of_all(member, LocationRank::First), keys);
+            self.add_reply(&RouteSlot::for_all_paths(member, LocationRank::First), keys);
         }
         if let Some((member, snippet)) = locations.snippet() {
             for position in 0..snippet.rewrites.len() {
@@ -266,7 +266,7 @@ impl<'t> HostPlanner<'t> {
             }
             if let Some(keys) = &snippet.reply {
                 self.add_reply(
-                    &RouteSlot::of_all(member, LocationRank::First),
+                    &RouteSlot::for_all_paths(member, LocationRank::First),
                     keys.clone(),
                 );
             }
@@ -295,7 +295,7 @@ impl<'t> HostPlanner<'t> {
             };
             self.add_with_rewrites(&slot, &run[0]);
         }
-        let rest = RouteSlot::of_all(0, LocationRank::Last);
+        let rest = RouteSlot::for_all_paths(0, LocationRank::Last);
         if self.is_tls_only {
             let mut redirect = self.https_redirect();
             redirect["always"] = true.into();
@@ -378,7 +378,7 @@ impl<'t> HostPlanner<'t> {
             return self.add_location(slot, location, Some((regex, with)));
         }
         for (position, rewrite) in rewrites.iter().enumerate() {
-            let paths = PathSet::of_regex(&rewrite.regex);
+            let paths = PathSet::from_regex(&rewrite.regex);
             match self.comparer.overlap(&location.pattern, &paths) {
                 PathOverlap::None => {}
                 PathOverlap::All => {
@@ -415,7 +415,7 @@ impl<'t> HostPlanner<'t> {
             (RewriteEffect::Continue(with), _) => (with, &rewrites[1..]),
         };
         // The request gets the protection of the location that has its new path.
-        let paths = PathSet::of_target(with);
+        let paths = PathSet::from_target(with);
         let leave_alone = |rewrites: &[SnippetRewrite]| {
             let mut regexes = rewrites.iter().map(|rewrite| &rewrite.regex);
             regexes.all(|regex| self.comparer.regex_overlap(regex, &paths) == PathOverlap::None)
@@ -641,7 +641,7 @@ impl<'t> HostPlanner<'t> {
         })?;
         let other = www_name(host)?;
         let redirect = json!({"status": 308, "host": host, "always": true});
-        let slot = RouteSlot::of_all(member, LocationRank::Last);
+        let slot = RouteSlot::for_all_paths(member, LocationRank::Last);
         let site = IngressSite {
             is_relayed: false,
             entries: vec![self.entry(&slot, section(json!({"redirect": redirect})), Vec::new())],

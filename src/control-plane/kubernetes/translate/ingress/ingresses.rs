@@ -293,7 +293,7 @@ pub(crate) fn references(ingress: &ApiResource<IngressSpec>) -> Vec<ResourceId> 
 pub(crate) fn annotated_references(
     ingress: &ApiResource<IngressSpec>,
 ) -> impl Iterator<Item = ResourceId> {
-    let annotations = annotations::of_nginx(ingress);
+    let annotations = annotations::nginx_annotations(ingress);
     REFERENCES.iter().filter_map(move |(name, kind)| {
         let text = annotations.get(name).filter(|text| !text.is_empty())?;
         reference_in(text).target(&ingress.id, *kind)
@@ -312,29 +312,32 @@ pub(crate) fn adds_protection(
     before: &ApiResource<IngressSpec>,
     after: &ApiResource<IngressSpec>,
 ) -> bool {
-    let [previous, current] = [before, after].map(|ingress| {
-        let mut protection = annotations::of_nginx(ingress);
-        let matching =
-            ["canary", "rewrite-target", "use-regex"].map(|name| protection.remove(name));
-        protection.retain(|name, value| annotations::may_protect(name, value));
-        let paths = ingress.spec.rules.iter().flat_map(|rule| {
-            let paths = rule.http.paths.iter();
-            paths.map(|path| (&rule.host, &path.path, &path.path_type))
-        });
-        let hosts = BTreeSet::from_iter(ingress.spec.rules.iter().map(|rule| &rule.host));
-        let scope = (
-            hosts,
-            BTreeSet::from_iter(paths),
-            ingress.spec.default_backend.is_some(),
-        );
-        (!protection.is_empty()).then_some((protection, matching, scope))
-    });
+    let current = protected_scope(after);
     let adds_tls = redirects_to_tls(after) && !redirects_to_tls(before);
-    adds_tls || current.is_some() && previous != current
+    adds_tls || current.is_some() && protected_scope(before) != current
+}
+
+/// Returns the annotations of an Ingress that may protect it, with all that decides to which
+/// requests they apply.
+fn protected_scope(ingress: &ApiResource<IngressSpec>) -> Option<impl PartialEq> {
+    let mut protection = annotations::nginx_annotations(ingress);
+    let matching = ["canary", "rewrite-target", "use-regex"].map(|name| protection.remove(name));
+    protection.retain(|name, value| annotations::may_protect(name, value));
+    let paths = ingress.spec.rules.iter().flat_map(|rule| {
+        let paths = rule.http.paths.iter();
+        paths.map(|path| (&rule.host, &path.path, &path.path_type))
+    });
+    let hosts = BTreeSet::from_iter(ingress.spec.rules.iter().map(|rule| &rule.host));
+    let scope = (
+        hosts,
+        BTreeSet::from_iter(paths),
+        ingress.spec.default_backend.is_some(),
+    );
+    (!protection.is_empty()).then_some((protection, matching, scope))
 }
 
 fn redirects_to_tls(ingress: &ApiResource<IngressSpec>) -> bool {
-    let redirect = annotations::of_nginx(ingress).remove("ssl-redirect");
+    let redirect = annotations::nginx_annotations(ingress).remove("ssl-redirect");
     let is_redirected = redirect.and_then(annotations::boolean) != Some(false);
     is_redirected && !ingress.spec.tls.is_empty()
 }

@@ -213,7 +213,7 @@ impl HostLocations {
         target: &str,
         comparer: &PathComparer,
     ) -> Option<(&IngressPlan, &IngressBackend)> {
-        let LocationLookup::Found(location) = self.find(&PathSet::of_target(target), comparer)
+        let LocationLookup::Found(location) = self.find(&PathSet::from_target(target), comparer)
         else {
             return None;
         };

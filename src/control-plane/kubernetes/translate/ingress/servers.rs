@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use weir_document::ObjectPath;
 
-use super::annotations::of_nginx;
+use super::annotations::nginx_annotations;
 use super::host_routes::{HostRoutes, SHORT_BYTES_MAX};
 use super::ingresses::{COPIED_BYTES_MAX, IngressPlan, NamedCertificate, default_certificate};
 use super::locations::HostLocations;
@@ -494,7 +494,7 @@ pub(crate) fn review_alone(
 ) -> Result<HostUsages, Unfit> {
     // Each path gets a copy of these, so their product must fit before anything is made of it.
     let paths: usize = plan.rules.values().map(Vec::len).sum();
-    let annotations = of_nginx(ingress);
+    let annotations = nginx_annotations(ingress);
     let copied = ["configuration-snippet", "rewrite-target"].map(|name| annotations.get(name));
     let copied: usize = if plan.is_rejected {
         0

@@ -155,7 +155,7 @@ impl NginxSnippet {
             }
         }
         if !access.is_empty() {
-            snippet.access = Some(AccessLists::of_directives(&access)?);
+            snippet.access = Some(AccessLists::from_directives(&access)?);
         }
         Ok(snippet)
     }

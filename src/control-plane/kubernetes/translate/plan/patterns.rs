@@ -32,7 +32,7 @@ pub(crate) struct PathComparer {
 
 impl PathSet {
     /// Returns the paths that the replacement of a `rewrite` can make.
-    pub(crate) fn of_target(target: &str) -> PathSet {
+    pub(crate) fn from_target(target: &str) -> PathSet {
         let path = target.split('?').next().unwrap_or_default();
         let beginning = path.split('$').next().unwrap_or_default();
         PathSet {
@@ -43,7 +43,7 @@ impl PathSet {
     }
 
     /// Returns a set with all paths that an expression matches.
-    pub(crate) fn of_regex(regex: &str) -> PathSet {
+    pub(crate) fn from_regex(regex: &str) -> PathSet {
         let (beginning, rest) = regex
             .strip_prefix('^')
             .map_or_else(Default::default, literal);
@@ -258,7 +258,7 @@ mod tests {
             ("/%61dmin", [Unknown, Unknown]),
             ("/other/$1", [None, None]),
         ] {
-            let paths = PathSet::of_target(target);
+            let paths = PathSet::from_target(target);
             let comparer = PathComparer::default();
             let found = [&admin, &regex].map(|pattern| comparer.overlap(pattern, &paths));
             assert_eq!(found, expected, "{target}");

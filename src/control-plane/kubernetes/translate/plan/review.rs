@@ -271,22 +271,22 @@ pub(crate) fn error_reason(error: &ObjectError) -> String {
 
 /// Returns about the size of some keys as JSON.
 pub(crate) fn json_size(keys: &Section) -> usize {
-    fn of_value(value: &Value) -> usize {
+    fn value_size(value: &Value) -> usize {
         4 + match value {
             Value::String(text) => text.len(),
-            Value::Array(items) => items.iter().map(of_value).sum(),
+            Value::Array(items) => items.iter().map(value_size).sum(),
             Value::Object(keys) => json_size(keys),
             _ => 0,
         }
     }
     keys.iter()
-        .map(|(key, value)| key.len() + of_value(value))
+        .map(|(key, value)| key.len() + value_size(value))
         .sum()
 }
 
 /// Returns at least the number of variables such as `{host}`, and of references such as `$1`.
 fn variables_in(keys: &Section) -> usize {
-    fn of_value(key: &str, value: &Value) -> usize {
+    fn count(key: &str, value: &Value) -> usize {
         match value {
             Value::String(text) => {
                 let names = text.split('{').skip(1);
@@ -298,12 +298,12 @@ fn variables_in(keys: &Section) -> usize {
                 };
                 names.count() + captures
             }
-            Value::Array(items) => items.iter().map(|item| of_value(key, item)).sum(),
+            Value::Array(items) => items.iter().map(|item| count(key, item)).sum(),
             Value::Object(keys) => variables_in(keys),
             _ => 0,
         }
     }
-    keys.iter().map(|(key, value)| of_value(key, value)).sum()
+    keys.iter().map(|(key, value)| count(key, value)).sum()
 }
 
 fn measure_object(path: &ObjectPath, object: &PlannedObject) -> Usage {

@@ -111,7 +111,7 @@ type ClaimIndex<'c, 't> = HashMap<(Cow<'t, str>, &'t str), Vec<&'c HostClaim<'t>
 
 impl<'t> Claimed<'t> {
     /// Returns the claim of a route for a host, which is empty for all.
-    pub(crate) fn of_route(host: &'t str, port: u16) -> Claimed<'t> {
+    pub(crate) fn for_route(host: &'t str, port: u16) -> Claimed<'t> {
         if host.is_empty() {
             Claimed::OtherHosts(port)
         } else {
@@ -120,7 +120,7 @@ impl<'t> Claimed<'t> {
     }
 
     /// Returns the claims for using a port in this mode.
-    pub(crate) fn of_port(port: u16, mode: ListenerMode) -> impl Iterator<Item = Claimed<'t>> {
+    pub(crate) fn for_port(port: u16, mode: ListenerMode) -> impl Iterator<Item = Claimed<'t>> {
         let inner = mode
             .terminates_tls()
             .then_some(Claimed::TerminatedPort(port, mode));
@@ -139,7 +139,7 @@ impl<'t> Claimed<'t> {
         let ports = listener
             .mode
             .into_iter()
-            .flat_map(move |mode| Claimed::of_port(port, mode));
+            .flat_map(move |mode| Claimed::for_port(port, mode));
         ports.chain([host])
     }
 

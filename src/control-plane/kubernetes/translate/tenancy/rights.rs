@@ -67,5 +67,5 @@ pub(crate) fn ingress_claims<'h>(
     ports
         .into_iter()
         .take(count)
-        .map(move |port| Claimed::of_route(host, port))
+        .map(move |port| Claimed::for_route(host, port))
 }
