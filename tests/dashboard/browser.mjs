@@ -49,7 +49,7 @@ export async function start(options = {}) {
 
 async function serveFolder(page, origin, folder) {
   const policy = (await fetch(`${origin}/ui/`)).headers.get("content-security-policy");
-  await page.route(`${origin}/ui/*`, (route) => route.fulfill({
+  await page.route(`${origin}/ui/**`, (route) => route.fulfill({
     path: join(folder, new URL(route.request().url()).pathname.slice("/ui/".length) || "index.html"),
     headers: { "content-security-policy": policy },
   }));

@@ -3,12 +3,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { address, addressOf, parse } from "../../src/control-plane/admin/dashboard/address.js";
-import { questionOf } from "../../src/control-plane/admin/dashboard/explain.js";
+import { questionOf } from "../../src/control-plane/admin/dashboard/pages/explain.js";
 import * as format from "../../src/control-plane/admin/dashboard/format.js";
-import { layout } from "../../src/control-plane/admin/dashboard/layout.js";
+import { layout } from "../../src/control-plane/admin/dashboard/charts/layout.js";
 import { members, nodeLoad } from "../../src/control-plane/admin/dashboard/load.js";
-import { joined, Past } from "../../src/control-plane/admin/dashboard/past.js";
-import { linear, logarithmic, times } from "../../src/control-plane/admin/dashboard/scale.js";
+import { joined, Past } from "../../src/control-plane/admin/dashboard/charts/past.js";
+import { linear, logarithmic, times } from "../../src/control-plane/admin/dashboard/charts/scale.js";
 
 test("any name survives an address", () => {
   const parts = ["groups", "a?b#c", "unix:/run/%.sock"];

@@ -5,18 +5,18 @@
 
 import { address, parse } from "./address.js";
 import { ask, logIn, logInByLink } from "./api.js";
-import { HEALTH_OF } from "./attention.js";
-import { Backend } from "./backend.js";
-import { Changes } from "./changes.js";
-import { byId, el, patch, say, set } from "./dom.js";
-import { Explain } from "./explain.js";
+import { HEALTH_OF } from "./elements/attention.js";
+import { Backend } from "./pages/backend.js";
+import { Changes } from "./pages/changes.js";
+import { byId, el, patch, say, set } from "./elements/dom.js";
+import { Explain } from "./pages/explain.js";
 import { clock } from "./format.js";
-import { Group, Groups } from "./groups.js";
-import { Nodes } from "./nodes.js";
-import { Overview } from "./overview.js";
-import { Requests } from "./requests.js";
-import { Shards } from "./shards.js";
-import { Site, Sites } from "./sites.js";
+import { Group, Groups } from "./pages/groups.js";
+import { Nodes } from "./pages/nodes.js";
+import { Overview } from "./pages/overview.js";
+import { Requests } from "./pages/requests.js";
+import { Shards } from "./pages/shards.js";
+import { Site, Sites } from "./pages/sites.js";
 
 /** The first part of the address, the name in the header, and the page for each number of further parts. */
 const SECTIONS = [

@@ -1,9 +1,9 @@
 // Configuration changes: input, plan, and apply after confirmation.
 
-import { address } from "./address.js";
-import { apply, plan } from "./api.js";
+import { address } from "../address.js";
+import { apply, plan } from "../api.js";
 import { button, byId, choice, el, line, patch, say } from "./dom.js";
-import { percent } from "./format.js";
+import { percent } from "../format.js";
 import { bar } from "./parts.js";
 import { table } from "./table.js";
 

@@ -1,11 +1,11 @@
 // The traffic map: boxes for listeners, sites, routes, shard rules, groups and backends, joined by
 // ribbons whose thickness is their rate and whose colour is the health of their target.
 
-import { address, addressOf, splitBackend } from "./address.js";
-import { button, el, patch, svg } from "./dom.js";
-import { count, percent, whole } from "./format.js";
+import { address, addressOf, splitBackend } from "../address.js";
+import { button, el, patch, svg } from "../elements/dom.js";
+import { count, percent, whole } from "../format.js";
 import { layout } from "./layout.js";
-import { card, failedShare, marked } from "./parts.js";
+import { card, failedShare, marked } from "../elements/parts.js";
 
 const TITLES = ["Listeners", "Sites", "Routes", "Shard rules", "Groups", "Backends"];
 const PLURALS = { listener: "listeners", site: "sites", route: "routes", shard: "shard rules", group: "groups", backend: "backends" };

@@ -1,14 +1,14 @@
 // One backend: its figures, the sources of its health, its history, and what can be done with it.
 
-import { address, addressOf } from "./address.js";
-import { backend, one, pastOfBackend, traffic } from "./api.js";
-import { actions, isOnTrial } from "./change.js";
-import { el, patch } from "./dom.js";
-import { bytes, clock, count, millis, percent, span, time } from "./format.js";
+import { address, addressOf } from "../address.js";
+import { backend, one, pastOfBackend, traffic } from "../api.js";
+import { actions, isOnTrial } from "../elements/change.js";
+import { el, patch } from "../elements/dom.js";
+import { bytes, clock, count, millis, percent, span, time } from "../format.js";
 import { statusOf } from "./groups.js";
-import { History } from "./history.js";
-import { card, facts, figure, heading, healthOf, marked, quiet, scopeOf } from "./parts.js";
-import { table } from "./table.js";
+import { History } from "../charts/history.js";
+import { card, facts, figure, heading, healthOf, marked, quiet, scopeOf } from "../elements/parts.js";
+import { table } from "../elements/table.js";
 
 /** The charts that backends and nodes have in common. */
 export const RESPONSES = { title: "Backend responses per second", format: count, series: [{ label: "responses", value: (sample) => sample.responses_per_second }] };

@@ -1,9 +1,9 @@
 // Tables. A column is {title, help, kind, sort, show(row)}: `kind` has the classes of its cells.
 
-import { query } from "./address.js";
-import { ask } from "./api.js";
+import { query } from "../address.js";
+import { ask } from "../api.js";
 import { button, el, patch } from "./dom.js";
-import { whole } from "./format.js";
+import { whole } from "../format.js";
 
 /** Creates a table, or the text `empty` if there are no rows. `head(column)` creates a heading. */
 export function table(columns, rows, { empty, key = () => null, head = heading } = {}) {

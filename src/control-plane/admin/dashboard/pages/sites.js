@@ -1,12 +1,12 @@
 // The list of sites, and one site with its routes.
 
-import { address } from "./address.js";
-import { ask, one, together, traffic } from "./api.js";
-import { choice, el, line, patch } from "./dom.js";
-import { count, percent, whole } from "./format.js";
-import { TrafficMap } from "./map.js";
-import { card, clamped, facts, failedShare, failures, filters, heading, link, listed, marked, quiet, scopeOf } from "./parts.js";
-import { PagedTable } from "./table.js";
+import { address } from "../address.js";
+import { ask, one, together, traffic } from "../api.js";
+import { choice, el, line, patch } from "../elements/dom.js";
+import { count, percent, whole } from "../format.js";
+import { TrafficMap } from "../charts/map.js";
+import { card, clamped, facts, failedShare, failures, filters, heading, link, listed, marked, quiet, scopeOf } from "../elements/parts.js";
+import { PagedTable } from "../elements/table.js";
 
 function targetsOf(row) {
   const target = ({ kind, name }) => (kind === "local" ? quiet("weir itself") : [kind === "shard" && quiet("shard "), link(kind, name)]);

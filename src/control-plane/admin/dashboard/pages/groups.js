@@ -1,13 +1,13 @@
 // The lists of groups and backends, and one group.
 
-import { address } from "./address.js";
-import { one, together, traffic } from "./api.js";
-import { addBackend, changePolicy, isOnTrial } from "./change.js";
-import { button, choice, el, line, patch } from "./dom.js";
-import { count, millis, percent, span, whole } from "./format.js";
-import { TrafficMap } from "./map.js";
-import { card, clamped, failedShare, failures, figure, filters, heading, link, marked, quiet, scopeOf } from "./parts.js";
-import { PagedTable } from "./table.js";
+import { address } from "../address.js";
+import { one, together, traffic } from "../api.js";
+import { addBackend, changePolicy, isOnTrial } from "../elements/change.js";
+import { button, choice, el, line, patch } from "../elements/dom.js";
+import { count, millis, percent, span, whole } from "../format.js";
+import { TrafficMap } from "../charts/map.js";
+import { card, clamped, failedShare, failures, figure, filters, heading, link, marked, quiet, scopeOf } from "../elements/parts.js";
+import { PagedTable } from "../elements/table.js";
 
 const REQUESTS = { title: "Req/s", help: "requests and TCP connections per second", kind: "number", sort: "requests", show: (row) => count(row.requests) };
 const IN_FLIGHT = { title: "In flight", kind: "number rare", sort: "in_flight", show: (row) => count(row.in_flight) };

@@ -1,12 +1,12 @@
 // Asks how a request would be routed, without sending it.
 
-import { remember } from "./address.js";
-import { ask } from "./api.js";
-import { refusal } from "./change.js";
-import { choice, el, line, patch } from "./dom.js";
-import { count, millis } from "./format.js";
-import { card, heading, link, listed, marked, quiet } from "./parts.js";
-import { table } from "./table.js";
+import { remember } from "../address.js";
+import { ask } from "../api.js";
+import { refusal } from "../elements/change.js";
+import { choice, el, line, patch } from "../elements/dom.js";
+import { count, millis } from "../format.js";
+import { card, heading, link, listed, marked, quiet } from "../elements/parts.js";
+import { table } from "../elements/table.js";
 
 const METHODS = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 

@@ -1,11 +1,11 @@
 // The change on trial or the result of the last one, recent changes, and changes of health.
 
-import { ask, endTrial } from "./api.js";
+import { ask, endTrial } from "../api.js";
 import { TRANSITIONS } from "./backend.js";
-import { button, el, patch, say } from "./dom.js";
-import { clock, count, percent, span, time, whole } from "./format.js";
-import { bar, card, facts, heading, link, marked, quiet } from "./parts.js";
-import { table } from "./table.js";
+import { button, el, patch, say } from "../elements/dom.js";
+import { clock, count, percent, span, time, whole } from "../format.js";
+import { bar, card, facts, heading, link, marked, quiet } from "../elements/parts.js";
+import { table } from "../elements/table.js";
 
 /** The title and the health of each state of a trial. */
 const STATES = {

@@ -1,14 +1,14 @@
 // The nodes of the cluster, the workers of this one, and the history of any.
 
-import { address } from "./address.js";
-import { pastOfNode } from "./api.js";
+import { address } from "../address.js";
+import { pastOfNode } from "../api.js";
 import { LATENCY, LOAD, RESPONSES } from "./backend.js";
-import { el, patch } from "./dom.js";
-import { bytes, count, millis, span, whole } from "./format.js";
-import { History } from "./history.js";
-import { members, nodeLoad } from "./load.js";
-import { card, facts, figure, heading, marked, quiet, shareBar } from "./parts.js";
-import { table } from "./table.js";
+import { el, patch } from "../elements/dom.js";
+import { bytes, count, millis, span, whole } from "../format.js";
+import { History } from "../charts/history.js";
+import { members, nodeLoad } from "../load.js";
+import { card, facts, figure, heading, marked, quiet, shareBar } from "../elements/parts.js";
+import { table } from "../elements/table.js";
 
 /** Number of responses over which the load of workers is averaged. */
 const STATUSES_MAX = 10;

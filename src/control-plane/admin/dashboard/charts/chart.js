@@ -1,7 +1,7 @@
 // A line chart with axes. Its legend shows the values at the marked time.
 
-import { el, patch, set, svg } from "./dom.js";
-import { clock, rounded } from "./format.js";
+import { el, patch, set, svg } from "../elements/dom.js";
+import { clock, rounded } from "../format.js";
 import { linear, logarithmic, times } from "./scale.js";
 
 const HEIGHT = 168;

@@ -1,11 +1,11 @@
 // The requests in progress, and the busiest clients, paths, hosts and backends.
 
-import { query } from "./address.js";
-import { ask } from "./api.js";
-import { button, byId, choice, el, line, patch, say } from "./dom.js";
-import { bytes, count, span, time, whole } from "./format.js";
-import { card, clamped, filters, heading, link, marked, quiet, shareBar } from "./parts.js";
-import { table } from "./table.js";
+import { query } from "../address.js";
+import { ask } from "../api.js";
+import { button, byId, choice, el, line, patch, say } from "../elements/dom.js";
+import { bytes, count, span, time, whole } from "../format.js";
+import { card, clamped, filters, heading, link, marked, quiet, shareBar } from "../elements/parts.js";
+import { table } from "../elements/table.js";
 
 const ROWS = 10;
 /** Age from which a request that waits is marked. */

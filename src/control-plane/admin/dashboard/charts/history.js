@@ -1,10 +1,10 @@
 // Charts of the last hour. They begin with what the node has recorded, and share one marked time,
 // which the pointer and the arrow keys move.
 
-import { remember } from "./address.js";
+import { remember } from "../address.js";
 import { Chart } from "./chart.js";
-import { choice, el } from "./dom.js";
-import { card } from "./parts.js";
+import { choice, el } from "../elements/dom.js";
+import { card } from "../elements/parts.js";
 import { Past } from "./past.js";
 
 const SPANS = [["300", "5 minutes"], ["900", "15 minutes"], ["3600", "1 hour"]];

@@ -1,8 +1,8 @@
 // The elements that all pages are made of.
 
-import { addressOf, remember } from "./address.js";
+import { addressOf, remember } from "../address.js";
 import { el } from "./dom.js";
-import { percent } from "./format.js";
+import { percent } from "../format.js";
 
 /** Creates the heading of a page; `trail` are [text, address] of the pages above it. */
 export function heading(title, trail = [], ...beside) {

@@ -1,13 +1,13 @@
 // The first page: what needs attention, one row of figures, the traffic map and the history.
 
-import { ask, pastOfTraffic, traffic } from "./api.js";
-import { Attention } from "./attention.js";
-import { el, patch } from "./dom.js";
-import { bytes, count, millis, percent, time, whole } from "./format.js";
-import { History } from "./history.js";
-import { TrafficMap } from "./map.js";
-import { card, failedShare, failures, figure, link, marked, quiet, scopeOf, windowOf } from "./parts.js";
-import { table } from "./table.js";
+import { ask, pastOfTraffic, traffic } from "../api.js";
+import { Attention } from "../elements/attention.js";
+import { el, patch } from "../elements/dom.js";
+import { bytes, count, millis, percent, time, whole } from "../format.js";
+import { History } from "../charts/history.js";
+import { TrafficMap } from "../charts/map.js";
+import { card, failedShare, failures, figure, link, marked, quiet, scopeOf, windowOf } from "../elements/parts.js";
+import { table } from "../elements/table.js";
 
 const micros = (value) => (value === null ? null : 1000 * value);
 

@@ -1,6 +1,6 @@
 // What needs attention: the list of the node, unchanged and in its order.
 
-import { address, addressOf } from "./address.js";
+import { address, addressOf } from "../address.js";
 import { button, el, patch } from "./dom.js";
 import { marked } from "./parts.js";
 

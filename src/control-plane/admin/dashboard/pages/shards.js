@@ -1,12 +1,12 @@
 // Shard rules: how their keys and their load are spread, and the heaviest keys. Nodes count keys
 // only while somebody asks, so only the rule on the screen costs anything.
 
-import { addressOf, query } from "./address.js";
-import { ask, Refused } from "./api.js";
-import { choice, el, patch } from "./dom.js";
-import { count, percent, time, whole } from "./format.js";
-import { card, clamped, filters, heading, link, quiet, shareBar } from "./parts.js";
-import { table } from "./table.js";
+import { addressOf, query } from "../address.js";
+import { ask, Refused } from "../api.js";
+import { choice, el, patch } from "../elements/dom.js";
+import { count, percent, time, whole } from "../format.js";
+import { card, clamped, filters, heading, link, quiet, shareBar } from "../elements/parts.js";
+import { table } from "../elements/table.js";
 
 const GROUPS_MAX = 50;
 const KEYS_MAX = 20;
