@@ -299,9 +299,9 @@ fn gateway_that_verifies_clients_leaves_ingresses_their_tls() {
                 .iter()
                 .any(|own| own["tls"]["client_auth"].is_object())
         };
-        assert!(for_port(&cluster));
+        assert!(of_port(&cluster));
         root().tls("a.test", "").apply(&mut cluster);
-        assert!(!for_port(&cluster));
+        assert!(!of_port(&cluster));
         assert!(cluster.site(443, "partner.test")["tls"]["client_auth"].is_object());
         assert!(cluster.site(443, "a.test")["tls"].is_null());
         Probe::check(
