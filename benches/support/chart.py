@@ -29,7 +29,9 @@ def bars(title, unit, groups, names=()):
             end = left + max(1, round(value * scale))
             colour = COLOURS[names.index(who) % len(COLOURS)]
             lines.append(text(30, y + 13, who))
-            lines.append(f'<rect x="{left}" y="{y}" width="{end - left}" height="{BAR}" fill="{colour}"/>')
+            lines.append(
+                f'<rect x="{left}" y="{y}" width="{end - left}" height="{BAR}" fill="{colour}"/>'
+            )
             if interval and interval[0] != interval[1]:
                 low, end = (left + max(1, round(bound * scale)) for bound in interval)
                 whisker = f"M{low} {y + 5}v8m0-4H{end}m0-4v8"

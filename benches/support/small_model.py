@@ -69,7 +69,9 @@ def convert(folder, layers, path):
     for name, values in tensors(folder / "model.safetensors", layers):
         if count := heads.get(name.split(".")[-2]):
             # llama.cpp expects the two halves of each rotary embedding interleaved.
-            values = values.reshape(count, 2, -1, values.shape[1]).swapaxes(1, 2).reshape(values.shape)
+            values = (
+                values.reshape(count, 2, -1, values.shape[1]).swapaxes(1, 2).reshape(values.shape)
+            )
         name = names.get_name(name, try_suffixes=(".weight",))
         if values.ndim == 1:
             writer.add_tensor(name, values)

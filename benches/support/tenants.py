@@ -112,9 +112,12 @@ def changes_of_round(number):
     yield "a new shard rule", "PUT", f"shards/new{number}", rule
     yield "starting a trial of a site", "PATCH", f"sites/s{10 + number}?trial=1h", {"group": "g4"}
     yield "a weight during a trial", *weight(2)
-    yield "a new site during a trial", "PUT", f"sites/during{number}", site | {
-        "hosts": f"during{number}.tenants.net"
-    }
+    yield (
+        "a new site during a trial",
+        "PUT",
+        f"sites/during{number}",
+        site | {"hosts": f"during{number}.tenants.net"},
+    )
     yield "ending a trial", "POST", "trial/accept", None
 
 

@@ -23,19 +23,32 @@ export const PATIENCE_MS = 60_000;
 export async function start(options = {}) {
   const browser = await playwright().chromium.launch({
     executablePath: process.env.WEIR_CHROMIUM ?? "/usr/bin/chromium",
-    args: ["--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
-      "--disable-component-update", "--disable-sync"],
+    args: [
+      "--no-sandbox",
+      "--disable-gpu",
+      "--disable-quic",
+      "--no-first-run",
+      "--disable-background-networking",
+      "--disable-component-update",
+      "--disable-sync",
+    ],
   });
   const complaints = [];
   const open = async (url, more = {}) => {
-    const context = await browser.newContext({ viewport: { width: 1280, height: 900 }, reducedMotion: "reduce", ...options, ...more });
+    const context = await browser.newContext({
+      viewport: { width: 1280, height: 900 },
+      reducedMotion: "reduce",
+      ...options,
+      ...more,
+    });
     context.setDefaultTimeout(PATIENCE_MS);
     const page = await context.newPage();
     const origin = new URL(url).origin;
     page.on("pageerror", (error) => complaints.push(`error: ${error.stack ?? error}`));
     page.on("console", (message) => {
       // The browser itself logs every response with an error status.
-      if (message.type() === "error" && !message.text().startsWith("Failed to load resource")) complaints.push(message.text());
+      if (message.type() === "error" && !message.text().startsWith("Failed to load resource"))
+        complaints.push(message.text());
     });
     page.on("request", (request) => {
       if (new URL(request.url()).origin !== origin) complaints.push(`asks ${request.url()}`);
@@ -49,10 +62,15 @@ export async function start(options = {}) {
 
 async function serveFolder(page, origin, folder) {
   const policy = (await fetch(`${origin}/ui/`)).headers.get("content-security-policy");
-  await page.route(`${origin}/ui/**`, (route) => route.fulfill({
-    path: join(folder, new URL(route.request().url()).pathname.slice("/ui/".length) || "index.html"),
-    headers: { "content-security-policy": policy },
-  }));
+  await page.route(`${origin}/ui/**`, (route) =>
+    route.fulfill({
+      path: join(
+        folder,
+        new URL(route.request().url()).pathname.slice("/ui/".length) || "index.html",
+      ),
+      headers: { "content-security-policy": policy },
+    }),
+  );
 }
 
 /** Returns a function that runs one step and prints "ok NAME". The first that fails ends the program. */
@@ -60,7 +78,12 @@ export const stepsIn = (browser, page) => async (name, what) => {
   try {
     await what();
   } catch (error) {
-    console.log(`not ok ${name}: ${error.stack}\n${page.url()}\n${await page.locator("body").innerText().catch(() => "")}`);
+    console.log(
+      `not ok ${name}: ${error.stack}\n${page.url()}\n${await page
+        .locator("body")
+        .innerText()
+        .catch(() => "")}`,
+    );
     await browser.close();
     process.exit(1);
   }
@@ -69,11 +92,15 @@ export const stepsIn = (browser, page) => async (name, what) => {
 
 /** Opens the page at an address, and waits until it has its data. */
 export async function visit(page, address) {
-  await page.evaluate((hash) => new Promise((done) => {
-    if (location.hash === hash) return done();
-    addEventListener("hashchange", () => setTimeout(done), { once: true });
-    location.hash = hash;
-  }), address);
+  await page.evaluate(
+    (hash) =>
+      new Promise((done) => {
+        if (location.hash === hash) return done();
+        addEventListener("hashchange", () => setTimeout(done), { once: true });
+        location.hash = hash;
+      }),
+    address,
+  );
   await page.locator("#page:not(.loading) h1").waitFor({ state: "attached" });
 }
 
@@ -87,13 +114,21 @@ export async function tabTo(page, locator) {
 }
 
 /** Returns the elements that are wider than their place, and the controls that have no name. */
-export const flawsOf = (page) => page.evaluate(() => {
-  const all = (selector) => [...document.querySelectorAll(selector)].filter((each) => each.checkVisibility());
-  const cut = all("html, .card, .sheet, .figures > div").filter((each) => each.scrollWidth > each.clientWidth + 1);
-  const nameless = all("a, button, input, select, textarea, [role=slider], [role=img]")
-    .filter((each) => !(each.ariaLabel || each.labels?.length || each.textContent.trim()));
-  return [...cut.map((each) => `cut off: ${each.innerText.slice(0, 60)}`), ...nameless.map((each) => `no name: ${each.outerHTML}`)];
-});
+export const flawsOf = (page) =>
+  page.evaluate(() => {
+    const all = (selector) =>
+      [...document.querySelectorAll(selector)].filter((each) => each.checkVisibility());
+    const cut = all("html, .card, .sheet, .figures > div").filter(
+      (each) => each.scrollWidth > each.clientWidth + 1,
+    );
+    const nameless = all("a, button, input, select, textarea, [role=slider], [role=img]").filter(
+      (each) => !(each.ariaLabel || each.labels?.length || each.textContent.trim()),
+    );
+    return [
+      ...cut.map((each) => `cut off: ${each.innerText.slice(0, 60)}`),
+      ...nameless.map((each) => `no name: ${each.outerHTML}`),
+    ];
+  });
 
 /** Polls until `condition` returns a truthy value, and returns that value. */
 export async function eventually(what, condition) {

@@ -21,7 +21,8 @@ let traffic = null;
 const HOSTILE = "<img/src=x/onerror=alert(1)>";
 
 function startTraffic() {
-  const send = (path, headers) => get(proxy, { path, headers }, (answer) => answer.resume()).on("error", () => {});
+  const send = (path, headers) =>
+    get(proxy, { path, headers }, (answer) => answer.resume()).on("error", () => {});
   traffic = setInterval(() => {
     send("/", {});
     send(`/tenant/${HOSTILE}`, { "X-Tenant": HOSTILE });
@@ -44,7 +45,8 @@ async function api(path) {
   return answer.json();
 }
 
-const row = (name) => page.locator("#backends tbody tr", { has: page.getByRole("link", { name, exact: true }) });
+const row = (name) =>
+  page.locator("#backends tbody tr", { has: page.getByRole("link", { name, exact: true }) });
 const change = page.locator("#change");
 const plan = page.locator("#change-plan");
 
@@ -92,24 +94,40 @@ await step("the map and the figures show the same traffic", async () => {
   startTraffic();
   await visit(page, "#/");
   await page.getByText("Nothing needs attention").waitFor();
-  const read = () => page.evaluate(() => ({
-    total: Number.parseFloat(document.querySelector("#figures dd").textContent),
-    boxes: [...document.querySelectorAll("#map .box")].map((each) => [each.ariaLabel.split(":")[0], Number(each.querySelector(".rate").textContent)]),
-  }));
+  const read = () =>
+    page.evaluate(() => ({
+      total: Number.parseFloat(document.querySelector("#figures dd").textContent),
+      boxes: [...document.querySelectorAll("#map .box")].map((each) => [
+        each.ariaLabel.split(":")[0],
+        Number(each.querySelector(".rate").textContent),
+      ]),
+    }));
   await eventually("sums that agree", async () => {
     const { total, boxes } = await read();
-    const sumOf = (kind) => boxes.filter(([name]) => name.startsWith(kind)).reduce((sum, [, rate]) => sum + rate, 0);
+    const sumOf = (kind) =>
+      boxes.filter(([name]) => name.startsWith(kind)).reduce((sum, [, rate]) => sum + rate, 0);
     const agrees = (kind) => Math.abs(sumOf(kind) - total) <= 0.03 * total;
-    return total > 1 && ["listener", "site", "group", "backend"].every(agrees) && sumOf("shard") > 0 && sumOf("shard") < total;
+    return (
+      total > 1 &&
+      ["listener", "site", "group", "backend"].every(agrees) &&
+      sumOf("shard") > 0 &&
+      sumOf("shard") < total
+    );
   });
   assert.match(await page.locator("#figures").innerText(), /p99\s+[0-9.]+ (\u00b5s|ms|s)/);
-  assert.equal((await page.locator("#figures, #map").allInnerTexts()).join().match(/p99/g).length, 1);
-  assert.ok(await page.locator("#map .ribbon").count() >= 6);
+  assert.equal(
+    (await page.locator("#figures, #map").allInnerTexts()).join().match(/p99/g).length,
+    1,
+  );
+  assert.ok((await page.locator("#map .ribbon").count()) >= 6);
 });
 
 await step("the map leads to pages, and the browser leads back", async () => {
   await page.locator('#map a.box[aria-label^="site "]').click();
-  await page.locator("#routes tr", { hasText: "path_prefix /tenant/" }).getByRole("link", { name: "by-tenant" }).waitFor();
+  await page
+    .locator("#routes tr", { hasText: "path_prefix /tenant/" })
+    .getByRole("link", { name: "by-tenant" })
+    .waitFor();
   await box("route tenants").waitFor();
   await box("group app").click();
   await row("one").waitFor();
@@ -134,7 +152,10 @@ await step("a URL is explained, and its address has no headers", async () => {
   await page.getByLabel("Headers").fill("X-Tenant: acme");
   await page.getByLabel("URL").press("Enter");
   await page.locator("#answer").getByText("chosen", { exact: true }).waitFor();
-  assert.match(await page.locator("#answer ol").textContent(), /Routetenants.*by-tenantkey acme \u2192 cell.*Backendc1/);
+  assert.match(
+    await page.locator("#answer ol").textContent(),
+    /Routetenants.*by-tenantkey acme \u2192 cell.*Backendc1/,
+  );
   assert.equal(hash(), `#/explain?url=${encodeURIComponent("http://h/tenant/x")}`);
   await page.reload();
   await page.locator("#answer").getByText("the key is missing: rejected").waitFor();
@@ -148,8 +169,12 @@ await step("drain shows a plan, then stops new requests", async () => {
   await box("backend app/two").getByText("drain").waitFor();
   await visit(page, "#/changes");
   await page.locator("#events tbody tr", { hasText: "up \u2192 drain" }).waitFor();
-  await page.locator("#changes tbody tr", { hasText: /changed groups\/app\/backends\/two: .*state/ }).waitFor();
-  await eventually("the word", async () => (await page.locator("#said").textContent()).includes("two is now drain"));
+  await page
+    .locator("#changes tbody tr", { hasText: /changed groups\/app\/backends\/two: .*state/ })
+    .waitFor();
+  await eventually("the word", async () =>
+    (await page.locator("#said").textContent()).includes("two is now drain"),
+  );
 });
 
 await step("ready brings a backend back", async () => {
@@ -227,7 +252,9 @@ await step("a plan that became outdated is made again", async () => {
   await begin("three", "Remove\u2026");
   await page.locator("#change-apply").waitFor();
   const other = await fetch(`${admin}/v1/groups/app`, {
-    method: "PATCH", headers: { ...bearer(token), "Content-Type": "application/json" }, body: '{"retries": 2}',
+    method: "PATCH",
+    headers: { ...bearer(token), "Content-Type": "application/json" },
+    body: '{"retries": 2}',
   });
   assert.equal(other.status, 200);
   await page.locator("#change-apply").click();
@@ -252,25 +279,40 @@ await step("the page of a backend shows health sources and history", async () =>
   assert.equal(await page.locator("#history figure").last().isVisible(), false);
 });
 
-await step("charts begin with the history of the node, have axes, and can be read by keyboard", async () => {
-  await eventually("two samples", async () => (await api("/v1/traffic/history")).samples.length >= 2);
-  await visit(page, "#/");
-  const chart = page.locator("#history figure").first();
-  await chart.locator(".axis text").first().waitFor();
-  assert.match(await chart.locator("path.series").first().getAttribute("d"), /L/);
-  assert.match((await chart.locator(".axis text").allTextContents()).join(" "), /^0 [0-9. ]+ \d\d:\d\d/);
-  assert.ok(await chart.locator(".changes line").count() > 0);
-  assert.ok(await page.locator('#history .heat path[d^="M"]').count() > 0);
-  await chart.getByRole("slider").press("Home");
-  assert.equal(await chart.getByRole("slider").getAttribute("aria-valuenow"), "0");
-  await page.keyboard.press("ArrowRight");
-  assert.match(await chart.getByRole("slider").getAttribute("aria-valuetext"), /^\d\d:\d\d:\d\d: all [0-9.]+, 4xx/);
-  assert.match(await page.locator("#history .key").last().textContent(), /^\d\d:\d\d:\d\dp50 .+p99 ./);
-  const asked = page.waitForRequest(/traffic\/history\?seconds=3600/);
-  await page.getByLabel("Range").selectOption("3600");
-  await asked;
-  assert.equal(hash(), "#/?range=3600");
-});
+await step(
+  "charts begin with the history of the node, have axes, and can be read by keyboard",
+  async () => {
+    await eventually(
+      "two samples",
+      async () => (await api("/v1/traffic/history")).samples.length >= 2,
+    );
+    await visit(page, "#/");
+    const chart = page.locator("#history figure").first();
+    await chart.locator(".axis text").first().waitFor();
+    assert.match(await chart.locator("path.series").first().getAttribute("d"), /L/);
+    assert.match(
+      (await chart.locator(".axis text").allTextContents()).join(" "),
+      /^0 [0-9. ]+ \d\d:\d\d/,
+    );
+    assert.ok((await chart.locator(".changes line").count()) > 0);
+    assert.ok((await page.locator('#history .heat path[d^="M"]').count()) > 0);
+    await chart.getByRole("slider").press("Home");
+    assert.equal(await chart.getByRole("slider").getAttribute("aria-valuenow"), "0");
+    await page.keyboard.press("ArrowRight");
+    assert.match(
+      await chart.getByRole("slider").getAttribute("aria-valuetext"),
+      /^\d\d:\d\d:\d\d: all [0-9.]+, 4xx/,
+    );
+    assert.match(
+      await page.locator("#history .key").last().textContent(),
+      /^\d\d:\d\d:\d\dp50 .+p99 ./,
+    );
+    const asked = page.waitForRequest(/traffic\/history\?seconds=3600/);
+    await page.getByLabel("Range").selectOption("3600");
+    await asked;
+    assert.equal(hash(), "#/?range=3600");
+  },
+);
 
 await step("a trial is started, needs attention, and is reverted", async () => {
   await begin("two", "Change weight\u2026");
@@ -288,20 +330,28 @@ await step("a trial is started, needs attention, and is reverted", async () => {
   assert.equal((await api("/v1/groups/app/backends/two")).value.weight, 3);
 });
 
-await step("the busiest client is shown, and a request in progress is found and closed", async () => {
-  await visit(page, "#/requests");
-  await page.locator("#top-clients").getByText("127.0.0.1").waitFor();
-  const { hostname, port } = new URL(proxy);
-  const client = connect(port, hostname).on("error", () => {}).resume();
-  // The backend waits for a body that never comes.
-  client.write("PUT /stuck HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\n");
-  await page.getByLabel("Path").fill("/stuck");
-  await page.locator("#requests").getByText("1 in progress: 1 upload").waitFor();
-  await page.locator("#requests tbody tr", { hasText: "PUT h/stuck" }).getByRole("button").click();
-  await page.locator("#closing").getByRole("button", { name: "Close connections" }).click();
-  await page.locator("#requests").getByText("Closed 1 connection.").waitFor();
-  await eventually("the connection is closed", () => client.destroyed);
-});
+await step(
+  "the busiest client is shown, and a request in progress is found and closed",
+  async () => {
+    await visit(page, "#/requests");
+    await page.locator("#top-clients").getByText("127.0.0.1").waitFor();
+    const { hostname, port } = new URL(proxy);
+    const client = connect(port, hostname)
+      .on("error", () => {})
+      .resume();
+    // The backend waits for a body that never comes.
+    client.write("PUT /stuck HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\n");
+    await page.getByLabel("Path").fill("/stuck");
+    await page.locator("#requests").getByText("1 in progress: 1 upload").waitFor();
+    await page
+      .locator("#requests tbody tr", { hasText: "PUT h/stuck" })
+      .getByRole("button")
+      .click();
+    await page.locator("#closing").getByRole("button", { name: "Close connections" }).click();
+    await page.locator("#requests").getByText("Closed 1 connection.").waitFor();
+    await eventually("the connection is closed", () => client.destroyed);
+  },
+);
 
 await step("a drain works by keyboard alone with a visible focus", async () => {
   await page.reload();
@@ -311,7 +361,10 @@ await step("a drain works by keyboard alone with a visible focus", async () => {
   await page.keyboard.press("1");
   await box("backend app/two").waitFor();
   await tabTo(page, box("backend app/two"));
-  assert.equal(await page.evaluate(() => getComputedStyle(document.activeElement).outlineStyle), "solid");
+  assert.equal(
+    await page.evaluate(() => getComputedStyle(document.activeElement).outlineStyle),
+    "solid",
+  );
   assert.match(await box("backend app/one").getAttribute("class"), /dim/);
   await page.keyboard.press("Enter");
   const drain = page.getByRole("button", { name: "Drain\u2026" });
@@ -325,29 +378,48 @@ await step("a drain works by keyboard alone with a visible focus", async () => {
   assert.deepEqual(Object.keys(await answers()), ["one"]);
 });
 
-await step("every page has a key and an address, names its controls, and fits a phone", async () => {
-  const check = async () => {
-    await page.locator("#page:not(.loading) h1").waitFor({ state: "attached" });
-    for (const width of [320, 1280]) {
-      await page.setViewportSize({ width, height: 900 });
-      await eventually(`no flaws of ${hash()} at ${width} pixels`, async () => (await flawsOf(page)).length === 0);
+await step(
+  "every page has a key and an address, names its controls, and fits a phone",
+  async () => {
+    const check = async () => {
+      await page.locator("#page:not(.loading) h1").waitFor({ state: "attached" });
+      for (const width of [320, 1280]) {
+        await page.setViewportSize({ width, height: 900 });
+        await eventually(
+          `no flaws of ${hash()} at ${width} pixels`,
+          async () => (await flawsOf(page)).length === 0,
+        );
+      }
+    };
+    for (const [index, name] of [
+      "",
+      "sites",
+      "groups",
+      "shards",
+      "requests",
+      "changes",
+      "nodes",
+      "explain",
+    ].entries()) {
+      await page.keyboard.press(String(index + 1));
+      await page.locator(`#pages a[aria-current][href="#/${name}"]`).waitFor();
+      assert.equal(hash(), `#/${name}`);
+      await check();
     }
-  };
-  for (const [index, name] of ["", "sites", "groups", "shards", "requests", "changes", "nodes", "explain"].entries()) {
-    await page.keyboard.press(String(index + 1));
-    await page.locator(`#pages a[aria-current][href="#/${name}"]`).waitFor();
-    assert.equal(hash(), `#/${name}`);
-    await check();
-  }
-  for (const address of [`#/sites/${(await api("/v1/traffic/sites")).rows[0].name}`, "#/groups/app", "#/groups/app/one"]) {
-    await visit(page, address);
-    await check();
-  }
-  const ground = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
-  const light = await ground();
-  await page.emulateMedia({ colorScheme: "dark" });
-  assert.notEqual(await ground(), light);
-});
+    for (const address of [
+      `#/sites/${(await api("/v1/traffic/sites")).rows[0].name}`,
+      "#/groups/app",
+      "#/groups/app/one",
+    ]) {
+      await visit(page, address);
+      await check();
+    }
+    const ground = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
+    const light = await ground();
+    await page.emulateMedia({ colorScheme: "dark" });
+    assert.notEqual(await ground(), light);
+  },
+);
 
 await step("a paused page does not change", async () => {
   await page.locator("#pause").click();

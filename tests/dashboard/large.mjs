@@ -18,19 +18,28 @@ const step = stepsIn(browser, page);
 const sizes = new Map();
 page.on("response", async (response) => {
   // The browser may be closed before a response is complete.
-  if (response.url().includes("/v1/")) sizes.set(response.url(), (await response.text().catch(() => "")).length);
+  if (response.url().includes("/v1/"))
+    sizes.set(response.url(), (await response.text().catch(() => "")).length);
 });
 const traffic = setInterval(() => {
-  for (const site of ["s4321", "s4999", "s4999"]) get(proxy, { headers: { Host: `${site}.example` } }, (answer) => answer.resume()).on("error", () => {});
+  for (const site of ["s4321", "s4999", "s4999"])
+    get(proxy, { headers: { Host: `${site}.example` } }, (answer) => answer.resume()).on(
+      "error",
+      () => {},
+    );
 }, 100);
 const names = (table) => page.locator(`${table} tbody td:first-child a`).allTextContents();
-const begins = (table, ...first) => eventually(`${first} first`, async () => (await names(table)).slice(0, first.length).join() === first.join());
+const begins = (table, ...first) =>
+  eventually(
+    `${first} first`,
+    async () => (await names(table)).slice(0, first.length).join() === first.join(),
+  );
 
 await step("the map shows the failing site and the busiest, and counts the others", async () => {
   await page.locator('#map .box.failing[href="#/sites/s4321"]').waitFor();
   await page.locator('#map .box.good[href="#/sites/s4999"]').waitFor();
   await page.locator('#map .box[aria-label^="4,993 more sites"]').waitFor();
-  assert.ok(await page.locator("#map .box").count() < 35);
+  assert.ok((await page.locator("#map .box").count()) < 35);
   assert.deepEqual(await flawsOf(page), []);
 });
 
@@ -60,16 +69,22 @@ await step("pages and sorting work by keyboard", async () => {
 
 await step("the focus stays while figures change", async () => {
   await page.getByRole("link", { name: "b997", exact: true }).focus();
-  const refreshed = () => page.evaluate(() => performance.getEntriesByName("weir-refresh")[0].startTime);
+  const refreshed = () =>
+    page.evaluate(() => performance.getEntriesByName("weir-refresh")[0].startTime);
   const before = await refreshed();
-  await eventually("a refresh", async () => await refreshed() > before);
+  await eventually("a refresh", async () => (await refreshed()) > before);
   assert.equal(await page.evaluate(() => document.activeElement.textContent), "b997");
 });
 
 await step("no response grows with the number of sites or backends", async () => {
   await page.keyboard.press("Enter");
-  await eventually("the past of a backend", () => [...sizes.keys()].some((url) => url.includes("backend=b997")));
-  assert.deepEqual([...sizes].filter(([, bytes]) => bytes > RESPONSE_BYTES_MAX), []);
+  await eventually("the past of a backend", () =>
+    [...sizes.keys()].some((url) => url.includes("backend=b997")),
+  );
+  assert.deepEqual(
+    [...sizes].filter(([, bytes]) => bytes > RESPONSE_BYTES_MAX),
+    [],
+  );
 });
 
 clearInterval(traffic);

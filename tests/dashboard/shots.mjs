@@ -10,12 +10,21 @@ import { bearer, flawsOf, start, visit } from "./browser.mjs";
 const { admin, token, shots } = JSON.parse(process.argv[2]);
 const { browser, open, complaints } = await start({ extraHTTPHeaders: bearer(token) });
 const page = await open(`${admin}/ui/`);
-for (const { to, address = "#/", scheme = "light", width = 1440, height = 900, whole = false, seconds = 0.3 } of shots) {
+for (const {
+  to,
+  address = "#/",
+  scheme = "light",
+  width = 1440,
+  height = 900,
+  whole = false,
+  seconds = 0.3,
+} of shots) {
   await page.emulateMedia({ colorScheme: scheme });
   await page.setViewportSize({ width, height });
   await visit(page, address);
   await page.waitForTimeout(1000 * seconds);
   await page.screenshot({ path: to, fullPage: whole });
-  for (const flaw of [...await flawsOf(page), ...complaints.splice(0)]) console.log(`${to}: ${flaw}`);
+  for (const flaw of [...(await flawsOf(page)), ...complaints.splice(0)])
+    console.log(`${to}: ${flaw}`);
 }
 await browser.close();

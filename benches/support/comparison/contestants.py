@@ -41,7 +41,15 @@ def certificate_in(workdir):
     """Makes a certificate for this run, with its key in the same file."""
     path = workdir / "certificate.pem"
     if not path.exists():
-        command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
+        command = [
+            "openssl",
+            "req",
+            "-x509",
+            "-newkey",
+            "ec",
+            "-pkeyopt",
+            "ec_paramgen_curve:P-256",
+        ]
         command += ["-nodes", "-subj", "/CN=127.0.0.1", "-keyout", "-", "-out", "-"]
         path.write_bytes(subprocess.run(command, capture_output=True, check=True).stdout)
         path.chmod(0o600)
@@ -50,7 +58,9 @@ def certificate_in(workdir):
 
 def tls_library(command):
     """Names the library of a peer, on which the cost of a handshake depends more than on the proxy."""
-    output = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True).stdout
+    output = subprocess.run(
+        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ).stdout
     found = re.findall(r"(?:OpenSSL|AWS-LC|LibreSSL|wolfSSL) \d[\w.]*|BoringSSL", output)
     return f" with {found[-1]}" if found else ""
 
@@ -102,7 +112,9 @@ class Haproxy:
     tool = "haproxy"
 
     def version(self):
-        return first_line_of([self.binary, "-v"]).partition(" - ")[0] + tls_library([self.binary, "-vv"])
+        return first_line_of([self.binary, "-v"]).partition(" - ")[0] + tls_library(
+            [self.binary, "-vv"]
+        )
 
     def variants(self, scenario):
         """Large bodies also run with splicing or, if encrypted, large buffers; the better result counts."""
@@ -193,7 +205,11 @@ def add_proxy_arguments(parser):
     add("--weir", metavar="PATH", default=str(REPOSITORY / "target/production/weir"))
     add("--baseline", metavar="PATH", help="another build of weir, to compare with as well")
     add("--haproxy", metavar="PATH", help="default: the installed one")
-    add("--nginx", metavar="PATH", help="1.28 or newer, also the backend; default: the installed one")
+    add(
+        "--nginx",
+        metavar="PATH",
+        help="1.28 or newer, also the backend; default: the installed one",
+    )
     add("--nginx-stream-module", metavar="PATH", type=Path, default=NGINX_STREAM_MODULE)
     host.add_congestion_argument(parser)
 
@@ -219,7 +235,9 @@ def choose_contestants(arguments, names, descriptors):
     contestants = [makers[name]() for name in names]
     for name, contestant in zip(names, contestants):
         if not os.access(contestant.binary, os.X_OK):
-            raise BenchError(f"{name} is not at {contestant.binary!r}; build it, or use --{name} PATH")
+            raise BenchError(
+                f"{name} is not at {contestant.binary!r}; build it, or use --{name} PATH"
+            )
     return contestants
 
 

@@ -29,7 +29,9 @@ def main():
 
     with ThreadPoolExecutor(connections) as threads:
         results = sum(threads.map(client, range(connections)), [])
-    print(json.dumps({"requests": sum(results), "seconds": seconds, "errors": results.count(False)}))
+    print(
+        json.dumps({"requests": sum(results), "seconds": seconds, "errors": results.count(False)})
+    )
 
 
 main()

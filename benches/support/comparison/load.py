@@ -111,11 +111,19 @@ def run_h2load(bench, port, scenario, seconds):
     except subprocess.TimeoutExpired:
         # h2load never ends if a connection is still being opened when the time is over.
         return {"requests": 0, "seconds": seconds, "errors": 0}
-    found = re.search(r"(\d+) succeeded, (\d+) failed.* (\d+) 3xx.*\((\d+)\) data", output, re.DOTALL)
+    found = re.search(
+        r"(\d+) succeeded, (\d+) failed.* (\d+) 3xx.*\((\d+)\) data", output, re.DOTALL
+    )
     if not found or "Application protocol: h2" not in output:
         raise BenchError(f"h2load did not use HTTP/2: {output[-500:]}")
     requests, errors, redirects, size = map(int, found.groups())
-    return {"requests": requests, "seconds": seconds, "errors": errors, "status_errors": redirects, "bytes": size}
+    return {
+        "requests": requests,
+        "seconds": seconds,
+        "errors": errors,
+        "status_errors": redirects,
+        "bytes": size,
+    }
 
 
 def run_http3(bench, port, scenario, seconds):

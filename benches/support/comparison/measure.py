@@ -95,13 +95,17 @@ class Neighbours:
         )
 
     def share(self):
-        elapsed_us, *foreign_us = (after - before for after, before in zip(self.read(), self.before))
+        elapsed_us, *foreign_us = (
+            after - before for after, before in zip(self.read(), self.before)
+        )
         return max(foreign_us) / elapsed_us
 
 
 def check_result(result, scenario):
     if result["errors"] or result.get("status_errors"):
-        raise BenchError(f"{result['errors']} errors, {result.get('status_errors', 0)} error responses")
+        raise BenchError(
+            f"{result['errors']} errors, {result.get('status_errors', 0)} error responses"
+        )
     if result.get("bytes", math.inf) < result["requests"] * BODY_BYTES[scenario.path]:
         raise BenchError("responses shorter than the body")
 
@@ -133,7 +137,9 @@ def memory_with_idle_http3(bench, pid, port, scenario):
     """The client does not say when it has connected, so the reading a second before its end counts."""
     readings = []
     with ThreadPoolExecutor(1) as thread:
-        client = thread.submit(run_http3, bench, port, replace(scenario, streams=0), IDLE_HTTP3_SECONDS)
+        client = thread.submit(
+            run_http3, bench, port, replace(scenario, streams=0), IDLE_HTTP3_SECONDS
+        )
         while not client.done():
             readings.append((time.monotonic(), cpu.read_memory(pid).anonymous))
             time.sleep(0.1)

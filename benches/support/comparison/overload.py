@@ -39,7 +39,11 @@ def compare(bench, contestants, rounds):
             arrivals = list(draw_arrivals(seed, calm * bench.seconds, 6 * bench.seconds, seconds))
             results = asyncio.run(run(bench.stage, contestants, settings, arrivals))
             for contestant, times in zip(contestants, results):
-                counted = [(is_flood, took) for (_, _, is_flood, counts), took in zip(arrivals, times) if counts]
+                counted = [
+                    (is_flood, took)
+                    for (_, _, is_flood, counts), took in zip(arrivals, times)
+                    if counts
+                ]
                 others = [took for is_flood, took in counted if not is_flood]
                 good = [took for took in others if took is not None]
                 served.add(contestant.name, 100 * len(good) / len(others))
@@ -100,7 +104,9 @@ async def request(port, source):
     began, writer = time.monotonic(), None
     try:
         async with asyncio.timeout(PATIENCE_SECONDS):
-            reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=(source, 0))
+            reader, writer = await asyncio.open_connection(
+                "127.0.0.1", port, local_addr=(source, 0)
+            )
             writer.write(b"GET / HTTP/1.1\r\nhost: app\r\n\r\n")
             if b" 200" in await reader.readline():
                 return time.monotonic() - began

@@ -119,7 +119,9 @@ def rows_of(scenario, proxies, faults):
     turns = {proxy.name: proxy.turns for proxy in ordered}
 
     def row(unit, key, divisor=1):
-        values = {name: [turn[key] and turn[key] / divisor for turn in own] for name, own in turns.items()}
+        values = {
+            name: [turn[key] and turn[key] / divisor for turn in own] for name, own in turns.items()
+        }
         return Row(scenario.label, unit, values, faults=faults, remark=remark)
 
     marks = [turn["disturbed"] for own in turns.values() for turn in own]
@@ -145,8 +147,13 @@ def measure_memory(bench, contestants, scenario, rounds):
     if scenario.kind == "l7":
         rows.insert(0, Row("HTTP, before the connections", "MiB", faults=each.faults))
     for contestant in in_turns(contestants, rounds):
-        with noting(each.faults, contestant.name), proxy_on_stage(bench, contestant, scenario) as proxy:
-            load = "quic" if scenario.kind == "quic" else "streams" if scenario.streams else "requests"
+        with (
+            noting(each.faults, contestant.name),
+            proxy_on_stage(bench, contestant, scenario) as proxy,
+        ):
+            load = (
+                "quic" if scenario.kind == "quic" else "streams" if scenario.streams else "requests"
+            )
             run_turn(bench, replace(scenario, load=load, connections=16), proxy, bench.warmup / 2)
             before, after = measure_idle(bench, proxy.pid, proxy.port, scenario)
             each.add(contestant.name, (after - before) / scenario.connections / 1024)

@@ -26,7 +26,9 @@ def start(stage, contestant, place, backends, settings=Settings()):
     workdir = stage.folder(f"proxy-{place}")
     write = {"weir": weir, "haproxy": haproxy, "nginx": nginx}[contestant.tool]
     config = write(contestant, workdir, port, backends, settings)
-    return stage.start_listening(contestant.command(config), PROXY_CORE, workdir / "proxy.out", port)
+    return stage.start_listening(
+        contestant.command(config), PROXY_CORE, workdir / "proxy.out", port
+    )
 
 
 def weir(contestant, workdir, port, backends, settings):

@@ -55,14 +55,24 @@ def wrk(run):
     if line is None:
         raise BenchError(f"wrk printed no result: {said[-500:]}")
     told = json.loads(line.removeprefix("RESULT "))
-    return result("wrk", run, told["requests"] / told["seconds"], told["failed"], told["latency_us"])
+    return result(
+        "wrk", run, told["requests"] / told["seconds"], told["failed"], told["latency_us"]
+    )
 
 
 def ab(run):
     """One thread and HTTP/1.0 with keep-alive. Its maximum is in whole milliseconds."""
     with tempfile.TemporaryDirectory() as folder:
         table = Path(folder) / "percentages"
-        command = [require("ab"), "-q", "-k", "-c", run.connections, "-t", max(1, round(run.seconds))]
+        command = [
+            require("ab"),
+            "-q",
+            "-k",
+            "-c",
+            run.connections,
+            "-t",
+            max(1, round(run.seconds)),
+        ]
         # -t sets -n to 50,000, so -n must follow it.
         said = call([*command, "-n", 10_000_000, "-e", table, run.url])
         rows = [line.split(",") for line in table.read_text().splitlines()[1:]]
@@ -70,7 +80,9 @@ def ab(run):
     latency = {f"p{percent}": by_percent[percent] for percent in (50, 75, 90, 95, 99)}
     number = lambda text: re.search(rf"{text}\s+([\d.]+)", said)
     latency["max"] = max(float(number("100%")[1]) * 1000, latency["p99"])
-    failed = sum(int(found[1]) for found in map(number, ("Failed requests:", "Non-2xx responses:")) if found)
+    failed = sum(
+        int(found[1]) for found in map(number, ("Failed requests:", "Non-2xx responses:")) if found
+    )
     return result("ab", run, float(number("Requests per second:")[1]), failed, latency)
 
 
@@ -78,7 +90,15 @@ def h2load(run):
     """HTTP/1.1, or unencrypted HTTP/2 if the run asks for it."""
     with tempfile.TemporaryDirectory() as folder:
         log = Path(folder) / "log"
-        command = [require("h2load"), "-c", run.connections, "-t", run.threads, "-D", round(run.seconds)]
+        command = [
+            require("h2load"),
+            "-c",
+            run.connections,
+            "-t",
+            run.threads,
+            "-D",
+            round(run.seconds),
+        ]
         command += ["--log-file", log]
         command += [] if run.h2 else ["--h1"]
         said = call([*command, run.url])
@@ -139,7 +159,15 @@ def result(tool, run, per_second, failed, latency):
 def percentiles(took):
     if not took:
         return {}
-    wanted = {"p50": 0.5, "p75": 0.75, "p90": 0.9, "p95": 0.95, "p99": 0.99, "p99.9": 0.999, "p99.99": 0.9999}
+    wanted = {
+        "p50": 0.5,
+        "p75": 0.75,
+        "p90": 0.9,
+        "p95": 0.95,
+        "p99": 0.99,
+        "p99.9": 0.999,
+        "p99.99": 0.9999,
+    }
     told = {name: took[min(int(len(took) * part), len(took) - 1)] for name, part in wanted.items()}
     return {**told, "max": took[-1]}
 

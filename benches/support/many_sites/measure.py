@@ -117,7 +117,9 @@ def compare(bench, contestants, rounds):
     """Returns the rows of the comparison with the peers."""
     rows, faults = {}, {"API": {}, "reload": {}}
     seconds = max(1, round(8 * bench.seconds))
-    ways = [(contestant, *way) for contestant in contestants for way in WAYS[contestant.tool].items()]
+    ways = [
+        (contestant, *way) for contestant in contestants for way in WAYS[contestant.tool].items()
+    ]
     for contestant, way, kind in in_turns(ways, rounds):
         with noting(faults[way], contestant.name):
             figures = change_sites(kind(bench.stage, contestant.binary), bench.weir, seconds)
@@ -165,7 +167,9 @@ def change_of(number):
     turn, kind = divmod(number, 3)
     place, lap = turn % GROUPS, turn // GROUPS % 2
     if kind == 0:
-        return request_of("PUT", f"groups/g{place}/backends/new", {"address": f"127.2.0.{lap + 1}:9"})
+        return request_of(
+            "PUT", f"groups/g{place}/backends/new", {"address": f"127.2.0.{lap + 1}:9"}
+        )
     if kind == 1:
         value = {"hosts": [f"new{place}.example"], "group": f"g{lap}"}
         return request_of("PUT", f"sites/new{place}", value)
@@ -179,7 +183,9 @@ async def send_changes(per_second, seconds):
 
     async def client():
         reader, writer = await asyncio.open_connection("127.0.0.1", ADMIN_PORT)
-        while (number := next(numbers)) < per_second * seconds and time.monotonic() < began + 3 * seconds:
+        while (
+            number := next(numbers)
+        ) < per_second * seconds and time.monotonic() < began + 3 * seconds:
             due = began + number / per_second
             await asyncio.sleep(due - time.monotonic())
             writer.write(change_of(number))
@@ -211,7 +217,11 @@ def high_rate(proxy, weir, seconds=60):
     centiles = statistics.quantiles((delay * 1000 for delay, _ in answers), n=100)
     refused = 1_000 * seconds - sum(status < 300 for _, status in answers)
     return [
-        {"what": "ms until the answer at 1,000 changes a second, median", "value": centiles[49], "limit": 20},
+        {
+            "what": "ms until the answer at 1,000 changes a second, median",
+            "value": centiles[49],
+            "limit": 20,
+        },
         {"what": "the same, p99", "value": centiles[98], "limit": 100},
         {"what": "changes refused or not sent", "value": refused, "limit": 0},
         {"what": "requests failed or not sent", "value": failed + unsent, "limit": 0},

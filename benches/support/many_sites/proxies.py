@@ -17,7 +17,9 @@ GROUPS = 500
 
 def groups(count):
     """Returns the addresses of the backends of each group."""
-    idle = {f"g{n}": [f"127.1.{n // 60}.{n % 60 * 4 + b + 1}:9" for b in range(4)] for n in range(count)}
+    idle = {
+        f"g{n}": [f"127.1.{n // 60}.{n % 60 * 4 + b + 1}:9" for b in range(4)] for n in range(count)
+    }
     return {"live": [f"127.0.0.1:{BACKEND_PORT}"], "tunnel": [f"127.0.0.1:{TUNNEL_PORT}"], **idle}
 
 
@@ -76,7 +78,9 @@ admin = {{ address = "127.0.0.1:{ADMIN_PORT}", token = "{TOKEN}", unix = false }
 name = "web"
 address = "127.0.0.1:{PORT}"
 """
-        sites = (f'[[site]]\nhosts = ["{host}"]\ngroup = "{to}"\n' for host, to in self.sites.items())
+        sites = (
+            f'[[site]]\nhosts = ["{host}"]\ngroup = "{to}"\n' for host, to in self.sites.items()
+        )
         backends = (
             f'[[group]]\nname = "{name}"\ncheck = false\nbackends = {json.dumps(addresses)}\n'
             for name, addresses in self.groups.items()
@@ -115,7 +119,8 @@ frontend web
     use_backend %[req.hdr(host),host_only,map_str({self.folder}/map)]
 """
         backends = (
-            f"backend {name}\n" + "".join(f"    server s{n} {it}\n" for n, it in enumerate(addresses))
+            f"backend {name}\n"
+            + "".join(f"    server s{n} {it}\n" for n, it in enumerate(addresses))
             for name, addresses in self.groups.items()
         )
         return "".join([head, *backends])
@@ -149,7 +154,11 @@ server {{
     location / {{ proxy_pass http://$group; }}
 }}
 """
-        sites = ["map $host $group {\n", *(f"{host} {to};\n" for host, to in self.sites.items()), "}\n"]
+        sites = [
+            "map $host $group {\n",
+            *(f"{host} {to};\n" for host, to in self.sites.items()),
+            "}\n",
+        ]
         backends = (
             f"upstream {name} {{ {' '.join(f'server {it};' for it in addresses)} keepalive 32; }}\n"
             for name, addresses in self.groups.items()

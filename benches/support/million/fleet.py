@@ -240,8 +240,11 @@ pid {folder}/pid;
 error_log {folder}/error crit;
 events {{ worker_connections {descriptors}; multi_accept on; }}
 """
-NGINX_TCP = """load_module /usr/lib/nginx/modules/ngx_stream_module.so;
-""" + NGINX + """stream {{
+NGINX_TCP = (
+    """load_module /usr/lib/nginx/modules/ngx_stream_module.so;
+"""
+    + NGINX
+    + """stream {{
     proxy_timeout 1h;
     proxy_connect_timeout 60s;
     server {{
@@ -251,7 +254,10 @@ NGINX_TCP = """load_module /usr/lib/nginx/modules/ngx_stream_module.so;
     }}
 }}
 """
-NGINX_HTTP = NGINX + """http {{
+)
+NGINX_HTTP = (
+    NGINX
+    + """http {{
     access_log off;
     keepalive_timeout 1h;
     keepalive_requests 1000000;
@@ -268,6 +274,7 @@ NGINX_HTTP = NGINX + """http {{
     }}
 }}
 """
+)
 
 
 def filled(text, **words):

@@ -54,7 +54,9 @@ def compare(bench, contestants, rounds):
         for seed in range(1, rounds + 1):
             late_ms, outcomes = run(bench, contestants, load, slow, seed)
             if late_ms > LATE_MS_MAX:
-                mean.remark = f"the client was {late_ms:.0f} ms late on average, so this measures the machine"
+                mean.remark = (
+                    f"the client was {late_ms:.0f} ms late on average, so this measures the machine"
+                )
             for contestant, results in zip(contestants, outcomes):
                 times = sorted(time for time, status in results if status == 200)
                 if len(times) < len(results):

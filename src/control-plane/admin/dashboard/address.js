@@ -3,7 +3,13 @@
 
 /** Returns the parameters that have a value as a query string, without the question mark. */
 export const query = (params) =>
-  String(new URLSearchParams(Object.entries(params).filter(([, value]) => value != null && value !== "" && value !== false)));
+  String(
+    new URLSearchParams(
+      Object.entries(params).filter(
+        ([, value]) => value != null && value !== "" && value !== false,
+      ),
+    ),
+  );
 
 /** Returns the address of a page. */
 export function address(parts, params = {}) {
@@ -21,7 +27,10 @@ export function parse(fragment) {
       return part;
     }
   };
-  return { parts: path.split("/").filter(Boolean).map(decode), params: Object.fromEntries(new URLSearchParams(search)) };
+  return {
+    parts: path.split("/").filter(Boolean).map(decode),
+    params: Object.fromEntries(new URLSearchParams(search)),
+  };
 }
 
 /** Splits GROUP/ID. The id of a unix socket has slashes of its own. */
@@ -33,15 +42,24 @@ export function splitBackend(name) {
 /** Returns the address of the page that shows an object, or null if there is none. */
 export function addressOf(kind, name) {
   switch (kind) {
-    case "backend": return address(["groups", ...splitBackend(name)]);
-    case "client": return address(["requests"], { client: name });
-    case "group": return address(["groups", name]);
-    case "listener": return address(["requests"], { listener: name });
-    case "node": return address(["nodes"]);
-    case "shard": return address(["shards", name]);
-    case "site": return address(["sites", name]);
-    case "trial": return address(["changes"]);
-    default: return null;
+    case "backend":
+      return address(["groups", ...splitBackend(name)]);
+    case "client":
+      return address(["requests"], { client: name });
+    case "group":
+      return address(["groups", name]);
+    case "listener":
+      return address(["requests"], { listener: name });
+    case "node":
+      return address(["nodes"]);
+    case "shard":
+      return address(["shards", name]);
+    case "site":
+      return address(["sites", name]);
+    case "trial":
+      return address(["changes"]);
+    default:
+      return null;
   }
 }
 

@@ -20,7 +20,11 @@ export class Refused extends Error {
 
 /** Starts a session with the token or the code of a link; returns whether it was accepted. */
 export async function logIn(secret) {
-  const answer = await fetch("/login", { method: "POST", headers: bearer(secret), signal: AbortSignal.timeout(PATIENCE_MS) });
+  const answer = await fetch("/login", {
+    method: "POST",
+    headers: bearer(secret),
+    signal: AbortSignal.timeout(PATIENCE_MS),
+  });
   if (answer.ok) sessionStorage.setItem(SESSION, (await answer.json()).session);
   return answer.ok;
 }
@@ -65,7 +69,8 @@ export const traffic = (focus = {}) => ask("GET", `/v1/traffic?${query(focus)}`)
 /** Fetches the rows with this name from a list of /v1/traffic; throws if there are none. */
 export async function one(list, name) {
   const found = await ask("GET", `/v1/traffic/${list}?${query({ name })}`);
-  if (found.rows.length === 0) throw new Refused(404, { detail: `it is not among the ${list} of this node` });
+  if (found.rows.length === 0)
+    throw new Refused(404, { detail: `it is not among the ${list} of this node` });
   return found;
 }
 
@@ -86,9 +91,16 @@ export async function backend(group, name) {
 
 async function monitored(kind, { node = "", group = "", backend = "" }, seconds, isIt) {
   // An empty name selects nothing, so that the response has only one history.
-  const page = await ask("GET", `/v1/monitor?${new URLSearchParams({ node, group, backend, seconds })}`);
+  const page = await ask(
+    "GET",
+    `/v1/monitor?${new URLSearchParams({ node, group, backend, seconds })}`,
+  );
   const { at = [], samples } = page[kind].find(isIt)?.history ?? {};
-  return { at: page.at, interval: page.interval, samples: at.map((second, index) => ({ ...samples[index], at: second })) };
+  return {
+    at: page.at,
+    interval: page.interval,
+    samples: at.map((second, index) => ({ ...samples[index], at: second })),
+  };
 }
 
 export const pastOfNode = (node, seconds) => monitored("nodes", { node }, seconds, () => true);
@@ -97,8 +109,16 @@ export const pastOfBackend = (group, backend, address, seconds) =>
   monitored("backends", { group, backend }, seconds, (part) => part.address === address);
 
 export async function pastOfTraffic(seconds) {
-  const { at_ms: now, interval, samples } = await ask("GET", `/v1/traffic/history?seconds=${seconds}`);
-  return { at: now / 1000, interval, samples: samples.map((sample) => ({ ...sample, at: sample.at_ms / 1000 })) };
+  const {
+    at_ms: now,
+    interval,
+    samples,
+  } = await ask("GET", `/v1/traffic/history?seconds=${seconds}`);
+  return {
+    at: now / 1000,
+    interval,
+    samples: samples.map((sample) => ({ ...sample, at: sample.at_ms / 1000 })),
+  };
 }
 
 /** Returns what the operations would change. */
@@ -109,7 +129,12 @@ export const plan = (operations) => ask("POST", "/v1/plan", { operations });
  * With `trial`, a duration, only a share of the clients gets them at first.
  */
 export const apply = (operations, epoch, trial) =>
-  ask("POST", `/v1/transaction?wait=node${trial ? `&trial=${trial}` : ""}`, { operations }, { "If-Match": `"${epoch}"` });
+  ask(
+    "POST",
+    `/v1/transaction?wait=node${trial ? `&trial=${trial}` : ""}`,
+    { operations },
+    { "If-Match": `"${epoch}"` },
+  );
 
 /** Ends the trial; `verb` is "accept" or "revert". */
 export const endTrial = (verb) => ask("POST", `/v1/trial/${verb}?wait=node`);

@@ -4,7 +4,11 @@
 export function count(value) {
   if (value == null || !Number.isFinite(value)) return "\u2013";
   const size = Math.abs(value);
-  for (const [unit, of] of [[1e9, "G"], [1e6, "M"], [1e4, "k"]]) {
+  for (const [unit, of] of [
+    [1e9, "G"],
+    [1e6, "M"],
+    [1e4, "k"],
+  ]) {
     if (size >= unit) return `${digits(value / (unit === 1e4 ? 1e3 : unit))} ${of}`;
   }
   return size >= 100 || Number.isInteger(value) ? String(Math.round(value)) : digits(value);
@@ -50,7 +54,8 @@ export function span(milliseconds) {
   const seconds = Math.max(0, Math.round(milliseconds / 1000));
   if (seconds < 60) return `${seconds} s`;
   if (seconds < 3600) return `${Math.floor(seconds / 60)} min`;
-  if (seconds < 86400) return `${Math.floor(seconds / 3600)} h ${Math.floor((seconds % 3600) / 60)} min`;
+  if (seconds < 86400)
+    return `${Math.floor(seconds / 3600)} h ${Math.floor((seconds % 3600) / 60)} min`;
   return `${Math.floor(seconds / 86400)} d ${Math.floor((seconds % 86400) / 3600)} h`;
 }
 

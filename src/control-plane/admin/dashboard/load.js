@@ -3,7 +3,8 @@
 
 /** Returns the rates of this node and of each worker between two responses; null where unknown. */
 export function nodeLoad(now, before) {
-  const seconds = before && now.node.pid === before.node.pid ? (now.at_ms - before.at_ms) / 1000 : 0;
+  const seconds =
+    before && now.node.pid === before.node.pid ? (now.at_ms - before.at_ms) / 1000 : 0;
   const growth = (is, was) => (seconds > 0 && is >= was ? (is - was) / seconds : null);
   const workers = now.workers.map((worker, index) => {
     const rate = (name) => growth(worker[name], before?.workers[index]?.[name]);
@@ -16,7 +17,10 @@ export function nodeLoad(now, before) {
   });
   const all = workers.reduce((sum, worker) => sum + worker.requests, 0);
   return {
-    workers: workers.map((worker) => ({ ...worker, share: all > 0 ? worker.requests / all : null })),
+    workers: workers.map((worker) => ({
+      ...worker,
+      share: all > 0 ? worker.requests / all : null,
+    })),
     cpu: growth(now.node.cpu_seconds, before?.node.cpu_seconds),
   };
 }
@@ -27,6 +31,10 @@ export function members(cluster) {
   const newest = Math.max(0, ...alive.map((node) => node.reported.epoch));
   return cluster.map((node) => {
     const workers = node.reported?.workers ?? [];
-    return { ...node, workers, late: node.standing === "alive" ? workers.filter((epoch) => epoch < newest).length : 0 };
+    return {
+      ...node,
+      workers,
+      late: node.standing === "alive" ? workers.filter((epoch) => epoch < newest).length : 0,
+    };
   });
 }

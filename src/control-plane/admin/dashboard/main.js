@@ -52,8 +52,20 @@ function open() {
   if (!Page) return location.replace(address([]));
   const isFirst = page === null;
   page = new Page({ parts, params, refresh: () => refreshIn(TYPING_MS) });
-  patch(byId("pages"), SECTIONS.map((each, index) =>
-    el("a", { href: address([each[0]]), "aria-current": each === section && "page", "aria-keyshortcuts": index + 1 }, each[1])));
+  patch(
+    byId("pages"),
+    SECTIONS.map((each, index) =>
+      el(
+        "a",
+        {
+          href: address([each[0]]),
+          "aria-current": each === section && "page",
+          "aria-keyshortcuts": index + 1,
+        },
+        each[1],
+      ),
+    ),
+  );
   byId("page").replaceChildren(page.node);
   byId("page").className = "loading";
   showRefusal(null);
@@ -90,7 +102,9 @@ async function refresh() {
   if (mine !== round) return;
   if (error?.status === 401) return askForToken();
   const lasted = performance.now() - began;
-  const pause = status ? Math.max(EVERY_MS - lasted, Math.min(PAUSE_MAX_MS, PATIENCE * lasted)) : lost(error);
+  const pause = status
+    ? Math.max(EVERY_MS - lasted, Math.min(PAUSE_MAX_MS, PATIENCE * lasted))
+    : lost(error);
   if (!isPaused && !document.hidden) timer = setTimeout(refresh, pause);
   if (!status) return;
   showRefusal(error);
@@ -115,7 +129,8 @@ function showHeader(status) {
   patch(alarm, `${attention.length} to check`);
   document.title = `${attention.length > 0 ? `(${attention.length}) ` : ""}${page.title} \u2013 ${name} \u2013 weir`;
   const fresh = last ? events.filter((event) => event.at_ms > (last.events[0]?.at_ms ?? 0)) : [];
-  for (const event of fresh.slice(0, 3)) say(`${event.group} ${event.id} is now ${event.to}: ${event.reason}`);
+  for (const event of fresh.slice(0, 3))
+    say(`${event.group} ${event.id} is now ${event.to}: ${event.reason}`);
   last = status;
 }
 
@@ -137,7 +152,9 @@ function showLink(trouble = null) {
 function lost(error) {
   lostAt ??= Date.now();
   showLink("unreachable");
-  showRefusal({ message: `no data since ${clock(lostAt)} (${error.status ? error.message : "the node does not respond"}); retrying` });
+  showRefusal({
+    message: `no data since ${clock(lostAt)} (${error.status ? error.message : "the node does not respond"}); retrying`,
+  });
   return Math.min(PAUSE_MAX_MS, EVERY_MS + Date.now() - lostAt);
 }
 

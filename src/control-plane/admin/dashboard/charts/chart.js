@@ -20,7 +20,11 @@ export class Chart {
     Object.assign(this, { title, series, format, log, least, heat });
     this.key = el("span", { class: "key" });
     this.picture = svg("svg", { height: HEIGHT, "aria-hidden": "true" });
-    this.plot = el("div", { class: "plot", tabindex: 0, role: "slider", "aria-label": `${title}: point in time` }, this.picture);
+    this.plot = el(
+      "div",
+      { class: "plot", tabindex: 0, role: "slider", "aria-label": `${title}: point in time` },
+      this.picture,
+    );
     this.node = el("figure", {}, el("figcaption", {}, el("b", {}, title), this.key), this.plot);
   }
 
@@ -36,45 +40,113 @@ export class Chart {
     if (right <= MARGIN.left) return;
     const bottom = HEIGHT - MARGIN.bottom;
     const known = points.filter(Boolean);
-    const values = known.flatMap((point) => this.series.map((each) => each.value(point))).filter((value) => value > 0);
+    const values = known
+      .flatMap((point) => this.series.map((each) => each.value(point)))
+      .filter((value) => value > 0);
     const most = Math.max(this.least, ...values);
     const scale = this.log ? logarithmic(Math.min(most / 2, ...values), most) : linear(most);
-    const x = (at) => Number((MARGIN.left + (Math.max(0, at - from) / (to - from)) * (right - MARGIN.left)).toFixed(1));
+    const x = (at) =>
+      Number(
+        (MARGIN.left + (Math.max(0, at - from) / (to - from)) * (right - MARGIN.left)).toFixed(1),
+      );
     const y = (value) => Number((bottom - scale.share(value) * (bottom - MARGIN.top)).toFixed(1));
     const { step, ticks } = times(from, to, (right - MARGIN.left) / LABEL_WIDTH);
-    const upright = (kind, at) => svg("line", { class: kind, x1: x(at), x2: x(at), y1: MARGIN.top, y2: bottom });
+    const upright = (kind, at) =>
+      svg("line", { class: kind, x1: x(at), x2: x(at), y1: MARGIN.top, y2: bottom });
     // A cell reaches halfway to its neighbours, because samples can be late.
     const cell = (index, row) => {
-      const edge = (side) => Math.min(right, x((points[index].at + (points[index + side]?.at ?? points[index].at + side * interval)) / 2));
+      const edge = (side) =>
+        Math.min(
+          right,
+          x(
+            (points[index].at + (points[index + side]?.at ?? points[index].at + side * interval)) /
+              2,
+          ),
+        );
       return `M${edge(-1)} ${y(2 ** (row / 4))}H${edge(1)}V${y(2 ** ((row + 1) / 4))}H${edge(-1)}Z`;
     };
     const lines = this.series.map((each, index) => {
-      const runs = runsOf(points, each.value).map((run) => run.map(([at, value]) => [x(at), y(value)]));
+      const runs = runsOf(points, each.value).map((run) =>
+        run.map(([at, value]) => [x(at), y(value)]),
+      );
       const area = (run) => `M${run[0][0]} ${bottom}L${run.join("L")}L${run.at(-1)[0]} ${bottom}Z`;
       const isFlat = index > 0 && !known.some((point) => each.value(point) > 0);
-      return svg("g", { class: each.kind },
+      return svg(
+        "g",
+        { class: each.kind },
         index === 0 && !this.log && svg("path", { class: "area", d: runs.map(area).join("") }),
-        svg("path", { class: "series", d: isFlat ? "" : runs.map((run) => `M${run.join("L")}h0`).join("") }));
+        svg("path", {
+          class: "series",
+          d: isFlat ? "" : runs.map((run) => `M${run.join("L")}h0`).join(""),
+        }),
+      );
     });
-    patch(this.picture,
-      svg("g", { class: "axis" }, scale.ticks.map((value) => [
-        svg("line", { x1: MARGIN.left, x2: right, y1: y(value), y2: y(value) }),
-        svg("text", { x: MARGIN.left - 8, y: y(value) + 4, "text-anchor": "end" }, rounded(this.format(value)))])),
-      svg("g", { class: "axis" }, ticks.filter((at) => x(at) < right - 22).map((at) => [
-        svg("line", { x1: x(at), x2: x(at), y1: bottom, y2: bottom + 4 }),
-        svg("text", { x: x(at), y: HEIGHT - 4, "text-anchor": "middle" }, clock(1000 * at).slice(0, step < 60 ? 8 : 5))])),
+    patch(
+      this.picture,
+      svg(
+        "g",
+        { class: "axis" },
+        scale.ticks.map((value) => [
+          svg("line", { x1: MARGIN.left, x2: right, y1: y(value), y2: y(value) }),
+          svg(
+            "text",
+            { x: MARGIN.left - 8, y: y(value) + 4, "text-anchor": "end" },
+            rounded(this.format(value)),
+          ),
+        ]),
+      ),
+      svg(
+        "g",
+        { class: "axis" },
+        ticks
+          .filter((at) => x(at) < right - 22)
+          .map((at) => [
+            svg("line", { x1: x(at), x2: x(at), y1: bottom, y2: bottom + 4 }),
+            svg(
+              "text",
+              { x: x(at), y: HEIGHT - 4, "text-anchor": "middle" },
+              clock(1000 * at).slice(0, step < 60 ? 8 : 5),
+            ),
+          ]),
+      ),
       svg("g", { class: "heat" }, this.heat && shades(points, this.heat, cell)),
-      svg("g", { class: "changes" }, marks.filter(({ at }) => at >= from && at <= to).map(({ at, label }) =>
-        svg("g", {}, svg("title", {}, label), upright(null, at), svg("path", { d: `M${x(at) - 4} ${MARGIN.top - 8}h8l-4 7z` })))),
-      lines, marked && upright("cursor", marked.at));
+      svg(
+        "g",
+        { class: "changes" },
+        marks
+          .filter(({ at }) => at >= from && at <= to)
+          .map(({ at, label }) =>
+            svg(
+              "g",
+              {},
+              svg("title", {}, label),
+              upright(null, at),
+              svg("path", { d: `M${x(at) - 4} ${MARGIN.top - 8}h8l-4 7z` }),
+            ),
+          ),
+      ),
+      lines,
+      marked && upright("cursor", marked.at),
+    );
 
     const words = (each, point) => `${each.label} ${this.format(each.value(point))}`;
-    patch(this.key, marked && el("span", {}, clock(1000 * marked.at)),
-      this.series.map((each) => el("i", { class: each.kind }, marked ? words(each, marked) : each.label)));
+    patch(
+      this.key,
+      marked && el("span", {}, clock(1000 * marked.at)),
+      this.series.map((each) =>
+        el("i", { class: each.kind }, marked ? words(each, marked) : each.label),
+      ),
+    );
     const told = marked ?? known.at(-1);
     set(this.plot, "aria-valuemax", String(Math.max(0, known.length - 1)));
     set(this.plot, "aria-valuenow", String(Math.max(0, known.indexOf(told))));
-    set(this.plot, "aria-valuetext", told ? `${clock(1000 * told.at)}: ${this.series.map((each) => words(each, told)).join(", ")}` : "no data yet");
+    set(
+      this.plot,
+      "aria-valuetext",
+      told
+        ? `${clock(1000 * told.at)}: ${this.series.map((each) => words(each, told)).join(", ")}`
+        : "no data yet",
+    );
   }
 }
 
@@ -95,7 +167,8 @@ function shades(points, rowsOf, cell) {
   for (const [index, point] of points.entries()) {
     const rows = point ? rowsOf(point) : [];
     const peak = Math.max(...rows.map(([, requests]) => requests));
-    for (const [row, requests] of rows) paths[Math.ceil(SHADES * Math.sqrt(requests / peak)) - 1] += cell(index, row);
+    for (const [row, requests] of rows)
+      paths[Math.ceil(SHADES * Math.sqrt(requests / peak)) - 1] += cell(index, row);
   }
   return paths.map((d, shade) => svg("path", { d, opacity: (0.04 + 0.07 * shade).toFixed(2) }));
 }

@@ -7,12 +7,23 @@ import { choice, el } from "../elements/dom.js";
 import { card } from "../elements/parts.js";
 import { Past } from "./past.js";
 
-const SPANS = [["300", "5 minutes"], ["900", "15 minutes"], ["3600", "1 hour"]];
+const SPANS = [
+  ["300", "5 minutes"],
+  ["900", "15 minutes"],
+  ["3600", "1 hour"],
+];
 
 /** The charts of a node that has just started cover this many seconds. */
 const SPAN_MIN = 60;
 
-const STEPS = { ArrowLeft: -1, ArrowRight: 1, PageDown: -12, PageUp: 12, Home: -Infinity, End: Infinity };
+const STEPS = {
+  ArrowLeft: -1,
+  ArrowRight: 1,
+  PageDown: -12,
+  PageUp: 12,
+  Home: -Infinity,
+  End: Infinity,
+};
 
 export class History {
   /** `ask(seconds)` fetches samples. `beside` follows the title. Optional charts need data to be shown. */
@@ -24,13 +35,20 @@ export class History {
       this.past.look(Number(this.span.value));
       this.follow();
     };
-    this.charts = charts.map((options) => Object.assign(new Chart(options), { isOptional: options.optional === true }));
+    this.charts = charts.map((options) =>
+      Object.assign(new Chart(options), { isOptional: options.optional === true }),
+    );
     for (const chart of this.charts) {
-      chart.plot.onpointermove = (event) => this.markNear(this.from + chart.shareAt(event.clientX) * (this.past.at - this.from));
+      chart.plot.onpointermove = (event) =>
+        this.markNear(this.from + chart.shareAt(event.clientX) * (this.past.at - this.from));
       chart.plot.onpointerleave = chart.plot.onblur = () => this.markNear(null);
       chart.plot.onkeydown = (event) => this.step(event);
     }
-    const body = el("div", { class: "card-body charts" }, this.charts.map((chart) => chart.node));
+    const body = el(
+      "div",
+      { class: "card-body charts" },
+      this.charts.map((chart) => chart.node),
+    );
     this.node = card("history", "History", [beside, el("div", { class: "bar last" }, span)], body);
     this.marks = [];
     this.of(ask);
@@ -55,7 +73,8 @@ export class History {
   /** Marks the sample that is closest to a time, or none. */
   markNear(at) {
     const distance = (point) => Math.abs(point.at - at);
-    const nearest = at === null ? null : this.known.toSorted((a, b) => distance(a) - distance(b))[0] ?? null;
+    const nearest =
+      at === null ? null : (this.known.toSorted((a, b) => distance(a) - distance(b))[0] ?? null);
     if (nearest === this.marked) return;
     this.marked = nearest;
     this.draw();
@@ -77,9 +96,17 @@ export class History {
     if (!this.known.includes(this.marked)) this.marked = null;
     this.from = Math.min(past.at - SPAN_MIN, this.known[0]?.at ?? Infinity);
     for (const chart of this.charts) {
-      chart.node.hidden = chart.isOptional && !this.known.some((point) => chart.series.some((each) => each.value(point) != null));
+      chart.node.hidden =
+        chart.isOptional &&
+        !this.known.some((point) => chart.series.some((each) => each.value(point) != null));
     }
-    const view = { from: this.from, to: past.at, interval: past.interval, marked: this.marked, marks: this.marks };
+    const view = {
+      from: this.from,
+      to: past.at,
+      interval: past.interval,
+      marked: this.marked,
+      marks: this.marks,
+    };
     for (const chart of this.charts) chart.draw(points, view);
   }
 }

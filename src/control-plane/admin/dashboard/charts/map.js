@@ -8,7 +8,14 @@ import { layout } from "./layout.js";
 import { card, failedShare, marked } from "../elements/parts.js";
 
 const TITLES = ["Listeners", "Sites", "Routes", "Shard rules", "Groups", "Backends"];
-const PLURALS = { listener: "listeners", site: "sites", route: "routes", shard: "shard rules", group: "groups", backend: "backends" };
+const PLURALS = {
+  listener: "listeners",
+  site: "sites",
+  route: "routes",
+  shard: "shard rules",
+  group: "groups",
+  backend: "backends",
+};
 const LISTS = { site: "sites", shard: "shards", group: "groups", backend: "groups" };
 const HEALTHS = { good: "healthy", degraded: "degraded", failing: "failing", paused: "paused" };
 
@@ -31,16 +38,41 @@ export class TrafficMap {
     this.ribbons = svg("g");
     this.dots = svg("svg", { class: "dots", "aria-hidden": "true" });
     this.boxes = el("div");
-    const fades = Object.keys(HEALTHS).map((health) => svg("linearGradient", { id: `fade-${health}`, class: health },
-      svg("stop", { offset: 0, class: "from" }), svg("stop", { offset: 0.75, class: "to" })));
-    this.canvas = el("div", { class: "map" }, svg("svg", { "aria-hidden": "true" }, svg("defs", {}, fades), this.ribbons), this.dots, this.boxes);
-    const legend = el("span", { class: "legend" }, Object.entries(HEALTHS).map(([health, word]) => marked(health, word)));
-    this.node = card("map", "Traffic", [this.scope, legend], el("div", { class: "card-body" }, this.parts, this.titles, this.canvas));
+    const fades = Object.keys(HEALTHS).map((health) =>
+      svg(
+        "linearGradient",
+        { id: `fade-${health}`, class: health },
+        svg("stop", { offset: 0, class: "from" }),
+        svg("stop", { offset: 0.75, class: "to" }),
+      ),
+    );
+    this.canvas = el(
+      "div",
+      { class: "map" },
+      svg("svg", { "aria-hidden": "true" }, svg("defs", {}, fades), this.ribbons),
+      this.dots,
+      this.boxes,
+    );
+    const legend = el(
+      "span",
+      { class: "legend" },
+      Object.entries(HEALTHS).map(([health, word]) => marked(health, word)),
+    );
+    this.node = card(
+      "map",
+      "Traffic",
+      [this.scope, legend],
+      el("div", { class: "card-body" }, this.parts, this.titles, this.canvas),
+    );
     this.pointed = null;
     this.part = Infinity;
-    for (const type of ["pointerover", "focusin"]) this.canvas.addEventListener(type, (event) => this.point(event.target.closest(".box")));
-    for (const type of ["pointerleave", "focusout"]) this.canvas.addEventListener(type, () => this.point(null));
-    new ResizeObserver(() => this.canvas.clientWidth === this.width || requestAnimationFrame(() => this.draw())).observe(this.canvas);
+    for (const type of ["pointerover", "focusin"])
+      this.canvas.addEventListener(type, (event) => this.point(event.target.closest(".box")));
+    for (const type of ["pointerleave", "focusout"])
+      this.canvas.addEventListener(type, () => this.point(null));
+    new ResizeObserver(
+      () => this.canvas.clientWidth === this.width || requestAnimationFrame(() => this.draw()),
+    ).observe(this.canvas);
   }
 
   show(map, scope) {
@@ -61,30 +93,75 @@ export class TrafficMap {
     this.width = this.canvas.clientWidth;
     if (!map || this.width === 0) return;
     let placed = layout(map, this.width);
-    const parts = placed.columns.length * COLUMN_WIDTH_MIN > this.width ? partsOf(placed.columns) : [];
+    const parts =
+      placed.columns.length * COLUMN_WIDTH_MIN > this.width ? partsOf(placed.columns) : [];
     const part = parts[Math.min(this.part, parts.length - 1)];
     if (part) placed = layout(map, this.width, (number) => number >= part[0] && number <= part[1]);
-    patch(this.parts, parts.length > 1 && parts.map((each, index) => button(TITLES[each[1]], () => {
-      this.part = index;
-      this.draw();
-    }, { "aria-pressed": String(each === part) })));
+    patch(
+      this.parts,
+      parts.length > 1 &&
+        parts.map((each, index) =>
+          button(
+            TITLES[each[1]],
+            () => {
+              this.part = index;
+              this.draw();
+            },
+            { "aria-pressed": String(each === part) },
+          ),
+        ),
+    );
 
-    const lit = connected(map, map.boxes.findIndex((box) => keyOf(box) === this.pointed));
+    const lit = connected(
+      map,
+      map.boxes.findIndex((box) => keyOf(box) === this.pointed),
+    );
     const isDim = (thing) => lit !== null && !lit.has(thing);
     const keyOfLink = (link) => `${keyOf(map.boxes[link.from])} ${keyOf(map.boxes[link.to])}`;
     this.canvas.style.height = `${Math.ceil(placed.height)}px`;
-    patch(this.titles, placed.columns.map(({ number, x }) => el("span", { style: `left: ${x.toFixed()}px` }, TITLES[number])));
-    patch(this.boxes, placed.boxes.map((each) => boxOf(each, isDim(each.box))));
-    patch(this.ribbons, placed.ribbons.map((ribbon) =>
-      svg("g", { "data-key": keyOfLink(ribbon.link), class: isDim(ribbon.link) ? "dim" : null }, ribbonOf(ribbon, map.boxes))));
-    patch(this.dots, placed.ribbons.filter((ribbon) => ribbon.thickness > 0).map((ribbon) =>
-      svg("g", { "data-key": keyOfLink(ribbon.link), class: `${colourOf(map.boxes[ribbon.link.to])}${isDim(ribbon.link) ? " dim" : ""}` }, dotsOf(ribbon))));
+    patch(
+      this.titles,
+      placed.columns.map(({ number, x }) =>
+        el("span", { style: `left: ${x.toFixed()}px` }, TITLES[number]),
+      ),
+    );
+    patch(
+      this.boxes,
+      placed.boxes.map((each) => boxOf(each, isDim(each.box))),
+    );
+    patch(
+      this.ribbons,
+      placed.ribbons.map((ribbon) =>
+        svg(
+          "g",
+          { "data-key": keyOfLink(ribbon.link), class: isDim(ribbon.link) ? "dim" : null },
+          ribbonOf(ribbon, map.boxes),
+        ),
+      ),
+    );
+    patch(
+      this.dots,
+      placed.ribbons
+        .filter((ribbon) => ribbon.thickness > 0)
+        .map((ribbon) =>
+          svg(
+            "g",
+            {
+              "data-key": keyOfLink(ribbon.link),
+              class: `${colourOf(map.boxes[ribbon.link.to])}${isDim(ribbon.link) ? " dim" : ""}`,
+            },
+            dotsOf(ribbon),
+          ),
+        ),
+    );
   }
 }
 
 /** Returns the first and last column of each part of a narrow map. Shard rules never end one. */
 function partsOf(columns) {
-  const ends = columns.map((column) => column.number).filter((number) => TITLES[number] !== "Shard rules");
+  const ends = columns
+    .map((column) => column.number)
+    .filter((number) => TITLES[number] !== "Shard rules");
   return ends.slice(1).map((last, index) => [ends[index], last]);
 }
 
@@ -117,32 +194,58 @@ function labelOf({ kind, name, count: members }) {
 
 function boxOf({ box, x, y, width, height }, isDim) {
   const label = labelOf(box);
-  const href = box.name === null ? LISTS[box.kind] && address([LISTS[box.kind]]) : addressOf(box.kind, box.name);
-  const name = box.name === null ? `${label} ${PLURALS[box.kind]}` : box.name ? `${box.kind} ${box.name}` : label;
-  const words = [`${name}: ${count(box.requests)} per second`, box.failures > 0 && `${percent(failedShare(box))} 5xx`,
-    box.note ?? HEALTHS[box.health], HELP[box.kind]].filter(Boolean).join(", ");
-  return el(href ? "a" : "div", {
-    "data-key": keyOf(box),
-    class: `box ${colourOf(box)}${box.name ? "" : " summary"}${isDim ? " dim" : ""}`,
-    style: `left: ${x.toFixed()}px; top: ${y.toFixed(1)}px; width: ${width.toFixed()}px; height: ${height.toFixed(1)}px`,
-    href,
-    role: href ? null : "img",
-    title: words,
-    "aria-label": words,
-  }, el("b", {}, label), el("span", { class: "rate" }, count(box.requests)),
-  box.note && marked(box.name === null ? "degraded" : box.health, box.note));
+  const href =
+    box.name === null
+      ? LISTS[box.kind] && address([LISTS[box.kind]])
+      : addressOf(box.kind, box.name);
+  const name =
+    box.name === null
+      ? `${label} ${PLURALS[box.kind]}`
+      : box.name
+        ? `${box.kind} ${box.name}`
+        : label;
+  const words = [
+    `${name}: ${count(box.requests)} per second`,
+    box.failures > 0 && `${percent(failedShare(box))} 5xx`,
+    box.note ?? HEALTHS[box.health],
+    HELP[box.kind],
+  ]
+    .filter(Boolean)
+    .join(", ");
+  return el(
+    href ? "a" : "div",
+    {
+      "data-key": keyOf(box),
+      class: `box ${colourOf(box)}${box.name ? "" : " summary"}${isDim ? " dim" : ""}`,
+      style: `left: ${x.toFixed()}px; top: ${y.toFixed(1)}px; width: ${width.toFixed()}px; height: ${height.toFixed(1)}px`,
+      href,
+      role: href ? null : "img",
+      title: words,
+      "aria-label": words,
+    },
+    el("b", {}, label),
+    el("span", { class: "rate" }, count(box.requests)),
+    box.note && marked(box.name === null ? "degraded" : box.health, box.note),
+  );
 }
 
 /** Returns the curves through some points, moved down by `shift`, without the first move. */
 function curve(points, shift) {
   const at = (x, y) => `${x.toFixed(1)} ${(y + shift).toFixed(1)}`;
-  return at(...points[0]) + points.slice(1).map(([x, y], index) => {
-    const [fromX, fromY] = points[index];
-    return `C${at((fromX + x) / 2, fromY)} ${at((fromX + x) / 2, y)} ${at(x, y)}`;
-  }).join("");
+  return (
+    at(...points[0]) +
+    points
+      .slice(1)
+      .map(([x, y], index) => {
+        const [fromX, fromY] = points[index];
+        return `C${at((fromX + x) / 2, fromY)} ${at((fromX + x) / 2, y)} ${at(x, y)}`;
+      })
+      .join("")
+  );
 }
 
-const band = (points, top, bottom) => `M${curve(points, top)}L${curve(points.toReversed(), bottom)}Z`;
+const band = (points, top, bottom) =>
+  `M${curve(points, top)}L${curve(points.toReversed(), bottom)}Z`;
 
 function ribbonOf({ link, points, thickness }, boxes) {
   const colour = colourOf(boxes[link.to]);
@@ -150,7 +253,11 @@ function ribbonOf({ link, points, thickness }, boxes) {
   const failed = link.failures > 0 ? Math.max(1.5, thickness * failedShare(link)) : 0;
   const rate = `${link.estimated ? "about " : ""}${count(link.requests)} per second`;
   return [
-    svg("title", {}, `${labelOf(boxes[link.from])} \u2192 ${labelOf(boxes[link.to])}: ${rate}${failed ? `, ${percent(failedShare(link))} 5xx` : ""}`),
+    svg(
+      "title",
+      {},
+      `${labelOf(boxes[link.from])} \u2192 ${labelOf(boxes[link.to])}: ${rate}${failed ? `, ${percent(failedShare(link))} 5xx` : ""}`,
+    ),
     svg("path", { class: "ribbon", fill: `url(#fade-${colour})`, d: band(points, 0, thickness) }),
     failed > 0 && svg("path", { class: "failed", d: band(points, thickness - failed, thickness) }),
   ];

@@ -32,7 +32,9 @@ export class Past {
     this.due = now + 1000 * this.interval;
     const wanted = this.span;
     const known = this.samples.length > 0;
-    const answer = await this.ask(known ? Math.min(wanted, AGAIN * this.interval + this.behind(now)) : wanted);
+    const answer = await this.ask(
+      known ? Math.min(wanted, AGAIN * this.interval + this.behind(now)) : wanted,
+    );
     if (wanted < this.span) return false;
     this.asked = now;
     this.interval = answer.interval;

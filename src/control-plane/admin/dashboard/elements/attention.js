@@ -30,17 +30,32 @@ export class Attention {
       this.isOpen = !this.isOpen;
       this.show(items);
     };
-    patch(this.node, items.length === 0 ? el("p", {}, marked("good", "Nothing needs attention")) : el("ul", {}, shown.map(lineOf)),
-      isLong && el("p", {}, button(this.isOpen ? "Show fewer" : `Show ${items.length - LINES} more`, toggle,
-        { class: "text", "aria-expanded": String(this.isOpen) })));
+    patch(
+      this.node,
+      items.length === 0
+        ? el("p", {}, marked("good", "Nothing needs attention"))
+        : el("ul", {}, shown.map(lineOf)),
+      isLong &&
+        el(
+          "p",
+          {},
+          button(this.isOpen ? "Show fewer" : `Show ${items.length - LINES} more`, toggle, {
+            class: "text",
+            "aria-expanded": String(this.isOpen),
+          }),
+        ),
+    );
   }
 }
 
 function lineOf(item) {
   const href = addressOfItem(item);
   const health = HEALTH_OF[item.severity];
-  return el("li", { "data-key": JSON.stringify([item.kind, item.subject]), class: health },
+  return el(
+    "li",
+    { "data-key": JSON.stringify([item.kind, item.subject]), class: health },
     marked(health, item.severity),
     el(href ? "a" : "span", { class: "what", href }, item.text),
-    el(item.advice.startsWith("weir ") ? "code" : "span", { class: "advice" }, item.advice));
+    el(item.advice.startsWith("weir ") ? "code" : "span", { class: "advice" }, item.advice),
+  );
 }

@@ -24,20 +24,38 @@ export function actions(row) {
     ["drain", "Drain", "drain"],
     ["maint", "Maintenance", "maint"],
   ];
-  const each = states.filter(([state]) => state !== row.state).map(([, title, state]) => button(`${title}\u2026`, () =>
-    open({ title: `${title}: ${row.id}`, operations: () => merge(row, { state }) })));
+  const each = states
+    .filter(([state]) => state !== row.state)
+    .map(([, title, state]) =>
+      button(`${title}\u2026`, () =>
+        open({ title: `${title}: ${row.id}`, operations: () => merge(row, { state }) }),
+      ),
+    );
   return [
     ...each,
-    button("Change weight\u2026", () => open({
-      title: `Weight of ${row.id}`,
-      fields: [line("Weight", "weight", { type: "number", min: 0, max: 65535, step: 1, required: true, value: row.weight })],
-      operations: (values) => merge(row, { weight: Number(values.get("weight")) }),
-    })),
-    button("Remove\u2026", () => open({
-      title: `Remove ${row.id}`,
-      operations: () => [{ op: "delete", path: path(row) }],
-      next: address(["groups", row.group]),
-    })),
+    button("Change weight\u2026", () =>
+      open({
+        title: `Weight of ${row.id}`,
+        fields: [
+          line("Weight", "weight", {
+            type: "number",
+            min: 0,
+            max: 65535,
+            step: 1,
+            required: true,
+            value: row.weight,
+          }),
+        ],
+        operations: (values) => merge(row, { weight: Number(values.get("weight")) }),
+      }),
+    ),
+    button("Remove\u2026", () =>
+      open({
+        title: `Remove ${row.id}`,
+        operations: () => [{ op: "delete", path: path(row) }],
+        next: address(["groups", row.group]),
+      }),
+    ),
   ];
 }
 
@@ -46,7 +64,9 @@ export function changePolicy(group, policies) {
   open({
     title: `Policy of ${group.name}`,
     fields: [choice("Policy", "policy", policies, group.policy)],
-    operations: (values) => [{ op: "patch", path: `groups/${group.name}`, value: { policy: values.get("policy") } }],
+    operations: (values) => [
+      { op: "patch", path: `groups/${group.name}`, value: { policy: values.get("policy") } },
+    ],
   });
 }
 
@@ -55,15 +75,36 @@ export function addBackend(groups) {
   open({
     title: "Add a backend",
     fields: [
-      line("Group", "group", { required: true, list: "change-groups", value: groups.length === 1 && groups[0] }),
-      el("datalist", { id: "change-groups" }, groups.map((value) => el("option", { value }))),
+      line("Group", "group", {
+        required: true,
+        list: "change-groups",
+        value: groups.length === 1 && groups[0],
+      }),
+      el(
+        "datalist",
+        { id: "change-groups" },
+        groups.map((value) => el("option", { value })),
+      ),
       line("Address", "address", { required: true, placeholder: "10.0.0.3:80" }),
-      line("Name (default: the address)", "name", { pattern: "[!-.0-~]+", title: "printable ASCII characters except space and /" }),
-      line("Weight", "weight", { type: "number", min: 0, max: 65535, step: 1, required: true, value: 1 }),
+      line("Name (default: the address)", "name", {
+        pattern: "[!-.0-~]+",
+        title: "printable ASCII characters except space and /",
+      }),
+      line("Weight", "weight", {
+        type: "number",
+        min: 0,
+        max: 65535,
+        step: 1,
+        required: true,
+        value: 1,
+      }),
     ],
     operations: (values) => {
       const value = { address: values.get("address").trim(), weight: Number(values.get("weight")) };
-      const row = { group: values.get("group").trim(), id: values.get("name").trim() || value.address };
+      const row = {
+        group: values.get("group").trim(),
+        id: values.get("name").trim() || value.address,
+      };
       return [{ op: "put", path: path(row), value }];
     },
   });
@@ -71,7 +112,12 @@ export function addBackend(groups) {
 
 /** Opens the dialog: first the fields, if there are any, then the plan. `next` is the page after the change. */
 function open({ title, fields = [], operations, next }) {
-  const [form, place, doIt, cancel] = ["change-form", "change-plan", "change-apply", "change-cancel"].map(byId);
+  const [form, place, doIt, cancel] = [
+    "change-form",
+    "change-plan",
+    "change-apply",
+    "change-cancel",
+  ].map(byId);
   const tryIt = byId("change-try");
   const offer = (isOffered) => {
     doIt.hidden = !isOffered;
@@ -79,7 +125,8 @@ function open({ title, fields = [], operations, next }) {
   };
   patch(byId("change-title"), title);
   form.replaceChildren(...fields);
-  if (fields.length > 0) form.append(el("div", { class: "bar end" }, el("button", { type: "submit" }, "Show the plan")));
+  if (fields.length > 0)
+    form.append(el("div", { class: "bar end" }, el("button", { type: "submit" }, "Show the plan")));
   place.replaceChildren();
   offer(false);
   patch(cancel, "Cancel");
@@ -115,9 +162,17 @@ function open({ title, fields = [], operations, next }) {
       else if (next) location.hash = next;
       say(`${title}: ${done.trial ? "on trial" : "applied"}. All workers use epoch ${done.epoch}.`);
     } catch (error) {
-      const again = error.status === 412
-        ? [el("p", { class: "notice" }, "The configuration has changed since this plan was made."), button("Plan again", () => show(planned.wanted))]
-        : [refusal(error)];
+      const again =
+        error.status === 412
+          ? [
+              el(
+                "p",
+                { class: "notice" },
+                "The configuration has changed since this plan was made.",
+              ),
+              button("Plan again", () => show(planned.wanted)),
+            ]
+          : [refusal(error)];
       place.replaceChildren(...again);
       offer(false);
     }
@@ -134,8 +189,19 @@ function open({ title, fields = [], operations, next }) {
 /** Shows why the node rejected a request. */
 export function refusal(error) {
   const mistakes = (error.errors ?? []).map((each) =>
-    el("li", {}, [each.object, each.field, each.problem].filter(Boolean).join(" "), each.fix ? ` \u2013 ${each.fix}` : ""));
-  return el("div", { class: "notice", role: "alert" }, el("p", {}, error.message), mistakes.length > 1 ? el("ul", {}, ...mistakes) : null);
+    el(
+      "li",
+      {},
+      [each.object, each.field, each.problem].filter(Boolean).join(" "),
+      each.fix ? ` \u2013 ${each.fix}` : "",
+    ),
+  );
+  return el(
+    "div",
+    { class: "notice", role: "alert" },
+    el("p", {}, error.message),
+    mistakes.length > 1 ? el("ul", {}, ...mistakes) : null,
+  );
 }
 
 /** Renders a plan, warnings first. */
@@ -143,19 +209,36 @@ function told(found) {
   const parts = [];
   for (const each of found.unserved.filter((each) => each.new)) {
     const part = each.require.length ? ` (backends with ${each.require.join(", ")})` : "";
-    parts.push(el("p", { class: "notice" }, `Group ${each.group}${part} would have no available backend; referenced by ${each.reached_by.join(", ")}.`));
+    parts.push(
+      el(
+        "p",
+        { class: "notice" },
+        `Group ${each.group}${part} would have no available backend; referenced by ${each.reached_by.join(", ")}.`,
+      ),
+    );
   }
   for (const warning of found.warnings) parts.push(el("p", { class: "notice" }, warning));
-  parts.push(el("ul", {}, ...found.changes.map((each) => el("li", {}, `${each.change}: ${each.path}`))));
+  parts.push(
+    el("ul", {}, ...found.changes.map((each) => el("li", {}, `${each.change}: ${each.path}`))),
+  );
   for (const group of found.groups) parts.push(...ofGroup(group));
-  for (const rule of found.shards.filter((rule) => rule.key_changes || rule.moved !== 0 || rule.moves.length > 0)) {
+  for (const rule of found.shards.filter(
+    (rule) => rule.key_changes || rule.moved !== 0 || rule.moves.length > 0,
+  )) {
     const moved = rule.moved === null ? "" : `: ${percent(rule.moved)} of the keys move`;
     parts.push(el("h3", {}, `Shard rule ${rule.name}${moved}`), shares(rule.groups));
-    if (rule.key_changes) parts.push(el("p", { class: "notice" }, "The key is taken from another place: any request may move."));
+    if (rule.key_changes)
+      parts.push(
+        el("p", { class: "notice" }, "The key is taken from another place: any request may move."),
+      );
   }
-  if (found.groups.length > 0) parts.push(el("p", { class: "quiet" }, "Shares as configured; health and load are ignored."));
-  const quiet = found.groups.length === 0 && found.shards.every((rule) => rule.moved === 0 && rule.moves.length === 0 && !rule.key_changes);
-  if (quiet) parts.push(el("p", { class: "done" }, "No key moves, and no backend's share changes."));
+  if (found.groups.length > 0)
+    parts.push(el("p", { class: "quiet" }, "Shares as configured; health and load are ignored."));
+  const quiet =
+    found.groups.length === 0 &&
+    found.shards.every((rule) => rule.moved === 0 && rule.moves.length === 0 && !rule.key_changes);
+  if (quiet)
+    parts.push(el("p", { class: "done" }, "No key moves, and no backend's share changes."));
   return parts;
 }
 
@@ -171,11 +254,24 @@ function shares(parts) {
   const ordered = parts.slice().sort((a, b) => moves(b) - moves(a));
   const rows = ordered.slice(0, SHARES_MAX);
   const rest = ordered.length - rows.length;
-  return el("div", {}, table([
-    { title: "Name", kind: "name", show: (part) => part.name ?? "none" },
-    { title: "Share before", kind: "number", show: (part) => percent(part.before) },
-    { title: "Share after", kind: "number", show: (part) => percent(part.after) },
-    { title: "", kind: "rare", show: (part) => bar(part.after) },
-  ], rows),
-    rest > 0 ? el("p", { class: "quiet" }, `and ${rest} more, each changing by ${percent(moves(ordered[SHARES_MAX]))} or less`) : null);
+  return el(
+    "div",
+    {},
+    table(
+      [
+        { title: "Name", kind: "name", show: (part) => part.name ?? "none" },
+        { title: "Share before", kind: "number", show: (part) => percent(part.before) },
+        { title: "Share after", kind: "number", show: (part) => percent(part.after) },
+        { title: "", kind: "rare", show: (part) => bar(part.after) },
+      ],
+      rows,
+    ),
+    rest > 0
+      ? el(
+          "p",
+          { class: "quiet" },
+          `and ${rest} more, each changing by ${percent(moves(ordered[SHARES_MAX]))} or less`,
+        )
+      : null,
+  );
 }

@@ -17,12 +17,14 @@ export function svg(tag, attributes = {}, ...children) {
   return fill(document.createElementNS(SVG, tag), attributes, children);
 }
 
-const present = (children) => children.flat(Infinity).filter((child) => child != null && child !== false && child !== "");
+const present = (children) =>
+  children.flat(Infinity).filter((child) => child != null && child !== false && child !== "");
 
 function fill(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (name.startsWith("on")) element[name] = value;
-    else if (value !== false && value != null) set(element, name, value === true ? "" : String(value));
+    else if (value !== false && value != null)
+      set(element, name, value === true ? "" : String(value));
   }
   element.append(...present(children));
   return element;
@@ -42,8 +44,12 @@ export function set(element, name, value) {
  */
 export function patch(parent, ...children) {
   const focused = document.activeElement;
-  patchChildren(parent, present(children).map((child) => (child instanceof Node ? child : new Text(child))));
-  if (focused !== document.activeElement && focused?.isConnected) focused.focus({ preventScroll: true });
+  patchChildren(
+    parent,
+    present(children).map((child) => (child instanceof Node ? child : new Text(child))),
+  );
+  if (focused !== document.activeElement && focused?.isConnected)
+    focused.focus({ preventScroll: true });
 }
 
 const keyOf = (node) => node.dataset?.key;
@@ -69,7 +75,8 @@ function patchNode(known, fresh) {
     if (known.data !== fresh.data) known.data = fresh.data;
     return;
   }
-  for (const name of known.getAttributeNames()) if (!fresh.hasAttribute(name)) known.removeAttribute(name);
+  for (const name of known.getAttributeNames())
+    if (!fresh.hasAttribute(name)) known.removeAttribute(name);
   for (const name of fresh.getAttributeNames()) set(known, name, fresh.getAttribute(name));
   for (const name of HANDLERS) known[name] = fresh[name];
   patchChildren(known, [...fresh.childNodes]);
@@ -90,7 +97,12 @@ export function choice(label, name, options, chosen) {
 
 /** Creates a labelled text input. */
 export function line(label, name, attributes = {}) {
-  return el("label", {}, el("span", {}, label), el("input", { name, autocomplete: "off", spellcheck: "false", ...attributes }));
+  return el(
+    "label",
+    {},
+    el("span", {}, label),
+    el("input", { name, autocomplete: "off", spellcheck: "false", ...attributes }),
+  );
 }
 
 /** Announces a text to screen readers. */

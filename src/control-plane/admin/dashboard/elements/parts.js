@@ -6,14 +6,26 @@ import { percent } from "../format.js";
 
 /** Creates the heading of a page; `trail` are [text, address] of the pages above it. */
 export function heading(title, trail = [], ...beside) {
-  const above = trail.map(([text, href]) => [el("a", { href }, text), el("span", { "aria-hidden": "true" }, "/")]);
-  return el("div", { class: "heading" }, el("div", { class: "trail" }, above, el("h1", {}, title)), beside);
+  const above = trail.map(([text, href]) => [
+    el("a", { href }, text),
+    el("span", { "aria-hidden": "true" }, "/"),
+  ]);
+  return el(
+    "div",
+    { class: "heading" },
+    el("div", { class: "trail" }, above, el("h1", {}, title)),
+    beside,
+  );
 }
 
 /** Creates a card with a title; `beside` follows the title. */
 export function card(id, title, beside, ...content) {
-  return el("section", { id, class: "card", "aria-labelledby": `${id}-title` },
-    el("div", { class: "card-head" }, el("h2", { id: `${id}-title` }, title), beside), content);
+  return el(
+    "section",
+    { id, class: "card", "aria-labelledby": `${id}-title` },
+    el("div", { class: "card-head" }, el("h2", { id: `${id}-title` }, title), beside),
+    content,
+  );
 }
 
 export const quiet = (...text) => el("span", { class: "quiet" }, text);
@@ -33,21 +45,31 @@ export function filters(label, changed, ...fields) {
 /** Creates one of a row of figures. `value` may end in a space and a unit. */
 export function figure(title, value, { note, health } = {}) {
   const [, number, unit] = /^(\S*)(.*)$/.exec(value);
-  return el("div", { class: health }, el("dt", {}, title), el("dd", {}, number, unit && el("small", {}, unit)),
-    el("dd", { class: "note" }, note));
+  return el(
+    "div",
+    { class: health },
+    el("dt", {}, title),
+    el("dd", {}, number, unit && el("small", {}, unit)),
+    el("dd", { class: "note" }, note),
+  );
 }
 
 /** Creates a list of [name, value]; pairs without a value are left out. */
 export function facts(pairs) {
   const known = pairs.filter(([, value]) => value);
-  return el("dl", { class: "facts" }, known.map(([name, value]) => [el("dt", {}, name), el("dd", {}, value)]));
+  return el(
+    "dl",
+    { class: "facts" },
+    known.map(([name, value]) => [el("dt", {}, name), el("dd", {}, value)]),
+  );
 }
 
 /** Creates a word with the mark of a health, which differs in shape as well as in colour. */
 export const marked = (health, ...text) => el("span", { class: `marked ${health}` }, text);
 
 /** Returns the health that goes with the status of a backend. */
-export const healthOf = (status) => ({ up: "good", ready: "good", down: "failing" })[status] ?? "paused";
+export const healthOf = (status) =>
+  ({ up: "good", ready: "good", down: "failing" })[status] ?? "paused";
 
 /** Creates a link to the page of an object, or only the text if it has none. */
 export function link(kind, name, text = name) {
@@ -58,20 +80,27 @@ export function link(kind, name, text = name) {
 /** Creates a bar that shows a share from 0 to 1. */
 export function bar(share) {
   const width = 100 * Math.min(1, Math.max(0, share || 0));
-  return el("span", { class: "share", "aria-hidden": "true" }, el("i", { style: `width: ${width.toFixed(1)}%` }));
+  return el(
+    "span",
+    { class: "share", "aria-hidden": "true" },
+    el("i", { style: `width: ${width.toFixed(1)}%` }),
+  );
 }
 
 /** Creates a bar with its share as a number. */
-export const shareBar = (share) => el("span", { class: "with-bar" }, bar(share), el("span", {}, percent(share)));
+export const shareBar = (share) =>
+  el("span", { class: "with-bar" }, bar(share), el("span", {}, percent(share)));
 
 /** Creates text of any length, such as a URL from a client, of which two lines are shown. */
 export const clamped = (text) => el("span", { class: "clamped", title: text }, text);
 
 /** Returns the share of 5xx in the requests of a row. */
-export const failedShare = ({ requests, failures }) => (requests > 0 ? Math.min(1, failures / requests) : null);
+export const failedShare = ({ requests, failures }) =>
+  requests > 0 ? Math.min(1, failures / requests) : null;
 
 /** Creates the share of 5xx of a row, which stands out unless it is zero. */
-export const failures = (row) => el("span", { class: row.failures > 0 ? "bad" : "quiet" }, percent(failedShare(row)));
+export const failures = (row) =>
+  el("span", { class: row.failures > 0 ? "bad" : "quiet" }, percent(failedShare(row)));
 
 /** Returns the text that says which time the rates of a response cover. */
 export const windowOf = (traffic) => `last ${Math.max(1, Math.round(traffic.seconds))} s`;

@@ -8,8 +8,30 @@ import { whole } from "../format.js";
 /** Creates a table, or the text `empty` if there are no rows. `head(column)` creates a heading. */
 export function table(columns, rows, { empty, key = () => null, head = heading } = {}) {
   if (rows.length === 0) return el("p", { class: "empty" }, empty);
-  const line = (row) => el("tr", { "data-key": key(row) }, columns.map((column) => el("td", { class: column.kind }, column.show(row))));
-  return el("div", { class: "sheet" }, el("table", {}, el("thead", {}, el("tr", {}, columns.map((column) => head(column)))), el("tbody", {}, rows.map(line))));
+  const line = (row) =>
+    el(
+      "tr",
+      { "data-key": key(row) },
+      columns.map((column) => el("td", { class: column.kind }, column.show(row))),
+    );
+  return el(
+    "div",
+    { class: "sheet" },
+    el(
+      "table",
+      {},
+      el(
+        "thead",
+        {},
+        el(
+          "tr",
+          {},
+          columns.map((column) => head(column)),
+        ),
+      ),
+      el("tbody", {}, rows.map(line)),
+    ),
+  );
 }
 
 function heading(column, content = column.title, more = {}) {
@@ -30,7 +52,10 @@ export class PagedTable {
   load(conditions) {
     if (query(conditions) !== this.conditions) this.offset = 0;
     this.conditions = query(conditions);
-    return ask("GET", `/v1/traffic/${this.list}?${query({ ...conditions, ...this.order, offset: this.offset, limit: this.limit })}`);
+    return ask(
+      "GET",
+      `/v1/traffic/${this.list}?${query({ ...conditions, ...this.order, offset: this.offset, limit: this.limit })}`,
+    );
   }
 
   show({ rows, found, offset }) {
@@ -41,10 +66,22 @@ export class PagedTable {
       const isOff = to < 0 || to >= found;
       return button(text, () => isOff || this.turn(to), { "aria-disabled": String(isOff) });
     };
-    patch(this.node, table(this.columns, rows, { empty: this.empty, key, head: (column) => this.head(column) }),
-      found > this.limit && el("nav", { class: "pager", "aria-label": `Pages of ${this.list}` },
-        el("span", { class: "quiet" }, `${whole(offset + 1)} to ${whole(offset + rows.length)} of ${whole(found)}`),
-        turn("Previous", offset - this.limit), turn("Next", offset + this.limit)));
+    patch(
+      this.node,
+      table(this.columns, rows, { empty: this.empty, key, head: (column) => this.head(column) }),
+      found > this.limit &&
+        el(
+          "nav",
+          { class: "pager", "aria-label": `Pages of ${this.list}` },
+          el(
+            "span",
+            { class: "quiet" },
+            `${whole(offset + 1)} to ${whole(offset + rows.length)} of ${whole(found)}`,
+          ),
+          turn("Previous", offset - this.limit),
+          turn("Next", offset + this.limit),
+        ),
+    );
   }
 
   head(column) {
@@ -52,11 +89,15 @@ export class PagedTable {
     const { sort, reverse } = this.order;
     const rises = ["name", "health"].includes(sort) !== reverse;
     const sortBy = () => {
-      this.order = { sort: column.sort, reverse: this.order.sort === column.sort && !this.order.reverse };
+      this.order = {
+        sort: column.sort,
+        reverse: this.order.sort === column.sort && !this.order.reverse,
+      };
       this.turn(0);
     };
-    return heading(column, button(column.title, sortBy, { class: "text" }),
-      { "aria-sort": sort === column.sort && (rises ? "ascending" : "descending") });
+    return heading(column, button(column.title, sortBy, { class: "text" }), {
+      "aria-sort": sort === column.sort && (rises ? "ascending" : "descending"),
+    });
   }
 
   turn(offset) {

@@ -6,33 +6,79 @@ import { el, patch } from "../elements/dom.js";
 import { bytes, count, millis, percent, time, whole } from "../format.js";
 import { History } from "../charts/history.js";
 import { TrafficMap } from "../charts/map.js";
-import { card, failedShare, failures, figure, link, marked, quiet, scopeOf, windowOf } from "../elements/parts.js";
+import {
+  card,
+  failedShare,
+  failures,
+  figure,
+  link,
+  marked,
+  quiet,
+  scopeOf,
+  windowOf,
+} from "../elements/parts.js";
 import { table } from "../elements/table.js";
 
 const micros = (value) => (value === null ? null : 1000 * value);
 
 const CHARTS = [
-  { title: "Requests per second", format: count, series: [
-    { label: "all", value: (sample) => sample.requests },
-    { label: "4xx", kind: "degraded", value: (sample) => sample.client_errors },
-    { label: "5xx", kind: "failing", value: (sample) => sample.failures },
-  ] },
-  { title: "Latency", format: time, log: true, heat: (sample) => sample.latencies, series: [
-    { label: "p50", value: (sample) => micros(sample.p50_ms) },
-    { label: "p99", kind: "second", value: (sample) => micros(sample.p99_ms) },
-  ] },
+  {
+    title: "Requests per second",
+    format: count,
+    series: [
+      { label: "all", value: (sample) => sample.requests },
+      { label: "4xx", kind: "degraded", value: (sample) => sample.client_errors },
+      { label: "5xx", kind: "failing", value: (sample) => sample.failures },
+    ],
+  },
+  {
+    title: "Latency",
+    format: time,
+    log: true,
+    heat: (sample) => sample.latencies,
+    series: [
+      { label: "p50", value: (sample) => micros(sample.p50_ms) },
+      { label: "p99", kind: "second", value: (sample) => micros(sample.p99_ms) },
+    ],
+  },
 ];
 
-const errorsOf = (row) => Object.entries(row.errors).sort((a, b) => b[1] - a[1])
-  .map(([kind, rate]) => `${count(rate)} ${kind.replaceAll("_", " ")}`).join(", ");
+const errorsOf = (row) =>
+  Object.entries(row.errors)
+    .sort((a, b) => b[1] - a[1])
+    .map(([kind, rate]) => `${count(rate)} ${kind.replaceAll("_", " ")}`)
+    .join(", ");
 
 const LISTENERS = [
-  { title: "Listener", kind: "name", show: (row) => marked(row.health, link("listener", row.name)) },
-  { title: "Address", kind: "rare", show: (row) => [row.addresses.join(", "), " ", quiet(row.protocol)] },
-  { title: "Req/s", help: "requests per second", kind: "number", show: (row) => (row.protocol === "tcp" ? "\u2013" : count(row.requests)) },
+  {
+    title: "Listener",
+    kind: "name",
+    show: (row) => marked(row.health, link("listener", row.name)),
+  },
+  {
+    title: "Address",
+    kind: "rare",
+    show: (row) => [row.addresses.join(", "), " ", quiet(row.protocol)],
+  },
+  {
+    title: "Req/s",
+    help: "requests per second",
+    kind: "number",
+    show: (row) => (row.protocol === "tcp" ? "\u2013" : count(row.requests)),
+  },
   { title: "5xx", kind: "number", show: failures },
-  { title: "Conn/s", help: "new connections per second", kind: "number often", show: (row) => count(row.accepted) },
-  { title: "Open", help: "open connections", kind: "number rare", show: (row) => count(row.connections) },
+  {
+    title: "Conn/s",
+    help: "new connections per second",
+    kind: "number often",
+    show: (row) => count(row.accepted),
+  },
+  {
+    title: "Open",
+    help: "open connections",
+    kind: "number rare",
+    show: (row) => count(row.connections),
+  },
   { title: "Errors per second", show: (row) => errorsOf(row) || quiet("none") },
 ];
 
@@ -43,33 +89,58 @@ export class Overview {
     this.attention = new Attention();
     this.figures = el("dl", { id: "figures", class: "card figures" });
     this.map = new TrafficMap();
-    this.history = new History(CHARTS, pastOfTraffic, { range: params.range, beside: quiet("This node. Triangles mark changes") });
+    this.history = new History(CHARTS, pastOfTraffic, {
+      range: params.range,
+      beside: quiet("This node. Triangles mark changes"),
+    });
     this.listeners = el("div");
-    this.node = el("div", { class: "page" }, el("h1", { class: "unseen" }, this.title), this.attention.node, this.figures, this.map.node,
-      this.history.node, card("listeners", "Listeners", null, this.listeners));
+    this.node = el(
+      "div",
+      { class: "page" },
+      el("h1", { class: "unseen" }, this.title),
+      this.attention.node,
+      this.figures,
+      this.map.node,
+      this.history.node,
+      card("listeners", "Listeners", null, this.listeners),
+    );
   }
 
   async load(status) {
     this.attention.show(status.attention);
     const [now, changes] = await Promise.all([traffic(), ask("GET", "/v1/changes")]);
-    this.history.marks = changes.items.map((change) => ({ at: change.at_ms / 1000, label: `epoch ${change.epoch}` }));
+    this.history.marks = changes.items.map((change) => ({
+      at: change.at_ms / 1000,
+      label: `epoch ${change.epoch}`,
+    }));
     return now;
   }
 
   show(now) {
     const { total, backends, backends_up: up } = now;
-    patch(this.figures,
+    patch(
+      this.figures,
       figure("Requests", `${count(total.requests)} /s`, { note: scopeOf(now) }),
       figure("5xx responses", percent(failedShare(total)), {
         health: total.failures > 0 && "failing",
         note: `${windowOf(now)}; 4xx: ${percent(total.requests > 0 ? total.client_errors / total.requests : null)}`,
       }),
       figure("Latency, p99", millis(total.p99_ms), { note: `median: ${millis(total.p50_ms)}` }),
-      figure("Backends up", `${whole(up)} of ${whole(backends)}`, { note: up < backends ? `${whole(backends - up)} down or paused` : "" }),
-      figure("Connections", count(total.connections), { note: `${count(total.accepted)} new per second` }),
-      figure("Sent", `${bytes(total.bytes_sent)}/s`, { note: `received: ${bytes(total.bytes_received)}/s` }));
+      figure("Backends up", `${whole(up)} of ${whole(backends)}`, {
+        note: up < backends ? `${whole(backends - up)} down or paused` : "",
+      }),
+      figure("Connections", count(total.connections), {
+        note: `${count(total.accepted)} new per second`,
+      }),
+      figure("Sent", `${bytes(total.bytes_sent)}/s`, {
+        note: `received: ${bytes(total.bytes_received)}/s`,
+      }),
+    );
     this.map.show(now.map, scopeOf(now));
-    patch(this.listeners, table(LISTENERS, now.listeners, { empty: "No listeners.", key: (row) => row.name }));
+    patch(
+      this.listeners,
+      table(LISTENERS, now.listeners, { empty: "No listeners.", key: (row) => row.name }),
+    );
     this.history.follow();
   }
 }
