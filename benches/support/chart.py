@@ -14,8 +14,8 @@ def number(value):
 
 
 def bars(title, unit, groups, names=()):
-    """Draws `groups`, [(title, [(name, value), ...]), ...], with one scale for each group. A value may
-    be followed by the two ends of its interval. `names` fixes the order of the colours.
+    """Draws `groups`, [(title, [(name, value), ...]), ...], with one scale for each group. A value
+    may be followed by the two ends of its interval. `names` fixes the order of the colours.
     """
     names = list(dict.fromkeys([*names, *(row[0] for _, rows in groups for row in rows)]))
     left = 45 + 8 * max(map(len, names), default=0)

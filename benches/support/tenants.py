@@ -178,7 +178,7 @@ def measure(stage, binary, sites):
         costs = defaultdict(list)
         for number in range(ROUNDS):
             for what, *request in changes_of_round(number):
-                costs[what].append(node.cpu_ms_of(lambda: node.ask(*request)))
+                costs[what].append(node.cpu_ms_of(lambda request=request: node.ask(*request)))
         changed = node.settled_mib()
         idle = node.cpu_ms_of(lambda: time.sleep(IDLE_SECONDS)) / (10 * IDLE_SECONDS)
     finally:

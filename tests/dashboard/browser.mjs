@@ -73,7 +73,10 @@ async function serveFolder(page, origin, folder) {
   );
 }
 
-/** Returns a function that runs one step and prints "ok NAME". The first that fails ends the program. */
+/**
+ * Returns a function that runs one step and prints "ok NAME". The first that fails ends the
+ * program.
+ */
 export const stepsIn = (browser, page) => async (name, what) => {
   try {
     await what();
@@ -125,7 +128,7 @@ export const flawsOf = (page) =>
       (each) => !(each.ariaLabel || each.labels?.length || each.textContent.trim()),
     );
     return [
-      ...cut.map((each) => `cut off: ${each.innerText.slice(0, 60)}`),
+      ...cut.map((each) => `cut off: ${each.textContent.slice(0, 60)}`),
       ...nameless.map((each) => `no name: ${each.outerHTML}`),
     ];
   });

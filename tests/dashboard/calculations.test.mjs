@@ -41,9 +41,9 @@ function mapOf(sites, rateOf) {
       add("group", `g${site}`),
       add("backend", `b${site}`),
     ];
-    path
-      .slice(1)
-      .forEach((to, index) => links.push({ from: path[index], to, requests: rateOf(site) }));
+    path.slice(1).forEach((to, index) => {
+      links.push({ from: path[index], to, requests: rateOf(site) });
+    });
   }
   return { boxes, links };
 }
@@ -173,7 +173,7 @@ test("samples are joined by time, once each, and old ones leave", () => {
   assert.deepEqual(joined(known, told(0, [10, 15, 20]).samples, 10), told(0, [10, 15, 20]).samples);
 });
 
-test("the past is asked for once in whole, then only what is new, and not more often than there is something", async () => {
+test("the past is fetched once in full, then only when there are new samples", async () => {
   const asked = [];
   const answers = [
     told(1000, [700, 990, 995, 1000]),

@@ -1,5 +1,5 @@
-// Tests the dashboard with 5,000 sites and 1,000 backends: what it shows first, what it fetches, and
-// search, sorting and paging by keyboard alone.
+// Tests the dashboard with 5,000 sites and 1,000 backends: what it shows first, what it fetches,
+// and search, sorting and paging by keyboard alone.
 //
 //   node large.mjs '{"admin": URL, "proxy": URL, "token": TEXT}'
 //

@@ -3,7 +3,8 @@
 //   node shots.mjs '{"admin": URL, "token": TEXT, "shots": [{"to": FILE, "address": "#/groups",
 //     "scheme": "light" | "dark", "width": N, "height": N, "whole": BOOL, "seconds": N}, ...]}'
 //
-// "whole" captures the full page instead of the viewport, and "seconds" is the time for rates to settle.
+// "whole" captures the full page instead of the viewport, and "seconds" is the time for rates to
+// settle.
 
 import { bearer, flawsOf, start, visit } from "./browser.mjs";
 

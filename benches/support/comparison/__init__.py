@@ -1,1 +1,1 @@
-"""The parts of benches/compare. Other scripts use them to start a proxy, load it and count its CPU."""
+"""The parts of benches/compare. Other scripts use them to start, load and measure a proxy."""

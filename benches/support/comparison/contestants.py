@@ -57,7 +57,7 @@ def certificate_in(workdir):
 
 
 def tls_library(command):
-    """Names the library of a peer, on which the cost of a handshake depends more than on the proxy."""
+    """Names the library of a peer, which decides most of the cost of a handshake."""
     output = subprocess.run(
         command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
     ).stdout
@@ -117,7 +117,7 @@ class Haproxy:
         )
 
     def variants(self, scenario):
-        """Large bodies also run with splicing or, if encrypted, large buffers; the better result counts."""
+        """Large bodies also run with splicing, or large buffers with TLS; the best run counts."""
         if scenario.has_large_bodies:
             return [self, Haproxy(self.name, self.binary, self.descriptors, is_tuned_for_size=True)]
         return [self]

@@ -1,4 +1,4 @@
-"""Client for full TLS handshakes, with one request on each connection; wrk would resume its sessions.
+"""Client for full TLS handshakes, with one request per connection; wrk would resume sessions.
 
 Usage: handshakes.py PORT CONNECTIONS SECONDS. Prints one line of JSON.
 """

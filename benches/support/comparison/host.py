@@ -73,7 +73,8 @@ def add_congestion_argument(parser):
     parser.add_argument(
         "--congestion",
         metavar="NAME",
-        help="TCP's congestion control for all ends, set until this ends (needs root); default: as it is",
+        help="TCP's congestion control for all ends, set until this ends (needs root); default: "
+        "as it is",
     )
 
 

@@ -1,8 +1,9 @@
-"""The clients, on the load core: wrk for HTTP/1.1, h2load for HTTP/2, `weir bench` for HTTP/3 and for
-a fixed rate, a small reader for downloads, and a client that holds idle connections.
+"""The clients, on the load core: wrk for HTTP/1.1, h2load for HTTP/2, `weir bench` for HTTP/3 and
+for a fixed rate, a small reader for downloads, and a client that holds idle connections.
 
-Most are closed loops, and on two cores the client and the backend usually saturate their core before
-the proxy does. So they measure the CPU for each request; latency is measured at a fixed rate.
+Most are closed loops, and on two cores the client and the backend usually saturate their core
+before the proxy does. So they measure the CPU for each request; latency is measured at a fixed
+rate.
 """
 
 import http.client
@@ -31,7 +32,7 @@ SCRAPE_EVERY_SECONDS = 1.0
 def connect(port, scenario):
     if not scenario.is_encrypted:
         return http.client.HTTPConnection("127.0.0.1", port, timeout=10)
-    trusting = ssl._create_unverified_context()  # noqa: S323: it is our own
+    trusting = ssl._create_unverified_context()  # The certificate is our own.
     return http.client.HTTPSConnection("127.0.0.1", port, timeout=10, context=trusting)
 
 

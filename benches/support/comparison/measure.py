@@ -1,7 +1,7 @@
 """One proxy under one scenario, for one turn.
 
-A wrong response, a socket error or a lost log line is an error, because a proxy that skips work would
-look fast.
+A wrong response, a socket error or a lost log line is an error, because a proxy that skips work
+would look fast.
 """
 
 import math
@@ -134,7 +134,7 @@ def measure_idle(bench, pid, port, scenario):
 
 
 def memory_with_idle_http3(bench, pid, port, scenario):
-    """The client does not say when it has connected, so the reading a second before its end counts."""
+    """The client does not report when it has connected, so this reads a second before its end."""
     readings = []
     with ThreadPoolExecutor(1) as thread:
         client = thread.submit(

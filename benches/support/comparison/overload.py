@@ -54,7 +54,7 @@ def compare(bench, contestants, rounds):
 
 
 def draw_arrivals(seed, calm, settle, seconds):
-    """Yields for each request its time, its address, whether it is of the flood, and whether it counts."""
+    """Yields the time and address of each request, if it is of the flood, and if it counts."""
     dice = random.Random(seed)
     rate = FLOOD_PER_SECOND + OTHERS_PER_SECOND
     due, counted_from = 0, calm + settle

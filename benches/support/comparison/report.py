@@ -33,10 +33,11 @@ class Row:
 INTRODUCTION = """\
 # weir beside its peers
 
-`benches/compare` wrote this page; [the method](../../README.md#method) is in the README of the benchmarks. A figure is the median of
-all rounds, with its 95 % confidence interval in brackets. With fewer than six rounds, the brackets have the lowest and the highest
-value. Ratios are taken within each round. The best figure of a row is bold, and so is a ratio by which weir is worse throughout its
-interval.
+`benches/compare` wrote this page; [the method](../../README.md#method) is in the README of the
+benchmarks. A figure is the median of all rounds, with its 95 % confidence interval in brackets.
+With fewer than six rounds, the brackets have the lowest and the highest value. Ratios are taken
+within each round. The best figure of a row is bold, and so is a ratio by which weir is worse
+throughout its interval.
 """
 
 
@@ -121,6 +122,7 @@ def facts_text(document):
     facts = document["facts"]
     return (
         f"{'; '.join(document['proxies'].values())}. {facts['date'][:10]}, "
-        f"{facts['cpu']}, {facts['cores']} cores, Linux {facts['kernel']}, {facts['congestion_control']}; "
+        f"{facts['cpu']}, {facts['cores']} cores, Linux {facts['kernel']}, "
+        f"{facts['congestion_control']}; "
         f"load average before the run: {facts['load_average_before']}.\n"
     )

@@ -8,8 +8,8 @@ class Scenario:
     name: str
     # The listener: "l4", "l7", "tls" (HTTP/1.1 and HTTP/2) or "quic".
     kind: str
-    # The client: "requests" (wrk), "streams" (h2load), "quic" or "paced" (weir bench), "handshakes",
-    # "bulk" or "idle".
+    # The client: "requests" (wrk), "streams" (h2load), "quic" or "paced" (weir bench),
+    # "handshakes", "bulk" or "idle".
     load: str
     connections: int
     label: str = ""

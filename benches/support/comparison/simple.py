@@ -1,4 +1,4 @@
-"""Starts a proxy in front of simulated backends, for the questions that measure balancing and not CPU."""
+"""Starts a proxy in front of simulated backends, to measure balancing and not CPU."""
 
 from dataclasses import dataclass
 
@@ -8,8 +8,8 @@ from .host import PROXY_CORE
 
 @dataclass(frozen=True)
 class Settings:
-    """What an operator sets for these backends. weir has its default policy, and the peers choose the
-    backend with the fewest connections.
+    """What an operator sets for these backends. weir has its default policy, and the peers choose
+    the backend with the fewest connections.
     """
 
     # Concurrent requests that each backend can serve, if that is known.

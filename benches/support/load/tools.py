@@ -1,6 +1,7 @@
 """Load generators: their command lines, and their output in a common format.
 
-A result is {"tool", "what", "per_second", "failed", "latency_us": {percentile: value}, "open_loop"}.
+A result is
+{"tool", "what", "per_second", "failed", "latency_us": {percentile: value}, "open_loop"}.
 """
 
 import json
@@ -78,7 +79,10 @@ def ab(run):
         rows = [line.split(",") for line in table.read_text().splitlines()[1:]]
     by_percent = {int(percent): float(millis) * 1000 for percent, millis in rows}
     latency = {f"p{percent}": by_percent[percent] for percent in (50, 75, 90, 95, 99)}
-    number = lambda text: re.search(rf"{text}\s+([\d.]+)", said)
+
+    def number(text):
+        return re.search(rf"{text}\s+([\d.]+)", said)
+
     latency["max"] = max(float(number("100%")[1]) * 1000, latency["p99"])
     failed = sum(
         int(found[1]) for found in map(number, ("Failed requests:", "Non-2xx responses:")) if found

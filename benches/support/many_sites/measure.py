@@ -62,7 +62,7 @@ def start_traffic(stage, weir, seconds):
 
 
 def result_of(traffic):
-    """Returns the p99 in milliseconds, the requests that failed, and those still unsent at the end."""
+    """Returns the p99 in milliseconds, the failed requests, and those unsent at the end."""
     result = json.loads(traffic.communicate(timeout=4 * LIVE_SECONDS_MAX)[0])
     requests = result["requests"]
     statuses = (count for code, count in requests["statuses"].items() if code not in ("0", "200"))

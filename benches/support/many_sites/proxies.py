@@ -136,7 +136,7 @@ class HaproxyApi(HaproxyReload):
 
 
 class Nginx(Proxy):
-    """It has a map, like HAProxy. A `server` for each site would take many times the time and memory."""
+    """It has a map, like HAProxy. A `server` for each site would take far more time and memory."""
 
     def command(self):
         return [self.program, "-p", self.folder, "-e", "stderr", "-c", self.file]

@@ -41,7 +41,9 @@ class Port:
         writer.write(b"GET /%d HTTP/1.1\r\nHost: tail\r\n\r\n" % work)
         head = await reader.readuntil(b"\r\n\r\n")
         lines = head.lower().split(b"\r\n")
-        length = next(int(l.split(b":")[1]) for l in lines if l.startswith(b"content-length:"))
+        length = next(
+            int(line.split(b":")[1]) for line in lines if line.startswith(b"content-length:")
+        )
         await reader.readexactly(length)
         if b"connection: close" in lines:
             writer.close()

@@ -38,7 +38,8 @@ def slow_spells():
     return spells
 
 
-# The label, the load as a share of what twelve normal backends can serve, and when which one is slow.
+# The label, the load as a share of what twelve normal backends can serve, and when which one is
+# slow.
 SCENARIOS = (
     ("2 of 12 ten times as slow", 0.55, [[3, 0, FOREVER, 10.0], [8, 0, FOREVER, 10.0]]),
     ("4 of 12 now and then three times as slow", 0.55, slow_spells()),
@@ -69,7 +70,7 @@ def compare(bench, contestants, rounds):
 
 
 def run(bench, contestants, load, slow, seed):
-    """Returns how late the client was, and for each proxy the time and the status of each request."""
+    """Returns how late the client was, and for each proxy the time and status of each request."""
     stage = bench.stage
     ports = [FIRST_PORT + place for place in range(len(contestants))]
     with ExitStack() as running:

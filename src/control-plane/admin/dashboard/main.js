@@ -18,7 +18,10 @@ import { Requests } from "./pages/requests.js";
 import { Shards } from "./pages/shards.js";
 import { Site, Sites } from "./pages/sites.js";
 
-/** The first part of the address, the name in the header, and the page for each number of further parts. */
+/**
+ * The first part of the address, the name in the header, and the page for each number of further
+ * parts.
+ */
 const SECTIONS = [
   ["", "Overview", [Overview]],
   ["sites", "Sites", [Sites, Site]],
@@ -32,7 +35,10 @@ const SECTIONS = [
 
 const EVERY_MS = 1000;
 const PAUSE_MAX_MS = 5000;
-/** A pause is this many times as long as the node took to respond, so that a busy node is asked less. */
+/**
+ * A pause is this many times as long as the node took to respond, so that a busy node is asked
+ * less.
+ */
 const PATIENCE = 3;
 /** Input within this time causes one request. */
 const TYPING_MS = 120;
@@ -127,7 +133,9 @@ function showHeader(status) {
   alarm.hidden = attention.length === 0;
   set(alarm, "class", `badge ${HEALTH_OF[attention[0]?.severity]}`);
   patch(alarm, `${attention.length} to check`);
-  document.title = `${attention.length > 0 ? `(${attention.length}) ` : ""}${page.title} \u2013 ${name} \u2013 weir`;
+  document.title =
+    `${attention.length > 0 ? `(${attention.length}) ` : ""}${page.title} \u2013 ${name} ` +
+    "\u2013 weir";
   const fresh = last ? events.filter((event) => event.at_ms > (last.events[0]?.at_ms ?? 0)) : [];
   for (const event of fresh.slice(0, 3))
     say(`${event.group} ${event.id} is now ${event.to}: ${event.reason}`);
@@ -153,7 +161,9 @@ function lost(error) {
   lostAt ??= Date.now();
   showLink("unreachable");
   showRefusal({
-    message: `no data since ${clock(lostAt)} (${error.status ? error.message : "the node does not respond"}); retrying`,
+    message:
+      `no data since ${clock(lostAt)} ` +
+      `(${error.status ? error.message : "the node does not respond"}); retrying`,
   });
   return Math.min(PAUSE_MAX_MS, EVERY_MS + Date.now() - lostAt);
 }

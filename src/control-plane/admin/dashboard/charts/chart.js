@@ -151,10 +151,10 @@ export class Chart {
 }
 
 /** Returns the sequences of [time, value] between the gaps. */
-function runsOf(points, valueOf) {
+function runsOf(points, valueAt) {
   const runs = [[]];
   for (const point of points) {
-    const value = point && valueOf(point);
+    const value = point && valueAt(point);
     if (value == null) runs.push([]);
     else runs.at(-1).push([point.at, value]);
   }

@@ -26,7 +26,10 @@ const STEPS = {
 };
 
 export class History {
-  /** `ask(seconds)` fetches samples. `beside` follows the title. Optional charts need data to be shown. */
+  /**
+   * `ask(seconds)` fetches samples. `beside` follows the title. Optional charts need data to be
+   * shown.
+   */
   constructor(charts, ask, { range, beside = [] }) {
     const span = choice("Range", "range", SPANS, range);
     this.span = span.querySelector("select");

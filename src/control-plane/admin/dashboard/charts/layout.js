@@ -99,7 +99,9 @@ function order(columns) {
   const isLast = ({ box }) =>
     box !== null && (box.name === null || box.kind === "local" || box.kind === "unattributed");
   const number = (column) =>
-    column.forEach((item, index) => (item.place = (index + 0.5) / column.length));
+    column.forEach((item, index) => {
+      item.place = (index + 0.5) / column.length;
+    });
   const sweep = (sequence, side) => {
     for (const column of sequence) {
       const wish = (item) =>

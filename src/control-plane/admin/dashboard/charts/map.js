@@ -169,7 +169,9 @@ const keyOf = (box) => JSON.stringify([box.kind, box.name]);
 
 const colourOf = (box) => (box.kind === "local" && box.health === "good" ? "paused" : box.health);
 
-/** Returns the boxes and links before and behind the box at `start`; null if there is no such box. */
+/**
+ * Returns the boxes and links before and behind the box at `start`; null if there is no such box.
+ */
 function connected(map, start) {
   if (start < 0) return null;
   const found = new Set([map.boxes[start]]);
@@ -217,7 +219,9 @@ function boxOf({ box, x, y, width, height }, isDim) {
     {
       "data-key": keyOf(box),
       class: `box ${colourOf(box)}${box.name ? "" : " summary"}${isDim ? " dim" : ""}`,
-      style: `left: ${x.toFixed()}px; top: ${y.toFixed(1)}px; width: ${width.toFixed()}px; height: ${height.toFixed(1)}px`,
+      style:
+        `left: ${x.toFixed()}px; top: ${y.toFixed(1)}px; width: ${width.toFixed()}px; ` +
+        `height: ${height.toFixed(1)}px`,
       href,
       role: href ? null : "img",
       title: words,
@@ -256,7 +260,8 @@ function ribbonOf({ link, points, thickness }, boxes) {
     svg(
       "title",
       {},
-      `${labelOf(boxes[link.from])} \u2192 ${labelOf(boxes[link.to])}: ${rate}${failed ? `, ${percent(failedShare(link))} 5xx` : ""}`,
+      `${labelOf(boxes[link.from])} \u2192 ${labelOf(boxes[link.to])}: ` +
+        `${rate}${failed ? `, ${percent(failedShare(link))} 5xx` : ""}`,
     ),
     svg("path", { class: "ribbon", fill: `url(#fade-${colour})`, d: band(points, 0, thickness) }),
     failed > 0 && svg("path", { class: "failed", d: band(points, thickness - failed, thickness) }),
@@ -271,7 +276,9 @@ function dotsOf({ link, points, thickness }) {
     return svg("path", {
       d: `M${curve(points, (thickness * (stream + 0.5)) / streams)}`,
       "stroke-dashoffset": Math.round(120 * chance),
-      style: `animation-duration: ${(2 + chance).toFixed(2)}s; animation-delay: ${(-9 * chance).toFixed(2)}s`,
+      style:
+        `animation-duration: ${(2 + chance).toFixed(2)}s; ` +
+        `animation-delay: ${(-9 * chance).toFixed(2)}s`,
     });
   });
 }

@@ -1,5 +1,5 @@
-// A history: fetched in full once, then incrementally. Samples are ordered by time, with a gap where
-// some are missing.
+// A history: fetched in full once, then incrementally. Samples are ordered by time, with a gap
+// where some are missing.
 
 /** Samples more than this many intervals apart have a gap between them. */
 const GAP = 3;

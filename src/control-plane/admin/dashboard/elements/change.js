@@ -14,7 +14,10 @@ const dialog = () => byId("change");
 const path = (row) => `groups/${row.group}/backends/${row.id}`;
 const merge = (row, value) => [{ op: "patch", path: path(row), value }];
 
-/** Returns whether a site or group is the version on trial of another, and so cannot be changed by itself. */
+/**
+ * Returns whether a site or group is the version on trial of another, and so cannot be changed by
+ * itself.
+ */
 export const isOnTrial = (name) => name.endsWith("@trial");
 
 /** Returns the buttons for a backend, which depend on its configured state. */
@@ -110,7 +113,10 @@ export function addBackend(groups) {
   });
 }
 
-/** Opens the dialog: first the fields, if there are any, then the plan. `next` is the page after the change. */
+/**
+ * Opens the dialog: first the fields, if there are any, then the plan. `next` is the page after the
+ * change.
+ */
 function open({ title, fields = [], operations, next }) {
   const [form, place, doIt, cancel] = [
     "change-form",
@@ -213,7 +219,8 @@ function told(found) {
       el(
         "p",
         { class: "notice" },
-        `Group ${each.group}${part} would have no available backend; referenced by ${each.reached_by.join(", ")}.`,
+        `Group ${each.group}${part} would have no available backend; referenced by ` +
+          `${each.reached_by.join(", ")}.`,
       ),
     );
   }

@@ -38,7 +38,9 @@ function heading(column, content = column.title, more = {}) {
   return el("th", { scope: "col", class: column.kind, title: column.help, ...more }, content);
 }
 
-/** One page of a list that the node searches, sorts and pages, so that its length does not matter. */
+/**
+ * One page of a list that the node searches, sorts and pages, so that its length does not matter.
+ */
 export class PagedTable {
   /** `list` is a list of /v1/traffic; `changed` is called when another page is wanted. */
   constructor(list, columns, { rows, empty }, changed) {
@@ -54,7 +56,8 @@ export class PagedTable {
     this.conditions = query(conditions);
     return ask(
       "GET",
-      `/v1/traffic/${this.list}?${query({ ...conditions, ...this.order, offset: this.offset, limit: this.limit })}`,
+      `/v1/traffic/${this.list}?` +
+        query({ ...conditions, ...this.order, offset: this.offset, limit: this.limit }),
     );
   }
 

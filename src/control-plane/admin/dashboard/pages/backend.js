@@ -174,17 +174,20 @@ function factsOf(known) {
     [
       "Ejections",
       ejection.times > 0 &&
-        `${ejection.times}${known.ejected_until_ms ? `, until ${clock(known.ejected_until_ms)}` : ""}`,
+        `${ejection.times}` +
+          (known.ejected_until_ms ? `, until ${clock(known.ejected_until_ms)}` : ""),
     ],
     [
       "Next check",
       check?.next_ms &&
-        `in ${span(check.next_ms - Date.now())}${check.against > 0 ? `; ${check.against} in a row disagree with the status` : ""}`,
+        `in ${span(check.next_ms - Date.now())}` +
+          (check.against > 0 ? `; ${check.against} in a row disagree with the status` : ""),
     ],
     [
       "Heartbeat",
       heartbeat &&
-        `${span(Date.now() - heartbeat.at_ms)} ago, ${heartbeat.active} active of ${heartbeat.capacity}`,
+        `${span(Date.now() - heartbeat.at_ms)} ago, ${heartbeat.active} active of ` +
+          heartbeat.capacity,
     ],
     [
       "Group",
@@ -193,12 +196,14 @@ function factsOf(known) {
     ],
     [
       "Responses",
-      `${count(sum(responses.map(([, each]) => each)))} since the start, ${count(failed)} of them 5xx; ${count(of("retries"))} retried elsewhere`,
+      `${count(sum(responses.map(([, each]) => each)))} since the start, ${count(failed)} of ` +
+        `them 5xx; ${count(of("retries"))} retried elsewhere`,
     ],
     [
       "Percentiles",
       known.response_ms &&
-        `since the start: half within ${millis(known.response_ms.p50)}, 99\u00a0% within ${millis(known.response_ms.p99)}`,
+        `since the start: half within ${millis(known.response_ms.p50)}, 99\u00a0% within ` +
+          millis(known.response_ms.p99),
     ],
     [
       "Errors",
@@ -208,7 +213,8 @@ function factsOf(known) {
     ],
     [
       "Connections",
-      `${count(of("connects"))} opened, ${count(of("connect_failures"))} failed, ${bytes(of("bytes_sent") + of("bytes_received"))} in both directions`,
+      `${count(of("connects"))} opened, ${count(of("connect_failures"))} failed, ` +
+        `${bytes(of("bytes_sent") + of("bytes_received"))} in both directions`,
     ],
   ];
 }

@@ -100,7 +100,8 @@ export class Changes {
       this.epoch,
       marked(
         late > 0 ? "degraded" : "good",
-        `Epoch ${epoch.published} ${late > 0 ? `is not yet on ${late} of the workers` : "is on every worker"}`,
+        `Epoch ${epoch.published} ` +
+          (late > 0 ? `is not yet on ${late} of the workers` : "is on every worker"),
       ),
       node.reloads_rejected > 0 && quiet(` \u00b7 rejected reloads: ${node.reloads_rejected}`),
     );
@@ -131,7 +132,8 @@ export class Changes {
           { class: "empty" },
           "No change has been on trial. Choose \u201cTry\u201d below a plan, or add ",
           el("code", {}, "--trial 5m"),
-          " to a command: a share of the clients gets the change, and weir reverts it if they see more errors or higher latency.",
+          " to a command: a share of the clients gets the change, and weir reverts it if " +
+            "they see more errors or higher latency.",
         ),
       );
       return;

@@ -17,7 +17,9 @@ const REJECTIONS = {
   rejected: "Rejected by the shard rule",
 };
 
-/** Returns the body for /v1/explain. The path stays as it was typed: `URL` would resolve `..` in it. */
+/**
+ * Returns the body for /v1/explain. The path stays as it was typed: `URL` would resolve `..` in it.
+ */
 export function questionOf({ url, method, listener, client, headers, body }) {
   const [, scheme, host, path] = /^(?:(https?):\/\/)?([^/?#]*)([^#]*)/i.exec(url.trim());
   const fields = new Map();

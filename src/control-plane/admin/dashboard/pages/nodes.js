@@ -183,7 +183,8 @@ export class Nodes {
         ],
         [
           "Resources",
-          `${load.cpu?.toFixed(2) ?? "\u2013"} CPUs, ${bytes(node.resident_bytes)}, ${whole(node.open_fds)} of ${whole(node.max_fds)} file descriptors`,
+          `${load.cpu?.toFixed(2) ?? "\u2013"} CPUs, ${bytes(node.resident_bytes)}, ` +
+            `${whole(node.open_fds)} of ${whole(node.max_fds)} file descriptors`,
         ],
       ]),
     );

@@ -123,7 +123,9 @@ export class Overview {
       figure("Requests", `${count(total.requests)} /s`, { note: scopeOf(now) }),
       figure("5xx responses", percent(failedShare(total)), {
         health: total.failures > 0 && "failing",
-        note: `${windowOf(now)}; 4xx: ${percent(total.requests > 0 ? total.client_errors / total.requests : null)}`,
+        note:
+          `${windowOf(now)}; 4xx: ` +
+          percent(total.requests > 0 ? total.client_errors / total.requests : null),
       }),
       figure("Latency, p99", millis(total.p99_ms), { note: `median: ${millis(total.p50_ms)}` }),
       figure("Backends up", `${whole(up)} of ${whole(backends)}`, {

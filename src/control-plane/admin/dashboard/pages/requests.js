@@ -33,7 +33,10 @@ const PHASES = [
 ];
 const RANKINGS = { clients: "Client", paths: "Path", hosts: "Host", backends: "Backend" };
 
-/** The field of the sums and the format of each figure. A mean has no total, so its share is that of the requests. */
+/**
+ * The field of the sums and the format of each figure. A mean has no total, so its share is that of
+ * the requests.
+ */
 const FIGURES = {
   requests: ["requests", count],
   errors: ["errors", count],
@@ -130,7 +133,8 @@ export class Requests {
       this.counts,
       requests.error?.message ??
         (all > 0 &&
-          `${whole(all)} in progress: ${phases.map(([name, each]) => `${whole(each)} ${name}`).join(", ")}`),
+          `${whole(all)} in progress: ` +
+            `${phases.map(([name, each]) => `${whole(each)} ${name}`).join(", ")}`),
     );
     patch(
       this.requests,
@@ -243,7 +247,9 @@ export class Requests {
     return { title: el("span", { class: "unseen" }, "Action"), kind: "number", show };
   }
 
-  /** Asks before connections are closed. The conditions are kept, because the rows change meanwhile. */
+  /**
+   * Asks before connections are closed. The conditions are kept, because the rows change meanwhile.
+   */
   confirm(question, conditions) {
     const dialog = byId("closing");
     patch(byId("closing-title"), question);

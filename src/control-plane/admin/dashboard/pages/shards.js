@@ -113,7 +113,8 @@ export class Shards {
       rule,
       await ask(
         "GET",
-        `/v1/shards/${encodeURIComponent(rule.name)}/top?${query({ ...this.filters.values(), limit: KEYS_OF_GROUP })}`,
+        `/v1/shards/${encodeURIComponent(rule.name)}/top?` +
+          query({ ...this.filters.values(), limit: KEYS_OF_GROUP }),
       ),
     ];
   }
@@ -140,7 +141,8 @@ export class Shards {
     const missing = scope.missing.length > 0 ? `; no report from ${scope.missing.join(", ")}` : "";
     patch(
       this.scope,
-      `${scope.nodes === 1 ? "This node" : `${scope.nodes} nodes`}, last ${scope.seconds} s${missing}`,
+      `${scope.nodes === 1 ? "This node" : `${scope.nodes} nodes`}, ` +
+        `last ${scope.seconds} s${missing}`,
     );
     patch(
       this.warnings,
@@ -161,7 +163,8 @@ export class Shards {
     if (all.length > GROUPS_MAX) all.sort((a, b) => b.load - a.load);
     patch(
       this.method,
-      `${rule.function.replaceAll("_", " ")}${rule.method === "sampled" ? "; shares of keys are sampled" : ""}`,
+      `${rule.function.replaceAll("_", " ")}` +
+        (rule.method === "sampled" ? "; shares of keys are sampled" : ""),
     );
     patch(
       this.groups,

@@ -55,7 +55,9 @@ const SITES = [
   ...RATES,
 ];
 
-/** Returns a warning if the rates of sites are too low, because some requests have no known site. */
+/**
+ * Returns a warning if the rates of sites are too low, because some requests have no known site.
+ */
 function gapOf({ boxes }) {
   const gap = boxes.find((box) => box.kind === "unattributed");
   return (
@@ -63,8 +65,8 @@ function gapOf({ boxes }) {
     el(
       "p",
       { class: "notice mild" },
-      `${count(gap.requests)} requests per second are missing from these rates, because a backend ` +
-        "counts the requests of only 65 routes separately. ",
+      `${count(gap.requests)} requests per second are missing from these rates, because a ` +
+        "backend counts the requests of only 65 routes separately. ",
       el("a", { href: address(["requests"]) }, "The busiest hosts"),
       " include them.",
     )
