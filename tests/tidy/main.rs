@@ -72,26 +72,89 @@ const NEVER: [(&[&str], &[&str], &str); 2] = [
     ),
 ];
 
-/// The folder of the crate `proxy`.
-const PROXY: &str = "src/data-plane/proxy/";
+/// The order of the modules in a folder.
+struct Floors {
+    folder: &'static str,
+    /// The path of the folder in its crate.
+    module_path: &'static str,
+    /// From the highest to the lowest. A module imports only from lower floors, so the modules of
+    /// one floor do not know each other.
+    floors: &'static [&'static [&'static str]],
+    /// The files that may import from any floor, besides the root of the folder.
+    exceptions: &'static [&'static str],
+}
 
-/// The modules of `proxy` with their floors. A module imports only from lower floors, so `http` and
-/// `tcp` do not know each other.
-const PROXY_FLOORS: [(&str, u32); 9] = [
-    ("worker", 7),
-    ("http", 6),
-    ("tcp", 6),
-    ("parts", 5),
-    ("journal", 4),
-    ("exchange", 3),
-    ("listeners", 2),
-    ("upstreams", 1),
-    ("transport", 0),
+const FLOORS: [Floors; 4] = [
+    Floors {
+        folder: "src/data-plane/proxy/",
+        module_path: "crate::",
+        floors: &[
+            &["worker"],
+            &["http", "tcp"],
+            &["parts"],
+            &["journal"],
+            &["exchange"],
+            &["listeners"],
+            &["upstreams"],
+            &["transport"],
+        ],
+        // A connection contains the state of its role.
+        exceptions: &["transport/role.rs"],
+    },
+    Floors {
+        folder: "src/control-plane/kubernetes/translate/",
+        module_path: "crate::translate::",
+        floors: &[
+            &["admission"],
+            &["gateway", "ingress"],
+            &["tenancy"],
+            &["plan"],
+        ],
+        exceptions: &[],
+    },
+    Floors {
+        folder: "src/control-plane/admin/",
+        module_path: "crate::",
+        floors: &[
+            &["interface"],
+            &["dashboard", "metrics", "v1"],
+            &["access", "change_log"],
+            &["sessions", "traffic"],
+            &["status"],
+            &["attention", "profile"],
+            &["recent"],
+            &[
+                "clients",
+                "connection_limit",
+                "inquiries",
+                "listeners",
+                "problem",
+                "site_selection",
+                "streaming_body",
+                "token",
+            ],
+        ],
+        exceptions: &[],
+    },
+    Floors {
+        folder: "src/config/",
+        module_path: "crate::",
+        floors: &[
+            &["describe", "key_lines"],
+            &["load"],
+            &["change"],
+            &["validate"],
+            &["sections"],
+            &["reader"],
+        ],
+        exceptions: &[
+            // `Config` validates itself when it is read, and keeps its index and its trial.
+            "sections/mod.rs",
+            // The reader carries what sites inherit from the sections before them.
+            "reader/problem.rs",
+        ],
+    },
 ];
-
-/// The one file of `proxy` that imports from higher floors: a connection contains the state of its
-/// role.
-const PROXY_ROLES: &str = "transport/role.rs";
 
 /// The one file of the simulator that reads and writes files.
 const SIM_COMMAND: &str = "src/tools/sim/command.rs";
@@ -167,6 +230,7 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
 ];
 
 const COLUMNS_MAX: usize = 100;
+const FOLDER_ENTRIES_MAX: usize = 24;
 const FILE_LINES_MAX: usize = 750;
 const FUNCTION_LINES_MAX: usize = 90;
 
@@ -336,32 +400,58 @@ fn crates_import_only_from_lower_layers() {
 }
 
 #[test]
-fn modules_of_proxy_import_only_from_lower_floors() {
-    let floors = BTreeMap::from(PROXY_FLOORS);
+fn modules_import_only_from_lower_floors() {
     let mut breaches = Vec::new();
     for source in sources().iter().filter(|source| !source.is_tests()) {
-        let path = source.path.strip_prefix(PROXY);
-        let Some(path) = path.filter(|path| !["lib.rs", PROXY_ROLES].contains(path)) else {
-            continue;
+        breaches.extend(FLOORS.iter().flat_map(|floors| floors.breaches(source)));
+    }
+    report(&breaches, "a module may import only from lower floors");
+}
+
+impl Floors {
+    /// Returns the number of floors above a module.
+    fn depth(&self, module: &str) -> Option<usize> {
+        self.floors.iter().position(|floor| floor.contains(&module))
+    }
+
+    fn breaches(&self, source: &Source) -> Vec<String> {
+        let Some(path) = source.path.strip_prefix(self.folder) else {
+            return Vec::new();
         };
+        if ["lib.rs", "mod.rs"].contains(&path) || self.exceptions.contains(&path) {
+            return Vec::new();
+        }
         let module = path.split(['/', '.']).next().unwrap_or(path);
-        let Some(floor) = floors.get(module) else {
-            breaches.push(format!("{}: not in a module of PROXY_FLOORS", source.path));
-            continue;
+        let Some(own) = self.depth(module) else {
+            return vec![format!("{}: not in a module of FLOORS", source.path)];
         };
-        let depth = path.trim_end_matches("/mod.rs").split('/').count();
-        for (at, imported) in root_imports(source, depth) {
-            let is_above = floors.get(&*imported).is_some_and(|other| other >= floor);
-            if imported.is_empty() {
-                breaches.push(format!("{}: import one module per line", source.place(at)));
-            } else if imported != module && is_above {
+        let nesting = path.trim_end_matches("/mod.rs").split('/').count();
+        let mut breaches = Vec::new();
+        for (at, imported) in root_imports(source, self.module_path, nesting) {
+            if imported != module && self.depth(&imported).is_some_and(|other| other <= own) {
                 breaches.push(format!("{}: imports `{imported}`", source.place(at)));
             }
         }
+        breaches
+    }
+}
+
+#[test]
+fn folders_have_few_entries() {
+    let mut breaches = Vec::new();
+    let mut open = vec![root().join("src")];
+    while let Some(folder) = open.pop() {
+        let entries = fs::read_dir(&folder).expect("a folder").flatten();
+        let paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+        if paths.len() > FOLDER_ENTRIES_MAX {
+            breaches.push(format!("{}: {} entries", relative(&folder), paths.len()));
+        }
+        let subfolders = paths.into_iter().filter(|path| path.is_dir());
+        open.extend(subfolders.filter(|path| !path.ends_with("tests")));
     }
     report(
         &breaches,
-        "a module of proxy may import only from lower floors",
+        "a folder of production code may have at most 24 entries",
     );
 }
 

@@ -79,17 +79,22 @@ pub(crate) fn imports(source: &Source) -> Vec<(usize, String)> {
         .collect()
 }
 
-/// Returns what a file takes from the root of its own crate, with the positions in its code. The
-/// file is `depth` modules below that root. The name is empty for a list such as `crate::{a, b}`.
-/// Unit tests at the end of the file do not count.
-pub(crate) fn root_imports(source: &Source, depth: usize) -> Vec<(usize, String)> {
+/// Returns the names that a file imports from the module `root`, such as `crate::`, with their
+/// positions. The file is `nesting` levels below that module.
+pub(crate) fn root_imports(source: &Source, root: &str, nesting: usize) -> Vec<(usize, String)> {
     let tests = source.code.find("#[cfg(test)]\nmod tests {");
     let code = &source.code[..tests.unwrap_or(source.code.len())];
-    let upwards = "super::".repeat(depth);
-    code.match_indices("crate::")
-        .chain(code.match_indices(&upwards))
-        .map(|(at, prefix)| (at, identifier(&code[at + prefix.len()..])))
-        .collect()
+    let upwards = "super::".repeat(nesting);
+    let mut found = Vec::new();
+    for (at, prefix) in code.match_indices(root).chain(code.match_indices(&upwards)) {
+        let rest = &code[at + prefix.len()..];
+        let paths = match rest.strip_prefix('{') {
+            Some(list) => list.split(';').next().unwrap_or(list).split(',').collect(),
+            None => vec![rest],
+        };
+        found.extend(paths.iter().map(|path| (at, identifier(path.trim_start()))));
+    }
+    found
 }
 
 /// Returns the types of other modules that a file names, with their modules.
@@ -339,9 +344,9 @@ fn imports_are_found_in_every_form() {
 fn imports_from_the_root_of_a_crate_are_found_in_every_form() {
     let text = "use crate::a::b; use super::c; super::super::d::e(); use crate::{f, g};";
     let source = Source::new("src/x/y/z.rs".to_owned(), text.to_owned());
-    let found = root_imports(&source, 2);
+    let found = root_imports(&source, "crate::", 2);
     let names: Vec<&str> = found.iter().map(|(_, name)| &**name).collect();
-    assert_eq!(names, ["a", "", "d"]);
+    assert_eq!(names, ["a", "f", "g", "d"]);
 }
 
 #[test]
