@@ -3,6 +3,7 @@
 usage: generated_client.py URL TOKEN BACKEND
 """
 
+import json
 import subprocess
 import sys
 import tempfile
@@ -16,7 +17,8 @@ def generate(url, token, folder):
     response = httpx.get(f"{url}/v1/openapi.json", headers={"Authorization": f"Bearer {token}"})
     (folder / "openapi.json").write_bytes(response.raise_for_status().content)
     # The hooks would only format the code.
-    (folder / "config.json").write_text('{"post_hooks": []}')
+    config = {"post_hooks": [], "content_type_overrides": {"application/toml": "text/plain"}}
+    (folder / "config.json").write_text(json.dumps(config))
     command = [sys.executable, "-m", "openapi_python_client", "generate", "--fail-on-warning"]
     command += ["--path=openapi.json", "--config=config.json"]
     command += ["--meta=none", "--output-path=weir_client"]
@@ -28,13 +30,13 @@ def use(url, token, backend):
     from weir_client.api.groups import read_group, write_group
     from weir_client.api.node import explain, status
     from weir_client.api.sites import write_site
-    from weir_client.models import Check, Group, GroupPolicy, Problem, Site, Sketch
+    from weir_client.models import CheckConfig, Group, GroupPolicy, Problem, Site, Sketch
 
     client = AuthenticatedClient(url, token, raise_on_unexpected_status=True)
     group = Group(
         backends=[backend],
         policy=GroupPolicy.LEAST_CONNECTIONS,
-        check=Check(path="/health", interval="2s"),
+        check=CheckConfig(path="/health", interval="2s"),
     )
     site = Site(hosts=["shop.example.org"], group="shop")
     for response in [

@@ -73,9 +73,9 @@ pub(crate) fn page() -> String {
 fn write_bodies(schemas: &Value, text: &mut String) {
     *text +=
         "\n## Bodies\n\nA field marked with \\* is always present, or required in a request.\n";
-    let file: Value = serde_json::from_str(&weir_config::schema()).expect("it is JSON");
     for (name, schema) in entries(schemas) {
-        if file["definitions"].get(name).is_some() {
+        // The sections inside objects.
+        if name.ends_with("Config") {
             continue;
         }
         *text += &format!("\n<a id=\"body.{name}\"></a>\n\n### {name} body\n");

@@ -13,6 +13,7 @@ use weir_document::{
 };
 
 use super::extract::{ChangeParams, JsonObject};
+use super::openapi::bodies::{MergePatch, ObjectKeys};
 use super::openapi::{Component, configuration};
 use crate::ApiContext;
 use crate::problem::invalid;
@@ -45,10 +46,12 @@ pub(super) enum OperationBody {
     },
     Patch {
         path: String,
+        #[schemars(with = "Component<MergePatch>")]
         value: Section,
     },
     Put {
         path: String,
+        #[schemars(with = "Component<ObjectKeys>")]
         value: Section,
         before: Option<String>,
         after: Option<String>,

@@ -41,7 +41,11 @@ pub(crate) struct SignatureHeader {
 /// JSON Merge Patch (RFC 7386): keys to set; null removes a key.
 #[derive(JsonSchema)]
 #[schemars(rename = "Patch")]
-pub(super) struct MergePatch(Section);
+pub(crate) struct MergePatch(Section);
+
+/// The keys of an object of any kind.
+#[derive(JsonSchema)]
+pub(crate) struct ObjectKeys(Section);
 
 #[derive(JsonSchema)]
 #[schemars(rename = "Policy", deny_unknown_fields)]

@@ -15,7 +15,9 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
 
-use self::bodies::{ConditionHeaders, MergePatch, ObjectBody, ObjectListBody, ProblemBody};
+use self::bodies::{
+    ConditionHeaders, MergePatch, ObjectBody, ObjectKeys, ObjectListBody, ProblemBody,
+};
 use super::extract::ChangeParameters;
 use super::objects::{PathBody, Tagged};
 use crate::traffic::ListKind;
@@ -342,8 +344,9 @@ impl<T: JsonSchema> JsonSchema for Component<T> {
 
 /// Returns the schema of a configuration file in a transaction. It permits any object, because the
 /// settings of the process are ignored there, and so are not checked.
-pub(super) fn configuration(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({"anyOf": [reference("schemas", "Configuration"), {"type": "object"}]})
+pub(super) fn configuration(generator: &mut SchemaGenerator) -> Schema {
+    let any = generator.subschema_for::<Component<ObjectKeys>>();
+    json_schema!({"anyOf": [reference("schemas", "Configuration"), any]})
 }
 
 fn reference(kind: &str, name: &str) -> Schema {

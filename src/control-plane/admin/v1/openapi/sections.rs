@@ -63,7 +63,7 @@ pub(super) fn schemas() -> Map<String, Value> {
     let file: Value = serde_json::from_str(&weir_config::schema()).unwrap_or_default();
     let mut schemas = Map::new();
     for (name, definition) in entries(&file["definitions"]) {
-        schemas.insert(schema_name(name).to_owned(), section(definition));
+        schemas.insert(schema_name(name), section(definition));
     }
     for (_, name, example) in OBJECTS {
         schemas[name]["examples"] = json!([serde_json::from_str::<Value>(example).ok()]);
@@ -156,7 +156,7 @@ fn branch(schema: &Value, json_type: &Value) -> Value {
         "object" => {
             let target = schema["allOf"][0]["$ref"].as_str().unwrap_or_default();
             let name = target.trim_start_matches("#/definitions/");
-            return reference("schemas", schema_name(name)).into();
+            return reference("schemas", &schema_name(name)).into();
         }
         "string" => {
             if let Some(pattern) = schema["pattern"].as_str() {
@@ -174,9 +174,13 @@ fn branch(schema: &Value, json_type: &Value) -> Value {
     branch
 }
 
-fn schema_name(type_name: &str) -> &str {
-    let object = OBJECTS.iter().find(|(name, ..)| *name == type_name);
-    object.map_or(type_name, |(_, name, _)| name)
+/// Returns the name of a section's schema. Its suffix keeps it apart from the names of bodies, also
+/// where generators append the name of a key.
+fn schema_name(type_name: &str) -> String {
+    match OBJECTS.iter().find(|(name, ..)| *name == type_name) {
+        Some((_, name, _)) => (*name).to_owned(),
+        None => format!("{}Config", type_name.trim_end_matches("Config")),
+    }
 }
 
 fn remove_key(section: &mut Value, name: &str) {
