@@ -24,7 +24,7 @@ use weir_host::config_file::CONFIG_BYTES_MAX;
 use weir_trial::PERCENT_MAX;
 
 use super::large_body::{LargeBodyPermit, UPLOAD_TIMEOUT};
-use super::trial::{self, PERCENT_DEFAULT};
+use super::trial;
 use super::waiting::{self, Made};
 use crate::ApiContext;
 use crate::connection_limit::{PeerWait, WAIT_SECONDS_MAX};
@@ -76,6 +76,7 @@ enum Matching {
 /// A body that is a JSON object.
 pub(crate) struct JsonObject(pub(super) Section);
 
+// Generated clients send the defaults of a schema, so `share` and `if_unsure` must have none there.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ChangeParameters {
@@ -95,11 +96,12 @@ pub(super) struct ChangeParameters {
     /// then makes it for all clients or reverts it. The response has the trial under the key trial.
     #[schemars(pattern("^([1-9][0-9]{0,2}[sm]|([1-9]|1[0-9]|2[0-4])h)$"))]
     trial: Option<String>,
-    /// With trial: the percentage of the clients that get the change.
-    #[schemars(range(min = 1, max = PERCENT_MAX), extend("default" = PERCENT_DEFAULT))]
+    /// With trial: the percentage of the clients that get the change; default 10.
+    #[schemars(range(min = 1, max = PERCENT_MAX))]
     share: Option<u8>,
-    /// With trial: what happens if there was too little traffic to judge the change.
-    #[schemars(extend("enum" = ["revert", "keep"], "default" = "revert"))]
+    /// With trial: what happens if there was too little traffic to judge the change; default
+    /// revert.
+    #[schemars(extend("enum" = ["revert", "keep"]))]
     if_unsure: Option<String>,
 }
 

@@ -19,7 +19,7 @@ use crate::problem::{bad_request, problem};
 use crate::{ApiContext, status};
 
 /// The share of the clients that get a change on trial, unless the request says otherwise.
-pub(super) const PERCENT_DEFAULT: u8 = 10;
+const PERCENT_DEFAULT: u8 = 10;
 
 /// Refuses `?trial` at an endpoint that would otherwise ignore it and act for all clients.
 pub(crate) struct NoTrial;
