@@ -18,7 +18,7 @@ use crate::exchange::{Exchange, RefusalCause};
 use crate::journal::{Journal, record_of_connection};
 use crate::listeners::Listeners;
 use crate::listeners::pressure::Pressure;
-use crate::transport::carrier::{self, CarrierStep};
+use crate::transport::carrier::{self, Http2Step};
 use crate::transport::{Connections, Role, quic, tls};
 use crate::upstreams::failures::is_of_backend;
 use crate::upstreams::{Upstreams, private};
@@ -181,9 +181,9 @@ impl<D: Driver> Parts<D> {
         let slot = match self.conns.role(key) {
             Some(Role::Client(client)) if client.is_stream => return self.conns.close(key),
             Some(Role::Client(client)) => client.listener,
-            Some(Role::Carrier(carrier)) => match carrier.listener() {
+            Some(Role::Http2(carrier)) => match carrier.listener() {
                 Some(listener) => listener,
-                None => return self.close_carrier(key, Errno::CONNRESET),
+                None => return self.close_http2(key, Errno::CONNRESET),
             },
             Some(Role::Quic(_)) => {
                 if let Some(slot) = quic::close(&mut self.conns, key) {
@@ -199,10 +199,10 @@ impl<D: Driver> Parts<D> {
     }
 
     /// Closes an HTTP/2 connection; its streams fail with this error.
-    pub(super) fn close_carrier(&mut self, key: Key, error: Errno) {
+    pub(super) fn close_http2(&mut self, key: Key, error: Errno) {
         match self.conns.role(key) {
-            Some(Role::Carrier(carrier)) if carrier.listener().is_none() => {
-                self.upstreams.close_carrier(&mut self.conns, key, error);
+            Some(Role::Http2(carrier)) if carrier.listener().is_none() => {
+                self.upstreams.close_http2(&mut self.conns, key, error);
             }
             _ => self.close_client(key, None),
         }
@@ -216,7 +216,7 @@ impl<D: Driver> Parts<D> {
             "see weir_http2_abuse_total",
         );
         let client = self.conns.address(key);
-        if let Some(Role::Carrier(carrier)) = self.conns.role(key)
+        if let Some(Role::Http2(carrier)) = self.conns.role(key)
             && let Some(listener) = carrier.listener()
         {
             let refused = &mut self.listeners.refused;
@@ -225,13 +225,13 @@ impl<D: Driver> Parts<D> {
     }
 
     /// Carries out the next step for an HTTP/2 connection.
-    pub(super) fn carrier_step(&mut self, key: Key, step: CarrierStep) {
+    pub(super) fn http2_step(&mut self, key: Key, step: Http2Step) {
         match step {
-            CarrierStep::Continue => {}
-            CarrierStep::Connected => self.upstreams.carrier_connected(&mut self.conns, key),
-            CarrierStep::Available => self.upstreams.offer_place(&mut self.conns, key),
-            CarrierStep::Exceeded => self.http2_exceeded(key),
-            CarrierStep::Close => self.close_carrier(key, Errno::CONNRESET),
+            Http2Step::Continue => {}
+            Http2Step::Connected => self.upstreams.http2_connected(&mut self.conns, key),
+            Http2Step::Available => self.upstreams.offer_place(&mut self.conns, key),
+            Http2Step::Exceeded => self.http2_exceeded(key),
+            Http2Step::Close => self.close_http2(key, Errno::CONNRESET),
         }
     }
 }

@@ -23,7 +23,7 @@ use super::route::incoming_request::IncomingRequest;
 use crate::exchange::body_key::BodyKeyScan;
 use crate::exchange::{Exchange, Persistence};
 use crate::parts::Parts;
-use crate::transport::carrier::{self, CarrierClient, CarrierOptions, CarrierPeer, leave};
+use crate::transport::carrier::{self, Http2Client, Http2Options, Http2Peer, leave};
 use crate::transport::peer::{Arrival, admit};
 use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{ExchangeId, LINGER, Role, Roles, tls};
@@ -360,8 +360,8 @@ pub(super) fn begin_http2<D: Driver>(parts: &mut Parts<D>, key: Key, bytes: &[u8
     let Some(http2) = config.http2_limits() else {
         return false;
     };
-    let options = CarrierOptions {
-        peer: CarrierPeer::Client(CarrierClient {
+    let options = Http2Options {
+        peer: Http2Peer::Client(Http2Client {
             listener: slot,
             refused,
             requests_max: config.limits.requests_max(),
@@ -377,7 +377,7 @@ pub(super) fn begin_http2<D: Driver>(parts: &mut Parts<D>, key: Key, bytes: &[u8
     };
     carrier::carry(&mut parts.conns, key, settings, options);
     let step = carrier::received(&mut parts.conns, key, bytes);
-    parts.carrier_step(key, step);
+    parts.http2_step(key, step);
     if refused {
         leave(&mut parts.conns, key);
     }

@@ -82,7 +82,7 @@ pub(crate) fn open_tunnel<D: Driver>(
     if let Some(role) = parts.conns.role_mut(upstream) {
         let permits = match role {
             Role::Upstream(upstream) => std::mem::take(&mut upstream.permits),
-            Role::Carrier(_)
+            Role::Http2(_)
             | Role::Client(_)
             | Role::Relay(_)
             | Role::ProxyHeader(_)

@@ -41,8 +41,8 @@ pub(crate) fn holds_up<D>(conns: &Connections<D>, target: Key, source: Key) -> b
 /// Returns the number of streams on the connection of a client; 1 for HTTP/1.
 pub(crate) fn sharers<D: Driver>(conns: &Connections<D>, key: Key) -> u64 {
     match carrier_key(conns, key).and_then(|carrier| conns.find_role(carrier)) {
-        Some(Role::Carrier(carrier)) => carrier.stream_count().max(1) as u64,
-        Some(Role::Quic(QuicRole::Carrier(carrier))) => carrier.stream_count().max(1) as u64,
+        Some(Role::Http2(carrier)) => carrier.stream_count().max(1) as u64,
+        Some(Role::Quic(QuicRole::Session(carrier))) => carrier.stream_count().max(1) as u64,
         _ => 1,
     }
 }

@@ -40,9 +40,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// The tick that never comes.
 const NEVER: u64 = u64::MAX;
 
-pub(crate) struct Carrier {
+pub(crate) struct Http2Session {
     pub(super) http2: Connection,
-    pub(crate) options: CarrierOptions,
+    pub(crate) options: Http2Options,
     pub(super) streams: Vec<(StreamId, Key)>,
     /// Streams to a backend whose request heads were not sent yet.
     pub(super) unopened: Vec<Key>,
@@ -68,20 +68,20 @@ pub(crate) struct Carrier {
 }
 
 /// The settings that a carrier takes from its listener or group.
-pub(crate) struct CarrierOptions {
-    pub(crate) peer: CarrierPeer,
+pub(crate) struct Http2Options {
+    pub(crate) peer: Http2Peer,
     /// Timeout for a client's request head, or until a backend has sent its settings.
     pub(crate) head: Timeout,
     pub(crate) idle: Timeout,
 }
 
-pub(crate) enum CarrierPeer {
-    Backend(Box<CarrierBackend>),
-    Client(CarrierClient),
+pub(crate) enum Http2Peer {
+    Backend(Box<Http2Backend>),
+    Client(Http2Client),
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct CarrierClient {
+pub(crate) struct Http2Client {
     pub(crate) listener: ListenerSlot,
     /// True if its requests are answered with 503, because the node is overloaded.
     pub(crate) refused: bool,
@@ -89,7 +89,7 @@ pub(crate) struct CarrierClient {
     pub(crate) requests_max: u32,
 }
 
-pub(crate) struct CarrierBackend {
+pub(crate) struct Http2Backend {
     pub(crate) slot: BackendSlot,
     /// Its counters. When the connection ends, another backend may have the slot.
     pub(crate) stats: PerWorker<BackendStats>,
@@ -117,7 +117,7 @@ enum Awaited {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CarrierStep {
+pub(crate) enum Http2Step {
     Continue,
     /// Its backend has sent its settings.
     Connected,
@@ -128,7 +128,7 @@ pub(crate) enum CarrierStep {
     Close,
 }
 
-impl CarrierOptions {
+impl Http2Options {
     /// Returns the ticks until the connection is closed. In this time the other end can receive
     /// what is still queued, and close the connection itself.
     fn farewell(&self, flushed: bool) -> u64 {
@@ -140,9 +140,9 @@ impl CarrierOptions {
     }
 }
 
-impl Carrier {
-    fn new(http2: Connection, options: CarrierOptions, out: Vec<u8>) -> Carrier {
-        Carrier {
+impl Http2Session {
+    fn new(http2: Connection, options: Http2Options, out: Vec<u8>) -> Http2Session {
+        Http2Session {
             http2,
             options,
             streams: Vec::new(),
@@ -165,12 +165,12 @@ impl Carrier {
         conns: &Connections<D>,
         settings: Http2Settings,
         scheme: &'static str,
-        options: CarrierOptions,
-    ) -> Box<Carrier> {
+        options: Http2Options,
+    ) -> Box<Http2Session> {
         let mut out = Vec::new();
         let http2 = Connection::client(settings, scheme, &mut out)
             .growing(conns.streams.windows.clone(), conns.clock.now.micros);
-        Box::new(Carrier::new(http2, options, out))
+        Box::new(Http2Session::new(http2, options, out))
     }
 
     pub(crate) fn stream_count(&self) -> usize {
@@ -185,22 +185,22 @@ impl Carrier {
     /// Returns the listener, if it is a connection from a client.
     pub(crate) fn listener(&self) -> Option<ListenerSlot> {
         match &self.options.peer {
-            CarrierPeer::Backend(_) => None,
-            CarrierPeer::Client(client) => Some(client.listener),
+            Http2Peer::Backend(_) => None,
+            Http2Peer::Client(client) => Some(client.listener),
         }
     }
 
     /// Returns the backend, if it is a connection to one.
-    pub(crate) fn backend(&self) -> Option<&CarrierBackend> {
+    pub(crate) fn backend(&self) -> Option<&Http2Backend> {
         match &self.options.peer {
-            CarrierPeer::Backend(backend) => Some(backend),
-            CarrierPeer::Client(_) => None,
+            Http2Peer::Backend(backend) => Some(backend),
+            Http2Peer::Client(_) => None,
         }
     }
 
     /// Returns how many more requests its backend takes.
     pub(crate) fn room(&self, tick: u64) -> usize {
-        let CarrierPeer::Backend(backend) = &self.options.peer else {
+        let Http2Peer::Backend(backend) = &self.options.peer else {
             return 0;
         };
         if self.is_leaving || tick >= self.suspect_from {
@@ -289,7 +289,7 @@ impl Carrier {
     /// if it seems to accept none at all.
     fn refused(&mut self) -> bool {
         let open = self.streams.len();
-        let CarrierPeer::Backend(backend) = &mut self.options.peer else {
+        let Http2Peer::Backend(backend) = &mut self.options.peer else {
             return false;
         };
         let taken = backend.streams_max.min(open).saturating_sub(1);
@@ -299,19 +299,19 @@ impl Carrier {
 
     /// Whether it has been silent for so long that its backend may be gone.
     pub(super) fn is_silent(&self, tick: u64) -> bool {
-        let is_backend = matches!(self.options.peer, CarrierPeer::Backend(_));
+        let is_backend = matches!(self.options.peer, Http2Peer::Backend(_));
         is_backend && tick.saturating_sub(self.heard) >= ticks(SILENCE_MAX)
     }
 }
 
 /// Returns a carrier that has not been closed.
-pub(crate) fn find_carrier<D>(conns: &mut Connections<D>, key: Key) -> Option<&mut Carrier> {
+pub(crate) fn find_carrier<D>(conns: &mut Connections<D>, key: Key) -> Option<&mut Http2Session> {
     let conn = conns
         .conns
         .find_mut(key)
         .filter(|conn| !conn.state.is_closed())?;
     match &mut conn.role {
-        Role::Carrier(carrier) => Some(carrier),
+        Role::Http2(carrier) => Some(carrier),
         _ => None,
     }
 }
@@ -321,13 +321,13 @@ pub(crate) fn carry<D: Driver>(
     conns: &mut Connections<D>,
     key: Key,
     settings: Http2Settings,
-    options: CarrierOptions,
+    options: Http2Options,
 ) {
     let mut out = Vec::new();
     let http2 = Connection::server(settings, &mut out)
         .growing(conns.streams.windows.clone(), conns.clock.now.micros);
     if let Some(role) = conns.role_mut(key) {
-        *role = Role::Carrier(Box::new(Carrier::new(http2, options, out)));
+        *role = Role::Http2(Box::new(Http2Session::new(http2, options, out)));
         start(conns, key);
     }
 }
@@ -346,11 +346,11 @@ pub(crate) fn received<D: Driver>(
     conns: &mut Connections<D>,
     key: Key,
     mut input: &[u8],
-) -> CarrierStep {
+) -> Http2Step {
     if find_carrier(conns, key).is_none_or(|carrier| carrier.waits_for == Awaited::End) {
         // weir has finished and only waits for the other end to close the connection. What still
         // arrives is dropped, and does not put off the deadline.
-        return CarrierStep::Continue;
+        return Http2Step::Continue;
     }
     let now = conns.clock.now;
     // The buffer is moved out of `conns`, because delivering the events borrows all of `conns`.
@@ -400,23 +400,23 @@ pub(crate) fn received<D: Driver>(
         }
     }
     conns.streams.room = room;
-    let mut step = CarrierStep::Continue;
+    let mut step = Http2Step::Continue;
     if let Some(carrier) = find_carrier(conns, key) {
         if has_opened {
             carrier.ready.extend(carrier.blocked.drain(..));
         }
         if std::mem::replace(&mut carrier.suspect_from, NEVER) != NEVER {
-            step = CarrierStep::Available;
+            step = Http2Step::Available;
         }
         if carrier.is_ready() && !std::mem::replace(&mut carrier.is_connected, true) {
-            step = CarrierStep::Connected;
+            step = Http2Step::Connected;
         }
         let abuse = carrier.http2.take_abuse();
         let is_client = carrier.listener().is_some();
         if abuse != AbuseCounts::default() {
             count_abuse(&conns.stats.http2, abuse);
             if abuse.exceeded > 0 && is_client {
-                step = CarrierStep::Exceeded;
+                step = Http2Step::Exceeded;
             }
         }
     }
@@ -465,10 +465,10 @@ fn refuse_above<D: Driver>(conns: &mut Connections<D>, key: Key, last: StreamId)
 }
 
 /// Sends the frames of the next carrier that has any. Returns the carrier and its next step.
-pub(crate) fn next_carrier<D: Driver>(conns: &mut Connections<D>) -> Option<(Key, CarrierStep)> {
+pub(crate) fn next_carrier<D: Driver>(conns: &mut Connections<D>) -> Option<(Key, Http2Step)> {
     let key = conns.streams.carriers.pop_front()?;
     let Some(carrier) = find_carrier(conns, key) else {
-        return Some((key, CarrierStep::Continue));
+        return Some((key, Http2Step::Continue));
     };
     carrier.is_queued = false;
     while let Some(stream) = next_turn(conns, key) {
@@ -487,7 +487,7 @@ pub(crate) fn next_carrier<D: Driver>(conns: &mut Connections<D>) -> Option<(Key
     if is_done {
         Some((key, end(conns, key)))
     } else {
-        Some((key, CarrierStep::Continue))
+        Some((key, Http2Step::Continue))
     }
 }
 
@@ -507,7 +507,7 @@ fn take_turn<D: Driver>(conns: &mut Connections<D>, key: Key, stream_key: Key) {
     let Some((conn, stream_conn)) = conns.conns.pair_mut(key, stream_key) else {
         return;
     };
-    let (Role::Carrier(carrier), Transport::Stream(stream)) =
+    let (Role::Http2(carrier), Transport::Stream(stream)) =
         (&mut conn.role, &mut stream_conn.transport)
     else {
         return;
@@ -573,8 +573,8 @@ pub(super) fn watch<D: Driver>(conns: &mut Connections<D>, key: Key) {
     };
     let is_in_head = match carrier.options.peer {
         // The heads of responses arrive within the timeouts of their streams.
-        CarrierPeer::Backend(_) => !carrier.is_ready(),
-        CarrierPeer::Client(_) => carrier.http2.needs_deadline(),
+        Http2Peer::Backend(_) => !carrier.is_ready(),
+        Http2Peer::Client(_) => carrier.http2.needs_deadline(),
     };
     if carrier.waits_for == Awaited::End {
         return;
@@ -619,31 +619,31 @@ pub(crate) fn leave<D: Driver>(conns: &mut Connections<D>, key: Key) {
 }
 
 /// Handles the expired deadline of a carrier. An idle one sends GOAWAY before it is closed.
-pub(crate) fn due<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierStep {
+pub(crate) fn due<D: Driver>(conns: &mut Connections<D>, key: Key) -> Http2Step {
     match find_carrier(conns, key) {
         Some(carrier) if carrier.waits_for == Awaited::Request => {
             leave(conns, key);
-            CarrierStep::Continue
+            Http2Step::Continue
         }
         _ => {
             fail_streams(conns, key, Errno::TIMEDOUT);
-            CarrierStep::Close
+            Http2Step::Close
         }
     }
 }
 
 /// Handles the end of the input, which also ends the input of all streams. Responses to a client
 /// that have arrived completely are still sent.
-pub(crate) fn ended<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierStep {
+pub(crate) fn ended<D: Driver>(conns: &mut Connections<D>, key: Key) -> Http2Step {
     match find_carrier(conns, key) {
         Some(carrier) if carrier.listener().is_none() => {
             fail_streams(conns, key, Errno::PIPE);
-            CarrierStep::Close
+            Http2Step::Close
         }
         Some(carrier) if !carrier.streams.is_empty() => {
             let streams: Vec<Key> = carrier.streams.iter().map(|stream| stream.1).collect();
             streams::input_ended(conns, &streams);
-            CarrierStep::Continue
+            Http2Step::Continue
         }
         _ => end(conns, key),
     }
@@ -651,15 +651,15 @@ pub(crate) fn ended<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierS
 
 /// Sends what is queued, and then gives the other end a moment to close the connection, so that it
 /// receives everything.
-fn end<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierStep {
+fn end<D: Driver>(conns: &mut Connections<D>, key: Key) -> Http2Step {
     if find_carrier(conns, key)
         .is_some_and(|carrier| carrier.listener().is_none() && !carrier.is_ready())
     {
-        return CarrierStep::Close;
+        return Http2Step::Close;
     }
     let flushed = conns.is_flushed(key);
     if flushed && conns.has_ended(key) {
-        return CarrierStep::Close;
+        return Http2Step::Close;
     }
     if let Some(carrier) = find_carrier(conns, key) {
         carrier.waits_for = Awaited::End;
@@ -667,7 +667,7 @@ fn end<D: Driver>(conns: &mut Connections<D>, key: Key) -> CarrierStep {
         conns.finish(key);
         conns.set_deadline(key, wait);
     }
-    CarrierStep::Continue
+    Http2Step::Continue
 }
 
 /// Reports to all streams of a carrier that the other end is gone.
@@ -692,8 +692,8 @@ pub(crate) fn fail_streams<D: Driver>(conns: &mut Connections<D>, key: Key, erro
 /// Returns how many bytes may wait for a stream of this carrier.
 pub(super) fn held_max<D>(conns: &Connections<D>, carrier: Key) -> usize {
     match conns.conns.find(carrier).map(|conn| &conn.role) {
-        Some(Role::Carrier(carrier)) => carrier.held_max(),
-        Some(Role::Quic(QuicRole::Carrier(carrier))) => {
+        Some(Role::Http2(carrier)) => carrier.held_max(),
+        Some(Role::Quic(QuicRole::Session(carrier))) => {
             HELD_MAX.min(SHARED_MAX / carrier.stream_count().max(1))
         }
         _ => HELD_MAX,
@@ -703,7 +703,7 @@ pub(super) fn held_max<D>(conns: &Connections<D>, carrier: Key) -> usize {
 /// Whether requests can be sent over this carrier.
 pub(crate) fn is_connected<D>(conns: &Connections<D>, carrier: Key) -> bool {
     match conns.conns.find(carrier).map(|conn| &conn.role) {
-        Some(Role::Carrier(carrier)) => carrier.is_ready(),
+        Some(Role::Http2(carrier)) => carrier.is_ready(),
         _ => false,
     }
 }

@@ -23,7 +23,7 @@ pub(crate) fn idle_bytes<D>(conns: &Connections<D>, key: Key) -> usize {
         Transport::Stream(_) | Transport::Sink => 0,
     };
     match conn.role {
-        Role::Carrier(_) => transport + PROTOCOL_BYTES,
+        Role::Http2(_) => transport + PROTOCOL_BYTES,
         _ => transport,
     }
 }

@@ -626,7 +626,7 @@ impl<D: Driver> Connections<D> {
         }
         // A stream whose window is open only waits for the socket of its carrier.
         if let Transport::Stream(stream) = &conn.transport
-            && let Some(Role::Carrier(carrier)) = self.find_role(stream.carrier)
+            && let Some(Role::Http2(carrier)) = self.find_role(stream.carrier)
             && carrier.ready.contains(&key)
         {
             return self.ticks_since_delivery(stream.carrier);

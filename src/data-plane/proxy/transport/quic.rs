@@ -26,10 +26,10 @@ pub(crate) enum QuicRole {
     /// A UDP socket, with its key among the [`QuicSockets`](super::quic_sockets::QuicSockets).
     Socket(Key),
     /// A connection from a client.
-    Carrier(Box<QuicCarrier>),
+    Session(Box<QuicSession>),
 }
 
-pub(crate) struct QuicCarrier {
+pub(crate) struct QuicSession {
     pub(crate) listener: ListenerSlot,
     socket: Key,
     /// The connection, by its key in the endpoint.
@@ -41,13 +41,13 @@ pub(crate) struct QuicCarrier {
     requests_max: u32,
     head: Timeout,
     idle: Timeout,
-    phase: CarrierPhase,
+    phase: QuicPhase,
     /// The tick at which its last stream was closed.
     pub(crate) idle_since: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CarrierPhase {
+enum QuicPhase {
     Open,
     /// Its client was asked to send no more requests.
     Leaving,
@@ -56,30 +56,30 @@ enum CarrierPhase {
     Ended,
 }
 
-impl QuicCarrier {
+impl QuicSession {
     pub(crate) fn stream_count(&self) -> usize {
         self.streams.len()
     }
 }
 
 /// Returns a carrier that has not been closed.
-pub(crate) fn carrier<D>(conns: &Connections<D>, key: Key) -> Option<&QuicCarrier> {
+pub(crate) fn carrier<D>(conns: &Connections<D>, key: Key) -> Option<&QuicSession> {
     match &conns.conns.find(key)?.role {
-        Role::Quic(QuicRole::Carrier(carrier)) => Some(carrier),
+        Role::Quic(QuicRole::Session(carrier)) => Some(carrier),
         _ => None,
     }
 }
 
 /// Whether the socket of a connection accepts no more clients, and this one does not know yet.
-pub(crate) fn must_leave<D>(conns: &Connections<D>, carrier: &QuicCarrier) -> bool {
+pub(crate) fn must_leave<D>(conns: &Connections<D>, carrier: &QuicSession) -> bool {
     let socket = conns.quic.sockets.find(carrier.socket);
-    carrier.phase == CarrierPhase::Open
+    carrier.phase == QuicPhase::Open
         && socket.is_some_and(|socket| socket.service != SocketService::Accepting)
 }
 
-pub(super) fn carrier_mut<D>(conns: &mut Connections<D>, key: Key) -> Option<&mut QuicCarrier> {
+pub(super) fn carrier_mut<D>(conns: &mut Connections<D>, key: Key) -> Option<&mut QuicSession> {
     match &mut conns.conns.find_mut(key)?.role {
-        Role::Quic(QuicRole::Carrier(carrier)) => Some(carrier),
+        Role::Quic(QuicRole::Session(carrier)) => Some(carrier),
         _ => None,
     }
 }
@@ -98,7 +98,7 @@ pub(crate) fn add_carrier<D: Driver>(
     peer.destination = client.local.map(|ip| SocketAddr::new(ip, socket.port));
     peer.permit = permit;
     let config = &listener.config;
-    let carrier = QuicCarrier {
+    let carrier = QuicSession {
         listener: listener.slot,
         socket: socket_key,
         connection,
@@ -107,10 +107,10 @@ pub(crate) fn add_carrier<D: Driver>(
         requests_max: config.limits.requests_max(),
         head: config.timeouts.head,
         idle: config.timeouts.idle,
-        phase: CarrierPhase::Open,
+        phase: QuicPhase::Open,
         idle_since: 0,
     };
-    let role = Role::Quic(QuicRole::Carrier(Box::new(carrier)));
+    let role = Role::Quic(QuicRole::Session(Box::new(carrier)));
     let key = conns.conns.insert_with(|_| Conn {
         peer: Peer::Detailed(peer),
         ..Conn::new(Transport::Sink, role)
@@ -233,7 +233,7 @@ pub(super) fn stream_closed<D: Driver>(conns: &mut Connections<D>, carrier_key: 
     let socket = carrier.socket;
     let connection = carrier.connection;
     // After a panic, the key of a closed connection may refer to a different connection.
-    if carrier.phase != CarrierPhase::Ended {
+    if carrier.phase != QuicPhase::Ended {
         with_endpoint(conns, socket, |endpoint| {
             endpoint.close_stream(connection, number)
         });
@@ -244,9 +244,9 @@ pub(super) fn stream_closed<D: Driver>(conns: &mut Connections<D>, carrier_key: 
 /// Asks a client to send no more requests on this connection, which ends after the present ones.
 pub(crate) fn leave<D: Driver>(conns: &mut Connections<D>, key: Key) {
     if let Some(carrier) = carrier_mut(conns, key)
-        && carrier.phase == CarrierPhase::Open
+        && carrier.phase == QuicPhase::Open
     {
-        carrier.phase = CarrierPhase::Leaving;
+        carrier.phase = QuicPhase::Leaving;
         let socket = carrier.socket;
         let connection = carrier.connection;
         with_endpoint(conns, socket, |endpoint| endpoint.leave(connection));
@@ -260,7 +260,7 @@ pub(crate) fn due<D: Driver>(conns: &mut Connections<D>, key: Key) -> bool {
     let Some(carrier) = carrier(conns, key) else {
         return false;
     };
-    if carrier.phase == CarrierPhase::Open {
+    if carrier.phase == QuicPhase::Open {
         leave(conns, key);
         return false;
     }
@@ -275,8 +275,8 @@ pub(crate) fn due<D: Driver>(conns: &mut Connections<D>, key: Key) -> bool {
 /// Ends the QUIC connection of a carrier, and with it all its streams. Returns its listener, unless
 /// it had ended before.
 pub(crate) fn close<D: Driver>(conns: &mut Connections<D>, key: Key) -> Option<ListenerSlot> {
-    let carrier = carrier_mut(conns, key).filter(|carrier| carrier.phase != CarrierPhase::Ended)?;
-    carrier.phase = CarrierPhase::Ended;
+    let carrier = carrier_mut(conns, key).filter(|carrier| carrier.phase != QuicPhase::Ended)?;
+    carrier.phase = QuicPhase::Ended;
     let listener = carrier.listener;
     let open = carrier.streams.clone();
     let socket = carrier.socket;
@@ -302,9 +302,9 @@ fn watch<D: Driver>(conns: &mut Connections<D>, key: Key) {
     };
     carrier.idle_since = tick;
     let wait = match carrier.phase {
-        CarrierPhase::Open => carrier.idle.ticks(),
-        CarrierPhase::Leaving => ticks(LINGER),
-        CarrierPhase::Ended => return conns.close(key),
+        QuicPhase::Open => carrier.idle.ticks(),
+        QuicPhase::Leaving => ticks(LINGER),
+        QuicPhase::Ended => return conns.close(key),
     };
     conns.set_deadline(key, wait);
 }
@@ -321,8 +321,8 @@ impl StreamRoute {
         let Transport::Stream(stream) = &conn.transport else {
             return None;
         };
-        let carrier = carrier(conns, stream.carrier)
-            .filter(|carrier| carrier.phase != CarrierPhase::Ended)?;
+        let carrier =
+            carrier(conns, stream.carrier).filter(|carrier| carrier.phase != QuicPhase::Ended)?;
         Some(StreamRoute {
             socket: carrier.socket,
             connection: carrier.connection,

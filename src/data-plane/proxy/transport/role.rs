@@ -9,7 +9,7 @@ use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
 use super::Connections;
-use super::carrier::Carrier;
+use super::carrier::Http2Session;
 use super::quic::QuicRole;
 use crate::http::client::Client;
 use crate::tcp::RelaySide;
@@ -19,7 +19,7 @@ use crate::worker::AwaitedHeader;
 /// The role of a connection, which determines the meaning of its bytes.
 pub(crate) enum Role {
     /// HTTP/2. Each of its streams is a connection whose role is `Client` or `Upstream`.
-    Carrier(Box<Carrier>),
+    Http2(Box<Http2Session>),
     /// HTTP/1.1 from a client.
     Client(Client),
     /// No role yet, because the PROXY header is incomplete.
@@ -50,7 +50,7 @@ impl Role {
     /// Returns the bytes of memory in its buffers.
     pub(super) fn held_bytes(&self) -> usize {
         match self {
-            Role::Carrier(carrier) => carrier.http2.held_bytes() + carrier.out.capacity(),
+            Role::Http2(carrier) => carrier.http2.held_bytes() + carrier.out.capacity(),
             Role::Client(client) => client.stash.held_bytes(),
             Role::ProxyHeader(header) => header.held_bytes(),
             Role::Upstream(upstream) => upstream.stash.held_bytes(),
@@ -61,7 +61,7 @@ impl Role {
     /// Frees the unprocessed input of a client whose connection was closed.
     pub(super) fn discard_input(&mut self) {
         match self {
-            Role::Carrier(carrier) => carrier.http2.discard_input(),
+            Role::Http2(carrier) => carrier.http2.discard_input(),
             Role::Client(client) => drop(client.stash.take()),
             Role::ProxyHeader(header) => header.discard_input(),
             Role::Quic(_) | Role::Relay(_) | Role::Upstream(_) => {}

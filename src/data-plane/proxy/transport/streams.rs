@@ -21,7 +21,7 @@ use weir_http::h2::{Room, StreamId, WindowPool};
 use weir_runtime::buffers::{BufPool, Segment};
 use weir_runtime::driver::{Driver, Event};
 
-use super::carrier::{CarrierClient, CarrierPeer, find_carrier, leave, queue, start, watch};
+use super::carrier::{Http2Client, Http2Peer, find_carrier, leave, queue, start, watch};
 use super::conn::{Conn, ConnState, PendingOps, Transport};
 use super::role::Role;
 use super::send_queue::SendQueue;
@@ -188,8 +188,8 @@ pub(super) fn deliver<D: Driver>(
     let key = match (carrier.find(id), &carrier.options.peer) {
         (Some(key), _) => key,
         // The request was given up.
-        (None, CarrierPeer::Backend(_)) => return,
-        (None, CarrierPeer::Client(client)) => {
+        (None, Http2Peer::Backend(_)) => return,
+        (None, Http2Peer::Client(client)) => {
             let client = *client;
             open_request(conns, carrier_key, id, client)
         }
@@ -217,7 +217,7 @@ fn open_request<D: Driver>(
     conns: &mut Connections<D>,
     carrier_key: Key,
     id: StreamId,
-    client: CarrierClient,
+    client: Http2Client,
 ) -> Key {
     let role = Role::client_stream(client.listener, client.refused);
     let transport = StreamTransport::over(carrier_key, Some(id));

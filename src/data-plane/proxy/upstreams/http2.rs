@@ -21,7 +21,7 @@ use weir_tls::VerifiedName;
 
 use super::{AttemptConnection, Upstream, Upstreams};
 use crate::transport::carrier::{
-    self, Carrier, CarrierBackend, CarrierOptions, CarrierPeer, find_carrier,
+    self, Http2Backend, Http2Options, Http2Peer, Http2Session, find_carrier,
 };
 use crate::transport::pooling::{ConnectionNeeds, HeldPermits};
 use crate::transport::{Connections, Role, streams, tls};
@@ -50,7 +50,7 @@ impl Upstreams {
             && let Some(key) = pool.take(conns, host)
         {
             let room = match conns.role(key) {
-                Some(Role::Carrier(carrier)) => carrier.room(tick),
+                Some(Role::Http2(carrier)) => carrier.room(tick),
                 _ => 0,
             };
             if room > 1 {
@@ -75,14 +75,14 @@ impl Upstreams {
     }
 
     /// Returns the state of a new HTTP/2 connection to a backend.
-    pub(super) fn new_carrier<D>(
+    pub(super) fn new_session<D>(
         &self,
         conns: &Connections<D>,
         group: &Group,
         backend: &Backend,
         http2: Http2ConnectionSettings,
         permits: HeldPermits,
-    ) -> Box<Carrier> {
+    ) -> Box<Http2Session> {
         let pool = &self.pools[backend.slot.index()];
         let window = u32::try_from(http2.limits.initial_window.0).unwrap_or(u32::MAX);
         let streams_max = http2.limits.concurrent_streams_max;
@@ -93,8 +93,8 @@ impl Upstreams {
             connection_window: window.saturating_mul(streams_max).min(i32::MAX as u32),
             head_bytes: http2.head_bytes_max,
         };
-        let options = CarrierOptions {
-            peer: CarrierPeer::Backend(Box::new(CarrierBackend {
+        let options = Http2Options {
+            peer: Http2Peer::Backend(Box::new(Http2Backend {
                 slot: backend.slot,
                 stats: backend.stats.clone(),
                 generation: pool.generation_for(group, backend),
@@ -109,7 +109,7 @@ impl Upstreams {
             None => "http",
             Some(_) => "https",
         };
-        Carrier::to_backend(conns, settings, scheme, options)
+        Http2Session::to_backend(conns, settings, scheme, options)
     }
 
     /// Adds an HTTP/2 connection that is being established, and its first stream.
@@ -117,12 +117,12 @@ impl Upstreams {
         &mut self,
         conns: &mut Connections<D>,
         backend: &Backend,
-        carrier: Box<Carrier>,
+        carrier: Box<Http2Session>,
         socket: OwnedFd,
         needs: Option<&ConnectionNeeds>,
     ) -> Key {
         let tls = backend.tls.as_deref();
-        let key = tls::connect(conns, socket, tls, needs, |_| Role::Carrier(carrier));
+        let key = tls::connect(conns, socket, tls, needs, |_| Role::Http2(carrier));
         let stream = self.open_stream(conns, backend.slot, key);
         self.offer_place(conns, key);
         carrier::start(conns, key);
@@ -203,7 +203,7 @@ impl Upstreams {
     }
 
     /// Records that a backend has sent its settings.
-    pub(crate) fn carrier_connected<D: Driver>(&mut self, conns: &mut Connections<D>, key: Key) {
+    pub(crate) fn http2_connected<D: Driver>(&mut self, conns: &mut Connections<D>, key: Key) {
         let Some(carrier) = find_carrier(conns, key) else {
             return;
         };
@@ -221,7 +221,7 @@ impl Upstreams {
     }
 
     /// Closes an HTTP/2 connection; its streams fail with this error.
-    pub(crate) fn close_carrier<D: Driver>(
+    pub(crate) fn close_http2<D: Driver>(
         &mut self,
         conns: &mut Connections<D>,
         key: Key,
@@ -229,7 +229,7 @@ impl Upstreams {
     ) {
         carrier::fail_streams(conns, key, error);
         let carrier = find_carrier(conns, key);
-        let Some(CarrierPeer::Backend(backend)) = carrier.map(|carrier| &mut carrier.options.peer)
+        let Some(Http2Peer::Backend(backend)) = carrier.map(|carrier| &mut carrier.options.peer)
         else {
             return;
         };

@@ -387,7 +387,7 @@ impl Upstreams {
             // The pool has only connections with HTTP/2.
             Some(_) if needs.is_some_and(|needs| needs.is_http1) => None,
             Some(http2) => {
-                let carrier = self.new_carrier(conns, group, backend, http2, permits);
+                let carrier = self.new_session(conns, group, backend, http2, permits);
                 return self.open_http2(conns, backend, carrier, socket, needs);
             }
         };
@@ -482,7 +482,7 @@ impl Upstreams {
     fn close_oldest<D: Driver>(&mut self, conns: &mut Connections<D>, slot: BackendSlot) -> bool {
         let idle = &mut self.pools[slot.index()].idle;
         let oldest = idle.iter().position(|key| match conns.role(*key) {
-            Some(Role::Carrier(carrier)) => carrier.stream_count() == 0,
+            Some(Role::Http2(carrier)) => carrier.stream_count() == 0,
             _ => true,
         });
         let Some(position) = oldest else {
@@ -672,7 +672,7 @@ impl Upstreams {
 
     fn close_pooled<D: Driver>(&mut self, conns: &mut Connections<D>, key: Key) {
         match conns.role(key) {
-            Some(Role::Carrier(_)) => carrier::leave(conns, key),
+            Some(Role::Http2(_)) => carrier::leave(conns, key),
             _ => self.close(conns, key),
         }
     }

@@ -52,18 +52,18 @@ fn describe<D: Driver>(
                 ClientState::Lingering => "lingering",
             }
         }
-        Role::Carrier(carrier) => {
+        Role::Http2(carrier) => {
             info.listener = carrier.listener();
             if let Some(backend) = carrier.backend() {
                 info.role = "upstream";
                 info.backend = Some(backend.slot);
             }
-            carrier_state(carrier.stream_count())
+            session_state(carrier.stream_count())
         }
         Role::Quic(QuicRole::Socket(_)) => return None,
-        Role::Quic(QuicRole::Carrier(carrier)) => {
+        Role::Quic(QuicRole::Session(carrier)) => {
             info.listener = Some(carrier.listener);
-            carrier_state(carrier.stream_count())
+            session_state(carrier.stream_count())
         }
         Role::ProxyHeader(awaited) => {
             info.listener = Some(awaited.listener);
@@ -97,6 +97,6 @@ fn describe<D: Driver>(
     Some(info)
 }
 
-fn carrier_state(streams: usize) -> &'static str {
+fn session_state(streams: usize) -> &'static str {
     if streams == 0 { "idle" } else { "streams" }
 }

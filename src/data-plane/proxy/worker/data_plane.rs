@@ -191,7 +191,7 @@ impl<D: Driver> DataPlane<D> {
                 let relay = side.relay;
                 self.relays.close(parts, relay, fault);
             }
-            Some(Role::Carrier(_) | Role::Quic(_)) => parts.close_client(key, None),
+            Some(Role::Http2(_) | Role::Quic(_)) => parts.close_client(key, None),
             Some(Role::ProxyHeader(_)) => proxy_header::close(parts, key, None),
             Some(Role::Upstream(_)) | None => {}
         }
@@ -251,10 +251,10 @@ impl<D: Driver> DataPlane<D> {
         let parts = &mut self.parts;
         match parts.conns.role(key) {
             Some(Role::Client(_)) => self.http.client_bytes(parts, key, segment),
-            Some(Role::Carrier(_)) => {
+            Some(Role::Http2(_)) => {
                 let step = carrier::received(&mut parts.conns, key, segment.bytes());
                 parts.conns.give_back(segment);
-                parts.carrier_step(key, step);
+                parts.http2_step(key, step);
             }
             Some(Role::Upstream(_)) => {
                 if let Some(switched) = unlikely(self.http.upstream_bytes(parts, key, segment)) {
@@ -339,7 +339,7 @@ impl<D: Driver> DataPlane<D> {
         match self.parts.conns.role(key) {
             Some(Role::Client(_)) => await_request(&mut self.parts, key),
             Some(Role::Relay(_)) => self.relays.secured(&mut self.parts, key),
-            Some(Role::Carrier(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_))
+            Some(Role::Http2(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_))
             | None => {}
         }
         self.parts.conns.send_next(key);
@@ -462,7 +462,7 @@ impl<D: Driver> DataPlane<D> {
         match self.parts.conns.role(key) {
             Some(Role::Upstream(_)) => self.http.upstream_connected(&mut self.parts, key),
             Some(Role::Relay(_)) => self.relays.connected(&mut self.parts, key),
-            Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_))
+            Some(Role::Client(_) | Role::Http2(_) | Role::ProxyHeader(_) | Role::Quic(_))
             | None => {}
         }
     }
@@ -472,9 +472,9 @@ impl<D: Driver> DataPlane<D> {
         // The end of a transfer may have closed the connection.
         match self.parts.conns.find_role(key) {
             Some(Role::Client(_)) => self.http.client_ended(&mut self.parts, key),
-            Some(Role::Carrier(_)) => {
+            Some(Role::Http2(_)) => {
                 let step = carrier::ended(&mut self.parts.conns, key);
-                self.parts.carrier_step(key, step);
+                self.parts.http2_step(key, step);
             }
             Some(Role::Upstream(_)) => self.http.upstream_ended(&mut self.parts, key),
             Some(Role::Relay(_)) => self.relays.ended(&mut self.parts, key),
@@ -493,7 +493,7 @@ impl<D: Driver> DataPlane<D> {
         }
         match self.parts.conns.role(key) {
             Some(Role::Client(_)) => self.http.client_failed(&mut self.parts, key),
-            Some(Role::Carrier(_)) => self.parts.close_carrier(key, error),
+            Some(Role::Http2(_)) => self.parts.close_http2(key, error),
             Some(Role::Upstream(_)) => self.http.upstream_failed(&mut self.parts, key, error),
             Some(Role::Relay(_)) => self.relays.failed(&mut self.parts, key, error),
             Some(Role::ProxyHeader(_)) => {
@@ -516,7 +516,7 @@ impl<D: Driver> DataPlane<D> {
     fn flushed(&mut self, key: Key) {
         match self.parts.conns.role(key) {
             Some(Role::Client(_)) => self.http.client_flushed(&mut self.parts, key),
-            Some(Role::Carrier(_)) => carrier::queue(&mut self.parts.conns, key),
+            Some(Role::Http2(_)) => carrier::queue(&mut self.parts.conns, key),
             Some(Role::Upstream(_)) => self.http.upstream_flushed(&mut self.parts, key),
             Some(Role::Relay(_)) => self.relays.flushed(&mut self.parts, key),
             Some(Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
@@ -529,7 +529,7 @@ impl<D: Driver> DataPlane<D> {
         match self.parts.conns.role(key) {
             Some(Role::Upstream(_)) => self.http.upstream_lost(&mut self.parts, key, error),
             Some(Role::Relay(_)) => self.relays.upstream_lost(&mut self.parts, key, error),
-            Some(Role::Client(_) | Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_))
+            Some(Role::Client(_) | Role::Http2(_) | Role::ProxyHeader(_) | Role::Quic(_))
             | None => {}
         }
     }
@@ -542,9 +542,9 @@ impl<D: Driver> DataPlane<D> {
         }
         match self.parts.conns.role(key) {
             Some(Role::Client(_)) => self.http.client_due(&mut self.parts, key),
-            Some(Role::Carrier(_)) => {
+            Some(Role::Http2(_)) => {
                 let step = carrier::due(&mut self.parts.conns, key);
-                self.parts.carrier_step(key, step);
+                self.parts.http2_step(key, step);
             }
             Some(Role::Upstream(_)) => self.http.upstream_due(&mut self.parts, key),
             Some(Role::Relay(_)) => self.relays.due(&mut self.parts, key),
@@ -600,9 +600,7 @@ impl<D: Driver> DataPlane<D> {
                     let relay = side.relay;
                     self.relays.capacity_freed(&mut self.parts, relay, &call);
                 }
-                Some(
-                    Role::Carrier(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_),
-                )
+                Some(Role::Http2(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_))
                 | None => {}
             }
             memory::check_when_due(self);
@@ -614,7 +612,7 @@ impl<D: Driver> DataPlane<D> {
         match self.parts.conns.role(source)? {
             Role::Relay(_) => self.relays.transfer_target(&self.parts, source),
             Role::Client(_) | Role::Upstream(_) => self.http.transfer_target(&self.parts, source),
-            Role::Carrier(_) | Role::ProxyHeader(_) | Role::Quic(_) => None,
+            Role::Http2(_) | Role::ProxyHeader(_) | Role::Quic(_) => None,
         }
     }
 
@@ -654,7 +652,7 @@ impl<D: Driver> DataPlane<D> {
                 self.handle(event);
                 memory::check_when_due(self);
             } else if let Some((key, step)) = carrier::next_carrier(&mut self.parts.conns) {
-                self.parts.carrier_step(key, step);
+                self.parts.http2_step(key, step);
             } else {
                 return;
             }

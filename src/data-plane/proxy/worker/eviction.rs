@@ -32,14 +32,14 @@ impl IdleConnection {
                 let timeout = client.silence_max(&timeouts);
                 (IdleKind::Client, deadline.saturating_sub(timeout.ticks()))
             }
-            Role::Carrier(carrier) if carrier.stream_count() == 0 => match carrier.listener() {
+            Role::Http2(carrier) if carrier.stream_count() == 0 => match carrier.listener() {
                 None => (IdleKind::Upstream, deadline.min(conns.clock.now.tick)),
                 Some(_) => {
                     let idle = carrier.options.idle.ticks();
                     (IdleKind::Client, deadline.saturating_sub(idle))
                 }
             },
-            Role::Quic(QuicRole::Carrier(carrier)) => (IdleKind::Client, carrier.idle_since),
+            Role::Quic(QuicRole::Session(carrier)) => (IdleKind::Client, carrier.idle_since),
             Role::Relay(side) if side.is_client => {
                 let relay = relays.at(side.relay)?;
                 if matches!(relay.origin, Origin::Tunnel(_) | Origin::Queued(_)) {
@@ -76,10 +76,10 @@ impl IdleConnection {
                 2
             }
             (IdleKind::Upstream, role) => {
-                let is_shared = matches!(role, Some(Role::Carrier(_)));
+                let is_shared = matches!(role, Some(Role::Http2(_)));
                 parts.pressure.count_shed(Shed::ClosedUpstream);
                 if is_shared {
-                    parts.close_carrier(self.key, Errno::CONNRESET);
+                    parts.close_http2(self.key, Errno::CONNRESET);
                 } else {
                     parts.upstreams.close(&mut parts.conns, self.key);
                 }

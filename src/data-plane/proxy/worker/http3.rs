@@ -156,7 +156,7 @@ fn socket_service<D>(parts: &Parts<D>, key: Key) -> SocketService {
     socket.map_or(SocketService::Closing, |socket| socket.service)
 }
 
-fn socket_carriers<D>(parts: &Parts<D>, key: Key) -> Vec<Key> {
+fn socket_sessions<D>(parts: &Parts<D>, key: Key) -> Vec<Key> {
     let socket = parts.conns.quic.sockets.find(key).into_iter();
     socket
         .flat_map(|socket| socket.carriers.values())
@@ -181,7 +181,7 @@ fn stop_socket<D: Driver>(parts: &mut Parts<D>, key: Key) {
 }
 
 fn close_socket<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    for carrier in socket_carriers(parts, key) {
+    for carrier in socket_sessions(parts, key) {
         parts.close_client(carrier, None);
     }
     while let Some(socket) = parts.conns.quic.sockets.find_mut(key)
@@ -352,7 +352,7 @@ fn connected<D: Driver>(parts: &mut Parts<D>, key: Key, connection: Key, client:
 /// their clients with stateless resets.
 #[cold]
 fn replace_endpoint<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    let carriers = socket_carriers(parts, key);
+    let carriers = socket_sessions(parts, key);
     tracing::error!(
         worker = parts.worker.0,
         "QUIC has panicked, which ends {} HTTP/3 connections; please report this defect",

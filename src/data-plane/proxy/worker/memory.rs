@@ -55,7 +55,7 @@ fn check<D: Driver>(plane: &mut DataPlane<D>) {
     store.set_free_memory(level.map(MemoryLevel::free_per_worker));
     for (key, input) in carrier::take_postponed(&mut plane.parts.conns) {
         let step = carrier::received(&mut plane.parts.conns, key, &input);
-        plane.parts.carrier_step(key, step);
+        plane.parts.http2_step(key, step);
     }
 }
 
@@ -137,9 +137,9 @@ fn weigh<D: Driver>(
                 Origin::Tcp(_) | Origin::Tunnel(_) => 0,
             };
         }
-        Role::Carrier(carrier) if carrier.listener().is_some() => {}
+        Role::Http2(carrier) if carrier.listener().is_some() => {}
         Role::ProxyHeader(_) => {}
-        Role::Carrier(_) | Role::Quic(_) | Role::Relay(_) | Role::Upstream(_) => return None,
+        Role::Http2(_) | Role::Quic(_) | Role::Relay(_) | Role::Upstream(_) => return None,
     }
     for key in std::iter::once(client).chain(upstream) {
         bytes += memory::held_bytes(conns, key);

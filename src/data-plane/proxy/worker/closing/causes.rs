@@ -277,12 +277,12 @@ impl Causes {
                 (plane.relays.find(side.relay)?.is_ending(), true)
             }
             Role::ProxyHeader(_) => (false, true),
-            Role::Carrier(carrier) => {
+            Role::Http2(carrier) => {
                 let must_leave = !carrier.is_leaving()
                     && parts.listeners.ends_after_request(carrier.listener()?);
                 return must_leave.then(|| self.leave(carrier.stream_count(), key));
             }
-            Role::Quic(QuicRole::Carrier(carrier)) => {
+            Role::Quic(QuicRole::Session(carrier)) => {
                 let must_leave = quic::must_leave(&parts.conns, carrier);
                 return must_leave.then(|| self.leave(carrier.stream_count(), key));
             }

@@ -338,7 +338,7 @@ fn follow_order<D: Driver>(
         {
             close_idle_client(&mut plane.parts, key);
         }
-        Some(Role::Carrier(_) | Role::Quic(_)) if !is_overdue => {
+        Some(Role::Http2(_) | Role::Quic(_)) if !is_overdue => {
             carrier::leave(&mut plane.parts.conns, key);
             return false;
         }

@@ -57,7 +57,7 @@ impl<'p, D: Driver> Activity<'p, D> {
                 let relay = plane.relays.find(side.relay)?;
                 idle(relay.listener).with_relay(relay)
             }
-            Role::Carrier(carrier) => idle(carrier.listener()?),
+            Role::Http2(carrier) => idle(carrier.listener()?),
             Role::Quic(_) => idle(quic::carrier(&plane.parts.conns, key)?.listener),
             Role::ProxyHeader(awaited) => idle(awaited.listener),
             Role::Relay(_) | Role::Upstream(_) => return None,
