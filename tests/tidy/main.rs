@@ -244,6 +244,14 @@ const LONG_FUNCTIONS: [(&str, usize); 0] = [];
 /// instead of moving methods to another file.
 const IMPL_FILES_MAX: usize = 2;
 
+/// Types that exceed `IMPL_FILES_MAX`, with their number of files.
+const SCATTERED_TYPES: [(&str, usize); 1] = [
+    // The table of all connections. Each protocol adds the operations that involve several entries,
+    // next to its private state. With fewer files, these would be free functions that take the
+    // table.
+    ("proxy::Connections", 14),
+];
+
 /// Modules with types that exceed `IMPL_FILES_MAX`.
 const SCATTERED_MODULES: [&str; 3] = ["balance", "config", "sim"];
 
@@ -554,7 +562,7 @@ fn types_stay_together() {
         }
     }
     let numbers = files.into_iter().map(|(name, files)| (name, files.len()));
-    let breaches = ratchet(numbers, &[], IMPL_FILES_MAX);
+    let breaches = ratchet(numbers, &SCATTERED_TYPES, IMPL_FILES_MAX);
     report(
         &breaches,
         "at most two files may hold `impl` blocks of a type",

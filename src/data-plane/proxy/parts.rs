@@ -18,8 +18,9 @@ use crate::exchange::{Exchange, RefusalCause};
 use crate::journal::{Journal, record_of_connection};
 use crate::listeners::Listeners;
 use crate::listeners::pressure::Pressure;
-use crate::transport::carrier::{self, Http2Step};
-use crate::transport::{Connections, Role, quic, tls};
+use crate::transport::http2::Http2Step;
+use crate::transport::tls::{TlsFailure, TlsSocket};
+use crate::transport::{Connections, Role};
 use crate::upstreams::failures::is_of_backend;
 use crate::upstreams::{Upstreams, private};
 
@@ -80,7 +81,7 @@ impl<D: Driver> Parts<D> {
         let conns = &self.conns;
         let key = exchange.client();
         self.journal.record(exchange, conns.clock.now, || {
-            (conns.address(key), tls::suite(conns, key))
+            (conns.address(key), conns.tls_suite(key))
         });
     }
 
@@ -168,8 +169,9 @@ impl<D: Driver> Parts<D> {
     /// Counts and logs a client whose TLS has failed before its first request.
     #[cold]
     pub(crate) fn handshake_failed(&mut self, key: Key, listener: ListenerSlot, began_micros: u64) {
-        let (reason, name) = tls::failed_handshake(&self.conns, key);
-        let reason = FailureReason::specific(reason, "");
+        let failure = self.conns.tls_socket(key).and_then(TlsSocket::failure);
+        let reason = FailureReason::specific(failure.map_or("", TlsFailure::reason), "");
+        let name = failure.map_or("", TlsFailure::server_name).to_owned();
         self.refuse_connection(key, listener, began_micros, Fault::TlsFailed, reason, &name);
     }
 
@@ -181,19 +183,19 @@ impl<D: Driver> Parts<D> {
         let slot = match self.conns.role(key) {
             Some(Role::Client(client)) if client.is_stream => return self.conns.close(key),
             Some(Role::Client(client)) => client.listener,
-            Some(Role::Http2(carrier)) => match carrier.listener() {
+            Some(Role::Http2(session)) => match session.listener() {
                 Some(listener) => listener,
                 None => return self.close_http2(key, Errno::CONNRESET),
             },
             Some(Role::Quic(_)) => {
-                if let Some(slot) = quic::close(&mut self.conns, key) {
+                if let Some(slot) = self.conns.close_quic(key) {
                     self.listeners.closed(slot, fault, &mut self.conns.driver);
                 }
                 return;
             }
             _ => return,
         };
-        carrier::fail_streams(&mut self.conns, key, Errno::CONNRESET);
+        self.conns.fail_streams(key, Errno::CONNRESET);
         self.conns.close(key);
         self.listeners.closed(slot, fault, &mut self.conns.driver);
     }
@@ -201,7 +203,7 @@ impl<D: Driver> Parts<D> {
     /// Closes an HTTP/2 connection; its streams fail with this error.
     pub(super) fn close_http2(&mut self, key: Key, error: Errno) {
         match self.conns.role(key) {
-            Some(Role::Http2(carrier)) if carrier.listener().is_none() => {
+            Some(Role::Http2(session)) if session.listener().is_none() => {
                 self.upstreams.close_http2(&mut self.conns, key, error);
             }
             _ => self.close_client(key, None),
@@ -216,8 +218,8 @@ impl<D: Driver> Parts<D> {
             "see weir_http2_abuse_total",
         );
         let client = self.conns.address(key);
-        if let Some(Role::Http2(carrier)) = self.conns.role(key)
-            && let Some(listener) = carrier.listener()
+        if let Some(Role::Http2(session)) = self.conns.role(key)
+            && let Some(listener) = session.listener()
         {
             let refused = &mut self.listeners.refused;
             refused.add_client(listener, Fault::ClientBadRequest, REASON, client, "");

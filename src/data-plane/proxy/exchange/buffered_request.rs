@@ -11,7 +11,6 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_runtime::fs::buffer_files::FileJob;
 
-use crate::transport::backlog::send_now;
 use crate::transport::spool::{BodyBuffer, BodyGrowth};
 use crate::transport::{Connections, Roles};
 use crate::upstreams::Upstreams;
@@ -163,7 +162,7 @@ impl BufferedRequest {
     ) {
         let blocks = self.body.unsent().take(BLOCKS_AT_ONCE);
         let slices: Vec<_> = blocks.map(IoSlice::new).collect();
-        let sent = send_now(conns, upstream, &slices);
+        let sent = conns.send_now(upstream, &slices);
         let slot = conns.upstream(upstream).map(|upstream| upstream.slot);
         if let Some(stats) = slot.and_then(|slot| upstreams.stats(slot)) {
             stats.bytes_sent.add(sent as u64);

@@ -23,10 +23,11 @@ use super::route::incoming_request::IncomingRequest;
 use crate::exchange::body_key::BodyKeyScan;
 use crate::exchange::{Exchange, Persistence};
 use crate::parts::Parts;
-use crate::transport::carrier::{self, Http2Client, Http2Options, Http2Peer, leave};
-use crate::transport::peer::{Arrival, admit};
+use crate::transport::http2::{Http2Client, Http2Options, Http2Peer};
+use crate::transport::peer::Arrival;
 use crate::transport::read_buffer::{Input, ReadBuffer};
-use crate::transport::{ExchangeId, LINGER, Role, Roles, tls};
+use crate::transport::tls::TlsSocket;
+use crate::transport::{ExchangeId, LINGER, Role, Roles};
 
 /// The first line of a client that speaks HTTP/2 without having negotiated it.
 pub(super) const HTTP2_START: &[u8] = b"PRI * HTTP/2.0\r";
@@ -230,7 +231,7 @@ pub(super) fn announce_end_if_due<D: Driver>(
 ) -> bool {
     let closes = parts.closes_soon(listener);
     if unlikely(closes) {
-        leave(&mut parts.conns, key);
+        parts.conns.go_away(key);
         if is_kept_alive && parts.pressure.ends_keep_alive() {
             parts.pressure.count_shed(Shed::KeepAlive);
         }
@@ -246,13 +247,16 @@ pub(crate) fn verify_client<D: Driver>(
     request: &IncomingRequest<'_, '_, '_>,
 ) -> bool {
     let now = parts.conns.clock.now.unix_time();
-    tls::handshake_mut(&mut parts.conns, request.client).is_some_and(|handshake| {
-        let settings = request.listener.tls_for(handshake.server_name());
-        settings.is_some_and(|settings| {
-            handshake.verify(settings, now);
-            handshake.is_accepted_by(settings)
+    parts
+        .conns
+        .handshake_mut(request.client)
+        .is_some_and(|handshake| {
+            let settings = request.listener.tls_for(handshake.server_name());
+            settings.is_some_and(|settings| {
+                handshake.verify(settings, now);
+                handshake.is_accepted_by(settings)
+            })
         })
-    })
 }
 
 /// Records the certificate of the client that sends a request. The connection ends with this
@@ -263,7 +267,7 @@ pub(super) fn note_handshake<D: Driver>(
     exchange: &mut Exchange,
     listener: &Listener,
 ) {
-    let handshake = tls::handshake(&parts.conns, exchange.client());
+    let handshake = parts.conns.handshake(exchange.client());
     exchange.set_certificate(handshake.and_then(|handshake| handshake.certificate().cloned()));
     let is_current = handshake.is_some_and(|handshake| {
         let settings = listener.tls_for(handshake.server_name());
@@ -271,7 +275,7 @@ pub(super) fn note_handshake<D: Driver>(
     });
     if !is_current {
         exchange.end_keep_alive();
-        leave(&mut parts.conns, exchange.client());
+        parts.conns.go_away(exchange.client());
     }
 }
 
@@ -352,7 +356,8 @@ pub(super) fn begin_http2<D: Driver>(parts: &mut Parts<D>, key: Key, bytes: &[u8
         return false;
     };
     let has_preface = bytes.starts_with(HTTP2_START);
-    let is_http2 = is_first && (has_preface || tls::is_http2(&parts.conns, key));
+    let is_http2 =
+        is_first && (has_preface || parts.conns.tls_socket(key).is_some_and(TlsSocket::is_http2));
     let config = &listener.config;
     if !is_http2 {
         return false;
@@ -375,11 +380,10 @@ pub(super) fn begin_http2<D: Driver>(parts: &mut Parts<D>, key: Key, bytes: &[u8
         connection_window: window_size(http2.connection_window),
         head_bytes: config.limits.head_bytes.size(),
     };
-    carrier::carry(&mut parts.conns, key, settings, options);
-    let step = carrier::received(&mut parts.conns, key, bytes);
+    let step = parts.conns.serve_http2(key, settings, options, bytes);
     parts.http2_step(key, step);
     if refused {
-        leave(&mut parts.conns, key);
+        parts.conns.go_away(key);
     }
     true
 }
@@ -399,9 +403,9 @@ pub(crate) fn accept_client<D: Driver>(
     let mut client = Client::new(listener.slot, refused);
     let tls = listener.tls.as_ref();
     client.began_micros = tls.and(NonZeroU64::new(parts.conns.clock.now.micros));
-    let key = admit(&mut parts.conns, arrival, tls.is_some(), |_| {
-        Role::Client(client)
-    });
+    let key = parts
+        .conns
+        .admit(arrival, tls.is_some(), |_| Role::Client(client));
     // Every request is counted for its client.
     parts.conns.remember_address(key);
     let timeouts = listener.config.timeouts;

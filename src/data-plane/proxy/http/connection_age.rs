@@ -9,7 +9,7 @@ use weir_balance::route::shard::key::chance;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
-use crate::transport::{Connections, carrier, peer, streams};
+use crate::transport::Connections;
 
 /// The age of a connection is shortened by up to its maximum divided by this.
 const JITTER_DIVISOR: u64 = 10;
@@ -22,15 +22,15 @@ pub(super) fn retire_if_old<D: Driver>(
     client: Key,
     age_max: Duration,
 ) -> bool {
-    let key = streams::carrier_key(conns, client).unwrap_or(client);
-    let Some(since) = peer::first_request_micros(conns, key) else {
+    let key = conns.parent(client).unwrap_or(client);
+    let Some(since) = conns.first_request_micros(key) else {
         return false;
     };
     let age_max = u64::try_from(age_max.as_micros()).unwrap_or(u64::MAX);
     let jitter = chance(since, key.index()) % (age_max / JITTER_DIVISOR + 1);
     let is_old = conns.clock.now.micros.saturating_sub(since) >= age_max - jitter;
     if is_old {
-        carrier::leave(conns, key);
+        conns.go_away(key);
     }
     is_old
 }

@@ -53,9 +53,9 @@ use crate::exchange::detached::DetachedCounts;
 use crate::exchange::flow::{Deadline, Links, Progress, flow, time_for_slow_peer};
 use crate::exchange::{Event, Exchange, Exchanges, Persistence, Phase, Switched, head_limits};
 use crate::parts::Parts;
-use crate::transport::link::{ReadMode, set_reading};
+use crate::transport::link::ReadMode;
 use crate::transport::read_buffer::{Input, ReadBuffer};
-use crate::transport::{ExchangeId, Role, Roles, carrier, streams};
+use crate::transport::{ExchangeId, Role, Roles};
 use crate::upstreams::placement::PinnedTable;
 
 /// The exchanges in progress, and what they share.
@@ -142,12 +142,12 @@ impl Http {
         let flow = flow(exchange, &links, progress);
         let client = exchange.client();
         if unlikely(flow.client != ReadMode::Receive || links.client.reading != ReadMode::Receive) {
-            set_reading(conns, client, flow.client);
+            conns.set_reading(client, flow.client);
         }
         if let Some((upstream, link)) = exchange.upstream().zip(links.upstream)
             && unlikely(flow.upstream != ReadMode::Receive || link.reading != ReadMode::Receive)
         {
-            set_reading(conns, upstream, flow.upstream);
+            conns.set_reading(upstream, flow.upstream);
             self.slow_clients
                 .plan(conns, exchange, flow.upstream, links.client);
         }
@@ -359,14 +359,14 @@ impl Http {
         let accepted_by = client.listener;
         let first_routed = unlikely(client.scan.as_ref()).map(|scan| scan.routed_micros);
         let Some((table, listener)) = parts.listeners.current_http(accepted_by) else {
-            carrier::leave(&mut parts.conns, key);
+            parts.conns.go_away(key);
             self.refuse(parts, key, bytes, NO_LONGER_SERVED);
             return None;
         };
         let slot = listener.slot;
         let table = PinnedTable::clone(table);
         let listener = table.listener(slot)?;
-        let stream = unlikely(client.is_stream).then(|| streams::version(&parts.conns, key));
+        let stream = unlikely(client.is_stream).then(|| parts.conns.stream_version(key));
         let mut storage = FieldStorage::new();
         match &parse_head(bytes, &listener.config.limits, stream, &mut storage) {
             Err(NoHead::Partial) => Some(HeadOutcome::Partial),

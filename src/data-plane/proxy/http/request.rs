@@ -39,7 +39,6 @@ use crate::exchange::{DispatchReason, Exchange, Exchanges, head_limits};
 use crate::journal::trace::Trace;
 use crate::parts::Parts;
 use crate::transport::Roles;
-use crate::transport::peer::endpoints;
 use crate::transport::read_buffer::Input;
 use crate::upstreams::header_for;
 use crate::upstreams::placement::PinnedTable;
@@ -330,7 +329,7 @@ fn prepend_header<D: Driver>(
     head: &[u8],
 ) -> Vec<u8> {
     let mut written = header_for(group, || {
-        let ends = endpoints(&parts.conns, exchange.client())?;
+        let ends = parts.conns.endpoints(exchange.client())?;
         let client = exchange.info().named_client.unwrap_or(ends.client);
         Some(Endpoints { client, ..ends })
     })

@@ -26,7 +26,7 @@ use crate::exchange::{END_WAIT, Event, Exchange, RequestInfo};
 use crate::journal::trace::Trace;
 use crate::parts::Parts;
 use crate::transport::read_buffer::Input;
-use crate::transport::{ExchangeId, Next, Role, Roles, backlog, streams};
+use crate::transport::{ExchangeId, Next, Role, Roles};
 
 /// Maximum number of exchanges that are checked for a client that has left, each second. A check
 /// may take a system call.
@@ -303,7 +303,7 @@ impl Http {
         {
             buffering::job_finished(parts, &mut self.dispatcher, exchange, job)
         } else {
-            match backlog::job_finished(&mut parts.conns, job) {
+            match parts.conns.backlog_job_finished(job) {
                 Ok(next) => return next,
                 Err(_) => Step::respond(Fault::Overload),
             }
@@ -357,7 +357,10 @@ impl Http {
         while matches!(parts.conns.find_role(key), Some(Role::Client(_)))
             && let Some(id) = super::exchange_of_client(parts, key)
             && self.exchanges.peek(id).is_some_and(ignores_abort)
-            && let Some(segment) = streams::take_unread(&mut parts.conns, key)
+            && let Some(segment) = parts
+                .conns
+                .stream_conn(key)
+                .and_then(|mut stream| stream.take_unread())
         {
             self.further_bytes(parts, id, segment);
         }

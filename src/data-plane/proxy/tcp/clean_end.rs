@@ -19,7 +19,7 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
 use crate::exchange::END_WAIT;
-use crate::transport::link::{LinkState, ReadMode, set_reading};
+use crate::transport::link::{LinkState, ReadMode};
 use crate::transport::{Connections, Roles};
 
 /// The positions in both directions of a WebSocket.
@@ -122,7 +122,7 @@ impl<D: Driver> Closer<'_, D> {
             return self.linger();
         }
         for key in sides {
-            set_reading(self.conns, key, ReadMode::Receive);
+            self.conns.set_reading(key, ReadMode::Receive);
         }
         self.enter(EndStage::Message);
         CloserStep::Continue
@@ -216,7 +216,7 @@ impl<D: Driver> Closer<'_, D> {
             _ => CloseCode::ServiceRestart,
         };
         self.conns.send_bytes(self.client, &close_of_server(code));
-        set_reading(self.conns, self.upstream, ReadMode::Receive);
+        self.conns.set_reading(self.upstream, ReadMode::Receive);
         self.enter(EndStage::Reply);
     }
 
@@ -234,7 +234,7 @@ impl<D: Driver> Closer<'_, D> {
             self.conns.send_bytes(self.upstream, &frame);
         }
         for key in [self.client, self.upstream] {
-            set_reading(self.conns, key, ReadMode::Receive);
+            self.conns.set_reading(key, ReadMode::Receive);
             self.conns.finish(key);
         }
         self.enter(EndStage::Linger);

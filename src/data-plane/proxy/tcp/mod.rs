@@ -39,11 +39,10 @@ use self::record::record_relay;
 use self::route::QueuedRelay;
 use crate::exchange::has_lasted_long;
 use crate::parts::Parts;
-use crate::transport::closing::wind_down;
-use crate::transport::peer::{Arrival, admit};
+use crate::transport::peer::Arrival;
 use crate::transport::pooling::hold;
 use crate::transport::read_buffer::ReadBuffer;
-use crate::transport::{Next, Role, Roles, is_worth_splicing, tls, unix_readers};
+use crate::transport::{Next, Role, Roles, is_worth_splicing};
 use crate::upstreams::placement::{PinnedTable, Placement, SentAttempt};
 use lost::LostSide;
 pub(super) use side::RelaySide;
@@ -214,7 +213,7 @@ impl Relays {
         let idle = listener.config.timeouts.idle;
         let mut id = None;
         let tls = listener.tls.as_ref();
-        let client = admit(&mut parts.conns, arrival, tls.is_some(), |client| {
+        let client = parts.conns.admit(arrival, tls.is_some(), |client| {
             let relay = RelayId(self.0.insert_with(|_| Relay {
                 client,
                 accepted_by: listener.slot,
@@ -259,7 +258,7 @@ impl Relays {
         let run_bytes = u64::from(side.run_bytes);
         let (id, is_client) = side.position();
         // No byte passes while the client waits for its turn to be verified again.
-        if unlikely(tls::has_unverified(&parts.conns)) && !self.verify(parts, id) {
+        if unlikely(parts.conns.tls.has_unverified()) && !self.verify(parts, id) {
             return parts.conns.give_back(segment);
         }
         let Some(relay) = self.at_mut(id) else {
@@ -397,7 +396,7 @@ impl Relays {
         let lost = *relay.lost.get_or_insert(LostSide { is_client, fault });
         match relay.target(is_client) {
             Some(target) if lost.is_client == is_client => {
-                wind_down(&mut parts.conns, key);
+                parts.conns.wind_down(key);
                 parts.conns.cancel_transfer(target);
                 self.end_if_finished(parts, id);
             }
@@ -492,7 +491,7 @@ impl Relays {
         }
         let sides = std::iter::once(key).chain(relay.placement.upstream());
         for side in sides.clone() {
-            unix_readers::observe(&mut parts.conns, side);
+            parts.conns.observe_unix_reader(side);
         }
         let left = sides.filter_map(|side| parts.conns.time_to_take_bytes(side, relay.idle()));
         match left.max() {
@@ -573,7 +572,7 @@ impl Relays {
         after: &Table,
     ) {
         if !self.0.is_empty() && verification::may_have_changed(before, after) {
-            tls::verify_later(&mut parts.conns);
+            parts.conns.tls.verify_later();
         }
     }
 
@@ -742,7 +741,9 @@ impl Relay {
         // the first operation. A receive after that would see an orderly end.
         let side = RelaySide::upstream(id, hold(attempt.connection));
         let tls = backend.tls.as_deref();
-        let upstream = tls::connect(&mut parts.conns, socket, tls, None, |_| Role::Relay(side));
+        let upstream = parts
+            .conns
+            .connect(socket, tls, None, |_| Role::Relay(side));
         parts
             .conns
             .set_deadline(upstream, group.timeouts.connect.ticks());

@@ -13,7 +13,7 @@ use weir_runtime::driver::Driver;
 use super::Relays;
 use crate::parts::Parts;
 use crate::transport::Role;
-use crate::transport::tls::{self, TlsProgress};
+use crate::transport::tls::{TlsProgress, TlsSocket};
 use crate::upstreams::placement::PinnedTable;
 
 /// The first byte of a TLS handshake.
@@ -29,19 +29,20 @@ pub(crate) fn continue_handshake<D: Driver>(
     relays: &mut Relays,
     key: Key,
 ) -> TlsProgress {
-    let Some(bytes) = tls::first_bytes(&parts.conns, key) else {
-        return tls::continue_handshake(&mut parts.conns, key);
+    let Some(bytes) = parts.conns.tls_socket(key).and_then(TlsSocket::first_bytes) else {
+        return parts.conns.continue_handshake(key);
     };
     let name = match read_client_hello(bytes) {
         ClientHello::Found(name) => Some(name),
         ClientHello::Absent => None,
         ClientHello::NeedMore => {
-            tls::await_hello(&mut parts.conns, key);
+            parts.conns.await_hello(key);
             return TlsProgress::default();
         }
         ClientHello::NotTls => {
             let is_handshake = bytes.first() == Some(&HANDSHAKE);
-            return refuse(parts, key, if is_handshake { UNREADABLE } else { NOT_TLS });
+            let reason = if is_handshake { UNREADABLE } else { NOT_TLS };
+            return parts.conns.expect_tls(key).reject_hello(reason);
         }
     };
     let name = name.as_deref();
@@ -51,7 +52,7 @@ pub(crate) fn continue_handshake<D: Driver>(
         .as_ref()
         .and_then(|table| Some((table, table.listener(slot?)?)))
     else {
-        return refuse(parts, key, TLS_REMOVED);
+        return parts.conns.expect_tls(key).reject_hello(TLS_REMOVED);
     };
     let handshake = listener.handshake_for(name);
     if handshake == SiteHandshake::Passthrough {
@@ -59,10 +60,10 @@ pub(crate) fn continue_handshake<D: Driver>(
         return TlsProgress::default();
     }
     let Some(settings) = listener.handshake_tls(handshake) else {
-        return refuse(parts, key, TLS_REMOVED);
+        return parts.conns.expect_tls(key).reject_hello(TLS_REMOVED);
     };
-    tls::begin_session(&mut parts.conns, key, settings, name);
-    tls::continue_handshake(&mut parts.conns, key)
+    parts.conns.expect_tls(key).begin_session(settings, name);
+    parts.conns.continue_handshake(key)
 }
 
 fn find_listener<D: Driver>(parts: &Parts<D>, relays: &Relays, key: Key) -> Option<ListenerSlot> {
@@ -70,14 +71,5 @@ fn find_listener<D: Driver>(parts: &Parts<D>, relays: &Relays, key: Key) -> Opti
         Role::Client(client) => Some(client.listener),
         Role::Relay(side) => Some(relays.find(side.relay)?.listener),
         _ => None,
-    }
-}
-
-#[cold]
-fn refuse<D: Driver>(parts: &mut Parts<D>, key: Key, reason: &'static str) -> TlsProgress {
-    tls::refuse_hello(&mut parts.conns, key, reason);
-    TlsProgress {
-        failed: true,
-        ..TlsProgress::default()
     }
 }

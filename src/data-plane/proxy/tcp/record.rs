@@ -18,7 +18,7 @@ use weir_telemetry::access_log::{AccessRecord, Reached};
 use super::{Origin, Relay, Relays};
 use crate::journal::{record_of_connection, shard_keys};
 use crate::parts::Parts;
-use crate::transport::{Role, Roles, tls};
+use crate::transport::{Role, Roles};
 
 /// Counts and logs a finished relay, with the bytes received from client and backend.
 pub(super) fn record_relay<D: Driver>(
@@ -62,7 +62,7 @@ fn record_connection<D: Driver>(
     fault: Option<Fault>,
 ) {
     let client = parts.conns.address(relay.client);
-    let tls = tls::suite(&parts.conns, relay.client);
+    let tls = parts.conns.tls_suite(relay.client);
     let now = parts.conns.clock.now;
     let sums = RequestSums {
         requests: 1,

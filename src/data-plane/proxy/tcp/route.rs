@@ -36,9 +36,9 @@ use weir_telemetry::top::shard_keys::RoutedKey;
 use super::{ConnectionName, Origin, Relay, RelayId, Relays};
 use crate::journal::shard_keys::routed_key;
 use crate::parts::Parts;
-use crate::transport::peer::{Arrival, endpoints};
+use crate::transport::peer::Arrival;
 use crate::transport::read_buffer::ReadBuffer;
-use crate::transport::{Role, Roles, SendQueue, tls};
+use crate::transport::{Role, Roles, SendQueue};
 use crate::upstreams::placement::{PinnedTable, Placement, PreviousOwner, WaitEnd};
 use crate::upstreams::{AttemptConnection, header_for};
 
@@ -205,7 +205,7 @@ impl Relays {
         listener: &Listener,
         client: Key,
     ) {
-        let bytes = tls::remove_tls(&mut parts.conns, client);
+        let bytes = parts.conns.remove_tls(client);
         let id = match parts.conns.role(client) {
             Some(Role::Relay(side)) => Some(side.relay),
             _ => self.add(parts, table, listener, Arrival::Named(client)),
@@ -572,7 +572,7 @@ impl Relay {
 
     fn proxy_header<D: Driver>(&self, parts: &Parts<D>) -> Option<Vec<u8>> {
         header_for(self.placement.group()?, || {
-            endpoints(&parts.conns, self.client)
+            parts.conns.endpoints(self.client)
         })
     }
 
@@ -598,7 +598,7 @@ impl Relay {
             return RelayTarget::Refused(Fault::NoRoute);
         };
         let now = parts.conns.clock.now.unix_time();
-        let Some(handshake) = tls::handshake_mut(&mut parts.conns, self.client) else {
+        let Some(handshake) = parts.conns.handshake_mut(self.client) else {
             return self.choose_by_hello(parts, listener, bytes, routing);
         };
         let is_accepted = listener
@@ -607,7 +607,7 @@ impl Relay {
                 handshake.verify(tls, now);
                 handshake.is_accepted_by(tls)
             });
-        let name = tls::server_name(&parts.conns, self.client);
+        let name = parts.conns.server_name(self.client);
         let is_terminated = listener.config.protocol == Protocol::Tcp
             && listener.handshake_for(name) != SiteHandshake::Passthrough;
         if !is_accepted || !is_terminated {

@@ -15,7 +15,7 @@ use weir_tls::{ClientVerdict, ServerTls};
 
 use super::{Origin, Relay};
 use crate::parts::Parts;
-use crate::transport::{Connections, tls};
+use crate::transport::Connections;
 
 /// The client of a relay, and what it was routed by.
 struct RelayedClient<'r> {
@@ -44,8 +44,9 @@ pub(super) fn is_accepted<D: Driver>(relay: &Relay, parts: &mut Parts<D>) -> boo
     let conns = &mut parts.conns;
     let at_address = parts.listeners.current(relay.accepted_by);
     let entrance = at_address.map(|(_, listener)| client.find_entrance(listener));
-    let was_authenticated =
-        tls::handshake_mut(conns, client.key).is_some_and(|handshake| handshake.is_authenticated());
+    let was_authenticated = conns
+        .handshake_mut(client.key)
+        .is_some_and(|handshake| handshake.is_authenticated());
     if let Some(entrance) = entrance {
         if !client.is_accepted_at(entrance, conns) {
             return false;
@@ -101,7 +102,7 @@ impl<'r> RelayedClient<'r> {
                 Some(&*upgraded.host)
             }
             Origin::Tcp(Some(name)) => str::from_utf8(&name.text).ok(),
-            _ => tls::server_name(conns, relay.client),
+            _ => conns.server_name(relay.client),
         };
         Some(RelayedClient {
             key: relay.client,
@@ -191,7 +192,7 @@ impl<'r> RelayedClient<'r> {
             return true;
         };
         let now = conns.clock.now.unix_time();
-        let Some(handshake) = tls::handshake_mut(conns, self.key) else {
+        let Some(handshake) = conns.handshake_mut(self.key) else {
             return settings.accepts_anonymous();
         };
         match handshake.verify(settings, now) {

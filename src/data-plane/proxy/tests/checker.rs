@@ -20,7 +20,7 @@ use crate::tests::peers::Client;
 use crate::tests::traffic::Plan;
 use crate::tests::world::World;
 use crate::transport::link::{LinkState, ReadMode};
-use crate::transport::{Connections, Role, streams};
+use crate::transport::{Connections, Role};
 use crate::worker::data_plane::DataPlane;
 
 /// A request as its client sends it. Its target is `/GROUP/ID`.
@@ -297,7 +297,7 @@ fn is_read_as<D>(
         (ReadMode::Receive, ReadMode::Splice) => true,
         // A stream's share shrinks without an event when another stream is opened.
         (ReadMode::Receive, ReadMode::Pause) => {
-            target.is_some_and(|target| streams::carrier_key(conns, target).is_some())
+            target.is_some_and(|target| conns.parent(target).is_some())
         }
         (reading, expected) => reading == expected,
     }

@@ -157,7 +157,7 @@ impl Network {
         let owner = self.links[id].owner.clone();
         let mut opened = Link::new(owner, ([0, 0, 0, 0], 0).into(), Fate::Fine);
         opened.connected = true;
-        opened.carrier = Some(id);
+        opened.parent = Some(id);
         self.links.push(opened);
         let leaves = self.http2_backends.map_or(0, |it| it.leave_percent);
         let leaves = self.rng.percent(leaves);
@@ -180,7 +180,7 @@ impl Network {
     /// Sends bytes of a backend on its stream. If `closes` is set, then ends the stream, by a reset
     /// if it is true.
     pub(super) fn send_on_stream(&mut self, link: LinkId, bytes: &[u8], closes: Option<bool>) {
-        let Some(id) = self.links[link].carrier else {
+        let Some(id) = self.links[link].parent else {
             return;
         };
         if let Some(end) = &mut self.links[id].http2

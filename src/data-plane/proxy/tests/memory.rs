@@ -10,7 +10,6 @@ use crate::tests::peers::Act;
 use crate::tests::site::{ending, millis, reply, request, send};
 use crate::tests::streams::{Browser, HTTP2};
 use crate::tests::world::World;
-use crate::transport::{carrier, streams};
 use crate::worker::memory::abort_largest;
 
 /// Lets the worker act as if its memory were full.
@@ -101,7 +100,7 @@ fn block_of_http2_requests_expands_only_within_the_allowance() {
     let conns = &mut world.worker().data_plane.parts.conns;
     let key = conns.keys_from(0).next().unwrap();
     conns.driver.buffers().renew_allowance(Some(40_000));
-    carrier::received(conns, key, &frames);
+    conns.receive_frames(key, &frames);
     assert_eq!(world.buffers(), 3);
     world.run_for(millis(1_100));
     assert_eq!(world.requests_with(200), 20);
@@ -125,13 +124,9 @@ fn bytes_of_a_stream_count_again_when_they_are_processed() {
     Browser::connect(&mut world, Http2Settings::default()).run(&mut world, 5, true);
     let conns = &mut world.worker().data_plane.parts.conns;
     let key = conns.keys_from(0).next().unwrap();
-    carrier::received(
-        conns,
-        key,
-        b"\0\0\x06\x01\x05\0\0\0\x01\x82\x86\x84\x01\x01h",
-    );
+    conns.receive_frames(key, b"\0\0\x06\x01\x05\0\0\0\x01\x82\x86\x84\x01\x01h");
     conns.driver.buffers().renew_allowance(Some(10));
-    let Some(Event::Received { segment, .. }) = streams::next_event(conns) else {
+    let Some(Event::Received { segment, .. }) = conns.next_stream_event() else {
         panic!("no request has arrived");
     };
     conns.give_back(segment);

@@ -100,7 +100,7 @@ pub(super) struct Link {
     /// Set if the peer speaks HTTP/2.
     pub(super) http2: Option<Box<Http2End>>,
     /// The connection that carries this one, if this is a stream of HTTP/2.
-    pub(super) carrier: Option<LinkId>,
+    pub(super) parent: Option<LinkId>,
     to_peer: Lane,
     to_worker: Lane,
     pub(super) owner: Rc<RefCell<dyn Peer>>,
@@ -345,7 +345,7 @@ impl Network {
 
     /// Sends bytes from the peer.
     pub(super) fn send(&mut self, id: LinkId, bytes: &[u8]) {
-        if self.links[id].carrier.is_some() {
+        if self.links[id].parent.is_some() {
             return self.send_on_stream(id, bytes, None);
         }
         match &mut self.links[id].secure {
@@ -369,7 +369,7 @@ impl Network {
 
     /// Ends the stream that `from` sends, after the bytes sent before.
     pub(super) fn finish(&mut self, id: LinkId, from: End) {
-        if self.links[id].carrier.is_some() {
+        if self.links[id].parent.is_some() {
             return self.send_on_stream(id, b"", Some(false));
         }
         if from == End::Peer
@@ -394,7 +394,7 @@ impl Network {
             End::Peer => link.peer_open = false,
             End::Worker => link.socket.is_open = false,
         }
-        if link.carrier.is_some() {
+        if link.parent.is_some() {
             return self.send_on_stream(id, b"", Some(by_reset));
         }
         if by_reset || !link.to(end).arrived.is_empty() {
@@ -616,7 +616,7 @@ impl Link {
             peer_saw_end: false,
             secure: None,
             http2: None,
-            carrier: None,
+            parent: None,
             to_peer: Lane::default(),
             to_worker: Lane::default(),
             owner,

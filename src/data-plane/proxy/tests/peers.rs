@@ -117,7 +117,7 @@ impl Talk {
                 }
                 Some(Act::ResetAll) => {
                     self.has_left = true;
-                    let connection = network.links[link].carrier.unwrap_or(link);
+                    let connection = network.links[link].parent.unwrap_or(link);
                     network.close(connection, End::Peer, true);
                 }
                 Some(Act::Send(bytes)) => {

@@ -460,6 +460,6 @@ fn early_response_does_not_reset_a_request_that_is_still_sent() {
     assert_eq!(
         world.worker().data_plane.parts.conns.keys().count(),
         1,
-        "only the carrier"
+        "only the parent"
     );
 }

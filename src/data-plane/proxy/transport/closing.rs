@@ -6,91 +6,86 @@ use std::os::fd::OwnedFd;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
+use super::Connections;
 use super::conn::{Conn, ConnState, Next, Transport};
 use super::role::Role;
-use super::{Connections, streams};
 
-/// Removes a connection that moves to another worker; returns its socket and its role.
-pub(crate) fn take_socket<D: Driver>(
-    conns: &mut Connections<D>,
-    key: Key,
-) -> Option<(OwnedFd, Role)> {
-    let conn = conns.conns.remove(key)?;
-    match conn.transport {
-        Transport::Socket(fd) => {
-            let socket = conns.driver.duplicate(&fd);
-            conns.driver.close(fd);
-            Some((socket.ok()?, conn.role))
+impl<D: Driver> Connections<D> {
+    /// Removes a connection that moves to another worker; returns its socket and its role.
+    pub(crate) fn take_socket(&mut self, key: Key) -> Option<(OwnedFd, Role)> {
+        let conn = self.conns.remove(key)?;
+        match conn.transport {
+            Transport::Socket(fd) => {
+                let socket = self.driver.duplicate(&fd);
+                self.driver.close(fd);
+                Some((socket.ok()?, conn.role))
+            }
+            Transport::Tls(tls) => {
+                // A TLS session cannot move to another worker.
+                let socket = tls.into_socket(self.driver.buffers());
+                self.driver.close(socket);
+                None
+            }
+            Transport::Stream(stream) => {
+                self.stream_closed(key, *stream);
+                None
+            }
+            Transport::Sink => None,
         }
-        Transport::Tls(tls) => {
-            // A TLS session cannot move to another worker.
-            conns.driver.close(tls.socket);
-            None
+    }
+
+    /// Sends nothing more on a connection that has failed, and ends its input behind what has arrived.
+    #[cold]
+    pub(crate) fn wind_down(&mut self, key: Key) {
+        let unsent = self.stop_sending(key);
+        self.give_back_all(unsent);
+        let conn = self.conns.at(key);
+        if let Some(socket) = conn.and_then(|conn| conn.transport.socket()) {
+            // Fails if the connection was reset, which ends its input as well.
+            let _ = self.driver.finish_receiving(socket);
         }
-        Transport::Stream(stream) => {
-            streams::closed(conns, key, *stream);
-            None
+    }
+
+    pub(super) fn cancel_all(&mut self, key: Key) {
+        if let Some(mut stream) = self.stream_conn(key) {
+            stream.cancel();
+        } else if let Some(conn) = self.conns.at(key) {
+            conn.cancel_all(key, &mut self.driver);
         }
-        Transport::Sink => None,
     }
-}
 
-/// Sends nothing more on a connection that has failed, and ends its input behind what has arrived.
-#[cold]
-pub(crate) fn wind_down<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    let unsent = conns.stop_sending(key);
-    conns.give_back_all(unsent);
-    let conn = conns.conns.at(key);
-    if let Some(socket) = conn.and_then(|conn| conn.transport.socket()) {
-        // Fails if the connection was reset, which ends its input as well.
-        let _ = conns.driver.finish_receiving(socket);
-    }
-}
-
-pub(super) fn cancel_all<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    let Some(conn) = conns.conns.at(key) else {
-        return;
-    };
-    match &conn.transport {
-        Transport::Stream(_) => streams::cancel(conns, key),
-        _ => conn.cancel_all(key, &mut conns.driver),
-    }
-}
-
-/// Frees a closed connection, or reports a failed one, after its last completion.
-#[cold]
-pub(super) fn after_failure<D: Driver>(conns: &mut Connections<D>, key: Key) -> Next {
-    let Some(conn) = conns.conns.at(key) else {
-        return Next::Nothing;
-    };
-    match conn.state {
-        ConnState::Closed => free_when_idle(conns, key),
-        ConnState::Failed(error) if conn.is_quiet() => return Next::Failed(error.into()),
-        _ => conns.driver.expedite_completions(),
-    }
-    Next::Nothing
-}
-
-/// Frees a closed connection after its last completion.
-pub(super) fn free_when_idle<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    if !conns.conns.at(key).is_some_and(Conn::is_quiet) {
-        return conns.driver.expedite_completions();
-    }
-    let Some(conn) = conns.conns.remove(key) else {
-        return;
-    };
-    let socket = match conn.transport {
-        Transport::Socket(fd) => fd,
-        Transport::Tls(mut tls) => {
-            tls.give_back(conns.driver.buffers());
-            tls.socket
+    /// Frees a closed connection, or reports a failed one, after its last completion.
+    #[cold]
+    pub(super) fn after_failure(&mut self, key: Key) -> Next {
+        let Some(conn) = self.conns.at(key) else {
+            return Next::Nothing;
+        };
+        match conn.state {
+            ConnState::Closed => self.free_when_idle(key),
+            ConnState::Failed(error) if conn.is_quiet() => return Next::Failed(error.into()),
+            _ => self.driver.expedite_completions(),
         }
-        Transport::Stream(stream) => return streams::closed(conns, key, *stream),
-        Transport::Sink => return conns.streams.count -= 1,
-    };
-    if conn.ended {
-        conns.departures.close(socket, &mut conns.driver);
-    } else {
-        conns.driver.close(socket);
+        Next::Nothing
+    }
+
+    /// Frees a closed connection after its last completion.
+    pub(super) fn free_when_idle(&mut self, key: Key) {
+        if !self.conns.at(key).is_some_and(Conn::is_quiet) {
+            return self.driver.expedite_completions();
+        }
+        let Some(conn) = self.conns.remove(key) else {
+            return;
+        };
+        let socket = match conn.transport {
+            Transport::Socket(fd) => fd,
+            Transport::Tls(tls) => tls.into_socket(self.driver.buffers()),
+            Transport::Stream(stream) => return self.stream_closed(key, *stream),
+            Transport::Sink => return self.socketless -= 1,
+        };
+        if conn.ended {
+            self.departures.close(socket, &mut self.driver);
+        } else {
+            self.driver.close(socket);
+        }
     }
 }

@@ -69,7 +69,7 @@ impl Transport {
     pub(super) fn socket(&self) -> Option<BorrowedFd<'_>> {
         match self {
             Transport::Socket(fd) => Some(fd.as_fd()),
-            Transport::Tls(tls) => Some(tls.socket.as_fd()),
+            Transport::Tls(tls) => Some(tls.socket()),
             Transport::Stream(_) | Transport::Sink => None,
         }
     }
@@ -135,7 +135,7 @@ pub(super) struct Conn {
     pub(super) timer: ConnTimer,
     /// A transfer of its bytes to another connection by splice.
     pub(super) splice: Option<Box<Splice>>,
-    /// The time at which its socket or carrier last accepted bytes to send.
+    /// The time at which its socket or parent last accepted bytes to send.
     pub(super) sent_at: ShortTick,
     /// Operations pending in the kernel.
     pub(super) ops: PendingOps,

@@ -7,7 +7,7 @@ use weir_base::slab::{Key, Slab};
 use weir_base::time::ticks::{noticed_at, ticks, until};
 use weir_base::time::timer_wheel::TimerWheel;
 
-use super::conn::{Conn, NEVER};
+use super::conn::{Conn, ConnTimer, NEVER};
 
 pub(super) struct Deadlines {
     wheel: TimerWheel,
@@ -25,14 +25,19 @@ impl Default for Deadlines {
 }
 
 impl Deadlines {
-    /// Moves the deadline of a connection to `wait` ticks after `now`. Usually that is later than
-    /// before, so the existing entry in the timer wheel suffices.
+    /// Borrows the deadline of the connection with this timer and key, at the tick `now`.
     #[inline(always)]
-    pub(super) fn set(&mut self, conn: &mut Conn, key: Key, wait: u64, now: u64) {
-        let tick = noticed_at(now.saturating_add(wait), now);
-        conn.timer.deadline = tick;
-        if tick < conn.timer.fires {
-            conn.timer.fires = self.wheel.insert(tick, key);
+    pub(super) fn for_conn<'a>(
+        &'a mut self,
+        timer: &'a mut ConnTimer,
+        key: Key,
+        now: u64,
+    ) -> ConnDeadline<'a> {
+        ConnDeadline {
+            wheel: &mut self.wheel,
+            timer,
+            key,
+            now,
         }
     }
 
@@ -76,5 +81,30 @@ impl Deadlines {
         }
         let next = self.wheel.next_within(ticks(most));
         next.map_or(most, |tick| most.min(until(tick, now_micros)))
+    }
+}
+
+/// The deadline of one connection.
+pub(super) struct ConnDeadline<'a> {
+    wheel: &'a mut TimerWheel,
+    timer: &'a mut ConnTimer,
+    key: Key,
+    now: u64,
+}
+
+impl ConnDeadline<'_> {
+    /// Moves the deadline to `wait` ticks from now. Usually that is later than before, so the
+    /// existing entry in the timer wheel suffices.
+    #[inline(always)]
+    pub(super) fn set(&mut self, wait: u64) {
+        let tick = noticed_at(self.now.saturating_add(wait), self.now);
+        self.timer.deadline = tick;
+        if tick < self.timer.fires {
+            self.timer.fires = self.wheel.insert(tick, self.key);
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.timer.deadline = NEVER;
     }
 }

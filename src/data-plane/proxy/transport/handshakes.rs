@@ -21,6 +21,9 @@ pub(super) struct Handshakes {
     pace: Duration,
 }
 
+/// The proof that a handshake counts as unfinished.
+pub(super) struct HandshakeTicket(());
+
 impl Handshakes {
     /// Adds a handshake that has bytes to process.
     pub(super) fn push(&mut self, key: Key) {
@@ -46,11 +49,16 @@ impl Handshakes {
         self.pace.saturating_mul(count) > limit
     }
 
-    /// Records that a handshake has begun. If there are too many, returns the oldest one, which
-    /// must be aborted. `is_unfinished` reports whether a handshake is still in progress.
-    pub(super) fn begin(&mut self, key: Key, is_unfinished: impl Fn(Key) -> bool) -> Option<Key> {
+    /// Counts a handshake as unfinished until its ticket is passed to [`Handshakes::end`].
+    pub(super) fn begin(&mut self, key: Key) -> HandshakeTicket {
         self.begun.push_back(key);
         self.unfinished += 1;
+        HandshakeTicket(())
+    }
+
+    /// Returns the oldest unfinished handshake if there are too many; it must be aborted.
+    /// `is_unfinished` reports whether a handshake is still in progress.
+    pub(super) fn evict(&mut self, is_unfinished: impl Fn(Key) -> bool) -> Option<Key> {
         if self.begun.len() >= 2 * UNFINISHED_MAX {
             self.begun.retain(|key| is_unfinished(*key));
         }
@@ -61,8 +69,8 @@ impl Handshakes {
     }
 
     /// Records that a handshake has ended, if it was counted.
-    pub(super) fn end(&mut self, is_counted: &mut bool) {
-        if std::mem::take(is_counted) {
+    pub(super) fn end(&mut self, ticket: Option<HandshakeTicket>) {
+        if let Some(HandshakeTicket(())) = ticket {
             self.unfinished -= 1;
         }
     }
@@ -86,13 +94,14 @@ mod tests {
         let mut handshakes = Handshakes::default();
         let begin = |handshakes: &mut Handshakes, key: Key| {
             open.borrow_mut().insert(key);
-            handshakes.begin(key, |key| open.borrow().contains(&key))
+            handshakes.begin(key);
+            handshakes.evict(|key| open.borrow().contains(&key))
         };
         // Handshakes that have ended do not count towards the limit.
         for key in &keys[..3 * UNFINISHED_MAX] {
             assert_eq!(begin(&mut handshakes, *key), None);
             open.borrow_mut().remove(key);
-            handshakes.end(&mut true);
+            handshakes.end(Some(HandshakeTicket(())));
         }
         assert!(handshakes.begun.len() < 2 * UNFINISHED_MAX);
         let last = &keys[3 * UNFINISHED_MAX..];

@@ -57,25 +57,27 @@ impl LinkState {
     }
 }
 
-/// Changes how a connection is read. One that has failed stays as it is until its last completion.
-#[cold]
-pub(crate) fn set_reading<D: Driver>(conns: &mut Connections<D>, key: Key, mode: ReadMode) {
-    let Some(conn) = conns.conns.at(key).filter(|conn| !conn.state.is_over()) else {
-        return;
-    };
-    match (mode, &conn.splice) {
-        (ReadMode::Pause, _) => {
-            conns.cancel_transfer(key);
-            conns.pause_reading(key);
+impl<D: Driver> Connections<D> {
+    /// Changes how a connection is read. One that has failed stays as it is until its last completion.
+    #[cold]
+    pub(crate) fn set_reading(&mut self, key: Key, mode: ReadMode) {
+        let Some(conn) = self.conns.at(key).filter(|conn| !conn.state.is_over()) else {
+            return;
+        };
+        match (mode, &conn.splice) {
+            (ReadMode::Pause, _) => {
+                self.cancel_transfer(key);
+                self.pause_reading(key);
+            }
+            (ReadMode::Receive, _) => {
+                self.cancel_transfer(key);
+                self.resume_reading(key);
+            }
+            (ReadMode::Splice, None) => self.start_transfer(key),
+            // From then on it waits for the readiness of its sockets.
+            (ReadMode::Splice, Some(splice)) if splice.has_begun() => {}
+            // It waits until the queue of its target is empty, which may be now.
+            (ReadMode::Splice, Some(_)) => self.resume_reading(key),
         }
-        (ReadMode::Receive, _) => {
-            conns.cancel_transfer(key);
-            conns.resume_reading(key);
-        }
-        (ReadMode::Splice, None) => conns.start_transfer(key),
-        // From then on it waits for the readiness of its sockets.
-        (ReadMode::Splice, Some(splice)) if splice.has_begun() => {}
-        // It waits until the queue of its target is empty, which may be now.
-        (ReadMode::Splice, Some(_)) => conns.resume_reading(key),
     }
 }

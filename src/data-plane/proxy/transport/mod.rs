@@ -4,6 +4,10 @@
 //! The bytes of a connection are carried by its [`Transport`]. Only this module knows which kind
 //! that is: the roles above see bytes, the end of input, failures and an empty queue.
 //!
+//! [`Connections`] is the table of all connections. Each submodule adds the methods for its topic.
+//! An operation on one connection looks it up once, into a view that has the methods:
+//! `TlsConn`, `Http2Conn`, `QuicConn` or `StreamConn`.
+//!
 //! Backpressure is one rule: when more than [`HELD_MAX`] bytes wait for one side, the other side is
 //! not read until the queue is empty again. A multishot receive may overshoot by
 //! `RECEIVE_BYTES_MAX` (before Linux 6.17: by all the data the kernel had ready). So once reading
@@ -14,16 +18,16 @@
 //! its operations. Only then is it known what the kernel took of a request, and no late completion
 //! can be mistaken for one of another connection.
 
-pub(super) mod backlog;
-pub(super) mod carrier;
+mod backlog;
 pub(super) mod clock;
-pub(super) mod closing;
+mod closing;
 mod conn;
 mod deadlines;
 mod departures;
 mod handshakes;
+pub(super) mod http2;
 pub(super) mod link;
-pub(super) mod memory;
+mod memory;
 pub(super) mod peer;
 pub(super) mod pooling;
 pub(super) mod quic;
@@ -35,7 +39,7 @@ pub(super) mod spool;
 pub(super) mod streams;
 pub(super) mod tls;
 mod transfer;
-pub(super) mod unix_readers;
+mod unix_readers;
 mod walk;
 
 use std::net::SocketAddr;
@@ -54,16 +58,18 @@ use weir_telemetry::stats::WorkerStats;
 
 use self::clock::Clock;
 use self::spool::space::BufferStore;
-use closing::{after_failure, cancel_all, free_when_idle};
 use conn::{ALL, Conn, ConnState, NEVER, SendingHalf, Transport};
 pub(super) use conn::{Next, OperationEnd};
 use deadlines::Deadlines;
 use departures::Departures;
+use http2::Http2Queues;
+pub(super) use memory::SOCKET_BYTES;
 use peer::Peer;
+use quic_sockets::QuicSockets;
 pub(super) use role::{ExchangeId, Role, Roles};
 pub(super) use send_queue::SendQueue;
-use streams::ReadyStreams;
-use tls::{SocketEnd, TlsQueues};
+use streams::WorkerStreams;
+use tls::TlsQueues;
 use transfer::Pipes;
 pub(super) use transfer::{TransferEnd, is_worth_splicing};
 use unix_readers::UnixReaders;
@@ -91,9 +97,12 @@ pub(super) struct Connections<D> {
     unix_readers: UnixReaders,
     /// Connections whose transfer by splice can continue at once, without waiting for the kernel.
     ready: Vec<Key>,
-    tls: TlsQueues,
-    streams: ReadyStreams,
-    pub(super) quic: quic_sockets::QuicSockets,
+    /// Number of entries without a socket: streams, sinks and QUIC connections.
+    socketless: usize,
+    pub(super) tls: TlsQueues,
+    http2: Http2Queues,
+    pub(super) streams: WorkerStreams,
+    pub(super) quic: QuicSockets,
     /// The space for buffered bodies.
     pub(super) store: BufferStore,
     pub(super) stats: Arc<WorkerStats>,
@@ -110,9 +119,11 @@ impl<D: Driver> Connections<D> {
             pipes: Pipes::default(),
             unix_readers: UnixReaders::default(),
             ready: Vec::new(),
+            socketless: 0,
             tls: TlsQueues::default(),
-            streams: ReadyStreams::default(),
-            quic: quic_sockets::QuicSockets::default(),
+            http2: Http2Queues::default(),
+            streams: WorkerStreams::default(),
+            quic: QuicSockets::default(),
             store,
             stats,
         }
@@ -120,12 +131,12 @@ impl<D: Driver> Connections<D> {
 
     /// Adds a connection over a socket and starts receiving. `role` creates its role from its key.
     pub(super) fn add(&mut self, socket: OwnedFd, role: impl FnOnce(Key) -> Role) -> Key {
-        self.add_over(Transport::Socket(socket), role)
+        self.add_transport(Transport::Socket(socket), role)
     }
 
-    fn add_over(&mut self, transport: Transport, role: impl FnOnce(Key) -> Role) -> Key {
+    fn add_transport(&mut self, transport: Transport, role: impl FnOnce(Key) -> Role) -> Key {
         self.departures.arrived(&mut self.driver);
-        self.driver.buffers().charge(memory::SOCKET_BYTES);
+        self.driver.buffers().charge(SOCKET_BYTES);
         let key = self
             .conns
             .insert_with(|key| Conn::new(transport, role(key)));
@@ -142,7 +153,7 @@ impl<D: Driver> Connections<D> {
 
     /// Returns the number of connections that have a socket.
     pub(super) fn len(&self) -> usize {
-        self.conns.len() - self.streams.count
+        self.conns.len() - self.socketless
     }
 
     /// Returns the number of entries: with streams, and with connections that wait for their last
@@ -193,7 +204,7 @@ impl<D: Driver> Connections<D> {
             if more {
                 self.driver.cancel_receive(key);
             }
-            free_when_idle(self, key);
+            self.free_when_idle(key);
             return OperationEnd::AfterClose;
         }
         match &conn.transport {
@@ -212,15 +223,14 @@ impl<D: Driver> Connections<D> {
         };
         conn.ops.receiving = false;
         if conn.state.is_closed() {
-            free_when_idle(self, key);
+            self.free_when_idle(key);
             return OperationEnd::AfterClose;
         }
         let has_ended = !matches!(error, Some(Errno::CANCELED | Errno::NOBUFS));
         if let Transport::Tls(tls) = &mut conn.transport
             && has_ended
         {
-            // Received records may still wait to be decrypted.
-            tls.end = Some(error.map_or(SocketEnd::Closed, SocketEnd::Failed));
+            tls.socket_ended(error);
             return OperationEnd::Records;
         }
         conn.ended |= has_ended;
@@ -237,7 +247,7 @@ impl<D: Driver> Connections<D> {
             return Next::Nothing;
         };
         if unlikely(conn.state.is_over()) {
-            return after_failure(self, key);
+            return self.after_failure(key);
         }
         if unlikely(conn.state == ConnState::Leaving) {
             return Next::Left;
@@ -261,7 +271,7 @@ impl<D: Driver> Connections<D> {
         }
         conn.ops.sending = false;
         if unlikely(conn.state.is_closed()) {
-            free_when_idle(self, key);
+            self.free_when_idle(key);
             return OperationEnd::AfterClose;
         }
         OperationEnd::Plain {
@@ -290,12 +300,17 @@ impl<D: Driver> Connections<D> {
             return false;
         };
         if matches!(conn.transport, Transport::Tls(_)) {
-            return tls::not_sent(self, key, segment, error);
+            let is_closed = conn.state.is_closed();
+            let has_failed = self.expect_tls(key).not_sent(segment, error);
+            if is_closed {
+                self.free_when_idle(key);
+            }
+            return has_failed;
         }
         conn.ops.sending = false;
         if conn.state.is_closed() {
             self.give_back(segment);
-            free_when_idle(self, key);
+            self.free_when_idle(key);
             return false;
         }
         conn.slow |= error == Errno::AGAIN;
@@ -310,7 +325,7 @@ impl<D: Driver> Connections<D> {
             return Next::Nothing;
         };
         if unlikely(conn.state.is_over()) {
-            return after_failure(self, key);
+            return self.after_failure(key);
         }
         if conn.is_flushed() {
             if unlikely(conn.sending_half == SendingHalf::Ending) {
@@ -319,7 +334,7 @@ impl<D: Driver> Connections<D> {
             return Next::Flushed;
         }
         if unlikely(conn.out.has_backlog()) {
-            return backlog::send_next(self, key);
+            return self.send_backlog(key);
         }
         self.send_next(key);
         Next::Nothing
@@ -410,8 +425,8 @@ impl<D: Driver> Connections<D> {
                 conn.ops.sending = true;
                 self.driver.send(key, fd.as_raw_fd(), segment, completion);
             }
-            Transport::Tls(_) => tls::send(self, key, segment, completion),
-            Transport::Stream(_) | Transport::Sink => streams::send(self, key, segment),
+            Transport::Tls(_) => self.expect_tls(key).send(segment, completion),
+            Transport::Stream(_) | Transport::Sink => self.send_on_stream(key, segment),
         }
     }
 
@@ -434,10 +449,10 @@ impl<D: Driver> Connections<D> {
         };
         match &conn.transport {
             Transport::Socket(fd) => self.driver.receive(key, fd.as_raw_fd(), receive),
-            Transport::Tls(tls) if tls.end.is_some() => conn.ops.receiving = false,
-            Transport::Tls(tls) => self.driver.receive(key, tls.socket.as_raw_fd(), receive),
-            // The connection that carries the stream receives its bytes.
-            Transport::Stream(_) | Transport::Sink => streams::receive(self, key),
+            Transport::Tls(tls) if tls.has_socket_ended() => conn.ops.receiving = false,
+            Transport::Tls(tls) => self.driver.receive(key, tls.socket().as_raw_fd(), receive),
+            // The parent of a stream receives its bytes.
+            Transport::Stream(_) | Transport::Sink => self.receive_on_stream(key),
         }
     }
 
@@ -514,7 +529,7 @@ impl<D: Driver> Connections<D> {
             conn.established
                 || match &conn.transport {
                     Transport::Socket(socket) => self.driver.is_connected(socket.as_fd()),
-                    Transport::Stream(stream) => carrier::is_connected(self, stream.carrier),
+                    Transport::Stream(stream) => self.is_http2_ready(stream.parent()),
                     Transport::Tls(_) | Transport::Sink => false,
                 }
         })
@@ -570,7 +585,7 @@ impl<D: Driver> Connections<D> {
         match &conn.transport {
             Transport::Stream(stream) => {
                 let held = conn.out.bytes() + stream.unsent_bytes();
-                held > carrier::held_max(self, stream.carrier)
+                held > self.stream_held_max(stream.parent())
             }
             _ => conn.out.bytes() > HELD_MAX,
         }
@@ -581,7 +596,7 @@ impl<D: Driver> Connections<D> {
     pub(super) fn set_deadline(&mut self, key: Key, wait: u64) {
         let now = self.clock.now.tick;
         if let Some(conn) = self.conns.at_mut(key) {
-            self.deadlines.set(conn, key, wait, now);
+            self.deadlines.for_conn(&mut conn.timer, key, now).set(wait);
         }
     }
 
@@ -604,7 +619,7 @@ impl<D: Driver> Connections<D> {
 
     /// Returns how long the worker may sleep without missing a deadline, at most `most`.
     pub(super) fn time_to_next_deadline(&self, most: Duration) -> Duration {
-        if unlikely(tls::has_handshakes(self) || !self.departures.is_empty()) {
+        if unlikely(self.tls.has_work() || !self.departures.is_empty()) {
             return Duration::ZERO;
         }
         self.deadlines.time_to_next(most, self.clock.now.micros)
@@ -624,12 +639,12 @@ impl<D: Driver> Connections<D> {
         if let Some(time) = socket.and_then(|socket| self.driver.time_since_delivery(socket)) {
             return Some(time.as_millis() as u64 / TICK_MILLIS);
         }
-        // A stream whose window is open only waits for the socket of its carrier.
+        // A stream whose window is open only waits for the socket of its parent.
         if let Transport::Stream(stream) = &conn.transport
-            && let Some(Role::Http2(carrier)) = self.find_role(stream.carrier)
-            && carrier.ready.contains(&key)
+            && let Some(Role::Http2(session)) = self.find_role(stream.parent())
+            && session.is_waiting_to_send(key)
         {
-            return self.ticks_since_delivery(stream.carrier);
+            return self.ticks_since_delivery(stream.parent());
         }
         Some(conn.sent_at.elapsed(self.clock.now.tick))
     }
@@ -662,7 +677,7 @@ impl<D: Driver> Connections<D> {
         let conn = self.conns.find(key)?;
         match (conn.peer.address(), &conn.transport) {
             (Some(address), _) => Some(address),
-            (None, Transport::Stream(stream)) => self.address(stream.carrier),
+            (None, Transport::Stream(stream)) => self.address(stream.parent()),
             (None, transport) => self.driver.peer_address(transport.socket()?),
         }
     }
@@ -692,7 +707,7 @@ impl<D: Driver> Connections<D> {
         }
         // If the connection is still being established, a shutdown would make the kernel abandon
         // it.
-        if !self.is_connected(key) || !tls::close(self, key) {
+        if !self.is_connected(key) || self.tls_conn(key).is_some_and(|mut tls| !tls.finish()) {
             return;
         }
         let Some(conn) = self.conns.at_mut(key) else {
@@ -712,7 +727,7 @@ impl<D: Driver> Connections<D> {
             return;
         };
         if let Transport::Tls(tls) = &mut conn.transport {
-            tls.aborted = true;
+            tls.abort();
         }
         if let Some(socket) = conn.transport.socket() {
             self.driver.reset_on_close(socket);
@@ -729,8 +744,8 @@ impl<D: Driver> Connections<D> {
             conn.state = ConnState::Failed(error.into());
         }
         conn.wants_input = false;
-        cancel_all(self, key);
-        after_failure(self, key)
+        self.cancel_all(key);
+        self.after_failure(key)
     }
 
     /// Returns the bytes that were not sent, and sends nothing more.
@@ -762,9 +777,11 @@ impl<D: Driver> Connections<D> {
         conn.splice = None;
         let unsent = std::mem::take(&mut conn.out);
         self.give_back_all(unsent);
-        cancel_all(self, key);
-        tls::send_close_notify(self, key);
-        free_when_idle(self, key);
+        self.cancel_all(key);
+        if let Some(mut tls) = self.tls_conn(key) {
+            tls.close();
+        }
+        self.free_when_idle(key);
     }
 
     /// Returns a segment to the pool; its bytes are no longer needed.

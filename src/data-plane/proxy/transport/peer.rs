@@ -10,9 +10,9 @@ use weir_base::slab::Key;
 use weir_http::proxy_protocol::Endpoints;
 use weir_runtime::driver::Driver;
 
+use super::Connections;
 use super::conn::Transport;
 use super::role::Role;
-use super::{Connections, tls};
 
 /// Information about the other end of a connection. For most clients this is only the address,
 /// which is stored as compactly as possible.
@@ -26,16 +26,29 @@ pub(crate) enum Peer {
 }
 
 pub(crate) struct PeerDetails {
-    pub(super) address: SocketAddr,
+    address: SocketAddr,
     /// The address that it connected to, if a PROXY header names one.
-    pub(super) destination: Option<SocketAddr>,
+    destination: Option<SocketAddr>,
     /// Counts the connection for its client, if the connections per client are limited.
-    pub(super) permit: Option<ClientPermit>,
+    permit: Option<ClientPermit>,
     /// When its first request began, if the age of the connection is limited.
     first_request_micros: Option<NonZeroU64>,
 }
 
 impl Peer {
+    pub(super) fn detailed(
+        address: SocketAddr,
+        destination: Option<SocketAddr>,
+        permit: Option<ClientPermit>,
+    ) -> Peer {
+        Peer::Detailed(Box::new(PeerDetails {
+            address,
+            destination,
+            permit,
+            first_request_micros: None,
+        }))
+    }
+
     #[inline]
     pub(super) fn address(&self) -> Option<SocketAddr> {
         match self {
@@ -47,9 +60,9 @@ impl Peer {
     }
 
     /// Returns its details for modification; `None` if not even its address is known.
-    pub(super) fn details(&mut self) -> Option<&mut PeerDetails> {
+    fn details(&mut self) -> Option<&mut PeerDetails> {
         if !matches!(self, Peer::Detailed(_)) {
-            *self = Peer::Detailed(PeerDetails::from_address(self.address()?));
+            *self = Peer::detailed(self.address()?, None, None);
         }
         match self {
             Peer::Detailed(details) => Some(details),
@@ -74,19 +87,8 @@ impl From<SocketAddr> for Peer {
             SocketAddr::V6(address) if address.scope_id() == 0 => {
                 Peer::V6(Box::new((*address.ip(), address.port())))
             }
-            SocketAddr::V6(_) => Peer::Detailed(PeerDetails::from_address(address)),
+            SocketAddr::V6(_) => Peer::detailed(address, None, None),
         }
-    }
-}
-
-impl PeerDetails {
-    pub(super) fn from_address(address: SocketAddr) -> Box<PeerDetails> {
-        Box::new(PeerDetails {
-            address,
-            destination: None,
-            permit: None,
-            first_request_micros: None,
-        })
     }
 }
 
@@ -134,63 +136,70 @@ impl Arrival {
     }
 }
 
-/// Gives a new client's connection its role, which `role` creates from the key. If there is a PROXY
-/// header, TLS begins after it.
-pub(crate) fn admit<D: Driver>(
-    conns: &mut Connections<D>,
-    arrival: Arrival,
-    has_tls: bool,
-    role: impl FnOnce(Key) -> Role,
-) -> Key {
-    match arrival {
-        Arrival::Accepted(socket, peer) => {
-            let key = tls::accept(conns, socket, has_tls, role);
-            if unlikely(!matches!(peer, Peer::Unknown))
-                && let Some(conn) = conns.conns.at_mut(key)
-            {
-                conn.peer = peer;
+impl<D: Driver> Connections<D> {
+    /// Gives a new client's connection its role, which `role` creates from the key. If there is a PROXY
+    /// header, TLS begins after it.
+    pub(crate) fn admit(
+        &mut self,
+        arrival: Arrival,
+        has_tls: bool,
+        role: impl FnOnce(Key) -> Role,
+    ) -> Key {
+        match arrival {
+            Arrival::Accepted(socket, peer) => {
+                let key = self.accept(socket, has_tls, role);
+                if unlikely(!matches!(peer, Peer::Unknown))
+                    && let Some(conn) = self.conns.at_mut(key)
+                {
+                    conn.peer = peer;
+                }
+                key
             }
-            key
-        }
-        Arrival::Named(key) => {
-            if let Some(conn) = conns.conns.at_mut(key) {
-                conn.role = role(key);
+            Arrival::Named(key) => {
+                if let Some(conn) = self.conns.at_mut(key) {
+                    conn.role = role(key);
+                }
+                key
             }
-            key
         }
     }
-}
 
-/// Returns the address of the other end, and the address that it connected to.
-pub(crate) fn endpoints<D: Driver>(conns: &Connections<D>, key: Key) -> Option<Endpoints> {
-    let conn = conns.conns.find(key)?;
-    if let Transport::Stream(stream) = &conn.transport {
-        return endpoints(conns, stream.carrier);
+    /// Returns the address of the other end, and the address that it connected to.
+    pub(crate) fn endpoints(&self, key: Key) -> Option<Endpoints> {
+        let conn = self.conns.find(key)?;
+        if let Transport::Stream(stream) = &conn.transport {
+            return self.endpoints(stream.parent());
+        }
+        let named = match &conn.peer {
+            Peer::Detailed(details) => details.destination,
+            Peer::Unknown | Peer::V4(_) | Peer::V6(_) => None,
+        };
+        Some(Endpoints {
+            client: self.address(key)?,
+            destination: named.or_else(|| self.driver.local_address(conn.transport.socket()?))?,
+        })
     }
-    let named = match &conn.peer {
-        Peer::Detailed(details) => details.destination,
-        Peer::Unknown | Peer::V4(_) | Peer::V6(_) => None,
-    };
-    Some(Endpoints {
-        client: conns.address(key)?,
-        destination: named.or_else(|| conns.driver.local_address(conn.transport.socket()?))?,
-    })
-}
 
-/// Sets the addresses of a connection to those that its PROXY header names.
-pub(crate) fn set_endpoints<D: Driver>(conns: &mut Connections<D>, key: Key, endpoints: Endpoints) {
-    if let Some(conn) = conns.conns.at_mut(key) {
-        let mut details = PeerDetails::from_address(endpoints.client);
-        details.destination = Some(endpoints.destination);
-        conn.peer = Peer::Detailed(details);
+    /// Sets the addresses of a connection to those that its PROXY header names.
+    pub(crate) fn set_endpoints(&mut self, key: Key, endpoints: Endpoints) {
+        if let Some(conn) = self.conns.at_mut(key) {
+            conn.peer = Peer::detailed(endpoints.client, Some(endpoints.destination), None);
+        }
     }
-}
 
-/// Returns the time of the first call for this connection; `None` if its client has left.
-pub(crate) fn first_request_micros<D: Driver>(conns: &mut Connections<D>, key: Key) -> Option<u64> {
-    conns.find_role(key)?;
-    conns.remember_address(key)?;
-    let now = NonZeroU64::new(conns.clock.now.micros).unwrap_or(NonZeroU64::MIN);
-    let peer = conns.conns.at_mut(key)?.peer.details()?;
-    Some(peer.first_request_micros.get_or_insert(now).get())
+    /// Returns the time of the first call for this connection; `None` if its client has left.
+    pub(crate) fn first_request_micros(&mut self, key: Key) -> Option<u64> {
+        self.find_role(key)?;
+        self.remember_address(key)?;
+        let now = NonZeroU64::new(self.clock.now.micros).unwrap_or(NonZeroU64::MIN);
+        let peer = self.conns.at_mut(key)?.peer.details()?;
+        Some(peer.first_request_micros.get_or_insert(now).get())
+    }
+
+    /// Uses another address of a client for its further requests.
+    pub(crate) fn set_address(&mut self, key: Key, address: SocketAddr) {
+        if let Some(peer) = self.conns.at_mut(key).and_then(|conn| conn.peer.details()) {
+            peer.address = address;
+        }
+    }
 }

@@ -9,8 +9,8 @@ use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
 use super::Connections;
-use super::carrier::Http2Session;
-use super::quic::QuicRole;
+use super::http2::Http2Session;
+use super::quic::{QuicClientSession, QuicRole};
 use crate::http::client::Client;
 use crate::tcp::RelaySide;
 use crate::upstreams::Upstream;
@@ -38,6 +38,30 @@ impl Role {
         Role::Client(Client::of_stream(listener, refused))
     }
 
+    /// Reports whether the other end is a client with HTTP/1 or a relay.
+    pub(super) fn is_client(&self) -> bool {
+        match self {
+            Role::Relay(side) => side.is_client,
+            role => matches!(role, Role::Client(_)),
+        }
+    }
+
+    /// Returns the number of streams whose parent it is.
+    pub(super) fn stream_count(&self) -> usize {
+        match self {
+            Role::Http2(session) => session.stream_count(),
+            Role::Quic(QuicRole::Session(session)) => session.stream_count(),
+            _ => 0,
+        }
+    }
+
+    pub(super) fn quic_session_mut(&mut self) -> Option<&mut QuicClientSession> {
+        match self {
+            Role::Quic(QuicRole::Session(session)) => Some(session),
+            _ => None,
+        }
+    }
+
     /// Returns the number of bytes that a client has sent behind its present request.
     #[inline]
     pub(super) fn pipelined_bytes(&self) -> usize {
@@ -50,7 +74,7 @@ impl Role {
     /// Returns the bytes of memory in its buffers.
     pub(super) fn held_bytes(&self) -> usize {
         match self {
-            Role::Http2(carrier) => carrier.http2.held_bytes() + carrier.out.capacity(),
+            Role::Http2(session) => session.held_bytes(),
             Role::Client(client) => client.stash.held_bytes(),
             Role::ProxyHeader(header) => header.held_bytes(),
             Role::Upstream(upstream) => upstream.stash.held_bytes(),
@@ -61,7 +85,7 @@ impl Role {
     /// Frees the unprocessed input of a client whose connection was closed.
     pub(super) fn discard_input(&mut self) {
         match self {
-            Role::Http2(carrier) => carrier.http2.discard_input(),
+            Role::Http2(session) => session.discard_input(),
             Role::Client(client) => drop(client.stash.take()),
             Role::ProxyHeader(header) => header.discard_input(),
             Role::Quic(_) | Role::Relay(_) | Role::Upstream(_) => {}

@@ -1,14 +1,14 @@
 //! Connections over streams of an HTTP/2 or HTTP/3 connection.
 //!
 //! A stream is a connection without a socket: it has a place in the slab and a role, and receives
-//! and sends HTTP/1.1. Its *carrier* (`carrier.rs`, `quic.rs`) sends and receives the frames. So
+//! and sends HTTP/1.1. Its *parent* (`http2.rs`, `quic.rs`) sends and receives the frames. So
 //! the code that uses connections treats all clients and backends like those with HTTP/1.1.
 //!
 //! Streams cause the same kind of events as sockets. A worker handles them after the events of the
 //! driver.
 //!
 //! Memory is bounded. The window of a stream limits the received bytes that its role has not taken.
-//! The bytes that wait to be sent over a carrier share a limit; beyond it, reading from their
+//! The bytes that wait to be sent over a parent share a limit; beyond it, reading from their
 //! sources pauses. A short response that waits for its window holds no block.
 
 use std::collections::VecDeque;
@@ -17,15 +17,18 @@ use rustix::io::Errno;
 use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::Key;
 use weir_http::Version;
-use weir_http::h2::{Room, StreamId, WindowPool};
+use weir_http::h2::{StreamId, WindowPool};
 use weir_runtime::buffers::{BufPool, Segment};
 use weir_runtime::driver::{Driver, Event};
 
-use super::carrier::{Http2Client, Http2Peer, find_carrier, leave, queue, start, watch};
 use super::conn::{Conn, ConnState, PendingOps, Transport};
 use super::role::Role;
 use super::send_queue::SendQueue;
-use super::{Connections, quic};
+use super::{Connections, HELD_MAX};
+
+/// Number of bytes that may wait for all streams of a parent together before reading from their
+/// sources pauses.
+const SHARED_MAX: usize = 512 * 1024;
 
 /// The error of a stream to a backend that has certainly not processed the request. The kernel
 /// reports no such error for a socket.
@@ -76,70 +79,44 @@ impl Sending {
     }
 }
 
+/// The name of a stream in the protocol of its parent.
+pub(super) enum StreamNumber {
+    /// None yet: these bytes are the incomplete head of a request to a backend.
+    Unopened(Vec<u8>),
+    Http2(StreamId),
+    Quic(u64),
+}
+
 /// A stream, as the transport of a connection.
 pub(super) struct StreamTransport {
-    pub(super) carrier: Key,
-    /// Its number; `None` until the head of a request to a backend is complete.
-    pub(super) id: Option<StreamId>,
-    /// Its number instead, if it is a stream of HTTP/3.
-    pub(super) quic_number: Option<u64>,
-    /// The incomplete head of a request to a backend.
-    pub(super) head: Vec<u8>,
+    parent: Key,
+    number: StreamNumber,
     /// Received bytes that the role has not taken.
     received: SendQueue,
-    pub(super) sending: Option<Sending>,
+    sending: Option<Sending>,
     /// True if the other end sends nothing more.
     is_complete: bool,
     /// The error to report when the role has taken all received bytes.
     failed: Option<Errno>,
 }
 
-/// The streams of a worker that have something to do.
-#[derive(Default)]
-pub(super) struct ReadyStreams {
-    events: VecDeque<(Key, Pending)>,
-    /// Carriers with frames to send.
-    pub(super) carriers: VecDeque<Key>,
-    /// Input of carriers that waits until the worker has measured its memory.
-    pub(super) postponed: Vec<(Key, Vec<u8>)>,
-    pub(super) room: Room,
-    /// The memory by which flow control windows may grow.
-    pub(super) windows: WindowPool,
-    /// Number of connections without a socket: streams and sinks.
-    pub(super) count: usize,
-}
-
-/// An event of a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Pending {
-    /// The client sends nothing more: the input of its connection has ended, or the request ended
-    /// after its response was complete.
-    Ended,
-    Failed(Errno),
-    Received,
-    Sent,
-}
-
 impl StreamTransport {
-    fn over(carrier: Key, id: Option<StreamId>) -> Transport {
-        StreamTransport::numbered(carrier, id, None)
+    #[inline]
+    pub(super) fn parent(&self) -> Key {
+        self.parent
     }
 
-    pub(super) fn over_quic(carrier: Key, number: u64) -> Transport {
-        StreamTransport::numbered(carrier, None, Some(number))
+    /// Returns its number, if it is a stream of HTTP/3.
+    pub(super) fn quic_number(&self) -> Option<u64> {
+        match self.number {
+            StreamNumber::Quic(number) => Some(number),
+            StreamNumber::Unopened(_) | StreamNumber::Http2(_) => None,
+        }
     }
 
-    fn numbered(carrier: Key, id: Option<StreamId>, quic_number: Option<u64>) -> Transport {
-        Transport::Stream(Box::new(StreamTransport {
-            carrier,
-            id,
-            quic_number,
-            head: Vec::new(),
-            received: SendQueue::default(),
-            sending: None,
-            is_complete: false,
-            failed: None,
-        }))
+    /// Returns its number and the data being sent, if there is any.
+    pub(super) fn output(&mut self) -> Option<(&mut StreamNumber, &mut Sending)> {
+        Some((&mut self.number, self.sending.as_mut()?))
     }
 
     /// Whether the other end has sent all of its message and the role has taken all of it.
@@ -169,363 +146,367 @@ impl StreamTransport {
             Some(Sending::Rest(bytes)) => bytes.capacity(),
             None => 0,
         };
-        size_of::<Conn>() + sending + self.head.capacity() + self.received.held_bytes()
+        let head = match &self.number {
+            StreamNumber::Unopened(head) => head.capacity(),
+            StreamNumber::Http2(_) | StreamNumber::Quic(_) => 0,
+        };
+        size_of::<Conn>() + sending + head + self.received.held_bytes()
     }
 }
 
-/// Delivers bytes of a message to its stream. The first bytes of a client's request open the
-/// stream.
-pub(super) fn deliver<D: Driver>(
-    conns: &mut Connections<D>,
-    carrier_key: Key,
-    id: StreamId,
-    bytes: &[u8],
-    is_end: bool,
-) {
-    let Some(carrier) = find_carrier(conns, carrier_key) else {
-        return;
-    };
-    let key = match (carrier.find(id), &carrier.options.peer) {
-        (Some(key), _) => key,
-        // The request was given up.
-        (None, Http2Peer::Backend(_)) => return,
-        (None, Http2Peer::Client(client)) => {
-            let client = *client;
-            open_request(conns, carrier_key, id, client)
-        }
-    };
-    append(conns, key, bytes, is_end);
+/// The state that all streams of a worker share.
+#[derive(Default)]
+pub(crate) struct WorkerStreams {
+    events: VecDeque<(Key, Pending)>,
+    /// The memory by which flow control windows may grow.
+    windows: WindowPool,
 }
 
-/// Adds received bytes to a stream, and passes them to its role if that wants them.
-#[inline]
-pub(super) fn append<D: Driver>(conns: &mut Connections<D>, key: Key, bytes: &[u8], is_end: bool) {
-    let Some(conn) = conns.conns.find_mut(key) else {
-        return;
-    };
-    if let Transport::Stream(stream) = &mut conn.transport {
-        stream.received.extend(bytes, conns.driver.buffers());
-        stream.is_complete |= is_end;
+/// An event of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pending {
+    /// The client sends nothing more: the input of its connection has ended, or the request ended
+    /// after its response was complete.
+    Ended,
+    Failed(Errno),
+    Received,
+    Sent,
+}
+
+impl WorkerStreams {
+    /// Decides whether the windows for received data may grow.
+    pub(crate) fn limit_windows(&self, is_overloaded: bool) {
+        self.windows.set_closed(is_overloaded);
     }
-    if conn.wants_input && !conn.ops.receiving {
-        receive(conns, key);
+
+    /// Returns the memory by which the windows of this worker may grow.
+    pub(crate) fn window_pool(&self) -> WindowPool {
+        self.windows.clone()
+    }
+
+    /// Reports that the current segment of a stream was sent.
+    pub(super) fn sent(&mut self, key: Key) {
+        self.events.push_back((key, Pending::Sent));
+    }
+
+    /// Reports that the client of a stream has ended its input.
+    pub(super) fn input_ended(&mut self, key: Key) {
+        self.events.push_back((key, Pending::Ended));
     }
 }
 
-/// Adds the connection of a client's new stream.
-fn open_request<D: Driver>(
-    conns: &mut Connections<D>,
-    carrier_key: Key,
-    id: StreamId,
-    client: Http2Client,
-) -> Key {
-    let role = Role::client_stream(client.listener, client.refused);
-    let transport = StreamTransport::over(carrier_key, Some(id));
-    let key = conns.conns.insert_with(|_| Conn::new(transport, role));
-    conns.streams.count += 1;
-    if let Some(carrier) = find_carrier(conns, carrier_key) {
-        carrier.streams.push((id, key));
-        carrier.requests += 1;
-        let is_last = carrier.requests == client.requests_max;
-        let head = carrier.options.head.ticks();
-        conns.set_deadline(key, head);
-        if is_last {
-            leave(conns, carrier_key);
-        }
-    }
-    key
+/// A connection over a stream, borrowed from [`Connections`] for an operation that does not affect
+/// its parent.
+pub(crate) struct StreamConn<'a, D> {
+    key: Key,
+    stream: &'a mut StreamTransport,
+    state: ConnState,
+    wants_input: bool,
+    ops: &'a mut PendingOps,
+    out: &'a mut SendQueue,
+    established: &'a mut bool,
+    role: &'a mut Role,
+    events: &'a mut VecDeque<(Key, Pending)>,
+    driver: &'a mut D,
 }
 
-/// Adds a connection to the backend of a carrier, over a new stream.
-pub(crate) fn open<D: Driver>(conns: &mut Connections<D>, carrier_key: Key, role: Role) -> Key {
-    let transport = StreamTransport::over(carrier_key, None);
-    let key = conns.conns.insert_with(|_| Conn::new(transport, role));
-    conns.streams.count += 1;
-    let tick = conns.clock.now.tick;
-    if let Some(carrier) = find_carrier(conns, carrier_key) {
-        carrier.unopened.push(key);
-        carrier.added(tick);
-        if carrier.is_ready() {
-            conns.establish(key);
+impl<D: Driver> StreamConn<'_, D> {
+    /// Takes the next unread segment, if the other end has sent its whole message.
+    pub(crate) fn take_unread(&mut self) -> Option<Segment> {
+        if self.stream.is_complete {
+            self.stream.received.pop()
+        } else {
+            None
         }
     }
-    watch(conns, carrier_key);
-    key
-}
 
-/// Adds a connection that has no other end, for an exchange without a client.
-pub(crate) fn open_sink<D>(conns: &mut Connections<D>, role: Role) -> Key {
-    conns.streams.count += 1;
-    conns.conns.insert_with(|_| Conn {
-        ended: true,
-        ..Conn::new(Transport::Sink, role)
-    })
-}
-
-pub(crate) fn carrier_key<D>(conns: &Connections<D>, key: Key) -> Option<Key> {
-    match &conns.conns.find(key)?.transport {
-        Transport::Stream(stream) => Some(stream.carrier),
-        _ => None,
-    }
-}
-
-/// Reports whether this is a stream whose carrier has been closed.
-pub(crate) fn has_lost_carrier<D>(conns: &Connections<D>, key: Key) -> bool {
-    carrier_key(conns, key).is_some_and(|carrier| conns.conns.find(carrier).is_none())
-}
-
-/// Returns the version of HTTP of a client's stream.
-pub(crate) fn version<D>(conns: &Connections<D>, key: Key) -> Version {
-    match conns.conns.at(key).map(|conn| &conn.transport) {
-        Some(Transport::Stream(stream)) if stream.quic_number.is_some() => Version::Http3,
-        _ => Version::Http2,
-    }
-}
-
-/// Passes received bytes to the role of a stream as soon as there are any. If it has taken them
-/// all, the other end may send more.
-pub(super) fn receive<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    let Some(conn) = conns.conns.find_mut(key) else {
-        return;
-    };
-    let Transport::Stream(stream) = &mut conn.transport else {
-        return;
-    };
-    conn.ops.receiving = !stream.received.is_empty();
-    if conn.ops.receiving {
-        return conns.streams.events.push_back((key, Pending::Received));
-    }
-    if let Some(error) = stream.failed.take() {
-        return conns
-            .streams
-            .events
-            .push_back((key, Pending::Failed(error)));
-    }
-    if stream.has_ended()
-        && let Role::Client(client) = &conn.role
-        && client.lingering
-    {
-        return conns.streams.events.push_back((key, Pending::Ended));
-    }
-    let carrier_key = stream.carrier;
-    let id = stream.id;
-    let now = conns.clock.now.micros;
-    if let Some(carrier) = find_carrier(conns, carrier_key)
-        && let Some(id) = id
-    {
-        carrier.http2.pass_on(id, now, &mut carrier.out);
-        if !carrier.out.is_empty() {
-            queue(conns, carrier_key);
-        }
-    } else {
-        quic::pull(conns, key);
-    }
-}
-
-/// Sends a segment as frames, as soon as it is the turn of its stream. A sink drops it.
-pub(super) fn send<D: Driver>(conns: &mut Connections<D>, key: Key, segment: Segment) {
-    let Some(conn) = conns.conns.at_mut(key) else {
-        return conns.give_back(segment);
-    };
-    let Transport::Stream(stream) = &mut conn.transport else {
-        return conns.give_back(segment);
-    };
-    conn.ops.sending = true;
-    stream.sending = Some(Sending::Segment(segment, 0));
-    let carrier_key = stream.carrier;
-    if let Some(carrier) = find_carrier(conns, carrier_key) {
-        carrier.ready.push_back(key);
-        queue(conns, carrier_key);
-    } else {
-        quic::push(conns, key);
-    }
-}
-
-/// Reports that the current segment of a stream was sent.
-pub(super) fn sent<D>(conns: &mut Connections<D>, key: Key) {
-    conns.streams.events.push_back((key, Pending::Sent));
-}
-
-/// Reports that clients have ended their input.
-pub(super) fn input_ended<D>(conns: &mut Connections<D>, keys: &[Key]) {
-    let ended = keys.iter().map(|key| (*key, Pending::Ended));
-    conns.streams.events.extend(ended);
-}
-
-/// Takes the next unread segment of a stream whose other end has sent its whole message.
-pub(crate) fn take_unread<D>(conns: &mut Connections<D>, key: Key) -> Option<Segment> {
-    match &mut conns.conns.find_mut(key)?.transport {
-        Transport::Stream(stream) if stream.is_complete => stream.received.pop(),
-        _ => None,
-    }
-}
-
-/// Reports that a stream has failed. What a backend has sent before is handled first, and a
-/// complete response is not affected.
-pub(crate) fn fail<D>(conns: &mut Connections<D>, key: Key, error: Errno) {
-    let Some(conn) = conns
-        .conns
-        .find_mut(key)
-        .filter(|conn| !conn.state.is_closed())
-    else {
-        return;
-    };
-    if let (Transport::Stream(stream), Role::Upstream(_)) = (&mut conn.transport, &conn.role) {
-        if stream.is_complete {
+    /// Reports that the stream has failed. What a backend has sent before is handled first, and a
+    /// complete response is not affected.
+    pub(crate) fn fail(&mut self, error: Errno) {
+        let is_upstream = matches!(self.role, Role::Upstream(_));
+        if self.state.is_closed() || is_upstream && self.stream.is_complete {
             return;
         }
-        if !stream.received.is_empty() || conn.ops.receiving {
-            stream.failed = Some(error);
-            return;
+        if is_upstream && (!self.stream.received.is_empty() || self.ops.receiving) {
+            self.stream.failed = Some(error);
+        } else {
+            self.events.push_back((self.key, Pending::Failed(error)));
         }
     }
-    conns
-        .streams
-        .events
-        .push_back((key, Pending::Failed(error)));
-}
 
-/// Reports that the other end has reset a stream. For a backend this counts as a failure, unlike
-/// the end of an idle connection, because the HTTP/2 connection is still alive.
-pub(super) fn reset<D>(conns: &mut Connections<D>, key: Key) {
-    if let Some(conn) = conns.conns.find_mut(key)
-        && let Role::Upstream(upstream) = &mut conn.role
-    {
-        upstream.reused = false;
+    /// Reports that the other end has reset the stream. For a backend this counts as a failure,
+    /// unlike the end of an idle connection, because the HTTP/2 connection is still alive.
+    pub(super) fn reset(&mut self) {
+        if let Role::Upstream(upstream) = self.role {
+            upstream.reused = false;
+        }
+        self.fail(Errno::CONNRESET);
     }
-    fail(conns, key, Errno::CONNRESET);
-}
 
-/// Reports that a backend has refused a request unprocessed. If it `is_serving` others on the same
-/// connection, it has not failed, and the request can be sent to it over another connection.
-pub(super) fn refuse<D>(conns: &mut Connections<D>, key: Key, is_serving: bool) {
-    if is_serving
-        && let Some(conn) = conns.conns.find_mut(key)
-        && let Role::Upstream(upstream) = &mut conn.role
-    {
-        upstream.reused = true;
-        conn.established = true;
+    /// Reports that a backend has refused the request unprocessed (RFC 9113 section 8.7). If it
+    /// `is_serving` others on the same connection, it has not failed, and the request can be sent
+    /// to it over another connection.
+    pub(super) fn refused(&mut self, is_serving: bool) {
+        if is_serving && let Role::Upstream(upstream) = self.role {
+            upstream.reused = true;
+            *self.established = true;
+        }
+        self.fail(REFUSED);
     }
-    fail(conns, key, REFUSED);
-}
 
-/// Marks a stream whose failure was already counted for another stream.
-pub(super) fn ignore_failure<D>(conns: &mut Connections<D>, key: Key) {
-    if let Some(conn) = conns.conns.find_mut(key)
-        && let Role::Upstream(upstream) = &mut conn.role
-    {
-        upstream.is_counted = true;
+    /// Records that the failure of this stream was already counted for another one.
+    pub(super) fn ignore_failure(&mut self) {
+        if let Role::Upstream(upstream) = self.role {
+            upstream.is_counted = true;
+        }
     }
-}
 
-/// Decides whether the windows for received data may grow.
-pub(crate) fn limit_windows<D>(conns: &Connections<D>, is_overloaded: bool) {
-    conns.streams.windows.set_closed(is_overloaded);
-}
+    /// Takes back the unsent segment of a stream that is closed or has failed.
+    pub(super) fn cancel(&mut self) {
+        if !self.state.is_closed()
+            && let Role::Upstream(upstream) = self.role
+            && let Some(Sending::Segment(segment, sent)) = self.stream.sending.take()
+        {
+            // The segment is kept, because the request may be sent to another backend.
+            upstream.untouched &= sent == 0 || self.state == ConnState::Failed(REFUSED.into());
+            self.out.push_front(segment);
+        }
+        self.stream.give_back(self.driver.buffers());
+        *self.ops = PendingOps::default();
+    }
 
-/// Returns the memory by which the windows of this worker may grow.
-pub(crate) fn window_pool<D>(conns: &Connections<D>) -> WindowPool {
-    conns.streams.windows.clone()
-}
-
-/// Returns whether streams have events or carriers have frames to send.
-#[inline]
-pub(crate) fn has_work<D>(conns: &Connections<D>) -> bool {
-    !conns.streams.events.is_empty() || !conns.streams.carriers.is_empty()
-}
-
-pub(crate) fn next_event<D: Driver>(conns: &mut Connections<D>) -> Option<Event> {
-    loop {
-        let (key, pending) = conns.streams.events.pop_front()?;
-        // The stream may have been closed since.
-        let Some(conn) = conns
-            .conns
-            .find_mut(key)
-            .filter(|conn| !conn.state.is_closed())
-        else {
-            continue;
+    /// Queues the next event of the input. Returns false if there is none.
+    fn report_input(&mut self) -> bool {
+        self.ops.receiving = !self.stream.received.is_empty();
+        let pending = if self.ops.receiving {
+            Pending::Received
+        } else if let Some(error) = self.stream.failed.take() {
+            Pending::Failed(error)
+        } else if self.stream.is_complete
+            && matches!(self.role, Role::Client(client) if client.lingering)
+        {
+            Pending::Ended
+        } else {
+            return false;
         };
-        let Transport::Stream(stream) = &mut conn.transport else {
-            continue;
-        };
+        self.events.push_back((self.key, pending));
+        true
+    }
+
+    /// Converts a queued event into the one that a socket would cause; `None` if it is outdated.
+    fn resolve(&mut self, pending: Pending) -> Option<Event> {
+        if self.state.is_closed() {
+            return None;
+        }
+        let key = self.key;
         match pending {
             Pending::Received => {
-                let Some(segment) = stream.received.pop() else {
-                    conn.ops.receiving = false;
-                    continue;
+                let Some(segment) = self.stream.received.pop() else {
+                    self.ops.receiving = false;
+                    return None;
                 };
                 // The role may copy the bytes into a vector, which grows by doubling.
-                conns.driver.buffers().charge(2 * segment.len());
-                return Some(Event::Received {
+                self.driver.buffers().charge(2 * segment.len());
+                Some(Event::Received {
                     key,
                     segment,
                     more: false,
-                });
+                })
             }
             Pending::Sent => {
-                let (segment, count) = match stream.sending.take() {
-                    Some(Sending::Segment(segment, count)) => (segment, count),
-                    Some(Sending::Rest(_)) => (conns.driver.buffers().empty(), 0),
-                    None => continue,
+                let (segment, count) = match self.stream.sending.take()? {
+                    Sending::Segment(segment, count) => (segment, count),
+                    Sending::Rest(_) => (self.driver.buffers().empty(), 0),
                 };
-                return Some(Event::Sent {
+                Some(Event::Sent {
                     key,
                     segment,
                     count,
-                });
+                })
             }
-            Pending::Ended => return Some(Event::ReceiveEnded { key, error: None }),
-            Pending::Failed(error) => {
-                let error = Some(error);
-                return Some(Event::ReceiveEnded { key, error });
-            }
+            Pending::Ended => Some(Event::ReceiveEnded { key, error: None }),
+            Pending::Failed(error) => Some(Event::ReceiveEnded {
+                key,
+                error: Some(error),
+            }),
         }
     }
 }
 
-/// Takes back the unsent segment of a stream that is closed or has failed.
-pub(super) fn cancel<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    let Some(conn) = conns.conns.at_mut(key) else {
-        return;
-    };
-    if let Transport::Stream(stream) = &mut conn.transport {
-        if !conn.state.is_closed()
-            && let Role::Upstream(upstream) = &mut conn.role
-            && let Some(Sending::Segment(segment, sent)) = stream.sending.take()
-        {
-            // The segment is kept, because the request may be sent to another backend.
-            upstream.untouched &= sent == 0 || conn.state == ConnState::Failed(REFUSED.into());
-            conn.out.push_front(segment);
+impl<D> Connections<D> {
+    /// Borrows a connection; `None` if it is gone or is not a stream.
+    #[inline]
+    pub(crate) fn stream_conn(&mut self, key: Key) -> Option<StreamConn<'_, D>> {
+        let conn = self.conns.find_mut(key)?;
+        let Transport::Stream(stream) = &mut conn.transport else {
+            return None;
+        };
+        Some(StreamConn {
+            key,
+            stream,
+            state: conn.state,
+            wants_input: conn.wants_input,
+            ops: &mut conn.ops,
+            out: &mut conn.out,
+            established: &mut conn.established,
+            role: &mut conn.role,
+            events: &mut self.streams.events,
+            driver: &mut self.driver,
+        })
+    }
+
+    /// Returns the parent of a stream; `None` for any other connection.
+    pub(crate) fn parent(&self, key: Key) -> Option<Key> {
+        match &self.conns.find(key)?.transport {
+            Transport::Stream(stream) => Some(stream.parent),
+            _ => None,
         }
-        stream.give_back(conns.driver.buffers());
-        conn.ops = PendingOps::default();
+    }
+
+    /// Reports whether this is a stream whose parent has been closed.
+    pub(crate) fn has_lost_parent(&self, key: Key) -> bool {
+        self.parent(key)
+            .is_some_and(|parent| self.conns.find(parent).is_none())
+    }
+
+    /// Returns the version of HTTP of a client's stream.
+    pub(crate) fn stream_version(&self, key: Key) -> Version {
+        match self.conns.at(key).map(|conn| &conn.transport) {
+            Some(Transport::Stream(stream)) if stream.quic_number().is_some() => Version::Http3,
+            _ => Version::Http2,
+        }
+    }
+
+    /// Reports whether streams have events, or HTTP/2 connections have frames to send.
+    #[inline]
+    pub(crate) fn has_stream_work(&self) -> bool {
+        !self.streams.events.is_empty() || self.http2.has_output()
+    }
+
+    /// Adds a connection that has no other end, for an exchange without a client.
+    pub(crate) fn open_sink(&mut self, role: Role) -> Key {
+        self.add_socketless(Conn {
+            ended: true,
+            ..Conn::new(Transport::Sink, role)
+        })
+    }
+
+    pub(super) fn add_stream(&mut self, parent: Key, number: StreamNumber, role: Role) -> Key {
+        let stream = Box::new(StreamTransport {
+            parent,
+            number,
+            received: SendQueue::default(),
+            sending: None,
+            is_complete: false,
+            failed: None,
+        });
+        self.add_socketless(Conn::new(Transport::Stream(stream), role))
+    }
+
+    #[inline]
+    pub(super) fn add_socketless(&mut self, conn: Conn) -> Key {
+        self.socketless += 1;
+        self.conns.insert_with(|_| conn)
+    }
+
+    /// Returns how many bytes may wait for one stream of `parent`.
+    pub(super) fn stream_held_max(&self, parent: Key) -> usize {
+        let count = self
+            .conns
+            .find(parent)
+            .map_or(0, |conn| conn.role.stream_count());
+        HELD_MAX.min(SHARED_MAX / count.max(1))
     }
 }
 
-/// Ends the stream of a connection that was closed.
-pub(super) fn closed<D: Driver>(conns: &mut Connections<D>, key: Key, mut stream: StreamTransport) {
-    conns.streams.count -= 1;
-    stream.give_back(conns.driver.buffers());
-    let tick = conns.clock.now.tick;
-    let Some(carrier) = find_carrier(conns, stream.carrier) else {
-        if let Some(number) = stream.quic_number {
-            quic::stream_closed(conns, stream.carrier, number);
-        }
-        return;
-    };
-    match stream.id {
-        Some(id) => {
-            carrier.streams.retain(|(open, _)| *open != id);
-            carrier.http2.close(id, false, &mut carrier.out);
-        }
-        None => carrier.unopened.retain(|unopened| *unopened != key),
+impl<D: Driver> Connections<D> {
+    /// Returns the number of streams on the connection of a client; 1 for HTTP/1.
+    pub(crate) fn sibling_count(&self, key: Key) -> u64 {
+        let parent = self.parent(key).and_then(|parent| self.find_role(parent));
+        parent.map_or(0, Role::stream_count).max(1) as u64
     }
-    if !stream.is_complete && carrier.is_silent(tick) {
-        if carrier.stream_count() == 0 {
-            return leave(conns, stream.carrier);
+
+    /// Asks a client to send no more requests over HTTP/2 or HTTP/3, or sends no more to a backend.
+    /// The connection closes after the requests in flight. `key` may also be one of its streams.
+    pub(crate) fn go_away(&mut self, key: Key) {
+        let key = self.parent(key).unwrap_or(key);
+        if let Some(mut conn) = self.http2_conn(key) {
+            conn.go_away();
+        } else if let Some(mut conn) = self.quic_conn(key) {
+            conn.go_away();
         }
-        carrier.suspect(tick);
     }
-    carrier.announce_end();
-    start(conns, stream.carrier);
+
+    pub(crate) fn next_stream_event(&mut self) -> Option<Event> {
+        loop {
+            let (key, pending) = self.streams.events.pop_front()?;
+            // The stream may have been closed since.
+            if let Some(mut conn) = self.stream_conn(key)
+                && let Some(event) = conn.resolve(pending)
+            {
+                return Some(event);
+            }
+        }
+    }
+
+    /// Adds received bytes to a stream, and passes them to its role if that wants them.
+    #[inline]
+    pub(super) fn deliver(&mut self, key: Key, bytes: &[u8], is_end: bool) {
+        if let Some(conn) = self.stream_conn(key) {
+            conn.stream.received.extend(bytes, conn.driver.buffers());
+            conn.stream.is_complete |= is_end;
+            if conn.wants_input && !conn.ops.receiving {
+                self.receive_on_stream(key);
+            }
+        }
+    }
+
+    /// Passes received bytes to the role of a stream as soon as there are any. If it has taken them
+    /// all, the other end may send more. A sink receives nothing.
+    pub(super) fn receive_on_stream(&mut self, key: Key) {
+        let Some(mut conn) = self.stream_conn(key) else {
+            return;
+        };
+        if conn.report_input() {
+            return;
+        }
+        let parent = conn.stream.parent;
+        match conn.stream.number {
+            StreamNumber::Unopened(_) => {}
+            StreamNumber::Http2(id) => {
+                if let Some(mut parent) = self.http2_conn(parent) {
+                    parent.release_window(id);
+                }
+            }
+            StreamNumber::Quic(_) => self.read_quic_stream(key),
+        }
+    }
+
+    /// Sends a segment as frames, as soon as it is the turn of its stream. A sink drops it.
+    pub(super) fn send_on_stream(&mut self, key: Key, segment: Segment) {
+        let Some(conn) = self.stream_conn(key) else {
+            return self.give_back(segment);
+        };
+        conn.ops.sending = true;
+        conn.stream.sending = Some(Sending::Segment(segment, 0));
+        let parent = conn.stream.parent;
+        match self.http2_conn(parent) {
+            Some(mut parent) => parent.stream_ready(key),
+            None => self.write_quic_stream(key),
+        }
+    }
+
+    /// Ends the stream of a connection that was removed.
+    pub(super) fn stream_closed(&mut self, key: Key, mut stream: StreamTransport) {
+        self.socketless -= 1;
+        stream.give_back(self.driver.buffers());
+        let id = match stream.number {
+            StreamNumber::Unopened(_) => None,
+            StreamNumber::Http2(id) => Some(id),
+            StreamNumber::Quic(number) => return self.quic_stream_closed(stream.parent, number),
+        };
+        if let Some(mut parent) = self.http2_conn(stream.parent) {
+            parent.remove_stream(key, id, stream.is_complete);
+        }
+    }
 }

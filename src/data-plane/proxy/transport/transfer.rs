@@ -18,7 +18,6 @@ use weir_base::slab::Key;
 use weir_runtime::driver::{Driver, Readiness, SystemCalls};
 
 use super::Connections;
-use super::closing::after_failure;
 use super::conn::{Next, Transport, WATCHED};
 
 /// Number of bytes in a row after which a direction whose remaining length is unknown counts as
@@ -307,7 +306,7 @@ impl<D: Driver> Connections<D> {
             Readiness::Writable => conn.ops.polling_out = false,
         }
         if conn.state.is_over() {
-            after_failure(self, key)
+            self.after_failure(key)
         } else {
             Next::Transfer
         }

@@ -35,18 +35,19 @@ impl UnixReaders {
     }
 }
 
-/// Records the progress of a connection after a deadline has passed, if it is a unix socket.
-#[cold]
-pub(crate) fn observe<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    if let Some(conn) = conns.conns.find_mut(key)
-        && let Some(socket) = conn.transport.socket()
-        && conns.driver.time_since_delivery(socket).is_none()
-    {
-        let unread = conn.unacknowledged_bytes(&conns.driver);
-        let now = conns.clock.now.tick;
-        conns
-            .unix_readers
-            .observe(key, unread, &mut conn.sent_at, now);
+impl<D: Driver> Connections<D> {
+    /// Records the progress of a connection after a deadline has passed, if it is a unix socket.
+    #[cold]
+    pub(crate) fn observe_unix_reader(&mut self, key: Key) {
+        if let Some(conn) = self.conns.find_mut(key)
+            && let Some(socket) = conn.transport.socket()
+            && self.driver.time_since_delivery(socket).is_none()
+        {
+            let unread = conn.unacknowledged_bytes(&self.driver);
+            let now = self.clock.now.tick;
+            self.unix_readers
+                .observe(key, unread, &mut conn.sent_at, now);
+        }
     }
 }
 

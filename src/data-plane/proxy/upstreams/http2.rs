@@ -20,11 +20,9 @@ use weir_runtime::driver::Driver;
 use weir_tls::VerifiedName;
 
 use super::{AttemptConnection, Upstream, Upstreams};
-use crate::transport::carrier::{
-    self, Http2Backend, Http2Options, Http2Peer, Http2Session, find_carrier,
-};
+use crate::transport::http2::{Http2Backend, Http2Options, Http2Peer, Http2Session};
 use crate::transport::pooling::{ConnectionNeeds, HeldPermits};
-use crate::transport::{Connections, Role, streams, tls};
+use crate::transport::{Connections, Role};
 
 /// Number of streams that a backend is assumed to permit before it has sent its limit.
 const STREAMS_ASSUMED: u32 = 100;
@@ -50,7 +48,7 @@ impl Upstreams {
             && let Some(key) = pool.take(conns, host)
         {
             let room = match conns.role(key) {
-                Some(Role::Http2(carrier)) => carrier.room(tick),
+                Some(Role::Http2(session)) => session.room(tick),
                 _ => 0,
             };
             if room > 1 {
@@ -117,15 +115,17 @@ impl Upstreams {
         &mut self,
         conns: &mut Connections<D>,
         backend: &Backend,
-        carrier: Box<Http2Session>,
+        session: Box<Http2Session>,
         socket: OwnedFd,
         needs: Option<&ConnectionNeeds>,
     ) -> Key {
         let tls = backend.tls.as_deref();
-        let key = tls::connect(conns, socket, tls, needs, |_| Role::Http2(carrier));
+        let key = conns.connect(socket, tls, needs, |_| Role::Http2(session));
         let stream = self.open_stream(conns, backend.slot, key);
         self.offer_place(conns, key);
-        carrier::start(conns, key);
+        if let Some(mut conn) = conns.http2_conn(key) {
+            conn.schedule();
+        }
         stream
     }
 
@@ -134,23 +134,23 @@ impl Upstreams {
         &self,
         conns: &mut Connections<D>,
         slot: BackendSlot,
-        carrier: Key,
+        parent: Key,
     ) -> Key {
         let upstream = Upstream {
             is_stream: true,
-            reused: carrier::is_connected(conns, carrier),
+            reused: conns.is_http2_ready(parent),
             ..Upstream::new(slot)
         };
-        streams::open(conns, carrier, Role::Upstream(upstream))
+        conns.open_stream(parent, Role::Upstream(upstream))
     }
 
     /// Closes a stream, whose connection may then take another request.
     #[cold]
     pub(super) fn end_stream<D: Driver>(&mut self, conns: &mut Connections<D>, key: Key) {
-        let carrier = streams::carrier_key(conns, key);
+        let parent = conns.parent(key);
         conns.close(key);
-        if let Some(carrier) = carrier {
-            self.offer_place(conns, carrier);
+        if let Some(parent) = parent {
+            self.offer_place(conns, parent);
         }
     }
 
@@ -158,12 +158,12 @@ impl Upstreams {
     /// and not needed, or no longer fits the settings of its group.
     pub(crate) fn offer_place<D: Driver>(&mut self, conns: &mut Connections<D>, key: Key) {
         let tick = conns.clock.now.tick;
-        let Some(carrier) = find_carrier(conns, key) else {
+        let Some(session) = conns.http2_session(key) else {
             return;
         };
-        let room = carrier.room(tick);
-        let is_unused = carrier.stream_count() == 0;
-        let Some(backend) = carrier.backend() else {
+        let room = session.room(tick);
+        let is_unused = session.stream_count() == 0;
+        let Some(backend) = session.backend() else {
             return;
         };
         let pool = &mut self.pools[backend.slot.index()];
@@ -180,7 +180,7 @@ impl Upstreams {
         let is_new = room > 1 && !has_place;
         if !is_current || is_surplus {
             pool.idle.retain(|pooled| *pooled != key);
-            carrier::leave(conns, key);
+            conns.go_away(key);
         } else if evicts {
             self.close_oldest(conns, slot);
         }
@@ -204,11 +204,11 @@ impl Upstreams {
 
     /// Records that a backend has sent its settings.
     pub(crate) fn http2_connected<D: Driver>(&mut self, conns: &mut Connections<D>, key: Key) {
-        let Some(carrier) = find_carrier(conns, key) else {
+        let Some(session) = conns.http2_session(key) else {
             return;
         };
-        let permitted = u32::try_from(carrier.streams_permitted()).unwrap_or(u32::MAX);
-        let Some(slot) = carrier.backend().map(|backend| backend.slot) else {
+        let permitted = u32::try_from(session.streams_permitted()).unwrap_or(u32::MAX);
+        let Some(slot) = session.backend().map(|backend| backend.slot) else {
             return;
         };
         if permitted > 0 {
@@ -227,14 +227,15 @@ impl Upstreams {
         key: Key,
         error: Errno,
     ) {
-        carrier::fail_streams(conns, key, error);
-        let carrier = find_carrier(conns, key);
-        let Some(Http2Peer::Backend(backend)) = carrier.map(|carrier| &mut carrier.options.peer)
-        else {
+        conns.fail_streams(key, error);
+        let Some(session) = conns.http2_session(key) else {
+            return;
+        };
+        let permits = session.take_permits();
+        let Some(backend) = session.backend() else {
             return;
         };
         let slot = backend.slot;
-        let permits = backend.permits.take();
         backend.stats.of(self.worker).connections_open.down();
         let pool = &mut self.pools[slot.index()];
         pool.idle.retain(|pooled| *pooled != key);

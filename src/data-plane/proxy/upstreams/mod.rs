@@ -46,11 +46,8 @@ use self::failures::{FailureCounts, classify_error};
 use self::placement::Placement;
 use self::shared_pool::{SharedConnection, SharedPool};
 use crate::transport::clock::LoopTime;
-use crate::transport::closing::take_socket;
 use crate::transport::pooling::{ConnectionNeeds, hold};
-use crate::transport::{
-    Connections, Next, Role, Roles, carrier, is_local_resource_error, is_refusal, tls,
-};
+use crate::transport::{Connections, Next, Role, Roles, is_local_resource_error, is_refusal};
 use connect::connect;
 pub(super) use connect::{FailedAttempt, Upstream, header_for};
 pub(super) use new_table::{apply_table, close_in_maintenance};
@@ -387,8 +384,8 @@ impl Upstreams {
             // The pool has only connections with HTTP/2.
             Some(_) if needs.is_some_and(|needs| needs.is_http1) => None,
             Some(http2) => {
-                let carrier = self.new_session(conns, group, backend, http2, permits);
-                return self.open_http2(conns, backend, carrier, socket, needs);
+                let session = self.new_session(conns, group, backend, http2, permits);
+                return self.open_http2(conns, backend, session, socket, needs);
             }
         };
         let upstream = Upstream {
@@ -397,7 +394,7 @@ impl Upstreams {
             ..Upstream::new(backend.slot)
         };
         let tls = backend.tls.as_deref();
-        let key = tls::connect(conns, socket, tls, needs, |_| Role::Upstream(upstream));
+        let key = conns.connect(socket, tls, needs, |_| Role::Upstream(upstream));
         conns.set_deadline(key, group.timeouts.connect.ticks());
         key
     }
@@ -482,7 +479,7 @@ impl Upstreams {
     fn close_oldest<D: Driver>(&mut self, conns: &mut Connections<D>, slot: BackendSlot) -> bool {
         let idle = &mut self.pools[slot.index()].idle;
         let oldest = idle.iter().position(|key| match conns.role(*key) {
-            Some(Role::Http2(carrier)) => carrier.stream_count() == 0,
+            Some(Role::Http2(session)) => session.stream_count() == 0,
             _ => true,
         });
         let Some(position) = oldest else {
@@ -558,7 +555,7 @@ impl Upstreams {
         if let Some(stats) = self.stats(slot) {
             stats.connections_open.down();
         }
-        if let Some((socket, Role::Upstream(upstream))) = take_socket(conns, key) {
+        if let Some((socket, Role::Upstream(upstream))) = conns.take_socket(key) {
             let permits = upstream.permits;
             let first = permits.iter().flat_map(|permits| permits.iter().flatten());
             let queue = first.map(|permit| permit.queue().clone()).next();
@@ -672,7 +669,7 @@ impl Upstreams {
 
     fn close_pooled<D: Driver>(&mut self, conns: &mut Connections<D>, key: Key) {
         match conns.role(key) {
-            Some(Role::Http2(_)) => carrier::leave(conns, key),
+            Some(Role::Http2(_)) => conns.go_away(key),
             _ => self.close(conns, key),
         }
     }

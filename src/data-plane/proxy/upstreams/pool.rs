@@ -16,8 +16,9 @@ use weir_base::slab::Key;
 use weir_telemetry::stats::{BackendStats, PerWorker};
 use weir_tls::VerifiedName;
 
+use crate::transport::Connections;
 use crate::transport::pooling::PoolGeneration;
-use crate::transport::{Connections, tls};
+use crate::transport::tls::TlsSocket;
 
 /// The connections of a worker to one backend.
 #[derive(Default)]
@@ -121,7 +122,7 @@ impl Pool {
     ) -> Option<usize> {
         self.idle
             .iter()
-            .rposition(|key| tls::asked_host(conns, *key) == host)
+            .rposition(|key| conns.tls_socket(*key).and_then(TlsSocket::asked_host) == host)
     }
 
     /// Removes and returns the connection that [`Pool::find`] finds.

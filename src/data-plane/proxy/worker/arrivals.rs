@@ -18,8 +18,8 @@ use super::data_plane::DataPlane;
 use super::eviction::relieve_pressure;
 use super::{client_access, proxy_header};
 use crate::http::client::accept_client;
+use crate::transport::is_local_resource_error;
 use crate::transport::peer::Arrival;
-use crate::transport::{is_local_resource_error, tls};
 use crate::upstreams::placement::PinnedTable;
 
 /// Maximum number of connections that are reset at one time when there are no descriptors for them.
@@ -71,7 +71,7 @@ impl<D: Driver> DataPlane<D> {
         };
         let tls = listener.tls.as_ref();
         if is_rejected
-            || tls.is_some_and(|tls| tls::is_behind(&self.parts.conns, tls.handshake_timeout))
+            || tls.is_some_and(|tls| self.parts.conns.tls.is_behind(tls.handshake_timeout))
         {
             return self.reject(slot, socket);
         }
@@ -131,7 +131,7 @@ impl<D: Driver> DataPlane<D> {
         }
         if segment.is_empty() || self.parts.conns.find_role(key).is_none() {
             self.parts.conns.give_back(segment);
-        } else if tls::is_client_handshaking(&self.parts.conns, key) {
+        } else if self.parts.conns.is_client_handshaking(key) {
             self.records_received(key, segment);
         } else {
             self.bytes(key, segment);

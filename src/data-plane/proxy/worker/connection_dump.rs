@@ -52,18 +52,18 @@ fn describe<D: Driver>(
                 ClientState::Lingering => "lingering",
             }
         }
-        Role::Http2(carrier) => {
-            info.listener = carrier.listener();
-            if let Some(backend) = carrier.backend() {
+        Role::Http2(session) => {
+            info.listener = session.listener();
+            if let Some(backend) = session.backend() {
                 info.role = "upstream";
                 info.backend = Some(backend.slot);
             }
-            session_state(carrier.stream_count())
+            session_state(session.stream_count())
         }
         Role::Quic(QuicRole::Socket(_)) => return None,
-        Role::Quic(QuicRole::Session(carrier)) => {
-            info.listener = Some(carrier.listener);
-            session_state(carrier.stream_count())
+        Role::Quic(QuicRole::Session(session)) => {
+            info.listener = Some(session.listener());
+            session_state(session.stream_count())
         }
         Role::ProxyHeader(awaited) => {
             info.listener = Some(awaited.listener);

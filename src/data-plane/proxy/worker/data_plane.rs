@@ -19,11 +19,9 @@ use crate::parts::Parts;
 use crate::tcp::named_handshake::continue_handshake;
 use crate::tcp::record::note_unannounced_end;
 use crate::tcp::{Relays, open_tunnel};
-use crate::transport::quic::{self, QuicRole};
-use crate::transport::tls::{self, InputEnd, TlsProgress};
-use crate::transport::{
-    ConnectionWalk, Next, OperationEnd, Role, TransferEnd, carrier, quic_sockets, streams,
-};
+use crate::transport::quic::QuicRole;
+use crate::transport::tls::{InputEnd, TlsFailure, TlsProgress, TlsSocket};
+use crate::transport::{ConnectionWalk, Next, OperationEnd, Role, TransferEnd};
 
 /// Time for handshakes in an iteration of the loop. It is checked only between two handshakes, so a
 /// slow one can exceed it.
@@ -48,8 +46,8 @@ impl<D: Driver> DataPlane<D> {
     /// Returns how long the worker may sleep without being late for anything, at most `most`.
     pub(super) fn time_to_next_task(&mut self, mut most: Duration) -> Duration {
         let conns = &mut self.parts.conns;
-        if unlikely(!conns.quic.open.is_empty()) {
-            most = quic_sockets::time_to_next_task(conns, most);
+        if unlikely(!conns.quic.keys().is_empty()) {
+            most = conns.quic.time_to_next_task(conns.clock.instant(), most);
         }
         most = self.http.time_to_next_task(conns.clock.now.micros, most);
         if most.is_zero() || !self.parts.upstreams.calls.may_sleep() {
@@ -98,7 +96,7 @@ impl<D: Driver> DataPlane<D> {
             self.continue_with(key, next);
             memory::check_when_due(self);
         }
-        if unlikely(tls::has_handshakes(&self.parts.conns)) {
+        if unlikely(self.parts.conns.tls.has_work()) {
             self.continue_handshakes();
         }
     }
@@ -252,7 +250,7 @@ impl<D: Driver> DataPlane<D> {
         match parts.conns.role(key) {
             Some(Role::Client(_)) => self.http.client_bytes(parts, key, segment),
             Some(Role::Http2(_)) => {
-                let step = carrier::received(&mut parts.conns, key, segment.bytes());
+                let step = parts.conns.receive_frames(key, segment.bytes());
                 parts.conns.give_back(segment);
                 parts.http2_step(key, step);
             }
@@ -273,7 +271,7 @@ impl<D: Driver> DataPlane<D> {
         if let Some(Role::ProxyHeader(_)) = self.parts.conns.role(key) {
             return self.proxy_header_bytes(key, records);
         }
-        let progress = tls::received(&mut self.parts.conns, key, records);
+        let progress = self.parts.conns.receive_records(key, records);
         self.tls_progress(key, progress);
     }
 
@@ -282,7 +280,7 @@ impl<D: Driver> DataPlane<D> {
         if progress.established {
             self.secured(key);
         }
-        while let Some(segment) = tls::next_plain(&mut self.parts.conns) {
+        while let Some(segment) = self.parts.conns.tls.next_plain() {
             // Earlier bytes may have closed the connection.
             match self.parts.conns.find_role(key) {
                 Some(_) => self.bytes(key, segment),
@@ -291,17 +289,27 @@ impl<D: Driver> DataPlane<D> {
         }
         // Postponed frames must not be overtaken by the end of the TLS session.
         memory::check_when_due(self);
-        match tls::end_of_input(&mut self.parts.conns, key) {
-            _ if progress.failed => self.tls_failed(key),
-            Some(InputEnd::Closed) => self.ended(key),
-            Some(InputEnd::Failed(error)) => self.receive_failed(key, error),
-            Some(InputEnd::Unannounced) => {
+        let conn = self.parts.conns.tls_conn(key);
+        let end = conn.and_then(|mut conn| conn.end_of_input());
+        if progress.failed {
+            self.tls_failed(key);
+        } else if let Some(end) = end {
+            self.tls_input_ended(key, end);
+        }
+        if let Some(mut conn) = self.parts.conns.tls_conn(key) {
+            conn.flush();
+        }
+    }
+
+    fn tls_input_ended(&mut self, key: Key, end: InputEnd) {
+        match end {
+            InputEnd::Closed => self.ended(key),
+            InputEnd::Failed(error) => self.receive_failed(key, error),
+            InputEnd::Unannounced => {
                 note_unannounced_end(&mut self.parts, &self.relays, key);
                 self.ended(key);
             }
-            None => {}
         }
-        tls::flush(&mut self.parts.conns, key);
     }
 
     /// Continues handshakes, the longest waiting first, until [`HANDSHAKES_TIME`] is used up.
@@ -311,13 +319,13 @@ impl<D: Driver> DataPlane<D> {
     fn continue_handshakes(&mut self) {
         let began = self.parts.conns.driver.now();
         let mut last = began;
-        tls::find_unverified(&mut self.parts.conns);
+        self.parts.conns.find_unverified();
         while last - began < HANDSHAKES_TIME {
-            let unverified = tls::next_unverified(&mut self.parts.conns);
+            let unverified = self.parts.conns.tls.next_unverified();
             if let Some(client) = unverified {
                 self.relays.verify_client(&mut self.parts, client);
             }
-            let handshake = tls::next_handshake(&mut self.parts.conns);
+            let handshake = self.parts.conns.next_handshake();
             if unverified.is_none() && handshake.is_none() {
                 break;
             }
@@ -326,7 +334,7 @@ impl<D: Driver> DataPlane<D> {
                 self.tls_progress(key, progress);
             }
             let now = self.parts.conns.driver.now();
-            tls::processed(&mut self.parts.conns, now - last);
+            self.parts.conns.tls.processed(now - last);
             last = now;
         }
     }
@@ -362,7 +370,10 @@ impl<D: Driver> DataPlane<D> {
                 self.relays
                     .end(&mut self.parts, relay, Some(Fault::TlsFailed));
             }
-            Some(_) => self.receive_failed(key, tls::failure_errno(&self.parts.conns, key)),
+            Some(_) => {
+                let failure = conns.tls_socket(key).and_then(TlsSocket::failure);
+                self.receive_failed(key, failure.map_or(Errno::PROTO, TlsFailure::errno));
+            }
             None => {}
         }
     }
@@ -370,7 +381,7 @@ impl<D: Driver> DataPlane<D> {
     /// Handles a receive that ended without bytes.
     #[cold]
     fn receive_ended(&mut self, key: Key, error: Option<Errno>) {
-        if streams::carrier_key(&self.parts.conns, key).is_some() {
+        if self.parts.conns.parent(key).is_some() {
             self.http.read_rest_of_stream(&mut self.parts, key);
             if self.parts.conns.find_role(key).is_none() {
                 return;
@@ -415,7 +426,7 @@ impl<D: Driver> DataPlane<D> {
     /// Handles a completed send of TLS records.
     #[inline(never)]
     fn records_sent(&mut self, key: Key, records: Segment, count: usize) {
-        if let Some(segment) = tls::sent(&mut self.parts.conns, key, records, count) {
+        if let Some(segment) = self.parts.conns.expect_tls(key).sent(records, count) {
             let count = segment.len();
             self.segment_sent(key, segment, count);
         }
@@ -473,7 +484,7 @@ impl<D: Driver> DataPlane<D> {
         match self.parts.conns.find_role(key) {
             Some(Role::Client(_)) => self.http.client_ended(&mut self.parts, key),
             Some(Role::Http2(_)) => {
-                let step = carrier::ended(&mut self.parts.conns, key);
+                let step = self.parts.conns.http2_ended(key);
                 self.parts.http2_step(key, step);
             }
             Some(Role::Upstream(_)) => self.http.upstream_ended(&mut self.parts, key),
@@ -488,7 +499,9 @@ impl<D: Driver> DataPlane<D> {
     #[cold]
     fn receive_failed(&mut self, key: Key, error: Errno) {
         tracing::trace!(%error, "receive failed");
-        if tls::end_handshake(&mut self.parts.conns, key, CLOSED) {
+        if let Some(mut conn) = self.parts.conns.tls_conn(key)
+            && conn.end_handshake(CLOSED)
+        {
             return self.tls_failed(key);
         }
         match self.parts.conns.role(key) {
@@ -516,7 +529,11 @@ impl<D: Driver> DataPlane<D> {
     fn flushed(&mut self, key: Key) {
         match self.parts.conns.role(key) {
             Some(Role::Client(_)) => self.http.client_flushed(&mut self.parts, key),
-            Some(Role::Http2(_)) => carrier::queue(&mut self.parts.conns, key),
+            Some(Role::Http2(_)) => {
+                if let Some(mut conn) = self.parts.conns.http2_conn(key) {
+                    conn.queue();
+                }
+            }
             Some(Role::Upstream(_)) => self.http.upstream_flushed(&mut self.parts, key),
             Some(Role::Relay(_)) => self.relays.flushed(&mut self.parts, key),
             Some(Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
@@ -536,14 +553,14 @@ impl<D: Driver> DataPlane<D> {
 
     /// Handles a passed deadline.
     fn due(&mut self, key: Key) {
-        if tls::is_client_handshaking(&self.parts.conns, key) {
-            tls::end_handshake(&mut self.parts.conns, key, LATE);
+        if self.parts.conns.is_client_handshaking(key) {
+            self.parts.conns.expect_tls(key).end_handshake(LATE);
             return self.tls_failed(key);
         }
         match self.parts.conns.role(key) {
             Some(Role::Client(_)) => self.http.client_due(&mut self.parts, key),
             Some(Role::Http2(_)) => {
-                let step = carrier::due(&mut self.parts.conns, key);
+                let step = self.parts.conns.http2_due(key);
                 self.parts.http2_step(key, step);
             }
             Some(Role::Upstream(_)) => self.http.upstream_due(&mut self.parts, key),
@@ -552,8 +569,9 @@ impl<D: Driver> DataPlane<D> {
                 proxy_header::close(&mut self.parts, key, Some(Fault::ClientTimeout));
             }
             Some(Role::Quic(_)) => {
-                let is_over = quic::due(&mut self.parts.conns, key);
-                if is_over {
+                if let Some(mut conn) = self.parts.conns.quic_conn(key)
+                    && conn.due()
+                {
                     self.parts.close_client(key, None);
                 }
             }
@@ -564,7 +582,7 @@ impl<D: Driver> DataPlane<D> {
     /// Handles the end of a wait for readiness.
     fn ready(&mut self, key: Key, readiness: Readiness) {
         if let Some(&Role::Quic(QuicRole::Socket(socket))) = self.parts.conns.role(key) {
-            return quic_sockets::ready(&mut self.parts.conns, socket, readiness);
+            return self.parts.conns.quic_socket_ready(socket, readiness);
         }
         let next = self.parts.conns.ready(key, readiness);
         match (next, readiness) {
@@ -644,14 +662,14 @@ impl<D: Driver> DataPlane<D> {
         }
     }
 
-    /// Handles the events of streams, then sends the frames of their carriers.
+    /// Handles the events of streams, then sends the frames of their parents.
     #[cold]
     pub(super) fn serve_streams(&mut self) {
         loop {
-            if let Some(event) = streams::next_event(&mut self.parts.conns) {
+            if let Some(event) = self.parts.conns.next_stream_event() {
                 self.handle(event);
                 memory::check_when_due(self);
-            } else if let Some((key, step)) = carrier::next_carrier(&mut self.parts.conns) {
+            } else if let Some((key, step)) = self.parts.conns.flush_next_http2() {
                 self.parts.http2_step(key, step);
             } else {
                 return;

@@ -13,7 +13,7 @@ use crate::listeners::pressure::{IdleConnection, IdleKind};
 use crate::parts::Parts;
 use crate::tcp::{Origin, Relays};
 use crate::transport::quic::QuicRole;
-use crate::transport::{Connections, Role, streams};
+use crate::transport::{Connections, Role};
 use crate::upstreams::placement::PinnedTable;
 
 impl IdleConnection {
@@ -32,14 +32,14 @@ impl IdleConnection {
                 let timeout = client.silence_max(&timeouts);
                 (IdleKind::Client, deadline.saturating_sub(timeout.ticks()))
             }
-            Role::Http2(carrier) if carrier.stream_count() == 0 => match carrier.listener() {
+            Role::Http2(session) if session.stream_count() == 0 => match session.listener() {
                 None => (IdleKind::Upstream, deadline.min(conns.clock.now.tick)),
                 Some(_) => {
-                    let idle = carrier.options.idle.ticks();
+                    let idle = session.idle_timeout().ticks();
                     (IdleKind::Client, deadline.saturating_sub(idle))
                 }
             },
-            Role::Quic(QuicRole::Session(carrier)) => (IdleKind::Client, carrier.idle_since),
+            Role::Quic(QuicRole::Session(session)) => (IdleKind::Client, session.idle_since()),
             Role::Relay(side) if side.is_client => {
                 let relay = relays.at(side.relay)?;
                 if matches!(relay.origin, Origin::Tunnel(_) | Origin::Queued(_)) {
@@ -107,7 +107,10 @@ pub(super) fn relieve_pressure<D: Driver>(parts: &mut Parts<D>, relays: &mut Rel
         let allowance = if is_due { 0 } else { level.allowance() };
         parts.conns.driver.buffers().limit_allowance(allowance);
     }
-    streams::limit_windows(&parts.conns, parts.pressure.ends_keep_alive());
+    parts
+        .conns
+        .streams
+        .limit_windows(parts.pressure.ends_keep_alive());
     parts.conns.store.is_overloaded = parts.pressure.ends_keep_alive();
     if parts.pressure.eviction.is_needed() {
         evict(parts, relays);

@@ -4,10 +4,8 @@
 //! A worker without a UDP socket comes here only when its table changes.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::io::Errno;
 use weir_balance::admission::client_limits::ClientPermit;
 use weir_balance::admission::overload::Admission;
 use weir_balance::backends::limit::Permit;
@@ -26,8 +24,7 @@ use super::client_access::take_permit;
 use super::data_plane::{DataPlane, HANDSHAKES_TIME};
 use super::memory;
 use crate::parts::Parts;
-use crate::transport::quic_sockets::{self, RECEIVES_MAX, SocketService, with_endpoint};
-use crate::transport::{quic, streams};
+use crate::transport::quic_sockets::{QuicSocket, RECEIVES_MAX, SocketService};
 
 /// Time for new clients in an iteration while their addresses may be forged. It is enough for a
 /// Retry or two, so that a flood uses only the time that other clients leave.
@@ -45,24 +42,24 @@ const EXCEEDED: FailureReason = FailureReason::specific(
 #[cold]
 pub(super) fn serve<D: Driver>(plane: &mut DataPlane<D>) {
     let mut at = 0;
-    while let Some(&key) = plane.parts.conns.quic.open.get(at) {
+    while let Some(&key) = plane.parts.conns.quic.keys().get(at) {
         at += 1;
         let parts = &mut plane.parts;
         if socket_service(parts, key) == SocketService::Closing {
             continue;
         }
-        if parts.listeners.is_draining() && quic_sockets::is_taken(&parts.conns, key) {
+        if parts.listeners.is_draining() && parts.conns.is_quic_socket_taken(key) {
             tracing::warn!("a newer process needs the UDP socket: its HTTP/3 connections end");
             close_socket(parts, key);
             plane.serve_streams();
             continue;
         }
-        quic_sockets::receive(&mut parts.conns, key, RECEIVES_MAX);
+        parts.conns.receive_datagrams(key, RECEIVES_MAX);
         handle_events(plane, key);
-        quic_sockets::send(&mut plane.parts.conns, key);
+        plane.parts.conns.send_datagrams(key);
         if admit_clients(&mut plane.parts, key) {
             handle_events(plane, key);
-            quic_sockets::send(&mut plane.parts.conns, key);
+            plane.parts.conns.send_datagrams(key);
         }
     }
 }
@@ -76,68 +73,46 @@ pub(super) fn apply_table<D: Driver>(parts: &mut Parts<D>, table: &Table, new: V
         let (Some(assignment), Some(listener)) = (quic, table.listener(listener)) else {
             continue;
         };
-        let sockets = &mut parts.conns.quic.sockets;
-        // The socket may still serve the connections of a listener that had this address.
-        let known = sockets.keys().find(|key| {
-            let socket = sockets.at(*key);
-            socket.is_some_and(|socket| {
-                Arc::ptr_eq(&socket.fd, &fd) && socket.service != SocketService::Closing
-            })
-        });
-        if let Some(socket) = known.and_then(|key| sockets.at_mut(key)) {
-            (socket.listener, socket.service) = (Some(listener.slot), SocketService::Accepting);
-        } else if let Err(error) = quic_sockets::open(&mut parts.conns, listener, fd, assignment) {
+        if !parts.conns.quic.reuse(&fd, listener.slot)
+            && let Err(error) = parts.conns.open_quic_socket(listener, fd, assignment)
+        {
             tracing::error!(%error, listener = %listener.config.name, "cannot serve HTTP/3");
         }
     }
-    for key in parts.conns.quic.open.clone() {
-        let Some(socket) = parts.conns.quic.sockets.find_mut(key) else {
-            continue;
-        };
-        let listener = socket.listener.and_then(|slot| table.listener(slot));
-        socket.listener = listener.map(|listener| listener.slot);
-        match listener.filter(|listener| listener.config.http3.is_some()) {
-            Some(listener) => drop(socket.endpoint.run(|endpoint| endpoint.configure(listener))),
-            None => stop_socket(parts, key),
+    for key in parts.conns.quic.keys().to_vec() {
+        if let Some(socket) = parts.conns.quic.find_mut(key)
+            && !socket.configure(table)
+        {
+            stop_socket(parts, key);
         }
     }
 }
 
 /// Whether a socket accepts no more clients, so that the present ones must be asked to leave.
 pub(super) fn has_stopped_socket<D>(parts: &Parts<D>) -> bool {
-    let mut sockets = parts.conns.quic.open.iter();
+    let mut sockets = parts.conns.quic.keys().iter();
     sockets.any(|key| socket_service(parts, *key) != SocketService::Accepting)
 }
 
 /// Refuses new clients on all sockets.
 pub(super) fn drain<D: Driver>(parts: &mut Parts<D>) {
-    for key in parts.conns.quic.open.clone() {
+    for key in parts.conns.quic.keys().to_vec() {
         stop_socket(parts, key);
     }
 }
 
-/// Whether clients are in the middle of a handshake, or admitted and waiting for one.
-pub(super) fn has_handshakes<D: Driver>(parts: &mut Parts<D>) -> bool {
-    let quic = &mut parts.conns.quic;
-    quic.open.iter().any(|key| {
-        quic.sockets
-            .at_mut(*key)
-            .is_some_and(|socket| match socket.service {
-                SocketService::Closing => false,
-                SocketService::Finishing(1..) => true,
-                _ => socket.endpoint.run(|endpoint| endpoint.unfinished() > 0) == Some(true),
-            })
-    })
-}
-
 /// Does what is due once a second.
 pub(super) fn clean_up<D: Driver>(parts: &mut Parts<D>) {
-    for key in parts.conns.quic.open.clone() {
-        quic_sockets::count_dropped(&mut parts.conns, key);
+    for key in parts.conns.quic.keys().to_vec() {
+        parts.conns.count_dropped_datagrams(key);
         // During a drain a socket stays open, so that new clients are refused at once.
         if socket_service(parts, key) == SocketService::Finishing(0)
             && !parts.listeners.is_draining()
-            && with_endpoint(&mut parts.conns, key, |endpoint| endpoint.is_empty()) == Some(true)
+            && parts
+                .conns
+                .quic
+                .with_endpoint(key, |endpoint| endpoint.is_empty())
+                == Some(true)
         {
             close_socket(parts, key);
         }
@@ -146,26 +121,26 @@ pub(super) fn clean_up<D: Driver>(parts: &mut Parts<D>) {
 
 /// Closes all sockets, and notifies their clients.
 pub(super) fn close_all<D: Driver>(parts: &mut Parts<D>) {
-    for key in parts.conns.quic.open.clone() {
+    for key in parts.conns.quic.keys().to_vec() {
         close_socket(parts, key);
     }
 }
 
 fn socket_service<D>(parts: &Parts<D>, key: Key) -> SocketService {
-    let socket = parts.conns.quic.sockets.find(key);
-    socket.map_or(SocketService::Closing, |socket| socket.service)
+    let socket = parts.conns.quic.find(key);
+    socket.map_or(SocketService::Closing, QuicSocket::service)
 }
 
 fn socket_sessions<D>(parts: &Parts<D>, key: Key) -> Vec<Key> {
-    let socket = parts.conns.quic.sockets.find(key).into_iter();
-    socket
-        .flat_map(|socket| socket.carriers.values())
-        .copied()
-        .collect()
+    parts
+        .conns
+        .quic
+        .find(key)
+        .map_or_else(Vec::new, QuicSocket::sessions)
 }
 
 fn find_listener<D>(parts: &Parts<D>, key: Key) -> Option<ListenerSlot> {
-    parts.conns.quic.sockets.find(key)?.listener
+    parts.conns.quic.find(key)?.listener()
 }
 
 /// Lets a socket finish its connections. Clients whose packets have arrived are still served.
@@ -173,41 +148,43 @@ fn stop_socket<D: Driver>(parts: &mut Parts<D>, key: Key) {
     if socket_service(parts, key) != SocketService::Accepting {
         return;
     }
-    quic_sockets::receive(&mut parts.conns, key, LAST_RECEIVES_MAX);
-    if let Some(socket) = parts.conns.quic.sockets.find_mut(key) {
-        let waiting = socket.endpoint.run(|endpoint| endpoint.backlog());
-        socket.service = SocketService::Finishing(waiting.unwrap_or(0));
+    parts.conns.receive_datagrams(key, LAST_RECEIVES_MAX);
+    if let Some(socket) = parts.conns.quic.find_mut(key) {
+        socket.stop_accepting();
     }
 }
 
 fn close_socket<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    for carrier in socket_sessions(parts, key) {
-        parts.close_client(carrier, None);
+    for session in socket_sessions(parts, key) {
+        parts.close_client(session, None);
     }
-    while let Some(socket) = parts.conns.quic.sockets.find_mut(key)
-        && socket.service != SocketService::Closing
+    while let Some(socket) = parts.conns.quic.find_mut(key)
+        && socket.service() != SocketService::Closing
         && socket.has_output()
     {
-        quic_sockets::send(&mut parts.conns, key);
+        parts.conns.send_datagrams(key);
     }
-    quic_sockets::close(&mut parts.conns, key);
+    parts.conns.close_quic_socket(key);
 }
 
 /// Handles the events of an endpoint and those of the streams, which cause each other.
 fn handle_events<D: Driver>(plane: &mut DataPlane<D>, key: Key) {
     loop {
-        while let Some(Some(event)) = with_endpoint(&mut plane.parts.conns, key, |endpoint| {
-            endpoint.next_event()
-        }) {
+        while let Some(Some(event)) = plane
+            .parts
+            .conns
+            .quic
+            .with_endpoint(key, |endpoint| endpoint.next_event())
+        {
             handle_event(&mut plane.parts, key, event);
             memory::check_when_due(plane);
         }
         let parts = &mut plane.parts;
-        let socket = parts.conns.quic.sockets.find(key);
-        if socket.is_some_and(|socket| socket.endpoint.is_broken()) {
+        let socket = parts.conns.quic.find(key);
+        if socket.is_some_and(QuicSocket::is_broken) {
             replace_endpoint(parts, key);
         }
-        if !streams::has_work(&parts.conns) {
+        if !parts.conns.has_stream_work() {
             return;
         }
         plane.serve_streams();
@@ -215,12 +192,13 @@ fn handle_events<D: Driver>(plane: &mut DataPlane<D>, key: Key) {
 }
 
 fn handle_event<D: Driver>(parts: &mut Parts<D>, key: Key, event: QuicEvent) -> Option<()> {
-    let find_carrier = |parts: &Parts<D>, connection| {
-        let socket = parts.conns.quic.sockets.find(key)?;
-        socket.carriers.get(&connection).copied()
-    };
-    let stream_of = |parts: &Parts<D>, connection, number| {
-        quic::find_stream(&parts.conns, find_carrier(parts, connection)?, number)
+    let find_session =
+        |parts: &Parts<D>, connection| parts.conns.quic.find(key)?.session(connection);
+    let find_stream = |parts: &Parts<D>, connection, number| {
+        parts
+            .conns
+            .quic_session(find_session(parts, connection)?)?
+            .find_stream(number)
     };
     match event {
         QuicEvent::Connected(connection, client) => connected(parts, key, connection, *client),
@@ -237,38 +215,39 @@ fn handle_event<D: Driver>(parts: &mut Parts<D>, key: Key, event: QuicEvent) -> 
             refused.add_client(listener, fault, reason, Some(client), &printable);
         }
         QuicEvent::Moved(connection, address) => {
-            let carrier = find_carrier(parts, connection)?;
-            quic::moved(&mut parts.conns, carrier, address);
+            let session = find_session(parts, connection)?;
+            parts.conns.set_address(session, address);
         }
         QuicEvent::Opened(connection, number) => {
-            let carrier = find_carrier(parts, connection)?;
-            quic::open_stream(&mut parts.conns, carrier, number);
+            let session = find_session(parts, connection)?;
+            let stream = parts.conns.accept_quic_stream(session, number)?;
+            parts.conns.read_quic_stream(stream);
         }
         QuicEvent::Readable(connection, number) => {
-            let stream = stream_of(parts, connection, number)?;
-            quic::pull(&mut parts.conns, stream);
+            let stream = find_stream(parts, connection, number)?;
+            parts.conns.read_quic_stream(stream);
         }
         QuicEvent::Writable(connection, number) => {
-            let stream = stream_of(parts, connection, number)?;
-            quic::push(&mut parts.conns, stream);
+            let stream = find_stream(parts, connection, number)?;
+            parts.conns.write_quic_stream(stream);
         }
         QuicEvent::Cancelled(connection, number) => {
-            let stream = stream_of(parts, connection, number)?;
-            streams::fail(&mut parts.conns, stream, Errno::CONNRESET);
+            let stream = find_stream(parts, connection, number)?;
+            parts.conns.quic_stream_failed(stream);
         }
         QuicEvent::Exceeded(connection) => {
-            let carrier = find_carrier(parts, connection)?;
-            let listener = quic::carrier(&parts.conns, carrier)?.listener;
-            let client = parts.conns.address(carrier);
+            let session = find_session(parts, connection)?;
+            let listener = parts.conns.quic_session(session)?.listener();
+            let client = parts.conns.address(session);
             let refused = &mut parts.listeners.refused;
             refused.add_client(listener, Fault::ClientBadRequest, EXCEEDED, client, "");
-            quic::leave(&mut parts.conns, carrier);
+            parts.conns.go_away(session);
         }
         QuicEvent::WindowExhausted(connection) => {
-            let carrier = find_carrier(parts, connection)?;
-            quic::leave(&mut parts.conns, carrier);
+            let session = find_session(parts, connection)?;
+            parts.conns.go_away(session);
         }
-        QuicEvent::Closed(connection) => parts.close_client(find_carrier(parts, connection)?, None),
+        QuicEvent::Closed(connection) => parts.close_client(find_session(parts, connection)?, None),
     }
     Some(())
 }
@@ -276,46 +255,42 @@ fn handle_event<D: Driver>(parts: &mut Parts<D>, key: Key, event: QuicEvent) -> 
 /// Begins the handshakes of new clients until their time in this iteration is used up. Returns
 /// false if none was waiting.
 fn admit_clients<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool {
-    let Some(socket) = parts.conns.quic.sockets.find_mut(key) else {
+    let Some(socket) = parts.conns.quic.find_mut(key) else {
         return false;
     };
-    if socket.endpoint.run(|endpoint| endpoint.backlog()) == Some(0) {
+    if socket.with_endpoint(|endpoint| endpoint.backlog()) == Some(0) {
         return false;
     }
     let listener = socket
-        .listener
+        .listener()
         .and_then(|slot| parts.listeners.listener(slot));
     let driver = &parts.conns.driver;
     let pressure = &parts.pressure;
-    let service = &mut socket.service;
     let began = driver.now();
-    socket.endpoint.run(|endpoint| {
-        while endpoint.admit_next(|client| {
+    loop {
+        let has_stopped = socket.service() == SocketService::Finishing(0);
+        let was_waiting = socket.admit_next(|client| {
             let is_overloaded = pressure.admission() != Admission::Admitted;
             if is_overloaded {
                 pressure.count_shed(Shed::Reset);
             }
-            if is_overloaded || *service == SocketService::Finishing(0) {
+            if is_overloaded || has_stopped {
                 return Err(Fault::Overload);
             }
             // Only a finished handshake counts for the limit that all clients share.
-            let (_, of_client) = take_permits(listener.ok_or(Fault::Overload)?, client)?;
-            Ok(of_client)
-        }) {
-            if let SocketService::Finishing(waiting) = service {
-                *waiting = waiting.saturating_sub(1);
-            }
-            let time = if endpoint.is_flooded() {
-                FLOOD_TIME
-            } else {
-                HANDSHAKES_TIME
-            };
-            if driver.now() - began >= time {
-                break;
-            }
+            let (_, client_permit) = take_permits(listener.ok_or(Fault::Overload)?, client)?;
+            Ok(client_permit)
+        });
+        let is_flooded = socket.with_endpoint(|endpoint| endpoint.is_flooded()) == Some(true);
+        let time = if is_flooded {
+            FLOOD_TIME
+        } else {
+            HANDSHAKES_TIME
+        };
+        if !was_waiting || driver.now() - began >= time {
+            return true;
         }
-    });
-    true
+    }
 }
 
 fn take_permits(
@@ -331,19 +306,20 @@ fn connected<D: Driver>(parts: &mut Parts<D>, key: Key, connection: Key, client:
     let listener = find_listener(parts, key).and_then(|slot| parts.listeners.listener(slot));
     let permits = listener.and_then(|listener| take_permits(listener, client.address).ok());
     let conns = &mut parts.conns;
-    let (Some(listener), Some((permit, of_client))) = (listener, permits) else {
+    let (Some(listener), Some((permit, client_permit))) = (listener, permits) else {
         conns.stats.http3.handshakes_refused.inc();
-        with_endpoint(conns, key, |endpoint| {
+        conns.quic.with_endpoint(key, |endpoint| {
             endpoint.close(connection, Http3Code::ExcessiveLoad)
         });
         return;
     };
     conns.stats.http3.handshakes_completed.inc();
     let slot = listener.slot;
-    if let Some(carrier) = quic::add_carrier(conns, key, connection, listener, client, of_client) {
+    if let Some(session) = conns.add_quic_session(key, connection, listener, client, client_permit)
+    {
         parts.listeners.opened(slot, permit);
         if socket_service(parts, key) != SocketService::Accepting {
-            quic::leave(&mut parts.conns, carrier);
+            parts.conns.go_away(session);
         }
     }
 }
@@ -352,26 +328,18 @@ fn connected<D: Driver>(parts: &mut Parts<D>, key: Key, connection: Key, client:
 /// their clients with stateless resets.
 #[cold]
 fn replace_endpoint<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    let carriers = socket_sessions(parts, key);
+    let sessions = socket_sessions(parts, key);
     tracing::error!(
         worker = parts.worker.0,
         "QUIC has panicked, which ends {} HTTP/3 connections; please report this defect",
-        carriers.len()
+        sessions.len()
     );
     parts.conns.stats.http3.panics.inc();
-    for carrier in carriers {
-        parts.close_client(carrier, None);
+    for session in sessions {
+        parts.close_client(session, None);
     }
-    let table =
-        find_listener(parts, key).and_then(|slot| parts.listeners.table(slot)?.listener(slot));
-    let socket = parts.conns.quic.sockets.find(key);
-    let endpoint = table.zip(socket).map(|(listener, socket)| {
-        quic_sockets::new_endpoint(&parts.conns, listener, socket.assignment.identity)
-    });
-    match (endpoint, parts.conns.quic.sockets.find_mut(key)) {
-        (Some(endpoint), Some(socket)) if socket.service == SocketService::Accepting => {
-            socket.endpoint = endpoint;
-        }
-        _ => quic_sockets::close(&mut parts.conns, key),
+    match find_listener(parts, key).and_then(|slot| parts.listeners.table(slot)?.listener(slot)) {
+        Some(listener) => parts.conns.restart_quic_socket(key, listener),
+        None => parts.conns.close_quic_socket(key),
     }
 }

@@ -20,8 +20,7 @@ use weir_runtime::driver::Driver;
 use super::data_plane::DataPlane;
 use crate::parts::Parts;
 use crate::tcp::Origin;
-use crate::transport::quic_sockets::with_endpoint;
-use crate::transport::{Role, carrier, memory};
+use crate::transport::{Role, SOCKET_BYTES};
 
 /// Something that a client can lose.
 #[derive(Clone, Copy)]
@@ -53,8 +52,8 @@ fn check<D: Driver>(plane: &mut DataPlane<D>) {
     buffers.renew_allowance(level.map(MemoryLevel::allowance));
     let store = &mut plane.parts.conns.store;
     store.set_free_memory(level.map(MemoryLevel::free_per_worker));
-    for (key, input) in carrier::take_postponed(&mut plane.parts.conns) {
-        let step = carrier::received(&mut plane.parts.conns, key, &input);
+    for (key, input) in plane.parts.conns.take_postponed_frames() {
+        let step = plane.parts.conns.receive_frames(key, &input);
         plane.parts.http2_step(key, step);
     }
 }
@@ -85,8 +84,8 @@ fn measure<D: Driver>(parts: &mut Parts<D>) -> Option<MemoryLevel> {
 pub(crate) fn abort_largest<D: Driver>(plane: &mut DataPlane<D>, level: MemoryLevel) -> bool {
     let keys = plane.parts.conns.keys_from(0);
     let mut holdings: Vec<_> = keys.filter_map(|key| weigh(plane, key, level)).collect();
-    for socket in plane.parts.conns.quic.open.clone() {
-        with_endpoint(&mut plane.parts.conns, socket, |endpoint| {
+    for socket in plane.parts.conns.quic.keys().to_vec() {
+        plane.parts.conns.quic.with_endpoint(socket, |endpoint| {
             endpoint.visit_memory(|connection, client, bytes| {
                 holdings.push(Abortable::Quic { socket, connection }.held_by(Some(client), bytes));
             });
@@ -120,7 +119,7 @@ fn weigh<D: Driver>(
         Role::Client(state) => {
             if let Some(exchange) = state.exchange.and_then(|id| plane.http.exchange(id)) {
                 upstream = exchange.upstream();
-                bytes = exchange.held_bytes() + upstream.map_or(0, |_| memory::SOCKET_BYTES);
+                bytes = exchange.held_bytes() + upstream.map_or(0, |_| SOCKET_BYTES);
                 address = exchange.info().named_client;
             } else if state.is_stream {
                 // It is about to grow. And its memory is free at once, whereas that of a request
@@ -137,17 +136,17 @@ fn weigh<D: Driver>(
                 Origin::Tcp(_) | Origin::Tunnel(_) => 0,
             };
         }
-        Role::Http2(carrier) if carrier.listener().is_some() => {}
+        Role::Http2(session) if session.listener().is_some() => {}
         Role::ProxyHeader(_) => {}
         Role::Http2(_) | Role::Quic(_) | Role::Relay(_) | Role::Upstream(_) => return None,
     }
     for key in std::iter::once(client).chain(upstream) {
-        bytes += memory::held_bytes(conns, key);
+        bytes += conns.held_bytes(key);
         if level.is_critical() {
-            bytes += memory::idle_bytes(conns, key);
+            bytes += conns.idle_bytes(key);
         }
         if plane.parts.pressure.counts_sockets(level) {
-            bytes += memory::kernel_bytes(conns, key);
+            bytes += conns.kernel_bytes(key);
         }
     }
     if bytes == 0 {
@@ -177,10 +176,12 @@ impl Abortable {
                     }
                 }
                 plane.abort(client, Fault::Overload);
-                memory::discard_input(&mut plane.parts.conns, client);
+                plane.parts.conns.discard_input(client);
             }
             Abortable::Quic { socket, connection } => {
-                with_endpoint(conns, socket, |endpoint| endpoint.abort(connection));
+                conns
+                    .quic
+                    .with_endpoint(socket, |endpoint| endpoint.abort(connection));
             }
         }
     }

@@ -40,8 +40,8 @@ use crate::listeners::Listeners;
 use crate::listeners::pressure::{HOUSEKEEPING_TICKS, Pressure};
 use crate::parts::Parts;
 use crate::tcp::Relays;
+use crate::transport::Connections;
 use crate::transport::spool::space::BufferStore;
-use crate::transport::{Connections, streams};
 use crate::upstreams::{self, Upstreams};
 
 /// Longest sleep. A control message whose wake-up was lost is noticed after this time at the
@@ -201,7 +201,7 @@ impl<D: Driver> Worker<D> {
         let parts = &mut self.data_plane.parts;
         let is_drained = parts.listeners.is_drained()
             && !self.data_plane.http.has_abandoned()
-            && !http3::has_handshakes(parts);
+            && !parts.conns.quic.has_handshakes();
         if !self.stopped
             && (is_drained || self.closing.has_drain_expired(parts.conns.clock.now.micros))
         {
@@ -306,7 +306,7 @@ impl<D: Driver> EventLoop for Worker<D> {
         if unlikely(self.data_plane.parts.listeners.is_draining()) {
             self.continue_drain();
         }
-        if unlikely(streams::has_work(&self.data_plane.parts.conns)) {
+        if unlikely(self.data_plane.parts.conns.has_stream_work()) {
             self.data_plane.serve_streams();
         }
         if unlikely(self.data_plane.http.has_content_to_compress()) {
@@ -314,7 +314,7 @@ impl<D: Driver> EventLoop for Worker<D> {
             self.data_plane.http.compress(&mut self.data_plane.parts);
             self.data_plane.serve_streams();
         }
-        if unlikely(!self.data_plane.parts.conns.quic.open.is_empty()) {
+        if unlikely(!self.data_plane.parts.conns.quic.keys().is_empty()) {
             http3::serve(&mut self.data_plane);
         }
         let parts = &mut self.data_plane.parts;

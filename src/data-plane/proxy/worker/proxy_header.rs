@@ -19,8 +19,6 @@ use weir_runtime::driver::Driver;
 
 use crate::parts::Parts;
 use crate::transport::Role;
-use crate::transport::peer::set_endpoints;
-use crate::transport::tls::accept;
 
 /// Time for a header to arrive: a proxy sends it at once.
 const HEADER_WAIT: Duration = Duration::from_secs(5);
@@ -48,7 +46,7 @@ pub(super) fn await_header<D: Driver>(parts: &mut Parts<D>, listener: &Listener,
         listener: listener.slot,
         bytes: Vec::new(),
     }));
-    let key = accept(&mut parts.conns, socket, listener.tls.is_some(), |_| role);
+    let key = parts.conns.accept(socket, listener.tls.is_some(), |_| role);
     parts.conns.set_deadline(key, ticks(HEADER_WAIT));
 }
 
@@ -70,7 +68,7 @@ pub(super) fn header_bytes<D: Driver>(
         Ok(Some(header)) => {
             segment.advance(header.length - before);
             if let Some(endpoints) = header.endpoints {
-                set_endpoints(&mut parts.conns, key, endpoints);
+                parts.conns.set_endpoints(key, endpoints);
             }
             Some(slot)
         }

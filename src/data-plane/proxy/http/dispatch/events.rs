@@ -15,7 +15,7 @@ use crate::http::grpc::end_call;
 use crate::http::route::reroute;
 use crate::http::step::Step;
 use crate::parts::Parts;
-use crate::transport::{Next, Roles, SendQueue, is_refusal, unix_readers};
+use crate::transport::{Next, Roles, SendQueue, is_refusal};
 
 impl Dispatcher {
     /// Passes an event to an exchange, and carries out the action that it returns.
@@ -104,7 +104,7 @@ impl Dispatcher {
         let upstream = exchange.upstream();
         let conns = &mut parts.conns;
         for key in std::iter::once(client).chain(upstream) {
-            unix_readers::observe(conns, key);
+            conns.observe_unix_reader(key);
         }
         if time_for_slow_peer(conns, exchange).is_some() {
             return Step::Continue(Progress::Acknowledged);

@@ -27,7 +27,7 @@ use crate::http::rules::collect_facts;
 use crate::http::step::Step;
 use crate::journal::trace::Trace;
 use crate::parts::Parts;
-use crate::transport::{ExchangeId, Role, Roles, streams};
+use crate::transport::{ExchangeId, Role, Roles};
 use crate::upstreams::placement::{PinnedTable, Placement};
 
 /// The listener of all copies. No table has it, so no listener or route counts them.
@@ -168,7 +168,7 @@ pub(crate) fn open_exchange<D: Driver>(
         requests: 1,
         ..Client::of_stream(NO_LISTENER, false)
     };
-    let key = streams::open_sink(&mut parts.conns, Role::Client(client));
+    let key = parts.conns.open_sink(Role::Client(client));
     let table = PinnedTable::clone(&copy.placement.table);
     let now = parts.conns.clock.now.micros;
     let id = exchanges.begin(key, table, NO_LISTENER, now, now);

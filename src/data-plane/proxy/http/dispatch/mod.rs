@@ -474,9 +474,9 @@ fn assign_connection<D: Driver>(
             let upstream = parts.upstreams.open_shared(conns, group, backend, *shared);
             (upstream, Some(0))
         }
-        AttemptConnection::Stream(carrier) => {
+        AttemptConnection::Stream(parent) => {
             let slot = group.backends[backend.index()].slot;
-            let upstream = parts.upstreams.open_stream(&mut parts.conns, slot, carrier);
+            let upstream = parts.upstreams.open_stream(&mut parts.conns, slot, parent);
             (upstream, parts.conns.is_established(upstream).then_some(0))
         }
         AttemptConnection::New(socket) => {

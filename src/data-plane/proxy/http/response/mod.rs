@@ -33,7 +33,7 @@ use crate::exchange::{
 };
 use crate::parts::Parts;
 use crate::transport::read_buffer::{Input, ReadBuffer};
-use crate::transport::{Roles, SendQueue, tls};
+use crate::transport::{Roles, SendQueue};
 
 /// Handles one event of the connection that brings the response of an exchange.
 pub(super) struct ResponseReader<'r, D> {
@@ -250,7 +250,11 @@ impl<D: Driver> ResponseReader<'_, D> {
         }
         let group = self.exchange.placement().group();
         if self.exchange.response().body().is_until_close()
-            && tls::lacks_close(&self.parts.conns, self.upstream)
+            && self
+                .parts
+                .conns
+                .tls_socket(self.upstream)
+                .is_some_and(|tls| !tls.is_closed_by_peer())
             && !group.is_some_and(|group| group.legacy_responses)
         {
             return self.break_off(RefusalReason::NoCloseNotify);

@@ -20,7 +20,7 @@ use crate::exchange::flow::Links;
 use crate::exchange::{Exchange, Exchanges};
 use crate::transport::link::{LinkState, ReadMode};
 use crate::transport::spool::BodyBuffer;
-use crate::transport::{Connections, ExchangeId, HELD_MAX, backlog};
+use crate::transport::{Connections, ExchangeId, HELD_MAX};
 
 /// Time for which a backend may have to wait for a client. A client in the same data centre reads
 /// several megabytes in it.
@@ -87,7 +87,7 @@ impl SlowClientChecks {
 /// not yet.
 fn response_buffer_limit<D: Driver>(conns: &Connections<D>, exchange: &Exchange) -> Option<u64> {
     // The streams of an HTTP/2 connection share the limit.
-    let limit = configured_limit(exchange)? / backlog::sharers(conns, exchange.client());
+    let limit = configured_limit(exchange)? / conns.sibling_count(exchange.client());
     let fits = exchange
         .response()
         .bytes_left()
@@ -114,7 +114,7 @@ pub(crate) fn begin_backlog<D: Driver>(
     let (Some(upstream), Some(limit)) = (exchange.upstream(), configured_limit(exchange)) else {
         return Ok(false);
     };
-    if backlog::exists(conns, client) || !backlog::holds_up(conns, client, upstream) {
+    if conns.has_backlog(client) || !conns.holds_up(client, upstream) {
         return Ok(false);
     }
     conns.interrupt_transfer(upstream, client)?;
@@ -123,7 +123,7 @@ pub(crate) fn begin_backlog<D: Driver>(
         .named_client
         .or_else(|| conns.address(client));
     let body = BodyBuffer::new(client, ClientMark::from(address), limit);
-    backlog::attach(conns, client, body);
+    conns.attach_backlog(client, body);
     Ok(true)
 }
 
@@ -142,5 +142,5 @@ pub(crate) fn make_room<D: Driver>(
         return true;
     }
     let limit = response_buffer_limit(conns, exchange).unwrap_or(0);
-    backlog::make_room(conns, exchange.client(), limit)
+    conns.make_backlog_room(exchange.client(), limit)
 }

@@ -18,7 +18,7 @@ use weir_tls::{ClientCertificate, ClientHandshake};
 
 use crate::exchange::HeadCopy;
 use crate::exchange::body_key::ArrivedBody;
-use crate::transport::{Connections, tls};
+use crate::transport::Connections;
 use crate::upstreams::placement::PinnedTable;
 
 /// A request on its way to a group.
@@ -195,7 +195,7 @@ impl<'v, 's, 'b, D> HeadView<'v, 's, 'b, D> {
     #[inline]
     pub(crate) fn handshake(&self) -> Option<&'v ClientHandshake> {
         self.request.listener.tls.as_ref()?;
-        tls::handshake(self.conns, self.request.client)
+        self.conns.handshake(self.request.client)
     }
 
     /// Reports whether the site of this route needs a connection with other TLS settings.

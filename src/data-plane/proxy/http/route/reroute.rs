@@ -46,7 +46,7 @@ use crate::http::reply::{
 use crate::http::request::{apply_route, parse_head, with_proxy_header, write_head};
 use crate::http::step::Step;
 use crate::parts::Parts;
-use crate::transport::{Roles, streams};
+use crate::transport::Roles;
 use crate::upstreams::placement::{PinnedTable, WaitEnd};
 
 /// The result of routing a waiting request with the latest table.
@@ -93,7 +93,7 @@ pub(crate) fn route_again<D: Driver>(
         return Step::Continue(Progress::Nothing);
     }
     let client = exchange.client();
-    if !streams::has_lost_carrier(&parts.conns, client)
+    if !parts.conns.has_lost_parent(client)
         && let Break(step) = apply_latest_table(parts, authentications, exchange)
     {
         return step;
@@ -134,7 +134,7 @@ fn apply_latest_table<D: Driver>(
         .conns
         .client(client)
         .is_some_and(|client| client.is_stream);
-    let stream = is_stream.then(|| streams::version(&parts.conns, client));
+    let stream = is_stream.then(|| parts.conns.stream_version(client));
     let mut storage = FieldStorage::new();
     let head = match parse_head(&received, &listener.config.limits, stream, &mut storage) {
         Ok(head) => head,

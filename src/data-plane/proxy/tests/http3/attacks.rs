@@ -10,7 +10,6 @@ use super::*;
 use crate::tests::operations::Text;
 use crate::tests::peers::{Act, Service};
 use crate::tests::udp::UdpStep;
-use crate::transport::quic_sockets::with_endpoint;
 
 /// The beginning of a first message of TLS, which keeps a handshake unfinished at no cost.
 const UNFINISHED: [u8; 4] = [1, 0, 1, 0];
@@ -19,8 +18,11 @@ const CONNECTION_REFUSED: u64 = 2;
 
 fn unfinished(world: &mut World) -> usize {
     let conns = &mut world.worker().data_plane.parts.conns;
-    let socket = conns.quic.open[0];
-    with_endpoint(conns, socket, |endpoint| endpoint.unfinished()).unwrap()
+    let socket = conns.quic.keys()[0];
+    conns
+        .quic
+        .with_endpoint(socket, |endpoint| endpoint.unfinished())
+        .unwrap()
 }
 
 fn begin_handshakes(world: &mut World, count: u64) -> Vec<(Rc<RefCell<RawClient>>, usize)> {
@@ -331,9 +333,9 @@ fn panic_in_quic_ends_its_connections_and_nothing_else() {
     caller.request(&mut world, "/bytes/2000000");
     world.run_for(millis(50));
     let conns = &mut world.worker().data_plane.parts.conns;
-    let socket = conns.quic.open[0];
+    let socket = conns.quic.keys()[0];
     assert_eq!(
-        with_endpoint(conns, socket, |_| panic!("a defect")),
+        conns.quic.with_endpoint(socket, |_| panic!("a defect")),
         None::<()>
     );
     world.run_for(millis(5));

@@ -11,7 +11,6 @@ use weir_tls::{Certificate, CertificateOrigin, CertificateSet, CertificateSource
 use super::raw_client::RawClient;
 use super::*;
 use crate::tests::udp::UdpRule;
-use crate::transport::tls;
 
 fn world_under(seed: u64, rule: UdpRule) -> World {
     let world = world_with(1, seed, HTTP3);
@@ -89,7 +88,7 @@ fn chacha20_is_used_if_the_client_prefers_it() {
     let tls = authority.clients_over(provider, &[&rustls::version::TLS13]);
     QuicCaller::connect_with(&mut world, client_config(tls).unwrap()).download(&mut world, 50_000);
     let conns = &world.worker().data_plane.parts.conns;
-    let suite = conns.keys().find_map(|key| tls::suite(conns, key));
+    let suite = conns.keys().find_map(|key| conns.tls_suite(key));
     assert_eq!(suite.unwrap().name(), "TLS_CHACHA20_POLY1305_SHA256");
 }
 

@@ -7,7 +7,7 @@ use weir_http::h3::{Http3Code, Http3Session};
 use super::*;
 use crate::tests::clean_ends::{end_long, two_events};
 use crate::tests::peers::Act;
-use crate::transport::{Role, streams, tls};
+use crate::transport::Role;
 
 const NO_ERROR: u64 = Http3Code::NoError as u64;
 
@@ -16,7 +16,7 @@ fn go_away(caller: &QuicCaller) -> Option<u64> {
 }
 
 fn socket_count(world: &mut World) -> usize {
-    world.worker().data_plane.parts.conns.quic.open.len()
+    world.worker().data_plane.parts.conns.quic.keys().len()
 }
 
 #[test]
@@ -67,9 +67,9 @@ fn requests_of_an_ended_connection_still_know_their_client_for_the_log() {
         .keys()
         .find(|key| matches!(conns.role(*key), Some(Role::Client(_))));
     let stream = stream.unwrap();
-    let carrier = streams::carrier_key(conns, stream).unwrap();
-    parts.close_client(carrier, None);
-    assert!(parts.conns.address(stream).is_some() && tls::suite(&parts.conns, stream).is_some());
+    let parent = conns.parent(stream).unwrap();
+    parts.close_client(parent, None);
+    assert!(parts.conns.address(stream).is_some() && parts.conns.tls_suite(stream).is_some());
     world.run_for(millis(100));
     assert!(
         world
@@ -77,7 +77,7 @@ fn requests_of_an_ended_connection_still_know_their_client_for_the_log() {
             .data_plane
             .parts
             .conns
-            .find_role(carrier)
+            .find_role(parent)
             .is_none()
     );
 }

@@ -8,7 +8,6 @@ use weir_http::h3::client::{data_frame, last_go_away};
 use super::*;
 use crate::tests::memory::run_out_of_memory;
 use crate::tests::peers::{Act, Service};
-use crate::transport::streams;
 
 const KIB: u32 = 1024;
 const ROUND_TRIP_MICROS: u64 = 100_000;
@@ -57,7 +56,14 @@ fn upload(world: &mut World, caller: &QuicCaller, length: usize) -> StreamId {
 }
 
 fn growth(world: &mut World) -> u32 {
-    streams::window_pool(&world.worker().data_plane.parts.conns).taken()
+    world
+        .worker()
+        .data_plane
+        .parts
+        .conns
+        .streams
+        .window_pool()
+        .taken()
 }
 
 fn has_go_away(caller: &QuicCaller) -> bool {
@@ -138,7 +144,7 @@ fn stalled_uploads_hold_up_no_other_request() {
 #[test]
 fn without_the_pool_stalled_uploads_send_the_client_to_another_connection() {
     let mut world = stalled_world();
-    let pool = streams::window_pool(&world.worker().data_plane.parts.conns);
+    let pool = world.worker().data_plane.parts.conns.streams.window_pool();
     let mut others: Vec<_> = (0..200).map(|_| WindowGrowth::new(pool.clone())).collect();
     for other in &mut others {
         other.take(u32::MAX);

@@ -1,12 +1,18 @@
 //! TLS over a socket. This layer is between the driver, which moves encrypted records, and the
 //! roles, which see plain bytes.
 //!
-//! A segment that a role sends is encrypted into records, and is reported as sent when the kernel
-//! has taken all of them. Handshakes take a thousand times as long as other events. So their bytes
-//! wait in a queue, which is served after everything else.
+//! [`TlsSocket`] is the state that a connection stores. [`TlsConn`](conn::TlsConn) borrows it together with the
+//! driver, and moves the bytes.
+//!
+//! Handshakes take a thousand times as long as other events. So their bytes wait in a queue
+//! ([`TlsQueues`]), which is served after everything else.
+
+mod conn;
+mod failure;
 
 use std::collections::VecDeque;
-use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
+use std::mem;
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -17,55 +23,33 @@ use weir_base::slab::Key;
 use weir_base::time::ticks::Timeout;
 use weir_base::tls_suite::TlsSuite;
 use weir_runtime::buffers::{BufPool, Segment};
-use weir_runtime::driver::{Completion, Driver};
-use weir_tls::{ClientHandshake, Output, Session, VerifiedName};
+use weir_runtime::driver::Driver;
+use weir_tls::{ClientHandshake, Session, VerifiedName};
 
-use super::closing::free_when_idle;
-use super::conn::Transport;
-use super::handshakes::Handshakes;
+use super::Connections;
+use super::conn::{Conn, Transport};
+use super::handshakes::{HandshakeTicket, Handshakes};
 use super::pooling::ConnectionNeeds;
 use super::role::Role;
 use super::send_queue::SendQueue;
 use super::walk::ConnectionWalk;
-use super::{Connections, quic};
-use failure::TlsFailure;
+pub(crate) use failure::{TlsFailure, peer_mistake};
 
-mod failure;
-mod hello;
-
-pub(crate) use failure::{end_handshake, failed_handshake, failure_errno, peer_mistake};
-pub(crate) use hello::{await_hello, begin_session, first_bytes, refuse_hello, remove_tls};
-
-pub(super) struct TlsSocket {
-    pub(super) socket: OwnedFd,
+/// A socket with the state of its TLS.
+pub(crate) struct TlsSocket {
+    socket: OwnedFd,
     state: State,
+    input: HandshakeInput,
+    /// Set while it counts as an unfinished handshake.
+    ticket: Option<HandshakeTicket>,
     /// Records that wait to be sent.
-    out: SendQueue,
-    /// The plain segment whose records are being sent.
-    sending: Option<Segment>,
-    /// True if the kernel has taken some of these records.
-    touched: bool,
-    /// Bytes of the handshake that wait to be processed.
-    waiting: Vec<u8>,
-    /// True if `waiting` is the beginning of a message that is needed as a whole.
-    awaits_hello: bool,
+    records: SendQueue,
+    plaintext: Plaintext,
+    close_notify: CloseNotify,
     /// Set when nothing more comes from the socket.
-    pub(super) end: Option<SocketEnd>,
-    /// True if the other end must see an abort: no close_notify is sent.
-    pub(super) aborted: bool,
-    /// True if close_notify was sent.
-    closed: bool,
-    /// True if it counts as an unfinished handshake.
-    is_counted: bool,
+    end: Option<SocketEnd>,
     /// The name that a backend was asked for, if it is the Host of a request.
     host: Option<Box<VerifiedName>>,
-}
-
-/// The way in which the input of the socket underneath TLS ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SocketEnd {
-    Closed,
-    Failed(Errno),
 }
 
 enum State {
@@ -75,15 +59,41 @@ enum State {
     Failed(TlsFailure),
 }
 
-/// The handshakes of a worker, the most recently decrypted bytes, and the clients to verify again,
-/// which takes as long as a handshake.
+/// The received bytes of a handshake that have not been processed.
 #[derive(Default)]
-pub(super) struct TlsQueues {
-    pub(super) handshakes: Handshakes,
-    plain: VecDeque<Segment>,
-    /// The walk that has relayed clients verified again, and the rest of its last step.
-    verification: ConnectionWalk,
-    unverified: Vec<Key>,
+enum HandshakeInput {
+    #[default]
+    Empty,
+    /// The connection waits for its turn in [`TlsQueues`].
+    Queued(Vec<u8>),
+    /// The beginning of a ClientHello, which is needed as a whole.
+    Incomplete(Vec<u8>),
+}
+
+/// The plain segment whose records are being sent.
+#[derive(Default)]
+enum Plaintext {
+    #[default]
+    Empty,
+    /// The kernel has taken none of its records.
+    Unsent(Segment),
+    PartlySent(Segment),
+}
+
+/// The alert that announces the end of the output (RFC 8446 section 6.1).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CloseNotify {
+    Due,
+    Queued,
+    /// It is not sent, because the other end must see an abort.
+    Suppressed,
+}
+
+/// The way in which the input of the socket underneath TLS ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SocketEnd {
+    Closed,
+    Failed(Errno),
 }
 
 /// The result of processing received records, besides plain bytes.
@@ -106,586 +116,383 @@ pub(crate) enum InputEnd {
     Unannounced,
 }
 
-impl TlsSocket {
-    fn over(socket: OwnedFd, state: State, host: Option<&VerifiedName>) -> Transport {
-        Transport::Tls(Box::new(TlsSocket {
-            socket,
-            state,
-            out: SendQueue::default(),
-            sending: None,
-            touched: false,
-            waiting: Vec::new(),
-            awaits_hello: false,
-            end: None,
-            aborted: false,
-            closed: false,
-            is_counted: false,
-            host: host.cloned().map(Box::new),
-        }))
-    }
+impl TlsProgress {
+    pub(crate) const FAILED: TlsProgress = TlsProgress {
+        established: false,
+        failed: true,
+    };
+}
 
-    pub(super) fn is_established(&self) -> bool {
-        matches!(&self.state, State::Open(session) if session.is_established())
-    }
-
-    /// Gives all remaining buffers back to the pool.
-    pub(super) fn give_back(&mut self, buffers: &mut BufPool) {
-        let segments = std::iter::from_fn(|| self.out.pop()).chain(self.sending.take());
-        segments.for_each(|segment| buffers.give(segment));
-    }
-
-    fn handshake(&self) -> Option<&ClientHandshake> {
-        match &self.state {
-            State::Open(session) => session.handshake(),
-            State::New | State::Failed(_) => None,
+impl HandshakeInput {
+    fn bytes(&self) -> &[u8] {
+        match self {
+            HandshakeInput::Empty => &[],
+            HandshakeInput::Queued(bytes) | HandshakeInput::Incomplete(bytes) => bytes,
         }
     }
 
-    fn server_name(&self) -> Option<&str> {
-        self.handshake()?.server_name()
+    fn take(&mut self) -> Vec<u8> {
+        match mem::take(self) {
+            HandshakeInput::Empty => Vec::new(),
+            HandshakeInput::Queued(bytes) | HandshakeInput::Incomplete(bytes) => bytes,
+        }
+    }
+
+    fn held_bytes(&self) -> usize {
+        match self {
+            HandshakeInput::Empty => 0,
+            HandshakeInput::Queued(bytes) | HandshakeInput::Incomplete(bytes) => bytes.capacity(),
+        }
+    }
+}
+
+impl Plaintext {
+    fn take(&mut self) -> Option<Segment> {
+        match mem::take(self) {
+            Plaintext::Empty => None,
+            Plaintext::Unsent(segment) | Plaintext::PartlySent(segment) => Some(segment),
+        }
+    }
+}
+
+impl TlsSocket {
+    fn new(socket: OwnedFd, state: State, host: Option<&VerifiedName>) -> Box<TlsSocket> {
+        Box::new(TlsSocket {
+            socket,
+            state,
+            input: HandshakeInput::Empty,
+            ticket: None,
+            records: SendQueue::default(),
+            plaintext: Plaintext::Empty,
+            close_notify: CloseNotify::Due,
+            end: None,
+            host: host.cloned().map(Box::new),
+        })
+    }
+
+    /// Returns what a client has sent; `None` if its handshake has begun.
+    pub(crate) fn first_bytes(&self) -> Option<&[u8]> {
+        matches!(self.state, State::New).then(|| self.input.bytes())
+    }
+
+    /// Returns the name that a backend was asked for, if it is the Host of a request.
+    pub(crate) fn asked_host(&self) -> Option<&VerifiedName> {
+        self.host.as_deref()
+    }
+
+    /// Reports whether a client has negotiated HTTP/2.
+    pub(crate) fn is_http2(&self) -> bool {
+        self.session().is_some_and(Session::is_http2)
+    }
+
+    /// Reports whether the other end has sent a close_notify.
+    pub(crate) fn is_closed_by_peer(&self) -> bool {
+        self.session().is_some_and(Session::is_closed)
+    }
+
+    pub(crate) fn failure(&self) -> Option<&TlsFailure> {
+        match &self.state {
+            State::Failed(failure) => Some(failure),
+            State::New | State::Open(_) => None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn socket(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
+    }
+
+    /// Records that the input of the socket has ended. Received records may still wait to be
+    /// decrypted.
+    pub(super) fn socket_ended(&mut self, error: Option<Errno>) {
+        self.end = Some(error.map_or(SocketEnd::Closed, SocketEnd::Failed));
+    }
+
+    pub(super) fn has_socket_ended(&self) -> bool {
+        self.end.is_some()
+    }
+
+    /// Makes the other end see an abort when the connection is closed.
+    pub(super) fn abort(&mut self) {
+        self.close_notify = CloseNotify::Suppressed;
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        let session = match &self.state {
-            State::Open(session) => session.held_bytes(),
-            State::New | State::Failed(_) => 0,
+        let session = self.session().map_or(0, Session::held_bytes);
+        let plaintext = match self.plaintext {
+            Plaintext::Empty => 0,
+            Plaintext::Unsent(_) | Plaintext::PartlySent(_) => BUFFER_BYTES,
         };
-        let sending = self.sending.as_ref().map_or(0, |_| BUFFER_BYTES);
-        session + sending + self.waiting.capacity() + self.out.held_bytes()
+        session + plaintext + self.input.held_bytes() + self.records.held_bytes()
     }
 
     /// Frees the session of a connection that was closed.
     pub(super) fn discard_session(&mut self) {
-        self.waiting = Vec::new();
+        self.input = HandshakeInput::Empty;
         self.state = State::New;
     }
+
+    /// Returns the socket, and gives all remaining buffers back to the pool.
+    pub(super) fn into_socket(mut self, buffers: &mut BufPool) -> OwnedFd {
+        self.give_back(buffers);
+        self.socket
+    }
+
+    fn give_back(&mut self, buffers: &mut BufPool) {
+        let segments = std::iter::from_fn(|| self.records.pop()).chain(self.plaintext.take());
+        segments.for_each(|segment| buffers.give(segment));
+    }
+
+    fn session(&self) -> Option<&Session> {
+        match &self.state {
+            State::Open(session) => Some(session),
+            State::New | State::Failed(_) => None,
+        }
+    }
+
+    fn is_established(&self) -> bool {
+        self.session().is_some_and(Session::is_established)
+    }
+
+    fn is_client_handshaking(&self, role: &Role) -> bool {
+        role.is_client() && !self.is_established()
+    }
+
+    fn server_name(&self) -> Option<&str> {
+        self.session()?.handshake()?.server_name()
+    }
 }
 
-/// Collects the output of a session.
-struct Sink<'a> {
-    buffers: &'a mut BufPool,
-    plain: &'a mut VecDeque<Segment>,
-    out: &'a mut SendQueue,
+/// The handshakes of a worker, the most recently decrypted bytes, and the clients to verify again,
+/// which takes as long as a handshake.
+#[derive(Default)]
+pub(crate) struct TlsQueues {
+    handshakes: Handshakes,
+    plain: VecDeque<Segment>,
+    /// The walk that has relayed clients verified again, and the rest of its last step.
+    verification: ConnectionWalk,
+    unverified: Vec<Key>,
 }
 
-impl Output for Sink<'_> {
-    fn plain(&mut self, mut bytes: &[u8]) {
-        while !bytes.is_empty() {
-            let taken = self.plain.back_mut().map_or(0, |last| last.append(bytes));
-            bytes = &bytes[taken..];
-            if !bytes.is_empty() {
-                self.plain.push_back(self.buffers.empty_with_head_room());
+impl TlsQueues {
+    /// Returns the next decrypted bytes.
+    pub(crate) fn next_plain(&mut self) -> Option<Segment> {
+        self.plain.pop_front()
+    }
+
+    /// Reports whether handshakes or verifications of certificates are pending.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.handshakes.is_empty() || self.has_unverified()
+    }
+
+    /// Reports whether a new client would wait for its handshake for more than half of `timeout`.
+    pub(crate) fn is_behind(&self, timeout: Timeout) -> bool {
+        self.handshakes.is_behind(timeout.duration() / 2)
+    }
+
+    /// Records how long it took to continue a handshake.
+    pub(crate) fn processed(&mut self, time: Duration) {
+        self.handshakes.processed(time);
+    }
+
+    /// Has the certificates of all relayed clients verified again.
+    pub(crate) fn verify_later(&mut self) {
+        self.verification = ConnectionWalk::start();
+    }
+
+    /// Returns the next connection that may have a client certificate to verify again.
+    pub(crate) fn next_unverified(&mut self) -> Option<Key> {
+        self.unverified.pop()
+    }
+
+    /// Reports whether clients wait to be verified again.
+    #[inline]
+    pub(crate) fn has_unverified(&self) -> bool {
+        !self.verification.is_over() || !self.unverified.is_empty()
+    }
+}
+
+impl<D> Connections<D> {
+    /// Returns the TLS state of a connection; `None` if it has no TLS of its own.
+    #[inline]
+    pub(crate) fn tls_socket(&self, key: Key) -> Option<&TlsSocket> {
+        match &self.conns.find(key)?.transport {
+            Transport::Tls(tls) => Some(tls),
+            _ => None,
+        }
+    }
+
+    /// Returns the record of a client's handshake, over TCP or QUIC; `None` without TLS. A stream
+    /// has that of its parent.
+    #[inline]
+    pub(crate) fn handshake(&self, key: Key) -> Option<&ClientHandshake> {
+        // A request may outlive the parent of its stream.
+        match &self.conns.find(key)?.transport {
+            Transport::Socket(_) => None,
+            Transport::Tls(tls) => tls.session()?.handshake(),
+            Transport::Stream(stream) => self.handshake(stream.parent()),
+            Transport::Sink => Some(self.quic_session(key)?.handshake()),
+        }
+    }
+
+    pub(crate) fn handshake_mut(&mut self, key: Key) -> Option<&mut ClientHandshake> {
+        let key = self.parent(key).unwrap_or(key);
+        let conn = self.conns.find_mut(key)?;
+        let Transport::Tls(tls) = &mut conn.transport else {
+            return Some(conn.role.quic_session_mut()?.handshake_mut());
+        };
+        match &mut tls.state {
+            State::Open(session) => session.handshake_mut(),
+            State::New | State::Failed(_) => None,
+        }
+    }
+
+    /// Returns the cipher suite of the connection to a client, if it uses TLS.
+    #[inline]
+    pub(crate) fn tls_suite(&self, key: Key) -> Option<TlsSuite> {
+        self.handshake(key)?.suite()
+    }
+
+    /// Returns the name that a client asked for in its handshake.
+    pub(crate) fn server_name(&self, key: Key) -> Option<&str> {
+        self.handshake(key)?.server_name()
+    }
+
+    /// Reports whether this is a client whose handshake is not complete.
+    pub(crate) fn is_client_handshaking(&self, key: Key) -> bool {
+        self.conns.find(key).is_some_and(|conn| {
+            matches!(&conn.transport, Transport::Tls(tls) if tls.is_client_handshaking(&conn.role))
+        })
+    }
+}
+
+impl<D: Driver> Connections<D> {
+    /// Adds a connection from a client, with TLS if its listener uses it.
+    pub(crate) fn accept(
+        &mut self,
+        socket: OwnedFd,
+        has_tls: bool,
+        role: impl FnOnce(Key) -> Role,
+    ) -> Key {
+        if unlikely(has_tls) {
+            self.add_transport(
+                Transport::Tls(TlsSocket::new(socket, State::New, None)),
+                role,
+            )
+        } else {
+            self.add(socket, role)
+        }
+    }
+
+    /// Adds a connection to a backend that is being established, with TLS if its group uses it.
+    pub(crate) fn connect(
+        &mut self,
+        socket: OwnedFd,
+        tls: Option<&BackendTls>,
+        needs: Option<&ConnectionNeeds>,
+        role: impl FnOnce(Key) -> Role,
+    ) -> Key {
+        let Some(tls) = unlikely(tls) else {
+            return self.add(socket, role);
+        };
+        let host = needs.and_then(|needs| needs.server_name.as_ref());
+        let client = match &tls.http1_client {
+            Some(client) if needs.is_some_and(|needs| needs.is_http1) => client,
+            _ => &tls.client,
+        };
+        let name = host.unwrap_or(&tls.name).clone();
+        let state = match client.connect(name, self.clock.now.unix_time()) {
+            Ok(session) => State::Open(Box::new(session)),
+            Err(error) => State::Failed(TlsFailure::new(&error, None)),
+        };
+        let key = self.add_transport(Transport::Tls(TlsSocket::new(socket, state, host)), role);
+        self.expect_tls(key).send_hello();
+        key
+    }
+
+    /// Handles records from a socket. [`TlsQueues::next_plain`] then returns the decrypted bytes.
+    pub(crate) fn receive_records(&mut self, key: Key, mut records: Segment) -> TlsProgress {
+        let mut progress = TlsProgress::default();
+        if let Some(mut conn) = self.tls_conn(key) {
+            if conn.is_established() {
+                progress = conn.process(records.bytes_mut());
+            } else if conn.queue_handshake(records.bytes()) > BUFFER_BYTES {
+                // A client may send its request, and a long body, before its handshake is
+                // processed.
+                self.pause_reading(key);
             }
         }
+        self.give_back(records);
+        progress
     }
 
-    fn records(&mut self, room: usize, write: &mut dyn FnMut(&mut [u8]) -> usize) {
-        if !self.out.fill(room, write) {
-            let mut segment = self.buffers.empty();
-            segment.fill(write);
-            self.out.push(segment);
-        }
-    }
-}
-
-/// Returns the TLS state of an open connection, if it has one.
-fn find_tls<D>(conns: &mut Connections<D>, key: Key) -> Option<&mut TlsSocket> {
-    match &mut conns.conns.find_mut(key)?.transport {
-        Transport::Tls(tls) => Some(tls),
-        _ => None,
-    }
-}
-
-/// Adds a connection from a client, with TLS if its listener uses it.
-pub(crate) fn accept<D: Driver>(
-    conns: &mut Connections<D>,
-    socket: OwnedFd,
-    has_tls: bool,
-    role: impl FnOnce(Key) -> Role,
-) -> Key {
-    if unlikely(has_tls) {
-        conns.add_over(TlsSocket::over(socket, State::New, None), role)
-    } else {
-        conns.add(socket, role)
-    }
-}
-
-/// Adds a connection to a backend that is being established, with TLS if its group uses it.
-pub(crate) fn connect<D: Driver>(
-    conns: &mut Connections<D>,
-    socket: OwnedFd,
-    tls: Option<&BackendTls>,
-    needs: Option<&ConnectionNeeds>,
-    role: impl FnOnce(Key) -> Role,
-) -> Key {
-    let Some(tls) = unlikely(tls) else {
-        return conns.add(socket, role);
-    };
-    let now = conns.clock.now.unix_time();
-    let host = needs.and_then(|needs| needs.server_name.as_ref());
-    let client = match &tls.http1_client {
-        Some(client) if needs.is_some_and(|needs| needs.is_http1) => client,
-        _ => &tls.client,
-    };
-    let session = client.connect(host.unwrap_or(&tls.name).clone(), now);
-    let state = match session {
-        Ok(session) => State::Open(Box::new(session)),
-        Err(error) => State::Failed(TlsFailure::new(&error, None)),
-    };
-    let key = conns.add_over(TlsSocket::over(socket, state, host), role);
-    // Sends the first message of the handshake.
-    process(conns, key, &mut []);
-    flush(conns, key);
-    key
-}
-
-/// Handles records from the socket of `key`. [`next_plain`] then returns the decrypted bytes.
-pub(crate) fn received<D: Driver>(
-    conns: &mut Connections<D>,
-    key: Key,
-    mut segment: Segment,
-) -> TlsProgress {
-    let Some(tls) = find_tls(conns, key) else {
-        conns.give_back(segment);
-        return TlsProgress::default();
-    };
-    if tls.is_established() {
-        let progress = process(conns, key, segment.bytes_mut());
-        conns.give_back(segment);
-        return progress;
-    }
-    let is_queued = !tls.waiting.is_empty() && !std::mem::take(&mut tls.awaits_hello);
-    tls.waiting.extend_from_slice(segment.bytes());
-    // A client may send its request, and a long body, before its handshake is processed.
-    if tls.waiting.len() > BUFFER_BYTES {
-        conns.pause_reading(key);
-    }
-    if !is_queued {
-        conns.tls.handshakes.push(key);
-    }
-    conns.give_back(segment);
-    TlsProgress::default()
-}
-
-/// Returns the connection whose handshake waits longest.
-pub(crate) fn next_handshake<D: Driver>(conns: &mut Connections<D>) -> Option<Key> {
-    loop {
-        let key = conns.tls.handshakes.pop()?;
-        // The connection may have been closed since.
-        if conns
-            .conns
-            .find(key)
-            .is_some_and(|conn| !conn.state.is_closed())
+    /// Returns the connection whose handshake has waited longest, and counts it as unfinished. If
+    /// there are too many, aborts the oldest by letting its deadline expire.
+    pub(crate) fn next_handshake(&mut self) -> Option<Key> {
+        let key = loop {
+            let key = self.tls.handshakes.pop()?;
+            // The connection may have been closed since.
+            if self.find_role(key).is_some() {
+                break key;
+            }
+        };
+        if let Some(Transport::Tls(tls)) = self.conns.at_mut(key).map(|conn| &mut conn.transport)
+            && tls.ticket.is_none()
         {
-            begin_handshake(conns, key);
-            return Some(key);
+            tls.ticket = Some(self.tls.handshakes.begin(key));
+            let is_unfinished = |key| {
+                let transport = self.conns.find(key).map(|conn| &conn.transport);
+                matches!(transport, Some(Transport::Tls(tls)) if tls.ticket.is_some())
+            };
+            if let Some(oldest) = self.tls.handshakes.evict(is_unfinished) {
+                self.set_deadline(oldest, 0);
+            }
         }
+        Some(key)
     }
-}
 
-/// Continues a handshake with the bytes that wait.
-pub(crate) fn continue_handshake<D: Driver>(conns: &mut Connections<D>, key: Key) -> TlsProgress {
-    let Some(tls) = find_tls(conns, key) else {
-        return TlsProgress::default();
-    };
-    let mut bytes = std::mem::take(&mut tls.waiting);
-    conns.resume_reading(key);
-    process(conns, key, &mut bytes)
-}
-
-/// Returns the record of a client's handshake, over TCP or QUIC; `None` without TLS. A stream has
-/// that of the connection that carries it.
-#[inline]
-pub(crate) fn handshake<D>(conns: &Connections<D>, key: Key) -> Option<&ClientHandshake> {
-    // A request may outlive the connection that carried its stream.
-    match &conns.conns.find(key)?.transport {
-        Transport::Socket(_) => None,
-        Transport::Tls(tls) => tls.handshake(),
-        Transport::Stream(stream) => handshake(conns, stream.carrier),
-        Transport::Sink => Some(&quic::carrier(conns, key)?.client.handshake),
+    /// Continues a handshake with the bytes that wait.
+    pub(crate) fn continue_handshake(&mut self, key: Key) -> TlsProgress {
+        self.resume_reading(key);
+        self.tls_conn(key)
+            .map(|mut conn| conn.continue_handshake())
+            .unwrap_or_default()
     }
-}
 
-pub(crate) fn handshake_mut<D>(
-    conns: &mut Connections<D>,
-    key: Key,
-) -> Option<&mut ClientHandshake> {
-    let key = super::streams::carrier_key(conns, key).unwrap_or(key);
-    if let Transport::Sink = conns.conns.find(key)?.transport {
-        return Some(&mut quic::carrier_mut(conns, key)?.client.handshake);
+    /// Waits for the rest of a ClientHello.
+    pub(crate) fn await_hello(&mut self, key: Key) {
+        self.expect_tls(key).await_hello();
+        self.resume_reading(key);
     }
-    match &mut find_tls(conns, key)?.state {
-        State::Open(session) => session.handshake_mut(),
-        State::New | State::Failed(_) => None,
-    }
-}
 
-/// Returns the cipher suite of the connection to a client, if it uses TLS.
-#[inline]
-pub(crate) fn suite<D>(conns: &Connections<D>, key: Key) -> Option<TlsSuite> {
-    handshake(conns, key)?.suite()
-}
-
-/// Returns the name that a client asked for in its handshake.
-pub(crate) fn server_name<D>(conns: &Connections<D>, key: Key) -> Option<&str> {
-    handshake(conns, key)?.server_name()
-}
-
-/// Returns the name that a backend was asked for, if it is the Host of a request.
-pub(crate) fn asked_host<D>(conns: &Connections<D>, key: Key) -> Option<&VerifiedName> {
-    match &conns.conns.find(key)?.transport {
-        Transport::Tls(tls) => tls.host.as_deref(),
-        _ => None,
-    }
-}
-
-/// Whether a client has negotiated HTTP/2.
-pub(crate) fn is_http2<D>(conns: &Connections<D>, key: Key) -> bool {
-    match conns.conns.at(key).map(|conn| &conn.transport) {
-        Some(Transport::Tls(tls)) => {
-            matches!(&tls.state, State::Open(session) if session.is_http2())
-        }
-        _ => false,
-    }
-}
-
-/// Has the certificates of all relayed clients verified again.
-pub(crate) fn verify_later<D>(conns: &mut Connections<D>) {
-    conns.tls.verification = ConnectionWalk::start();
-}
-
-/// Finds the next connections for [`next_unverified`], once that has returned all earlier ones.
-pub(crate) fn find_unverified<D: Driver>(conns: &mut Connections<D>) {
-    if conns.tls.unverified.is_empty() {
-        let mut walk = conns.tls.verification;
-        conns.tls.unverified = walk.step(conns);
-        conns.tls.verification = walk;
-    }
-}
-
-/// Returns the next connection that may be of a client whose certificate must be verified again.
-pub(crate) fn next_unverified<D>(conns: &mut Connections<D>) -> Option<Key> {
-    conns.tls.unverified.pop()
-}
-
-/// Reports whether clients wait to be verified again.
-#[inline]
-pub(crate) fn has_unverified<D>(conns: &Connections<D>) -> bool {
-    !conns.tls.verification.is_over() || !conns.tls.unverified.is_empty()
-}
-
-/// Counts a new handshake. If there are too many, aborts the oldest by letting its deadline expire.
-fn begin_handshake<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    let Some(tls) = find_tls(conns, key).filter(|tls| !tls.is_counted) else {
-        return;
-    };
-    tls.is_counted = true;
-    if let Some(oldest) = conns.tls.handshakes.begin(key, |key| {
-        let conn = conns.conns.find(key);
-        conn.is_some_and(|conn| matches!(&conn.transport, Transport::Tls(tls) if tls.is_counted))
-    }) {
-        conns.set_deadline(oldest, 0);
-    }
-}
-
-/// Whether a new client would have to wait for its handshake for longer than half of this time.
-pub(crate) fn is_behind<D>(conns: &Connections<D>, timeout: Timeout) -> bool {
-    conns.tls.handshakes.is_behind(timeout.duration() / 2)
-}
-
-/// Records how long it took to continue a handshake.
-pub(crate) fn processed<D>(conns: &mut Connections<D>, time: Duration) {
-    conns.tls.handshakes.processed(time);
-}
-
-/// Whether handshakes or verifications of certificates are pending.
-pub(crate) fn has_handshakes<D>(conns: &Connections<D>) -> bool {
-    !conns.tls.handshakes.is_empty() || has_unverified(conns)
-}
-
-/// Reports, only once, how the input of a connection has ended; `None` while bytes are still to be
-/// handled.
-pub(crate) fn end_of_input<D>(conns: &mut Connections<D>, key: Key) -> Option<InputEnd> {
-    let conn = conns.conns.find_mut(key)?;
-    let Transport::Tls(tls) = &mut conn.transport else {
-        return None;
-    };
-    let is_unread = !tls.waiting.is_empty() && !tls.awaits_hello;
-    if conn.ended || conn.state.is_closed() || is_unread {
-        return None;
-    }
-    let end = match (&tls.state, tls.end) {
-        (State::Open(session), _) if session.is_closed() => InputEnd::Closed,
-        (State::Open(session), Some(SocketEnd::Closed)) if session.is_between_records() => {
-            InputEnd::Unannounced
-        }
-        (_, Some(SocketEnd::Closed)) => InputEnd::Failed(Errno::CONNRESET),
-        (_, Some(SocketEnd::Failed(error))) => InputEnd::Failed(error),
-        (_, None) => return None,
-    };
-    conn.ended = true;
-    Some(end)
-}
-
-/// Whether this is a connection with TLS whose other end has sent no close_notify.
-pub(crate) fn lacks_close<D>(conns: &Connections<D>, key: Key) -> bool {
-    match conns.conns.at(key).map(|conn| &conn.transport) {
-        Some(Transport::Tls(tls)) => {
-            !matches!(&tls.state, State::Open(session) if session.is_closed())
-        }
-        _ => false,
-    }
-}
-
-/// Whether the handshake of a client is not complete.
-pub(crate) fn is_client_handshaking<D>(conns: &Connections<D>, key: Key) -> bool {
-    conns.conns.find(key).is_some_and(|conn| {
-        let is_client = match &conn.role {
-            Role::Relay(side) => side.is_client,
-            role => matches!(role, Role::Client(_)),
-        };
-        is_client && matches!(&conn.transport, Transport::Tls(tls) if !tls.is_established())
-    })
-}
-
-/// Returns the next decrypted bytes.
-pub(crate) fn next_plain<D>(conns: &mut Connections<D>) -> Option<Segment> {
-    conns.tls.plain.pop_front()
-}
-
-/// Processes received records, which must come in order.
-fn process<D: Driver>(conns: &mut Connections<D>, key: Key, bytes: &mut [u8]) -> TlsProgress {
-    let now = conns.clock.now.unix_time();
-    let Some(conn) = conns.conns.at_mut(key) else {
-        return TlsProgress::default();
-    };
-    let Transport::Tls(tls) = &mut conn.transport else {
-        return TlsProgress::default();
-    };
-    let State::Open(session) = &mut tls.state else {
-        return TlsProgress {
-            failed: true,
-            ..TlsProgress::default()
-        };
-    };
-    let was_established = session.is_established();
-    let mut sink = Sink {
-        buffers: conns.driver.buffers(),
-        plain: &mut conns.tls.plain,
-        out: &mut tls.out,
-    };
-    let result = session.receive(bytes, now, &mut sink);
-    let progress = TlsProgress {
-        established: session.is_established() && !was_established,
-        failed: result.is_err(),
-    };
-    if progress.established || progress.failed {
-        conns.tls.handshakes.end(&mut tls.is_counted);
-    }
-    if let Err(error) = result {
-        tracing::debug!(%error, "TLS failed");
-        tls.state = State::Failed(TlsFailure::new(&error, tls.server_name()));
-        conn.ended = true;
-    }
-    progress
-}
-
-/// Sends the waiting records, unless the kernel is still sending earlier ones.
-pub(crate) fn flush<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    transmit(conns, key, Completion::AtOnce);
-}
-
-fn transmit<D: Driver>(conns: &mut Connections<D>, key: Key, completion: Completion) {
-    let Some(conn) = conns.conns.find_mut(key) else {
-        return;
-    };
-    let Transport::Tls(tls) = &mut conn.transport else {
-        return;
-    };
-    if conn.ops.sending || conn.state.is_over() {
-        return;
-    }
-    if let Some(records) = tls.out.pop() {
-        conn.ops.sending = true;
-        let completion = if tls.out.is_empty() {
-            completion
-        } else {
-            Completion::AtOnce
-        };
-        conns
-            .driver
-            .send(key, tls.socket.as_raw_fd(), records, completion);
-    }
-}
-
-/// Encrypts a segment and sends its records. Until the handshake is complete, the segment stays in
-/// the queue.
-pub(super) fn send<D: Driver>(
-    conns: &mut Connections<D>,
-    key: Key,
-    segment: Segment,
-    completion: Completion,
-) {
-    let Some(conn) = conns.conns.at_mut(key) else {
-        return conns.give_back(segment);
-    };
-    let Transport::Tls(tls) = &mut conn.transport else {
-        return conns.give_back(segment);
-    };
-    let State::Open(session) = &mut tls.state else {
-        return conn.out.push_front(segment);
-    };
-    if !session.is_established() {
-        return conn.out.push_front(segment);
-    }
-    let mut sink = Sink {
-        buffers: conns.driver.buffers(),
-        plain: &mut conns.tls.plain,
-        out: &mut tls.out,
-    };
-    let sealed = session.send(segment.bytes(), &mut sink);
-    tls.sending = Some(segment);
-    if let Err(error) = sealed {
-        tracing::debug!(%error, "TLS failed");
-        tls.state = State::Failed(TlsFailure::new(&error, None));
-        // The role then sees an end of input without close_notify.
-        conns.driver.finish_receiving(tls.socket.as_fd());
-    }
-    transmit(conns, key, completion);
-}
-
-/// Handles a completed send of records. Returns the plain segment if all of its records were sent.
-pub(crate) fn sent<D: Driver>(
-    conns: &mut Connections<D>,
-    key: Key,
-    mut records: Segment,
-    count: usize,
-) -> Option<Segment> {
-    let conn = conns.conns.at_mut(key)?;
-    conn.ops.sending = false;
-    let Transport::Tls(tls) = &mut conn.transport else {
-        return None;
-    };
-    tls.touched |= count > 0 && tls.sending.is_some();
-    let is_whole = count == records.len();
-    if !is_whole {
-        records.advance(count);
-        conn.slow = true;
-        tls.out.push_front(records);
-    } else {
-        conns.driver.buffers().give(records);
-    }
-    if conn.state.is_over() {
-        take_back(conns, key);
-        return None;
-    }
-    if tls.out.is_empty() {
-        tls.touched = false;
-        // An idle connection holds no queue.
-        tls.out = SendQueue::default();
-        return tls.sending.take();
-    }
-    transmit(conns, key, Completion::AtOnce);
-    None
-}
-
-/// Handles a send of records of which the kernel took nothing. Returns whether the connection has
-/// failed.
-#[cold]
-pub(super) fn not_sent<D: Driver>(
-    conns: &mut Connections<D>,
-    key: Key,
-    records: Segment,
-    error: Errno,
-) -> bool {
-    let Some(conn) = conns.conns.at_mut(key) else {
-        conns.give_back(records);
-        return false;
-    };
-    conn.ops.sending = false;
-    if let Transport::Tls(tls) = &mut conn.transport {
-        tls.out.push_front(records);
-    }
-    if error == Errno::AGAIN && !conn.state.is_over() {
-        conn.slow = true;
-        transmit(conns, key, Completion::AtOnce);
-        return false;
-    }
-    let is_open = !conn.state.is_closed();
-    take_back(conns, key);
-    if !is_open {
-        free_when_idle(conns, key);
-    }
-    is_open
-}
-
-/// Discards the records of a connection that has failed or was closed. After a failure, the plain
-/// segment goes back into the queue if not all of its records were sent.
-fn take_back<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    let Some(conn) = conns.conns.at_mut(key) else {
-        return;
-    };
-    let Transport::Tls(tls) = &mut conn.transport else {
-        return;
-    };
-    if !conn.state.is_closed()
-        && let Some(segment) = tls.sending.take()
-    {
-        conn.out.push_front(segment);
-        if tls.touched
-            && let Role::Upstream(upstream) = &mut conn.role
-        {
-            upstream.untouched = false;
-        }
-    }
-    tls.give_back(conns.driver.buffers());
-}
-
-/// Queues a close_notify, unless that was done. Returns whether it has been sent.
-pub(super) fn close<D: Driver>(conns: &mut Connections<D>, key: Key) -> bool {
-    seal_close(conns, key);
-    transmit(conns, key, Completion::AtOnce);
-    conns.conns.find(key).is_none_or(|conn| !conn.ops.sending)
-}
-
-/// Sends a last record on a connection that is being closed: the alert that explains a failure, or
-/// close_notify.
-pub(super) fn send_close_notify<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    seal_close(conns, key);
-    if let Some(conn) = conns.conns.find_mut(key)
-        && let Transport::Tls(tls) = &mut conn.transport
-    {
-        conns.tls.handshakes.end(&mut tls.is_counted);
-    }
-    let Some(conn) = conns.conns.find_mut(key) else {
-        return;
-    };
-    if let Transport::Tls(tls) = &mut conn.transport
-        && !conn.ops.sending
-        && !tls.aborted
-        && let Some(records) = tls.out.pop()
-    {
-        conn.ops.sending = true;
-        let fd = tls.socket.as_raw_fd();
-        // No completion is needed, because nothing else is sent on this connection.
-        conns.driver.send(key, fd, records, Completion::Deferred);
-    }
-}
-
-fn seal_close<D: Driver>(conns: &mut Connections<D>, key: Key) {
-    let Some(conn) = conns.conns.find_mut(key) else {
-        return;
-    };
-    if let Transport::Tls(tls) = &mut conn.transport
-        && !conn.ops.sending
-        && !tls.aborted
-        && !std::mem::replace(&mut tls.closed, true)
-        && let State::Open(session) = &mut tls.state
-    {
-        session.close(&mut Sink {
-            buffers: conns.driver.buffers(),
-            plain: &mut conns.tls.plain,
-            out: &mut tls.out,
+    /// Replaces TLS by the plain socket on a connection whose handshake has not begun. Returns what
+    /// the client has sent.
+    pub(crate) fn remove_tls(&mut self, key: Key) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.conns.replace_with(key, |conn| match conn.transport {
+            Transport::Tls(mut tls) => {
+                bytes = tls.input.take();
+                self.tls.handshakes.end(tls.ticket.take());
+                Conn {
+                    ended: tls.has_socket_ended(),
+                    established: true,
+                    transport: Transport::Socket(tls.socket),
+                    ..conn
+                }
+            }
+            _ => conn,
         });
+        self.resume_reading(key);
+        bytes
+    }
+
+    /// Finds the next connections for [`TlsQueues::next_unverified`], once that has returned all
+    /// earlier ones.
+    pub(crate) fn find_unverified(&mut self) {
+        if self.tls.unverified.is_empty() {
+            let mut walk = self.tls.verification;
+            self.tls.unverified = walk.step(self);
+            self.tls.verification = walk;
+        }
     }
 }

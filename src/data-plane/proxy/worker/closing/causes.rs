@@ -24,7 +24,7 @@ use crate::parts::Parts;
 use crate::tcp::RelayId;
 use crate::transport::Role;
 use crate::transport::clock::LoopTime;
-use crate::transport::quic::{self, QuicRole};
+use crate::transport::quic::QuicRole;
 use crate::upstreams::placement::PinnedTable;
 use crate::worker::data_plane::DataPlane;
 
@@ -277,14 +277,14 @@ impl Causes {
                 (plane.relays.find(side.relay)?.is_ending(), true)
             }
             Role::ProxyHeader(_) => (false, true),
-            Role::Http2(carrier) => {
-                let must_leave = !carrier.is_leaving()
-                    && parts.listeners.ends_after_request(carrier.listener()?);
-                return must_leave.then(|| self.leave(carrier.stream_count(), key));
+            Role::Http2(session) => {
+                let must_leave = !session.is_leaving()
+                    && parts.listeners.ends_after_request(session.listener()?);
+                return must_leave.then(|| self.leave(session.stream_count(), key));
             }
-            Role::Quic(QuicRole::Session(carrier)) => {
-                let must_leave = quic::must_leave(&parts.conns, carrier);
-                return must_leave.then(|| self.leave(carrier.stream_count(), key));
+            Role::Quic(QuicRole::Session(session)) => {
+                let must_leave = session.must_leave(&parts.conns.quic);
+                return must_leave.then(|| self.leave(session.stream_count(), key));
             }
             Role::Quic(QuicRole::Socket(_)) | Role::Relay(_) | Role::Upstream(_) => return None,
         };

@@ -28,7 +28,7 @@ use crate::exchange::END_WAIT;
 use crate::http::client::{ClientState, close_idle_client};
 use crate::parts::Parts;
 use crate::transport::clock::LoopTime;
-use crate::transport::{ConnectionWalk, Role, carrier};
+use crate::transport::{ConnectionWalk, Role};
 use crate::upstreams::placement::PinnedTable;
 
 const SECOND: u64 = 1_000_000;
@@ -305,7 +305,7 @@ impl ClosingQueue {
             }
             ClosingAction::CloseIdle => close_idle_client(parts, client),
             ClosingAction::End(fault) => plane.end_cleanly(client, fault),
-            ClosingAction::Leave => carrier::leave(&mut parts.conns, client),
+            ClosingAction::Leave => parts.conns.go_away(client),
             ClosingAction::Reset(relay) => plane.relays.reset(parts, relay, Fault::UpstreamAborted),
         }
     }
@@ -339,7 +339,7 @@ fn follow_order<D: Driver>(
             close_idle_client(&mut plane.parts, key);
         }
         Some(Role::Http2(_) | Role::Quic(_)) if !is_overdue => {
-            carrier::leave(&mut plane.parts.conns, key);
+            plane.parts.conns.go_away(key);
             return false;
         }
         Some(_) if !is_overdue => return false,

@@ -18,7 +18,7 @@ use crate::journal::refusals::{client_text, lossy};
 use crate::journal::shard_keys::count_one;
 use crate::parts::Parts;
 use crate::tcp::{Origin, Relay};
-use crate::transport::{Role, quic};
+use crate::transport::Role;
 use crate::upstreams::placement::Placement;
 use crate::worker::data_plane::DataPlane;
 
@@ -57,8 +57,8 @@ impl<'p, D: Driver> Activity<'p, D> {
                 let relay = plane.relays.find(side.relay)?;
                 idle(relay.listener).with_relay(relay)
             }
-            Role::Http2(carrier) => idle(carrier.listener()?),
-            Role::Quic(_) => idle(quic::carrier(&plane.parts.conns, key)?.listener),
+            Role::Http2(session) => idle(session.listener()?),
+            Role::Quic(_) => idle(plane.parts.conns.quic_session(key)?.listener()),
             Role::ProxyHeader(awaited) => idle(awaited.listener),
             Role::Relay(_) | Role::Upstream(_) => return None,
         })
