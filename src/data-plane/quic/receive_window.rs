@@ -1,4 +1,5 @@
-//! The window for the request bodies of one connection, which grows out of the worker's pool.
+//! The window for the request bodies of one connection, which grows out of the worker's pool (RFC
+//! 9000 section 4.1).
 //!
 //! quinn-proto gives every stream the same window, and cannot change it. So that one is large, and
 //! the window of the connection bounds the memory. It grows for two reasons: bodies are forwarded
@@ -66,7 +67,7 @@ impl UploadState {
     /// Returns the most that the request can hold if it is stalled, and otherwise 0.
     pub(crate) fn stalled_claim(&self, now: Instant) -> u64 {
         match self.unread_since {
-            Some(since) if since + STALL_TIME <= now => self.claim.into(),
+            Some(began) if began + STALL_TIME <= now => self.claim.into(),
             _ => 0,
         }
     }
@@ -158,7 +159,7 @@ impl QuicReceiveWindow {
         // Credit cannot be taken back, so after cancelled uploads only the end of the connection
         // returns it to the pool.
         let is_hoarding = self.growth.has_large_surplus();
-        !is_hoarding && self.full_since.is_none_or(|since| now < since + FULL_TIME)
+        !is_hoarding && self.full_since.is_none_or(|began| now < began + FULL_TIME)
     }
 
     /// Plans a review, unless the open uploads are too small to fill the window.

@@ -23,12 +23,12 @@ pub(super) fn retire_if_old<D: Driver>(
     age_max: Duration,
 ) -> bool {
     let key = conns.parent(client).unwrap_or(client);
-    let Some(since) = conns.first_request_micros(key) else {
+    let Some(first_request_micros) = conns.first_request_micros(key) else {
         return false;
     };
     let age_max = u64::try_from(age_max.as_micros()).unwrap_or(u64::MAX);
-    let jitter = chance(since, key.index()) % (age_max / JITTER_DIVISOR + 1);
-    let is_old = conns.clock.now.micros.saturating_sub(since) >= age_max - jitter;
+    let jitter = chance(first_request_micros, key.index()) % (age_max / JITTER_DIVISOR + 1);
+    let is_old = conns.clock.now.micros.saturating_sub(first_request_micros) >= age_max - jitter;
     if is_old {
         conns.go_away(key);
     }

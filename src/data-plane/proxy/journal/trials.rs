@@ -22,7 +22,7 @@ const LINE_BYTES_MAX: usize = 160;
 #[derive(Default)]
 pub(crate) struct TrialRequests {
     /// Each with the connection of its client, whose index decides the position.
-    lines: Vec<(Option<Key>, Vec<u8>)>,
+    request_lines: Vec<(Option<Key>, Vec<u8>)>,
 }
 
 impl TrialRequests {
@@ -60,8 +60,8 @@ impl TrialRequests {
 
     /// Keeps the line of a request, without its query, which may have secrets.
     pub(crate) fn remember(&mut self, client: Key, head: &RequestHead<'_, '_>) {
-        self.lines.resize_with(LINES_MAX, Default::default);
-        let (owner, line) = &mut self.lines[client.index() as usize % LINES_MAX];
+        self.request_lines.resize_with(LINES_MAX, Default::default);
+        let (owner, line) = &mut self.request_lines[client.index() as usize % LINES_MAX];
         *owner = Some(client);
         line.clear();
         let words: [&[u8]; 4] = [head.method_text(), b" ", head.host(), head.path()];
@@ -71,7 +71,7 @@ impl TrialRequests {
     /// Returns a line such as `GET shop.example.org/cart: 502 from green/g1 after 3 ms`.
     fn describe(&self, exchange: &Exchange, request: JudgedRequest) -> String {
         let kept = self
-            .lines
+            .request_lines
             .get(exchange.client().index() as usize % LINES_MAX);
         let line = match kept {
             Some((owner, line)) if *owner == Some(exchange.client()) => &line[..],

@@ -382,8 +382,8 @@ fn count_connections(table: &Table) -> u64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct IdleConnection {
     pub(crate) kind: IdleKind,
-    /// The tick since which it is idle.
-    pub(crate) since: u64,
+    /// The tick at which it became idle.
+    pub(crate) idle_since: u64,
     pub(crate) deadline: u64,
     pub(crate) key: Key,
 }

@@ -26,7 +26,7 @@ impl IdleConnection {
         key: Key,
     ) -> Option<IdleConnection> {
         let deadline = conns.idle_deadline(key)?;
-        let (kind, since) = match conns.role(key)? {
+        let (kind, idle_since) = match conns.role(key)? {
             Role::Client(client) if client.is_evictable() => {
                 let timeouts = listeners.timeouts(client.listener)?;
                 let timeout = client.silence_max(&timeouts);
@@ -55,7 +55,7 @@ impl IdleConnection {
         };
         Some(IdleConnection {
             kind,
-            since,
+            idle_since,
             deadline,
             key,
         })
@@ -143,7 +143,7 @@ pub(super) fn evict<D: Driver>(parts: &mut Parts<D>, relays: &mut Relays) {
             }
         } else if std::mem::take(&mut may_search) {
             eviction.search(&parts.conns, |key| {
-                find(key).filter(|idle| idle.since <= latest)
+                find(key).filter(|idle| idle.idle_since <= latest)
             });
         } else {
             break;
