@@ -4,9 +4,10 @@
 //! site, and shows neither the cipher suite nor why a handshake has failed.
 
 use std::any::Any;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::{Mutex, MutexGuard};
 use quinn_proto::crypto::rustls::QuicServerConfig;
 use quinn_proto::crypto::{
     self, ExportKeyingMaterialError, HeaderKey, KeyPair, Keys, PacketKey, ServerConfig as _,
@@ -62,7 +63,7 @@ impl SharedHandshakeState {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, HandshakeState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records why a handshake fails, and returns the error for its client.

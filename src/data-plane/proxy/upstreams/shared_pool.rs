@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
+use parking_lot::Mutex;
 use weir_balance::backends::connection_settings::ConnectionSettings;
 use weir_base::cold::unlikely;
 use weir_base::id::BackendSlot;
@@ -47,13 +48,17 @@ struct State {
 impl SharedPool {
     /// Adds a worker that may have idle connections.
     pub(crate) fn join(&self, worker: Waker) {
-        self.lock().workers.push(worker);
+        self.state.lock().workers.push(worker);
     }
 
     /// Wakes the workers, so that they put idle connections here for a worker that needs them.
     pub(crate) fn request(&self) {
         self.requests.fetch_add(1, Ordering::AcqRel);
-        self.lock().workers.iter().for_each(Waker::wake_by_ref);
+        self.state
+            .lock()
+            .workers
+            .iter()
+            .for_each(Waker::wake_by_ref);
     }
 
     /// Returns the number of times a worker has asked for connections.
@@ -70,11 +75,11 @@ impl SharedPool {
 
     #[cold]
     fn has_one(&self, backend: BackendSlot) -> bool {
-        self.lock().idle.contains_key(&backend)
+        self.state.lock().idle.contains_key(&backend)
     }
 
     pub(crate) fn put(&self, backend: BackendSlot, connection: SharedConnection) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.idle.entry(backend).or_default().push(connection);
         self.count_again(&state);
     }
@@ -91,7 +96,7 @@ impl SharedPool {
 
     #[cold]
     fn take_one(&self, backend: BackendSlot) -> Option<SharedConnection> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let idle = state.idle.get_mut(&backend)?;
         let taken = idle.pop();
         if idle.is_empty() {
@@ -105,7 +110,7 @@ impl SharedPool {
     pub(crate) fn take_older(&self, micros: u64) -> Vec<SharedConnection> {
         let mut old = Vec::new();
         if self.count.load(Ordering::Acquire) > 0 {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             for idle in state.idle.values_mut() {
                 old.extend(idle.extract_if(.., |connection| connection.since_micros < micros));
             }
@@ -118,10 +123,5 @@ impl SharedPool {
     fn count_again(&self, state: &State) {
         let count = state.idle.values().map(Vec::len).sum();
         self.count.store(count, Ordering::Release);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No code under the lock panics.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
