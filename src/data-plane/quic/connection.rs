@@ -559,7 +559,7 @@ impl Http3Connection {
         }
     }
 
-    /// Handles a request that its client has cancelled.
+    /// Handles a request that its client has cancelled (RFC 9114 section 4.1.1).
     fn cancel(&mut self, index: u64, context: &mut EndpointContext) -> Result<(), Http3Code> {
         let request = self.requests.get_mut(&index);
         let Some(request) = request.filter(|request| request.error.is_none()) else {
@@ -628,7 +628,8 @@ impl Http3Connection {
         }
     }
 
-    /// Tells the client which of its requests are not processed, so that it can repeat them.
+    /// Tells the client which of its requests are not processed, so that it can repeat them (RFC
+    /// 9114 section 5.2).
     fn reject_further_requests(&mut self) {
         if std::mem::replace(&mut self.go_away, GoAwayState::Final) != GoAwayState::Final {
             Http3Session::write_go_away(4 * self.next_request, &mut self.control_bytes);

@@ -417,12 +417,19 @@ impl QuicEndpoint {
         let listener = Arc::clone(&self.shared.state().listener);
         let timeout = listener.tls.as_ref().map(|tls| tls.handshake_timeout);
         let deadline = now + timeout.map_or(Duration::ZERO, |timeout| timeout.duration());
+        let permit = if is_proved {
+            permit
+        } else {
+            // The address may be forged, so its owner gets the permit back at once.
+            drop(permit);
+            None
+        };
         let mut displaced = None;
         let key = self.connections.insert_with(|key| {
             let handshake = UnfinishedHandshake {
                 key,
                 client,
-                _permit: permit.filter(|_| is_proved),
+                _permit: permit,
             };
             let counted_for = is_proved.then_some(client.ip());
             let (ticket, oldest) = self.context.unfinished.push(counted_for, handshake);
@@ -464,7 +471,7 @@ impl QuicEndpoint {
         }
     }
 
-    /// Counts a stateless reset, and reports whether it may be sent.
+    /// Counts a stateless reset, and reports whether it may be sent (RFC 9000 section 10.3).
     fn admits_reset(&mut self) -> bool {
         if self.context.now >= self.resets_since + RESET_INTERVAL {
             self.resets_since = self.context.now;

@@ -1,4 +1,4 @@
-//! Finds the certificate for the name that a client asks for.
+//! Finds the certificate for the name that a client asks for (RFC 6066 section 3).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

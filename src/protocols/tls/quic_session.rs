@@ -1,5 +1,6 @@
-//! The TLS of one QUIC connection from a client. QUIC itself encrypts the packets, so there are no
-//! records, only the messages of the handshake and the keys that they yield.
+//! The TLS of one QUIC connection from a client (RFC 9001 section 4). QUIC itself encrypts the
+//! packets, so there are no records, only the messages of the handshake and the keys that they
+//! yield.
 
 use std::time::Duration;
 

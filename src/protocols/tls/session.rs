@@ -385,7 +385,7 @@ impl Session {
         Ok(())
     }
 
-    /// Tells the other end that nothing more will be sent.
+    /// Tells the other end that nothing more will be sent (RFC 8446 section 6.1).
     pub fn close(&mut self, output: &mut impl Output) {
         if self.established {
             output.records(RECORD_BYTES_MAX - FRAGMENT_BYTES_MAX, &mut |room| {

@@ -342,7 +342,9 @@ fn changed_set_finds_what_a_new_one_would_find() {
         origin: CertificateOrigin::Configured,
         hosts: Arc::default(),
     };
-    let [one, other, shared] = [&["a.test"][..], &["b.test"], &["a.test", "c.test"]].map(source);
+    let one = source(&["a.test"]);
+    let other = source(&["b.test"]);
+    let shared = source(&["a.test", "c.test"]);
     let replaced = source(&["b.test"]);
     let mut set = CertificateSet::default();
     for sources in [

@@ -1,5 +1,5 @@
 //! Session tickets: the state of a session, encrypted with a key that the client does not have, and
-//! kept by the client.
+//! kept by the client (RFC 5077, RFC 8446 section 4.6.1).
 //!
 //! All listeners and workers share the keys, so that a ticket outlives its connection, its worker
 //! and a reload. The nodes of a cluster derive the same keys from a secret that they share. A

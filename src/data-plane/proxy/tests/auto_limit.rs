@@ -78,7 +78,8 @@ fn open_streams_do_not_put_their_client_behind_others() {
         "/?t=c", "/s?t=a", "/s?t=a", "/?t=a", "/?t=b", "/?t=b", "/?t=b",
     ];
     let clients = targets.map(|target| begin(&mut world, &request("GET", target)));
-    let [of_a, last_of_b] = [3, 6].map(|number| world.wait_for(&clients[number], 0).unwrap().at);
+    let of_a = world.wait_for(&clients[3], 0).unwrap().at;
+    let last_of_b = world.wait_for(&clients[6], 0).unwrap().at;
     assert!(of_a < last_of_b, "{of_a} {last_of_b}");
 }
 

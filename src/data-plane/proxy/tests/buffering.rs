@@ -147,7 +147,8 @@ fn expectation_is_answered_by_weir_and_not_forwarded() {
         let fields = format!("Expect: 100-continue\r\nContent-Length: {length}");
         send(&format!("PUT / HTTP/1.1\r\nHost: h\r\n{fields}\r\n\r\n"))
     };
-    let [short, long] = [10, 11].map(|length| start(&mut world, vec![head(length)]));
+    let short = start(&mut world, vec![head(10)]);
+    let long = start(&mut world, vec![head(11)]);
     world.run_for(millis(10));
     assert_eq!(short.borrow().talk.reader.interims, [100]);
     assert!(long.borrow().talk.reader.interims.is_empty());

@@ -236,10 +236,12 @@ fn old_grpc_call_gets_unavailable_behind_its_current_message() {
         ],
     });
     let mut browser = Browser::connect(&mut world, Http2Settings::default());
-    let [watch, silent] = ["/watch", "/silent"].map(|path| {
+    let mut open = |path: &str| {
         let fields = "Host: h\r\nContent-Type: application/grpc\r\nContent-Length: 0";
         browser.ask(&world, &format!("POST {path} HTTP/1.1\r\n{fields}\r\n\r\n"))
-    });
+    };
+    let watch = open("/watch");
+    let silent = open("/silent");
     browser.run(&mut world, 20, true);
     assert_eq!(end_long(&mut world, Fault::Shutdown), 0);
     world.run_for(millis(60_800));

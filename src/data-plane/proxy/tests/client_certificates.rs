@@ -15,7 +15,7 @@ pub(super) fn client_auth(mode: &str, authority: &Authority) -> String {
 }
 
 /// Returns the settings of clients with a certificate of this CA.
-pub(super) fn clients_of(authority: &Authority) -> SecureClients {
+pub(super) fn certified_clients(authority: &Authority) -> SecureClients {
     let mut config = SITE.1.0.clone();
     let with_certificate = authority.clients_with(&authority.issue(&["client.test"]));
     config.client_auth_cert_resolver = with_certificate.client_auth_cert_resolver;
@@ -61,7 +61,7 @@ fn request_is_served_only_if_the_current_settings_accept_its_client() {
             "tls = {}",
             &site(&client_auth("required", &issuer)),
         );
-        let client = connect(&mut world, clients_of(&issuer));
+        let client = connect(&mut world, certified_clients(&issuer));
         assert_eq!(text(&world.ask(&client, GET).unwrap()), "known");
         publish(&mut world, "tls = {}", &site(&after));
         let response = world.ask(&client, GET).unwrap();
@@ -100,7 +100,7 @@ fn tunnel_is_verified_again_by_the_settings_of_its_own_site() {
         let mut world = World::new(1, Rule::FAIR);
         publish(&mut world, "tls = {}", &sites(&issuer, &issuer));
         // Its handshake is for a.test.
-        let client = connect(&mut world, clients_of(&issuer));
+        let client = connect(&mut world, certified_clients(&issuer));
         open_tunnel(&mut world, &client, "b.test");
         publish(&mut world, "tls = {}", &after);
         world.run_for(millis(20));
@@ -124,7 +124,7 @@ fn relay_whose_handshake_began_with_previous_settings_sends_nothing() {
         let silent = Box::new(|_: &mut _, _: &_, _| Vec::new());
         let backend = world.serve("10.0.0.1:80", Service::Plain, silent);
         publish(&mut world, &listener(&issuer), "");
-        world.network().secure_clients = Some(clients_of(&issuer));
+        world.network().secure_clients = Some(certified_clients(&issuer));
         let client = world.client(WEB, vec![send("secret")]);
         world.run_for(std::time::Duration::from_micros(micros));
         if world.attempts_at(1) > 0 {
@@ -185,7 +185,7 @@ fn relay_world(issuer: &Authority) -> (World, Caller) {
     let silent = Box::new(|_: &mut _, _: &_, _| Vec::new());
     world.serve("10.0.0.1:80", Service::Plain, silent);
     publish_tcp(&mut world, "db", 80, issuer);
-    let client = connect(&mut world, clients_of(issuer));
+    let client = connect(&mut world, certified_clients(issuer));
     assert_eq!(world.backend_connections(1), 1);
     (world, client)
 }
@@ -261,7 +261,7 @@ fn tunnel_is_verified_by_its_site_after_its_host_has_passed_to_another() {
     ] {
         let mut world = World::new(1, Rule::FAIR);
         publish(&mut world, "tls = {}", &site("a", "a.test", &own));
-        let client = connect(&mut world, clients_of(&issuer));
+        let client = connect(&mut world, certified_clients(&issuer));
         open_tunnel(&mut world, &client, "a.test");
         publish(&mut world, "tls = {}", &after);
         world.run_for(millis(20));

@@ -87,7 +87,9 @@ fn phase_shows_which_side_a_request_waits_for() {
 #[test]
 fn only_the_selected_connections_are_closed() {
     let mut world = hanging_site();
-    let [first, second, idle] = [(); 3].map(|()| world.connect());
+    let first = world.connect();
+    let second = world.connect();
+    let idle = world.connect();
     for client in [&first, &second] {
         world.go_on(client, vec![send(&request("GET", "/"))]);
         world.run_for(millis(100));

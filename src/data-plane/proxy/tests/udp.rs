@@ -95,7 +95,7 @@ pub(super) fn open(network: &mut Network, table: &Table, by_worker: &mut [Vec<Li
         .find(|it| it.config.http3.is_some())
         .map(|it| it.slot);
     let before = std::mem::replace(&mut network.udp.listener, slot);
-    let Some(slot) = slot.filter(|_| slot != before) else {
+    let Some(slot) = slot.filter(|slot| Some(*slot) != before) else {
         return;
     };
     for number in network.udp.sockets.len()..by_worker.len() {

@@ -97,8 +97,8 @@ impl<D: Driver> Connections<D> {
     }
 
     /// Sends as much of `bytes` as the kernel takes at once, past the queue, which must be empty.
-    /// Returns the number of bytes sent: 0 unless the connection is a plain socket that works. After an
-    /// error the next send fails as well.
+    /// Returns the number of bytes sent: 0 unless the connection is a plain socket that works.
+    /// After an error the next send fails as well.
     pub(crate) fn send_now(&self, key: Key, bytes: &[IoSlice<'_>]) -> usize {
         let conn = self.conns.at(key).filter(|conn| {
             conn.established && !conn.state.is_over() && conn.sending_half == SendingHalf::Open

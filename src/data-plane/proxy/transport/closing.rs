@@ -34,7 +34,8 @@ impl<D: Driver> Connections<D> {
         }
     }
 
-    /// Sends nothing more on a connection that has failed, and ends its input behind what has arrived.
+    /// Sends nothing more on a connection that has failed, and ends its input behind what has
+    /// arrived.
     #[cold]
     pub(crate) fn wind_down(&mut self, key: Key) {
         let unsent = self.stop_sending(key);

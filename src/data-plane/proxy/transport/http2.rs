@@ -1,8 +1,8 @@
 //! HTTP/2 connections, whose streams are connections of their own.
 //!
 //! The connection to a client or to a backend is the *parent* of its streams. `http::h2` translates
-//! between its frames and the HTTP/1.1 of the streams (`streams.rs`). It sends the frames of all its
-//! streams together, taking one frame from each stream in turn.
+//! between its frames and the HTTP/1.1 of the streams (`streams.rs`). It sends the frames of all
+//! its streams together, taking one frame from each stream in turn.
 //!
 //! Requests wait until the backend has sent its settings. These show that it speaks HTTP/2, and how
 //! many streams it permits. A backend that sends none has received no request.

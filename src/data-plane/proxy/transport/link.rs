@@ -58,7 +58,8 @@ impl LinkState {
 }
 
 impl<D: Driver> Connections<D> {
-    /// Changes how a connection is read. One that has failed stays as it is until its last completion.
+    /// Changes how a connection is read. One that has failed stays as it is until its last
+    /// completion.
     #[cold]
     pub(crate) fn set_reading(&mut self, key: Key, mode: ReadMode) {
         let Some(conn) = self.conns.at(key).filter(|conn| !conn.state.is_over()) else {

@@ -137,8 +137,8 @@ impl Arrival {
 }
 
 impl<D: Driver> Connections<D> {
-    /// Gives a new client's connection its role, which `role` creates from the key. If there is a PROXY
-    /// header, TLS begins after it.
+    /// Gives a new client's connection its role, which `role` creates from the key. If there is a
+    /// PROXY header, TLS begins after it.
     pub(crate) fn admit(
         &mut self,
         arrival: Arrival,

@@ -88,7 +88,7 @@ pub(super) fn apply_table<D: Driver>(parts: &mut Parts<D>, table: &Table, new: V
     }
 }
 
-/// Whether a socket accepts no more clients, so that the present ones must be asked to leave.
+/// Whether a socket accepts no more clients, so that the current ones must be asked to leave.
 pub(super) fn has_stopped_socket<D>(parts: &Parts<D>) -> bool {
     let mut sockets = parts.conns.quic.keys().iter();
     sockets.any(|key| socket_service(parts, *key) != SocketService::Accepting)

@@ -186,7 +186,10 @@ fn read_framing(
         ([length], []) => {
             let text = std::str::from_utf8(length).ok()?;
             let fits = (1..=19).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_digit());
-            let number = text.parse::<i64>().ok().filter(|_| fits)?;
+            if !fits {
+                return None;
+            }
+            let number = text.parse::<i64>().ok()?;
             Some((u64::try_from(number).ok(), false))
         }
         _ => None,
@@ -244,10 +247,10 @@ fn chunk_size(line: &[u8]) -> Option<usize> {
         .take_while(|byte| byte.is_ascii_hexdigit())
         .count();
     let text = std::str::from_utf8(&line[..digits]).ok()?;
-    let size = i64::from_str_radix(text, 16)
-        .ok()
-        .filter(|_| digits <= 16)?;
-    extensions(&line[digits..]).then_some(())?;
+    if digits > 16 || !extensions(&line[digits..]) {
+        return None;
+    }
+    let size = i64::from_str_radix(text, 16).ok()?;
     usize::try_from(size).ok()
 }
 

@@ -423,7 +423,7 @@ impl Connection {
         }
     }
 
-    /// Handles a reset by the peer.
+    /// Handles a reset by the peer (RFC 9113 section 6.4).
     fn reset(&mut self, id: u32, code: u32, now_micros: u64) -> Stepped<'static> {
         let Some(stream) = self.streams.find(id).filter(|stream| !stream.is_reset) else {
             return self.late_frame(id, now_micros);
@@ -442,7 +442,8 @@ impl Connection {
         }))
     }
 
-    /// Begins a DATA frame. `payload` contains at most the byte with the length of the padding.
+    /// Begins a DATA frame (RFC 9113 section 6.1). `payload` contains at most the byte with the
+    /// length of the padding.
     fn data(
         &mut self,
         header: FrameHeader,
@@ -567,7 +568,8 @@ impl Connection {
         }
     }
 
-    /// Handles a complete header block. It is always decoded, because later blocks depend on it.
+    /// Handles a complete header block (RFC 9113 section 4.3). It is always decoded, because later
+    /// blocks depend on it.
     fn headers(
         &mut self,
         block: &HeaderBlock<'_>,

@@ -1,4 +1,5 @@
-//! Splits the bytes of a connection into frames, and rejects frames with a wrong length or stream.
+//! Splits the bytes of a connection into frames, and rejects frames with a wrong length or stream
+//! (RFC 9113 sections 4 and 6).
 
 use std::borrow::Cow;
 

@@ -290,7 +290,7 @@ impl Connection {
         Ok(Step::Continue)
     }
 
-    /// Returns an error for a frame on a stream that was never opened.
+    /// Returns an error for a frame on a stream that was never opened (RFC 9113 section 5.1).
     pub(super) fn check_opened(&self, id: u32) -> Result<(), ErrorCode> {
         if id % 2 == 1 && (id <= self.last || matches!(self.leaving, Leaving::Final(_))) {
             Ok(())
@@ -363,7 +363,7 @@ impl Connection {
         at
     }
 
-    /// Sends a DATA frame with as much as windows and frame size allow.
+    /// Sends a DATA frame with as much as windows and frame size allow (RFC 9113 section 6.9.1).
     fn send_data(&mut self, id: u32, bytes: &[u8], out: &mut Vec<u8>) -> usize {
         let Some(stream) = self.streams.find(id) else {
             return bytes.len();

@@ -1,4 +1,5 @@
-//! SETTINGS frames: the limits that we set for the peer, and those that it sets for us.
+//! SETTINGS frames: the limits that we set for the peer, and those that it sets for us (RFC 9113
+//! section 6.5).
 
 use super::flow_control::INITIAL;
 use super::frame::{ErrorCode, FrameKind, number, write_frame, write_window_update};
@@ -37,7 +38,7 @@ impl Http2Settings {
         self.connection_window.max(INITIAL)
     }
 
-    /// Appends the first frames of a connection.
+    /// Appends the first frames of a connection (RFC 9113 section 3.4).
     pub(super) fn write(self, is_client: bool, out: &mut Vec<u8>) {
         let head_bytes = u32::try_from(self.head_bytes).unwrap_or(u32::MAX);
         let own: [(u8, u32); 4] = [
@@ -79,7 +80,7 @@ impl PeerSettings {
         }
     }
 
-    /// Applies the payload of a SETTINGS frame.
+    /// Applies the payload of a SETTINGS frame (RFC 9113 section 6.5.2).
     pub(super) fn apply(&mut self, payload: &[u8], is_client: bool) -> Result<(), ErrorCode> {
         for setting in payload.chunks_exact(6) {
             let value = number(&setting[2..]);

@@ -1,4 +1,5 @@
-//! The streams of a connection: open ones with their state, closed ones by their number.
+//! The streams of a connection: open ones with their state, closed ones by their number (RFC 9113
+//! section 5.1).
 
 use super::flow_control::{ForwardingRate, ReceiveWindow, SendWindow};
 use super::to_http1::Incoming;

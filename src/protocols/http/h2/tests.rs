@@ -43,7 +43,7 @@ fn server() -> Driven {
 }
 
 /// Returns the text of a stream after these frames.
-fn text_of(frames: &[Vec<u8>]) -> (String, bool) {
+fn stream_text(frames: &[Vec<u8>]) -> (String, bool) {
     let mut server = server();
     assert!(server.receive(&frames.concat()), "{:?}", server.seen);
     let (text, is_end) = server.seen.messages.remove(&1).expect("a message");
@@ -92,7 +92,7 @@ fn kinds(frames: &[(FrameHeader, Vec<u8>)]) -> Vec<(FrameKind, u8, usize)> {
 fn request_without_body_becomes_one_head() {
     let flags = END_HEADERS | END_STREAM | PADDED | PRIORITY;
     let payload = [b"\x02\0\0\0\0\0", REQUEST, b"\0\0"].concat();
-    let (text, is_end) = text_of(&[frame(FrameKind::Headers, flags, 1, &payload)]);
+    let (text, is_end) = stream_text(&[frame(FrameKind::Headers, flags, 1, &payload)]);
     assert_eq!(
         (&text[..], is_end),
         ("GET / HTTP/1.1\r\nHost: a\r\n\r\n", true)
@@ -101,7 +101,7 @@ fn request_without_body_becomes_one_head() {
 
 #[test]
 fn body_of_unknown_length_arrives_in_chunks_with_its_trailers() {
-    let (text, is_end) = text_of(&[
+    let (text, is_end) = stream_text(&[
         frame(FrameKind::Headers, END_HEADERS, 1, POST),
         frame(FrameKind::Data, PADDED, 1, b"\x01hello you\0"),
         frame(
@@ -119,7 +119,7 @@ fn body_of_unknown_length_arrives_in_chunks_with_its_trailers() {
 fn body_of_known_length_arrives_as_it_is() {
     let post = [POST, &field("content-length", "9")].concat();
     let head = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n";
-    let (text, is_end) = text_of(&[
+    let (text, is_end) = stream_text(&[
         frame(FrameKind::Headers, END_HEADERS, 1, &post),
         frame(FrameKind::Data, 0, 1, b"hello you"),
         frame(FrameKind::Data, END_STREAM, 1, b""),
@@ -225,12 +225,12 @@ fn blanks_around_a_value_are_removed() {
     let head = "GET / HTTP/1.1\r\nHost: a\r\nx: b c\r\ny: \r\nte: trailers\r\nCookie: d=e\r\n\r\n";
     assert_eq!(request(&fields).unwrap(), head);
     let post = [POST, &field("content-length", " 1")].concat();
-    let (text, _) = text_of(&[
+    let (text, _) = stream_text(&[
         frame(FrameKind::Headers, END_HEADERS, 1, &post),
         frame(FrameKind::Data, END_STREAM, 1, b"x"),
     ]);
     assert!(text.ends_with("Content-Length: 1\r\n\r\nx"), "{text}");
-    let (text, _) = text_of(&[
+    let (text, _) = stream_text(&[
         frame(FrameKind::Headers, END_HEADERS, 1, POST),
         frame(
             FrameKind::Headers,

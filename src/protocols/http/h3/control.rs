@@ -1,4 +1,5 @@
-//! The unidirectional streams of a client: its control stream, and the two of QPACK.
+//! The unidirectional streams of a client: its control stream, and the two of QPACK (RFC 9114
+//! section 6.2, RFC 9204 section 4.2).
 //!
 //! Nothing on them changes what we send, since we use neither push nor a dynamic table. They are
 //! read to find violations of the protocol, and to charge for floods.

@@ -47,7 +47,8 @@ impl From<Http3Code> for Http3Error {
     }
 }
 
-/// Whether HTTP/3 defines frames of this kind, or forbids them because HTTP/2 has them.
+/// Whether HTTP/3 defines frames of this kind, or forbids them because HTTP/2 has them (RFC 9114
+/// section 7.2).
 pub(super) fn is_defined(kind: u64) -> bool {
     kind <= 9 || kind == MAX_PUSH_ID
 }
@@ -123,7 +124,7 @@ pub(super) fn read_varint(input: &mut &[u8]) -> Option<u64> {
     VarintReader::default().next(input)
 }
 
-/// Appends an integer below 2^62.
+/// Appends an integer below 2^62 (RFC 9000 section 16).
 pub(super) fn write_varint(out: &mut Vec<u8>, value: u64) {
     match value {
         0..0x40 => out.push(value as u8),

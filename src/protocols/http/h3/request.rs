@@ -1,4 +1,4 @@
-//! Turns the frames of a request stream into one HTTP/1.1 request.
+//! Turns the frames of a request stream into one HTTP/1.1 request (RFC 9114 section 4.1).
 //!
 //! In HTTP/3 no flag of a head says whether a body follows: the stream ends, perhaps a packet
 //! later. So a head is translated only when the next frame or the end arrives, or when the input

@@ -1,4 +1,5 @@
-//! Turns an HTTP/1.1 response that weir has written into the frames of a stream.
+//! Turns an HTTP/1.1 response that weir has written into the frames of a stream (RFC 9114 section
+//! 4.1).
 //!
 //! A body of known length is one DATA frame, so its bytes need no translation and no copy.
 

@@ -8,7 +8,7 @@ use super::fuzz::{HEAD_BYTES, fuzz_http3, read_request, read_unidirectional};
 use super::*;
 use crate::fuzz::drive::carry;
 
-fn text_of(stream: &[u8], piece: usize) -> String {
+fn request_text(stream: &[u8], piece: usize) -> String {
     let (text, result) = read_request(stream, piece);
     assert_eq!(result, Ok(()));
     String::from_utf8(text).unwrap()
@@ -38,13 +38,16 @@ fn indexed_fields_and_huffman_code_are_decoded() {
                     \x51\x0b/index.html";
     let stream = [&[1, section.len() as u8][..], section].concat();
     let expected = "GET /index.html HTTP/1.1\r\nHost: www.example.com\r\n\r\n";
-    assert_eq!(text_of(&stream, 1), expected);
+    assert_eq!(request_text(&stream, 1), expected);
 }
 
 #[test]
 fn end_that_arrives_after_a_get_gives_it_no_body() {
     let stream = [request_frame("GET", "h", "/", &[]), data_frame(b"")].concat();
-    assert_eq!(text_of(&stream, 1), "GET / HTTP/1.1\r\nHost: h\r\n\r\n");
+    assert_eq!(
+        request_text(&stream, 1),
+        "GET / HTTP/1.1\r\nHost: h\r\n\r\n"
+    );
 }
 
 #[test]
@@ -56,7 +59,7 @@ fn body_without_a_length_becomes_chunks_with_trailers() {
         headers_frame(&[("x-sum", "1")]),
     ];
     assert_eq!(
-        text_of(&stream.concat(), usize::MAX),
+        request_text(&stream.concat(), usize::MAX),
         "POST / HTTP/1.1\r\nHost: h\r\nCookie: a=1; b=2\r\nTransfer-Encoding: chunked\r\n\r\n\
          5\r\nhello\r\n0\r\nx-sum: 1\r\n\r\n"
     );

@@ -114,7 +114,7 @@ proptest! {
     #[test]
     fn content_length_is_1_to_19_digits_up_to_i64_max(text in "[0-9]{0,21}|[+-]?[0-9 ,x_]{1,4}") {
         let fits = !text.is_empty() && text.len() <= 19 && text.bytes().all(|b| b.is_ascii_digit());
-        let expected = text.parse::<i64>().ok().filter(|_| fits).map(i64::unsigned_abs);
+        let expected = if fits { text.parse::<i64>().ok().map(i64::unsigned_abs) } else { None };
         prop_assert_eq!(framing::content_length(text.as_bytes()).ok(), expected);
     }
 }

@@ -6,7 +6,7 @@ use base64::Engine;
 use proptest::prelude::*;
 
 use super::super::proxy_protocol::*;
-use super::vectors::text_of;
+use super::vectors::read_vectors;
 
 /// Reads a header from a connection that receives `bytes` in two pieces.
 fn read_in_pieces(bytes: &[u8], cut: usize) -> Result<Option<ProxyHeader>, &'static str> {
@@ -18,7 +18,7 @@ fn read_in_pieces(bytes: &[u8], cut: usize) -> Result<Option<ProxyHeader>, &'sta
 
 #[test]
 fn proxy_vectors_are_read_as_required_when_cut_at_every_byte() {
-    let text = text_of("weir-proxyproto-vectors.jsonl");
+    let text = read_vectors("weir-proxyproto-vectors.jsonl");
     assert_eq!(text.lines().count(), 41);
     for line in text.lines() {
         let case: serde_json::Value = serde_json::from_str(line).expect("a JSON line");

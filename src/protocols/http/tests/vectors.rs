@@ -15,7 +15,7 @@ struct Case {
     bytes: Vec<u8>,
 }
 
-pub(crate) fn text_of(file: &str) -> String {
+pub(crate) fn read_vectors(file: &str) -> String {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
     let places = [
         std::env::var("WEIR_VECTORS").unwrap_or_default(),
@@ -49,7 +49,7 @@ fn cases(file: &str, bytes_key: &str) -> Vec<Case> {
             bytes,
         }
     };
-    text_of(file).lines().map(case).collect()
+    read_vectors(file).lines().map(case).collect()
 }
 
 /// Returns the bytes of all vectors of both kinds, as seeds for mutation.

@@ -110,16 +110,16 @@ fn client_of_http_1_0_is_served_and_others_learn_that_no_protocol_fits() {
     };
     let server = server(&[&authority.issue(&["a.test"])], &options);
     for version in [&TLS12, &TLS13] {
-        let client_of = |protocol: &[u8]| {
+        let alpn_client = |protocol: &[u8]| {
             let mut config = authority.clients_of(&[version]);
             config.alpn_protocols = vec![protocol.to_vec()];
             client(config, "a.test")
         };
         let mut session = server.accept(None).unwrap();
-        settle(&mut client_of(b"http/1.0"), &mut session, usize::MAX).unwrap();
+        settle(&mut alpn_client(b"http/1.0"), &mut session, usize::MAX).unwrap();
         assert!(session.is_established() && !session.is_http2());
 
-        let (mut client, mut output) = (client_of(b"foo"), Collected::default());
+        let (mut client, mut output) = (alpn_client(b"foo"), Collected::default());
         let mut session = server.accept(None).unwrap();
         let refused = session.receive(&mut client.output(), NOW, &mut output);
         assert_eq!(refused, Err(Error::NoApplicationProtocol.into()));

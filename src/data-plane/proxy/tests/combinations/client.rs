@@ -238,10 +238,7 @@ impl Visitor {
 
     fn keep_record(&mut self) {
         if let Some(mut record) = self.current.take() {
-            let connection = self
-                .connection
-                .as_ref()
-                .filter(|_| record.sent_at.is_some());
+            let connection = record.sent_at.and(self.connection.as_ref());
             record.response = connection.and_then(|connection| connection.response().cloned());
             if let Some(response) = record
                 .response

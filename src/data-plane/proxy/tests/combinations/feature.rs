@@ -43,11 +43,11 @@ impl Access<'_> {
     }
 
     fn certificate(&self) -> Option<Issuer> {
-        self.record
-            .role
-            .persona
-            .certificate
-            .filter(|_| self.is_secure())
+        if self.is_secure() {
+            self.record.role.persona.certificate
+        } else {
+            None
+        }
     }
 
     /// Reports whether the trusted authority has issued its certificate, revoked or not.

@@ -408,8 +408,8 @@ impl<'a> Observed<'a> {
         let rest = sent.target().strip_prefix("/app/");
         let is_intact = if self.may_change(":path") {
             // An ambiguous path has no definite rest.
-            let rest = rest.filter(|_| self.record.role.persona.is_honest());
-            rest.is_none_or(|rest| arrived.target().ends_with(rest))
+            !self.record.role.persona.is_honest()
+                || rest.is_none_or(|rest| arrived.target().ends_with(rest))
         } else {
             arrived.target() == sent.target()
         };
@@ -497,7 +497,8 @@ impl<'a> Observed<'a> {
         ];
         let names: BTreeSet<&str> = all.into_iter().flatten().map(|(name, _)| &**name).collect();
         for name in names {
-            let [expected, actual] = [sent, arrived].map(|message| field_values(message, name));
+            let expected = field_values(sent, name);
+            let actual = field_values(arrived, name);
             // A gRPC call that breaks off gets its result from weir.
             let is_result = name.starts_with("grpc-") && !self.is_served();
             if expected != actual && !self.may_change(name) && !is_result {

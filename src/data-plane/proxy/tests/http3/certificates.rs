@@ -3,7 +3,7 @@
 use weir_fixtures::certificates::{Authority, client};
 
 use super::*;
-use crate::tests::client_certificates::{client_auth, clients_of};
+use crate::tests::client_certificates::{certified_clients, client_auth};
 use crate::tests::peers::Act;
 use crate::tests::site::{WEB, request};
 
@@ -14,7 +14,7 @@ fn publish(world: &mut World, mode: &str, authority: &Authority) {
 }
 
 fn connect(world: &mut World, issuer: &Authority) -> QuicCaller {
-    QuicCaller::connect_with(world, client_config(clients_of(issuer).0).unwrap())
+    QuicCaller::connect_with(world, client_config(certified_clients(issuer).0).unwrap())
 }
 
 #[test]

@@ -113,13 +113,15 @@ fn resumption_needs_no_certificate_and_permits_no_early_data() {
     tls.resumption = Resumption::store(Arc::new(ClientSessionMemoryCache::new(64)));
     tls.enable_early_data = true;
     let config = client_config(tls).unwrap();
-    let [first, second] = [(); 2].map(|()| {
+    let mut connect = || {
         let caller = QuicCaller::connect_with(&mut world, config.clone());
         let received = world.network().udp.peers[caller.at].bytes.1;
         caller.download(&mut world, 10);
         assert!(!caller.client.borrow().connection.has_0rtt());
         received
-    });
+    };
+    let first = connect();
+    let second = connect();
     assert!(first > second + 5000, "{first} and {second} bytes");
 }
 

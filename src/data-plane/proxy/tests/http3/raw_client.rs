@@ -188,12 +188,17 @@ impl RawClient {
             match frame {
                 0 | 1 => {}
                 2 => {
-                    let [_, _, ranges, _] = [(); 4].map(|()| take_varint(frames));
+                    let _largest = take_varint(frames);
+                    let _delay = take_varint(frames);
+                    let ranges = take_varint(frames);
+                    let _first_range = take_varint(frames);
                     (0..2 * ranges).for_each(|_| _ = take_varint(frames));
                 }
                 6 if kind != SHORT => {
                     let (offset, bytes) = (take_varint(frames), take_counted(frames));
-                    if let Some(tls) = self.tls.as_mut().filter(|_| offset == self.offsets[kind]) {
+                    if offset == self.offsets[kind]
+                        && let Some(tls) = &mut self.tls
+                    {
                         self.offsets[kind] += bytes.len() as u64;
                         let space = [Space::Initial, Space::Handshake][kind];
                         // A test may use a certificate that this client does not trust.

@@ -292,7 +292,8 @@ mod tests {
     fn client_with_many_short_bodies_leaves_space_for_others() {
         let budget = SpaceBudget::new(800);
         let gauge = Counter::default();
-        let [greedy, other] = [1_u64, 2].map(ClientMark::from);
+        let greedy = ClientMark::from(1_u64);
+        let other = ClientMark::from(2_u64);
         (0..30).for_each(|_| budget.resize(greedy, 0, 70, &gauge));
         assert_eq!(gauge.read(), 2100);
         assert!(!budget.permits(greedy, 1));

@@ -1,8 +1,8 @@
 //! TLS over a socket. This layer is between the driver, which moves encrypted records, and the
 //! roles, which see plain bytes.
 //!
-//! [`TlsSocket`] is the state that a connection stores. [`TlsConn`](conn::TlsConn) borrows it together with the
-//! driver, and moves the bytes.
+//! [`TlsSocket`] is the state that a connection stores. [`TlsConn`](conn::TlsConn) borrows it
+//! together with the driver, and moves the bytes.
 //!
 //! Handshakes take a thousand times as long as other events. So their bytes wait in a queue
 //! ([`TlsQueues`]), which is served after everything else.

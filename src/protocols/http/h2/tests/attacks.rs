@@ -2,7 +2,7 @@
 
 use super::super::frame::HEADER_BYTES;
 use super::*;
-use crate::tests::vectors::text_of;
+use crate::tests::vectors::read_vectors;
 use crate::{FieldStorage, HeadLimits, NoHead, parse_request};
 
 struct Attack {
@@ -29,7 +29,7 @@ fn attacks() -> Vec<Attack> {
             vary: value["vary"].as_str().unwrap_or_default().into(),
         }
     };
-    text_of("weir-h2-attacks.jsonl")
+    read_vectors("weir-h2-attacks.jsonl")
         .lines()
         .map(attack)
         .collect()
