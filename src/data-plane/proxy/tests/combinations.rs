@@ -6,7 +6,7 @@
 //! tenants use all transports at the same time, and the event happens in the middle of their
 //! exchanges. The rows cover every pair of values that can occur together.
 //!
-//! No row has an expected output. Six [`properties`] are checked against the bytes that clients
+//! No row has an expected output. Seven [`properties`] are checked against the bytes that clients
 //! and backends have seen, and all violations are reported together.
 //!
 //! TLS and QUIC draw their own random numbers, so a failure that depends on exact timing may need
@@ -30,6 +30,7 @@ mod keys;
 mod leftovers;
 mod messages;
 mod personas;
+mod prediction;
 mod properties;
 mod run;
 mod settings;

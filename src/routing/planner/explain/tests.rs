@@ -259,6 +259,42 @@ fn explanation_shows_cors_compression_pages_and_conditions() {
 }
 
 #[test]
+fn preflight_for_an_ambiguous_path_is_rejected() {
+    let text = r#"
+        [[listener]]
+        name = "web"
+        address = "127.0.0.1:80"
+        [[site]]
+        backends = "10.0.0.1:80"
+        cors = { origins = "https://b" }
+        route = [{ path_prefix = "/admin/", deny = "0.0.0.0/0" }]
+    "#;
+    let config = weir_config::load(text, "test").unwrap();
+    let table = plan(
+        &config,
+        &Resolved::default(),
+        Epoch(1),
+        &mut Registry::new(1),
+    )
+    .table;
+    for (target, outcome) in [
+        ("/y", RouteOutcome::Local),
+        ("/x/../y", RouteOutcome::Ambiguous),
+        ("//y", RouteOutcome::Ambiguous),
+    ] {
+        let preflight = HypotheticalRequest {
+            method: "OPTIONS".into(),
+            fields: vec![
+                ("Origin".into(), "https://b".into()),
+                ("Access-Control-Request-Method".into(), "PUT".into()),
+            ],
+            ..to("a", target)
+        };
+        assert_eq!(on(&table, "web", &preflight).outcome, outcome, "{target}");
+    }
+}
+
+#[test]
 fn a_route_is_named_and_the_default_is_none() {
     let table = table();
     let found = on(&table, "web", &to("A.example.org:80", "/x"));

@@ -54,6 +54,8 @@ pub(super) struct Persona {
     /// True if it first connects just before the event, which then interrupts its handshake.
     pub(super) is_late: bool,
     pub(super) opening: Opening,
+    /// The targets of the CORS preflights that it sends after its opening.
+    pub(super) preflights: &'static [&'static str],
 }
 
 impl Persona {
@@ -84,6 +86,7 @@ pub(super) const USUAL: Persona = Persona {
     forges: false,
     is_late: false,
     opening: Opening::EachKind,
+    preflights: &[],
 };
 
 /// It differs from the usual client in nothing but its forged headers.
@@ -219,6 +222,7 @@ pub(super) static HOSTILE: [Persona; 16] = [
             "/app/%2Fevil.test/",
             "/app/\\evil.test/",
         ]),
+        preflights: &["/app/page", "/app/../admin/5"],
         ..USUAL
     },
     Persona {

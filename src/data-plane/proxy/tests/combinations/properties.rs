@@ -1,8 +1,10 @@
-//! The six properties, and the checks of all but `NothingLeft`. These look only at what clients and
-//! backends saw.
+//! The seven properties, and the checks of all but `NothingLeft`. These look only at what clients
+//! and backends saw.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
+
+use weir_balance::table::Table;
 
 use super::backend::{Arrival, Purpose};
 use super::certificates::CERTIFICATES;
@@ -12,8 +14,9 @@ use super::feature::{Access, Feature};
 use super::features::RESTART;
 use super::messages::{FORGED, IDENTITY_HEADERS, LOCATIONS, message_id, request_kind, response_to};
 use super::personas::{IMPOSTOR, Tenant, USUAL};
+use super::prediction::{Prediction, predict};
 use super::settings::Settings;
-use super::table::{Event, Role, Transport};
+use super::table::{Event, Kind, Role, Transport};
 
 use crate::tests::decoder::decoded;
 use crate::tests::message::Message;
@@ -35,6 +38,8 @@ pub(super) enum Property {
     NothingLeft,
     /// Adding forged copies of the headers that weir or a login vouches for changes nothing.
     NoForgery,
+    /// `weir explain` predicts whether a request reaches a backend, and if not, its status.
+    Explained,
     /// An assertion of the worker or the simulation has failed.
     Panic,
 }
@@ -122,6 +127,8 @@ pub(super) struct History<'a> {
     pub(super) event_at: u64,
     pub(super) before: &'a Settings,
     pub(super) after: &'a Settings,
+    pub(super) table_before: &'a Table,
+    pub(super) table_after: &'a Table,
     pub(super) records: Vec<&'a Record>,
     pub(super) arrivals: Vec<Arrival>,
 }
@@ -161,6 +168,7 @@ pub(super) fn check_exchanges(history: &History<'_>) -> Vec<Violation> {
         }
         exchange.check_response();
         exchange.check_service();
+        exchange.check_prediction();
         exchanges.push(exchange);
     }
     assert!(
@@ -544,6 +552,52 @@ impl<'a> Observed<'a> {
             let detail =
                 response.map(|response| (&response.fields, response.is_whole, response.body.len()));
             self.report(Property::Isolation, &summary, format!("{detail:?}"));
+        }
+    }
+
+    fn check_prediction(&mut self) {
+        let record = self.record;
+        let (Some(response), &[settings]) = (&record.response, &self.settings()[..]) else {
+            return;
+        };
+        // The hypothetical request has neither a certificate nor the name that a login returns.
+        if record.role.transport == Transport::Tcp
+            || settings.has_feature("route requires certificates")
+            || settings.has_feature("user of a login in keys")
+        {
+            return;
+        }
+        let table = if std::ptr::eq(settings, self.history.before) {
+            self.history.table_before
+        } else {
+            self.history.table_after
+        };
+        let prediction = predict(table, record);
+        let status = response.status();
+        let is_forwarded = message_id(response).is_some();
+        let agrees = match prediction {
+            Prediction::Forwarded => is_forwarded,
+            Prediction::Status(predicted) => !is_forwarded && status == predicted,
+            Prediction::RejectedKey => !is_forwarded && status >= 400,
+        };
+        if !agrees && (is_forwarded || self.is_predictable(status)) {
+            let summary = format!("the response is {status}, but explain says {prediction:?}");
+            let detail = format!("{:?}", response.fields);
+            self.report(Property::Explained, &summary, detail);
+        }
+    }
+
+    /// Reports whether an explanation can know that weir itself responds with `status`. It asks no
+    /// login and no backend, counts no rate, checks no size, and assumes a new connection.
+    fn is_predictable(&self, status: u16) -> bool {
+        let record = self.record;
+        match status {
+            // A gRPC call gets weir's errors with this status.
+            200 => request_kind(&record.request) != Kind::Grpc,
+            302 | 401 => record.role.persona.has_credentials,
+            421 => record.stage == Stage::Before || !self.is_on_old_connection(),
+            413 | 429 | 431 | 500.. => false,
+            _ => true,
         }
     }
 

@@ -104,11 +104,14 @@ pub(super) fn run(seed: u64, row: &Row) -> Vec<Violation> {
     // Now the pooled connections expire as well.
     run.pass(3 * SECOND, SECOND / 2);
     violations.extend(leftovers::check_end(&mut run.world, event));
+    let tables = &run.world.tables;
     violations.extend(properties::check_exchanges(&History {
         event,
         event_at,
         before: &before,
         after: &after,
+        table_before: &tables[0].1,
+        table_after: &tables.get(1).unwrap_or(&tables[0]).1,
         records: run.records(),
         arrivals: run.arrivals(),
     }));
@@ -232,7 +235,7 @@ impl Run {
             let role = self.visitors[at].role;
             let mut begins = now + self.rng.below(10 * MILLISECOND);
             let requests = match stage {
-                Stage::Before => self.opening(role),
+                Stage::Before => [self.opening(role), self.preflights(role)].concat(),
                 Stage::During => {
                     // The QUIC client cannot always send its last packet during the handshake.
                     let would_vanish =
@@ -277,6 +280,17 @@ impl Run {
                 vec![long_body, long_head]
             }
         }
+    }
+
+    fn preflights(&mut self, role: Role) -> Vec<Message> {
+        let targets = role.persona.preflights.iter();
+        let preflights = targets.map(|target| {
+            let mut request = self.request(role, Kind::Get, target, 0);
+            request.start = format!("OPTIONS {target} HTTP/1.1");
+            add(&mut request, "access-control-request-method", "PUT");
+            request
+        });
+        preflights.collect()
     }
 
     fn request(&mut self, role: Role, kind: Kind, target: &str, pause: u64) -> Message {
