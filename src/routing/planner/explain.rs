@@ -15,6 +15,7 @@ use weir_balance::backends::policy::{
     prefix_ratings, sticky_pick,
 };
 use weir_balance::backends::sticky::{affinity, affinity_of_client};
+use weir_balance::route::decision::Decided;
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::body::BodyKey;
 use weir_balance::route::shard::chain::FormerOwner;
@@ -32,6 +33,7 @@ use weir_tls::ClientCertificate;
 
 mod access;
 mod changes;
+mod gate;
 mod handling;
 mod identity;
 mod responses;
@@ -83,8 +85,8 @@ impl RequestView for HypotheticalRequest {
     }
 
     fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
-        let named = self.fields.iter();
-        let named = named.filter(move |(field, _)| field.eq_ignore_ascii_case(name));
+        let fields = self.fields.iter();
+        let named = fields.filter(move |(field, _)| field.eq_ignore_ascii_case(name));
         let values: Vec<&[u8]> = named.map(|(_, value)| value.as_bytes()).collect();
         values.into_iter()
     }
@@ -264,7 +266,7 @@ pub fn explain(
     now_micros: u64,
 ) -> Explanation {
     let mut explanation = explain_destination(table, listener, sketch, now_micros);
-    let visible = identity::filtered(listener, explanation.route, sketch);
+    let visible = identity::on_route(listener, explanation.route, sketch);
     if let RouteOutcome::Group(group) = explanation.outcome {
         let group = table.group(group);
         let protocol = listener.config.protocol;
@@ -285,67 +287,21 @@ pub fn explain_destination(
     sketch: &HypotheticalRequest,
     now_micros: u64,
 ) -> Explanation {
-    let is_own = listener.owns_path(sketch.path());
-    // Most clients ask for the host of their request in the handshake.
-    let name = sketch.server_name.as_ref().unwrap_or(&sketch.host);
-    let route = match listener.config.protocol {
-        Protocol::Http if !is_own => {
-            choose_route(listener, &identity::filtered(listener, None, sketch))
-        }
-        Protocol::Http => None,
-        Protocol::Tcp => listener.site_of_connection(name.as_bytes()),
-    };
-    let sketch = &identity::filtered(listener, route, sketch);
-    let is_misdirected = sketch.server_name.is_some()
-        && listener.config.protocol == Protocol::Http
-        && listener.is_misdirected(route, Some(name));
-    let is_ambiguous = route.is_some_and(|at| {
-        listener.site(at).refuses_path(sketch.path()) || listener.rejects_spelling(sketch, route)
-    });
-    let destination = if is_ambiguous || is_misdirected {
-        None
-    } else if is_own {
-        Some(Destination::Local)
-    } else {
-        route.map_or(listener.relay_to, |at| listener.route(at).destination)
-    };
-    let is_preflight = route.is_some_and(|at| listener.route(at).answers_preflight(sketch));
-    let access = applicable_access(listener, route, sketch);
     let now = Duration::from_micros(now_micros);
-    let mut rulings = Vec::new();
-    let mut former = None;
-    let mut outcome = if is_misdirected {
-        RouteOutcome::Misdirected
-    } else if access.denied_by.is_some() {
-        RouteOutcome::Denied
-    } else if is_preflight {
-        RouteOutcome::Local
-    } else {
-        match destination {
-            None if is_ambiguous => RouteOutcome::Ambiguous,
-            None => RouteOutcome::NoRoute,
-            Some(Destination::Group(group)) => RouteOutcome::Group(group),
-            Some(Destination::Local) => RouteOutcome::Local,
-            Some(Destination::Shard(first)) => {
-                rulings = follow_shard_rules(table, first, sketch);
-                let route = table.follow(first, sketch, now);
-                former = route.ok().and_then(|route| route.former);
-                // A hypothetical request has its whole body, so no key is unread.
-                let group = route.map_or(Err(Reject::Missing), |route| route.group);
-                group.map_or_else(RouteOutcome::Rejected, RouteOutcome::Group)
-            }
-        }
+    let Decided { decision, matched } = gate::dry_decision(table, listener, sketch, now);
+    let route = matched.route;
+    let outcome = RouteOutcome::from(decision);
+    let sketch = &identity::on_route(listener, route, sketch);
+    let destination = route.map_or(listener.relay_to, |at| listener.route(at).destination);
+    let rulings = match (destination, matched.shard) {
+        (Some(Destination::Shard(first)), Some(_)) => follow_shard_rules(table, first, sketch),
+        _ => Vec::new(),
     };
-    if let (RouteOutcome::Group(group), Some(at)) = (outcome, route)
-        && listener.refuses_new_path(at, table.group(group), sketch.target())
-    {
-        outcome = RouteOutcome::Ambiguous;
-    }
     let mut explanation = Explanation {
         route,
-        access,
+        access: applicable_access(listener, route, sketch),
         rulings,
-        former,
+        former: matched.former,
         outcome,
         choice: None,
         answer: None,
@@ -359,14 +315,6 @@ pub fn explain_destination(
         explanation.answer = Some(local_answer(route.map(|at| listener.route(at)), sketch));
     }
     explanation
-}
-
-/// Returns the route of a request; for a client on trial, that of the site on trial.
-fn choose_route(listener: &Listener, sketch: &HypotheticalRequest) -> Option<RoutePosition> {
-    let present = listener.choose(sketch)?;
-    let trial = listener.trial.as_ref().filter(|trial| trial.live.is_open());
-    let on_trial = trial.and_then(|trial| trial.site_for(present.site, sketch.client?));
-    on_trial.map_or(Some(present), |site| listener.choose_in(site, sketch))
 }
 
 /// Returns the access rules that a request must pass.

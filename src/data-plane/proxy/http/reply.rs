@@ -21,8 +21,8 @@ use super::client::{HTTP2_START, is_last_request};
 use super::dispatch::end_attempts;
 use super::grpc;
 use super::response::head::DecisionHeaders;
-use super::route::RouteDecision;
 use super::route::incoming_request::{HeadView, IncomingRequest};
+use super::route::{RouteDecision, RouteRejection};
 use super::rules::{edit_response, resolve_request_id, with_variables};
 use super::step::Step;
 use crate::exchange::flow::Progress;
@@ -104,25 +104,25 @@ impl Reply {
     #[cold]
     pub(super) fn to_unrouted(decision: RouteDecision, table: &Table) -> Reply {
         match decision {
-            RouteDecision::Shed => Reply {
+            RouteDecision::Rejected(RouteRejection::Shed) => Reply {
                 close: true,
                 ..Reply::from(Fault::Overload)
             },
-            RouteDecision::Broken(refusal) => Reply::from(refusal),
+            RouteDecision::Rejected(RouteRejection::Broken(refusal)) => Reply::from(refusal),
             RouteDecision::Ambiguous => AMBIGUOUS_PATH,
             RouteDecision::Misspelled => MISSPELLED,
             RouteDecision::Misdirected => MISDIRECTED,
-            RouteDecision::Denied(denial) => Reply {
+            RouteDecision::Rejected(RouteRejection::Denied(denial)) => Reply {
                 retry_after: denial.retry_after(),
                 ..Reply::from(denial.fault())
             },
-            RouteDecision::Unauthenticated(fault) | RouteDecision::Unread(fault) => {
-                Reply::from(fault)
-            }
-            RouteDecision::Refused(shard, reject) => {
+            RouteDecision::Rejected(
+                RouteRejection::Unauthenticated(fault) | RouteRejection::Unread(fault),
+            ) => Reply::from(fault),
+            RouteDecision::BadKey(shard, reject) => {
                 Reply::to_rejected_key(table.shard(shard), reject)
             }
-            RouteDecision::Group(_) | RouteDecision::Local | RouteDecision::Nowhere => {
+            RouteDecision::Group(_) | RouteDecision::Local | RouteDecision::NoRoute => {
                 Reply::from(Fault::NoRoute)
             }
         }
@@ -476,9 +476,9 @@ pub(super) fn early_refusal<D: Driver>(
 ) -> Reply {
     let reply = Reply::to_unrouted(decision, table);
     match decision {
-        RouteDecision::Shed => parts.pressure.count_shed(Shed::Answered),
-        RouteDecision::Denied(_) => {}
-        RouteDecision::Unauthenticated(_) => {
+        RouteDecision::Rejected(RouteRejection::Shed) => parts.pressure.count_shed(Shed::Answered),
+        RouteDecision::Rejected(RouteRejection::Denied(_)) => {}
+        RouteDecision::Rejected(RouteRejection::Unauthenticated(_)) => {
             let refusal = exchange.facts().and_then(|facts| facts.refusal());
             return Reply {
                 status: refusal.map_or(reply.status, |refusal| refusal.status),

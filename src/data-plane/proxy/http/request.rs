@@ -11,6 +11,7 @@
 use std::net::SocketAddr;
 use std::ops::ControlFlow::{self, Break, Continue};
 
+use weir_balance::route::decision::MatchedBy;
 use weir_balance::route::site::RoutePosition;
 use weir_balance::rules::RuleError;
 use weir_balance::table::{ForwardedHeaders, Group};
@@ -31,7 +32,7 @@ use super::connection_age::retire_if_old;
 use super::dispatch::Dispatcher;
 use super::reply::{REQUEST_RULE_FAILED, early_refusal, respond_locally};
 use super::route::incoming_request::IncomingRequest;
-use super::route::{MatchedBy, RouteDecision, Routed, assign, keep_shard_key, prepare_for_moves};
+use super::route::{RouteDecision, Routed, assign, keep_shard_key, prepare_for_moves};
 use super::rules::{collect_facts, edit_request, keeps_facts, resolve_request_id};
 use super::step::Step;
 use crate::exchange::flow::Progress;

@@ -2,9 +2,10 @@
 //!
 //! The host selects a [`site`] ([`hosts`]), and the first of its routes that matches ([`matcher`])
 //! specifies a group or a [`shard`] rule. A TLS connection is assigned earlier, by the server name
-//! in its [`handshake`].
+//! in its [`handshake`]. [`decide`] takes a request through all of these steps.
 
 mod conditions;
+pub mod decision;
 pub mod handshake;
 pub mod hosts;
 pub mod matcher;
@@ -15,3 +16,5 @@ pub mod site;
 pub mod sni;
 pub mod successors;
 pub mod trial;
+
+pub use self::decision::decide;

@@ -11,10 +11,20 @@ use weir_balance::table::Listener;
 
 use super::HypotheticalRequest;
 
-/// Returns a request as rules see it: on a route, or before it has one.
-pub(super) fn filtered(
+/// Returns a request as the rules of its route see it.
+pub(super) fn on_route(
     listener: &Listener,
     route: Option<RoutePosition>,
+    sent: &HypotheticalRequest,
+) -> HypotheticalRequest {
+    visible(listener, route.map(|at| at.site), route, sent)
+}
+
+/// Returns a request as rules see it in `site`, after it has passed the login of the route `login`.
+pub(super) fn visible(
+    listener: &Listener,
+    site: Option<u32>,
+    login: Option<RoutePosition>,
     sent: &HypotheticalRequest,
 ) -> HypotheticalRequest {
     let proxies = &listener.trusted_proxies;
@@ -23,16 +33,13 @@ pub(super) fn filtered(
         is_trusted: sent
             .client
             .map_or(!proxies.is_empty(), |client| proxies.contains(client)),
-        identity_headers: route.map(|at| &listener.site(at).identity_headers),
+        identity_headers: site.map(|site| &listener.sites[site as usize].identity_headers),
         grant: None,
     };
-    let of_login = login_headers(listener, route);
+    let granted = login_headers(listener, login);
     let mut request = sent.clone();
     request.fields.retain(|(name, _)| {
-        !filter.hides(name)
-            || of_login
-                .iter()
-                .any(|known| known.eq_ignore_ascii_case(name))
+        !filter.hides(name) || granted.iter().any(|known| known.eq_ignore_ascii_case(name))
     });
     request
 }

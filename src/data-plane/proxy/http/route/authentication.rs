@@ -15,6 +15,7 @@ use weir_balance::admission::authentication::{
     with_headers,
 };
 use weir_balance::admission::identity::is_credential;
+use weir_balance::route::decision::Passage;
 use weir_balance::route::shard::key::RequestView as _;
 use weir_balance::route::site::RoutePosition;
 use weir_balance::rules::head::HeadText;
@@ -28,8 +29,7 @@ use weir_link::authentication::{AuthQuestion, AuthReplies, Authenticator, Eviden
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::line_buffer::IP_BYTES_MAX;
 
-use super::RouteDecision;
-use super::client_access::Passage;
+use super::RouteRejection;
 use super::incoming_request::{HeadView, IncomingRequest};
 use crate::exchange::{AUTHENTICATION_WAIT, Exchange};
 use crate::http::request::address_text;
@@ -182,19 +182,19 @@ impl PendingAuthentication {
         (self.rules.method == rules.method).then_some(result)
     }
 
-    fn passage(&self) -> Passage {
+    fn passage(&self) -> Passage<RouteRejection> {
         match &self.result {
             None => Passage::Waits,
             Some(AuthResult::Admitted(_)) => Passage::Passes,
             Some(AuthResult::Refused(_)) => refused(Fault::Unauthorized),
-            Some(AuthResult::Denied(denial)) => Passage::Refused(RouteDecision::Denied(*denial)),
+            Some(AuthResult::Denied(denial)) => Passage::Rejected(RouteRejection::Denied(*denial)),
             Some(AuthResult::Failed) => refused(Fault::AuthUnavailable),
         }
     }
 }
 
-fn refused(fault: Fault) -> Passage {
-    Passage::Refused(RouteDecision::Unauthenticated(fault))
+fn refused(fault: Fault) -> Passage<RouteRejection> {
+    Passage::Rejected(RouteRejection::Unauthenticated(fault))
 }
 
 /// Checks whether a request may pass the authentication of its route. The first call for a request
@@ -205,7 +205,7 @@ pub(crate) fn check<D: Driver>(
     authentications: &mut Authentications,
     request: &IncomingRequest<'_, '_, '_>,
     route: Option<RoutePosition>,
-) -> Passage {
+) -> Passage<RouteRejection> {
     let rules = route.and_then(|at| request.listener.route(at).authentication.as_ref());
     let Some(client) = parts.conns.client(request.client) else {
         return refused(Fault::AuthUnavailable);

@@ -10,17 +10,19 @@ use std::sync::Arc;
 
 use weir_balance::backends::availability::ClientMark;
 use weir_balance::backends::prefix::text::MarkedText;
+use weir_balance::route::decision::{MatchedBy, follow_rules};
 use weir_balance::route::shard::key::{Extracted, KeyRoom};
 use weir_balance::route::site::RoutePosition;
 use weir_balance::table::Group;
 use weir_base::fault::Fault;
+use weir_base::id::ShardIndex;
 use weir_base::slab::Key;
 use weir_http::Framing;
 use weir_http::grpc::is_grpc;
 use weir_runtime::driver::Driver;
 
 use super::incoming_request::{HeadView, IncomingRequest};
-use super::{FoundRoute, MatchedBy, RouteDecision, Routed, ShardedRoute, follow_rules};
+use super::{RouteDecision, RouteRejection, Routed};
 use crate::exchange::Exchange;
 use crate::exchange::body_key::{ArrivedBody, BodyKeyScan, CONTINUE};
 use crate::parts::Parts;
@@ -32,35 +34,35 @@ use crate::transport::Roles;
 pub(super) fn route_by_body<D: Driver>(
     parts: &mut Parts<D>,
     request: &IncomingRequest<'_, '_, '_>,
-    start: ShardedRoute,
+    route: Option<RoutePosition>,
+    first: ShardIndex,
     received: &[u8],
 ) -> Option<Routed> {
     let is_new = parts.conns.client(request.client)?.exchange.is_none();
-    let scan = take_scan(parts, request, start.route)?;
+    let scan = take_scan(parts, request, route)?;
     let view = HeadView::new(request, &parts.conns).with_body(ArrivedBody {
         scan: &scan,
         request: received,
         is_final: false,
         chooses_group: true,
     });
-    let matched = MatchedBy {
-        route: start.route,
-        shard: Some(start.rule),
-        former: None,
+    let now = parts.conns.clock.now.unix_time();
+    if let Ok(routed) = follow_rules(request.table, route, first, &view, now) {
+        return keep_scan(parts, request, scan, Some(routed));
+    }
+    let rejection = match scan.refusal() {
+        Some(refusal) => Some(RouteRejection::Broken(refusal)),
+        None if is_new => obstacle(parts, &scan, received).map(RouteRejection::Unread),
+        None => None,
     };
-    let found = follow_rules(request.table, start, &view, parts.conns.clock.now);
-    let routed = match (found, scan.refusal()) {
-        (FoundRoute::Decided(decision, matched), _) => Some(Routed { decision, matched }),
-        (FoundRoute::NeedsBody(_), Some(refusal)) => {
-            let decision = RouteDecision::Broken(refusal);
-            Some(Routed { decision, matched })
-        }
-        (FoundRoute::NeedsBody(_), None) if is_new => {
-            let decision = obstacle(parts, &scan, received).map(RouteDecision::Unread);
-            decision.map(|decision| Routed { decision, matched })
-        }
-        (FoundRoute::NeedsBody(_), None) => None,
-    };
+    let routed = rejection.map(|rejection| Routed {
+        decision: RouteDecision::Rejected(rejection),
+        matched: MatchedBy {
+            route,
+            shard: Some(first),
+            former: None,
+        },
+    });
     keep_scan(parts, request, scan, routed)
 }
 
@@ -107,8 +109,10 @@ pub(super) fn search_for_policy<D: Driver>(
             || prefixes.is_some_and(|prefixes| body.lacks_text(prefixes.source()))
     });
     let routed = if needs_more {
-        let decision = scan.refusal().map(RouteDecision::Broken);
-        decision.map(|decision| Routed { decision, ..routed })
+        scan.refusal().map(|refusal| Routed {
+            decision: RouteDecision::Rejected(RouteRejection::Broken(refusal)),
+            ..routed
+        })
     } else {
         Some(routed)
     };

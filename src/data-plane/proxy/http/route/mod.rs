@@ -5,21 +5,21 @@
 
 pub(crate) mod authentication;
 pub(super) mod body_key;
-mod client_access;
 mod connection_needs;
+mod gate;
 pub(crate) mod incoming_request;
 pub(crate) mod reroute;
-mod trials;
+
+use std::cell::OnceCell;
 
 use weir_balance::admission::access::Denial;
 use weir_balance::backends::attempt::Affinity;
 use weir_balance::backends::sticky;
+use weir_balance::route::decide;
+use weir_balance::route::decision::{Decided, Decision, MatchedBy};
 use weir_balance::route::matcher::Destination;
-use weir_balance::route::shard::Reject;
 use weir_balance::route::shard::chain::FormerOwner;
-use weir_balance::route::shard::key::RequestView;
-use weir_balance::route::site::RoutePosition;
-use weir_balance::table::{Group, Listener, Table};
+use weir_balance::table::Group;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::{GroupIndex, ShardIndex};
@@ -29,138 +29,33 @@ use weir_runtime::driver::Driver;
 use weir_telemetry::top::shard_keys::ShardRuleId;
 
 use self::authentication::Authentications;
-use self::body_key::{route_by_body, search_for_policy, searched_body, text_for};
-use self::client_access::{Passage, check_request};
+use self::body_key::{searched_body, text_for};
 use self::connection_needs::connection_needs;
+use self::gate::WorkerGate;
 use self::incoming_request::{HeadView, IncomingRequest};
-use self::trials::site_on_trial;
 use super::client::verify_client;
 use crate::exchange::Exchange;
 use crate::journal::shard_keys::routed_key;
 use crate::parts::Parts;
 use crate::transport::Roles;
-use crate::transport::clock::LoopTime;
 use crate::upstreams::placement::PreviousOwner;
 
+pub(crate) type RouteDecision = Decision<RouteRejection>;
+pub(crate) type Routed = Decided<RouteRejection>;
+
+/// The reasons to reject a request that depend on the state of the worker or of the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RouteDecision {
+pub(crate) enum RouteRejection {
     /// The body of the request has invalid framing.
     Broken(Refusal),
     /// Its client may not use the listener or the route.
     Denied(Denial),
-    Group(GroupIndex),
-    /// weir answers it as configured.
-    Local,
-    /// Its site needs a connection with other TLS settings.
-    Misdirected,
-    /// No route matches.
-    Nowhere,
-    /// A backend may read its path differently.
-    Ambiguous,
-    /// A backend may read its method or a header differently.
-    Misspelled,
-    /// This shard rule rejects it.
-    Refused(ShardIndex, Reject),
     /// It is not routed, because the node is overloaded.
     Shed,
     /// Its client is not authenticated, for this reason.
     Unauthenticated(Fault),
     /// Its body was not collected as far as its shard key, for this reason.
     Unread(Fault),
-}
-
-#[derive(Clone, Copy)]
-pub(crate) struct Routed {
-    pub(crate) decision: RouteDecision,
-    pub(crate) matched: MatchedBy,
-}
-
-impl Routed {
-    /// Returns the decision about a request that gets no route.
-    fn without_route(decision: RouteDecision) -> Routed {
-        let matched = MatchedBy::default();
-        Routed { decision, matched }
-    }
-}
-
-/// The route and the shard rule that decided where a request goes, for the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct MatchedBy {
-    /// Position of the matched route; `None` for the default of its listener.
-    pub(crate) route: Option<RoutePosition>,
-    /// The shard rule that was applied; of several, the last.
-    pub(crate) shard: Option<ShardIndex>,
-    /// The previous owner of the shard key, during a handover.
-    pub(crate) former: Option<FormerOwner>,
-}
-
-/// The outcome of the search for a route.
-pub(crate) enum FoundRoute {
-    Decided(RouteDecision, MatchedBy),
-    /// The shard key is in the body, so the search continues from here once that has arrived.
-    NeedsBody(ShardedRoute),
-}
-
-/// A route that leads to a shard rule.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ShardedRoute {
-    /// Position of the route; `None` for a tcp listener.
-    pub(crate) route: Option<RoutePosition>,
-    pub(crate) rule: ShardIndex,
-}
-
-/// Finds the group to which the route of a request leads.
-#[inline(always)]
-fn follow_route<D: Driver>(
-    table: &Table,
-    listener: &Listener,
-    route: Option<RoutePosition>,
-    view: &HeadView<'_, '_, '_, D>,
-    now: LoopTime,
-) -> FoundRoute {
-    let matched = MatchedBy {
-        route,
-        ..MatchedBy::default()
-    };
-    if view.is_misdirected(route) {
-        return FoundRoute::Decided(RouteDecision::Misdirected, matched);
-    }
-    let is_ambiguous = route.is_some_and(|at| listener.site(at).refuses_path(view.path()));
-    if unlikely(is_ambiguous) {
-        return FoundRoute::Decided(RouteDecision::Ambiguous, matched);
-    }
-    let decision = match route.and_then(|at| listener.route(at).destination) {
-        None => RouteDecision::Nowhere,
-        Some(Destination::Group(group)) => RouteDecision::Group(group),
-        Some(Destination::Local) => RouteDecision::Local,
-        Some(Destination::Shard(rule)) => {
-            return follow_rules(table, ShardedRoute { route, rule }, view, now);
-        }
-    };
-    FoundRoute::Decided(decision, matched)
-}
-
-/// Follows the shard rules to which a route leads.
-#[inline]
-pub(super) fn follow_rules(
-    table: &Table,
-    start: ShardedRoute,
-    view: &impl RequestView,
-    now: LoopTime,
-) -> FoundRoute {
-    let Ok(found) = table.follow(start.rule, view, now.unix_time()) else {
-        return FoundRoute::NeedsBody(start);
-    };
-    let decision = match found.group {
-        Ok(group) => RouteDecision::Group(group),
-        Err(reject) => RouteDecision::Refused(found.rule, reject),
-    };
-    let matched = MatchedBy {
-        route: start.route,
-        shard: Some(found.rule),
-        former: found.former,
-    };
-    FoundRoute::Decided(decision, matched)
 }
 
 /// Routes a request. Returns `None` if it has to wait: for a part of the body that decides where it
@@ -174,92 +69,20 @@ pub(super) fn route_request<D: Driver>(
     received: &[u8],
 ) -> Option<Routed> {
     if unlikely(parts.conns.client(request.client)?.refused) {
-        return Some(Routed::without_route(RouteDecision::Shed));
+        return Some(Routed::new(Decision::Rejected(RouteRejection::Shed), None));
     }
     if unlikely(request.listener.tls.is_some()) && !verify_client(parts, request) {
-        return Some(Routed::without_route(RouteDecision::Misdirected));
+        return Some(Routed::new(Decision::Misdirected, None));
     }
-    if request.listener.owns_path(request.head.path()) {
-        return Some(Routed::without_route(RouteDecision::Local));
-    }
-    if unlikely(request.listener.looks_at_clients) {
-        return route_for_client(parts, authentications, request, received);
-    }
-    let route = request
-        .listener
-        .choose(&HeadView::new(request, &parts.conns));
-    find_group(parts, request, route, received)
-}
-
-/// Routes a request on a listener with access rules or a trial. The login comes before the shard
-/// rules, because it may set their keys.
-#[inline(never)]
-fn route_for_client<D: Driver>(
-    parts: &mut Parts<D>,
-    authentications: &mut Authentications,
-    request: &IncomingRequest<'_, '_, '_>,
-    received: &[u8],
-) -> Option<Routed> {
-    let listener = request.listener;
-    let current = listener.hosts.find_site(request.head.host());
-    let site = current.map(|site| site_on_trial(parts, request, site).unwrap_or(site));
-    let request = &IncomingRequest {
-        identity_headers: site.map(|site| &listener.sites[site as usize].identity_headers),
-        ..*request
-    };
-    let view = HeadView::new(request, &parts.conns);
-    let route = site.and_then(|site| listener.choose_in(site, &view));
-    // A misdirected client is checked when it repeats the request over another connection.
-    if listener.has_access_rules && !view.is_misdirected(route) {
-        match check_request(parts, authentications, request, route) {
-            Passage::Passes => {}
-            Passage::Refused(decision) => {
-                let matched = MatchedBy {
-                    route,
-                    ..MatchedBy::default()
-                };
-                return Some(Routed { decision, matched });
-            }
-            Passage::Waits => return None,
-        }
-    }
-    let grant = authentication::grant(parts, request, route);
-    find_group(
-        parts,
-        &request.on_route(route, grant.as_deref()),
-        route,
-        received,
-    )
-}
-
-/// Finds the group for a request that may use its route. Returns `None` if that needs more of its
-/// body.
-#[inline(always)]
-fn find_group<D: Driver>(
-    parts: &mut Parts<D>,
-    request: &IncomingRequest<'_, '_, '_>,
-    route: Option<RoutePosition>,
-    received: &[u8],
-) -> Option<Routed> {
-    let view = HeadView::new(request, &parts.conns);
-    let now = parts.conns.clock.now;
-    let found = follow_route(request.table, request.listener, route, &view, now);
-    let mut routed = match found {
-        FoundRoute::Decided(decision, matched) => Routed { decision, matched },
-        FoundRoute::NeedsBody(start) => route_by_body(parts, request, start, received)?,
-    };
-    if let (RouteDecision::Group(group), Some(at)) = (routed.decision, routed.matched.route) {
-        let group = request.table.group(group);
-        if request
-            .listener
-            .refuses_new_path(at, group, request.head.target())
-        {
-            routed.decision = RouteDecision::Ambiguous;
-        }
-        // The previous owner of a shard key may read the body even if the present one does not.
-        if unlikely(group.reads_body() || routed.matched.former.is_some()) {
-            return search_for_policy(parts, request, routed, received);
-        }
+    let now = parts.conns.clock.now.unix_time();
+    let grant = OnceCell::new();
+    let mut gate = WorkerGate::new(parts, authentications, request, received, &grant);
+    let routed = decide(request.table, request.listener, &mut gate, now)?;
+    // The previous owner of a shard key may read the body even if the current one does not.
+    if let Decision::Group(group) = routed.decision
+        && unlikely(request.table.group(group).reads_body() || routed.matched.former.is_some())
+    {
+        return gate.search_for_policy(routed);
     }
     Some(routed)
 }
