@@ -13,10 +13,8 @@ mod run;
 use std::collections::VecDeque;
 use std::task::Waker;
 
-use weir_balance::backends::attempt::{Attempts, BackendPermits};
-use weir_balance::backends::policy::response_observer::AttemptProgress;
-use weir_balance::backends::queue::{Calls, InFlightGuard, Ticket};
-use weir_base::decision::SelectionReason;
+use weir_balance::backends::attempt::{AttemptGuard, Attempts, HeldClaim};
+use weir_balance::backends::queue::{Calls, Ticket};
 use weir_base::id::BackendIndex;
 use weir_config::Config;
 use weir_health::Moment;
@@ -108,9 +106,6 @@ struct Request {
     last: Option<u32>,
     /// Number of requests that were at the backend when this request arrived there.
     met: u32,
-    /// Why the current backend was chosen.
-    reason: SelectionReason,
-    progress: AttemptProgress,
     arrived: f64,
     handed: f64,
     work: f64,
@@ -118,12 +113,10 @@ struct Request {
     /// The number of retries that its client has left.
     resends: usize,
     attempts: Attempts,
-    /// Counts it for its key in the queue of the group.
-    in_flight: Option<InFlightGuard>,
-    /// Whether it counts against the automatic limit of the group.
-    uses_auto_limit: bool,
-    /// The permits that the request holds at its backend.
-    permits: BackendPermits,
+    /// Set while it is in flight, if its group may have to queue requests.
+    claim: Option<HeldClaim>,
+    /// The attempt in flight, or the last one.
+    attempt: Option<AttemptGuard>,
     /// Its place in the queue of the group.
     ticket: Option<Ticket>,
 }

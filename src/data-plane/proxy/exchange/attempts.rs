@@ -16,7 +16,8 @@ use weir_base::slab::Key;
 use weir_base::time::ticks::{Timeout, ticks};
 
 use crate::transport::clock::LoopTime;
-use crate::upstreams::placement::{PinnedTable, Placement, SentAttempt};
+use crate::upstreams::placement::{PinnedTable, Placement};
+use crate::upstreams::sent_attempt::SentAttempt;
 
 /// The attempts of a request: those in flight, and what is known from earlier ones.
 pub(crate) struct ExchangeAttempts {
@@ -84,23 +85,19 @@ impl ExchangeAttempts {
     /// Selects the attempt that uses the connection `upstream`, which had an event.
     #[inline]
     pub(crate) fn select(&mut self, upstream: Key) {
-        if let (Some(other), Some(selected)) = (
-            unlikely(self.other.as_deref_mut()),
-            &mut self.placement.attempt,
-        ) && other.upstream == Some(upstream)
+        if let Some(other) = unlikely(self.other.as_deref_mut())
+            && other.upstream == Some(upstream)
         {
-            std::mem::swap(other, selected);
+            self.placement.swap_attempt(other);
         }
     }
 
     /// Records that the connection of the selected attempt is established. This does not end a
     /// half-open probe: only a response does.
     pub(crate) fn connected(&mut self, now_micros: u64) {
-        if let Some(attempt) = &mut self.placement.attempt {
-            let backend = attempt.backend;
-            attempt.connected(now_micros.saturating_sub(attempt.sent_micros));
-            let group = self.placement.group();
-            let _ = group.map(|group| group.succeeded(backend, ExchangeResult::Connected));
+        self.placement.connected(now_micros);
+        if let (Some(group), Some(attempt)) = (self.placement.group(), self.placement.attempt()) {
+            group.succeeded(attempt.backend(), ExchangeResult::Connected);
         }
     }
 
@@ -112,22 +109,17 @@ impl ExchangeAttempts {
     /// the slow backend as often as before, and pay for a hedge each time.
     #[inline]
     pub(crate) fn settle(&mut self, worker: WorkerId, now: LoopTime) -> Option<Key> {
-        let selected = self.placement.attempt.as_mut()?;
-        if unlikely(std::mem::take(&mut selected.is_hedge)) {
-            let backend = selected.backend;
-            let group = self.placement.group()?;
-            let stats = group.backends[backend.index()].stats.of(worker);
-            stats.hedges_won.inc();
-            if let Some(other) = &self.other {
-                let lasted = now.micros.saturating_sub(other.sent_micros);
-                group.overtaken(
-                    other.backend,
-                    worker,
-                    other.reason,
-                    lasted,
-                    now.unix_micros(),
-                );
-            }
+        if unlikely(self.placement.count_won_hedge(worker))
+            && let (Some(group), Some(other)) = (self.placement.group(), &self.other)
+        {
+            let lasted = now.micros.saturating_sub(other.sent_micros);
+            group.overtaken(
+                other.backend(),
+                worker,
+                other.reason(),
+                lasted,
+                now.unix_micros(),
+            );
         }
         self.end_other(worker)
     }
@@ -135,7 +127,7 @@ impl ExchangeAttempts {
     /// Ends the attempt that is not selected, if there is one; returns its connection.
     pub(crate) fn end_other(&mut self, worker: WorkerId) -> Option<Key> {
         let mut other = unlikely(self.other.take())?;
-        other.end(self.placement.group()?, worker);
+        other.end(self.placement.group()?, worker, None);
         other
             .upstream
             .inspect(|upstream| self.placement.withdraw_text(*upstream))
@@ -146,8 +138,7 @@ impl ExchangeAttempts {
     pub(crate) fn drop_selected(&mut self, worker: WorkerId) -> Option<Key> {
         let other = self.other.take()?;
         let ended = self.placement.end_attempt(worker);
-        self.placement.attempt = Some(*other);
-        self.placement.count_in_flight(worker);
+        self.placement.begin_attempt(*other, worker);
         ended
     }
 
@@ -159,8 +150,7 @@ impl ExchangeAttempts {
             .map_or(Duration::ZERO, Timeout::duration);
         let sent = self
             .placement
-            .attempt
-            .as_ref()
+            .attempt()
             .map_or(0, |attempt| attempt.sent_micros);
         ticks(timeout.saturating_sub(Duration::from_micros(now_micros.saturating_sub(sent))))
     }

@@ -35,7 +35,7 @@ use super::outcome::RefusalCause;
 use super::{Exchange, Phase};
 use crate::upstreams::FailedAttempt;
 use crate::upstreams::failures::{NO_HTTP1, NO_RESPONSE, classify_error, is_of_backend};
-use crate::upstreams::placement::SentAttempt;
+use crate::upstreams::sent_attempt::SentAttempt;
 
 /// Maximum number of times that a request is sent to the same backend again, because its connection
 /// was dead or the backend did not process it. With `keepalive_requests 20` and 200 requests in
@@ -99,7 +99,7 @@ impl Event {
         worker: WorkerId,
         now_micros: u64,
     ) {
-        let stats = group.backends[attempt.backend.index()].stats.of(worker);
+        let stats = group.backends[attempt.backend().index()].stats.of(worker);
         match self {
             Event::AttemptFailed(failed) if failed.counted => {}
             Event::AttemptFailed(failed) if !failed.established => stats.connect_failures.inc(),
@@ -256,7 +256,7 @@ impl Exchange {
         if let Some(other) = &self.attempts.other {
             // The first attempt has timed out, and not the hedge. It is selected in order to be
             // dropped.
-            if !other.is_hedge
+            if !other.is_hedge()
                 && let Some(upstream) = other.upstream
             {
                 self.attempts.select(upstream);
@@ -322,7 +322,7 @@ impl Exchange {
         // sent.
         let is_kept = self.request.replay().is_kept();
         let is_unprocessed = failed.untouched || failed.refused && is_kept;
-        let backend = self.attempts.placement.attempt.as_ref()?.backend;
+        let backend = self.attempts.placement.attempt()?.backend();
         let may_reconnect = failed.reused && self.attempts.reconnects < RECONNECTS_MAX;
         let is_safe =
             is_unprocessed || may_repeat && self.placement().group()?.retry.retries_after_reset();
@@ -422,10 +422,10 @@ impl Exchange {
     /// as that is known when the first attempt is sent.
     pub(crate) fn hedge_delay(&self) -> Option<Duration> {
         let delay = unlikely(self.placement().group()?.hedge)?;
-        let attempt = self.attempts.placement.attempt.as_ref()?;
+        let attempt = self.attempts.placement.attempt()?;
         let is_plain = !self.info.wants_upgrade && !self.info.wants_continue;
-        let is_probe = attempt.permits.probe.is_some();
-        let sticks = self.attempts.placement.affinity.preferred == Some(attempt.backend);
+        let is_probe = attempt.guard.is_probe();
+        let sticks = self.attempts.placement.affinity().preferred == Some(attempt.backend());
         let may_be_hedged = self.info.method.is_idempotent() && is_plain && !is_probe && !sticks;
         may_be_hedged.then_some(delay)
     }

@@ -56,8 +56,7 @@ impl Exchanges {
             .unwrap_or_else(|| Box::new(Exchange::new(PinnedTable::clone(no_table))));
         exchange.client = client;
         exchange.info.listener = listener;
-        exchange.attempts.placement.epoch = table.epoch;
-        exchange.attempts.placement.table = table;
+        exchange.attempts.placement.set_table(table);
         exchange.outcome.times.started = began_micros;
         exchange.outcome.times.head = now_micros.saturating_sub(began_micros);
         ExchangeId(self.active.insert_with(|key| {

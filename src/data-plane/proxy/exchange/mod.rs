@@ -69,7 +69,8 @@ use self::request_body::BodyTarget;
 use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{Connections, ExchangeId, Roles, SendQueue};
 use crate::upstreams::Upstreams;
-use crate::upstreams::placement::{PinnedTable, Placement, WaitEnd};
+use crate::upstreams::placement::{PinnedTable, Placement};
+use crate::upstreams::wait_end::WaitEnd;
 pub(super) use attempts::{ExchangeAttempts, Pause};
 pub(super) use buffered_request::{BufferedFraming, BufferedRequest};
 pub(super) use compressed_body::CompressedBody;
@@ -286,7 +287,7 @@ impl Exchange {
 
     #[inline]
     pub(super) fn listener(&self) -> Option<&Listener> {
-        let listener = self.attempts.placement.table.listener(self.info.listener);
+        let listener = self.attempts.placement.table().listener(self.info.listener);
         listener.map(|listener| &**listener)
     }
 

@@ -6,9 +6,8 @@ use std::task::Waker;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use weir_balance::backends::attempt::BackendPermits;
+use weir_balance::backends::attempt::{Affinity, Attempt, AttemptGuard, BackendPermits};
 use weir_balance::backends::availability::ExchangeResult;
-use weir_balance::backends::policy::response_observer::AttemptProgress;
 use weir_balance::backends::queue::Calls;
 use weir_balance::route::shard::chain::FormerOwner;
 use weir_base::decision::SelectionReason;
@@ -24,7 +23,8 @@ use super::events::RECONNECTS_MAX;
 use super::*;
 use crate::transport::clock::LoopTime;
 use crate::upstreams::FailedAttempt;
-use crate::upstreams::placement::{PreviousOwner, SentAttempt};
+use crate::upstreams::placement::PreviousOwner;
+use crate::upstreams::sent_attempt::SentAttempt;
 
 const WORKER: WorkerId = WorkerId(0);
 
@@ -52,32 +52,27 @@ pub(super) fn sent(lines: &str) -> Exchange {
     let planned = plan(&config, &Resolved::default(), Epoch(1), &mut registry);
     let mut exchange = Exchange::new(PinnedTable::new(Arc::clone(&planned.table)));
     exchange.info.method = Method::Get;
-    exchange.attempts.placement.group = Some(GroupIndex(0));
-    exchange.attempts.placement.attempt = Some(attempt(0, first()));
+    exchange.attempts.placement.set_group(GroupIndex(0));
+    exchange
+        .attempts
+        .placement
+        .begin_attempt(attempt(0, first(), SelectionReason::Policy), WORKER);
     exchange
 }
 
-fn attempt(backend: u32, upstream: Key) -> SentAttempt {
-    SentAttempt {
+fn attempt(backend: u32, upstream: Key, reason: SelectionReason) -> SentAttempt {
+    let guard = AttemptGuard::for_connection(Attempt {
         backend: BackendIndex(backend),
-        upstream: Some(upstream),
+        reason,
         permits: BackendPermits::default(),
-        reason: SelectionReason::Policy,
-        is_hedge: false,
-        uses_auto_limit: false,
-        is_long: false,
-        progress: AttemptProgress::default(),
-        sent_micros: 0,
-        connect_micros: Some(0),
-    }
+        connection: None,
+    });
+    SentAttempt::new(guard, upstream, true, 0)
 }
 
 /// Adds a hedge, at the second backend.
 fn hedged(mut exchange: Exchange) -> Exchange {
-    exchange.attempts.other = Some(Box::new(SentAttempt {
-        is_hedge: true,
-        ..attempt(1, second())
-    }));
+    exchange.attempts.other = Some(Box::new(attempt(1, second(), SelectionReason::Hedge)));
     exchange
 }
 
@@ -118,7 +113,7 @@ pub(super) fn queued(mut exchange: Exchange) -> Exchange {
         .placement
         .enter_queue(client, true, WORKER, &calls, 0)
         .unwrap();
-    exchange.attempts.placement.attempt = None;
+    exchange.attempts.placement.forget_attempt();
     exchange.phase = Phase::Queued(Box::new(QueuedRequest {
         ticket: Some(ticket),
         bytes: b"GET".to_vec(),
@@ -285,7 +280,7 @@ fn status_to_retry_replaces_the_backend_only_with_a_copy() {
 #[test]
 fn client_that_closes_while_a_backend_works_for_it_has_left() {
     let mut last = relaying(sent(PLAIN));
-    last.attempts.placement.attempt = None;
+    last.attempts.placement.forget_attempt();
     let ended = |pipelined| Event::ClientEnded { pipelined };
     assert_eq!(last.on_event(ended(true)), Action::Continue);
     assert!(!last.persistence.is_over(), "another request is buffered");
@@ -353,13 +348,13 @@ fn second_attempt_is_sent_once_and_only_while_nothing_has_arrived() {
     check(relaying(copied(sent(PLAIN))), due(false), Action::Continue);
     let mut planned = sent("hedge = \"10ms\"\n");
     assert_eq!(planned.hedge_delay(), Some(Duration::from_millis(10)));
-    planned.attempts.placement.affinity.preferred = Some(BackendIndex(0));
+    planned.attempts.placement.prefer(BackendIndex(0));
     assert_eq!(
         planned.hedge_delay(),
         None,
         "its client sticks to the backend"
     );
-    planned.attempts.placement.affinity.preferred = None;
+    planned.attempts.placement.set_affinity(Affinity::default());
     planned.info.method = Method::Post;
     assert_eq!(planned.hedge_delay(), None, "not idempotent");
 }
@@ -387,14 +382,14 @@ fn failure_of_one_of_two_attempts_only_drops_it() {
     for backend in [BackendIndex(0), BackendIndex(1)] {
         left.attempts
             .placement
-            .table
+            .table()
             .group(group)
             .enter(backend, WORKER);
     }
     assert_eq!(left.attempts.drop_selected(WORKER), Some(first()));
     assert_eq!(left.attempts.placement.upstream(), Some(second()));
     assert!(left.attempts.other.is_none());
-    assert_eq!(left.attempts.placement.table.load(group), 1);
+    assert_eq!(left.attempts.placement.table().load(group), 1);
 }
 
 #[test]
@@ -418,7 +413,7 @@ fn first_response_ends_the_other_attempt_and_counts_as_won_once() {
         exchange
             .attempts
             .placement
-            .table
+            .table()
             .group(group)
             .enter(backend, WORKER);
     }
@@ -428,7 +423,7 @@ fn first_response_ends_the_other_attempt_and_counts_as_won_once() {
     assert_eq!(exchange.attempts.settle(WORKER, now), None);
     let backend = exchange.attempts.placement.backend().unwrap();
     assert_eq!(backend.stats.of(WORKER).hedges_won.read(), 1);
-    assert_eq!(exchange.attempts.placement.table.load(group), 1);
+    assert_eq!(exchange.attempts.placement.table().load(group), 1);
 }
 
 #[test]
@@ -508,7 +503,7 @@ fn late_attempt_has_the_time_that_is_left() {
         exchange.attempts.time_left(2_000_000),
         ticks(Duration::ZERO)
     );
-    exchange.attempts.placement.attempt = None;
+    exchange.attempts.placement.forget_attempt();
     assert_eq!(
         exchange.attempts.time_left(400_000),
         ticks(Duration::from_millis(600))
@@ -556,7 +551,7 @@ fn previous_owner_is_the_second_choice_once() {
                 group: GroupIndex(0),
                 rule: ShardIndex(0),
             },
-            affinity: weir_balance::backends::attempt::Affinity::default(),
+            affinity: Affinity::default(),
         });
     let reason = Fault::NoBackend;
     let turned = exchange.choose_fallback(DispatchReason::NewRequest, reason, false, WORKER);

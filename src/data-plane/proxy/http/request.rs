@@ -109,7 +109,7 @@ pub(super) fn apply_route<D: Driver>(
     let named = request.source.client;
     exchange.log_mut().label.client = named.or_else(|| parts.conns.address(request.client));
     let limits = matched.route.and_then(|at| listener.route(at).limits);
-    exchange.placement_mut().limits = limits.map(Box::new);
+    exchange.placement_mut().set_limits(limits);
     if unlikely(listener.tls.is_some()) {
         note_handshake(parts, exchange, listener);
     }

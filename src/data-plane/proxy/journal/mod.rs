@@ -336,7 +336,7 @@ impl Journal {
 }
 
 fn connect_micros(exchange: &Exchange) -> Option<u64> {
-    let attempt = exchange.placement().attempt.as_ref()?;
+    let attempt = exchange.placement().attempt()?;
     attempt.connect_micros.map(u64::from)
 }
 
@@ -347,7 +347,7 @@ fn record_of_exchange(
     duration_micros: u64,
     now: LoopTime,
 ) -> AccessRecord {
-    let attempt = exchange.placement().attempt.as_ref();
+    let attempt = exchange.placement().attempt();
     let begun = exchange.outcome().times.started + exchange.outcome().times.head;
     let sent = attempt.map_or(begun, |attempt| attempt.sent_micros);
     AccessRecord {
@@ -358,7 +358,7 @@ fn record_of_exchange(
         status: exchange.outcome().status,
         version: exchange.info().version,
         tls,
-        retries: exchange.placement().attempts.retries(),
+        retries: exchange.placement().attempts().retries(),
         bytes_received: exchange.outcome().bytes_received,
         bytes_sent: exchange.outcome().bytes_sent,
         body_bytes_sent: exchange.response().bytes_sent(),
@@ -373,10 +373,10 @@ fn record_of_exchange(
         connect_micros: connect_micros(exchange),
         handed_micros: sent.saturating_sub(exchange.outcome().times.started),
         reached: reached(exchange),
-        reason: attempt.map_or(SelectionReason::Nobody, |attempt| attempt.reason),
+        reason: attempt.map_or(SelectionReason::Nobody, |attempt| attempt.reason()),
         readers: exchange.log().readers,
         stickiness: stickiness(exchange),
-        epoch: exchange.placement().epoch.0,
+        epoch: exchange.placement().epoch().0,
         fault: exchange.outcome().fault,
         request_number: exchange.log().number,
     }
@@ -398,8 +398,8 @@ fn reached(exchange: &Exchange) -> Reached {
 fn stickiness(exchange: &Exchange) -> Stickiness {
     let placement = exchange.placement();
     let sticky = placement.group().and_then(|group| group.sticky.as_ref());
-    let backend = placement.attempt.as_ref().map(|attempt| attempt.backend);
-    let named = placement.affinity.preferred;
+    let backend = placement.attempt().map(|attempt| attempt.backend());
+    let named = placement.affinity().preferred;
     Stickiness {
         looked: backend.is_some() && matches!(sticky, Some(Sticky::Cookie(_))),
         named: named.is_some(),

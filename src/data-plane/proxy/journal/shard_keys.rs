@@ -46,7 +46,7 @@ pub(super) fn count_exchange(counts: &mut ShardKeyCounts, exchange: &Exchange, n
     let times = outcome.times;
     let is_answered = times.answered != 0;
     let was_waiting = !is_answered && exchange.has_request();
-    let micros = match &placement.attempt {
+    let micros = match placement.attempt() {
         Some(attempt) if outcome.status != 101 && (is_answered || was_waiting) => {
             let end = if is_answered {
                 times.answered

@@ -19,9 +19,8 @@ mod verification;
 use std::os::fd::OwnedFd;
 
 use rustix::io::Errno;
-use weir_balance::backends::attempt::Attempt;
+use weir_balance::backends::attempt::{Attempt, AttemptGuard};
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
-use weir_balance::backends::policy::response_observer::AttemptProgress;
 use weir_balance::backends::sticky::affinity_of_client;
 use weir_balance::route::site::RoutePosition;
 use weir_balance::table::{Listener, Table};
@@ -43,7 +42,8 @@ use crate::transport::peer::Arrival;
 use crate::transport::pooling::hold;
 use crate::transport::read_buffer::ReadBuffer;
 use crate::transport::{Next, Role, Roles, is_worth_splicing};
-use crate::upstreams::placement::{PinnedTable, Placement, SentAttempt};
+use crate::upstreams::placement::{PinnedTable, Placement};
+use crate::upstreams::sent_attempt::SentAttempt;
 use lost::LostSide;
 pub(super) use side::RelaySide;
 use tunnel::UpgradedRequest;
@@ -436,9 +436,7 @@ impl Relays {
             stats.connections_open.down();
         }
         relay.placement.end_attempt(parts.worker);
-        if let Some(attempt) = relay.placement.attempt.take() {
-            relay.placement.attempts.failed(attempt.backend, fault);
-        }
+        relay.placement.take_failed_attempt(fault);
         self.connect_again(parts, id, unsent);
     }
 
@@ -451,10 +449,7 @@ impl Relays {
         let Some(relay) = self.at_mut(id) else {
             return;
         };
-        let now = parts.conns.clock.now.micros;
-        if let Some(attempt) = &mut relay.placement.attempt {
-            attempt.connected(now.saturating_sub(attempt.sent_micros));
-        }
+        relay.placement.connected(parts.conns.clock.now.micros);
         if let Some(backend) = relay.placement.backend() {
             backend.stats.of(parts.worker).connects.inc();
         }
@@ -686,7 +681,7 @@ impl Relay {
     pub(super) fn moved<D: Driver>(&mut self, parts: &mut Parts<D>, from_client: bool, count: u64) {
         let of_listener = self
             .placement
-            .table
+            .table()
             .listener(self.listener)
             .map(|listener| listener.stats.of(parts.worker));
         let of_backend = self
@@ -721,7 +716,8 @@ impl Relay {
             .filter(|group| group.looks_at_requests())
             && let Some(address) = parts.conns.address(self.client)
         {
-            self.placement.affinity = affinity_of_client(group, Some(address.ip()));
+            let affinity = affinity_of_client(group, Some(address.ip()));
+            self.placement.set_affinity(affinity);
         }
     }
 
@@ -730,7 +726,7 @@ impl Relay {
         &mut self,
         parts: &mut Parts<D>,
         id: RelayId,
-        attempt: Attempt,
+        mut attempt: Attempt,
         socket: OwnedFd,
     ) -> Option<Key> {
         let group = self.placement.group()?;
@@ -739,7 +735,7 @@ impl Relay {
         group.enter(attempt.backend, parts.worker);
         // Receiving starts before sending, because the kernel reports a refused connection only to
         // the first operation. A receive after that would see an orderly end.
-        let side = RelaySide::upstream(id, hold(attempt.connection));
+        let side = RelaySide::upstream(id, hold(attempt.connection.take()));
         let tls = backend.tls.as_deref();
         let upstream = parts
             .conns
@@ -747,18 +743,9 @@ impl Relay {
         parts
             .conns
             .set_deadline(upstream, group.timeouts.connect.ticks());
-        self.placement.attempt = Some(SentAttempt {
-            backend: attempt.backend,
-            upstream: Some(upstream),
-            permits: attempt.permits,
-            reason: attempt.reason,
-            is_hedge: false,
-            uses_auto_limit: false,
-            is_long: false,
-            progress: AttemptProgress::default(),
-            sent_micros: parts.conns.clock.now.micros,
-            connect_micros: None,
-        });
+        let guard = AttemptGuard::for_connection(attempt);
+        let sent = SentAttempt::new(guard, upstream, false, parts.conns.clock.now.micros);
+        self.placement.begin_attempt(sent, parts.worker);
         Some(upstream)
     }
 

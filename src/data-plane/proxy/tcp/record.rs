@@ -43,7 +43,7 @@ pub(super) fn record_relay<D: Driver>(
                     .upstreams
                     .failures
                     .add_unplaced(&relay.placement, fault);
-                if relay.placement.attempt.is_none() || fault == Fault::GroupFull {
+                if relay.placement.attempt().is_none() || fault == Fault::GroupFull {
                     let now = parts.conns.clock.now.unix_micros();
                     let placement = &relay.placement;
                     placement.report_unserved(fault, relay.priority(), now);
@@ -86,14 +86,14 @@ fn record_connection<D: Driver>(
     let queue_micros = side.map_or(0, |side| side.queue_micros);
     let placement = &relay.placement;
     let backend = placement.backend().map(|backend| backend.slot);
-    let attempt = placement.attempt.as_ref();
+    let attempt = placement.attempt();
     let connect_micros = attempt
         .and_then(|attempt| attempt.connect_micros)
         .map(u64::from);
     let record = AccessRecord {
         backend,
         tls,
-        retries: placement.attempts.retries(),
+        retries: placement.attempts().retries(),
         bytes_received,
         bytes_sent,
         body_bytes_sent: bytes_sent,
@@ -106,7 +106,7 @@ fn record_connection<D: Driver>(
             (Some(_), Some(_), None) => Reached::Connect,
             (Some(_), Some(_), Some(_)) => Reached::Body,
         },
-        epoch: placement.epoch.0,
+        epoch: placement.epoch().0,
         fault,
         ..record_of_connection(relay.listener, client, relay.started_micros, now)
     };
@@ -115,7 +115,7 @@ fn record_connection<D: Driver>(
         Origin::Tcp(Some(name)) => &name.text[..],
         _ => b"",
     };
-    let shard = shard_name(&placement.table, relay.listener, relay.site());
+    let shard = shard_name(placement.table(), relay.listener, relay.site());
     if shard.is_some() || !name.is_empty() {
         texts.write(&RecordTexts {
             host: name,

@@ -23,7 +23,7 @@ use weir_balance::route::shard::Reject;
 use weir_balance::route::shard::key::{Extracted, RequestView, chance};
 use weir_balance::route::site::{RoutePosition, Site};
 use weir_balance::route::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
-use weir_balance::table::{Group, Listener, Protocol};
+use weir_balance::table::{Listener, Protocol};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::{GroupIndex, ListenerSlot, ShardIndex};
@@ -39,7 +39,8 @@ use crate::parts::Parts;
 use crate::transport::peer::Arrival;
 use crate::transport::read_buffer::ReadBuffer;
 use crate::transport::{Role, Roles, SendQueue};
-use crate::upstreams::placement::{PinnedTable, Placement, PreviousOwner, WaitEnd};
+use crate::upstreams::placement::{PinnedTable, Placement, PreviousOwner};
+use crate::upstreams::wait_end::WaitEnd;
 use crate::upstreams::{AttemptConnection, header_for};
 
 /// A TCP connection, as seen by shard rules.
@@ -163,7 +164,7 @@ impl Relays {
                 return parts.conns.set_deadline(relay.client, wait);
             }
         };
-        relay.placement.group = Some(group);
+        relay.placement.set_group(group);
         parts.conns.set_deadline(relay.client, relay.idle());
         let first = relay.first_segments(parts, bytes);
         self.connect(parts, id, first);
@@ -299,7 +300,7 @@ impl Relays {
             if unlikely(group.is_some_and(|group| group.queue.needs_claims())) {
                 relay.find_claim(parts);
             }
-            let is_new = relay.placement.attempts.tried() == 0;
+            let is_new = relay.placement.attempts().tried() == 0;
             let started = if is_new && relay.placement.must_wait(false, parts.worker) {
                 Err(Fault::GroupFull)
             } else {
@@ -359,7 +360,7 @@ impl Relays {
                 parts.conns.resume_reading(relay.client);
             }
             Err(Fault::GroupFull) if relay.placement.keeps_place() => {
-                relay.placement.attempts.wait();
+                relay.placement.wait_again();
                 if let Origin::Queued(waiting) = &relay.origin {
                     waiting.ticket.wait_again(call);
                 }
@@ -402,16 +403,13 @@ impl Relay {
         id: RelayId,
     ) -> Result<Key, Fault> {
         let placement = &mut self.placement;
-        if placement.group().is_some_and(Group::rebalances) {
-            placement.attempts.expect_long();
-        }
+        placement.expect_long();
         let chosen = parts
             .upstreams
             .choose_backend(&parts.conns, placement, false, None)?;
         match chosen {
             (attempt, AttemptConnection::New(socket)) => {
                 let upstream = self.add_connection(parts, id, attempt, socket);
-                self.placement.count_in_flight(parts.worker);
                 upstream.ok_or(Fault::NoBackend)
             }
             (_, _) => unreachable!("relays use no pool"),
@@ -470,7 +468,7 @@ impl Relay {
             Origin::Unrouted(_) | Origin::Tunnel(_) => None,
         };
         let site = name.and_then(|name| name.site);
-        let listener = self.placement.table.listener(self.listener);
+        let listener = self.placement.table().listener(self.listener);
         listener.map_or(Priority::Normal, |listener| listener.priority(site))
     }
 
@@ -486,7 +484,7 @@ impl Relay {
 
     /// Reports whether there is a newer table than that of the relay.
     fn is_outdated<D>(&self, parts: &Parts<D>) -> bool {
-        self.placement.table.epoch < parts.listeners.epoch()
+        self.placement.table().epoch < parts.listeners.epoch()
     }
 
     /// Starts over with the latest table, and returns the previous placement; `None` if the
@@ -530,7 +528,7 @@ impl Relay {
         match target {
             RelayTarget::Group(group) if is_same_site => {
                 self.replace_name(name);
-                self.placement.group = Some(group);
+                self.placement.set_group(group);
                 let rewritten = self.first_segments(parts, bytes);
                 parts
                     .conns
@@ -593,7 +591,7 @@ impl Relay {
         bytes: &[u8],
         routing: Routing,
     ) -> RelayTarget {
-        let table = PinnedTable::clone(&self.placement.table);
+        let table = PinnedTable::clone(self.placement.table());
         let Some(listener) = table.listener(self.listener) else {
             return RelayTarget::Refused(Fault::NoRoute);
         };
@@ -723,7 +721,7 @@ impl Relay {
         hello: Extracted<'_>,
     ) -> RelayTarget {
         let view = self.view(parts, hello);
-        let table = &self.placement.table;
+        let table = self.placement.table();
         let now = parts.conns.clock.now.unix_time();
         let Ok(found) = table.follow(first, &view, now) else {
             return RelayTarget::Unread;
@@ -739,7 +737,7 @@ impl Relay {
                 affinity: Affinity::default(),
             });
         }
-        if self.placement.table.moves_connections {
+        if self.placement.table().moves_connections {
             self.placement.keep_keys(first, &view);
         }
         match found.group {
@@ -766,7 +764,7 @@ impl Relay {
             Origin::Tcp(name) => name.as_deref(),
             Origin::Tunnel(_) | Origin::Unrouted(_) => return None,
         };
-        let table = &self.placement.table;
+        let table = self.placement.table();
         let site = name.and_then(|name| name.site);
         let Destination::Shard(first) = relay_destination(table.listener(self.listener)?, site)?
         else {
@@ -793,5 +791,5 @@ fn site_in<'p>(
     listener: ListenerSlot,
     name: Option<&ConnectionName>,
 ) -> Option<&'p Site> {
-    Some(placement.table.listener(listener)?.site(name?.site?))
+    Some(placement.table().listener(listener)?.site(name?.site?))
 }

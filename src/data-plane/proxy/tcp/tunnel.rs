@@ -8,7 +8,6 @@ use super::{Origin, Relay, RelayId, RelaySide, Relays};
 use crate::exchange::{Exchange, Switched, head_limits};
 use crate::parts::Parts;
 use crate::transport::{Role, Roles};
-use crate::upstreams::placement::{PinnedTable, Placement};
 
 /// The request that has opened a tunnel.
 pub(crate) struct UpgradedRequest {
@@ -62,8 +61,7 @@ pub(crate) fn open_tunnel<D: Driver>(
         .conns
         .client(client)
         .map_or(listener, |client| client.listener);
-    let table = PinnedTable::clone(&exchange.placement().table);
-    let placement = std::mem::replace(exchange.placement_mut(), Placement::new(table));
+    let placement = exchange.placement_mut().take();
     let timeout = placement.tunnel_timeout();
     let id = RelayId(relays.0.insert_with(|_| Relay {
         client,

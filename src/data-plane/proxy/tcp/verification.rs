@@ -91,8 +91,8 @@ impl<'r> RelayedClient<'r> {
         relay: &'r Relay,
         conns: &Connections<D>,
     ) -> Option<RelayedClient<'r>> {
-        relay.placement.attempt.as_ref()?;
-        let listener = relay.placement.table.listener(relay.listener)?;
+        relay.placement.attempt()?;
+        let listener = relay.placement.table().listener(relay.listener)?;
         let mut had_certificate = false;
         let mut position = relay.site();
         let name = match &relay.origin {

@@ -110,8 +110,8 @@ impl FailureCounts {
         fault: Fault,
         reason: FailureReason,
     ) {
-        if let (Some(group), Some(attempt)) = (placement.group(), &placement.attempt) {
-            self.add(group, Some(attempt.backend), fault, reason);
+        if let (Some(group), Some(attempt)) = (placement.group(), placement.attempt()) {
+            self.add(group, Some(attempt.backend()), fault, reason);
         }
     }
 

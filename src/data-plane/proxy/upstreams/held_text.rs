@@ -10,7 +10,7 @@ use weir_balance::table::Group;
 use weir_base::id::WorkerId;
 use weir_base::slab::Key;
 
-use super::placement::SentAttempt;
+use super::sent_attempt::SentAttempt;
 
 pub(super) struct HeldText {
     text: Arc<MarkedText>,
@@ -24,14 +24,14 @@ impl HeldText {
         HeldText { text, unread }
     }
 
-    pub(super) fn text(&self) -> &Arc<MarkedText> {
+    pub(super) fn text(&self) -> &MarkedText {
         &self.text
     }
 
     #[cold]
     pub(super) fn sent(&mut self, group: &Group, attempt: &SentAttempt, worker: WorkerId) {
         if let (Some(prefixes), Some(upstream)) = (&group.prefixes, attempt.upstream) {
-            let permit = prefixes.sent(attempt.backend, &self.text, worker);
+            let permit = prefixes.sent(attempt.backend(), &self.text, worker);
             self.unread.push((upstream, permit));
         }
     }

@@ -18,7 +18,9 @@ mod new_table;
 pub(super) mod placement;
 mod pool;
 pub(super) mod private;
+pub(crate) mod sent_attempt;
 pub mod shared_pool;
+pub(crate) mod wait_end;
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -43,7 +45,7 @@ use weir_telemetry::stats::BackendStats;
 use weir_tls::VerifiedName;
 
 use self::failures::{FailureCounts, classify_error};
-use self::placement::Placement;
+use self::placement::{BackendSearch, Placement};
 use self::shared_pool::{SharedConnection, SharedPool};
 use crate::transport::clock::LoopTime;
 use crate::transport::pooling::{ConnectionNeeds, hold};
@@ -141,25 +143,25 @@ impl Upstreams {
         pooled: bool,
         mut admitted: Option<Attempt>,
     ) -> Result<(Attempt, AttemptConnection), Fault> {
-        let group = placement
-            .table
-            .group(placement.group.ok_or(Fault::NoRoute)?);
+        let BackendSearch {
+            group,
+            attempts,
+            affinity,
+            text,
+            needs,
+            retries_max,
+        } = placement.search().ok_or(Fault::NoRoute)?;
         // A connection with a PROXY header serves one client.
-        let pooled = pooled && group.proxy_protocol.is_none() && !placement.needs_http1();
-        let retries_max = placement.retries_max(group);
-        let host = placement
-            .needs()
-            .and_then(|needs| needs.server_name.clone());
-        let host = host.as_ref();
-        let text = placement.text().cloned();
-        let attempts = &mut placement.attempts;
+        let pooled =
+            pooled && group.proxy_protocol.is_none() && !needs.is_some_and(|needs| needs.is_http1);
+        let host = needs.and_then(|needs| needs.server_name.as_ref());
         loop {
             let pools = &self.pools;
             let shared = &self.shared;
             let request = AttemptRequest {
                 group,
-                affinity: placement.affinity,
-                text: text.as_deref(),
+                affinity,
+                text,
                 now_micros: conns.clock.now.unix_micros(),
                 retries_max,
                 has_idle: &|slot| {
@@ -196,34 +198,31 @@ impl Upstreams {
         placement: &mut Placement,
         pooled: bool,
     ) -> Option<(Attempt, AttemptConnection)> {
-        let group = placement.table.group(placement.group?);
+        let search = placement.search()?;
+        let group = search.group;
         if !group.queue.waiting.is_empty() {
             // A hedge would take capacity from a request that has no backend yet.
             return None;
         }
         let pooled = pooled && group.proxy_protocol.is_none();
-        let host = placement
-            .needs()
-            .and_then(|needs| needs.server_name.clone());
-        let host = host.as_ref();
+        let host = search.needs.and_then(|needs| needs.server_name.as_ref());
         let pools = &self.pools;
-        let text = placement.text().cloned();
         let request = AttemptRequest {
             group,
-            affinity: placement.affinity,
-            text: text.as_deref(),
+            affinity: search.affinity,
+            text: search.text,
             now_micros: conns.clock.now.unix_micros(),
-            retries_max: placement.retries_max(group),
+            retries_max: search.retries_max,
             has_idle: &|slot| pooled && pools[slot.index()].find(conns, host).is_some(),
         };
         let local = &mut self.groups[group.slot.index()];
-        let mut attempt = placement.attempts.hedge(&request, local)?;
+        let mut attempt = search.attempts.hedge(&request, local)?;
         let idle = if group.http2.is_some() && pooled {
             self.take_place(conns, group, &mut attempt, host).ok()?
         } else {
             self.take_idle(conns, group, &mut attempt, host).ok()?
         };
-        match self.start(conns, &mut placement.attempts, group, &attempt, idle) {
+        match self.start(conns, search.attempts, group, &attempt, idle) {
             Ok(connection) => Some((attempt, connection)),
             Err(error) => {
                 let _ = self.not_started(group, attempt, error, conns.clock.now);
@@ -716,12 +715,9 @@ impl Upstreams {
         result: ExchangeResult,
         client: impl FnOnce() -> ClientMark,
     ) {
-        let (Some(group), Some(attempt)) = (placement.group, &mut placement.attempt) else {
-            return;
-        };
-        let group = placement.table.group(group);
-        let probe = &mut attempt.permits.probe;
-        self.record_at(group, attempt.backend, result, client, probe);
+        if let Some(report) = unlikely(placement.record_result(self.worker, result, client)) {
+            self.report(report);
+        }
     }
 
     /// Records what an attempt shows about the health of a backend, and ends its half-open probe.

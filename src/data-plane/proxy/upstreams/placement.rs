@@ -4,16 +4,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::backends::attempt::{Affinity, Attempts, BackendPermits};
+use weir_balance::backends::attempt::{
+    Affinity, Attempts, BackendPermits, HealthReport, HeldClaim,
+};
 use weir_balance::backends::auto_limit::AttemptEnd;
+use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::backends::breaker::Overflow;
 use weir_balance::backends::limit::LimitReached;
-use weir_balance::backends::policy::response_observer::{AttemptProgress, ResponseSample};
 use weir_balance::backends::prefix::text::MarkedText;
 use weir_balance::backends::queue::claim::Claim;
-use weir_balance::backends::queue::{
-    Calls, FreedCapacity, InFlightGuard, LineId, Ticket, TicketRequest, Waiter,
-};
+use weir_balance::backends::queue::{Calls, LineId, Ticket, TicketRequest, Waiter};
 use weir_balance::backends::shared_limits::{self, SLOTS_MOVE_WITHIN};
 use weir_balance::route::shard::chain::FormerOwner;
 use weir_balance::route::shard::kept::KeptKeys;
@@ -24,48 +24,21 @@ use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
-use weir_base::id::{BackendIndex, GroupIndex, ShardIndex, WorkerId};
+use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, ShardIndex, WorkerId};
 use weir_base::slab::Key;
-use weir_base::time::ticks::{Timeout, ticks};
+use weir_base::time::ticks::Timeout;
 use weir_config::{Priority, QueueOrder};
 use weir_http::Method;
 use weir_link::worker_side;
 use weir_telemetry::top::shard_keys::RoutedKey;
 
 use super::held_text::HeldText;
+use super::sent_attempt::SentAttempt;
 use crate::transport::clock::LoopTime;
 use crate::transport::pooling::ConnectionNeeds;
 
-/// The longest time that a request or a connection in a queue does not notice a new table.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
 /// A table in use by this worker.
 pub(crate) type PinnedTable = worker_side::Pinned<Arc<Table>>;
-
-/// The time at which a request or a connection has been in a queue for too long.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct WaitEnd {
-    micros: u64,
-}
-
-impl WaitEnd {
-    pub(crate) fn after(timeout: Duration, now_micros: u64) -> WaitEnd {
-        let timeout = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
-        let micros = now_micros.saturating_add(timeout);
-        WaitEnd { micros }
-    }
-
-    /// Returns the number of ticks until the wait ends or must look for a new table; `None` if it
-    /// has ended.
-    pub(crate) fn next_check(self, now_micros: u64) -> Option<u64> {
-        let left = Duration::from_micros(self.micros.saturating_sub(now_micros));
-        (!left.is_zero()).then(|| ticks(left.min(CHECK_INTERVAL)))
-    }
-
-    pub(crate) fn first_check(self, now_micros: u64) -> u64 {
-        self.next_check(now_micros).unwrap_or(0)
-    }
-}
 
 /// The previous owner of a shard key, during a handover.
 #[derive(Debug)]
@@ -74,74 +47,6 @@ pub(crate) struct PreviousOwner {
     pub(crate) affinity: Affinity,
     pub(crate) text: Option<Arc<MarkedText>>,
     pub(crate) needs: Option<Box<ConnectionNeeds>>,
-}
-
-/// One attempt of a request or a relayed connection at a backend.
-pub(crate) struct SentAttempt {
-    pub(crate) backend: BackendIndex,
-    /// The connection; `None` after the attempt has ended.
-    pub(crate) upstream: Option<Key>,
-    pub(crate) permits: BackendPermits,
-    pub(crate) reason: SelectionReason,
-    /// True for a hedge, until a response begins.
-    pub(crate) is_hedge: bool,
-    /// True while it counts against the automatic limit of its group.
-    pub(crate) uses_auto_limit: bool,
-    /// True while it counts among the long connections of its backend.
-    pub(crate) is_long: bool,
-    pub(crate) progress: AttemptProgress,
-    pub(crate) sent_micros: u64,
-    /// Time from the start of the attempt until its connection was established; `None` before that.
-    pub(crate) connect_micros: Option<u32>,
-}
-
-impl SentAttempt {
-    /// Records that the backend has finished with this attempt, and offers the free capacity to
-    /// waiting requests.
-    #[inline(always)]
-    pub(crate) fn end(&mut self, group: &Group, worker: WorkerId) {
-        group.leave(self.backend, worker);
-        if unlikely(std::mem::take(&mut self.is_long)) {
-            let stats = &group.backends[self.backend.index()].stats;
-            stats.of(worker).long_connections.down();
-        }
-        self.leave_auto_limit(group, worker, |_| AttemptEnd::Dropped);
-        group.ended(self.backend, worker, &mut self.progress);
-        // A permit notifies the queue when it is returned. There is no permit if the backend
-        // reports its own capacity, or if the request began before there was a limit.
-        let queue = &group.queue.waiting;
-        if self.permits.request.take().is_none() && unlikely(!queue.is_empty()) {
-            queue.release(FreedCapacity::Request);
-        }
-    }
-
-    /// Stops counting against the automatic limit of `group`. `end` gets the time at which the
-    /// attempt was sent.
-    #[inline(always)]
-    pub(crate) fn leave_auto_limit(
-        &mut self,
-        group: &Group,
-        worker: WorkerId,
-        end: impl FnOnce(u64) -> AttemptEnd,
-    ) {
-        if unlikely(self.uses_auto_limit)
-            && let Some(limit) = &group.auto_limit
-        {
-            self.uses_auto_limit = false;
-            limit.leave(worker, end(self.sent_micros));
-        }
-    }
-
-    /// Records that its connection was established `micros` after the attempt was sent.
-    pub(crate) fn connected(&mut self, micros: u64) {
-        self.connect_micros = Some(u32::try_from(micros).unwrap_or(u32::MAX));
-    }
-}
-
-/// The claim of a request, and its count while an attempt is in flight.
-struct HeldClaim {
-    claim: Claim,
-    in_flight: Option<InFlightGuard>,
 }
 
 /// The parts of a [`Placement`] that few have. Boxed together, because each idle relay has one.
@@ -162,19 +67,29 @@ struct RarePlacement {
 
 /// Where a request or a relayed connection goes: its group, and its attempts there.
 pub(crate) struct Placement {
-    pub(crate) table: PinnedTable,
+    table: PinnedTable,
     /// The epoch of the table it was routed with.
-    pub(crate) epoch: Epoch,
-    pub(crate) group: Option<GroupIndex>,
+    epoch: Epoch,
+    group: Option<GroupIndex>,
     /// Its preference for a backend of the group.
-    pub(crate) affinity: Affinity,
+    affinity: Affinity,
     /// Declared before `attempt`, so that its claim is dropped before the permits.
     rare: Option<Box<RarePlacement>>,
-    pub(crate) attempts: Attempts,
+    attempts: Attempts,
     /// The attempt in flight, or the last one.
-    pub(crate) attempt: Option<SentAttempt>,
+    attempt: Option<SentAttempt>,
     /// Timeouts and retries of its route, which replace those of the group.
-    pub(crate) limits: Option<Box<RouteLimits>>,
+    limits: Option<Box<RouteLimits>>,
+}
+
+/// The part of a [`Placement`] by which its next backend is chosen.
+pub(super) struct BackendSearch<'p> {
+    pub(super) group: &'p Group,
+    pub(super) attempts: &'p mut Attempts,
+    pub(super) affinity: Affinity,
+    pub(super) text: Option<&'p MarkedText>,
+    pub(super) needs: Option<&'p ConnectionNeeds>,
+    pub(super) retries_max: u32,
 }
 
 impl Placement {
@@ -189,6 +104,63 @@ impl Placement {
             attempt: None,
             limits: None,
         }
+    }
+
+    /// Creates the placement of a copy for a mirror, which has the same timeouts but no retries.
+    pub(crate) fn for_mirror(&self, table: PinnedTable) -> Placement {
+        let mut placement = Placement::new(table);
+        placement.set_limits(Some(RouteLimits {
+            retries: Some(0),
+            ..self.limits.as_deref().copied().unwrap_or_default()
+        }));
+        placement
+    }
+
+    /// Returns this placement, and leaves an empty one with the same table.
+    pub(crate) fn take(&mut self) -> Placement {
+        let empty = Placement::new(PinnedTable::clone(&self.table));
+        std::mem::replace(self, empty)
+    }
+
+    /// Sets the table of a placement that has no group yet.
+    #[inline(always)]
+    pub(crate) fn set_table(&mut self, table: PinnedTable) {
+        self.epoch = table.epoch;
+        self.table = table;
+    }
+
+    #[inline]
+    pub(crate) fn table(&self) -> &PinnedTable {
+        &self.table
+    }
+
+    #[inline]
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    #[inline]
+    pub(crate) fn set_group(&mut self, group: GroupIndex) {
+        self.group = Some(group);
+    }
+
+    #[inline]
+    pub(crate) fn affinity(&self) -> Affinity {
+        self.affinity
+    }
+
+    #[inline]
+    pub(crate) fn set_affinity(&mut self, affinity: Affinity) {
+        self.affinity = affinity;
+    }
+
+    pub(crate) fn prefer(&mut self, backend: BackendIndex) {
+        self.affinity.preferred = Some(backend);
+    }
+
+    #[inline]
+    pub(crate) fn set_limits(&mut self, limits: Option<RouteLimits>) {
+        self.limits = limits.map(Box::new);
     }
 
     /// Returns what its connection must have; `None` if it can use every one of the group.
@@ -214,8 +186,8 @@ impl Placement {
     }
 
     #[inline]
-    pub(crate) fn text(&self) -> Option<&Arc<MarkedText>> {
-        Some(unlikely(self.rare.as_ref())?.text.as_ref()?.text())
+    pub(crate) fn has_text(&self) -> bool {
+        unlikely(self.rare.as_ref()).is_some_and(|rare| rare.text.is_some())
     }
 
     pub(crate) fn set_text(&mut self, text: Option<Arc<MarkedText>>) {
@@ -224,12 +196,11 @@ impl Placement {
         }
     }
 
-    /// Records that a backend gets its text, if it has one: that of `hedge`, or else that of its
-    /// attempt.
+    /// Records that the backend of `attempt` gets its text, if it has one.
     #[inline(always)]
-    pub(crate) fn send_text(&mut self, hedge: Option<&SentAttempt>, worker: WorkerId) {
+    pub(crate) fn send_text(&mut self, attempt: &SentAttempt, worker: WorkerId) {
         if let Some(held) = held_text(&mut self.rare)
-            && let (Some(group), Some(attempt)) = (self.group, hedge.or(self.attempt.as_ref()))
+            && let Some(group) = self.group
         {
             held.sent(self.table.group(group), attempt, worker);
         }
@@ -277,12 +248,15 @@ impl Placement {
     /// Counts the attempt in flight among the long connections of its backend, once.
     #[cold]
     pub(crate) fn count_as_long(&mut self, worker: WorkerId) {
-        if let (Some(group), Some(attempt)) = (self.group, &mut self.attempt)
-            && attempt.upstream.is_some()
-            && !std::mem::replace(&mut attempt.is_long, true)
-        {
-            let backend = &self.table.group(group).backends[attempt.backend.index()];
-            backend.stats.of(worker).long_connections.up();
+        if let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) {
+            attempt.count_as_long(self.table.group(group), worker);
+        }
+    }
+
+    /// Records that it may become a long connection, if its group rebalances those.
+    pub(crate) fn expect_long(&mut self) {
+        if self.group().is_some_and(Group::rebalances) {
+            self.attempts.expect_long();
         }
     }
 
@@ -352,9 +326,14 @@ impl Placement {
     }
 
     #[inline]
+    pub(crate) fn group_index(&self) -> Option<GroupIndex> {
+        self.group
+    }
+
+    #[inline]
     pub(crate) fn backend(&self) -> Option<&Backend> {
         let attempt = self.attempt.as_ref()?;
-        self.group()?.backends.get(attempt.backend.index())
+        self.group()?.backends.get(attempt.backend().index())
     }
 
     /// The connection of the attempt in flight.
@@ -363,31 +342,98 @@ impl Placement {
         self.attempt.as_ref()?.upstream
     }
 
-    /// Tells the policies and the automatic limit of the group that the response to the attempt
-    /// has begun. An upgraded connection is no load for the policies from here on. The time until
-    /// `uploaded` is not measured, because the client has spent it.
+    #[inline]
+    pub(crate) fn attempts(&self) -> &Attempts {
+        &self.attempts
+    }
+
+    /// Returns the attempt in flight, or the last one.
+    #[inline]
+    pub(crate) fn attempt(&self) -> Option<&SentAttempt> {
+        self.attempt.as_ref()
+    }
+
+    /// Returns what is needed to choose its next backend; `None` if it has no group.
+    #[inline(always)]
+    pub(super) fn search(&mut self) -> Option<BackendSearch<'_>> {
+        let group = self.table.group(self.group?);
+        let rare = unlikely(self.rare.as_deref());
+        Some(BackendSearch {
+            group,
+            retries_max: self.retries_max(group),
+            attempts: &mut self.attempts,
+            affinity: self.affinity,
+            text: rare.and_then(|rare| Some(rare.text.as_ref()?.text())),
+            needs: rare.and_then(|rare| rare.needs.as_deref()),
+        })
+    }
+
+    /// Makes `attempt` the one in flight, and counts the request for its key and, if it may become
+    /// one, as a long connection.
+    #[inline(always)]
+    pub(crate) fn begin_attempt(&mut self, attempt: SentAttempt, worker: WorkerId) {
+        self.attempt = Some(attempt);
+        if unlikely(self.attempts.is_long()) {
+            self.count_as_long(worker);
+        }
+        if let (Some(held), Some(group)) = (held_claim(&mut self.rare), self.group) {
+            held.count_in_flight(self.table.group(group));
+        }
+    }
+
+    /// Exchanges the attempt in flight with `other`, which is in flight beside it.
+    pub(crate) fn swap_attempt(&mut self, other: &mut SentAttempt) {
+        if let Some(attempt) = &mut self.attempt {
+            std::mem::swap(attempt, other);
+        }
+    }
+
+    /// Records that the connection of the attempt is established.
+    pub(crate) fn connected(&mut self, now_micros: u64) {
+        if let Some(attempt) = &mut self.attempt {
+            attempt.connected(now_micros);
+        }
+    }
+
+    /// Counts the attempt as won if it is a hedge, once. Returns whether it was counted.
+    #[inline]
+    pub(crate) fn count_won_hedge(&mut self, worker: WorkerId) -> bool {
+        let has_won = self.attempt.as_mut().is_some_and(SentAttempt::win_as_hedge);
+        if unlikely(has_won)
+            && let Some(backend) = self.backend()
+        {
+            backend.stats.of(worker).hedges_won.inc();
+        }
+        has_won
+    }
+
+    /// Records that the response to the attempt has begun. The time until `uploaded` is not
+    /// measured, because the client has spent it.
     #[inline(always)]
     pub(crate) fn answered(&mut self, status: u16, worker: WorkerId, uploaded: u64, now: LoopTime) {
         let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) else {
             return;
         };
         let group = self.table.group(group);
+        let claim = held_claim(&mut self.rare);
         let micros = now.micros.saturating_sub(attempt.sent_micros.max(uploaded));
-        let sample = ResponseSample {
-            micros,
-            status,
-            reason: attempt.reason,
-        };
-        let progress = &mut attempt.progress;
-        group.answered(attempt.backend, worker, progress, sample, now.unix_micros());
-        if unlikely(status == 101) {
-            group.ended(attempt.backend, worker, progress);
-        }
-        // It holds no place any more, so it must not put the other requests of its key behind.
-        if unlikely(attempt.uses_auto_limit) && !group.queue.fairness.is_limited() {
-            self.stop_counting_in_flight();
-        }
-        self.leave_auto_limit(worker, |_| AttemptEnd::Answered { micros, status });
+        attempt
+            .guard
+            .responded(group, worker, claim, status, micros, now.unix_micros());
+    }
+
+    /// Records what the attempt shows about the health of its backend; see
+    /// [`Group::record_result`].
+    #[inline(always)]
+    pub(super) fn record_result(
+        &mut self,
+        worker: WorkerId,
+        result: ExchangeResult,
+        client: impl FnOnce() -> ClientMark,
+    ) -> Option<HealthReport> {
+        let group = self.table.group(self.group?);
+        let guard = &mut self.attempt.as_mut()?.guard;
+        group.record_result(guard.backend(), worker, result, client, guard.probe_mut())
     }
 
     /// Ends the attempt in flight, if there is one, and returns its connection.
@@ -395,22 +441,68 @@ impl Placement {
     pub(crate) fn end_attempt(&mut self, worker: WorkerId) -> Option<Key> {
         let attempt = self.attempt.as_mut()?;
         let upstream = attempt.upstream.take()?;
-        if let Some(held) = held_claim(&mut self.rare) {
-            held.in_flight = None;
-        }
-        attempt.end(self.table.group(self.group?), worker);
-        attempt.permits = BackendPermits::default();
+        let group = self.table.group(self.group?);
+        attempt.end(group, worker, held_claim(&mut self.rare));
+        drop(attempt.guard.take_permits());
         self.withdraw_text(upstream);
         Some(upstream)
     }
 
+    /// Takes the permits of the attempt for another connection to the same backend, and returns
+    /// them with the reason why that backend was chosen.
+    pub(crate) fn take_permits(&mut self) -> Option<(SelectionReason, BackendPermits)> {
+        let guard = &mut self.attempt.as_mut()?.guard;
+        Some((guard.reason(), guard.take_permits()))
+    }
+
+    /// Records that the attempt at `backend` failed with `fault`, so the next one is a retry.
+    pub(crate) fn failed(&mut self, backend: BackendIndex, fault: Fault) {
+        self.attempts.failed(backend, fault);
+    }
+
+    /// Records that the attempt failed with `fault`, and removes it without ending it.
+    pub(crate) fn take_failed_attempt(&mut self, fault: Fault) -> Option<SentAttempt> {
+        let attempt = self.attempt.take()?;
+        self.failed(attempt.backend(), fault);
+        Some(attempt)
+    }
+
+    /// Continues with a failed attempt, because there is no other backend.
+    pub(crate) fn restore_attempt(&mut self, attempt: SentAttempt) {
+        self.attempt = Some(attempt);
+    }
+
+    /// Forgets the last attempt, which has ended.
+    pub(crate) fn forget_attempt(&mut self) {
+        self.attempt = None;
+    }
+
+    /// Forgets which backends were tried, so that the next attempt is like a first one.
+    pub(crate) fn start_over(&mut self) {
+        self.attempts.start_over();
+    }
+
+    /// Reports whether the last attempt failed because its backend refuses connections.
+    pub(crate) fn was_refused(&self) -> bool {
+        self.group()
+            .is_some_and(|group| self.attempts.was_refused(group))
+    }
+
+    /// Skips the backends that refuse connections, unless the next attempt is a retry.
+    pub(crate) fn avoid_refusing(&mut self) {
+        if let Some(group) = self.group
+            && !self.attempts.has_failed()
+        {
+            self.attempts.avoid_refusing(self.table.group(group));
+        }
+    }
+
     pub(crate) fn claim(&self) -> Option<Claim> {
-        Some(self.rare.as_ref()?.claim.as_ref()?.claim)
+        Some(self.rare.as_ref()?.claim.as_ref()?.claim())
     }
 
     pub(crate) fn set_claim(&mut self, claim: Claim) {
-        let in_flight = None;
-        self.rare.get_or_insert_default().claim = Some(HeldClaim { claim, in_flight });
+        self.rare.get_or_insert_default().claim = Some(HeldClaim::new(claim));
     }
 
     /// Makes the address of its client its key, unless it has a claim.
@@ -419,26 +511,6 @@ impl Placement {
             && self.claim().is_none()
         {
             self.set_claim(group.queue.fairness.claim_of_client(client, priority));
-        }
-    }
-
-    /// Counts it as in flight for its key, as long as its attempt holds a place, and as a long
-    /// connection if it may become one.
-    #[inline(always)]
-    pub(crate) fn count_in_flight(&mut self, worker: WorkerId) {
-        if unlikely(self.attempts.is_long()) {
-            self.count_as_long(worker);
-        }
-        if let (Some(held), Some(group)) = (held_claim(&mut self.rare), self.group) {
-            let queue = &self.table.group(group).queue.waiting;
-            held.in_flight
-                .get_or_insert_with(|| queue.count_in_flight(&held.claim));
-        }
-    }
-
-    fn stop_counting_in_flight(&mut self) {
-        if let Some(held) = held_claim(&mut self.rare) {
-            held.in_flight = None;
         }
     }
 
@@ -461,18 +533,12 @@ impl Placement {
 
     /// Records for the automatic limit of its group that no response is awaited any more.
     pub(crate) fn abandoned(&mut self, worker: WorkerId, uploaded: u64, now_micros: u64) {
-        self.leave_auto_limit(worker, |sent_micros| AttemptEnd::Abandoned {
-            micros: now_micros.saturating_sub(sent_micros.max(uploaded)),
-        });
-    }
-
-    #[inline(always)]
-    fn leave_auto_limit(&mut self, worker: WorkerId, end: impl FnOnce(u64) -> AttemptEnd) {
-        if let Some(attempt) = &mut self.attempt
-            && unlikely(attempt.uses_auto_limit)
-            && let Some(group) = self.group
-        {
-            attempt.leave_auto_limit(self.table.group(group), worker, end);
+        if let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) {
+            let micros = now_micros.saturating_sub(attempt.sent_micros.max(uploaded));
+            let end = AttemptEnd::Abandoned { micros };
+            attempt
+                .guard
+                .leave_auto_limit(self.table.group(group), worker, end);
         }
     }
 
@@ -522,7 +588,9 @@ impl Placement {
         let max = queue.limits.requests_max.saturating_add(room);
         match queue.waiting.enter(request, calls, max) {
             Ok(ticket) => {
-                self.stop_counting_in_flight();
+                if let Some(held) = held_claim(&mut self.rare) {
+                    held.stop_counting();
+                }
                 self.attempts.wait();
                 Ok(ticket)
             }
@@ -531,6 +599,11 @@ impl Placement {
                 Err(full)
             }
         }
+    }
+
+    /// Gives back the permit of its group, because it stays in the queue.
+    pub(crate) fn wait_again(&mut self) {
+        self.attempts.wait();
     }
 
     /// Records that another request has taken its place in the full queue, and returns its fault.
@@ -585,15 +658,57 @@ impl Placement {
             position.map(|position| BackendIndex(position as u32))
         };
         attempts.move_to(find);
-        let attempt = attempt.and_then(|attempt| {
-            let backend = find(attempt.backend)?;
-            Some(SentAttempt { backend, ..attempt })
+        let attempt = attempt.and_then(|mut attempt| {
+            attempt.guard.move_to(find(attempt.backend())?);
+            Some(attempt)
         });
         let is_same_line =
             groups.is_some_and(|(before, now)| before.http2.is_some() == now.http2.is_some());
         self.attempts = attempts;
         self.attempt = attempt;
         is_same_line
+    }
+
+    /// Moves it to a newer table, in which its group has the index `group`, and `find` returns the
+    /// index of a backend. Returns false, and changes nothing, if its group or backend is gone.
+    pub(crate) fn move_to(
+        &mut self,
+        table: &PinnedTable,
+        group: Option<GroupIndex>,
+        worker: WorkerId,
+        mut find: impl FnMut(GroupIndex, BackendSlot) -> Option<BackendIndex>,
+    ) -> bool {
+        if let Some(previous) = self.group {
+            let Some(index) = group else {
+                return false;
+            };
+            let before = self.table.group(previous);
+            let after = table.group(index);
+            let mut find = |at: BackendIndex| find(index, before.backends.get(at.index())?.slot);
+            if let Some(attempt) = &mut self.attempt {
+                let Some(backend) = find(attempt.backend()) else {
+                    return false;
+                };
+                if attempt.upstream.is_some() {
+                    // The request is counted again, because the backend may now belong to other
+                    // subsets of the group.
+                    before.leave(attempt.backend(), worker);
+                    after.enter(backend, worker);
+                }
+                if after.auto_limit.is_none() {
+                    // The limit outlives its key, and the new table does not lead to it.
+                    attempt
+                        .guard
+                        .leave_auto_limit(before, worker, AttemptEnd::Dropped);
+                }
+                attempt.guard.move_to(backend);
+            }
+            self.affinity.preferred = self.affinity.preferred.and_then(find);
+            self.group = group;
+        }
+        self.take_previous_owner();
+        self.table = PinnedTable::clone(table);
+        true
     }
 
     /// Switches to the group that owned the key before, which is possible once. Returns false if

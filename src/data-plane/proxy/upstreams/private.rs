@@ -120,7 +120,7 @@ pub(crate) fn lend<D: Driver>(
         return None;
     }
     upstreams.private.remove(owner, key);
-    placement.affinity.preferred = Some(BackendIndex(index as u32));
+    placement.prefer(BackendIndex(index as u32));
     upstreams.pools[slot.index()].idle.push(key);
     Some(LentConnection { slot, key })
 }

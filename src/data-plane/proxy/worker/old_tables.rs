@@ -9,7 +9,6 @@
 
 use std::collections::HashMap;
 
-use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::route::site::RoutePosition;
 use weir_balance::route::successors::SiteSuccessors;
 use weir_balance::table::Listener;
@@ -101,7 +100,7 @@ fn has_taken<D: Driver>(upstream: Key, conns: &Connections<D>) -> bool {
 }
 
 fn move_exchange(exchange: &mut Exchange, present: &mut Present<'_>) {
-    if PinnedTable::ptr_eq(&exchange.placement().table, present.table) {
+    if PinnedTable::ptr_eq(exchange.placement().table(), present.table) {
         return;
     }
     let Some(listener) = present.table.listener(exchange.info().listener) else {
@@ -116,7 +115,7 @@ fn move_exchange(exchange: &mut Exchange, present: &mut Present<'_>) {
 }
 
 fn move_relay<D: Driver>(relay: &mut Relay, present: &mut Present<'_>, conns: &Connections<D>) {
-    let is_old = !PinnedTable::ptr_eq(&relay.placement.table, present.table);
+    let is_old = !PinnedTable::ptr_eq(relay.placement.table(), present.table);
     let upstream = relay.placement.upstream();
     if !is_old || !upstream.is_some_and(|upstream| has_taken(upstream, conns)) {
         return;
@@ -127,20 +126,19 @@ fn move_relay<D: Driver>(relay: &mut Relay, present: &mut Present<'_>, conns: &C
             // The placement of a tunnel is with the relay, its route is with the exchange.
             std::mem::swap(exchange.placement_mut(), &mut relay.placement);
             move_exchange(exchange, present);
-            std::mem::swap(exchange.placement_mut(), &mut relay.placement);
-            *exchange.placement_mut() = Placement::new(PinnedTable::clone(&relay.placement.table));
+            relay.placement = exchange.placement_mut().take();
         }
         Origin::Tcp(name) => {
             let Some(listener) = present.table.listener(relay.listener) else {
                 return;
             };
-            let before = relay.placement.table.listener(relay.listener);
+            let before = relay.placement.table().listener(relay.listener);
             let former = name.as_ref().and_then(|name| name.site);
             let site = before
                 .zip(former)
                 .and_then(|(before, at)| same_route(before, at, listener));
             let names = [
-                shard_name(&relay.placement.table, relay.listener, former),
+                shard_name(relay.placement.table(), relay.listener, former),
                 shard_name(present.table, relay.listener, site),
             ];
             if site.is_some() == former.is_some()
@@ -211,38 +209,10 @@ impl<'t> Present<'t> {
 
     /// Moves a placement to this table; returns false if its group or backend is gone.
     fn take(&mut self, placement: &mut Placement) -> bool {
-        let replaced = PinnedTable::clone(&placement.table);
-        if let Some(index) = placement.group {
-            let before = replaced.group(index);
-            let Some(index) = self.position(before.slot, index) else {
-                return false;
-            };
-            let mut find = |former: BackendIndex| {
-                let backend = before.backends.get(former.index())?;
-                self.find(index, backend.slot)
-            };
-            let preferred = placement.affinity.preferred.and_then(&mut find);
-            if let Some(attempt) = &mut placement.attempt {
-                let Some(backend) = find(attempt.backend) else {
-                    return false;
-                };
-                if attempt.upstream.is_some() {
-                    // The request is counted again, because the backend may now belong to other
-                    // subsets of the group.
-                    before.leave(attempt.backend, self.worker);
-                    self.table.group(index).enter(backend, self.worker);
-                }
-                if self.table.group(index).auto_limit.is_none() {
-                    // The limit outlives its key, and this table does not lead to it.
-                    attempt.leave_auto_limit(before, self.worker, |_| AttemptEnd::Dropped);
-                }
-                attempt.backend = backend;
-            }
-            placement.affinity.preferred = preferred;
-            placement.group = Some(index);
-        }
-        placement.take_previous_owner();
-        placement.table = PinnedTable::clone(self.table);
-        true
+        let before = placement.group().zip(placement.group_index());
+        let group = before.and_then(|(group, index)| self.position(group.slot, index));
+        placement.move_to(self.table, group, self.worker, |group, slot| {
+            self.find(group, slot)
+        })
     }
 }

@@ -21,13 +21,16 @@
 //!
 //! If another worker takes the last permit before step 4 or 5, the next backend is chosen. A retry
 //! is counted and charged to the budget when it is sent, not before. Permits return when they are
-//! dropped.
+//! dropped. While an attempt is in flight, an [`AttemptGuard`] holds them and counts it.
+
+mod guard;
 
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, BackendSlot, GroupSlot, WorkerId};
 
+pub use self::guard::{AttemptGuard, HeldClaim};
 use super::availability::{
     ClientMark, ConsecutiveLimits, EjectionCause, ExchangeResult, HalfOpenProbe,
 };

@@ -41,15 +41,14 @@ impl World<'_> {
         self.plan_auto_limit();
     }
 
-    /// Ends the attempt of a request as far as the limit is concerned. `end` gets its duration in
-    /// microseconds.
-    pub(super) fn leave_auto_limit(&mut self, id: u32, end: impl FnOnce(u64) -> AttemptEnd) {
+    /// Records for the limit that the response to a request is no longer awaited.
+    pub(super) fn abandon_attempt(&mut self, id: u32) {
         let request = &mut self.requests[id as usize];
-        if std::mem::take(&mut request.uses_auto_limit)
-            && let Some(limit) = &self.balancers[request.balancer as usize].group().auto_limit
-        {
+        if let Some(attempt) = &mut request.attempt {
+            let group = self.balancers[request.balancer as usize].group();
             let micros = ((self.now - request.handed) * 1e6) as u64;
-            limit.leave(WorkerId(request.worker), end(micros));
+            let end = AttemptEnd::Abandoned { micros };
+            attempt.leave_auto_limit(group, WorkerId(request.worker), end);
         }
     }
 }

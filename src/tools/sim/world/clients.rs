@@ -1,6 +1,5 @@
 //! The clients: when their requests arrive, of which kind these are, and when clients leave.
 
-use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_base::id::BackendIndex;
 use weir_hashing::hash_key;
 
@@ -116,7 +115,7 @@ impl World<'_> {
             let claim = request.claim(group);
             group.queue.waiting.client_left(&claim, self.micros());
         }
-        self.leave_auto_limit(id, |micros| AttemptEnd::Abandoned { micros });
+        self.abandon_attempt(id);
         if working {
             // The entry is freed when the backend has finished the work.
             self.release_backend(id);

@@ -1,15 +1,14 @@
 //! The life of one request: its node, its backend, its response, and what is learned from it.
 //!
-//! Attempts are weir's own (`balance::backends::attempt`); what follows a response is done in the
-//! order of `proxy::response_head`, without the sockets.
+//! Attempts and their counts are weir's own (`balance::backends::attempt`). What follows a response
+//! is done in the same order as in a worker, without the sockets.
 
 use weir_balance::backends::attempt::{
-    Affinity, Attempt, AttemptRequest, Attempts, BackendPermits,
+    Affinity, Attempt, AttemptGuard, AttemptRequest, Attempts, HeldClaim,
 };
 use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult as Shown};
 use weir_balance::backends::policy::NoPick;
-use weir_balance::backends::policy::response_observer::ResponseSample;
 use weir_balance::table::Group;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, WorkerId};
@@ -71,24 +70,21 @@ impl World<'_> {
             }
             let local = &mut self.balancers[balancer].workers[usize::from(request.worker)];
             request.attempts.sent(group, local, &attempt, micros);
-            request.permits = attempt.permits;
-            request.reason = attempt.reason;
+            let worker = WorkerId(request.worker);
             if self.backends[index.index()].behaviour == Behaviour::Crashed {
                 let stats = &group.backends[index.index()].stats;
-                stats.of(WorkerId(request.worker)).connect_failures.inc();
+                stats.of(worker).connect_failures.inc();
+                request.attempt = Some(AttemptGuard::for_connection(attempt));
                 request.attempts.failed(index, Fault::ConnectFailed);
                 self.show(id, index, Shown::ConnectFailed);
                 continue;
             }
             request.backend = Some(index);
             request.handed = self.now;
-            let queue = &group.queue;
-            if queue.fairness.is_limited() || !queue.waiting.is_empty() {
-                request.in_flight = Some(queue.waiting.count_in_flight(&request.claim(group)));
-            }
-            if let Some(limit) = &group.auto_limit {
-                limit.enter(WorkerId(request.worker));
-                request.uses_auto_limit = true;
+            request.attempt = Some(AttemptGuard::for_request(attempt, group, worker, micros));
+            if group.queue.needs_claims() {
+                let claim = HeldClaim::new(request.claim(group));
+                request.claim.insert(claim).count_in_flight(group);
             }
             request.met = self.present[index.index()];
             group.succeeded(index, Shown::Connected);
@@ -155,9 +151,6 @@ impl World<'_> {
         if let Some(prober) = self.probers.get_mut(balancer) {
             prober.requests += 1;
         }
-        let micros = self.micros();
-        let group = self.balancers[balancer].group();
-        self.requests[id as usize].progress = group.sent(index, WorkerId(worker), micros);
         self.deadlines.push_back((self.now + self.timeout, job));
         let there = &mut self.backends[backend];
         match there.behaviour {
@@ -187,12 +180,14 @@ impl World<'_> {
 
     /// Handles the head of a response.
     pub(super) fn answered(&mut self, id: u32, status: u16) {
-        self.leave_auto_limit(id, |micros| AttemptEnd::Answered { micros, status });
         let micros = self.micros();
-        let request = &self.requests[id as usize];
+        let response = self.request_kind(id).response;
+        let request = &mut self.requests[id as usize];
         let balancer = request.balancer as usize;
         let worker = WorkerId(request.worker);
-        let Some(index) = request.backend else { return };
+        let (Some(index), Some(attempt)) = (request.backend, &mut request.attempt) else {
+            return;
+        };
         let took = self.now - request.handed;
         let latency = (took * 1e6) as u64;
         self.reports.note(index.index(), request.met, took);
@@ -204,20 +199,21 @@ impl World<'_> {
             stats.latency.record_micros(latency);
         }
         if group.retry.retries_status(status) {
+            let end = AttemptEnd::Answered {
+                micros: latency,
+                status,
+            };
+            attempt.leave_auto_limit(group, worker, end);
             self.leave(id);
             self.show(id, index, Shown::of_status(status));
             return self.retry(id, index, Fault::UpstreamBadResponse);
         }
-        let request = &mut self.requests[id as usize];
-        let answer = ResponseSample {
-            micros: latency,
-            status,
-            reason: request.reason,
-        };
-        group.answered(index, worker, &mut request.progress, answer, micros);
+        let is_upgrade = matches!(response, ResponseShape::Upgrade { .. }) && status < 400;
+        let sent_status = if is_upgrade { 101 } else { status };
+        let claim = request.claim.as_mut();
+        attempt.responded(group, worker, claim, sent_status, latency, micros);
         self.show(id, index, Shown::of_status(status));
         self.record(id, (status >= 400).then_some(Failed::Error));
-        let response = self.request_kind(id).response;
         let request = &mut self.requests[id as usize];
         request.has_head = true;
         if let (ResponseShape::Upgrade { open }, ..400) = (response, status) {
@@ -226,7 +222,6 @@ impl World<'_> {
                 generation: request.generation,
             };
             self.events.add(self.now + open, Event::Closes(job));
-            group.ended(index, worker, &mut request.progress);
         } else if !request.working {
             self.complete(id);
         }
@@ -237,12 +232,9 @@ impl World<'_> {
         let request = &self.requests[id as usize];
         let took = ((self.now - request.handed) * 1e6) as u64;
         let group = self.balancers[request.balancer as usize].group();
-        group.completed(
-            WorkerId(request.worker),
-            &request.progress,
-            took,
-            self.micros(),
-        );
+        if let Some(attempt) = &request.attempt {
+            attempt.completed(group, WorkerId(request.worker), took, self.micros());
+        }
         self.leave(id);
         self.over(id, None);
     }
@@ -250,7 +242,7 @@ impl World<'_> {
     /// Handles the timeout of an attempt.
     pub(super) fn too_late(&mut self, job: Job) {
         let id = job.request;
-        self.leave_auto_limit(id, |micros| AttemptEnd::Abandoned { micros });
+        self.abandon_attempt(id);
         let request = &self.requests[id as usize];
         let balancer = request.balancer as usize;
         let worker = WorkerId(request.worker);
@@ -300,16 +292,13 @@ impl World<'_> {
 
     /// Ends the attempt of a request as far as its node is concerned; returns its backend.
     pub(super) fn release_backend(&mut self, id: u32) -> Option<BackendIndex> {
-        self.leave_auto_limit(id, |_| AttemptEnd::Dropped);
         let request = &mut self.requests[id as usize];
-        request.in_flight = None;
-        request.permits.request = None;
         let index = request.backend.take()?;
         let balancer = &mut self.balancers[request.balancer as usize];
         balancer.leave(index, request.worker);
-        balancer
-            .group()
-            .ended(index, WorkerId(request.worker), &mut request.progress);
+        let attempt = request.attempt.as_mut()?;
+        let worker = WorkerId(request.worker);
+        attempt.end(balancer.group(), worker, request.claim.take().as_mut());
         Some(index)
     }
 
@@ -332,10 +321,13 @@ impl World<'_> {
             // Each request has a client of its own.
             _ => request.number,
         };
-        let probe = &mut request.permits.probe;
+        let Some(attempt) = &mut request.attempt else {
+            return;
+        };
         if !shown.is_success() {
-            group.failed(index, worker, request.reason, micros);
+            group.failed(index, worker, attempt.reason(), micros);
         }
+        let probe = attempt.probe_mut();
         let report = group.record_result(index, worker, shown, || ClientMark::from(client), probe);
         if let Some(report) = report {
             balancer.tracker.reported(report, now);
@@ -383,7 +375,7 @@ impl World<'_> {
     pub(super) fn close(&mut self, id: u32) {
         let request = &mut self.requests[id as usize];
         request.ticket = None;
-        request.permits = BackendPermits::default();
+        request.attempt = None;
         request.attempts = Attempts::default();
         request.open = false;
         self.continue_client(id);

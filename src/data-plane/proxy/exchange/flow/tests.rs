@@ -13,7 +13,7 @@ use crate::exchange::limits::response_limits;
 use crate::exchange::response_body::BodyFilter;
 use crate::exchange::tests::{queued, relaying, sent};
 use crate::transport::link::ReadMode::{Pause, Receive, Splice};
-use crate::upstreams::placement::WaitEnd;
+use crate::upstreams::wait_end::WaitEnd;
 
 /// A plain socket that is read, and for which nothing is queued.
 const IDLE: LinkState = LinkState {
@@ -272,7 +272,7 @@ fn detached(mut exchange: Exchange) -> Exchange {
 }
 
 fn done(mut exchange: Exchange) -> Exchange {
-    exchange.attempts.placement.attempt = None;
+    exchange.attempts.placement.forget_attempt();
     exchange.response_queued();
     exchange
 }

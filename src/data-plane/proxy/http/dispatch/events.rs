@@ -247,7 +247,7 @@ fn record_event<D: Driver>(
 ) {
     if event.counts_for_backend(action)
         && let Some(group) = exchange.placement().group()
-        && let Some(attempt) = &exchange.placement().attempt
+        && let Some(attempt) = exchange.placement().attempt()
     {
         event.count(group, attempt, parts.worker, parts.conns.clock.now.micros);
     }
@@ -265,7 +265,7 @@ pub(crate) fn connected(exchange: &mut Exchange, key: Key, now_micros: u64) {
     exchange.attempts_mut().select(key);
     exchange.attempts_mut().connected(now_micros);
     let placement = exchange.placement();
-    if let (Some(group), Some(attempt)) = (placement.group(), &placement.attempt) {
-        accepted(group, attempt.backend);
+    if let (Some(group), Some(attempt)) = (placement.group(), placement.attempt()) {
+        accepted(group, attempt.backend());
     }
 }

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use weir_balance::route::shard::key::chance;
-use weir_balance::route::site::{Mirror, RouteLimits};
+use weir_balance::route::site::Mirror;
 use weir_balance::rules::RuleError;
 use weir_base::id::ListenerSlot;
 use weir_http::{Body, BodyFraming, Framing};
@@ -101,16 +101,9 @@ fn write_copy<D: Driver>(
         head: &head,
         ..*request
     };
-    let mut placement = Placement::new(PinnedTable::clone(request.table));
-    placement.limits = Some(Box::new(RouteLimits {
-        retries: Some(0),
-        ..exchange
-            .placement()
-            .limits
-            .as_deref()
-            .copied()
-            .unwrap_or_default()
-    }));
+    let placement = exchange
+        .placement()
+        .for_mirror(PinnedTable::clone(request.table));
     let own = std::mem::replace(exchange.placement_mut(), placement);
     assign(parts, exchange, request, mirror.group, None);
     let rules = request.table.group(mirror.group).rules.as_deref();
@@ -145,7 +138,7 @@ pub(crate) fn copy_body<D: Driver>(
     for mut copy in exchange.request_mut().take_copies() {
         match copy.body.transcode(input, &mut copy.bytes) {
             Ok(_) if !copy.body.is_done() => exchange.request_mut().add_copy(copy),
-            Ok(_) if reroute::supersedes(parts, exchange, copy.placement.epoch) => {
+            Ok(_) if reroute::supersedes(parts, exchange, copy.placement.epoch()) => {
                 stats.outdated.inc()
             }
             Ok(_) => complete.push(*copy),
@@ -169,7 +162,7 @@ pub(crate) fn open_exchange<D: Driver>(
         ..Client::of_stream(NO_LISTENER, false)
     };
     let key = parts.conns.open_sink(Role::Client(client));
-    let table = PinnedTable::clone(&copy.placement.table);
+    let table = PinnedTable::clone(copy.placement.table());
     let now = parts.conns.clock.now.micros;
     let id = exchanges.begin(key, table, NO_LISTENER, now, now);
     if let Some(client) = parts.conns.client(key) {

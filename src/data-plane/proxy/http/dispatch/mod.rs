@@ -13,7 +13,7 @@
 //! | `hedge` | the backend is slow, so another one gets a copy; the first response counts |
 //!
 //! **Requests wait in a bounded queue while every backend available to them is at a hard limit.**
-//! All workers share the queue (`balance/backends/queue.rs`). When capacity becomes free, the
+//! All workers share the queue (`balance/backends/queue`). When capacity becomes free, the
 //! worker of the next waiting request looks for a backend again. If no backend has capacity after
 //! all, the request keeps waiting.
 //!
@@ -27,14 +27,13 @@ pub(crate) mod restart;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use weir_balance::backends::attempt::Attempt;
+use weir_balance::backends::attempt::{Attempt, AttemptGuard};
 use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::backends::limit::LimitReached;
 use weir_balance::backends::queue::Call;
 use weir_balance::table::{Group, Reuse};
 use weir_base::cold::unlikely;
-use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
 use weir_runtime::driver::Driver;
 
@@ -43,7 +42,9 @@ use crate::exchange::detached::is_mirrored;
 use crate::exchange::{DispatchReason, Event, Exchange, Fallback, NextAttempt};
 use crate::parts::Parts;
 use crate::transport::{ExchangeId, Roles, SendQueue};
-use crate::upstreams::placement::{Placement, SentAttempt, WaitEnd};
+use crate::upstreams::placement::Placement;
+use crate::upstreams::sent_attempt::SentAttempt;
+use crate::upstreams::wait_end::WaitEnd;
 use crate::upstreams::{AttemptConnection, private};
 
 /// Maximum number of hedges that one worker has planned at one time; further requests are not
@@ -126,7 +127,7 @@ impl Dispatcher {
         let id = exchange.id();
         let client = exchange.client();
         let placement = exchange.placement_mut();
-        let is_first = admitted.is_none() && !placement.attempts.has_failed();
+        let is_first = admitted.is_none() && !placement.attempts().has_failed();
         let mut private = None;
         if unlikely(private::is_in_use(&parts.upstreams)) && is_first {
             private = private::lend(&mut parts.upstreams, &mut parts.conns, client, placement);
@@ -150,9 +151,13 @@ impl Dispatcher {
             parts.upstreams.make_room(&mut parts.conns, group);
         }
         let (attempt, connection) = chosen?;
-        placement.attempt = assign_connection(parts, id, placement, attempt, connection);
-        placement.send_text(None, parts.worker);
-        placement.count_in_flight(parts.worker);
+        match assign_connection(parts, id, placement, attempt, connection) {
+            Some(sent) => {
+                placement.send_text(&sent, parts.worker);
+                placement.begin_attempt(sent, parts.worker);
+            }
+            None => placement.forget_attempt(),
+        }
         if let (Some(call), Some(upstream)) = (unlikely(exchange.info().grpc), exchange.upstream())
         {
             call.limit(&mut parts.conns, upstream);
@@ -187,7 +192,7 @@ impl Dispatcher {
         };
         match started {
             Err(fault) if restart::keeps_waiting(parts, exchange, fault) => {
-                exchange.placement_mut().attempts.wait();
+                exchange.placement_mut().wait_again();
                 if let (Some(ticket), Some(call)) = (exchange.ticket(), call) {
                     ticket.wait_again(call);
                 }
@@ -218,7 +223,7 @@ impl Dispatcher {
         let Some(waited) = exchange.end_wait(parts.conns.clock.now.micros) else {
             return Ok(());
         };
-        match exchange.placement().attempts.failure() {
+        match exchange.placement().attempts().failure() {
             Some((_, fault)) => {
                 let reason = DispatchReason::AttemptFailed(fault);
                 self.start_retry(parts, exchange, fault)
@@ -262,7 +267,7 @@ impl Dispatcher {
         let Some(hedge) = assign_connection(parts, id, placement, attempt, connection) else {
             return;
         };
-        placement.send_text(Some(&hedge), parts.worker);
+        placement.send_text(&hedge, parts.worker);
         let upstream = hedge.upstream;
         exchange.attempts_mut().add_hedge(hedge);
         if let Some(upstream) = upstream {
@@ -286,8 +291,7 @@ impl Dispatcher {
         unsent: SendQueue,
     ) -> Result<(), Fault> {
         let placement = exchange.placement_mut();
-        let attempt = placement.attempt.as_mut();
-        let kept = attempt.map(|attempt| (attempt.reason, std::mem::take(&mut attempt.permits)));
+        let kept = placement.take_permits();
         if let Some(upstream) = placement.end_attempt(parts.worker) {
             // Closed before the next attempt, because it may hold the last permit for a connection.
             parts.upstreams.close(&mut parts.conns, upstream);
@@ -300,7 +304,7 @@ impl Dispatcher {
                     .and_then(|attempt| self.start_attempt(parts, exchange, Some(attempt)))
             }
             (NextAttempt::OtherBackend(backend) | NextAttempt::Reconnect(backend), ..) => {
-                placement.attempts.failed(backend, fault);
+                placement.failed(backend, fault);
                 let is_unsent = matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout);
                 if is_unsent
                     && !exchange.attempts().is_hedged()
@@ -340,7 +344,7 @@ impl Dispatcher {
         exchange: &mut Exchange,
         fault: Fault,
     ) -> Result<(), Fault> {
-        if exchange.attempts().pause().is_some() && restart::was_refused(exchange.placement()) {
+        if exchange.attempts().pause().is_some() && exchange.placement().was_refused() {
             return Err(fault);
         }
         self.start_attempt(parts, exchange, None)
@@ -358,43 +362,41 @@ impl Dispatcher {
     ) -> bool {
         let worker = parts.worker;
         let now = parts.conns.clock.now;
-        let Some(mut replaced) = exchange.placement_mut().attempt.take() else {
+        let Some(mut replaced) = exchange.placement_mut().take_failed_attempt(event.fault()) else {
             return false;
         };
-        let attempts = &mut exchange.placement_mut().attempts;
-        attempts.failed(replaced.backend, event.fault());
         if self
             .dispatch(parts, exchange, DispatchReason::BetterBackend)
             .is_err()
         {
-            exchange.placement_mut().attempt = Some(replaced);
+            exchange.placement_mut().restore_attempt(replaced);
             return false;
         }
         if let Some(group) = exchange.placement().group() {
             event.count(group, &replaced, worker, now.micros);
-            replaced.leave_auto_limit(group, worker, |sent_micros| {
-                let micros = now.micros.saturating_sub(sent_micros);
-                match event {
-                    Event::Answered { status } => AttemptEnd::Answered { micros, status },
-                    _ => AttemptEnd::Abandoned { micros },
-                }
-            });
-            replaced.end(group, worker);
+            let micros = now.micros.saturating_sub(replaced.sent_micros);
+            let end = match event {
+                Event::Answered { status } => AttemptEnd::Answered { micros, status },
+                _ => AttemptEnd::Abandoned { micros },
+            };
+            replaced.guard.leave_auto_limit(group, worker, end);
+            replaced.end(group, worker, None);
+            let backend = replaced.backend();
             // A status below 500 that is retried is no matter of health, but it costs trust.
-            group.failed(replaced.backend, worker, replaced.reason, now.unix_micros());
-            let probe = &mut replaced.permits.probe;
+            group.failed(backend, worker, replaced.reason(), now.unix_micros());
+            let probe = replaced.guard.probe_mut();
             let named = exchange.info().named_client;
             let key = exchange.client();
             let conns = &parts.conns;
             parts.upstreams.record_at(
                 group,
-                replaced.backend,
+                backend,
                 result,
                 || ClientMark::from(named.or_else(|| conns.address(key))),
                 probe,
             );
             if let Event::TimedOut(_) = event {
-                parts.upstreams.failures.add_silent(group, replaced.backend);
+                parts.upstreams.failures.add_silent(group, backend);
             }
         }
         if let Some(upstream) = replaced.upstream {
@@ -423,7 +425,7 @@ pub(crate) fn enqueue<D: Driver>(
     let now = parts.conns.clock.now;
     let ticket = parts.upstreams.enter_queue(placement, client, true, now)?;
     let end = WaitEnd::after(placement.queue_timeout(), now.micros);
-    placement.attempt = None;
+    placement.forget_attempt();
     exchange.queue(Some(ticket), end, now.micros);
 
     restart::watch(parts, exchange);
@@ -456,58 +458,45 @@ fn assign_connection<D: Driver>(
     parts: &mut Parts<D>,
     id: ExchangeId,
     placement: &Placement,
-    attempt: Attempt,
+    mut attempt: Attempt,
     connection: AttemptConnection,
 ) -> Option<SentAttempt> {
     let group: &Group = placement.group()?;
     let backend = attempt.backend;
     let now = parts.conns.clock.now;
     group.enter(backend, parts.worker);
-    let (upstream, connect_micros) = match connection {
+    let (upstream, is_connected) = match connection {
         AttemptConnection::Idle(upstream) => {
             parts.conns.clear_deadline(upstream);
-            (upstream, Some(0))
+            (upstream, true)
         }
         AttemptConnection::Shared(shared) => {
             let backend = &group.backends[backend.index()];
             let conns = &mut parts.conns;
             let upstream = parts.upstreams.open_shared(conns, group, backend, *shared);
-            (upstream, Some(0))
+            (upstream, true)
         }
         AttemptConnection::Stream(parent) => {
             let slot = group.backends[backend.index()].slot;
             let upstream = parts.upstreams.open_stream(&mut parts.conns, slot, parent);
-            (upstream, parts.conns.is_established(upstream).then_some(0))
+            (upstream, parts.conns.is_established(upstream))
         }
         AttemptConnection::New(socket) => {
-            let permits = attempt.connection;
+            let permits = attempt.connection.take();
             let conns = &mut parts.conns;
             let needs = placement.needs();
             let upstream = parts
                 .upstreams
                 .open(conns, group, backend, socket, permits, needs);
-            (upstream, None)
+            (upstream, false)
         }
     };
     let state = parts.conns.upstream(upstream)?;
     state.exchange = Some(id);
     state.untouched = true;
     state.keeps_alive = false;
-    if let Some(limit) = unlikely(group.auto_limit.as_ref()) {
-        limit.enter(parts.worker);
-    }
-    Some(SentAttempt {
-        backend,
-        upstream: Some(upstream),
-        permits: attempt.permits,
-        reason: attempt.reason,
-        is_hedge: attempt.reason == SelectionReason::Hedge,
-        is_long: false,
-        uses_auto_limit: group.auto_limit.is_some(),
-        progress: group.sent(backend, parts.worker, now.unix_micros()),
-        sent_micros: now.micros,
-        connect_micros,
-    })
+    let guard = AttemptGuard::for_request(attempt, group, parts.worker, now.unix_micros());
+    Some(SentAttempt::new(guard, upstream, is_connected, now.micros))
 }
 
 /// Ends the attempts of an exchange, and closes their connections, which cannot be reused.

@@ -37,12 +37,6 @@ pub(super) fn is_outage(placement: &Placement, now: LoopTime) -> bool {
     restart_phase(placement, now) == RestartPhase::Outage
 }
 
-/// Returns whether the last attempt of a request was refused.
-pub(super) fn was_refused(placement: &Placement) -> bool {
-    let group = placement.group();
-    group.is_some_and(|group| placement.attempts.was_refused(group))
-}
-
 /// Queues a request that no backend takes because of `refusal`, if its application may be
 /// restarting.
 ///
@@ -72,9 +66,9 @@ pub(crate) fn begin<D: Driver>(
         // A group can have more backends than a request has retries. Whether all of them refuse
         // shows only if the request goes on to the others.
         RestartPhase::Normal => {
-            let has_retried = pause.is_some() || placement.attempts.retries() > 0;
+            let has_retried = pause.is_some() || placement.attempts().retries() > 0;
             let mut pause = pause.unwrap_or_default();
-            if !has_retried || !was_refused(placement) || pause.refusals == REFUSALS_MAX {
+            if !has_retried || !placement.was_refused() || pause.refusals == REFUSALS_MAX {
                 return Err(fault);
             }
             pause.refusals += 1;
@@ -82,7 +76,7 @@ pub(crate) fn begin<D: Driver>(
         }
     };
     exchange.attempts_mut().set_pause(Some(pause));
-    exchange.placement_mut().attempts.start_over();
+    exchange.placement_mut().start_over();
     enqueue(parts, exchange).map_err(|_| fault)
 }
 
@@ -107,14 +101,8 @@ pub(super) fn may_try<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) 
     if !is_probe && watch(parts, exchange) {
         return false;
     }
-    let is_paused = exchange.attempts().pause().is_some();
-    let placement = exchange.placement_mut();
-    if let Some(index) = placement.group
-        && is_paused
-        && !placement.attempts.has_failed()
-    {
-        let group = placement.table.group(index);
-        placement.attempts.avoid_refusing(group);
+    if exchange.attempts().pause().is_some() {
+        exchange.placement_mut().avoid_refusing();
     }
     true
 }
@@ -130,16 +118,16 @@ pub(super) fn keeps_waiting<D: Driver>(
         Fault::NoBackend => watch(parts, exchange),
         Fault::ConnectFailed => {
             watch(parts, exchange)
-                || exchange.attempts().pause().is_some() && was_refused(exchange.placement())
+                || exchange.attempts().pause().is_some() && exchange.placement().was_refused()
         }
         _ => false,
     };
     let is_paused = exchange.attempts().pause().is_some();
-    let attempts = &mut exchange.placement_mut().attempts;
-    if is_refused || is_paused && !attempts.has_failed() {
-        attempts.start_over();
+    let placement = exchange.placement_mut();
+    if is_refused || is_paused && !placement.attempts().has_failed() {
+        placement.start_over();
     }
-    is_refused || fault == Fault::GroupFull && exchange.placement().keeps_place()
+    is_refused || fault == Fault::GroupFull && placement.keeps_place()
 }
 
 /// Handles the deadline of a paused request: it probes, waits on, or has waited long enough.

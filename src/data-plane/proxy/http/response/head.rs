@@ -132,16 +132,16 @@ pub(super) fn begin_response<D: Driver>(
     }
     let mut judged = Some(status);
     if unlikely(exchange.info().grpc.is_some()) {
-        let attempt = exchange.placement().attempt.as_ref();
-        let is_probe = attempt.is_some_and(|attempt| attempt.permits.probe.is_some());
+        let attempt = exchange.placement().attempt();
+        let is_probe = attempt.is_some_and(|attempt| attempt.guard.is_probe());
         judged = status_in_head(head, framing, is_probe);
         exchange.set_call_status(judged);
     }
     if let Some(group) = exchange.placement().group()
-        && let Some(attempt) = &exchange.placement().attempt
+        && let Some(attempt) = exchange.placement().attempt()
     {
         let latency = now.micros.saturating_sub(attempt.sent_micros);
-        let stats = group.backends[attempt.backend.index()].stats.of(worker);
+        let stats = group.backends[attempt.backend().index()].stats.of(worker);
         stats.requests.inc(status);
         stats.latency.record_micros(latency);
         if unlikely(group.legacy_responses) {
@@ -239,7 +239,7 @@ impl<'a> DecisionHeaders<'a> {
         let shown = is_wanted.then(|| {
             let backend = exchange.placement().backend();
             (
-                exchange.placement().epoch,
+                exchange.placement().epoch(),
                 backend.map(|backend| &*backend.id),
             )
         });
@@ -290,8 +290,8 @@ impl<'a> DecisionHeaders<'a> {
 #[inline]
 pub(crate) fn sticky_cookie(exchange: &Exchange) -> Option<Vec<u8>> {
     let sticky = exchange.placement().group()?.sticky.as_ref()?;
-    let backend = exchange.placement().attempt.as_ref()?.backend;
-    if exchange.placement().affinity.preferred == Some(backend) {
+    let backend = exchange.placement().attempt()?.backend();
+    if exchange.placement().affinity().preferred == Some(backend) {
         return None;
     }
     // Empty lines may precede a request.

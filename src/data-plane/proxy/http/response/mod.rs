@@ -287,7 +287,7 @@ impl<D: Driver> ResponseReader<'_, D> {
     #[inline(always)]
     fn note_body(&mut self, end: ResponseEnd) {
         let exchange = &mut *self.exchange;
-        if unlikely(exchange.placement().text().is_some())
+        if unlikely(exchange.placement().has_text())
             && (end != ResponseEnd::Pending || exchange.response().body().bytes() > 0)
         {
             let status = exchange.outcome().status;
@@ -305,13 +305,15 @@ impl<D: Driver> ResponseReader<'_, D> {
         let ResponseReader {
             parts, exchange, ..
         } = self;
-        if let Some(attempt) = &exchange.placement().attempt
+        if let Some(attempt) = exchange.placement().attempt()
             && let Some(group) = exchange.placement().group()
         {
-            group.succeeded(attempt.backend, ExchangeResult::Whole);
+            group.succeeded(attempt.backend(), ExchangeResult::Whole);
             let now = parts.conns.clock.now;
             let took = now.micros.saturating_sub(attempt.sent_micros);
-            group.completed(parts.worker, &attempt.progress, took, now.unix_micros());
+            attempt
+                .guard
+                .completed(group, parts.worker, took, now.unix_micros());
         }
         // A request that is still buffered was not sent completely.
         let is_cut = unlikely(exchange.request().is_buffered());

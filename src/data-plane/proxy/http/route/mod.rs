@@ -100,14 +100,16 @@ pub(super) fn assign<D: Driver>(
     let table = request.table;
     let view = HeadView::new(request, &parts.conns);
     let serving = table.group(group);
-    exchange.placement_mut().group = Some(group);
-    exchange.placement_mut().affinity = affinity(serving, request, parts, exchange);
+    let preference = affinity(serving, request, parts, exchange);
+    let needs = connection_needs(exchange, request, serving);
+    let placement = exchange.placement_mut();
+    placement.set_group(group);
+    placement.set_affinity(preference);
+    placement.set_needs(needs);
     if unlikely(serving.prefixes.is_some()) {
         let text = text_for(exchange, serving);
         exchange.placement_mut().set_text(text);
     }
-    let needs = connection_needs(exchange, request, serving);
-    exchange.placement_mut().set_needs(needs);
     let queue = &serving.queue;
     if unlikely(queue.needs_claims()) {
         let claim = queue.fairness.claim_of_request(&view, exchange.priority());
@@ -165,8 +167,8 @@ pub(super) fn prepare_for_moves<D: Driver>(
         info.method == Method::Get && request.head.field("accept") == Some(b"text/event-stream");
     let may_last = info.wants_upgrade || info.grpc.is_some() || wants_events;
     let placement = exchange.placement_mut();
-    if may_last && placement.group().is_some_and(Group::rebalances) {
-        placement.attempts.expect_long();
+    if may_last {
+        placement.expect_long();
     }
     if let Some((at, last)) = matched.route.zip(matched.shard)
         && let Some(Destination::Shard(first)) = request.listener.route(at).destination

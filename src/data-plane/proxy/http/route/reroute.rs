@@ -47,7 +47,8 @@ use crate::http::request::{apply_route, parse_head, with_proxy_header, write_hea
 use crate::http::step::Step;
 use crate::parts::Parts;
 use crate::transport::Roles;
-use crate::upstreams::placement::{PinnedTable, WaitEnd};
+use crate::upstreams::placement::PinnedTable;
+use crate::upstreams::wait_end::WaitEnd;
 
 /// The result of routing a waiting request with the latest table.
 enum Rerouted {
@@ -305,7 +306,7 @@ fn switch_table<D: Driver>(
     {
         ticket.set_claim(claim);
     }
-    if exchange.placement().group.is_none() {
+    if exchange.placement().group().is_none() {
         return Ok(());
     }
     let head = write_head(request, exchange, trace, || {

@@ -396,14 +396,14 @@ impl Causes {
         now: LoopTime,
     ) -> Option<u64> {
         let placement = session.placement;
-        let is_sticky = placement.affinity.preferred.is_some();
+        let is_sticky = placement.affinity().preferred.is_some();
         if is_sticky || !session.is_long {
             return None;
         }
         let (index, rebalancer) = self.rebalancers.get(&placement.group()?.slot)?;
         let held = HeldConnection {
             backend: placement.backend()?,
-            key: placement.affinity.place,
+            key: placement.affinity().place,
             id: key.bits(),
             long_since: now.unix_base_micros + session.long_from,
         };

@@ -69,9 +69,12 @@ impl Forecaster {
         }
         let counts = self.counts.held.entry(backend.slot).or_default();
         counts.all += 1;
-        if let Some((planned, key)) = self.hashing.get(&group.name).zip(placement.affinity.place)
+        if let Some((planned, key)) = self
+            .hashing
+            .get(&group.name)
+            .zip(placement.affinity().place)
             && group.required.is_empty()
-            && placement.affinity.preferred.is_none()
+            && placement.affinity().preferred.is_none()
             && let Some(home) = pick_by_key(planned, key, now.unix_micros())
         {
             counts.misplaced +=

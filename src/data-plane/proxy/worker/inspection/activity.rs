@@ -104,7 +104,7 @@ impl<'p, D: Driver> Activity<'p, D> {
         let (phase, label) = match &relay.origin {
             Origin::Tunnel(upgraded) => (RequestPhase::Tunnel, &upgraded.exchange.log().label),
             Origin::Queued(_) => (RequestPhase::Queue, self.label),
-            _ if relay.placement.attempt.is_none() => (RequestPhase::Head, self.label),
+            _ if relay.placement.attempt().is_none() => (RequestPhase::Head, self.label),
             _ if self.is_connecting(&relay.placement) => (RequestPhase::Connect, self.label),
             _ => (RequestPhase::Tunnel, self.label),
         };
@@ -131,8 +131,7 @@ impl<'p, D: Driver> Activity<'p, D> {
     /// kernel knows.
     fn is_connecting(&self, placement: &Placement) -> bool {
         let is_known = placement
-            .attempt
-            .as_ref()
+            .attempt()
             .is_some_and(|attempt| attempt.connect_micros.is_some());
         let upstream = placement.upstream();
         !is_known && upstream.is_some_and(|key| !self.parts.conns.is_connected(key))
@@ -251,7 +250,7 @@ impl<'p, D: Driver> Activity<'p, D> {
             backend: self.backend().map(ToString::to_string),
             retries: self
                 .placement
-                .map_or(0, |placement| placement.attempts.retries()),
+                .map_or(0, |placement| placement.attempts().retries()),
         })
     }
 }
