@@ -15,6 +15,7 @@ mod path_guard;
 mod policies;
 mod reuse;
 mod routes;
+mod served_sites;
 mod sites;
 mod subsets;
 mod tls;

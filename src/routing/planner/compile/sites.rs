@@ -59,6 +59,14 @@ pub(super) struct SiteChange {
     pub(super) now: Option<CompiledSite>,
 }
 
+impl SiteChange {
+    /// Returns the site before and after the change, as far as it exists.
+    pub(super) fn versions(&self) -> impl Iterator<Item = &Site> {
+        let versions = self.former.iter().chain(&self.now);
+        versions.map(|compiled| &*compiled.site)
+    }
+}
+
 impl CompiledSite {
     /// Returns the site as this listener serves it.
     pub(super) fn on(&self, listener: &ListenerConfig) -> &Arc<Site> {
