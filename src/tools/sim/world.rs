@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::task::Waker;
 
 use weir_balance::backends::attempt::{AttemptGuard, Attempts, HeldClaim};
-use weir_balance::backends::queue::{Calls, Ticket};
+use weir_balance::backends::queue::{Ticket, Wakeups};
 use weir_base::id::BackendIndex;
 use weir_config::Config;
 use weir_health::Moment;
@@ -146,8 +146,8 @@ struct World<'s> {
     deadlines: VecDeque<(f64, Job)>,
     timeout: f64,
     events: EventQueue<Event>,
-    /// The calls of all queues.
-    calls: Calls,
+    /// The wakeups of all queues.
+    wakeups: Wakeups,
     reports: Reports,
     arrivals: Rng,
     places: Rng,
@@ -235,7 +235,7 @@ impl<'s> World<'s> {
             deadlines: VecDeque::new(),
             timeout,
             events: EventQueue::new(),
-            calls: Calls::new(Waker::noop().clone()),
+            wakeups: Wakeups::new(Waker::noop().clone()),
             reports: Reports::new(if probes { backends.len() } else { 0 }),
             arrivals: Rng::new(seed, Purpose::Arrivals),
             places: Rng::new(seed, Purpose::Places),

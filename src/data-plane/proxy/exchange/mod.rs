@@ -44,7 +44,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::backends::queue::{Call, Ticket};
+use weir_balance::backends::queue::{Ticket, Wakeup};
 use weir_balance::route::site::{Route, RoutePosition, Site};
 use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
@@ -367,8 +367,9 @@ impl Exchange {
     }
 
     /// Reports whether the request still waits for this notification of free capacity.
-    pub(super) fn is_called(&self, call: &Call) -> bool {
-        self.ticket().is_some_and(|ticket| ticket.is_called(call))
+    pub(super) fn is_woken_by(&self, wakeup: &Wakeup) -> bool {
+        self.ticket()
+            .is_some_and(|ticket| ticket.is_woken_by(wakeup))
     }
 
     /// Returns how much longer a paused request may wait. Its earlier waits count.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 use weir_balance::backends::attempt::{Affinity, Attempt, AttemptGuard, BackendPermits};
 use weir_balance::backends::availability::ExchangeResult;
-use weir_balance::backends::queue::Calls;
+use weir_balance::backends::queue::Wakeups;
 use weir_balance::route::shard::chain::FormerOwner;
 use weir_base::decision::SelectionReason;
 use weir_base::epoch::Epoch;
@@ -106,12 +106,12 @@ pub(super) fn relaying(mut exchange: Exchange) -> Exchange {
 }
 
 pub(super) fn queued(mut exchange: Exchange) -> Exchange {
-    let calls = Calls::new(Waker::noop().clone());
+    let wakeups = Wakeups::new(Waker::noop().clone());
     let client = exchange.client;
     let ticket = exchange
         .attempts
         .placement
-        .enter_queue(client, true, WORKER, &calls, 0)
+        .enter_queue(client, true, WORKER, &wakeups, 0)
         .unwrap();
     exchange.attempts.placement.forget_attempt();
     exchange.phase = Phase::Queued(Box::new(QueuedRequest {

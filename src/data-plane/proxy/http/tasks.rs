@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use weir_balance::backends::queue::Call;
+use weir_balance::backends::queue::Wakeup;
 use weir_balance::route::site::Mirror;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
@@ -330,22 +330,25 @@ impl Http {
         &mut self,
         parts: &mut Parts<D>,
         id: ExchangeId,
-        call: &Call,
+        wakeup: &Wakeup,
     ) {
         self.follow_table(parts, id);
         let Some(exchange) = self
             .exchanges
             .find(id)
-            .filter(|exchange| exchange.is_called(call))
+            .filter(|exchange| exchange.is_woken_by(wakeup))
         else {
             return;
         };
         let step = if is_given_up(&parts.conns, exchange) {
             Step::Abort(Fault::ClientAborted)
-        } else if call.is_displaced {
+        } else if wakeup.is_displaced {
             Step::respond(exchange.placement().displaced())
         } else {
-            Step::dispatched(self.dispatcher.capacity_freed(parts, exchange, Some(call)))
+            Step::dispatched(
+                self.dispatcher
+                    .capacity_freed(parts, exchange, Some(wakeup)),
+            )
         };
         self.conclude(parts, id, step);
     }

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use rustix::io::Errno;
 use weir_balance::backends::limit::{ListenerPermits, Permit};
 use weir_balance::backends::queue::claim::Claim;
-use weir_balance::backends::queue::{Call, Calls, Ticket, TicketRequest, Waiter};
+use weir_balance::backends::queue::{Ticket, TicketRequest, Waiter, Wakeup, Wakeups};
 use weir_balance::route::site::Site;
 use weir_balance::route::successors::SiteSuccessors;
 use weir_balance::table::{Listener, ListenerTimeouts, Protocol, Table};
@@ -233,7 +233,7 @@ impl Listeners {
         &mut self,
         slot: ListenerSlot,
         socket: OwnedFd,
-        calls: &Calls,
+        wakeups: &Wakeups,
         driver: &mut impl Driver,
     ) -> Option<(OwnedFd, Permit)> {
         let state = self.states.get_mut(slot.index())?.as_mut()?;
@@ -244,7 +244,7 @@ impl Listeners {
             return Some((socket, permit));
         }
         state.waiting.push_back(socket);
-        state.wait_for_permit(slot, calls);
+        state.wait_for_permit(slot, wakeups);
         for (at, socket) in (0..).zip(&mut self.sockets) {
             if socket.listener == slot {
                 socket.cancel_accept(at, driver);
@@ -258,14 +258,14 @@ impl Listeners {
     pub(super) fn capacity_freed(
         &mut self,
         slot: ListenerSlot,
-        call: &Call,
-        calls: &Calls,
+        wakeup: &Wakeup,
+        wakeups: &Wakeups,
         driver: &mut impl Driver,
     ) -> Option<(OwnedFd, Permit)> {
         let state = self.states.get_mut(slot.index())?.as_mut()?;
-        let ticket = state.ticket.take_if(|ticket| ticket.is_called(call))?;
+        let ticket = state.ticket.take_if(|ticket| ticket.is_woken_by(wakeup))?;
         let Ok(permit) = state.table.listener(slot)?.take_connection() else {
-            ticket.wait_again(call);
+            ticket.wait_again(wakeup);
             state.ticket = Some(ticket);
             return None;
         };
@@ -274,7 +274,7 @@ impl Listeners {
         if state.waiting.is_empty() {
             self.accept_again(slot, driver);
         } else {
-            state.wait_for_permit(slot, calls);
+            state.wait_for_permit(slot, wakeups);
         }
         Some((socket, permit))
     }
@@ -438,7 +438,7 @@ impl Listeners {
         &mut self,
         table: &PinnedTable,
         sockets: Vec<ListenSocket>,
-        calls: &Calls,
+        wakeups: &Wakeups,
         driver: &mut impl Driver,
     ) -> Vec<ListenerSlot> {
         self.epoch = table.epoch;
@@ -446,7 +446,7 @@ impl Listeners {
         self.states.resize_with(slots, || None);
         for listener in table.listeners.iter().flatten() {
             if let Some(state) = &mut self.states[listener.slot.index()] {
-                state.apply_table(table, listener, calls);
+                state.apply_table(table, listener, wakeups);
             }
         }
         for socket in sockets {
@@ -608,7 +608,7 @@ impl OpenSocket {
 }
 
 impl ListenerState {
-    fn apply_table(&mut self, table: &PinnedTable, listener: &Listener, calls: &Calls) {
+    fn apply_table(&mut self, table: &PinnedTable, listener: &Listener, wakeups: &Wakeups) {
         let previous = self.table.listener(listener.slot);
         let is_same_limit =
             previous.is_some_and(|previous| Arc::ptr_eq(&previous.gate, &listener.gate));
@@ -621,23 +621,23 @@ impl ListenerState {
         let was_waiting = self.ticket.take().is_some();
         self.open.move_to(&listener.gate);
         if was_waiting {
-            self.wait_for_permit(listener.slot, calls);
+            self.wait_for_permit(listener.slot, wakeups);
         }
     }
 
     /// Queues this worker for a permit, behind other workers with waiting clients.
-    fn wait_for_permit(&mut self, slot: ListenerSlot, calls: &Calls) {
+    fn wait_for_permit(&mut self, slot: ListenerSlot, wakeups: &Wakeups) {
         if self.ticket.is_none()
             && let Some(listener) = self.table.listener(slot)
         {
             let request = TicketRequest {
-                line: (GroupSlot(0), false, None),
+                subqueue: (GroupSlot(0), false, None),
                 waiter: Waiter::Listener(slot),
                 claim: Claim::anonymous(Priority::Normal),
                 order: QueueOrder::Oldest,
                 now_micros: NO_TIME,
             };
-            self.ticket = listener.gate.queue().enter(request, calls, u32::MAX).ok();
+            self.ticket = listener.gate.queue().enter(request, wakeups, u32::MAX).ok();
         }
     }
 }

@@ -16,7 +16,7 @@ use std::net::IpAddr;
 
 use weir_balance::admission::access::Denial;
 use weir_balance::backends::attempt::Affinity;
-use weir_balance::backends::queue::{Call, Ticket};
+use weir_balance::backends::queue::{Ticket, Wakeup};
 use weir_balance::route::handshake::SiteHandshake;
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::Reject;
@@ -329,20 +329,20 @@ impl Relays {
         &mut self,
         parts: &mut Parts<D>,
         id: RelayId,
-        call: &Call,
+        wakeup: &Wakeup,
     ) {
         self.follow_table(parts, id);
         let Some(relay) = self.find_mut(id) else {
             return;
         };
         match &relay.origin {
-            Origin::Queued(waiting) if waiting.ticket.is_called(call) => {}
+            Origin::Queued(waiting) if waiting.ticket.is_woken_by(wakeup) => {}
             _ => return,
         }
         if parts.conns.has_left(relay.client) {
             return self.reset(parts, id, Fault::ClientAborted);
         }
-        if call.is_displaced {
+        if wakeup.is_displaced {
             let fault = relay.placement.displaced();
             return self.reset(parts, id, fault);
         }
@@ -362,7 +362,7 @@ impl Relays {
             Err(Fault::GroupFull) if relay.placement.keeps_place() => {
                 relay.placement.wait_again();
                 if let Origin::Queued(waiting) = &relay.origin {
-                    waiting.ticket.wait_again(call);
+                    waiting.ticket.wait_again(wakeup);
                 }
             }
             Err(fault) => self.reset(parts, id, fault),
@@ -534,8 +534,8 @@ impl Relay {
                     .conns
                     .give_back_all(std::mem::replace(first, rewritten));
                 self.find_affinity(parts);
-                let is_same_line = self.placement.inherit(previous);
-                Ok(if is_same_line {
+                let is_same_subqueue = self.placement.inherit(previous);
+                Ok(if is_same_subqueue {
                     QueuePlace::Kept
                 } else {
                     QueuePlace::Lost

@@ -33,7 +33,7 @@ use weir_balance::backends::attempt::{
 };
 use weir_balance::backends::availability::{ClientMark, ExchangeResult, HalfOpenProbe};
 use weir_balance::backends::limit::LimitReached;
-use weir_balance::backends::queue::{Calls, FreedCapacity, Ticket};
+use weir_balance::backends::queue::{FreedCapacity, Ticket, Wakeups};
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
@@ -91,7 +91,7 @@ pub(super) struct Upstreams {
     /// The error of a connection that could not be opened for lack of a resource.
     exhausted: Option<Errno>,
     /// Notifications of free capacity for requests and connections that wait on this worker.
-    pub(super) calls: Calls,
+    pub(super) wakeups: Wakeups,
 }
 
 /// Whether a connect that failed says something about the backend. A unix socket whose queue is
@@ -104,11 +104,11 @@ impl Upstreams {
     pub(super) fn new(
         worker: WorkerId,
         seed: u64,
-        calls: Calls,
+        wakeups: Wakeups,
         shared: Arc<SharedPool>,
     ) -> Upstreams {
         Upstreams {
-            calls,
+            wakeups,
             requests_answered: shared.requests(),
             shared,
             worker,
@@ -519,7 +519,7 @@ impl Upstreams {
             while exceeds && self.close_oldest(conns, backend.slot) {}
             return self.close_unused_http2(backend.slot, conns);
         }
-        let needs_new = waiting.has_line((group.slot, true, None)) || backend.tls.is_some();
+        let needs_new = waiting.has_subqueue((group.slot, true, None)) || backend.tls.is_some();
         if exceeds || needs_new || !backend.is_in_rotation() {
             // Closing the idle connections makes room for a new one, which the waiting request may
             // need: a TLS session cannot move to another worker.
@@ -582,7 +582,7 @@ impl Upstreams {
         now: LoopTime,
     ) -> Result<Ticket, LimitReached> {
         let now = now.unix_micros();
-        let ticket = placement.enter_queue(client, pooled, self.worker, &self.calls, now);
+        let ticket = placement.enter_queue(client, pooled, self.worker, &self.wakeups, now);
         if let Some(group) = placement.group() {
             self.request_connection(group);
         }

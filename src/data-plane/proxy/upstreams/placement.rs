@@ -13,7 +13,7 @@ use weir_balance::backends::breaker::Overflow;
 use weir_balance::backends::limit::LimitReached;
 use weir_balance::backends::prefix::text::MarkedText;
 use weir_balance::backends::queue::claim::Claim;
-use weir_balance::backends::queue::{Calls, LineId, Ticket, TicketRequest, Waiter};
+use weir_balance::backends::queue::{SubqueueId, Ticket, TicketRequest, Waiter, Wakeups};
 use weir_balance::backends::shared_limits::{self, SLOTS_MOVE_WITHIN};
 use weir_balance::route::shard::chain::FormerOwner;
 use weir_balance::route::shard::kept::KeptKeys;
@@ -550,7 +550,7 @@ impl Placement {
         self.group().is_some_and(|group| {
             let queue = &group.queue.waiting;
             unlikely(!queue.is_empty())
-                && queue.has_line(queue_line(group, !pooled || self.needs_http1(), worker))
+                && queue.has_subqueue(subqueue(group, !pooled || self.needs_http1(), worker))
                 && !group.breaker.lacks_slots()
         })
     }
@@ -565,7 +565,7 @@ impl Placement {
         client: Key,
         pooled: bool,
         worker: WorkerId,
-        calls: &Calls,
+        wakeups: &Wakeups,
         now_micros: u64,
     ) -> Result<Ticket, LimitReached> {
         let group = self.group().ok_or(LimitReached)?;
@@ -578,7 +578,7 @@ impl Placement {
             QueueOrder::Oldest
         };
         let request = TicketRequest {
-            line: queue_line(group, needs_new, worker),
+            subqueue: subqueue(group, needs_new, worker),
             waiter: Waiter::Client(client),
             claim: self.claim().unwrap_or(Claim::anonymous(Priority::Normal)),
             order: queue.limits.order.unwrap_or(default_order),
@@ -586,7 +586,7 @@ impl Placement {
         };
         let room = shared_limits::room(group).unwrap_or(0);
         let max = queue.limits.requests_max.saturating_add(room);
-        match queue.waiting.enter(request, calls, max) {
+        match queue.waiting.enter(request, wakeups, max) {
             Ok(ticket) => {
                 if let Some(held) = held_claim(&mut self.rare) {
                     held.stop_counting();
@@ -629,7 +629,7 @@ impl Placement {
         })
     }
 
-    /// Returns whether it may stay in the queue after a call has found no capacity. Places beyond
+    /// Returns whether it may stay in the queue after a wakeup has found no capacity. Places beyond
     /// the size of the queue last only while slots can still arrive.
     pub(crate) fn keeps_place(&self) -> bool {
         self.group().is_some_and(|group| {
@@ -644,7 +644,7 @@ impl Placement {
     }
 
     /// Takes over what has happened at the backends of `previous`, the placement before the request
-    /// was routed again. Returns whether both wait in the same line of the same queue.
+    /// was routed again. Returns whether both wait in the same subqueue of the same queue.
     #[cold]
     pub(crate) fn inherit(&mut self, mut previous: Placement) -> bool {
         let mut attempts = std::mem::take(&mut previous.attempts);
@@ -662,11 +662,11 @@ impl Placement {
             attempt.guard.move_to(find(attempt.backend())?);
             Some(attempt)
         });
-        let is_same_line =
+        let is_same_subqueue =
             groups.is_some_and(|(before, now)| before.http2.is_some() == now.http2.is_some());
         self.attempts = attempts;
         self.attempt = attempt;
-        is_same_line
+        is_same_subqueue
     }
 
     /// Moves it to a newer table, in which its group has the index `group`, and `find` returns the
@@ -746,8 +746,8 @@ fn held_text(rare: &mut Option<Box<RarePlacement>>) -> Option<&mut HeldText> {
     unlikely(rare.as_mut())?.text.as_deref_mut()
 }
 
-/// Returns the line of the queue in which a request waits. With HTTP/2 each worker has its own
-/// line, because only that worker can use its connections.
-fn queue_line(group: &Group, needs_new: bool, worker: WorkerId) -> LineId {
+/// Returns the subqueue of the queue in which a request waits. With HTTP/2 each worker has its own
+/// subqueue, because only that worker can use its connections.
+fn subqueue(group: &Group, needs_new: bool, worker: WorkerId) -> SubqueueId {
     (group.slot, needs_new, group.http2.map(|_| worker))
 }

@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use rustix::io::Errno;
 use weir_balance::admission::overload::Admission;
 use weir_balance::backends::limit::Permit;
-use weir_balance::backends::queue::Call;
+use weir_balance::backends::queue::Wakeup;
 use weir_balance::table::{Listener, Protocol};
 use weir_base::cold::unlikely;
 use weir_base::id::ListenerSlot;
@@ -33,19 +33,22 @@ impl<D: Driver> DataPlane<D> {
         let Some(slot) = parts.listeners.of_socket(at) else {
             return parts.conns.driver.close(socket);
         };
-        let calls = &parts.upstreams.calls;
+        let wakeups = &parts.upstreams.wakeups;
         let driver = &mut parts.conns.driver;
-        if let Some((socket, permit)) = parts.listeners.admit(slot, socket, calls, driver) {
+        if let Some((socket, permit)) = parts.listeners.admit(slot, socket, wakeups, driver) {
             self.serve(slot, socket, permit);
         }
     }
 
     /// Serves a connection that was accepted before, if the limit of its listener permits it now.
-    pub(super) fn serve_accepted(&mut self, slot: ListenerSlot, call: &Call) {
+    pub(super) fn serve_accepted(&mut self, slot: ListenerSlot, wakeup: &Wakeup) {
         let parts = &mut self.parts;
-        let calls = &parts.upstreams.calls;
+        let wakeups = &parts.upstreams.wakeups;
         let driver = &mut parts.conns.driver;
-        if let Some((socket, permit)) = parts.listeners.capacity_freed(slot, call, calls, driver) {
+        if let Some((socket, permit)) = parts
+            .listeners
+            .capacity_freed(slot, wakeup, wakeups, driver)
+        {
             self.serve(slot, socket, permit);
         }
     }

@@ -50,7 +50,7 @@ impl<D: Driver> DataPlane<D> {
             most = conns.quic.time_to_next_task(conns.clock.instant(), most);
         }
         most = self.http.time_to_next_task(conns.clock.now.micros, most);
-        if most.is_zero() || !self.parts.upstreams.calls.may_sleep() {
+        if most.is_zero() || !self.parts.upstreams.wakeups.may_sleep() {
             return Duration::ZERO;
         }
         conns.time_to_next_deadline(most)
@@ -84,7 +84,7 @@ impl<D: Driver> DataPlane<D> {
         if unlikely(self.parts.upstreams.has_requests()) {
             self.yield_connections();
         }
-        if unlikely(self.parts.upstreams.calls.are_expected()) {
+        if unlikely(self.parts.upstreams.wakeups.are_expected()) {
             self.serve_waiting();
         }
 
@@ -600,23 +600,23 @@ impl<D: Driver> DataPlane<D> {
     /// Serves waiting requests and connections for which there may be capacity now.
     #[cold]
     fn serve_waiting(&mut self) {
-        while let Some(call) = self.parts.upstreams.calls.pop() {
-            let client = match call.waiter {
+        while let Some(wakeup) = self.parts.upstreams.wakeups.pop() {
+            let client = match wakeup.waiter {
                 Waiter::Client(client) => client,
                 Waiter::Listener(slot) => {
-                    self.serve_accepted(slot, &call);
+                    self.serve_accepted(slot, &wakeup);
                     continue;
                 }
             };
             match self.parts.conns.find_role(client) {
                 Some(Role::Client(client)) => {
                     if let Some(id) = client.exchange {
-                        self.http.capacity_freed(&mut self.parts, id, &call);
+                        self.http.capacity_freed(&mut self.parts, id, &wakeup);
                     }
                 }
                 Some(Role::Relay(side)) => {
                     let relay = side.relay;
-                    self.relays.capacity_freed(&mut self.parts, relay, &call);
+                    self.relays.capacity_freed(&mut self.parts, relay, &wakeup);
                 }
                 Some(Role::Http2(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_))
                 | None => {}

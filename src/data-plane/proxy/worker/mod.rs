@@ -17,7 +17,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use weir_balance::backends::attempt::HealthReport;
-use weir_balance::backends::queue::Calls;
+use weir_balance::backends::queue::Wakeups;
 use weir_balance::table::Table;
 use weir_base::cold::unlikely;
 use weir_link::worker_side::WorkerSide;
@@ -70,7 +70,7 @@ impl<D: Driver> Worker<D> {
         let log = setup.access_log;
         let traces = setup.traces;
         let waker = Waker::from(Arc::new(setup.link.kicked.clone()));
-        let calls = Calls::new(waker.clone());
+        let wakeups = Wakeups::new(waker.clone());
         let authentications = Authentications::new(setup.authenticator, waker.clone(), seed);
         let store = BufferStore::new(setup.buffer_space, Arc::clone(&stats), waker.clone());
         setup.shared_pool.join(waker);
@@ -79,7 +79,7 @@ impl<D: Driver> Worker<D> {
                 parts: Parts {
                     worker,
                     listeners: Listeners::new(worker),
-                    upstreams: Upstreams::new(worker, seed, calls, setup.shared_pool),
+                    upstreams: Upstreams::new(worker, seed, wakeups, setup.shared_pool),
                     journal: Journal::new(worker, seed, log, traces, Arc::clone(&stats)),
                     pressure: Pressure::new(worker, Arc::clone(&stats), setup.gauges, &driver),
                     conns: Connections::new(driver, store, Arc::clone(&stats)),
@@ -121,8 +121,11 @@ impl<D: Driver> Worker<D> {
             .into_iter()
             .partition(|socket| socket.quic.is_some());
         let driver = &mut parts.conns.driver;
-        let calls = &parts.upstreams.calls;
-        for slot in parts.listeners.apply_table(&table, sockets, calls, driver) {
+        let wakeups = &parts.upstreams.wakeups;
+        for slot in parts
+            .listeners
+            .apply_table(&table, sockets, wakeups, driver)
+        {
             self.data_plane.stop_accepting(Some(slot));
             self.closing.review();
         }
@@ -135,7 +138,7 @@ impl<D: Driver> Worker<D> {
                 .relays
                 .apply_table(&mut self.data_plane.parts, before, &table);
         }
-        if self.data_plane.parts.upstreams.calls.are_expected() {
+        if self.data_plane.parts.upstreams.wakeups.are_expected() {
             // Waiting requests and clients may use new backends and higher limits.
             let before = self.link.current().map(|table| &***table);
             let groups = table.changed_groups(before);

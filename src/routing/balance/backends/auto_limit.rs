@@ -83,7 +83,7 @@ impl AutoLimit {
         self.workers[worker.index()].in_flight.fetch_add(1, Relaxed);
     }
 
-    /// Stops counting a request of `worker`, and calls a waiting one.
+    /// Stops counting a request of `worker`, and wakes a waiting one.
     pub fn leave(&self, worker: WorkerId, end: AttemptEnd) {
         let usage = &self.workers[worker.index()];
         let record = |times: &AtomicU64, micros| {

@@ -35,14 +35,14 @@ impl World<'_> {
         let group = self.balancers[request.balancer as usize].group();
         let limits = &group.queue.limits;
         let ticket_request = TicketRequest {
-            line: (group.slot, false, None),
+            subqueue: (group.slot, false, None),
             waiter: Waiter::Client(Key::new(id, 0)),
             claim: request.claim(group),
             order: limits.order.unwrap_or(QueueOrder::Auto),
             now_micros,
         };
         let queue = &group.queue.waiting;
-        let Ok(ticket) = queue.enter(ticket_request, &self.calls, limits.requests_max) else {
+        let Ok(ticket) = queue.enter(ticket_request, &self.wakeups, limits.requests_max) else {
             return self.over(id, Some(Failed::Full));
         };
         request.ticket = Some(ticket);
@@ -59,27 +59,27 @@ impl World<'_> {
         }
     }
 
-    /// Lets the requests that a queue has called look for a backend again.
-    pub(super) fn follow_calls(&mut self) {
-        while self.calls.are_expected()
-            && let Some(call) = self.calls.pop()
+    /// Lets the requests that a queue has woken look for a backend again.
+    pub(super) fn follow_wakeups(&mut self) {
+        while self.wakeups.are_expected()
+            && let Some(wakeup) = self.wakeups.pop()
         {
-            let Waiter::Client(key) = call.waiter else {
+            let Waiter::Client(key) = wakeup.waiter else {
                 continue;
             };
             let id = key.index();
             let held = &mut self.requests[id as usize].ticket;
-            let Some(ticket) = held.take_if(|ticket| ticket.is_called(&call)) else {
+            let Some(ticket) = held.take_if(|ticket| ticket.is_woken_by(&wakeup)) else {
                 continue;
             };
-            if call.is_displaced {
+            if wakeup.is_displaced {
                 self.over(id, Some(Failed::Full));
                 continue;
             }
             match self.try_dispatch(id) {
                 Ok(()) => ticket.served(self.micros()),
                 Err(Fault::GroupFull) => {
-                    ticket.wait_again(&call);
+                    ticket.wait_again(&wakeup);
                     let request = &mut self.requests[id as usize];
                     request.attempts.wait();
                     request.ticket = Some(ticket);

@@ -104,7 +104,7 @@ impl World<'_> {
             }
             Next::Response(backend) => self.finish_request(backend as usize),
         }
-        self.follow_calls();
+        self.follow_wakeups();
         true
     }
 

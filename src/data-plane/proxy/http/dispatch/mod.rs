@@ -31,7 +31,7 @@ use weir_balance::backends::attempt::{Attempt, AttemptGuard};
 use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::backends::limit::LimitReached;
-use weir_balance::backends::queue::Call;
+use weir_balance::backends::queue::Wakeup;
 use weir_balance::table::{Group, Reuse};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
@@ -175,7 +175,7 @@ impl Dispatcher {
     }
 
     /// Handles a notification of free capacity for a waiting request: sends the request if a
-    /// backend can take it now; otherwise the request keeps waiting. A probe has no `call`.
+    /// backend can take it now; otherwise the request keeps waiting. A probe has no `wakeup`.
     ///
     /// # Errors
     /// The fault to answer with if waiting does not help any more.
@@ -183,7 +183,7 @@ impl Dispatcher {
         &mut self,
         parts: &mut Parts<D>,
         exchange: &mut Exchange,
-        call: Option<&Call>,
+        wakeup: Option<&Wakeup>,
     ) -> Result<(), Fault> {
         let started = if restart::may_try(parts, exchange) {
             self.start_attempt(parts, exchange, None)
@@ -193,8 +193,8 @@ impl Dispatcher {
         match started {
             Err(fault) if restart::keeps_waiting(parts, exchange, fault) => {
                 exchange.placement_mut().wait_again();
-                if let (Some(ticket), Some(call)) = (exchange.ticket(), call) {
-                    ticket.wait_again(call);
+                if let (Some(ticket), Some(wakeup)) = (exchange.ticket(), wakeup) {
+                    ticket.wait_again(wakeup);
                 }
             }
             Err(fault) => return Err(fault),

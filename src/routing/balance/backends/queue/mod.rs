@@ -2,13 +2,15 @@
 
 pub mod claim;
 mod fair_order;
-pub mod lines;
 mod losses;
+pub mod scheduler;
 mod wait_queue;
 
 // `wait_queue.rs` imports its locks and atomics from its parent module, so that
 // `backends/tests/queue_model.rs` can replace them.
 use std::sync;
 
-pub use self::lines::{Congestion, FreedCapacity, LineId};
-pub use self::wait_queue::{Call, Calls, InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter};
+pub use self::scheduler::{Congestion, FreedCapacity, SubqueueId};
+pub use self::wait_queue::{
+    InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter, Wakeup, Wakeups,
+};

@@ -1,16 +1,17 @@
 //! The queue of a group: requests and connections that wait for capacity, on all workers of a node.
 //!
-//! Each waiting request or connection holds a [`Ticket`] in one of the [`lines`](super::lines) of
-//! the queue. When capacity is released, a ticket is *called*: its worker is woken and looks for a
-//! backend again. New requests do not overtake, because they queue up as long as there is a ticket
-//! in their line. While the queue is empty, a request takes no lock.
+//! Each waiting request or connection holds a [`Ticket`] in one of the subqueues of the
+//! [`scheduler`](super::scheduler). When capacity is released, a ticket is *woken*: its worker gets
+//! a [`Wakeup`] and looks for a backend again. New requests do not overtake, because they queue up
+//! as long as there is a ticket in their subqueue. While the queue is empty, a request takes no
+//! lock.
 //!
 //! A free place goes to the highest priority that waits, except that every tenth goes to a lower
 //! one. Within a priority it goes to the key with the fewest requests in flight (`fair_order.rs`),
 //! and there to the oldest request, or to the newest while clients give up (`losses.rs`).
 //!
-//! Releases are not counted while nothing waits. So the first ticket of a line is called at once,
-//! because there may be free capacity, and so are the next ones until a call finds none.
+//! Releases are not counted while nothing waits. So the first ticket of a subqueue is woken at
+//! once, because there may be free capacity, and so are the next ones until a wakeup finds none.
 
 use std::collections::VecDeque;
 use std::fmt::{Debug, Formatter};
@@ -27,10 +28,10 @@ use super::sync::atomic::{AtomicU32, fence};
 use super::sync::{Arc, Mutex, MutexGuard};
 use crate::backends::limit::LimitReached;
 use crate::backends::queue::claim::{Claim, KeyIndex};
-use crate::backends::queue::lines::{Congestion, FreedCapacity, LineId};
-use crate::backends::queue::lines::{KeyLoads, Lines, QueueEntry};
+use crate::backends::queue::scheduler::{Congestion, FreedCapacity, SubqueueId};
+use crate::backends::queue::scheduler::{KeyLoads, QueueEntry, QueueScheduler};
 
-/// The number of the next ticket. All queues share it, because a call can arrive after its waiter
+/// The number of the next ticket. All queues share it, because a wakeup can arrive after its waiter
 /// has moved to another queue, and must not be taken for one from there.
 static NEXT_TICKET: AtomicU64 = AtomicU64::new(1);
 
@@ -39,9 +40,9 @@ static NEXT_TICKET: AtomicU64 = AtomicU64::new(1);
 pub struct WaitQueue(Arc<Queue>);
 
 struct Queue {
-    /// The number of tickets; changed only while `lines` is locked.
+    /// The number of tickets; changed only while `scheduler` is locked.
     tickets: AtomicU32,
-    lines: Mutex<Lines<TicketHolder>>,
+    scheduler: Mutex<QueueScheduler<TicketHolder>>,
     loads: KeyLoads,
     /// The requests that were refused for lack of capacity, by priority.
     refused: [AtomicU64; Priority::ALL.len()],
@@ -50,10 +51,10 @@ struct Queue {
 /// A request for a ticket.
 #[derive(Clone, Copy, Debug)]
 pub struct TicketRequest {
-    pub line: LineId,
+    pub subqueue: SubqueueId,
     pub waiter: Waiter,
     pub claim: Claim,
-    /// The order of its line.
+    /// The order of its subqueue.
     pub order: QueueOrder,
     /// The time, on a clock that all workers share.
     pub now_micros: u64,
@@ -68,22 +69,22 @@ pub enum Waiter {
     Listener(ListenerSlot),
 }
 
-/// A waiter, and where it is called.
+/// A waiter, and where it is woken.
 #[derive(Clone)]
 struct TicketHolder {
     waiter: Waiter,
-    calls: Calls,
+    wakeups: Wakeups,
 }
 
 /// A notice to the holder of a ticket that there may be capacity for it now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct Wakeup {
     pub waiter: Waiter,
     /// The number of the ticket.
     pub ticket: u64,
     /// True if instead the ticket has lost its place in a full queue, and its holder must give up.
     pub is_displaced: bool,
-    /// The number of releases before the call.
+    /// The number of releases before the wakeup.
     releases: u64,
 }
 
@@ -92,7 +93,7 @@ impl Default for Queue {
         let loads = KeyLoads::default();
         Queue {
             tickets: AtomicU32::new(0),
-            lines: Mutex::new(Lines::new(loads.clone())),
+            scheduler: Mutex::new(QueueScheduler::new(loads.clone())),
             loads,
             refused: Default::default(),
         }
@@ -114,11 +115,11 @@ impl WaitQueue {
         self.len() == 0
     }
 
-    /// Returns whether new requests must wait, because others wait in this line.
+    /// Returns whether new requests must wait, because others wait in this subqueue.
     #[cold]
     #[must_use]
-    pub fn has_line(&self, line: LineId) -> bool {
-        self.lock().contains(line)
+    pub fn has_subqueue(&self, subqueue: SubqueueId) -> bool {
+        self.lock().contains(subqueue)
     }
 
     /// Adds a ticket. If the queue already holds `max` tickets, the new ticket may displace one of
@@ -129,17 +130,19 @@ impl WaitQueue {
     pub fn enter(
         &self,
         request: TicketRequest,
-        calls: &Calls,
+        wakeups: &Wakeups,
         max: u32,
     ) -> Result<Ticket, LimitReached> {
-        let mut lines = self.lock();
-        lines.count_arrival(&request.claim, request.now_micros);
+        let mut scheduler = self.lock();
+        scheduler.count_arrival(&request.claim, request.now_micros);
         let displaced = if self.len() >= max {
-            let displaced = lines.displaced_by(&request.claim, request.order).cloned();
+            let displaced = scheduler
+                .displaced_by(&request.claim, request.order)
+                .cloned();
             let lost = displaced
                 .as_ref()
                 .map_or(request.claim, |entry| entry.claim);
-            lines.count_loss(&lost, request.now_micros);
+            scheduler.count_loss(&lost, request.now_micros);
             Some(displaced.ok_or(LimitReached)?)
         } else {
             self.0.tickets.fetch_add(1, SeqCst);
@@ -149,23 +152,23 @@ impl WaitQueue {
         // sees this ticket, or the holder of the ticket sees the capacity.
         fence(SeqCst);
         let entry = QueueEntry {
-            line: request.line,
+            subqueue: request.subqueue,
             number: NEXT_TICKET.fetch_add(1, Relaxed),
             claim: request.claim,
             holder: TicketHolder {
                 waiter: request.waiter,
-                calls: calls.clone(),
+                wakeups: wakeups.clone(),
             },
         };
-        lines.push(entry.clone(), request.order);
+        scheduler.push(entry.clone(), request.order);
         if let Some(displaced) = displaced {
-            lines.remove(&displaced);
-            displaced.holder.calls.push(Call {
+            scheduler.remove(&displaced);
+            displaced.holder.wakeups.push(Wakeup {
                 is_displaced: true,
-                ..call_for(&displaced, &lines)
+                ..wakeup_for(&displaced, &scheduler)
             });
         }
-        make_calls(&mut lines);
+        send_wakeups(&mut scheduler);
         Ok(Ticket {
             queue: self.clone(),
             entry,
@@ -184,7 +187,7 @@ impl WaitQueue {
     pub fn release_many(&self, capacity: FreedCapacity, units: u32) {
         fence(SeqCst);
         if !self.is_empty() {
-            self.change(|lines| lines.release(capacity, units));
+            self.change(|scheduler| scheduler.release(capacity, units));
         }
     }
 
@@ -192,7 +195,7 @@ impl WaitQueue {
     pub fn open(&self) {
         fence(SeqCst);
         if !self.is_empty() {
-            self.change(Lines::open);
+            self.change(QueueScheduler::open);
         }
     }
 
@@ -244,15 +247,18 @@ impl WaitQueue {
     }
 
     #[cold]
-    fn change(&self, change: impl FnOnce(&mut Lines<TicketHolder>)) {
-        let mut lines = self.lock();
-        change(&mut lines);
-        make_calls(&mut lines);
+    fn change(&self, change: impl FnOnce(&mut QueueScheduler<TicketHolder>)) {
+        let mut scheduler = self.lock();
+        change(&mut scheduler);
+        send_wakeups(&mut scheduler);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Lines<TicketHolder>> {
+    fn lock(&self) -> MutexGuard<'_, QueueScheduler<TicketHolder>> {
         // No code panics while it holds the lock, so poisoning can be ignored.
-        self.0.lines.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0
+            .scheduler
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -262,19 +268,22 @@ impl Debug for WaitQueue {
     }
 }
 
-/// Calls all tickets for which there may be a place.
-fn make_calls(lines: &mut Lines<TicketHolder>) {
-    while let Some(entry) = lines.next_call() {
-        entry.holder.calls.push(call_for(&entry, lines));
+/// Wakes all tickets for which there may be a place.
+fn send_wakeups(scheduler: &mut QueueScheduler<TicketHolder>) {
+    while let Some(entry) = scheduler.next_wakeup() {
+        entry.holder.wakeups.push(wakeup_for(&entry, scheduler));
     }
 }
 
-fn call_for(entry: &QueueEntry<TicketHolder>, lines: &Lines<TicketHolder>) -> Call {
-    Call {
+fn wakeup_for(
+    entry: &QueueEntry<TicketHolder>,
+    scheduler: &QueueScheduler<TicketHolder>,
+) -> Wakeup {
+    Wakeup {
         waiter: entry.holder.waiter,
         ticket: entry.number,
         is_displaced: false,
-        releases: lines.releases(),
+        releases: scheduler.releases(),
     }
 }
 
@@ -286,23 +295,23 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// Returns whether `call` is for this ticket.
+    /// Returns whether `wakeup` is for this ticket.
     #[must_use]
-    pub fn is_called(&self, call: &Call) -> bool {
-        self.entry.number == call.ticket
+    pub fn is_woken_by(&self, wakeup: &Wakeup) -> bool {
+        self.entry.number == wakeup.ticket
     }
 
-    /// Leaves the queue, because the call found capacity. If the ticket is only dropped, the next
-    /// ticket is called instead.
+    /// Leaves the queue, because the wakeup found capacity. If the ticket is only dropped, the next
+    /// ticket is woken instead.
     pub fn served(mut self, now_micros: u64) {
         self.served_micros = Some(now_micros);
     }
 
-    /// Puts the ticket back in its place, because `call` found no capacity.
-    pub fn wait_again(&self, call: &Call) {
+    /// Puts the ticket back in its place, because `wakeup` found no capacity.
+    pub fn wait_again(&self, wakeup: &Wakeup) {
         let entry = self.entry.clone();
         self.queue
-            .change(|lines| lines.put_back(entry, call.releases));
+            .change(|scheduler| scheduler.put_back(entry, wakeup.releases));
     }
 
     /// Gives the ticket another key or priority. It keeps its age.
@@ -311,20 +320,20 @@ impl Ticket {
             let old = self.entry.clone();
             self.entry.claim = claim;
             let new = self.entry.clone();
-            self.queue.change(|lines| lines.replace(&old, new));
+            self.queue.change(|scheduler| scheduler.replace(&old, new));
         }
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.queue.change(|lines| {
+        self.queue.change(|scheduler| {
             match self.served_micros {
-                Some(now_micros) => lines.count_served(&self.entry.claim, now_micros),
-                None => lines.pass_on_call(&self.entry),
+                Some(now_micros) => scheduler.count_served(&self.entry.claim, now_micros),
+                None => scheduler.pass_on_wakeup(&self.entry),
             }
             // The place of a displaced ticket now belongs to another ticket.
-            if lines.remove(&self.entry) {
+            if scheduler.remove(&self.entry) {
                 self.queue.0.tickets.fetch_sub(1, SeqCst);
             }
         });
@@ -345,38 +354,38 @@ impl Drop for InFlightGuard {
     }
 }
 
-/// The calls for the tickets of one worker. A clone is the same list.
+/// The wakeups for the tickets of one worker. A clone is the same list.
 #[derive(Clone)]
-pub struct Calls(Arc<CallList>);
+pub struct Wakeups(Arc<WakeupList>);
 
-struct CallList {
-    pending: Mutex<PendingCalls>,
+struct WakeupList {
+    pending: Mutex<PendingWakeups>,
     waker: Waker,
 }
 
 #[derive(Default)]
-struct PendingCalls {
-    calls: VecDeque<Call>,
-    /// True if the worker must be woken for a call.
+struct PendingWakeups {
+    wakeups: VecDeque<Wakeup>,
+    /// True if the worker sleeps, so that the next wakeup must use its waker.
     is_asleep: bool,
 }
 
-impl Calls {
+impl Wakeups {
     /// Creates an empty list; `waker` wakes the worker.
     #[must_use]
-    pub fn new(waker: Waker) -> Calls {
+    pub fn new(waker: Waker) -> Wakeups {
         let pending = Mutex::default();
-        Calls(Arc::new(CallList { pending, waker }))
+        Wakeups(Arc::new(WakeupList { pending, waker }))
     }
 
-    /// Returns whether this worker holds tickets, so that calls may arrive.
+    /// Returns whether this worker holds tickets, so that wakeups may arrive.
     #[inline]
     #[must_use]
     pub fn are_expected(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
 
-    /// Marks the worker as asleep, so that the next call wakes it. Returns false if a call is
+    /// Marks the worker as asleep, so that the next wakeup wakes it. Returns false if a wakeup is
     /// pending.
     #[inline]
     #[must_use]
@@ -384,24 +393,24 @@ impl Calls {
         !self.are_expected() || self.fall_asleep()
     }
 
-    /// Removes and returns the first call.
+    /// Removes and returns the first wakeup.
     #[must_use]
-    pub fn pop(&self) -> Option<Call> {
+    pub fn pop(&self) -> Option<Wakeup> {
         let mut pending = self.lock();
         pending.is_asleep = false;
-        pending.calls.pop_front()
+        pending.wakeups.pop_front()
     }
 
     #[cold]
     fn fall_asleep(&self) -> bool {
         let mut pending = self.lock();
-        pending.is_asleep = pending.calls.is_empty();
+        pending.is_asleep = pending.wakeups.is_empty();
         pending.is_asleep
     }
 
-    fn push(&self, call: Call) {
+    fn push(&self, wakeup: Wakeup) {
         let mut pending = self.lock();
-        pending.calls.push_back(call);
+        pending.wakeups.push_back(wakeup);
         let is_asleep = std::mem::take(&mut pending.is_asleep);
         drop(pending);
         if is_asleep {
@@ -409,7 +418,7 @@ impl Calls {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, PendingCalls> {
+    fn lock(&self) -> MutexGuard<'_, PendingWakeups> {
         self.0
             .pending
             .lock()

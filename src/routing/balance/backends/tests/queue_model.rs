@@ -26,7 +26,7 @@ use crate::backends::queue::claim::Claim;
 #[expect(dead_code, unreachable_pub, reason = "the model uses a part of it")]
 mod queue;
 
-use queue::{Calls, InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter};
+use queue::{InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter, Wakeups};
 
 /// Lets a worker sleep until it is woken.
 struct Sleep(sync::Notify);
@@ -65,19 +65,19 @@ impl Node {
     /// Serves one request as a worker does, in a queue with room for `max`. Returns false if the
     /// request is refused.
     fn serve(&self, request: TicketRequest, max: u32) -> bool {
-        let is_first = self.queue.is_empty() || !self.queue.has_line(request.line);
+        let is_first = self.queue.is_empty() || !self.queue.has_subqueue(request.subqueue);
         if is_first && self.take() {
             self.give_back(self.queue.count_in_flight(&request.claim));
             return true;
         }
         let sleep = std::sync::Arc::new(Sleep(sync::Notify::new()));
-        let calls = Calls::new(Waker::from(std::sync::Arc::clone(&sleep)));
-        let Ok(ticket) = self.queue.enter(request, &calls, max) else {
+        let wakeups = Wakeups::new(Waker::from(std::sync::Arc::clone(&sleep)));
+        let Ok(ticket) = self.queue.enter(request, &wakeups, max) else {
             return false;
         };
         loop {
-            while let Some(call) = calls.pop() {
-                if call.is_displaced {
+            while let Some(wakeup) = wakeups.pop() {
+                if wakeup.is_displaced {
                     return false;
                 }
                 if self.take() {
@@ -86,29 +86,29 @@ impl Node {
                     self.give_back(in_flight);
                     return true;
                 }
-                ticket.wait_again(&call);
+                ticket.wait_again(&wakeup);
             }
-            if calls.may_sleep() {
+            if wakeups.may_sleep() {
                 sleep.0.wait();
             }
         }
     }
 
     /// Adds a ticket that has found no capacity.
-    fn wait(&self, request: TicketRequest) -> (Ticket, Calls) {
-        let calls = Calls::new(Waker::noop().clone());
-        let ticket = self.queue.enter(request, &calls, 9).expect("room");
-        while let Some(call) = calls.pop() {
-            ticket.wait_again(&call);
+    fn wait(&self, request: TicketRequest) -> (Ticket, Wakeups) {
+        let wakeups = Wakeups::new(Waker::noop().clone());
+        let ticket = self.queue.enter(request, &wakeups, 9).expect("room");
+        while let Some(wakeup) = wakeups.pop() {
+            ticket.wait_again(&wakeup);
         }
-        (ticket, calls)
+        (ticket, wakeups)
     }
 }
 
-/// Returns the request of a worker with a key of its own, in the line of `line_of`.
-fn request(worker: u16, line_of: u16, priority: Priority) -> TicketRequest {
+/// Returns the request of a worker with a key of its own, in the subqueue of `subqueue_of`.
+fn request(worker: u16, subqueue_of: u16, priority: Priority) -> TicketRequest {
     TicketRequest {
-        line: (GroupSlot(0), false, Some(WorkerId(line_of))),
+        subqueue: (GroupSlot(0), false, Some(WorkerId(subqueue_of))),
         waiter: Waiter::Client(Key::new(worker.into(), 0)),
         claim: Claim::of_hash(worker.into(), priority),
         order: QueueOrder::Newest,
@@ -140,12 +140,12 @@ fn serve_together(requests: [TicketRequest; 3], max: u32) -> [bool; 3] {
 
 #[test]
 fn every_worker_gets_the_capacity_that_others_release() {
-    for last_line in [0, 1] {
+    for last_subqueue in [0, 1] {
         check(move || {
             let requests = [
                 request(0, 0, Priority::Normal),
                 request(1, 0, Priority::Low),
-                request(2, last_line, Priority::Normal),
+                request(2, last_subqueue, Priority::Normal),
             ];
             assert_eq!(serve_together(requests, 9), [true; 3]);
         });
@@ -172,12 +172,12 @@ fn worker_that_frees_a_place_cannot_take_it_from_a_key_with_fewer_requests() {
         let [busy, other] = [0, 1].map(|worker| request(worker, worker, Priority::Normal));
         assert!(node.take());
         let [ending, _staying] = [(); 2].map(|()| node.queue.count_in_flight(&busy.claim));
-        let (other_ticket, other_calls) = node.wait(other);
-        let (busy_ticket, busy_calls) = node.wait(busy);
+        let (other_ticket, other_wakeups) = node.wait(other);
+        let (busy_ticket, busy_wakeups) = node.wait(busy);
 
         let shared = Arc::clone(&node);
         let other_worker = thread::spawn(move || {
-            if other_calls.pop().is_none() {
+            if other_wakeups.pop().is_none() {
                 return Some(other_ticket);
             }
             assert!(shared.take());
@@ -185,9 +185,9 @@ fn worker_that_frees_a_place_cannot_take_it_from_a_key_with_fewer_requests() {
             None
         });
         node.give_back(ending);
-        while let Some(call) = busy_calls.pop() {
+        while let Some(wakeup) = busy_wakeups.pop() {
             assert!(!node.take(), "the place belongs to the other key");
-            busy_ticket.wait_again(&call);
+            busy_ticket.wait_again(&wakeup);
         }
         other_worker.join().expect("no panic");
     });

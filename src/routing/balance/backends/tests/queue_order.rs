@@ -6,10 +6,10 @@ use std::task::Waker;
 
 use weir_config::Priority::{self, High, Low, Normal};
 
-use super::queue::{LINE, request};
+use super::queue::{SUBQUEUE, request};
 use crate::backends::queue::claim::{Claim, KEYS};
 use crate::backends::queue::{
-    Calls, FreedCapacity, InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter,
+    FreedCapacity, InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter, Wakeups,
 };
 
 const MILLISECOND: u64 = 1000;
@@ -17,7 +17,7 @@ const MILLISECOND: u64 = 1000;
 /// A group whose requests are numbered from 0 as they arrive.
 struct Group {
     queue: WaitQueue,
-    calls: Calls,
+    wakeups: Wakeups,
     max: u32,
     now: u64,
     arrived: u32,
@@ -30,7 +30,7 @@ impl Group {
     fn new(max: u32) -> Group {
         Group {
             queue: WaitQueue::default(),
-            calls: Calls::new(Waker::noop().clone()),
+            wakeups: Wakeups::new(Waker::noop().clone()),
             max,
             now: 0,
             arrived: 0,
@@ -48,13 +48,13 @@ impl Group {
             let request = TicketRequest {
                 claim,
                 now_micros: self.now,
-                ..request(LINE, number)
+                ..request(SUBQUEUE, number)
             };
-            match self.queue.enter(request, &self.calls, self.max) {
+            match self.queue.enter(request, &self.wakeups, self.max) {
                 Ok(ticket) => drop(self.waiting.insert(number, (ticket, claim))),
                 Err(_) => self.refused.push(number),
             }
-            self.handle_calls(0);
+            self.handle_wakeups(0);
         }
     }
 
@@ -69,7 +69,7 @@ impl Group {
     /// Frees places together, and returns the requests that get them. They stay in flight.
     fn free(&mut self, places: u32) -> Vec<u32> {
         self.queue.release_many(FreedCapacity::Request, places);
-        self.handle_calls(places as usize)
+        self.handle_wakeups(places as usize)
     }
 
     /// Serves requests one after the other.
@@ -82,14 +82,14 @@ impl Group {
         served
     }
 
-    fn handle_calls(&mut self, places: usize) -> Vec<u32> {
+    fn handle_wakeups(&mut self, places: usize) -> Vec<u32> {
         let mut served = Vec::new();
-        while let Some(call) = self.calls.pop() {
-            let Waiter::Client(client) = call.waiter else {
+        while let Some(wakeup) = self.wakeups.pop() {
+            let Waiter::Client(client) = wakeup.waiter else {
                 unreachable!("only clients wait");
             };
             let number = client.index();
-            if call.is_displaced {
+            if wakeup.is_displaced {
                 self.waiting.remove(&number);
                 self.refused.push(number);
             } else if served.len() < places {
@@ -98,7 +98,7 @@ impl Group {
                 ticket.served(self.now);
                 served.push(number);
             } else {
-                self.waiting[&number].0.wait_again(&call);
+                self.waiting[&number].0.wait_again(&wakeup);
             }
         }
         assert_eq!(self.queue.len() as usize, self.waiting.len());
@@ -117,11 +117,11 @@ fn key_with_the_fewest_requests_in_flight_is_next() {
 }
 
 #[test]
-fn equal_keys_take_turns_even_after_calls_in_vain() {
+fn equal_keys_take_turns_even_after_wakeups_in_vain() {
     let mut group = Group::new(99);
     group.arrive([1, 1, 1, 2, 2, 3], Normal);
     group.queue.open();
-    group.handle_calls(0);
+    group.handle_wakeups(0);
     assert_eq!(group.serve(6), [0, 3, 5, 1, 4, 2]);
 }
 

@@ -5,7 +5,7 @@ use std::task::Waker;
 use proptest::prelude::*;
 use weir_balance::backends::policy::{AttemptedBackends, NoPick, PickRequest, PickState, pick};
 use weir_balance::backends::queue::claim::Claim;
-use weir_balance::backends::queue::{Calls, TicketRequest, Waiter};
+use weir_balance::backends::queue::{TicketRequest, Waiter, Wakeups};
 use weir_balance::route::shard::ShardTarget;
 use weir_balance::table::Group;
 use weir_base::epoch::Epoch;
@@ -145,15 +145,15 @@ fn a_backend_is_one_backend_however_it_is_reached() {
     whole.leave(BackendIndex(1), worker);
     whole.leave(BackendIndex(2), worker);
     assert_eq!(loads(), [0, 0, 0]);
-    let calls = Calls::new(Waker::noop().clone());
+    let wakeups = Wakeups::new(Waker::noop().clone());
     let request = TicketRequest {
-        line: (gpu.slot, false, None),
+        subqueue: (gpu.slot, false, None),
         waiter: Waiter::Listener(ListenerSlot(0)),
         claim: Claim::anonymous(Priority::Normal),
         order: QueueOrder::Oldest,
         now_micros: 0,
     };
-    let _ticket = gpu.queue.waiting.enter(request, &calls, 1);
+    let _ticket = gpu.queue.waiting.enter(request, &wakeups, 1);
     assert_eq!((whole.queue.waiting(), ssd.queue.waiting()), (1, 1));
 }
 

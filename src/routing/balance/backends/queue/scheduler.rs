@@ -1,19 +1,20 @@
 //! The state of a queue, which decides whose turn it is. It has no locks and reads no clock;
 //! [`wait_queue`](super::wait_queue) shares it between workers.
 //!
-//! **There are several lines**, so that a request never waits behind others for capacity that only
-//! it could use. The requests to each subset of a group have a line of their own, and so do those
-//! that need a new connection: retries and relayed connections. For backends with HTTP/2 the
-//! requests of each worker have their own line, too, because only that worker can open streams on
-//! its connections.
+//! **There are several subqueues**, so that a request never waits behind others for capacity that
+//! only it could use. The requests to each subset of a group have a subqueue of their own, and so
+//! do those that need a new connection: retries and relayed connections. For backends with HTTP/2
+//! the requests of each worker have their own subqueue, too, because only that worker can open
+//! streams on its connections.
 //!
-//! **One call is made for each free place**, to the next ticket of all lines. More calls would race
-//! for the place, and the worker that has freed it would win whatever the order says. A line whose
-//! call finds no capacity is *blocked* until the next release, and the place goes to another line.
+//! **One wakeup is sent for each free place**, to the next ticket of all subqueues. More wakeups
+//! would race for the place, and the worker that has freed it would win whatever the order says. A
+//! subqueue whose wakeup finds no capacity is *blocked* until the next release, and the place goes
+//! to another subqueue.
 //!
 //! **No place is lost.** A request that ends releases several kinds of [`FreedCapacity`], which
 //! usually make one place together. Whenever there may be more places than were counted, further
-//! tickets are called one at a time, until all lines are blocked.
+//! tickets are woken one at a time, until all subqueues are blocked.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -33,9 +34,9 @@ const PRIORITIES: usize = Priority::ALL.len();
 /// Number of places that a priority gets for each place of the lower ones.
 const PLACES_BEFORE_LOWER: u32 = 9;
 
-/// Identifies a line of a queue: its group or subset, whether its requests need a new connection,
-/// and for backends with HTTP/2 the worker of its requests.
-pub type LineId = (GroupSlot, bool, Option<WorkerId>);
+/// Identifies a subqueue of a queue: its group or subset, whether its requests need a new
+/// connection, and for backends with HTTP/2 the worker of its requests.
+pub type SubqueueId = (GroupSlot, bool, Option<WorkerId>);
 
 /// Something that waiting requests may need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,26 +65,26 @@ pub struct Congestion {
     pub in_flight: u32,
 }
 
-/// The number of requests in flight for each key; called tickets count as well. The counters are
+/// The number of requests in flight for each key; woken tickets count as well. The counters are
 /// allocated at their first use, and a clone has the same ones.
 #[derive(Clone, Default)]
 pub(crate) struct KeyLoads(Arc<OnceLock<Box<[AtomicU32; KEYS]>>>);
 
-/// A ticket, as the lines know it. `H` is the means to call its holder.
+/// A ticket, as the scheduler knows it. `H` is the means to wake its holder.
 #[derive(Clone)]
 pub(crate) struct QueueEntry<H> {
-    pub(crate) line: LineId,
+    pub(crate) subqueue: SubqueueId,
     pub(crate) number: u64,
     pub(crate) claim: Claim,
     pub(crate) holder: H,
 }
 
-pub(crate) struct Lines<H> {
-    lines: BTreeMap<LineId, Line<H>>,
+pub(crate) struct QueueScheduler<H> {
+    subqueues: BTreeMap<SubqueueId, Subqueue<H>>,
     loads: KeyLoads,
-    /// The tickets that were called, with the turn that their key had.
-    called: BTreeMap<u64, Turn>,
-    called_by_priority: [u32; PRIORITIES],
+    /// The tickets that were woken, with the turn that their key had.
+    woken: BTreeMap<u64, Turn>,
+    woken_by_priority: [u32; PRIORITIES],
     /// Released units that no ticket has used yet, for each kind of [`FreedCapacity`].
     free: [u32; 4],
     /// True if there may be more places than `free` shows.
@@ -99,21 +100,22 @@ pub(crate) struct Lines<H> {
 }
 
 /// Tickets that wait for the same capacity.
-struct Line<H> {
-    /// The tickets that were not called, by priority.
+struct Subqueue<H> {
+    /// The tickets that were not woken, by priority.
     waiting: [FairOrder<QueueEntry<H>>; PRIORITIES],
-    called: u32,
-    state: LineState,
+    woken: u32,
+    state: SubqueueState,
     order: QueueOrder,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum LineState {
-    /// The free capacity is unknown, so every ticket is called at once.
+enum SubqueueState {
+    /// The free capacity is unknown, so every ticket is woken at once.
     Open,
-    /// Tickets are called for the places that are free.
+    /// Tickets are woken for the places that are free.
     Ready,
-    /// The call of the ticket with this number has found no capacity, and none was released since.
+    /// The wakeup of the ticket with this number has found no capacity, and none was released
+    /// since.
     Blocked { by: u64 },
 }
 
@@ -138,13 +140,13 @@ impl KeyLoads {
     }
 }
 
-impl<H> Lines<H> {
-    pub(crate) fn new(loads: KeyLoads) -> Lines<H> {
-        Lines {
-            lines: BTreeMap::new(),
+impl<H> QueueScheduler<H> {
+    pub(crate) fn new(loads: KeyLoads) -> QueueScheduler<H> {
+        QueueScheduler {
+            subqueues: BTreeMap::new(),
             loads,
-            called: BTreeMap::new(),
-            called_by_priority: [0; PRIORITIES],
+            woken: BTreeMap::new(),
+            woken_by_priority: [0; PRIORITIES],
             free: [0; 4],
             may_have_more: false,
             releases: 0,
@@ -155,8 +157,8 @@ impl<H> Lines<H> {
         }
     }
 
-    pub(crate) fn contains(&self, line: LineId) -> bool {
-        self.lines.contains_key(&line)
+    pub(crate) fn contains(&self, subqueue: SubqueueId) -> bool {
+        self.subqueues.contains_key(&subqueue)
     }
 
     pub(crate) fn releases(&self) -> u64 {
@@ -165,7 +167,7 @@ impl<H> Lines<H> {
 
     /// Counts a request that wants a ticket.
     pub(crate) fn count_arrival(&mut self, claim: &Claim, now_micros: u64) {
-        if self.lines.is_empty() {
+        if self.subqueues.is_empty() {
             self.losses = Losses::new(now_micros);
         }
         self.losses.count_arrival(claim.key(), now_micros);
@@ -196,7 +198,7 @@ impl<H> Lines<H> {
         gives_way.then_some(longest.oldest)
     }
 
-    /// Adds a ticket. Its line uses `order` from now on.
+    /// Adds a ticket. Its subqueue uses `order` from now on.
     pub(crate) fn push(&mut self, entry: QueueEntry<H>, order: QueueOrder) {
         self.steps += 1;
         let turn = if self.is_newest_key_first(order) {
@@ -209,63 +211,64 @@ impl<H> Lines<H> {
         };
         let key = entry.claim.key();
         let in_flight = self.loads.get(key);
-        let line = self.lines.entry(entry.line).or_insert_with(|| {
-            // Releases are not counted for a line that does not exist.
+        let subqueue = self.subqueues.entry(entry.subqueue).or_insert_with(|| {
+            // Releases are not counted for a subqueue that does not exist.
             self.may_have_more = true;
-            Line {
+            Subqueue {
                 waiting: Default::default(),
-                called: 0,
-                state: LineState::Open,
+                woken: 0,
+                state: SubqueueState::Open,
                 order,
             }
         });
-        line.order = order;
-        let waiting = &mut line.waiting[entry.claim.priority() as usize];
+        subqueue.order = order;
+        let waiting = &mut subqueue.waiting[entry.claim.priority() as usize];
         waiting.push(key, Rank { in_flight, turn }, entry.number, entry);
     }
 
-    /// Returns the next ticket to call, if there may be a place for it.
-    pub(crate) fn next_call(&mut self) -> Option<QueueEntry<H>> {
+    /// Returns the next ticket to wake, if there may be a place for it.
+    pub(crate) fn next_wakeup(&mut self) -> Option<QueueEntry<H>> {
         let counted = self.free.into_iter().max().unwrap_or(0);
-        let has_place = self.called.len() < counted.max(self.may_have_more.into()) as usize;
+        let has_place = self.woken.len() < counted.max(self.may_have_more.into()) as usize;
         let mut next = None;
         for priority in 0..PRIORITIES {
-            let Some(line) = self.next_line(priority, has_place) else {
+            let Some(subqueue) = self.next_subqueue(priority, has_place) else {
                 continue;
             };
-            next = Some((priority, line));
+            next = Some((priority, subqueue));
             if !self.yields_to_lower(priority) {
                 break;
             }
         }
         let (priority, id) = next?;
-        let line = self.lines.get(&id)?;
-        let is_newest_first = self.is_newest_first(line.order, line.waiting[priority].next_key()?);
-        let line = self.lines.get_mut(&id)?;
+        let subqueue = self.subqueues.get(&id)?;
+        let is_newest_first =
+            self.is_newest_first(subqueue.order, subqueue.waiting[priority].next_key()?);
+        let subqueue = self.subqueues.get_mut(&id)?;
         self.steps += 1;
-        let (number, entry, turn) = line.waiting[priority].pop(is_newest_first, self.steps)?;
-        line.called += 1;
-        self.called.insert(number, turn);
-        self.called_by_priority[priority] += 1;
+        let (number, entry, turn) = subqueue.waiting[priority].pop(is_newest_first, self.steps)?;
+        subqueue.woken += 1;
+        self.woken.insert(number, turn);
+        self.woken_by_priority[priority] += 1;
         // Otherwise one key would get all places that become free together.
         self.loads.up(entry.claim.key());
         self.rank_again(entry.claim.key());
         Some(entry)
     }
 
-    /// Puts a ticket back after a call that has found no capacity. `releases` is the number of
-    /// releases before that call.
+    /// Puts a ticket back after a wakeup that has found no capacity. `releases` is the number of
+    /// releases before that wakeup.
     pub(crate) fn put_back(&mut self, entry: QueueEntry<H>, releases: u64) {
-        let Some(turn) = self.end_call(&entry) else {
+        let Some(turn) = self.end_wakeup(&entry) else {
             return;
         };
         let key = entry.claim.key();
         let in_flight = self.loads.get(key);
-        if let Some(line) = self.lines.get_mut(&entry.line) {
+        if let Some(subqueue) = self.subqueues.get_mut(&entry.subqueue) {
             if releases == self.releases {
-                line.state = LineState::Blocked { by: entry.number };
+                subqueue.state = SubqueueState::Blocked { by: entry.number };
             }
-            let waiting = &mut line.waiting[entry.claim.priority() as usize];
+            let waiting = &mut subqueue.waiting[entry.claim.priority() as usize];
             waiting.put_back(key, Rank { in_flight, turn }, entry.number, entry);
         }
         self.forget_useless_capacity();
@@ -282,22 +285,22 @@ impl<H> Lines<H> {
             *lead = lead.saturating_sub(PLACES_BEFORE_LOWER);
         }
         let is_lower_waiting = (priority + 1..PRIORITIES)
-            .any(|lower| self.called_by_priority[lower] > 0 || self.longest(lower).is_some());
-        // The cap matters if the lower priority waits in a line that cannot use these places.
+            .any(|lower| self.woken_by_priority[lower] > 0 || self.longest(lower).is_some());
+        // The cap matters if the lower priority waits in a subqueue that cannot use these places.
         let lead = (self.lead[priority] + 1).min(2 * PLACES_BEFORE_LOWER);
         self.lead[priority] = if is_lower_waiting { lead } else { 0 };
         self.update_order(now_micros);
     }
 
-    /// Passes on the call of a ticket that leaves without having looked for capacity, or that has
-    /// blocked its line. Others may have use for a place that it could not take: they may ask for
-    /// another server name, or have failed at another backend.
-    pub(crate) fn pass_on_call(&mut self, entry: &QueueEntry<H>) {
-        let blocked = LineState::Blocked { by: entry.number };
-        if let Some(line) = self.lines.get_mut(&entry.line)
-            && (line.state == blocked || self.called.contains_key(&entry.number))
+    /// Passes on the wakeup of a ticket that leaves without having looked for capacity, or that has
+    /// blocked its subqueue. Others may have use for a place that it could not take: they may ask
+    /// for another server name, or have failed at another backend.
+    pub(crate) fn pass_on_wakeup(&mut self, entry: &QueueEntry<H>) {
+        let blocked = SubqueueState::Blocked { by: entry.number };
+        if let Some(subqueue) = self.subqueues.get_mut(&entry.subqueue)
+            && (subqueue.state == blocked || self.woken.contains_key(&entry.number))
         {
-            line.unblock();
+            subqueue.unblock();
             self.may_have_more = true;
         }
     }
@@ -305,10 +308,11 @@ impl<H> Lines<H> {
     /// Removes a ticket. Returns false if it has already been removed.
     pub(crate) fn remove(&mut self, entry: &QueueEntry<H>) -> bool {
         let was_present = self.take_out(entry);
-        let line = self.lines.get(&entry.line);
-        if line.is_some_and(|line| line.called == 0 && line.waiting.iter().all(FairOrder::is_empty))
-        {
-            self.lines.remove(&entry.line);
+        let subqueue = self.subqueues.get(&entry.subqueue);
+        if subqueue.is_some_and(|subqueue| {
+            subqueue.woken == 0 && subqueue.waiting.iter().all(FairOrder::is_empty)
+        }) {
+            self.subqueues.remove(&entry.subqueue);
         }
         self.forget_useless_capacity();
         was_present
@@ -316,11 +320,11 @@ impl<H> Lines<H> {
 
     /// Replaces a ticket by the same one with another claim, unless it has been removed.
     pub(crate) fn replace(&mut self, old: &QueueEntry<H>, new: QueueEntry<H>) {
-        self.pass_on_call(old);
+        self.pass_on_wakeup(old);
         if self.take_out(old)
-            && let Some(line) = self.lines.get(&old.line)
+            && let Some(subqueue) = self.subqueues.get(&old.subqueue)
         {
-            self.push(new, line.order);
+            self.push(new, subqueue.order);
         }
     }
 
@@ -328,21 +332,25 @@ impl<H> Lines<H> {
         self.releases += 1;
         let free = &mut self.free[capacity as usize];
         *free = free.saturating_add(units);
-        self.lines.values_mut().for_each(Line::unblock);
+        self.subqueues.values_mut().for_each(Subqueue::unblock);
     }
 
     pub(crate) fn open(&mut self) {
         self.releases += 1;
         self.may_have_more = true;
-        for line in self.lines.values_mut() {
-            line.state = LineState::Open;
+        for subqueue in self.subqueues.values_mut() {
+            subqueue.state = SubqueueState::Open;
         }
     }
 
     /// Updates the rank of a key whose number of requests in flight has changed.
     pub(crate) fn rank_again(&mut self, key: KeyIndex) {
         let in_flight = self.loads.get(key);
-        for waiting in self.lines.values_mut().flat_map(|line| &mut line.waiting) {
+        for waiting in self
+            .subqueues
+            .values_mut()
+            .flat_map(|subqueue| &mut subqueue.waiting)
+        {
             waiting.set_in_flight(key, in_flight);
         }
     }
@@ -354,25 +362,29 @@ impl<H> Lines<H> {
             .max_by_key(|longest| longest.length)?;
         let claim = longest.oldest.claim;
         let lengths = (0..PRIORITIES).map(|priority| self.key_length(claim.key(), priority));
-        let mut lines = self.lines.values();
+        let mut subqueues = self.subqueues.values();
         Some(Congestion {
             lasted,
-            is_newest_first: lines.any(|line| self.is_newest_first(line.order, claim.key())),
+            is_newest_first: subqueues
+                .any(|subqueue| self.is_newest_first(subqueue.order, claim.key())),
             longest: claim,
             waiting: lengths.sum::<usize>() as u32,
             in_flight: self.loads.get(claim.key()),
         })
     }
 
-    /// Returns the line with the next ticket of a priority, among those that may be called.
-    fn next_line(&self, priority: usize, has_place: bool) -> Option<LineId> {
-        let callable = self.lines.iter().filter(|(_, line)| match line.state {
-            LineState::Open => true,
-            LineState::Ready => has_place,
-            LineState::Blocked { .. } => false,
-        });
-        callable
-            .filter_map(|(id, line)| Some((line.waiting[priority].next_rank()?, *id)))
+    /// Returns the subqueue with the next ticket of a priority, among those that may be woken.
+    fn next_subqueue(&self, priority: usize, has_place: bool) -> Option<SubqueueId> {
+        let wakeable = self
+            .subqueues
+            .iter()
+            .filter(|(_, subqueue)| match subqueue.state {
+                SubqueueState::Open => true,
+                SubqueueState::Ready => has_place,
+                SubqueueState::Blocked { .. } => false,
+            });
+        wakeable
+            .filter_map(|(id, subqueue)| Some((subqueue.waiting[priority].next_rank()?, *id)))
             .min()
             .map(|(_, id)| id)
     }
@@ -395,65 +407,68 @@ impl<H> Lines<H> {
         }
     }
 
-    /// Returns whether the next place is due to a lower priority, if all calls find capacity.
+    /// Returns whether the next place is due to a lower priority, if all wakeups find capacity.
     fn yields_to_lower(&self, priority: usize) -> bool {
-        let lower: u32 = self.called_by_priority[priority + 1..].iter().sum();
-        self.lead[priority] + self.called_by_priority[priority] >= PLACES_BEFORE_LOWER * (lower + 1)
+        let lower: u32 = self.woken_by_priority[priority + 1..].iter().sum();
+        self.lead[priority] + self.woken_by_priority[priority] >= PLACES_BEFORE_LOWER * (lower + 1)
     }
 
     fn longest(&self, priority: usize) -> Option<Longest<'_, QueueEntry<H>>> {
-        let lines = self.lines.values();
-        lines
-            .filter_map(|line| line.waiting[priority].longest())
+        let subqueues = self.subqueues.values();
+        subqueues
+            .filter_map(|subqueue| subqueue.waiting[priority].longest())
             .max_by_key(|longest| (longest.length, Reverse(longest.number)))
     }
 
     fn key_length(&self, key: KeyIndex, priority: usize) -> usize {
-        let lines = self.lines.values();
-        lines
-            .map(|line| line.waiting[priority].key_length(key))
+        let subqueues = self.subqueues.values();
+        subqueues
+            .map(|subqueue| subqueue.waiting[priority].key_length(key))
             .sum()
     }
 
-    /// Takes a ticket out of its line, whether it waits or was called.
+    /// Takes a ticket out of its subqueue, whether it waits or was woken.
     fn take_out(&mut self, entry: &QueueEntry<H>) -> bool {
-        self.end_call(entry).is_some()
-            || self.lines.get_mut(&entry.line).is_some_and(|line| {
-                let waiting = &mut line.waiting[entry.claim.priority() as usize];
-                waiting.remove(entry.claim.key(), entry.number).is_some()
-            })
+        self.end_wakeup(entry).is_some()
+            || self
+                .subqueues
+                .get_mut(&entry.subqueue)
+                .is_some_and(|subqueue| {
+                    let waiting = &mut subqueue.waiting[entry.claim.priority() as usize];
+                    waiting.remove(entry.claim.key(), entry.number).is_some()
+                })
     }
 
-    /// Ends the call of a ticket, if it was called, and returns the turn that its key had.
-    fn end_call(&mut self, entry: &QueueEntry<H>) -> Option<Turn> {
-        let turn = self.called.remove(&entry.number)?;
-        self.lines.get_mut(&entry.line)?.called -= 1;
-        self.called_by_priority[entry.claim.priority() as usize] -= 1;
+    /// Ends the wakeup of a ticket, if it was woken, and returns the turn that its key had.
+    fn end_wakeup(&mut self, entry: &QueueEntry<H>) -> Option<Turn> {
+        let turn = self.woken.remove(&entry.number)?;
+        self.subqueues.get_mut(&entry.subqueue)?.woken -= 1;
+        self.woken_by_priority[entry.claim.priority() as usize] -= 1;
         self.loads.down(entry.claim.key());
         self.rank_again(entry.claim.key());
         Some(turn)
     }
 
     fn forget_useless_capacity(&mut self) {
-        let mut lines = self.lines.values();
-        if lines.all(Line::is_blocked) {
+        let mut subqueues = self.subqueues.values();
+        if subqueues.all(Subqueue::is_blocked) {
             self.free = [0; 4];
             self.may_have_more = false;
         }
-        if self.lines.is_empty() {
+        if self.subqueues.is_empty() {
             self.lead = [0; PRIORITIES];
         }
     }
 }
 
-impl<H> Line<H> {
+impl<H> Subqueue<H> {
     fn is_blocked(&self) -> bool {
-        matches!(self.state, LineState::Blocked { .. })
+        matches!(self.state, SubqueueState::Blocked { .. })
     }
 
     fn unblock(&mut self) {
         if self.is_blocked() {
-            self.state = LineState::Ready;
+            self.state = SubqueueState::Ready;
         }
     }
 }
