@@ -220,7 +220,7 @@ pub fn plan_with_pauses(
         listeners,
         trial,
     } = &mut compiled;
-    *trial = trial::live(config, trial.take());
+    *trial = trial::compile(config, trial.take());
     let context = &mut PlanContext {
         config,
         resolved,

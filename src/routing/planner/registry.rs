@@ -286,10 +286,10 @@ impl Registry {
     pub(super) fn handover(
         &mut self,
         rule: &Arc<str>,
-        since: Duration,
+        began: Duration,
     ) -> PerWorker<HandoverStats> {
         let workers = self.workers;
-        let window = (Arc::clone(rule), since);
+        let window = (Arc::clone(rule), began);
         let known = self.handovers.entry(window);
         known.or_insert_with(|| PerWorker::new(workers)).clone()
     }

@@ -246,7 +246,7 @@ impl Journal {
             }
             if let Some(trial) = unlikely(listener.trial.as_ref()) {
                 self.trial_requests
-                    .count(&trial.live, exchange, client().0, now.micros);
+                    .count(&trial.state, exchange, client().0, now.micros);
             }
             self.count_request(exchange, duration);
             if unlikely(!self.shard_keys.is_empty()) {

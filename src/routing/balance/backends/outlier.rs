@@ -141,7 +141,7 @@ impl Group {
 
     /// Returns whether a backend with this run of failures does worse than others of the group.
     fn stands_out(&self, index: BackendIndex, row: &FailureRun) -> bool {
-        let all = self.standing.results().since(row.since);
+        let all = self.standing.results().since(row.group_at_start);
         let others = Results {
             failed: all.failed.saturating_sub(row.length - 1),
             ..all

@@ -68,7 +68,7 @@ pub struct ConnectionRebalancer {
 #[derive(Clone, Copy)]
 enum Presence {
     Serving { settled_at: u64 },
-    Away { since: u64 },
+    Away { left_at: u64 },
 }
 
 struct RebalanceRound {
@@ -205,12 +205,12 @@ impl ConnectionRebalancer {
             self.presences.insert(identity, presence);
         }
         for (identity, presence) in before {
-            let since = match presence {
+            let left_at = match presence {
                 Presence::Serving { .. } => now,
-                Presence::Away { since } => since,
+                Presence::Away { left_at } => left_at,
             };
-            if now < since + FORGOTTEN_AFTER {
-                self.presences.insert(identity, Presence::Away { since });
+            if now < left_at + FORGOTTEN_AFTER {
+                self.presences.insert(identity, Presence::Away { left_at });
             }
         }
         true

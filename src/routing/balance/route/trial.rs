@@ -10,7 +10,7 @@ use weir_trial::{ClientCell, LiveTrial};
 /// host leads to them.
 #[derive(Clone)]
 pub struct ListenerTrial {
-    pub live: Arc<LiveTrial>,
+    pub state: Arc<LiveTrial>,
     /// The position of each version on trial, by that of the present one.
     pub positions: BTreeMap<u32, u32>,
 }
@@ -20,7 +20,7 @@ impl ListenerTrial {
     #[must_use]
     pub fn site_for(&self, site: u32, client: IpAddr) -> Option<u32> {
         let on_trial = self.positions.get(&site)?;
-        let cell = self.live.split.client_cell(client);
+        let cell = self.state.split.client_cell(client);
         cell.is_some_and(ClientCell::is_on_trial)
             .then_some(*on_trial)
     }

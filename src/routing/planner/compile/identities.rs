@@ -54,40 +54,40 @@ pub(super) fn of_rate(rates: &[RateLimit], at: usize) -> String {
 
 /// Hashes the conditions of a route, whatever their order.
 fn hash_of_conditions(route: &RouteConfig) -> u64 {
-    let mut lines: Vec<String> = Vec::new();
-    lines.extend(route.hosts.iter().map(|host| format!("host {host}")));
-    lines.extend(route.path.iter().map(|path| format!("path {path}")));
+    let mut conditions: Vec<String> = Vec::new();
+    conditions.extend(route.hosts.iter().map(|host| format!("host {host}")));
+    conditions.extend(route.path.iter().map(|path| format!("path {path}")));
     for prefix in &route.path_prefix {
-        lines.push(format!("path_prefix {prefix}"));
+        conditions.push(format!("path_prefix {prefix}"));
     }
     for regex in &route.path_regex {
-        lines.push(format!("path_regex {}", &**regex));
+        conditions.push(format!("path_regex {}", &**regex));
     }
     for method in &route.methods {
-        lines.push(format!("method {method}"));
+        conditions.push(format!("method {method}"));
     }
     for header in &route.headers {
-        lines.push(test_line("header", &header.name, &header.test));
+        conditions.push(test_line("header", &header.name, &header.test));
     }
     for condition in &route.client_certificate {
         let field = condition.field.name();
-        lines.push(test_line("client_certificate", field, &condition.test));
+        conditions.push(test_line("client_certificate", field, &condition.test));
     }
     for parameter in &route.query {
-        lines.push(test_line("query", &parameter.name, &parameter.test));
+        conditions.push(test_line("query", &parameter.name, &parameter.test));
     }
     for condition in &route.target {
-        lines.push(test_line("target", condition.part.name(), &condition.test));
+        conditions.push(test_line("target", condition.part.name(), &condition.test));
     }
     for network in &route.client_address {
-        lines.push(format!("client_address {network}"));
+        conditions.push(format!("client_address {network}"));
     }
-    lines.extend(route.sni.iter().map(|name| format!("sni {name}")));
+    conditions.extend(route.sni.iter().map(|name| format!("sni {name}")));
     for excluded in &route.not {
-        lines.push(format!("not {}", hash_of_conditions(&excluded.as_route())));
+        conditions.push(format!("not {}", hash_of_conditions(&excluded.as_route())));
     }
-    lines.sort_unstable();
-    hash_key(0, lines.join("\n").as_bytes())
+    conditions.sort_unstable();
+    hash_key(0, conditions.join("\n").as_bytes())
 }
 
 fn test_line(key: &str, name: &str, test: &HeaderTest) -> String {

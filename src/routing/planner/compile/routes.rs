@@ -176,7 +176,7 @@ fn with_handover(
             ..shard.clone()
         };
         Handover {
-            since: before.since.0,
+            began: before.since.0,
             until: before.until(),
             before: Box::new(compile_shard(
                 &former,

@@ -106,8 +106,8 @@ impl ServedSites {
             }
         }
         self.index_tls(&before);
-        let live = Arc::clone(trial);
-        self.trial = Some(ListenerTrial { live, positions });
+        let state = Arc::clone(trial);
+        self.trial = Some(ListenerTrial { state, positions });
     }
 
     fn position(&self, site: &Site) -> Option<u32> {

@@ -6,9 +6,9 @@ use weir_config::Config;
 use weir_trial::{ClientSplit, LiveTrial};
 
 /// Returns the trial of the next table. It continues the one `before` if that has the same id.
-pub(super) fn live(config: &Config, before: Option<Arc<LiveTrial>>) -> Option<Arc<LiveTrial>> {
+pub(super) fn compile(config: &Config, before: Option<Arc<LiveTrial>>) -> Option<Arc<LiveTrial>> {
     let trial = config.trial.as_ref()?;
     let split = ClientSplit::new(config.hash_seed ^ trial.id, trial.percent);
-    let live = LiveTrial::new(trial.id, split, before.as_deref());
-    Some(Arc::new(live.comparing(&trial.sites, &trial.groups)))
+    let trial_state = LiveTrial::new(trial.id, split, before.as_deref());
+    Some(Arc::new(trial_state.comparing(&trial.sites, &trial.groups)))
 }

@@ -63,7 +63,7 @@ impl RouteGate for DryGate<'_> {
 
     fn site_on_trial(&mut self, site: u32) -> Option<u32> {
         let trial = self.listener.trial.as_ref()?;
-        if !trial.live.is_open() {
+        if !trial.state.is_open() {
             return None;
         }
         trial.site_for(site, self.sent.client?)

@@ -74,7 +74,7 @@ impl<D: Driver> RouteGate for WorkerGate<'_, '_, '_, D> {
         // The address is needed again when the request is counted.
         let peer = self.parts.conns.remember_address(request.client);
         let on_trial = trial.site_for(site, request.source.client.or(peer)?.ip())?;
-        if !trial.live.is_open() {
+        if !trial.state.is_open() {
             return None;
         }
         let requests = &mut self.parts.journal.trial_requests;

@@ -25,7 +25,7 @@ pub struct FailureRun {
     /// The number of failures that count.
     pub weight: u32,
     /// The results of the whole group when the run began.
-    pub since: Results,
+    pub group_at_start: Results,
 }
 
 /// The consecutive failures of one backend, counted over all workers.
@@ -42,7 +42,7 @@ pub(super) struct Account {
     /// The clients of the latest failures, consecutive or not.
     latest: FailingClients,
     /// The results of the group when the current run began.
-    since: SharedResults,
+    group_at_start: SharedResults,
     /// Half-open permits: exchanges that may go to the backend although it is ejected.
     pub(super) half_open_permits: AtomicU32,
     /// When the backend began to refuse connections, in microseconds since 1970; 0 if it does not.
@@ -93,13 +93,13 @@ impl Account {
             }
         };
         if length == 1 && running == 0 {
-            self.since.set(group.results());
+            self.group_at_start.set(group.results());
         }
         cause.map(|cause| FailureRun {
             cause,
             length,
             weight,
-            since: self.since.get(),
+            group_at_start: self.group_at_start.get(),
         })
     }
 

@@ -193,11 +193,11 @@ fn a_row_knows_what_its_group_had_done_when_it_began() {
     group.count(workers[0], ExchangeResult::BrokeOff);
     assert_eq!([fail(), fail()], [None; 2]);
     let row = fail().unwrap();
-    assert_eq!((row.length, row.since), (5, results(2, 2)));
-    assert_eq!(group.results().since(row.since), results(1, 1));
+    assert_eq!((row.length, row.group_at_start), (5, results(2, 2)));
+    assert_eq!(group.results().since(row.group_at_start), results(1, 1));
     group.count(workers[0], ExchangeResult::BrokeOff);
     group.count(workers[0], ExchangeResult::BrokeOff);
-    let since = group.results().since(row.since);
+    let since = group.results().since(row.group_at_start);
     assert_eq!(since, results(0, 3), "never less than nothing");
 }
 

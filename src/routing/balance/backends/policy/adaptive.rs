@@ -29,7 +29,7 @@ use super::alias::below;
 use super::external_load::Outside;
 use super::least_load::EXACT_MAX;
 use super::weighted_schedule::Cycle;
-use super::{CHOICES_MAX, Choice, Lottery, PickState, Policy, Rule, around};
+use super::{BackendSampler, CHOICES_MAX, Choice, PickState, Policy, Rule, around};
 use crate::backends::load::stamp;
 use crate::backends::trust::Norm;
 
@@ -51,7 +51,7 @@ pub(super) struct AdaptiveRule {
     choices: u8,
     /// The number of nodes that send to the same backends, this one included.
     nodes: u32,
-    pub(super) lottery: Lottery,
+    pub(super) sampler: BackendSampler,
     /// The turns of backends with equal scores; empty in a large group.
     pub(super) cycle: Cycle,
     /// The start of each part of the group, and the end of the last.
@@ -62,15 +62,19 @@ pub(super) struct AdaptiveRule {
 }
 
 impl AdaptiveRule {
-    pub(super) fn new(adaptive: &Adaptive, lottery: Lottery, weights: &[u16]) -> AdaptiveRule {
+    pub(super) fn new(
+        adaptive: &Adaptive,
+        sampler: BackendSampler,
+        weights: &[u16],
+    ) -> AdaptiveRule {
         let count = weights.len();
         let choices = usize::from(adaptive.choices);
         let total: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
-        let is_even = matches!(lottery, Lottery::Even);
+        let is_even = matches!(sampler, BackendSampler::Uniform);
         AdaptiveRule {
             choices: adaptive.choices,
             nodes: u32::from(adaptive.nodes),
-            lottery,
+            sampler,
             cycle: Cycle::new(if count <= EXACT_MAX { weights } else { &[] }),
             parts: std::array::from_fn(|part| (part.min(choices) * count / choices) as u32),
             per_weight: (!is_even && total > 0).then(|| count as f32 / total as f32),
@@ -100,9 +104,9 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRu
         if ready.len() <= EXACT_MAX {
             return best_of_all(choice, state, &scorer);
         }
-        match &rule.lottery {
-            Lottery::Even => each_part(choice, state, rule, &mut found),
-            Lottery::Weighted(alias) => {
+        match &rule.sampler {
+            BackendSampler::Uniform => each_part(choice, state, rule, &mut found),
+            BackendSampler::Weighted(alias) => {
                 for _ in 0..rule.choices {
                     let mut draws = (0..DRAWS_MAX).filter_map(|_| alias.draw(state.random()));
                     let drawn =

@@ -135,17 +135,20 @@ struct Candidate {
 )]
 enum Rule {
     Adaptive(adaptive::AdaptiveRule),
-    Draw { lottery: Lottery, choices: usize },
+    Draw {
+        sampler: BackendSampler,
+        choices: usize,
+    },
     LeastConnections(Cycle, ReadyBackends),
-    PeakEwma(Lottery),
+    PeakEwma(BackendSampler),
     Place(Places),
     Prefix(prefix::PrefixRule),
     RoundRobin(Cycle),
 }
 
 /// A random choice among the ready backends: uniform if the weights are equal.
-enum Lottery {
-    Even,
+enum BackendSampler {
+    Uniform,
     Weighted(Alias),
 }
 
@@ -236,8 +239,8 @@ impl Policy {
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         let rule = match &self.rule {
-            Rule::Adaptive(rule) => rule.lottery.memory_bytes() + rule.cycle.memory_bytes(),
-            Rule::Draw { lottery, .. } | Rule::PeakEwma(lottery) => lottery.memory_bytes(),
+            Rule::Adaptive(rule) => rule.sampler.memory_bytes() + rule.cycle.memory_bytes(),
+            Rule::Draw { sampler, .. } | Rule::PeakEwma(sampler) => sampler.memory_bytes(),
             Rule::LeastConnections(cycle, backends) => {
                 cycle.memory_bytes() + backends.memory_bytes()
             }
@@ -290,21 +293,21 @@ impl Rule {
         match settings.kind {
             PolicyKind::Adaptive => Rule::Adaptive(adaptive::AdaptiveRule::new(
                 &settings.adaptive,
-                Lottery::new(ready, weights),
+                BackendSampler::new(ready, weights),
                 weights,
             )),
             PolicyKind::LeastConnections => {
                 Rule::LeastConnections(Cycle::new(weights), ReadyBackends::new(backends, ready))
             }
             PolicyKind::LeastRequest => Rule::Draw {
-                lottery: Lottery::new(ready, weights),
+                sampler: BackendSampler::new(ready, weights),
                 choices: usize::from(settings.choices),
             },
             PolicyKind::Maglev => place(HashAlgorithm::Maglev),
-            PolicyKind::PeakEwma => Rule::PeakEwma(Lottery::new(ready, weights)),
+            PolicyKind::PeakEwma => Rule::PeakEwma(BackendSampler::new(ready, weights)),
             PolicyKind::Prefix => Rule::Prefix(prefix::PrefixRule::new(backends, ready, weights)),
             PolicyKind::Random => Rule::Draw {
-                lottery: Lottery::new(ready, weights),
+                sampler: BackendSampler::new(ready, weights),
                 choices: 1,
             },
             PolicyKind::Rendezvous => place(HashAlgorithm::Rendezvous),
@@ -314,27 +317,27 @@ impl Rule {
     }
 }
 
-impl Lottery {
-    fn new(ready: &[u32], weights: &[u16]) -> Lottery {
+impl BackendSampler {
+    fn new(ready: &[u32], weights: &[u16]) -> BackendSampler {
         if weights.iter().all(|weight| *weight == weights[0]) {
-            Lottery::Even
+            BackendSampler::Uniform
         } else {
-            Lottery::Weighted(Alias::new(ready, weights))
+            BackendSampler::Weighted(Alias::new(ready, weights))
         }
     }
 
     fn memory_bytes(&self) -> usize {
         match self {
-            Lottery::Even => 0,
-            Lottery::Weighted(alias) => alias.memory_bytes(),
+            BackendSampler::Uniform => 0,
+            BackendSampler::Weighted(alias) => alias.memory_bytes(),
         }
     }
 
     #[inline]
     fn draw(&self, ready: &[u32], random: u64) -> Option<u32> {
         match self {
-            Lottery::Even => ready.get(below(random, ready.len())).copied(),
-            Lottery::Weighted(alias) => alias.draw(random),
+            BackendSampler::Uniform => ready.get(below(random, ready.len())).copied(),
+            BackendSampler::Weighted(alias) => alias.draw(random),
         }
     }
 }
@@ -530,15 +533,15 @@ impl<'c> Choice<'c> {
     fn by_rule(&self, state: &mut PickState) -> Option<u32> {
         match &self.policy.rule {
             Rule::Adaptive(rule) => adaptive::pick(self, state, rule),
-            Rule::Draw { lottery, choices } => {
-                sample::pick(self, state, lottery, *choices, |left, right| {
+            Rule::Draw { sampler, choices } => {
+                sample::pick(self, state, sampler, *choices, |left, right| {
                     least_load::is_less(self, left, right)
                 })
             }
             Rule::LeastConnections(cycle, backends) => {
                 least_load::pick(self, state, cycle, backends)
             }
-            Rule::PeakEwma(lottery) => sample::pick_fastest(self, state, lottery),
+            Rule::PeakEwma(sampler) => sample::pick_fastest(self, state, sampler),
             Rule::Place(places) => hashed::pick(self, state, places),
             Rule::Prefix(rule) => prefix::pick(self, state, rule),
             Rule::RoundRobin(cycle) => self.in_turn(state, cycle),

@@ -7,7 +7,7 @@
 //! backends searched in order, from a random position.
 
 use super::alias::below;
-use super::{Choice, Lottery, PickState};
+use super::{BackendSampler, Choice, PickState};
 
 /// Maximum number of draws for each of the choices.
 const DRAWS_MAX: usize = 8;
@@ -19,7 +19,7 @@ pub(super) const CHOICES_MAX: usize = 16;
 pub(super) fn pick(
     choice: &Choice<'_>,
     state: &mut PickState,
-    lottery: &Lottery,
+    sampler: &BackendSampler,
     choices: usize,
     is_better: impl Fn(u32, u32) -> bool,
 ) -> Option<u32> {
@@ -32,7 +32,7 @@ pub(super) fn pick(
     if choices > 1 && ready.len() <= choices {
         // Of equal backends the first wins, so the first one is drawn by weight. That matters in an
         // idle group.
-        let first = lottery.draw(ready, state.random());
+        let first = sampler.draw(ready, state.random());
         let rest = ready.iter().copied();
         let all = first.into_iter().chain(rest);
         all.filter(|index| choice.is_eligible(*index))
@@ -43,7 +43,7 @@ pub(super) fn pick(
     let mut count = 0;
     for _ in 0..choices.min(CHOICES_MAX) {
         for _ in 0..DRAWS_MAX {
-            let Some(index) = lottery.draw(ready, state.random()) else {
+            let Some(index) = sampler.draw(ready, state.random()) else {
                 break;
             };
             if !drawn[..count].contains(&index) && choice.is_eligible(index) {
@@ -69,12 +69,12 @@ pub(super) fn pick(
 pub(super) fn pick_fastest(
     choice: &Choice<'_>,
     state: &mut PickState,
-    lottery: &Lottery,
+    sampler: &BackendSampler,
 ) -> Option<u32> {
     let policy = choice.policy;
     let typical = state.typical_micros();
     let seen = std::cell::Cell::new([None; 2]);
-    let found = pick(choice, state, lottery, 2, |left, right| {
+    let found = pick(choice, state, sampler, 2, |left, right| {
         let now_micros = choice.ask.now_micros;
         let left_cost = policy
             .board

@@ -184,9 +184,9 @@ impl Reputation {
     /// Returns whether a request is overdue, and no prompt response has begun since it was sent.
     #[inline]
     pub(crate) fn is_stalled(&self, norm: &Norm, now_micros: u64) -> bool {
-        let since = self.silent_since.load(Relaxed);
-        let silence = distance_micros(since, now_micros);
-        since != 0 && silence > PATIENCE_MIN_MICROS && silence > norm.patience_micros()
+        let silent_since = self.silent_since.load(Relaxed);
+        let silence = distance_micros(silent_since, now_micros);
+        silent_since != 0 && silence > PATIENCE_MIN_MICROS && silence > norm.patience_micros()
     }
 
     /// Records that a request is sent to the backend.
@@ -309,8 +309,8 @@ impl Reputations {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        let lines: usize = self.0.iter().map(|chunk| size_of_val(&**chunk)).sum();
-        lines + self.0.len() * size_of::<Chunk>()
+        let chunk_bytes: usize = self.0.iter().map(|chunk| size_of_val(&**chunk)).sum();
+        chunk_bytes + self.0.len() * size_of::<Chunk>()
     }
 
     /// Returns the reputation of a slot that was claimed.

@@ -100,7 +100,7 @@ impl Table {
             let mut rule = self.shard(end.rule);
             let handover = unlikely(rule.handover.as_ref());
             if let Some(handover) = handover.filter(|handover| now < handover.until) {
-                let at = handover.since;
+                let at = handover.began;
                 if before.is_some_and(|before| before <= at) {
                     rule = &handover.before;
                 } else if end.change.is_none_or(|change| change.at < at) {

@@ -15,7 +15,7 @@ use super::ShardRule;
 /// The handover window of a rule.
 pub struct Handover {
     /// The start of the window, since 1970.
-    pub since: Duration,
+    pub began: Duration,
     /// The end of the window, since 1970.
     pub until: Duration,
     /// The rule before the change.
@@ -27,7 +27,7 @@ pub struct Handover {
 impl std::fmt::Debug for Handover {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut shown = f.debug_struct("Handover");
-        shown.field("since", &self.since);
+        shown.field("began", &self.began);
         shown.field("until", &self.until);
         shown.field("before", &self.before).finish_non_exhaustive()
     }

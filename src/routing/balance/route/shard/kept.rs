@@ -184,8 +184,8 @@ impl KeyOwners {
                 && now < handover.until
                 && keys.decide(&handover.before) != decision
             {
-                let length = handover.until - handover.since;
-                let window = ClosingWindow::new(micros(handover.since), length);
+                let length = handover.until - handover.began;
+                let window = ClosingWindow::new(micros(handover.began), length);
                 found.handover.get_or_insert(window);
             }
             match decision {

@@ -111,7 +111,7 @@ fn mapping(header: &str, keys: &[(&str, ShardTarget)]) -> ShardRule {
 /// Adds a handover that began at this second, with the previous targets of keys.
 fn since(second: u64, rule: ShardRule, before: &[(&str, ShardTarget)]) -> ShardRule {
     let handover = Handover {
-        since: Duration::from_secs(second),
+        began: Duration::from_secs(second),
         until: Duration::from_secs(100),
         before: Box::new(mapping(&rule.name, before)),
         stats: PerWorker::new(1),
