@@ -243,10 +243,10 @@ impl Visits {
         let equal = entries
             .windows(2)
             .all(|pair| pair[0].weight == pair[1].weight);
-        let weights = entries.iter().filter(|_| !equal);
+        let weighted = if equal { &[] } else { entries };
         Visits {
             orders: entries.iter().map(|entry| Order::new(entry.key)).collect(),
-            weights: weights.map(|entry| entry.weight).collect(),
+            weights: weighted.iter().map(|entry| entry.weight).collect(),
             members: indices(entries),
         }
     }

@@ -26,7 +26,7 @@ pub struct ChangedGroup<'t> {
 
 impl<'t> ChangedGroup<'t> {
     /// Leaves out subsets; returns `None` if nothing remains.
-    fn of_whole_groups(self) -> Option<ChangedGroup<'t>> {
+    fn without_subsets(self) -> Option<ChangedGroup<'t>> {
         let whole = ChangedGroup {
             before: self.before.filter(|group| group.required.is_empty()),
             after: self.after.filter(|group| group.required.is_empty()),
@@ -44,7 +44,7 @@ impl Table {
         before: Option<&'t Table>,
     ) -> impl Iterator<Item = ChangedGroup<'t>> + Clone {
         self.changed_groups_and_subsets(before)
-            .filter_map(ChangedGroup::of_whole_groups)
+            .filter_map(ChangedGroup::without_subsets)
     }
 
     /// Does the same as [`Table::changed_groups`], but includes subsets of groups.

@@ -413,12 +413,14 @@ fn explain_changes(
     );
     if let Some(at) = explanation.route {
         let route = listener.route(at);
-        changes.extend(responses::of_cors(route, sketch, &variables));
+        changes.extend(responses::cors_changes(route, sketch, &variables));
         if group.is_some() {
-            changes.extend(responses::of_addresses(&rules, &variables));
-            changes.extend(responses::of_compression(route, &variables));
+            changes.extend(responses::address_changes(&rules, &variables));
+            changes.extend(responses::compression_changes(route, &variables));
         }
-        changes.extend(responses::of_error_pages(listener.error_pages(Some(at))));
+        changes.extend(responses::error_page_changes(
+            listener.error_pages(Some(at)),
+        ));
     }
     changes
 }

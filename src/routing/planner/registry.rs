@@ -530,7 +530,7 @@ impl Registry {
             GroupState {
                 load: loads.claim(slot),
                 norm: norms.claim(slot),
-                gate: Arc::new(LimitCounter::of_group(&waiting)),
+                gate: Arc::new(LimitCounter::for_group(&waiting)),
                 waiting,
                 standing: GroupStanding::new(workers),
                 overflows: Arc::default(),
@@ -565,7 +565,7 @@ impl Registry {
             .claim(identity, self.epoch, |slot| RegisteredBackend {
                 stats: PerWorker::new(workers),
                 load: loads.claim(slot),
-                gate: Arc::new(LimitCounter::of_backend(queue)),
+                gate: Arc::new(LimitCounter::for_backend(queue)),
                 standing: standings.claim(slot),
             });
         (BackendSlot(slot), state.clone())

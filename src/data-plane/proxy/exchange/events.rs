@@ -342,7 +342,7 @@ impl Exchange {
         if !unlikely(is_failure) || !self.is_replayable() {
             return Action::Continue;
         }
-        let result = ExchangeResult::of_status(status);
+        let result = ExchangeResult::from_status(status);
         if is_hedged {
             Action::DropAttempt(Some(result))
         } else {

@@ -17,7 +17,7 @@ pub(super) fn record_end<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchang
     if exchange.response().body().is_done() && exchange.outcome().call_status.is_none() {
         let status = trailing_status(chunks).map_or(200, http_status);
         exchange.set_call_status(Some(status));
-        parts.record_result(exchange, ExchangeResult::of_status(status));
+        parts.record_result(exchange, ExchangeResult::from_status(status));
     }
 }
 

@@ -204,7 +204,7 @@ impl AuthRules {
                 replaced.push(Arc::clone(&line.name));
             }
         }
-        RequestChanges::of_fields(FieldChanges::new(&replaced, lines))
+        RequestChanges::from_fields(FieldChanges::new(&replaced, lines))
     }
 
     /// Returns the result for a request that a service refuses with this status, page and headers
@@ -260,7 +260,7 @@ pub fn with_headers(
     variables: &Variables<'_>,
 ) -> Result<Vec<u8>, RuleError> {
     let names: Vec<_> = lines.iter().map(|line| Arc::clone(&line.name)).collect();
-    let changes = RequestChanges::of_fields(FieldChanges::new(&names, lines.to_vec()));
+    let changes = RequestChanges::from_fields(FieldChanges::new(&names, lines.to_vec()));
     edit_request(question, &[&changes], variables)
 }
 

@@ -89,7 +89,7 @@ impl PermitCounter {
 impl LimitCounter {
     /// Creates the counter of a backend. Returned permits are offered to the requests in `queue`.
     #[must_use]
-    pub fn of_backend(queue: &WaitQueue) -> LimitCounter {
+    pub fn for_backend(queue: &WaitQueue) -> LimitCounter {
         LimitCounter {
             queue: queue.clone(),
             ..LimitCounter::default()
@@ -99,10 +99,10 @@ impl LimitCounter {
     /// Creates the counter of a group. Requests wait in `queue` for connections, and for a larger
     /// part of the request limit. Those beyond the whole request limit are rejected.
     #[must_use]
-    pub fn of_group(queue: &WaitQueue) -> LimitCounter {
+    pub fn for_group(queue: &WaitQueue) -> LimitCounter {
         LimitCounter {
             rejects_requests: true,
-            ..LimitCounter::of_backend(queue)
+            ..LimitCounter::for_backend(queue)
         }
     }
 

@@ -24,7 +24,7 @@ pub struct RetryAllowance {
 impl RetryAllowance {
     /// Returns the share of one of `workers` workers in the budget of a group.
     #[must_use]
-    pub fn of_worker(retry: &Retry, workers: usize) -> RetryAllowance {
+    pub fn for_worker(retry: &Retry, workers: usize) -> RetryAllowance {
         let workers = u32::try_from(workers).unwrap_or(u32::MAX).max(1);
         RetryAllowance {
             percent: retry.budget_percent,
@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn floor_permits_retries_of_a_quiet_group_on_each_worker() {
         let retry = Retry::default();
-        let shares = [1, 2, 3, 256].map(|workers| RetryAllowance::of_worker(&retry, workers).floor);
+        let shares =
+            [1, 2, 3, 256].map(|workers| RetryAllowance::for_worker(&retry, workers).floor);
         assert_eq!(shares, [100, 50, 34, 1]);
         let mut budget = RetryBudget::default();
         let taken =

@@ -39,7 +39,7 @@ pub fn room(group: &Group) -> Option<u32> {
         .backends
         .iter()
         .filter(|backend| Some(rank(backend)) == best)
-        .map(|backend| HardLimits::of_backend(backend).room(streams))
+        .map(|backend| HardLimits::for_backend(backend).room(streams))
         .fold(0, u32::saturating_add);
     let room = of_breaker.room(streams).min(of_backends);
     // If nothing limits the group, further slots would not help.
@@ -60,7 +60,7 @@ struct HardLimits<'a> {
 }
 
 impl HardLimits<'_> {
-    fn of_backend(backend: &Backend) -> HardLimits<'_> {
+    fn for_backend(backend: &Backend) -> HardLimits<'_> {
         HardLimits {
             gate: &backend.gate,
             load: &backend.load,

@@ -208,13 +208,13 @@ impl RouteSet {
     }
 
     /// Returns the destinations of the routes, in their order.
-    pub fn of_routes(&self) -> impl Iterator<Item = Destination> + '_ {
+    pub fn route_destinations(&self) -> impl Iterator<Item = Destination> + '_ {
         self.destinations.iter().copied()
     }
 
     /// Returns the destinations of the routes, and the default.
     pub fn destinations(&self) -> impl Iterator<Item = Destination> + '_ {
-        self.of_routes().chain(self.default)
+        self.route_destinations().chain(self.default)
     }
 
     /// Returns the position of the first route that matches.

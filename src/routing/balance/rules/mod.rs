@@ -85,14 +85,14 @@ impl MessageRules {
         response: &weir_config::ResponseRules,
     ) -> Option<Arc<MessageRules>> {
         let addresses = AddressRules::new(response);
-        let first = FieldChanges::of_rule(
+        let first = FieldChanges::from_rule(
             &response.remove_header,
             &response.set_header,
             &response.add_header,
             &response.replace_header,
         );
         let further = response.rules.iter().map(|rule| {
-            let changes = FieldChanges::of_rule(
+            let changes = FieldChanges::from_rule(
                 &rule.remove_header,
                 &rule.set_header,
                 &rule.add_header,
@@ -112,7 +112,7 @@ impl MessageRules {
         let request = RequestChanges {
             path: request.replace_path.as_ref().map(PathChange::new),
             host: request.host.clone(),
-            fields: FieldChanges::of_rule(
+            fields: FieldChanges::from_rule(
                 &request.remove_header,
                 &request.set_header,
                 &request.add_header,
@@ -193,7 +193,7 @@ impl RequestChanges {
 
     /// Creates changes to nothing but fields.
     #[must_use]
-    pub fn of_fields(fields: FieldChanges) -> RequestChanges {
+    pub fn from_fields(fields: FieldChanges) -> RequestChanges {
         RequestChanges {
             path: None,
             host: None,
@@ -236,7 +236,7 @@ impl FieldChanges {
 
     /// Creates the changes of a rule's `remove_header`, `set_header`, `add_header` and
     /// `replace_header`.
-    fn of_rule(
+    fn from_rule(
         removed: &[Arc<str>],
         set: &[HeaderLine],
         added: &[HeaderLine],

@@ -11,7 +11,7 @@ use super::identities;
 use super::routes::compile_key_source;
 use crate::registry::{Registry, RouteName};
 
-pub(super) fn of_listener(
+pub(super) fn for_listener(
     listener: &ListenerConfig,
     serial: RouteSerial,
     registry: &Registry,
@@ -22,7 +22,7 @@ pub(super) fn of_listener(
     AccessRules::new(&listener.allow, &listener.deny, rates)
 }
 
-pub(super) fn of_site(
+pub(super) fn for_site(
     site: &SiteConfig,
     serial: RouteSerial,
     registry: &Registry,
@@ -31,7 +31,7 @@ pub(super) fn of_site(
     AccessRules::new(&site.allow, &site.deny, rates)
 }
 
-pub(super) fn of_route(
+pub(super) fn for_route(
     site: &SiteConfig,
     route: &RouteConfig,
     name: &RouteName,
@@ -73,7 +73,7 @@ fn compile_rates<'r>(
         if let Some(zone) = &rate.zone {
             return ClientRate::new(rate, key, &format!("zone {zone}"), limits);
         }
-        let in_scope = identities::of_rate(rates, at);
+        let in_scope = identities::rate_name(rates, at);
         let identity = if registry.is_in_cluster {
             format!("{scope}/{in_scope}")
         } else {

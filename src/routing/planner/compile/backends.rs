@@ -48,7 +48,7 @@ pub(super) fn find(
         }
         BackendAddress::Service(name) => {
             let targets = resolved.service(name);
-            members.extend(of_service(backend, group, targets, warnings));
+            members.extend(service_backends(backend, group, targets, warnings));
         }
         BackendAddress::Host(HostAddress::Socket(address)) => members.push(member(address.clone())),
     }
@@ -86,7 +86,7 @@ fn sorted_addresses(
     addresses
 }
 
-fn of_service(
+fn service_backends(
     backend: &BackendConfig,
     group: &GroupConfig,
     targets: &[SrvTarget],

@@ -452,7 +452,7 @@ fn plan_group(
         },
         outlier: group.outlier.clone(),
         retry: group.retry.clone(),
-        retry_allowance: RetryAllowance::of_worker(&group.retry, registry.workers()),
+        retry_allowance: RetryAllowance::for_worker(&group.retry, registry.workers()),
         hedge: group.hedge,
         breaker: CircuitBreaker {
             limits: group.breaker.clone(),
@@ -513,8 +513,8 @@ fn compile_backends(
 ) -> Vec<Backend> {
     let shared = &context.resolved.tls;
     let hash_seed = context.config.hash_seed;
-    let tls = TlsOfGroup::of_traffic(group, shared);
-    let check_tls = TlsOfGroup::of_checks(group, shared);
+    let tls = TlsOfGroup::for_traffic(group, shared);
+    let check_tls = TlsOfGroup::for_checks(group, shared);
     let mut backends = Vec::with_capacity(members.len());
     let mut seen = HashSet::with_capacity(members.len());
     for (position, (backend, member)) in members.into_iter().enumerate() {

@@ -13,7 +13,7 @@ use weir_hashing::hash_key;
 use crate::registry::RouteName;
 
 /// Returns the names of a site's configured routes, in their order.
-pub(super) fn of_routes(site: &SiteConfig) -> Vec<RouteName> {
+pub(super) fn route_names(site: &SiteConfig) -> Vec<RouteName> {
     let mut seen: HashMap<u64, u32> = HashMap::new();
     // Of two routes with equal conditions, the first is usually a temporary page in front of the
     // other, so they are numbered from the end.
@@ -40,7 +40,7 @@ pub(super) fn of_routes(site: &SiteConfig) -> Vec<RouteName> {
 /// Returns what distinguishes a limit from the others in its list: its key and its period. So a
 /// client's count survives a change of the rate. Limits in which these are equal are numbered from
 /// the strictest on.
-pub(super) fn of_rate(rates: &[RateLimit], at: usize) -> String {
+pub(super) fn rate_name(rates: &[RateLimit], at: usize) -> String {
     let rate = &rates[at];
     let rank = |at: usize| (rates[at].requests, rates[at].burst, at);
     let stricter = rates.iter().enumerate().filter(|(other_at, other)| {

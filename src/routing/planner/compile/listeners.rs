@@ -266,7 +266,7 @@ impl ListenerInputs<'_> {
         let name = RouteName::configured(Arc::clone(&config.name));
         let rest_account = registry.claim_route(&Arc::default(), &name);
         let serial = rest_account.serial;
-        let access = access::of_listener(config, serial, registry);
+        let access = access::for_listener(config, serial, registry);
         let has_access_rules = access.is_some() || served.counts.with_access_rules > 0;
         let redirects_to_https = config.tls.is_none() && served.counts.with_redirect > 0;
         Listener {

@@ -10,7 +10,7 @@ use super::groups::CompiledGroups;
 use super::routes::CompiledShards;
 
 /// Returns the guard of a site. `of_shards` is the result of [`of_shards`].
-pub(super) fn of_site(site: &SiteConfig, config: &Config, of_shards: PathGuard) -> PathGuard {
+pub(super) fn for_site(site: &SiteConfig, config: &Config, of_shards: PathGuard) -> PathGuard {
     let routes = &site.routes;
     if decides_by_path(site.authentication.as_ref(), &site.rate_limits)
         || routes
@@ -41,7 +41,7 @@ pub(super) fn of_site(site: &SiteConfig, config: &Config, of_shards: PathGuard) 
 
 /// Returns the guard for sites that use a shard rule. Rules refer to each other, so it is the
 /// strictest guard that any of them needs.
-pub(super) fn of_shards(
+pub(super) fn for_shards(
     config: &Config,
     shards: &CompiledShards,
     groups: &CompiledGroups,

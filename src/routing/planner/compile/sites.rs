@@ -97,7 +97,7 @@ impl CompiledSites {
         let files = &context.resolved.tls.files;
         let inputs = SiteInputs {
             https_port: https_port(config),
-            shard_path_guard: path_guard::of_shards(config, shards, groups),
+            shard_path_guard: path_guard::for_shards(config, shards, groups),
             identity_headers: SharedIdentityHeaders::new(
                 config,
                 groups.all.certificate_headers.clone(),
@@ -107,7 +107,7 @@ impl CompiledSites {
         let former_guard = std::mem::replace(&mut self.inputs.shard_path_guard, of_shards);
         if groups.has_other_replacements || former_guard != of_shards {
             self.list.outdate(&mut outdated, |_, site, compiled| {
-                path_guard::of_site(site, config, of_shards) != compiled.site.path_guard
+                path_guard::for_site(site, config, of_shards) != compiled.site.path_guard
             });
         }
         if inputs != self.inputs {
@@ -200,7 +200,7 @@ fn follow_renames(outdated: &OutdatedSites, config: &Config, registry: &mut Regi
 
 /// Returns the routes of a site that have counters, including the one for all other requests.
 fn counted_routes(site: &SiteConfig) -> impl Iterator<Item = RouteName> {
-    let configured = identities::of_routes(site).into_iter();
+    let configured = identities::route_names(site).into_iter();
     configured.chain([RouteName::default()])
 }
 
@@ -315,7 +315,7 @@ fn compile_site(
     }
     let of_site = MessageRules::new(&site.request, &site.response);
     let authenticates = routes.iter().any(|route| route.authentication.is_some());
-    let access = access::of_site(site, routes[rest as usize].account.serial, registry);
+    let access = access::for_site(site, routes[rest as usize].account.serial, registry);
     let restricts = access.is_some() || routes.iter().any(|route| route.access.is_some());
     let has_cors = routes.iter().any(|route| route.responses.cors.is_some());
     let compresses = routes
@@ -333,7 +333,7 @@ fn compile_site(
         has_rules: authenticates || of_site.is_some() || edits,
         rules: of_site,
         identity_removal: identifies.then(|| {
-            RequestChanges::of_fields(FieldChanges::new(identity_headers.names(), Vec::new()))
+            RequestChanges::from_fields(FieldChanges::new(identity_headers.names(), Vec::new()))
         }),
         identity_headers,
         has_access_rules: closes || identifies || authenticates || restricts || has_cors,
@@ -344,7 +344,7 @@ fn compile_site(
         },
         access,
         compresses,
-        path_guard: path_guard::of_site(site, config, inputs.shard_path_guard),
+        path_guard: path_guard::for_site(site, config, inputs.shard_path_guard),
         routes: routes.into(),
         rest,
         to_https,
@@ -363,7 +363,7 @@ fn configured_routes(
 ) -> (Vec<RouteRule>, Vec<Route>) {
     let mut rules = Vec::new();
     let mut routes = Vec::new();
-    for (route, name) in site.routes.iter().zip(identities::of_routes(site)) {
+    for (route, name) in site.routes.iter().zip(identities::route_names(site)) {
         if identity_headers.tested_by(route).is_some() {
             let action = RouteAction::Return(FixedResponse {
                 status: 503,
@@ -480,7 +480,7 @@ fn compile_route(
         body_timeout: route.timeouts.body.unwrap_or(site.timeouts.body),
         request_buffering: route.request_buffering.or(site.request_buffering),
         response_buffering: route.response_buffering.or(site.response_buffering),
-        access: access::of_route(site, route, &name, account.serial, registry),
+        access: access::for_route(site, route, &name, account.serial, registry),
         authentication: authentication.map(|method| Arc::new(AuthRules::new(method, shared))),
         account,
         name: name.shown,

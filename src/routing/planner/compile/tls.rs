@@ -74,13 +74,13 @@ pub(super) struct TlsOfGroup<'g> {
 
 impl<'g> TlsOfGroup<'g> {
     /// Returns TLS for the requests of a group.
-    pub(super) fn of_traffic(group: &'g GroupConfig, shared: &SharedTls) -> Option<Self> {
+    pub(super) fn for_traffic(group: &'g GroupConfig, shared: &SharedTls) -> Option<Self> {
         let tls = group.tls.as_ref()?;
         Some(TlsOfGroup::new(tls, group.protocol, shared))
     }
 
     /// Returns TLS for the checks of a group, if it differs from that for requests.
-    pub(super) fn of_checks(group: &'g GroupConfig, shared: &SharedTls) -> Option<Self> {
+    pub(super) fn for_checks(group: &'g GroupConfig, shared: &SharedTls) -> Option<Self> {
         let tls = match &group.check.tls {
             Some(CheckTls::Own(tls)) => &**tls,
             Some(CheckTls::On) if group.tls.is_none() => &*UNVERIFIED,

@@ -8,7 +8,7 @@ use weir_config::ErrorPage;
 use super::HypotheticalRequest;
 use super::changes::{EMPTY_RESPONSE, RuleChanges, difference};
 
-pub(super) fn of_cors(
+pub(super) fn cors_changes(
     route: &Route,
     sketch: &HypotheticalRequest,
     variables: &Variables<'_>,
@@ -20,18 +20,18 @@ pub(super) fn of_cors(
     if !lines.iter().any(|line| line.contains("Allow-Origin")) {
         lines.push("no Access-Control headers: the request has no Origin among origins".into());
     }
-    of_response("cors", lines)
+    response_changes("cors", lines)
 }
 
-pub(super) fn of_addresses(
+pub(super) fn address_changes(
     levels: &[&MessageRules],
     variables: &Variables<'_>,
 ) -> Option<RuleChanges> {
     let changes = AddressChanges::new(levels, variables, BackendOrigin::default());
-    of_response("the replacement of addresses", changes.describe())
+    response_changes("the replacement of addresses", changes.describe())
 }
 
-pub(super) fn of_compression(route: &Route, variables: &Variables<'_>) -> Option<RuleChanges> {
+pub(super) fn compression_changes(route: &Route, variables: &Variables<'_>) -> Option<RuleChanges> {
     let settings = route.responses.compression.as_ref()?;
     let types = settings.types.join(", ");
     let encoding = match compression::accepted(settings, variables.request).first() {
@@ -43,10 +43,10 @@ pub(super) fn of_compression(route: &Route, variables: &Variables<'_>) -> Option
         None => "not compressed: the request has no Accept-Encoding among algorithms".to_owned(),
     };
     let vary = format!("+ Vary: Accept-Encoding (for {types})");
-    of_response("compression", vec![vary, encoding])
+    response_changes("compression", vec![vary, encoding])
 }
 
-pub(super) fn of_error_pages(pages: &[ErrorPage]) -> Option<RuleChanges> {
+pub(super) fn error_page_changes(pages: &[ErrorPage]) -> Option<RuleChanges> {
     let lines = pages.iter().map(|page| {
         let statuses: Vec<String> = page.status.iter().map(u16::to_string).collect();
         let origin = if page.intercept {
@@ -56,10 +56,10 @@ pub(super) fn of_error_pages(pages: &[ErrorPage]) -> Option<RuleChanges> {
         };
         format!("replaces the body of {} {origin}", statuses.join(", "))
     });
-    of_response("error_page", lines.collect())
+    response_changes("error_page", lines.collect())
 }
 
-fn of_response(by: &str, response: Vec<String>) -> Option<RuleChanges> {
+fn response_changes(by: &str, response: Vec<String>) -> Option<RuleChanges> {
     (!response.is_empty()).then(|| RuleChanges {
         by: by.to_owned(),
         request: Vec::new(),

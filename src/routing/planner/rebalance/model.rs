@@ -380,8 +380,9 @@ impl<'t> LoadModel<'t> {
         let entry = self.hash.exception(key);
         let is_free = entry.is_none_or(|entry| entry.at.is_some_and(|at| at + rest <= self.now));
         let is_handed_over = self.rule.handover.as_ref().is_some_and(|handover| {
-            let [former, present] = [&handover.before.function, &self.rule.function];
-            self.now < handover.until && self.owner(former, key) != self.owner(present, key)
+            let previous = &handover.before.function;
+            let current = &self.rule.function;
+            self.now < handover.until && self.owner(previous, key) != self.owner(current, key)
         });
         is_free && !is_handed_over && is_plain(key)
     }

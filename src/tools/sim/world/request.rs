@@ -205,14 +205,14 @@ impl World<'_> {
             };
             attempt.leave_auto_limit(group, worker, end);
             self.leave(id);
-            self.show(id, index, Shown::of_status(status));
+            self.show(id, index, Shown::from_status(status));
             return self.retry(id, index, Fault::UpstreamBadResponse);
         }
         let is_upgrade = matches!(response, ResponseShape::Upgrade { .. }) && status < 400;
         let sent_status = if is_upgrade { 101 } else { status };
         let claim = request.claim.as_mut();
         attempt.responded(group, worker, claim, sent_status, latency, micros);
-        self.show(id, index, Shown::of_status(status));
+        self.show(id, index, Shown::from_status(status));
         self.record(id, (status >= 400).then_some(Failed::Error));
         let request = &mut self.requests[id as usize];
         request.has_head = true;

@@ -153,7 +153,7 @@ pub(super) fn begin_response<D: Driver>(
         .placement_mut()
         .answered(judged.unwrap_or(status), worker, uploaded, now);
     if let Some(status) = judged {
-        parts.record_result(exchange, ExchangeResult::of_status(status));
+        parts.record_result(exchange, ExchangeResult::from_status(status));
     }
     let upstream = exchange.upstream();
     exchange.request_mut().release_blocks(&mut parts.conns);

@@ -33,7 +33,7 @@ pub fn estimate(group: &Group, index: BackendIndex) -> Option<Estimate> {
     let reputation = backend.load.reputation();
     let pace = reputation.pace();
     Some(Estimate {
-        latency_micros: group.norm.of_busiest().micros_at(pace)?,
+        latency_micros: group.norm.busiest().micros_at(pace)?,
         pace,
         trust: reputation.trust(),
     })
@@ -85,7 +85,7 @@ impl Group {
         if self.policy.kind() != PolicyKind::Adaptive {
             return avoided;
         }
-        let norm = self.norm.of_busiest();
+        let norm = self.norm.busiest();
         let mut has_alternative = false;
         let is_used = |backend: &&Backend| !backend.backup && backend.is_in_rotation();
         for backend in self.backends.iter().filter(is_used) {

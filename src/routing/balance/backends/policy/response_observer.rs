@@ -57,7 +57,7 @@ pub struct ProbedLoad {
 impl ExchangeResult {
     /// Returns the result for the status of a response.
     #[must_use]
-    pub fn of_status(status: u16) -> ExchangeResult {
+    pub fn from_status(status: u16) -> ExchangeResult {
         match status {
             502..=504 => ExchangeResult::GatewayFailed,
             500.. => ExchangeResult::ServerFailed,
@@ -280,7 +280,7 @@ impl Group {
         let reputation = backend.load.reputation();
         if let Some(micros) = load.latency_micros
             && reputation.unobserved_micros(now_micros) >= SELDOM_MICROS
-            && let Some(pace) = self.norm.of_busiest().relative_pace(micros)
+            && let Some(pace) = self.norm.busiest().relative_pace(micros)
         {
             reputation.observe_pace(pace, now_micros);
         }

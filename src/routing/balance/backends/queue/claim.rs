@@ -61,13 +61,13 @@ impl Claim {
     pub fn anonymous(priority: Priority) -> Claim {
         Claim {
             name: KeyName::None,
-            ..Claim::of_hash(0, priority)
+            ..Claim::from_hash(0, priority)
         }
     }
 
     /// Returns the claim of a request whose key has this hash.
     #[must_use]
-    pub fn of_hash(hash: u64, priority: Priority) -> Claim {
+    pub fn from_hash(hash: u64, priority: Priority) -> Claim {
         Claim {
             priority,
             hash,

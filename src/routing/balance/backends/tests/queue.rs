@@ -192,7 +192,7 @@ fn queue_is_bounded() {
 #[test]
 fn returned_permit_wakes_the_oldest_ticket() {
     let worker = Worker::new();
-    let gate = Arc::new(LimitCounter::of_backend(&worker.queue));
+    let gate = Arc::new(LimitCounter::for_backend(&worker.queue));
     let permit = gate.take(Limited::Requests, 1).expect("a permit");
     let _ticket = worker.wait(SUBQUEUE, 7);
     assert!(gate.take(Limited::Requests, 1).is_err());

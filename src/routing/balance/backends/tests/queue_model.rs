@@ -110,7 +110,7 @@ fn request(worker: u16, subqueue_of: u16, priority: Priority) -> TicketRequest {
     TicketRequest {
         subqueue: (GroupSlot(0), false, Some(WorkerId(subqueue_of))),
         waiter: Waiter::Client(Key::new(worker.into(), 0)),
-        claim: Claim::of_hash(worker.into(), priority),
+        claim: Claim::from_hash(worker.into(), priority),
         order: QueueOrder::Newest,
         now_micros: 0,
     }

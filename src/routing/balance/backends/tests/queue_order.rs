@@ -44,7 +44,7 @@ impl Group {
         for key in keys {
             let number = self.arrived;
             self.arrived += 1;
-            let claim = Claim::of_hash(key, priority);
+            let claim = Claim::from_hash(key, priority);
             let request = TicketRequest {
                 claim,
                 now_micros: self.now,
@@ -62,7 +62,7 @@ impl Group {
     fn lose(&self, keys: &[u64]) {
         for key in keys {
             self.queue
-                .client_left(&Claim::of_hash(*key, Normal), self.now);
+                .client_left(&Claim::from_hash(*key, Normal), self.now);
         }
     }
 
@@ -109,7 +109,7 @@ impl Group {
 #[test]
 fn key_with_the_fewest_requests_in_flight_is_next() {
     let mut group = Group::new(99);
-    let busy = [1, 1].map(|key| group.queue.count_in_flight(&Claim::of_hash(key, Normal)));
+    let busy = [1, 1].map(|key| group.queue.count_in_flight(&Claim::from_hash(key, Normal)));
     group.arrive([1, 1, 2, 2, 2, 2, 2], Normal);
     assert_eq!(group.free(3), [2, 3, 0]);
     drop(busy);
@@ -174,7 +174,7 @@ fn newest_go_first_only_while_clients_give_up() {
     assert!(congestion.is_newest_first);
     assert_eq!(
         (congestion.longest, congestion.waiting),
-        (Claim::of_hash(1, Normal), 8)
+        (Claim::from_hash(1, Normal), 8)
     );
 
     // Requests that wait too long are no loss.
@@ -213,7 +213,7 @@ fn ticket_can_get_another_priority() {
     let mut group = Group::new(99);
     group.arrive([1, 1, 1], Normal);
     let (ticket, _) = group.waiting.get_mut(&2).expect("a ticket");
-    ticket.set_claim(Claim::of_hash(2, High));
+    ticket.set_claim(Claim::from_hash(2, High));
     assert_eq!(group.serve(3), [2, 0, 1]);
 }
 

@@ -227,7 +227,7 @@ impl GroupNorm {
     }
 
     /// Returns the values of the worker that has seen the most responses.
-    pub(crate) fn of_busiest(&self) -> &Norm {
+    pub(crate) fn busiest(&self) -> &Norm {
         let busiest = self.all().max_by_key(|norm| norm.answers.load(Relaxed));
         busiest.expect("a node has a worker")
     }
@@ -235,7 +235,7 @@ impl GroupNorm {
     /// Returns the usual time to the head of a response, in microseconds, if it is known.
     #[must_use]
     pub fn usual_micros(&self) -> Option<f32> {
-        self.of_busiest().micros_at(1.0)
+        self.busiest().micros_at(1.0)
     }
 
     /// Returns the number of responses, over all workers.

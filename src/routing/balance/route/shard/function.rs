@@ -99,7 +99,7 @@ impl ShardTarget {
     }
 
     #[inline]
-    fn of_number(number: u32) -> ShardTarget {
+    fn from_number(number: u32) -> ShardTarget {
         match number & RULE_BIT {
             0 => ShardTarget::Group(GroupIndex(number)),
             _ => ShardTarget::Rule(ShardIndex(number & !RULE_BIT)),
@@ -287,7 +287,7 @@ impl KeyMap {
     fn place(&self, key: &[u8]) -> KeyPlacement {
         match self.0.most_specific(key.iter().copied()) {
             None => KeyPlacement::Nowhere,
-            Some(number) => KeyPlacement::To(ShardTarget::of_number(number)),
+            Some(number) => KeyPlacement::To(ShardTarget::from_number(number)),
         }
     }
 }
@@ -298,7 +298,7 @@ impl PrefixMap {
         self.0.walk(key.iter().copied(), |number| longest = number);
         match longest {
             NONE => KeyPlacement::Nowhere,
-            number => KeyPlacement::To(ShardTarget::of_number(number)),
+            number => KeyPlacement::To(ShardTarget::from_number(number)),
         }
     }
 }

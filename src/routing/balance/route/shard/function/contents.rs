@@ -65,7 +65,7 @@ impl KeyFunction {
 
 fn listed_targets(listed: Vec<(Vec<u8>, u32)>) -> BTreeSet<ShardTarget> {
     let numbers = listed.into_iter().map(|(_, number)| number);
-    numbers.map(ShardTarget::of_number).collect()
+    numbers.map(ShardTarget::from_number).collect()
 }
 
 impl KeyMap {
