@@ -2,9 +2,10 @@
 //! result. Other threads verify the passwords and ask external services.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Waker;
 
+use parking_lot::Mutex;
 use weir_balance::admission::authentication::{AuthResult, AuthRules, PasswordAttempt};
 use weir_base::slab::Key;
 
@@ -51,23 +52,18 @@ impl AuthReplies {
 
     /// Adds the result of a question, and wakes the worker.
     pub fn push(&self, id: AuthId, result: AuthResult) {
-        self.lock().push_back((id, result));
+        self.0.results.lock().push_back((id, result));
         self.0.waker.wake_by_ref();
     }
 
     /// Removes and returns the first result.
     #[must_use]
     pub fn pop(&self) -> Option<(AuthId, AuthResult)> {
-        self.lock().pop_front()
+        self.0.results.lock().pop_front()
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.lock().is_empty()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(AuthId, AuthResult)>> {
-        let results = self.0.results.lock();
-        results.unwrap_or_else(PoisonError::into_inner)
+        self.0.results.lock().is_empty()
     }
 }

@@ -3,8 +3,10 @@
 //! All workers add to the same counters, so that the memory does not grow with their number: 20 KB
 //! from the first request on. They seldom meet, because clients are spread over hundreds of cells.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, OnceLock, PoisonError};
+
+use parking_lot::Mutex;
 
 use strum::VariantArray;
 
@@ -79,7 +81,7 @@ impl TrialTally {
 
     fn keep_example(&self, measure: TrialMeasure, describe: &dyn Fn() -> String) {
         // A worker never waits: another request will do as well.
-        if let Ok(mut examples) = self.examples.try_lock() {
+        if let Some(mut examples) = self.examples.try_lock() {
             examples[measure as usize] = Some(describe());
         }
     }
@@ -87,8 +89,7 @@ impl TrialTally {
     /// Returns the last request on trial that failed or was refused, or the slowest one.
     #[must_use]
     pub fn example(&self, measure: TrialMeasure) -> Option<String> {
-        let examples = self.examples.lock();
-        examples.unwrap_or_else(PoisonError::into_inner)[measure as usize].clone()
+        self.examples.lock()[measure as usize].clone()
     }
 
     /// Returns what has been counted so far.

@@ -5,9 +5,9 @@
 //! limits among the nodes instead, so a flood neither takes memory nor lifts a limit.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use parking_lot::Mutex;
 use weir_base::counted_request::CountedRequest;
 
 /// Number of reports at which the queue is full. Workers that add one at the same instant exceed it
@@ -34,7 +34,7 @@ impl RateReports {
     }
 
     pub(super) fn push(&self, report: CountedRequest) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.reports.push(report);
         let is_full = queue.reports.len() >= REPORTS_MAX;
         self.is_full.store(is_full, Ordering::Relaxed);
@@ -48,7 +48,7 @@ impl RateReports {
     /// Removes and returns the oldest reports, at most `max`. If there are none, the next one wakes
     /// the task.
     pub fn poll_take(&self, context: &mut Context<'_>, max: usize) -> Poll<Vec<CountedRequest>> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         let count = queue.reports.len().min(max);
         if count == 0 {
             queue.reader = Some(context.waker().clone());
@@ -56,9 +56,5 @@ impl RateReports {
         }
         self.is_full.store(false, Ordering::Relaxed);
         Poll::Ready(queue.reports.drain(..count).collect())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ReportQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -10,8 +10,8 @@
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use weir_base::auto_limit::{LimitState, LimitUsage, TimeSamples};
 use weir_base::id::WorkerId;
 
@@ -133,7 +133,7 @@ impl AutoLimit {
     /// Publishes what the controller has found, and this node's part of the limit. Requests beyond
     /// a lower part continue.
     pub fn set(&self, state: LimitState, part: Option<u32>) {
-        *self.lock() = state;
+        *self.state.lock() = state;
         let part = part.unwrap_or(UNLIMITED);
         let before = self.part.swap(part, SeqCst);
         if part == UNLIMITED && before != UNLIMITED {
@@ -147,7 +147,7 @@ impl AutoLimit {
     /// Returns what the controller has found.
     #[must_use]
     pub fn state(&self) -> LimitState {
-        *self.lock()
+        *self.state.lock()
     }
 
     /// Returns this node's part of the limit, while there is one.
@@ -161,9 +161,5 @@ impl AutoLimit {
     pub fn in_flight(&self) -> u32 {
         let workers = self.workers.iter();
         workers.map(|usage| usage.in_flight.load(SeqCst)).sum()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, LimitState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -15,8 +15,9 @@ pub mod text;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
+use parking_lot::Mutex;
 use weir_base::id::{BackendIndex, WorkerId};
 use weir_config::GroupConfig;
 use weir_hashing::hash_key;
@@ -74,7 +75,7 @@ impl PrefixState {
     /// Returns the cache of the backend with this identity. One that no table has any more begins
     /// again with a new id, so that it inherits no marks.
     fn backend_cache(&self, identity: u64) -> Arc<BackendCache> {
-        let mut caches = lock(&self.caches);
+        let mut caches = self.caches.lock();
         if let Some(cache) = caches.get(&identity).and_then(Weak::upgrade) {
             return cache;
         }
@@ -149,7 +150,10 @@ impl GroupPrefixes {
         state: Arc<PrefixState>,
         seed: u64,
     ) -> GroupPrefixes {
-        lock(&state.caches).retain(|_, cache| cache.strong_count() > 0);
+        state
+            .caches
+            .lock()
+            .retain(|_, cache| cache.strong_count() > 0);
         let members = backends.iter().map(|backend| {
             let identity = hash_key(0, format!("{} {}", backend.id, backend.address).as_bytes());
             PrefixMember {
@@ -220,7 +224,7 @@ impl GroupPrefixes {
         stats.new_bytes.add(text.length() - cached);
         self.remember(member, text.marks().iter().map(|mark| mark.hash));
         if self.state.is_shared.load(Relaxed) {
-            let mut unreported = lock(&self.state.unreported);
+            let mut unreported = self.state.unreported.lock();
             if unreported.len() < UNREPORTED_MAX {
                 unreported.push((member.cache.id, Arc::clone(text)));
             }
@@ -390,8 +394,4 @@ impl Drop for UnreadPermit {
     fn drop(&mut self) {
         self.cache.unread.fetch_sub(self.bytes, Relaxed);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

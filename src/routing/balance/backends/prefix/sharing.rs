@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use weir_base::Moment;
 
-use super::{GroupPrefixes, PrefixMember, lock};
+use super::{GroupPrefixes, PrefixMember};
 use crate::table::Table;
 
 /// Interval at which [`PrefixSharing::step`] must be called.
@@ -200,7 +200,7 @@ impl ReportedBackend {
 
 /// Appends a record for each request of a group that was not reported yet.
 fn take_marks(group: &GroupPrefixes, messages: &mut Vec<Vec<u8>>) {
-    let unreported = std::mem::take(&mut *lock(&group.state.unreported));
+    let unreported = std::mem::take(&mut *group.state.unreported.lock());
     for (id, text) in unreported {
         let Some(position) = group.find_member(id) else {
             continue;

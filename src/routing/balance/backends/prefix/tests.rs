@@ -220,7 +220,7 @@ fn flood_of_requests_makes_few_messages() {
         serve(prefixes(&group), 0, &text, 200);
     }
     assert_eq!(
-        lock(&prefixes(&group).state.unreported).len(),
+        prefixes(&group).state.unreported.lock().len(),
         UNREPORTED_MAX
     );
     let messages = sharing.step(8, Duration::ZERO);

@@ -254,7 +254,8 @@ impl WaitQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueScheduler<TicketHolder>> {
-        // No code panics while it holds the lock, so poisoning can be ignored.
+        // loom models the mutex of std. No code panics while it holds it, so poisoning can be
+        // ignored.
         self.0
             .scheduler
             .lock()
