@@ -9,6 +9,8 @@
 //!
 //! With few requests in flight, chance alone exceeds a member's share all the time, although no
 //! member is busy. So a member below a floor keeps its keys.
+//!
+//! See Mirrokni, Thorup and Zadimoghaddam, "Consistent Hashing with Bounded Loads", 2018.
 
 /// The default floor.
 pub const FLOOR: u32 = 8;

@@ -17,6 +17,8 @@
 //! above therefore need equal weights. With different weights they still hold for a member that
 //! joins at the end and does not change the divisor. But if a member with several buckets becomes a
 //! hole, all buckets after it shift. Use rendezvous if weights differ and members leave.
+//!
+//! See Lamping and Veach, "A Fast, Minimal Memory, Consistent Hash Algorithm", 2014.
 
 use super::candidates::{Course, Walk, count};
 use super::key::{STEP, mix};

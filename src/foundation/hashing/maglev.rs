@@ -17,6 +17,9 @@
 //! turn at the latest, so that every member gets one. Each turn has a list of the members that
 //! claim a row in it; visiting all members in every turn would take 10^10 steps for ten thousand
 //! light members and a heavy one.
+//!
+//! See Eisenbud et al., "Maglev: A Fast and Reliable Software Network Load Balancer", 2016, section
+//! 3.4.
 
 use super::candidates::Walk;
 use super::key::{mix, scale};

@@ -13,6 +13,9 @@
 //! The logarithm in these times is computed in integers ([`log2`](super::log2)). With all weights
 //! equal the earliest visit is the one with the lowest number, which needs no logarithm. Two
 //! members may visit a row at the same time; then the lower key wins.
+//!
+//! See Thaler and Ravishankar, "Using Name-Based Mappings to Increase Hit Rates", 1998, and for the
+//! logarithmic weights Schindelhauer and Schomaker, "Weighted Distributed Hash Tables", 2005.
 
 use super::candidates::Walk;
 use super::key::{mix, scale};

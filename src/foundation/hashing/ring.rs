@@ -15,6 +15,9 @@
 //! A point is a position of 32 bits and a member, in eight bytes. If two members have a point at
 //! the same position, the one with the lower key owns it. An index of the ring, with one entry for
 //! about eight points, reduces a search from twenty steps to three, on two cache lines.
+//!
+//! See Karger et al., "Consistent Hashing and Random Trees: Distributed Caching Protocols for
+//! Relieving Hot Spots on the World Wide Web", 1997.
 
 use super::candidates::{Course, Walk, count};
 use super::key::STEP;

@@ -3,6 +3,8 @@
 //! The usual normal approximation fails where the judge needs the test: at one in 100,000, with few
 //! clients, and with most values tied at zero. The Chernoff bound holds everywhere. It is computed
 //! from the exact moment generating function of a rank sum drawn without replacement.
+//!
+//! See Wilcoxon, "Individual Comparisons by Ranking Methods", 1945.
 
 /// Rank sums that are fewer standard deviations above their mean are not examined: they would
 /// hardly ever pass, and a p-value of 1 is always safe.

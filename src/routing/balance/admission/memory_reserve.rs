@@ -3,8 +3,9 @@
 //! Rejecting new connections does not stop the accepted ones from growing. So within the reserve,
 //! workers abort connections. At first this affects only a client that holds more than is left of
 //! the first half of the reserve, as with the dynamic thresholds of a switch's shared buffer
-//! (Choudhury and Hahne, 1998). A crowd of modest clients thus reaches `reject_at` before any of
-//! them is aborted. In the second half any client can be affected, the largest first.
+//! (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches",
+//! 1998). A crowd of modest clients thus reaches `reject_at` before any of them is aborted. In the
+//! second half any client can be affected, the largest first.
 
 use std::cmp::Reverse;
 

@@ -16,6 +16,9 @@
 //! and from its limit that holds the most, so a flood of invented keys evicts only its own.
 //! Rejected: always the word that would be free first; a limit that lasts a day would displace
 //! all shorter ones.
+//!
+//! GCRA is defined in ITU-T Recommendation I.371, "Traffic control and congestion control in
+//! B-ISDN".
 
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

@@ -7,9 +7,10 @@
 //! moment. The arrays come in chunks that never move, so a table can hold handles into them and new
 //! backends only add chunks.
 //!
-//! The board also holds the peak EWMA of the response time: a rise counts at once, and then decays
-//! with a mean lifetime of [`DECAY_MILLIS`], even without new observations. Each worker keeps its
-//! own average, and readers use the highest, so a slow response that one worker saw counts for all.
+//! The board also holds the peak EWMA of the response time, as in Finagle: a rise counts at once,
+//! and then decays with a mean lifetime of [`DECAY_MILLIS`], even without new observations. Each
+//! worker keeps its own average, and readers use the highest, so a slow response that one worker
+//! saw counts for all.
 //!
 //! The adaptive policy counts only [`recent`] requests, and judges backends by [`super::trust`].
 //! The requests in flight that other nodes have sent are in [`remote`].

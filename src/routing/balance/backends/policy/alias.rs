@@ -4,6 +4,10 @@
 //! above its threshold select a second backend instead. One random number is enough for a draw: its
 //! upper half selects the place, and its lower half is compared with the threshold. All numbers are
 //! integers; a share is off by less than 2^-32.
+//!
+//! See Walker, "An Efficient Method for Generating Discrete Random Variables with General
+//! Distributions", 1977, and Vose, "A Linear Algorithm for Generating Random Numbers with a Given
+//! Distribution", 1991.
 
 /// Backends to draw from, by weight.
 pub(super) struct Alias(Box<[AliasSlot]>);

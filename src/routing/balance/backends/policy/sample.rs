@@ -5,6 +5,9 @@
 //! or one that is not eligible, with at most [`DRAWS_MAX`] draws for each choice. A group with no
 //! more backends than choices is compared as a whole. Only if all draws failed are the remaining
 //! backends searched in order, from a random position.
+//!
+//! See Azar, Broder, Karlin and Upfal, "Balanced Allocations", 1999, and Mitzenmacher, "The Power
+//! of Two Choices in Randomized Load Balancing", 2001.
 
 use super::alias::below;
 use super::{BackendSampler, Choice, PickState};

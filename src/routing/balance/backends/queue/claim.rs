@@ -4,6 +4,9 @@
 //! Keys are hashed into [`KEYS`] counters, so their number affects neither memory nor time. Two
 //! keys with the same counter share one share. Clients do not know the seed, so they cannot choose
 //! a key that collides with that of another client.
+//!
+//! Hashing flows into a fixed number of queues is from McKenney, "Stochastic Fairness Queueing",
+//! 1990.
 
 use std::net::{IpAddr, Ipv6Addr};
 

@@ -6,6 +6,9 @@
 //!
 //! If the losses are those of one key, only its own order changes. Otherwise a flood would cost the
 //! other clients their oldest requests, and any client could reverse the order for all by leaving.
+//!
+//! Serving the newest request first under overload is the adaptive LIFO of Maurer, "Fail at Scale",
+//! 2015.
 
 use std::time::Duration;
 
