@@ -53,7 +53,7 @@ impl<T> PerWorker<T> {
     /// Returns the value of one worker.
     #[inline]
     #[must_use]
-    pub fn of(&self, worker: WorkerId) -> &T {
+    pub fn for_worker(&self, worker: WorkerId) -> &T {
         &self.workers[worker.index()].0
     }
 
@@ -516,7 +516,7 @@ mod tests {
         let stats: PerWorker<BackendStats> = PerWorker::new(8);
         let mut lines: Vec<_> = (0..8)
             .flat_map(|worker| {
-                let first = std::ptr::from_ref(stats.of(WorkerId(worker))).addr();
+                let first = std::ptr::from_ref(stats.for_worker(WorkerId(worker))).addr();
                 (first / PAIR)..=((first + size_of::<BackendStats>() - 1) / PAIR)
             })
             .collect();

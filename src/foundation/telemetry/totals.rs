@@ -79,7 +79,7 @@ impl WorkerStats {
             log_dropped: self.log_dropped.read(),
             ..Worker::default()
         };
-        for stats in listeners.map(|listener| listener.of(id)) {
+        for stats in listeners.map(|listener| listener.for_worker(id)) {
             worker.connections += u64::from(stats.connections_open.read());
             worker.connections_total += stats.connections.read();
             worker.requests += stats.requests.total();

@@ -140,7 +140,7 @@ mod tests {
     }
 
     fn serve(listener: &ListenerEntry, requests: u64, status: u16, micros: u64) {
-        let stats = listener.stats.of(WorkerId(0));
+        let stats = listener.stats.for_worker(WorkerId(0));
         (0..requests).for_each(|_| stats.requests.inc(status));
         stats.latency.record_many(micros, requests);
     }

@@ -321,7 +321,7 @@ impl Sampler {
         let workers = (0_u16..).map(WorkerId).take(self.workers.len());
         let open = workers.flat_map(|worker| {
             let listeners = self.listeners.values();
-            listeners.map(move |stats| stats.of(worker).connections_open.read())
+            listeners.map(move |stats| stats.for_worker(worker).connections_open.read())
         });
         open.fold(0, u32::saturating_add)
     }

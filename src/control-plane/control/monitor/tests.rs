@@ -71,8 +71,8 @@ async fn idle_node_measures_its_backends_again_after_a_connection() {
     assert_eq!([answers(), answers()], [0, 0]);
 
     let listener = table.listeners.iter().flatten().next().unwrap();
-    listener.stats.of(WorkerId(0)).connections.inc();
-    let backend = table.groups[0].backends[0].stats.of(WorkerId(0));
+    listener.stats.for_worker(WorkerId(0)).connections.inc();
+    let backend = table.groups[0].backends[0].stats.for_worker(WorkerId(0));
     backend.requests.inc(200);
     backend.latency.record_micros(500);
     assert_eq!([answers(), answers()], [1, 0]);

@@ -99,7 +99,9 @@ impl Event {
         worker: WorkerId,
         now_micros: u64,
     ) {
-        let stats = group.backends[attempt.backend().index()].stats.of(worker);
+        let stats = group.backends[attempt.backend().index()]
+            .stats
+            .for_worker(worker);
         match self {
             Event::AttemptFailed(failed) if failed.counted => {}
             Event::AttemptFailed(failed) if !failed.established => stats.connect_failures.inc(),

@@ -747,7 +747,7 @@ impl Exchange {
     fn count_sent(&mut self, count: u64, worker: WorkerId) {
         self.outcome.bytes_sent += count;
         if let Some(listener) = self.listener() {
-            listener.stats.of(worker).bytes_sent.add(count);
+            listener.stats.for_worker(worker).bytes_sent.add(count);
         }
     }
 

@@ -422,7 +422,7 @@ fn first_response_ends_the_other_attempt_and_counts_as_won_once() {
     assert_eq!(exchange.attempts.settle(WORKER, now), Some(first()));
     assert_eq!(exchange.attempts.settle(WORKER, now), None);
     let backend = exchange.attempts.placement.backend().unwrap();
-    assert_eq!(backend.stats.of(WORKER).hedges_won.read(), 1);
+    assert_eq!(backend.stats.for_worker(WORKER).hedges_won.read(), 1);
     assert_eq!(exchange.attempts.placement.table().load(group), 1);
 }
 

@@ -395,7 +395,7 @@ pub(super) fn spliced<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange, coun
     exchange.body_arrived(parts.conns.clock.now.micros);
     exchange.count_spliced_request(count);
     if let Some(backend) = exchange.placement().backend() {
-        backend.stats.of(parts.worker).bytes_sent.add(count);
+        backend.stats.for_worker(parts.worker).bytes_sent.add(count);
     }
     Step::Continue(Progress::Request)
 }

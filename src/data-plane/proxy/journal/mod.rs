@@ -219,19 +219,19 @@ impl Journal {
     ) {
         let duration = now.micros.saturating_sub(exchange.outcome().times.started);
         if let Some(listener) = exchange.listener() {
-            let stats = listener.stats.of(self.worker);
+            let stats = listener.stats.for_worker(self.worker);
             stats.requests.inc(exchange.outcome().status);
             stats.latency.record_micros(duration);
             stats.bytes_received.add(exchange.outcome().bytes_received);
             let account = listener.account(exchange.info().route);
             match exchange.placement().backend() {
                 Some(backend) => {
-                    let answered = &backend.stats.of(self.worker).answered;
+                    let answered = &backend.stats.for_worker(self.worker).answered;
                     answered.inc(account.serial, exchange.outcome().status);
                 }
                 None => account
                     .unplaced
-                    .of(self.worker)
+                    .for_worker(self.worker)
                     .inc(exchange.outcome().status),
             }
             if let Some(fault) = unlikely(exchange.outcome().fault) {

@@ -286,7 +286,7 @@ impl Listeners {
         };
         state.open.add(permit);
         if let Some(listener) = state.table.listener(slot) {
-            let stats = listener.stats.of(self.worker);
+            let stats = listener.stats.for_worker(self.worker);
             stats.connections.inc();
             stats.connections_open.up();
         }
@@ -295,7 +295,7 @@ impl Listeners {
     /// Counts a connection that is rejected right after it was accepted.
     pub(super) fn rejected(&self, slot: ListenerSlot) {
         if let Some(listener) = self.listener(slot) {
-            let stats = listener.stats.of(self.worker);
+            let stats = listener.stats.for_worker(self.worker);
             stats.connections.inc();
             stats.faults[Fault::Overload as usize].inc();
         }
@@ -313,7 +313,7 @@ impl Listeners {
         };
         state.open.return_one();
         if let Some(listener) = state.table.listener(slot) {
-            let stats = listener.stats.of(self.worker);
+            let stats = listener.stats.for_worker(self.worker);
             stats.connections_open.down();
             if let Some(fault) = fault {
                 stats.faults[fault as usize].inc();
@@ -369,7 +369,7 @@ impl Listeners {
         }
         let slot = socket.listener;
         if let Some(listener) = self.listener(slot) {
-            listener.stats.of(self.worker).accept_errors.inc();
+            listener.stats.for_worker(self.worker).accept_errors.inc();
         }
         tracing::debug!(%error, listener = slot.0, "accept failed");
         self.paused_until = Some(tick + ACCEPT_PAUSE_TICKS);

@@ -431,7 +431,7 @@ impl Relays {
         let failures = &mut parts.upstreams.failures;
         failures.add_error(&relay.placement, fault, error);
         if let Some(backend) = relay.placement.backend() {
-            let stats = backend.stats.of(parts.worker);
+            let stats = backend.stats.for_worker(parts.worker);
             stats.connect_failures.inc();
             stats.connections_open.down();
         }
@@ -451,7 +451,7 @@ impl Relays {
         };
         relay.placement.connected(parts.conns.clock.now.micros);
         if let Some(backend) = relay.placement.backend() {
-            backend.stats.of(parts.worker).connects.inc();
+            backend.stats.for_worker(parts.worker).connects.inc();
         }
         relay.record(parts, ExchangeResult::Connected);
         if parts.conns.has_ended(relay.client) && relay.lost.is_none() {
@@ -607,7 +607,7 @@ impl Relays {
             parts.conns.give_back_all(waited.first);
         }
         if let Some(backend) = relay.placement.backend() {
-            let stats = backend.stats.of(parts.worker);
+            let stats = backend.stats.for_worker(parts.worker);
             stats.connections_open.down();
             if let Some(fault) = fault {
                 stats.faults[fault as usize].inc();
@@ -683,11 +683,11 @@ impl Relay {
             .placement
             .table()
             .listener(self.listener)
-            .map(|listener| listener.stats.of(parts.worker));
+            .map(|listener| listener.stats.for_worker(parts.worker));
         let of_backend = self
             .placement
             .backend()
-            .map(|backend| backend.stats.of(parts.worker));
+            .map(|backend| backend.stats.for_worker(parts.worker));
         let source = if from_client {
             Some(self.client)
         } else {
@@ -731,7 +731,7 @@ impl Relay {
     ) -> Option<Key> {
         let group = self.placement.group()?;
         let backend = &group.backends[attempt.backend.index()];
-        backend.stats.of(parts.worker).connections_open.up();
+        backend.stats.for_worker(parts.worker).connections_open.up();
         group.enter(attempt.backend, parts.worker);
         // Receiving starts before sending, because the kernel reports a refused connection only to
         // the first operation. A receive after that would see an orderly end.

@@ -352,7 +352,7 @@ impl Relays {
                     waited.ticket.served(parts.conns.clock.now.unix_micros());
                     if let Some(backend) = relay.placement.backend() {
                         let bytes = waited.first.bytes() as u64;
-                        backend.stats.of(parts.worker).bytes_sent.add(bytes);
+                        backend.stats.for_worker(parts.worker).bytes_sent.add(bytes);
                     }
                     relay.send_first(parts, upstream, waited.first);
                 }

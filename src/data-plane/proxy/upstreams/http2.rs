@@ -236,7 +236,11 @@ impl Upstreams {
             return;
         };
         let slot = backend.slot;
-        backend.stats.of(self.worker).connections_open.down();
+        backend
+            .stats
+            .for_worker(self.worker)
+            .connections_open
+            .down();
         let pool = &mut self.pools[slot.index()];
         pool.idle.retain(|pooled| *pooled != key);
         conns.close(key);

@@ -127,7 +127,7 @@ impl Upstreams {
     #[inline]
     pub(super) fn stats(&self, slot: BackendSlot) -> Option<&BackendStats> {
         let stats = self.pools.get(slot.index())?.stats.as_ref()?;
-        Some(stats.of(self.worker))
+        Some(stats.for_worker(self.worker))
     }
 
     /// Has the policy choose a backend, unless an attempt was already `admitted`, and takes a
@@ -300,7 +300,7 @@ impl Upstreams {
         let local = &mut self.groups[group.slot.index()];
         let connection = match idle {
             Some(connection) => {
-                backend.stats.of(self.worker).reuses.inc();
+                backend.stats.for_worker(self.worker).reuses.inc();
                 Ok(connection)
             }
             None => connect(&conns.driver, backend, group, &mut local.source_turn)
@@ -330,7 +330,7 @@ impl Upstreams {
     ) -> Result<(), Fault> {
         let backend = &group.backends[attempt.backend.index()];
         tracing::debug!(%error, backend = %backend.id, "connect failed");
-        backend.stats.of(self.worker).connect_failures.inc();
+        backend.stats.for_worker(self.worker).connect_failures.inc();
         if is_refusal(error) {
             backend.standing.begin_refusing(now.unix_micros());
         }
@@ -362,7 +362,7 @@ impl Upstreams {
 
     /// Counts a new connection to a backend.
     pub(super) fn opened(&self, backend: &Backend) {
-        backend.stats.of(self.worker).connections_open.up();
+        backend.stats.for_worker(self.worker).connections_open.up();
     }
 
     /// Adds an HTTP connection that is being established.

@@ -402,7 +402,7 @@ impl Placement {
         if unlikely(has_won)
             && let Some(backend) = self.backend()
         {
-            backend.stats.of(worker).hedges_won.inc();
+            backend.stats.for_worker(worker).hedges_won.inc();
         }
         has_won
     }

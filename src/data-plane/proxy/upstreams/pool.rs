@@ -158,7 +158,7 @@ impl Pool {
             && let Some(stats) = &self.stats
         {
             self.published = idle;
-            stats.of(worker).connections_idle.set(idle);
+            stats.for_worker(worker).connections_idle.set(idle);
         }
     }
 }

@@ -69,7 +69,7 @@ impl SentAttempt {
     pub(super) fn count_as_long(&mut self, group: &Group, worker: WorkerId) {
         if self.upstream.is_some() && !std::mem::replace(&mut self.is_long, true) {
             let stats = &group.backends[self.backend().index()].stats;
-            stats.of(worker).long_connections.up();
+            stats.for_worker(worker).long_connections.up();
         }
     }
 
@@ -79,7 +79,7 @@ impl SentAttempt {
         group.leave(self.backend(), worker);
         if unlikely(std::mem::take(&mut self.is_long)) {
             let stats = &group.backends[self.backend().index()].stats;
-            stats.of(worker).long_connections.down();
+            stats.for_worker(worker).long_connections.down();
         }
         self.guard.end(group, worker, claim);
     }

@@ -39,20 +39,20 @@ fn world() -> World {
         unplaced: [PerWorker::new(WORKERS), PerWorker::new(WORKERS)],
     };
     for (index, worker) in (0..WORKERS as u16).map(WorkerId).enumerate() {
-        let listener = world.listener.of(worker);
+        let listener = world.listener.for_worker(worker);
         listener.connections.add(10);
         listener.connections_open.set(3);
         listener.requests.inc(200);
         listener.requests.inc(if index == 0 { 404 } else { 503 });
         listener.faults[Fault::NoRoute as usize].inc();
-        let backend = world.backend.of(worker);
+        let backend = world.backend.for_worker(worker);
         backend.requests.inc(200);
         backend.answered.inc(RouteSerial(2), 200);
         backend
             .answered
             .inc(RouteSerial(1), if index == 0 { 200 } else { 504 });
         backend.answered.inc(RouteSerial(9), 200);
-        world.unplaced[1].of(worker).inc(503);
+        world.unplaced[1].for_worker(worker).inc(503);
         backend.faults[Fault::UpstreamTimeout as usize].inc();
         for micros in [
             0,

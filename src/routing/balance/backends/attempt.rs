@@ -334,11 +334,11 @@ impl Attempts {
         if let Some(more) = unlikely(self.more.as_deref_mut()) {
             if attempt.reason == SelectionReason::Hedge {
                 let backend = &group.backends[attempt.backend.index()];
-                backend.stats.of(local.worker).hedges.inc();
+                backend.stats.for_worker(local.worker).hedges.inc();
             } else if let Some((failed, _)) = more.failure.take() {
                 more.retries = more.retries.saturating_add(1);
                 let backend = &group.backends[failed.index()];
-                backend.stats.of(local.worker).retries.inc();
+                backend.stats.for_worker(local.worker).retries.inc();
             } else {
                 return;
             }
@@ -511,7 +511,7 @@ impl Attempts {
             && (permit.is_some() || group.breaker.take_retry().map(|new| *permit = new).is_ok());
         if !permitted {
             let stats = &group.backends[backend.index()].stats;
-            stats.of(local.worker).retries_rejected.inc();
+            stats.for_worker(local.worker).retries_rejected.inc();
         }
         permitted
     }

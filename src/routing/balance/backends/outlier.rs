@@ -123,7 +123,7 @@ impl Group {
         let limits = &ConsecutiveLimits::from(&self.outlier);
         if result != ExchangeResult::ConnectFailed {
             let more = backend.standing.discount(client, limits);
-            let stats = backend.stats.of(worker);
+            let stats = backend.stats.for_worker(worker);
             stats.discounted.add(i64::from(more).cast_unsigned());
         }
         let row = backend

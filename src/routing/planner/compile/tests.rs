@@ -78,12 +78,12 @@ fn an_unchanged_configuration_keeps_slots_counters_and_sockets() {
     let config = simple(8101, ONE);
     let first = plan(&config, &Resolved::default(), Epoch(1), &mut registry);
     let stats = &first.table.groups[0].backends[0].stats;
-    stats.of(WorkerId(0)).connects.add(5);
+    stats.for_worker(WorkerId(0)).connects.add(5);
     let second = plan(&config, &Resolved::default(), Epoch(2), &mut registry);
     assert!(second.open.is_empty() && second.closed.is_empty());
     let backend = &second.table.groups[0].backends[0];
     assert_eq!(backend.slot, first.table.groups[0].backends[0].slot);
-    assert_eq!(backend.stats.of(WorkerId(0)).connects.read(), 5);
+    assert_eq!(backend.stats.for_worker(WorkerId(0)).connects.read(), 5);
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn slots_change_hands_only_after_every_table_that_names_them() {
     let plan_first = plan(&first, &resolved, Epoch(1), &mut registry);
     plan_first.table.groups[0].backends[0]
         .stats
-        .of(WorkerId(0))
+        .for_worker(WorkerId(0))
         .connects
         .inc();
     assert_eq!(
@@ -224,7 +224,7 @@ fn slots_change_hands_only_after_every_table_that_names_them() {
     let plan_third = plan(&third, &resolved, Epoch(3), &mut registry);
     assert_eq!(slot_of(&plan_third), 0);
     let stats = &plan_third.table.groups[0].backends[0].stats;
-    assert_eq!(stats.of(WorkerId(0)).connects.read(), 0);
+    assert_eq!(stats.for_worker(WorkerId(0)).connects.read(), 0);
     registry.release(Epoch(99), &[]);
     assert_eq!(registry.backends().filter(|entry| entry.live).count(), 1);
 }
@@ -332,7 +332,11 @@ fn weight_state_label_limit_and_policy_change_nothing_of_what_is_counted() {
     let first = plan(&long("", ""), &resolved, Epoch(1), &mut registry);
     let group = &first.table.groups[0];
     group.enter(BackendIndex(0), WorkerId(1));
-    group.backends[0].stats.of(WorkerId(1)).connects.add(5);
+    group.backends[0]
+        .stats
+        .for_worker(WorkerId(1))
+        .connects
+        .add(5);
     let changes = [
         ("policy = \"peak_ewma\"", "weight = 7"),
         ("policy = \"least_request\"", "state = \"drain\""),
@@ -345,7 +349,7 @@ fn weight_state_label_limit_and_policy_change_nothing_of_what_is_counted() {
         let backend = &group.backends[0];
         assert_eq!(backend.slot, first.table.groups[0].backends[0].slot);
         assert_eq!((backend.load.in_flight(), group.load.in_flight()), (1, 1));
-        assert_eq!(backend.stats.of(WorkerId(1)).connects.read(), 5);
+        assert_eq!(backend.stats.for_worker(WorkerId(1)).connects.read(), 5);
     }
     group.leave(BackendIndex(0), WorkerId(1));
     let entry = registry.backends().next().unwrap();

@@ -73,7 +73,7 @@ impl World<'_> {
             let worker = WorkerId(request.worker);
             if self.backends[index.index()].behaviour == Behaviour::Crashed {
                 let stats = &group.backends[index.index()].stats;
-                stats.of(worker).connect_failures.inc();
+                stats.for_worker(worker).connect_failures.inc();
                 request.attempt = Some(AttemptGuard::for_connection(attempt));
                 request.attempts.failed(index, Fault::ConnectFailed);
                 self.show(id, index, Shown::ConnectFailed);
@@ -194,7 +194,7 @@ impl World<'_> {
         let table = self.balancers[balancer].table();
         let group = &table.groups[0];
         if self.balancers[balancer].counts {
-            let stats = group.backends[index.index()].stats.of(worker);
+            let stats = group.backends[index.index()].stats.for_worker(worker);
             stats.requests.inc(status);
             stats.latency.record_micros(latency);
         }
@@ -254,7 +254,7 @@ impl World<'_> {
         };
         let table = self.balancers[balancer].table();
         let group = &table.groups[0];
-        let stats = group.backends[index.index()].stats.of(worker);
+        let stats = group.backends[index.index()].stats.for_worker(worker);
         stats.faults[Fault::UpstreamTimeout as usize].inc();
         self.leave(id);
         self.show(id, index, Shown::NoAnswer);

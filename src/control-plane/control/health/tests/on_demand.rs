@@ -20,7 +20,7 @@ fn world_of(text: &str) -> World {
 
 fn fail_to_connect(world: &World, at: usize) {
     let stats = &world.group().backends[at].stats;
-    stats.of(WorkerId(0)).connect_failures.inc();
+    stats.for_worker(WorkerId(0)).connect_failures.inc();
 }
 
 #[test]

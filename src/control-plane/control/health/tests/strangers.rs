@@ -47,7 +47,7 @@ impl World {
             }
         }
         let (index, worker) = (BackendIndex(at as u32), WorkerId(0));
-        let stats = backend.stats.of(worker);
+        let stats = backend.stats.for_worker(worker);
         let mark = || ClientMark::from(client);
         let mut record = |result| {
             let report = group.record_result(index, worker, result, mark, &mut permits.probe);

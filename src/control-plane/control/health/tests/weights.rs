@@ -11,7 +11,7 @@ const MOVING: &str = "policy = \"round_robin\"\ndynamic_weights = \"1s\"\n";
 fn serve(world: &mut World, seconds: u32, took: [u64; 3]) {
     for _ in 0..seconds {
         for (backend, took) in world.group().backends.iter().zip(took) {
-            let worker = backend.stats.of(WorkerId(0));
+            let worker = backend.stats.for_worker(WorkerId(0));
             for _ in 0..20 {
                 worker.requests.inc(200);
                 worker.latency.record_micros(took);

@@ -505,7 +505,7 @@ pub(super) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Excha
     if let Some(backend) = exchange.placement().backend()
         && exchange.blames_backend()
     {
-        backend.stats.of(parts.worker).faults[fault as usize].inc();
+        backend.stats.for_worker(parts.worker).faults[fault as usize].inc();
     }
     let awaits_backend = match fault {
         Fault::ClientAborted | Fault::DeadlineExceeded => exchange.has_request(),

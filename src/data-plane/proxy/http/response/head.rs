@@ -141,7 +141,9 @@ pub(super) fn begin_response<D: Driver>(
         && let Some(attempt) = exchange.placement().attempt()
     {
         let latency = now.micros.saturating_sub(attempt.sent_micros);
-        let stats = group.backends[attempt.backend().index()].stats.of(worker);
+        let stats = group.backends[attempt.backend().index()]
+            .stats
+            .for_worker(worker);
         stats.requests.inc(status);
         stats.latency.record_micros(latency);
         if unlikely(group.legacy_responses) {

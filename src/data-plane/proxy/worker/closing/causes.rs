@@ -209,7 +209,14 @@ impl Causes {
             .filter(|group| group.on_down == OnDown::Close)
             .flat_map(|group| &group.backends)
             .filter(|backend| backend.is_out())
-            .filter(|backend| backend.stats.of(parts.worker).connections_open.read() > 0)
+            .filter(|backend| {
+                backend
+                    .stats
+                    .for_worker(parts.worker)
+                    .connections_open
+                    .read()
+                    > 0
+            })
             .map(|backend| backend.slot)
             .collect();
         let pressure = &parts.pressure;

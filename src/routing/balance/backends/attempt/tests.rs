@@ -119,12 +119,15 @@ impl Case {
     }
 
     fn stats(&self, backend: BackendIndex) -> &BackendStats {
-        self.group.backends[backend.index()].stats.of(WORKER)
+        self.group.backends[backend.index()]
+            .stats
+            .for_worker(WORKER)
     }
 
     fn sum(&self, count: impl Fn(&BackendStats) -> u64) -> u64 {
         let all = self.group.backends.iter();
-        all.map(|backend| count(backend.stats.of(WORKER))).sum()
+        all.map(|backend| count(backend.stats.for_worker(WORKER)))
+            .sum()
     }
 
     fn retries(&self) -> u64 {

@@ -305,7 +305,7 @@ impl Group {
     /// Counts a pick that the shadow policy has repeated, and whether it chose another backend.
     pub fn compare(&self, worker: WorkerId, served: BackendIndex, chosen: Option<BackendIndex>) {
         let stats_of = |backend: BackendIndex| {
-            let stats = self.backends[backend.index()].stats.of(worker);
+            let stats = self.backends[backend.index()].stats.for_worker(worker);
             stats.shadow.get_or_init(Box::default)
         };
         let stats = stats_of(served);

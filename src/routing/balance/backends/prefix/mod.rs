@@ -219,7 +219,7 @@ impl GroupPrefixes {
         let member = self.member(index);
         let matches = self.matches(text);
         let cached = matches.cached_bytes(index);
-        let stats = self.state.stats.of(worker);
+        let stats = self.state.stats.for_worker(worker);
         stats.cached_bytes.add(cached);
         stats.new_bytes.add(text.length() - cached);
         self.remember(member, text.marks().iter().map(|mark| mark.hash));
@@ -247,7 +247,11 @@ impl GroupPrefixes {
             if self.state.is_shared.load(Relaxed) {
                 permit.cache.unreported.fetch_add(bytes, Relaxed);
             }
-            self.state.stats.of(worker).first_byte.record_micros(micros);
+            self.state
+                .stats
+                .for_worker(worker)
+                .first_byte
+                .record_micros(micros);
         }
     }
 

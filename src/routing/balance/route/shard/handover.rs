@@ -37,7 +37,7 @@ impl ShardRule {
     /// Counts a request whose key has a new owner.
     pub fn count_moved(&self, worker: WorkerId) {
         if let Some(handover) = &self.handover {
-            handover.stats.of(worker).moved.inc();
+            handover.stats.for_worker(worker).moved.inc();
         }
     }
 
@@ -45,7 +45,7 @@ impl ShardRule {
     /// take it.
     pub fn count_former(&self, worker: WorkerId) {
         if let Some(handover) = &self.handover {
-            handover.stats.of(worker).former.inc();
+            handover.stats.for_worker(worker).former.inc();
         }
     }
 }
