@@ -91,7 +91,7 @@ const FLOORS: [Floors; 4] = [
         floors: &[
             &["worker"],
             &["http", "tcp"],
-            &["parts"],
+            &["context"],
             &["journal"],
             &["exchange"],
             &["listeners"],

@@ -10,11 +10,11 @@
 //! runs is `#[inline(always)]` where it has few callers; and a connection is looked up only once
 //! where possible.
 
+mod context;
 mod exchange;
 mod http;
 mod journal;
 mod listeners;
-mod parts;
 mod tcp;
 #[cfg(test)]
 mod tests;

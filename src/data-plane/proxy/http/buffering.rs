@@ -21,10 +21,10 @@ use super::request::{with_proxy_header, write_head};
 use super::route::incoming_request::IncomingRequest;
 use super::route::reroute;
 use super::step::Step;
+use crate::context::WorkerContext;
 use crate::exchange::flow::{Progress, TimeoutKind};
 use crate::exchange::{BufferedFraming, BufferedRequest, DispatchReason, Exchange, is_trickling};
 use crate::journal::trace::Trace;
-use crate::parts::Parts;
 use crate::transport::spool::BodyGrowth;
 
 /// Returns how much of its body a request must have before it gets a backend; `None` if it gets one
@@ -51,19 +51,19 @@ pub(super) fn request_buffer_limit(exchange: &Exchange, received: usize) -> Opti
 /// Begins to buffer a request that was routed to a group.
 #[cold]
 pub(crate) fn begin<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     trace: Option<Trace>,
     limit: u64,
 ) -> Result<(), RuleError> {
     let client = exchange.client();
-    exchange.send_continue(&mut parts.conns, parts.worker);
+    exchange.send_continue(&mut cx.conns, cx.worker);
     let request = IncomingRequest {
         head: &request.head.without_expectation(),
         ..*request
     };
-    let peer = parts.conns.remember_address(client);
+    let peer = cx.conns.remember_address(client);
     let mark = ClientMark::from(exchange.info().named_client.or(peer));
     let head = write_head(&request, exchange, trace, || peer)?;
     // The buffer counts the body from here on.
@@ -75,27 +75,27 @@ pub(crate) fn begin<D: Driver>(
 /// Continues to buffer after bytes have arrived, or a job of the file has finished.
 #[cold]
 pub(super) fn advance<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     dispatcher: &mut Dispatcher,
     exchange: &mut Exchange,
 ) -> Step {
     if !exchange.has_request() {
-        if is_too_slow(exchange, parts.conns.clock.now.micros) {
+        if is_too_slow(exchange, cx.conns.clock.now.micros) {
             return Step::respond(Fault::ClientTimeout);
         }
         if let Some(request) = exchange.request_mut().buffered_mut()
-            && request.make_room(&mut parts.conns) != BodyGrowth::Denied
+            && request.make_room(&mut cx.conns) != BodyGrowth::Denied
         {
             return Step::Continue(Progress::Request);
         }
     }
-    end_buffering(parts, exchange);
-    parts.journal.forwarded.requests += 1;
-    if reroute::is_outdated(parts, exchange) {
-        reroute::suspend(exchange, parts.conns.clock.now.micros);
+    end_buffering(cx, exchange);
+    cx.journal.forwarded.requests += 1;
+    if reroute::is_outdated(cx, exchange) {
+        reroute::suspend(exchange, cx.conns.clock.now.micros);
         return Step::Reroute;
     }
-    Step::dispatched(dispatcher.dispatch(parts, exchange, DispatchReason::NewRequest))
+    Step::dispatched(dispatcher.dispatch(cx, exchange, DispatchReason::NewRequest))
 }
 
 fn is_too_slow(exchange: &Exchange, now_micros: u64) -> bool {
@@ -105,17 +105,21 @@ fn is_too_slow(exchange: &Exchange, now_micros: u64) -> bool {
 }
 
 /// Decides the framing of the body, and completes the head.
-fn end_buffering<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
-    exchange.end_buffering(&mut parts.conns);
+fn end_buffering<D: Driver>(cx: &mut WorkerContext<D>, exchange: &mut Exchange) {
+    exchange.end_buffering(&mut cx.conns);
     if let Some(request) = exchange.request_mut().buffered_mut() {
         let head = request.take_head();
-        set_head(parts, exchange, head);
+        set_head(cx, exchange, head);
     }
 }
 
 /// Sets the head for the backends. After the buffering has ended, it gets the framing of the body
 /// and the PROXY header.
-pub(crate) fn set_head<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange, mut head: Vec<u8>) {
+pub(crate) fn set_head<D: Driver>(
+    cx: &WorkerContext<D>,
+    exchange: &mut Exchange,
+    mut head: Vec<u8>,
+) {
     if let Some(framing) = exchange
         .request()
         .buffered()
@@ -124,7 +128,7 @@ pub(crate) fn set_head<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange, mut
         if let BufferedFraming::Length(length) = framing {
             head = with_length(&head, length);
         }
-        head = with_proxy_header(parts, exchange, head);
+        head = with_proxy_header(cx, exchange, head);
         // The buffer of an incomplete request may be freed before a backend has taken its bytes.
         exchange.original_mut().set_written(head.len());
         if let BufferedFraming::FirstChunk(length) = framing {
@@ -138,18 +142,18 @@ pub(crate) fn set_head<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange, mut
 
 /// Takes back a finished job of the file of a buffered request.
 pub(super) fn job_finished<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     dispatcher: &mut Dispatcher,
     exchange: &mut Exchange,
     job: FileJob,
 ) -> Step {
     if let Some(request) = exchange.request_mut().buffered_mut()
-        && request.job_finished(&mut parts.conns, job).is_err()
+        && request.job_finished(&mut cx.conns, job).is_err()
     {
         return Step::respond(Fault::Overload);
     }
     if exchange.is_buffering() {
-        return advance(parts, dispatcher, exchange);
+        return advance(cx, dispatcher, exchange);
     }
     Step::Continue(Progress::Request)
 }

@@ -20,9 +20,9 @@ use weir_telemetry::overload::Shed;
 
 use super::route::authentication::PendingAuthentication;
 use super::route::incoming_request::IncomingRequest;
+use crate::context::WorkerContext;
 use crate::exchange::body_key::BodyKeyScan;
 use crate::exchange::{Exchange, Persistence};
-use crate::parts::Parts;
 use crate::transport::http2::{Http2Client, Http2Options, Http2Peer};
 use crate::transport::peer::Arrival;
 use crate::transport::read_buffer::{Input, ReadBuffer};
@@ -170,50 +170,50 @@ impl Client {
 }
 
 /// Waits for the first request of a client whose TLS handshake is complete.
-pub(crate) fn await_request<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    if let Some(client) = parts.conns.client(key) {
+pub(crate) fn await_request<D: Driver>(cx: &mut WorkerContext<D>, key: Key) {
+    if let Some(client) = cx.conns.client(key) {
         client.began_micros = None;
         let slot = client.listener;
-        let timeouts = parts.listeners.timeouts(slot);
+        let timeouts = cx.listeners.timeouts(slot);
         let wait = timeouts.map_or(0, |timeouts| timeouts.head.min(timeouts.idle).ticks());
-        parts.conns.set_deadline(key, wait);
+        cx.conns.set_deadline(key, wait);
     }
 }
 
 /// Keeps an incomplete head, or an incomplete body that is needed for routing.
 #[cold]
-pub(super) fn keep_partial<D: Driver>(parts: &mut Parts<D>, key: Key, input: Input) {
-    keep_rest(parts, key, input, 0);
-    let now = parts.conns.clock.now.micros;
-    let Some(client) = parts.conns.client(key) else {
+pub(super) fn keep_partial<D: Driver>(cx: &mut WorkerContext<D>, key: Key, input: Input) {
+    keep_rest(cx, key, input, 0);
+    let now = cx.conns.clock.now.micros;
+    let Some(client) = cx.conns.client(key) else {
         return;
     };
     let is_new = client.began_micros.is_none();
     client.began_micros = client.began_micros.or(NonZeroU64::new(now));
     let timeout = client.waits_for_authentication();
     let body_timeout = client.scan.as_ref().map(|scan| scan.body_timeout);
-    let timeouts = parts.listeners.timeouts(client.listener);
+    let timeouts = cx.listeners.timeouts(client.listener);
     if let Some(timeout) = timeout {
-        parts.conns.pause_reading(key);
-        parts.conns.set_deadline(key, ticks(timeout));
+        cx.conns.pause_reading(key);
+        cx.conns.set_deadline(key, ticks(timeout));
     } else if let Some(timeout) = body_timeout {
-        parts.conns.set_deadline(key, timeout.ticks());
+        cx.conns.set_deadline(key, timeout.ticks());
     } else if is_new && let Some(timeouts) = timeouts {
-        parts.conns.set_deadline(key, timeouts.head.ticks());
+        cx.conns.set_deadline(key, timeouts.head.ticks());
     }
 }
 
 /// Buffers `input` after its first `used` bytes; what was buffered before is kept without a copy.
-pub(super) fn keep_rest<D: Driver>(parts: &mut Parts<D>, key: Key, input: Input, used: usize) {
-    let rest = input.into_rest(used, &mut parts.conns);
-    keep_pipelined(parts, key, rest);
+pub(super) fn keep_rest<D: Driver>(cx: &mut WorkerContext<D>, key: Key, input: Input, used: usize) {
+    let rest = input.into_rest(used, &mut cx.conns);
+    keep_pipelined(cx, key, rest);
 }
 
 /// Buffers the bytes that follow a request.
 #[inline]
-pub(super) fn keep_pipelined<D: Driver>(parts: &mut Parts<D>, key: Key, rest: ReadBuffer) {
+pub(super) fn keep_pipelined<D: Driver>(cx: &mut WorkerContext<D>, key: Key, rest: ReadBuffer) {
     if unlikely(!rest.is_empty())
-        && let Some(client) = parts.conns.client(key)
+        && let Some(client) = cx.conns.client(key)
     {
         client.stash = rest;
     }
@@ -224,16 +224,16 @@ pub(super) fn keep_pipelined<D: Driver>(parts: &mut Parts<D>, key: Key, rest: Re
 /// the connection ends soon.
 #[inline(always)]
 pub(super) fn announce_end_if_due<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     listener: ListenerSlot,
     key: Key,
     is_kept_alive: bool,
 ) -> bool {
-    let closes = parts.closes_soon(listener);
+    let closes = cx.closes_soon(listener);
     if unlikely(closes) {
-        parts.conns.go_away(key);
-        if is_kept_alive && parts.pressure.ends_keep_alive() {
-            parts.pressure.count_shed(Shed::KeepAlive);
+        cx.conns.go_away(key);
+        if is_kept_alive && cx.pressure.ends_keep_alive() {
+            cx.pressure.count_shed(Shed::KeepAlive);
         }
     }
     closes
@@ -243,12 +243,11 @@ pub(super) fn announce_end_if_due<D: Driver>(
 /// these have done so before. Returns whether they accept it. Routes may depend on the result.
 #[inline(never)]
 pub(crate) fn verify_client<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     request: &IncomingRequest<'_, '_, '_>,
 ) -> bool {
-    let now = parts.conns.clock.now.unix_time();
-    parts
-        .conns
+    let now = cx.conns.clock.now.unix_time();
+    cx.conns
         .handshake_mut(request.client)
         .is_some_and(|handshake| {
             let settings = request.listener.tls_for(handshake.server_name());
@@ -263,11 +262,11 @@ pub(crate) fn verify_client<D: Driver>(
 /// request if the client needs a new handshake, because the TLS settings have changed.
 #[inline(never)]
 pub(super) fn note_handshake<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     listener: &Listener,
 ) {
-    let handshake = parts.conns.handshake(exchange.client());
+    let handshake = cx.conns.handshake(exchange.client());
     exchange.set_certificate(handshake.and_then(|handshake| handshake.certificate().cloned()));
     let is_current = handshake.is_some_and(|handshake| {
         let settings = listener.tls_for(handshake.server_name());
@@ -275,89 +274,89 @@ pub(super) fn note_handshake<D: Driver>(
     });
     if !is_current {
         exchange.end_keep_alive();
-        parts.conns.go_away(exchange.client());
+        cx.conns.go_away(exchange.client());
     }
 }
 
 /// Reports whether the current request is the last one on a client's connection.
-pub(super) fn is_last_request<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool {
-    let Some(client) = parts.conns.client(key) else {
+pub(super) fn is_last_request<D: Driver>(cx: &mut WorkerContext<D>, key: Key) -> bool {
+    let Some(client) = cx.conns.client(key) else {
         return true;
     };
     let slot = client.listener;
     let requests = client.requests.saturating_add(1);
-    let listener = parts.listeners.listener(slot);
+    let listener = cx.listeners.listener(slot);
     let requests_max = listener.map_or(u32::MAX, |listener| listener.config.limits.requests_max());
-    parts.closes_soon(slot) || requests >= requests_max
+    cx.closes_soon(slot) || requests >= requests_max
 }
 
 /// Whether an exchange can end before its response has been sent. It can if the kernel gets the
 /// whole response in this iteration and the connection then only waits for the next request.
 #[inline]
-pub(super) fn can_finish_early<D: Driver>(parts: &mut Parts<D>, exchange: &Exchange) -> bool {
+pub(super) fn can_finish_early<D: Driver>(cx: &mut WorkerContext<D>, exchange: &Exchange) -> bool {
     let key = exchange.client();
-    let has_queue = parts.conns.has_queue(key);
-    let Some(client) = parts.conns.client(key) else {
+    let has_queue = cx.conns.has_queue(key);
+    let Some(client) = cx.conns.client(key) else {
         return false;
     };
     let slot = client.listener;
     !exchange.persistence().is_over()
         && !has_queue
         && client.stash.is_empty()
-        && !parts.closes_when_idle(key, slot)
+        && !cx.closes_when_idle(key, slot)
 }
 
 /// Resumes reading from a client that is between its requests, unless the next one waits for its
 /// authentication.
-pub(super) fn resume_client<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    if let Some(client) = parts.conns.client(key)
+pub(super) fn resume_client<D: Driver>(cx: &mut WorkerContext<D>, key: Key) {
+    if let Some(client) = cx.conns.client(key)
         && client.exchange.is_none()
         && client.waits_for_authentication().is_none()
     {
-        parts.conns.resume_reading(key);
+        cx.conns.resume_reading(key);
     }
 }
 
 /// Closes the connection of an idle client. If its last response may not have arrived, the
 /// connection lingers: the client may have sent another request, and a reset would destroy that
 /// response.
-pub(crate) fn close_idle_client<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    if parts.conns.has_unacknowledged_bytes(key) && !parts.conns.has_ended(key) {
-        linger(parts, key)
+pub(crate) fn close_idle_client<D: Driver>(cx: &mut WorkerContext<D>, key: Key) {
+    if cx.conns.has_unacknowledged_bytes(key) && !cx.conns.has_ended(key) {
+        linger(cx, key)
     } else {
-        parts.close_client(key, None)
+        cx.close_client(key, None)
     }
 }
 
 /// Stops sending and keeps reading for a moment, so that the data sent arrives.
-pub(super) fn linger<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    parts.conns.finish(key);
-    if let Some(client) = parts.conns.client(key) {
+pub(super) fn linger<D: Driver>(cx: &mut WorkerContext<D>, key: Key) {
+    cx.conns.finish(key);
+    if let Some(client) = cx.conns.client(key) {
         client.lingering = true;
         client.stash = ReadBuffer::default();
         client.scan = None;
         client.authentication = None;
     }
-    parts.conns.set_deadline(key, ticks(LINGER));
-    parts.conns.resume_reading(key);
+    cx.conns.set_deadline(key, ticks(LINGER));
+    cx.conns.resume_reading(key);
 }
 
 /// Turns the connection of a client that speaks HTTP/2 into one that carries streams, if its
 /// listener permits that. `bytes` is all that the client has sent.
 #[cold]
-pub(super) fn begin_http2<D: Driver>(parts: &mut Parts<D>, key: Key, bytes: &[u8]) -> bool {
-    let Some(client) = parts.conns.client(key) else {
+pub(super) fn begin_http2<D: Driver>(cx: &mut WorkerContext<D>, key: Key, bytes: &[u8]) -> bool {
+    let Some(client) = cx.conns.client(key) else {
         return false;
     };
     let is_first = client.requests == 0 && !client.is_stream;
     let slot = client.listener;
     let refused = client.refused;
-    let Some(listener) = parts.listeners.listener(slot) else {
+    let Some(listener) = cx.listeners.listener(slot) else {
         return false;
     };
     let has_preface = bytes.starts_with(HTTP2_START);
     let is_http2 =
-        is_first && (has_preface || parts.conns.tls_socket(key).is_some_and(TlsSocket::is_http2));
+        is_first && (has_preface || cx.conns.tls_socket(key).is_some_and(TlsSocket::is_http2));
     let config = &listener.config;
     if !is_http2 {
         return false;
@@ -380,10 +379,10 @@ pub(super) fn begin_http2<D: Driver>(parts: &mut Parts<D>, key: Key, bytes: &[u8
         connection_window: window_size(http2.connection_window),
         head_bytes: config.limits.head_bytes.size(),
     };
-    let step = parts.conns.serve_http2(key, settings, options, bytes);
-    parts.http2_step(key, step);
+    let step = cx.conns.serve_http2(key, settings, options, bytes);
+    cx.http2_step(key, step);
     if refused {
-        parts.conns.go_away(key);
+        cx.conns.go_away(key);
     }
     true
 }
@@ -394,7 +393,7 @@ fn window_size(bytes: Bytes) -> u32 {
 
 /// Serves a client that was just accepted.
 pub(crate) fn accept_client<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     listener: &Listener,
     arrival: Arrival,
     admission: Admission,
@@ -402,12 +401,12 @@ pub(crate) fn accept_client<D: Driver>(
     let refused = admission != Admission::Admitted;
     let mut client = Client::new(listener.slot, refused);
     let tls = listener.tls.as_ref();
-    client.began_micros = tls.and(NonZeroU64::new(parts.conns.clock.now.micros));
-    let key = parts
+    client.began_micros = tls.and(NonZeroU64::new(cx.conns.clock.now.micros));
+    let key = cx
         .conns
         .admit(arrival, tls.is_some(), |_| Role::Client(client));
     // Every request is counted for its client.
-    parts.conns.remember_address(key);
+    cx.conns.remember_address(key);
     let timeouts = listener.config.timeouts;
     let mut timeout = timeouts.head.min(timeouts.idle);
     if let Some(tls) = tls {
@@ -415,5 +414,5 @@ pub(crate) fn accept_client<D: Driver>(
     } else if refused {
         timeout = timeout.min(REFUSED_WAIT.into());
     }
-    parts.conns.set_deadline(key, timeout.ticks());
+    cx.conns.set_deadline(key, timeout.ticks());
 }

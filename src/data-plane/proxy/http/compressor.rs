@@ -13,10 +13,10 @@ use weir_runtime::driver::Driver;
 
 use super::response::response_queued;
 use super::step::Step;
+use crate::context::WorkerContext;
 use crate::exchange::encoders::Encoders;
 use crate::exchange::flow::Progress;
 use crate::exchange::{ClientBytes, CompressedBody, Exchange};
-use crate::parts::Parts;
 use crate::transport::ExchangeId;
 
 /// Compresses the responses of a worker.
@@ -67,13 +67,13 @@ impl Compressor {
     /// Compresses a part of the content of a response, and queues it for the client.
     pub(super) fn take_turn<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
     ) -> Step {
         let id = exchange.id();
         let response = exchange.response_mut();
         let has_begun = response.compressed().is_some_and(CompressedBody::has_begun);
-        let stats = &parts.conns.stats.compression;
+        let stats = &cx.conns.stats.compression;
         self.out.clear();
         let Some(body) = response.write_turn(id, &mut self.encoders, stats, &mut self.out) else {
             return Step::Abort(Fault::Overload);
@@ -84,17 +84,13 @@ impl Compressor {
         let is_complete = body.is_complete();
         let mut out = &self.out[..];
         if !has_begun {
-            let mut block = parts.conns.driver.buffers().empty();
+            let mut block = cx.conns.driver.buffers().empty();
             out = &out[block.append(out)..];
-            exchange.send_to_client(
-                &mut parts.conns,
-                parts.worker,
-                ClientBytes::Message(&[], block),
-            );
+            exchange.send_to_client(&mut cx.conns, cx.worker, ClientBytes::Message(&[], block));
         }
-        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(out));
+        exchange.send_to_client(&mut cx.conns, cx.worker, ClientBytes::Bytes(out));
         if is_complete {
-            response_queued(parts, exchange)
+            response_queued(cx, exchange)
         } else {
             Step::Continue(Progress::Compressed)
         }
@@ -104,9 +100,9 @@ impl Compressor {
 /// Sends the head of a response that has broken off before its first turn. A client that gets no
 /// byte at all may send its request again.
 #[cold]
-pub(super) fn send_waiting_head<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+pub(super) fn send_waiting_head<D: Driver>(cx: &mut WorkerContext<D>, exchange: &mut Exchange) {
     let body = exchange.response_mut().compressed_mut();
     if let Some(head) = body.and_then(CompressedBody::take_head) {
-        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&head));
+        exchange.send_to_client(&mut cx.conns, cx.worker, ClientBytes::Bytes(&head));
     }
 }

@@ -7,17 +7,21 @@ use weir_runtime::driver::Driver;
 
 use super::dispatch::end_attempts;
 use super::reply::Reply;
+use crate::context::WorkerContext;
 use crate::exchange::{ClientBytes, Exchange, Phase};
-use crate::parts::Parts;
 use crate::upstreams::failures::is_of_backend;
 
 /// Records the result of a call whose response ends with these chunks.
 #[cold]
-pub(super) fn record_end<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, chunks: &[u8]) {
+pub(super) fn record_end<D: Driver>(
+    cx: &mut WorkerContext<D>,
+    exchange: &mut Exchange,
+    chunks: &[u8],
+) {
     if exchange.response().body().is_done() && exchange.outcome().call_status.is_none() {
         let status = trailing_status(chunks).map_or(200, http_status);
         exchange.set_call_status(Some(status));
-        parts.record_result(exchange, ExchangeResult::from_status(status));
+        cx.record_result(exchange, ExchangeResult::from_status(status));
     }
 }
 
@@ -26,7 +30,7 @@ pub(super) fn record_end<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchang
 /// its backend is not to blame.
 #[cold]
 pub(super) fn end_call<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     fault: Fault,
 ) -> bool {
@@ -36,12 +40,12 @@ pub(super) fn end_call<D: Driver>(
     if exchange.info().grpc.is_none() || !is_relaying || !has_failed || exchange.is_detached() {
         return false;
     }
-    end_attempts(parts, exchange, fault);
+    end_attempts(cx, exchange, fault);
     exchange.response_queued();
     exchange.set_fault(fault);
     let mut end = Vec::new();
     write_failure(&mut end, fault);
-    exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&end));
+    exchange.send_to_client(&mut cx.conns, cx.worker, ClientBytes::Bytes(&end));
 
     true
 }

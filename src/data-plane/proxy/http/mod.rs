@@ -49,10 +49,10 @@ use self::route::incoming_request::{IncomingRequest, RequestSource};
 use self::route::reroute::route_again;
 use self::route::{Routed, route_request};
 use self::step::Step;
+use crate::context::WorkerContext;
 use crate::exchange::detached::DetachedCounts;
 use crate::exchange::flow::{Deadline, Links, Progress, flow, time_for_slow_peer};
 use crate::exchange::{Event, Exchange, Exchanges, Persistence, Phase, Switched, head_limits};
-use crate::parts::Parts;
 use crate::transport::link::ReadMode;
 use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{ExchangeId, Role, Roles};
@@ -111,27 +111,32 @@ impl Http {
 
     /// Carries out what a step has returned.
     #[inline]
-    fn conclude<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, step: Step) {
+    fn conclude<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: ExchangeId, step: Step) {
         match step {
-            Step::Continue(progress) => self.regulate(parts, id, progress),
-            Step::Finish => self.finish(parts, id),
-            Step::Reroute => self.reroute(parts, id),
-            Step::Respond(reply) => self.respond(parts, id, *reply),
-            Step::Abort(fault) => self.end_with_fault(parts, id, fault),
-            Step::Switch(early) => self.switched = self.switch(parts, id, early),
+            Step::Continue(progress) => self.regulate(cx, id, progress),
+            Step::Finish => self.finish(cx, id),
+            Step::Reroute => self.reroute(cx, id),
+            Step::Respond(reply) => self.respond(cx, id, *reply),
+            Step::Abort(fault) => self.end_with_fault(cx, id, fault),
+            Step::Switch(early) => self.switched = self.switch(cx, id, early),
         }
     }
 
     /// Makes the connections of an exchange do what its [`flow`] says, after sending as much of a
     /// buffered request as the backend takes.
     #[inline(never)]
-    fn regulate<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, progress: Progress) {
+    fn regulate<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        id: ExchangeId,
+        progress: Progress,
+    ) {
         let Some(exchange) = self.exchanges.at(id) else {
             return;
         };
-        let conns = &mut parts.conns;
+        let conns = &mut cx.conns;
         if unlikely(exchange.request().is_buffered()) {
-            exchange.send_buffered(conns, &parts.upstreams);
+            exchange.send_buffered(conns, &cx.upstreams);
         }
         let Some(mut links) = Links::look_up(conns, exchange) else {
             return;
@@ -163,13 +168,13 @@ impl Http {
 
     /// Records the exchange whose response was sent, then starts the next one or closes the
     /// connection.
-    fn finish<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId) {
+    fn finish<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: ExchangeId) {
         let Some(exchange) = self.exchanges.remove(id) else {
             return;
         };
         let key = exchange.client();
-        parts.conns.cancel_transfer(key);
-        let Some(client) = parts.conns.client(key) else {
+        cx.conns.cancel_transfer(key);
+        let Some(client) = cx.conns.client(key) else {
             return;
         };
         client.exchange = None;
@@ -177,172 +182,187 @@ impl Http {
         client.requests = client.requests.saturating_add(1);
         let is_last = exchange.persistence().is_over();
         let is_unread = unlikely(is_last) && client.has_unread_input(&exchange);
-        self.record(parts, exchange);
+        self.record(cx, exchange);
         if !unlikely(is_last) {
-            return self.next_request(parts, key);
+            return self.next_request(cx, key);
         }
-        if is_unread && !parts.conns.has_ended(key) {
-            linger(parts, key)
+        if is_unread && !cx.conns.has_ended(key) {
+            linger(cx, key)
         } else {
-            parts.close_client(key, None)
+            cx.close_client(key, None)
         }
     }
 
     /// Counts and logs a finished exchange.
     #[inline(always)]
-    fn record<D: Driver>(&mut self, parts: &mut Parts<D>, mut exchange: Box<Exchange>) {
-        parts.record(&mut exchange);
+    fn record<D: Driver>(&mut self, cx: &mut WorkerContext<D>, mut exchange: Box<Exchange>) {
+        cx.record(&mut exchange);
         self.exchanges.recycle(exchange);
     }
 
-    fn next_request<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some(client) = parts.conns.client(key) else {
+    fn next_request<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        let Some(client) = cx.conns.client(key) else {
             return;
         };
         let slot = client.listener;
         let stash = client.stash.take();
-        let timeouts = parts.listeners.timeouts(slot);
+        let timeouts = cx.listeners.timeouts(slot);
         let idle = timeouts.map_or(0, |timeouts| timeouts.idle.ticks());
-        parts.conns.set_deadline(key, idle);
+        cx.conns.set_deadline(key, idle);
         if !stash.is_empty() {
-            self.read_head(parts, key, Input::Gathered(stash));
+            self.read_head(cx, key, Input::Gathered(stash));
             // The client may have half-closed after its pipelined requests, or inside the last one.
-            if parts.conns.has_ended(key) {
-                return self.client_ended(parts, key);
+            if cx.conns.has_ended(key) {
+                return self.client_ended(cx, key);
             }
-        } else if unlikely(parts.closes_when_idle(key, slot)) {
-            return close_idle_client(parts, key);
+        } else if unlikely(cx.closes_when_idle(key, slot)) {
+            return close_idle_client(cx, key);
         }
-        resume_client(parts, key);
+        resume_client(cx, key);
     }
 
     #[cold]
-    fn reroute<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId) {
+    fn reroute<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: ExchangeId) {
         if let Some(exchange) = self.exchanges.at(id) {
             let step = route_again(
-                parts,
+                cx,
                 &mut self.authentications,
                 &mut self.dispatcher,
                 exchange,
             );
-            self.conclude(parts, id, step);
+            self.conclude(cx, id, step);
         }
     }
 
     #[cold]
-    fn respond<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, reply: Reply) {
+    fn respond<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: ExchangeId, reply: Reply) {
         if let Some(exchange) = self.exchanges.at(id) {
-            let step = reply::respond(parts, exchange, reply);
-            self.conclude(parts, id, step);
+            let step = reply::respond(cx, exchange, reply);
+            self.conclude(cx, id, step);
         }
     }
 
     /// Ends an exchange without a (complete) response.
     #[cold]
-    fn end_with_fault<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, fault: Fault) {
+    fn end_with_fault<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        id: ExchangeId,
+        fault: Fault,
+    ) {
         let Some(mut exchange) = self.exchanges.remove(id) else {
             return;
         };
         let key = exchange.client();
-        send_waiting_head(parts, &mut exchange);
-        end_attempts(parts, &mut exchange, fault);
-        exchange.aborted(fault, parts.conns.clock.now.micros);
+        send_waiting_head(cx, &mut exchange);
+        end_attempts(cx, &mut exchange, fault);
+        exchange.aborted(fault, cx.conns.clock.now.micros);
         if exchange.persistence() == Persistence::UntilClose {
-            parts.conns.reset_on_close(key);
+            cx.conns.reset_on_close(key);
         }
-        self.record(parts, exchange);
-        parts.close_client(key, None);
+        self.record(cx, exchange);
+        cx.close_client(key, None);
     }
 
     /// Ends HTTP on both connections of an exchange, which become a tunnel.
     #[cold]
     fn switch<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: ExchangeId,
         early: ReadBuffer,
     ) -> Option<Box<Switched>> {
         let mut exchange = self.exchanges.remove(id)?;
-        exchange.request_mut().release(&mut parts.conns);
+        exchange.request_mut().release(&mut cx.conns);
         let client = exchange.client();
         Some(Box::new(Switched {
             client,
             upstream: exchange.upstream()?,
-            ahead: parts.conns.client(client)?.end_http(),
+            ahead: cx.conns.client(client)?.end_http(),
             early,
             exchange,
         }))
     }
 
     /// Ends an exchange at once, without a complete response.
-    pub(super) fn abort<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, fault: Fault) {
-        self.conclude(parts, id, Step::Abort(fault));
+    pub(super) fn abort<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        id: ExchangeId,
+        fault: Fault,
+    ) {
+        self.conclude(cx, id, Step::Abort(fault));
     }
 
     /// Passes an event to an exchange.
     #[cold]
-    fn on_event<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, event: Event) {
+    fn on_event<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: ExchangeId, event: Event) {
         if let Some(exchange) = self.exchanges.at(id) {
-            let step = self.dispatcher.on_event(parts, exchange, event);
-            self.conclude(parts, id, step);
+            let step = self.dispatcher.on_event(cx, exchange, event);
+            self.conclude(cx, id, step);
         }
     }
 
     #[inline(always)]
     pub(super) fn client_bytes<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         key: Key,
         segment: Segment,
     ) {
-        let Some(client) = parts.conns.client(key) else {
-            return parts.conns.give_back(segment);
+        let Some(client) = cx.conns.client(key) else {
+            return cx.conns.give_back(segment);
         };
         match client.exchange {
-            Some(id) => self.further_bytes(parts, id, segment),
-            None if unlikely(client.lingering) => parts.conns.give_back(segment),
-            None if client.stash.is_empty() => self.read_head(parts, key, Input::Received(segment)),
-            None => self.further_head(parts, key, segment),
+            Some(id) => self.further_bytes(cx, id, segment),
+            None if unlikely(client.lingering) => cx.conns.give_back(segment),
+            None if client.stash.is_empty() => self.read_head(cx, key, Input::Received(segment)),
+            None => self.further_head(cx, key, segment),
         }
     }
 
     /// Handles further bytes during an exchange.
-    fn further_bytes<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, segment: Segment) {
+    fn further_bytes<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        id: ExchangeId,
+        segment: Segment,
+    ) {
         let exchange = self.exchanges.at(id);
         if unlikely(exchange.is_some_and(|exchange| exchange.request().has_copies())) {
-            self.copy_body(parts, id, segment.bytes());
+            self.copy_body(cx, id, segment.bytes());
         }
         let Some(exchange) = self.exchanges.at(id) else {
-            return parts.conns.give_back(segment);
+            return cx.conns.give_back(segment);
         };
-        let step = request::receive(parts, &mut self.dispatcher, exchange, segment);
-        self.conclude(parts, id, step);
+        let step = request::receive(cx, &mut self.dispatcher, exchange, segment);
+        self.conclude(cx, id, step);
     }
 
     /// Parses a request head from `input` and starts its exchange.
-    fn read_head<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key, input: Input) {
-        let client = parts.conns.client(key);
+    fn read_head<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key, input: Input) {
+        let client = cx.conns.client(key);
         if unlikely(client.is_some_and(|client| client.scan.is_some()))
-            && keeps_searching(parts, key, input.bytes())
+            && keeps_searching(cx, key, input.bytes())
         {
-            return keep_partial(parts, key, input);
+            return keep_partial(cx, key, input);
         }
-        match self.start_request(parts, key, input.bytes()) {
+        match self.start_request(cx, key, input.bytes()) {
             Some(HeadOutcome::Forward { id, head, received }) => {
                 let Some(exchange) = self.exchanges.at(id) else {
-                    return input.give_back(&mut parts.conns);
+                    return input.give_back(&mut cx.conns);
                 };
                 let step =
-                    request::forward(parts, &mut self.dispatcher, exchange, head, input, received);
-                self.conclude(parts, id, step);
+                    request::forward(cx, &mut self.dispatcher, exchange, head, input, received);
+                self.conclude(cx, id, step);
             }
             Some(HeadOutcome::Answered { id, step, received }) => {
-                keep_rest(parts, key, input, received);
-                self.conclude(parts, id, step);
+                keep_rest(cx, key, input, received);
+                self.conclude(cx, id, step);
             }
-            Some(HeadOutcome::Partial) => keep_partial(parts, key, input),
-            Some(HeadOutcome::Refused(refusal)) => self.refuse_head(parts, key, input, refusal),
-            None => input.give_back(&mut parts.conns),
+            Some(HeadOutcome::Partial) => keep_partial(cx, key, input),
+            Some(HeadOutcome::Refused(refusal)) => self.refuse_head(cx, key, input, refusal),
+            None => input.give_back(&mut cx.conns),
         }
     }
 
@@ -351,22 +371,22 @@ impl Http {
     #[inline(always)]
     fn start_request<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         key: Key,
         bytes: &[u8],
     ) -> Option<HeadOutcome> {
-        let client = parts.conns.client(key)?;
+        let client = cx.conns.client(key)?;
         let accepted_by = client.listener;
         let first_routed = unlikely(client.scan.as_ref()).map(|scan| scan.routed_micros);
-        let Some((table, listener)) = parts.listeners.current_http(accepted_by) else {
-            parts.conns.go_away(key);
-            self.refuse(parts, key, bytes, NO_LONGER_SERVED);
+        let Some((table, listener)) = cx.listeners.current_http(accepted_by) else {
+            cx.conns.go_away(key);
+            self.refuse(cx, key, bytes, NO_LONGER_SERVED);
             return None;
         };
         let slot = listener.slot;
         let table = PinnedTable::clone(table);
         let listener = table.listener(slot)?;
-        let stream = unlikely(client.is_stream).then(|| parts.conns.stream_version(key));
+        let stream = unlikely(client.is_stream).then(|| cx.conns.stream_version(key));
         let mut storage = FieldStorage::new();
         match &parse_head(bytes, &listener.config.limits, stream, &mut storage) {
             Err(NoHead::Partial) => Some(HeadOutcome::Partial),
@@ -374,16 +394,16 @@ impl Http {
             Ok(head) => {
                 let request = IncomingRequest {
                     client: key,
-                    source: RequestSource::for_connection(&mut parts.conns, key, listener, head),
+                    source: RequestSource::for_connection(&mut cx.conns, key, listener, head),
                     table: &table,
                     listener,
                     head,
-                    routed_micros: first_routed.unwrap_or(parts.conns.clock.now.unix_micros()),
+                    routed_micros: first_routed.unwrap_or(cx.conns.clock.now.unix_micros()),
                     identity_headers: None,
                     grant: None,
                 };
-                match route_request(parts, &mut self.authentications, &request, bytes) {
-                    Some(routed) => self.begin(parts, &request, routed, bytes),
+                match route_request(cx, &mut self.authentications, &request, bytes) {
+                    Some(routed) => self.begin(cx, &request, routed, bytes),
                     None => Some(HeadOutcome::Partial),
                 }
             }
@@ -395,7 +415,7 @@ impl Http {
     #[inline(always)]
     fn begin<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         request: &IncomingRequest<'_, '_, '_>,
         routed: Routed,
         bytes: &[u8],
@@ -403,19 +423,19 @@ impl Http {
         let Routed { decision, matched } = routed;
         let client = request.client;
         let received = request.head.head_len();
-        let scan = parts
+        let scan = cx
             .conns
             .client(client)
             .and_then(|client| client.scan.take());
         let continued = unlikely(scan.as_ref()).filter(|scan| scan.continued);
         let without_expectation = continued.map(|_| request.head.without_expectation());
-        let grant = route::authentication::grant(parts, request, matched.route);
+        let grant = route::authentication::grant(cx, request, matched.route);
         let request = &IncomingRequest {
             head: without_expectation.as_ref().unwrap_or(request.head),
             ..request.on_route(matched.route, grant.as_deref())
         };
 
-        let exchange = begin_exchange(&mut self.exchanges, parts, request, matched.route)?;
+        let exchange = begin_exchange(&mut self.exchanges, cx, request, matched.route)?;
         let id = exchange.id();
         if let Some(scan) = unlikely(scan.as_ref()) {
             exchange.request_mut().set_guards(scan.guards());
@@ -426,14 +446,14 @@ impl Http {
             request.table.epoch,
             scan,
         );
-        let trace = apply_route(parts, exchange, request, routed);
-        if parts.journal.is_reportable(exchange.log().readers) {
+        let trace = apply_route(cx, exchange, request, routed);
+        if cx.journal.is_reportable(exchange.log().readers) {
             // The address is looked up now, because the kernel may have forgotten it when the
             // request ends.
-            parts.conns.remember_address(client);
+            cx.conns.remember_address(client);
         }
         let head = match request::start(
-            parts,
+            cx,
             &mut self.dispatcher,
             exchange,
             request,
@@ -448,24 +468,24 @@ impl Http {
             .route
             .map_or(&[][..], |at| &request.listener.route(at).mirrors);
         if unlikely(!mirrors.is_empty()) {
-            self.begin_copies(parts, id, request, mirrors, trace);
-            self.copy_body(parts, id, &bytes[received..]);
+            self.begin_copies(cx, id, request, mirrors, trace);
+            self.copy_body(cx, id, &bytes[received..]);
         }
         Some(HeadOutcome::Forward { id, head, received })
     }
 
     /// Handles a further part of a head, or of a body that is being searched.
     #[cold]
-    fn further_head<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key, segment: Segment) {
-        if let Some(client) = parts.conns.client(key) {
-            let listener = parts.listeners.listener(client.listener);
+    fn further_head<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key, segment: Segment) {
+        if let Some(client) = cx.conns.client(key) {
+            let listener = cx.listeners.listener(client.listener);
             let head_max = listener.map_or(0, |listener| listener.config.limits.head_bytes.size());
             if client.stash.append_to_head(segment.bytes(), head_max) || client.scan.is_some() {
                 let stash = client.stash.take();
-                self.read_head(parts, key, Input::Gathered(stash));
+                self.read_head(cx, key, Input::Gathered(stash));
             }
         }
-        parts.conns.give_back(segment);
+        cx.conns.give_back(segment);
     }
 
     /// Responds to an invalid head. A later minor version alone is no error: the request is
@@ -473,32 +493,38 @@ impl Http {
     #[cold]
     fn refuse_head<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         key: Key,
         mut input: Input,
         refusal: Refusal,
     ) {
         if input.lower_version(0) {
-            return self.read_head(parts, key, input);
+            return self.read_head(cx, key, input);
         }
-        if begin_http2(parts, key, input.bytes()) {
-            return input.give_back(&mut parts.conns);
+        if begin_http2(cx, key, input.bytes()) {
+            return input.give_back(&mut cx.conns);
         }
         let reply = Reply::to_unreadable(refusal, input.bytes());
-        self.refuse(parts, key, input.bytes(), reply);
-        input.give_back(&mut parts.conns);
+        self.refuse(cx, key, input.bytes(), reply);
+        input.give_back(&mut cx.conns);
     }
 
     /// Responds to a request that is rejected before its head was parsed; `bytes` is the part
     /// received.
     #[cold]
-    fn refuse<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key, bytes: &[u8], reply: Reply) {
-        let now = parts.conns.clock.now.micros;
-        let Some(client) = parts.conns.client(key) else {
+    fn refuse<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        key: Key,
+        bytes: &[u8],
+        reply: Reply,
+    ) {
+        let now = cx.conns.clock.now.micros;
+        let Some(client) = cx.conns.client(key) else {
             return;
         };
         let slot = client.listener;
-        let Some(table) = parts.listeners.table(slot).map(PinnedTable::clone) else {
+        let Some(table) = cx.listeners.table(slot).map(PinnedTable::clone) else {
             return;
         };
         let began = client.take_head_start(now);
@@ -506,10 +532,10 @@ impl Http {
         client.exchange = Some(id);
         if let Some(exchange) = self.exchanges.at(id) {
             exchange.describe_unreadable(bytes);
-            parts.journal.begin_unreadable(exchange.log_mut(), bytes);
-            exchange.log_mut().label.client = parts.conns.address(key);
-            let refused = &mut parts.journal.refused;
-            let now = parts.conns.clock.now;
+            cx.journal.begin_unreadable(exchange.log_mut(), bytes);
+            exchange.log_mut().label.client = cx.conns.address(key);
+            let refused = &mut cx.journal.refused;
+            let now = cx.conns.clock.now;
             if let Some((cause, listener)) = reply.refusal.zip(exchange.listener())
                 && !refused.is_flooded(&listener.config.name, now)
             {
@@ -517,99 +543,97 @@ impl Http {
                 refused.add(exchange, cause, head, now);
             }
         }
-        self.conclude(parts, id, Step::respond(reply));
+        self.conclude(cx, id, Step::respond(reply));
     }
 
     /// Handles the end of a client's input.
-    pub(super) fn client_ended<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some(client) = parts.conns.client(key) else {
+    pub(super) fn client_ended<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        let Some(client) = cx.conns.client(key) else {
             return;
         };
         let pipelined = !client.stash.is_empty();
         match client.exchange {
-            Some(id) => self.on_event(parts, id, Event::ClientEnded { pipelined }),
+            Some(id) => self.on_event(cx, id, Event::ClientEnded { pipelined }),
             None if client.waits_for_authentication().is_some()
                 && client.has_request_that_outlives_it() => {}
             None => {
                 let fault = client.scan.is_some().then_some(Fault::ClientAborted);
-                parts.close_client(key, fault);
+                cx.close_client(key, fault);
             }
         }
     }
 
     /// Handles a failed receive from or send to a client.
     #[cold]
-    pub(super) fn client_failed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        match exchange_of_client(parts, key) {
-            Some(id) if self.abandon(parts, id) => {
-                self.conclude(parts, id, Step::Continue(Progress::Nothing))
+    pub(super) fn client_failed<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        match exchange_of_client(cx, key) {
+            Some(id) if self.abandon(cx, id) => {
+                self.conclude(cx, id, Step::Continue(Progress::Nothing))
             }
-            Some(id) => self.on_event(parts, id, Event::ClientFailed),
-            None => parts.close_client(key, None),
+            Some(id) => self.on_event(cx, id, Event::ClientFailed),
+            None => cx.close_client(key, None),
         }
     }
 
     /// Continues after everything queued for a client has been sent.
     #[inline(always)]
-    pub(super) fn client_flushed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        if let Some(id) = exchange_of_client(parts, key)
+    pub(super) fn client_flushed<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        if let Some(id) = exchange_of_client(cx, key)
             && let Some(exchange) = self.exchanges.at(id)
         {
             let step = match exchange.phase() {
                 Phase::Done => Step::Finish,
                 _ => Step::Continue(Progress::Nothing),
             };
-            self.conclude(parts, id, step);
+            self.conclude(cx, id, step);
         }
     }
 
     /// Continues after a client has taken a part of its backlog, or a job of its file has finished.
     #[cold]
-    pub(super) fn backlog_moved<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        if let Some(id) = exchange_of_client(parts, key) {
-            self.conclude(parts, id, Step::Continue(Progress::Response));
+    pub(super) fn backlog_moved<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        if let Some(id) = exchange_of_client(cx, key) {
+            self.conclude(cx, id, Step::Continue(Progress::Response));
         }
     }
 
     /// Handles the deadline of a client's connection.
-    pub(super) fn client_due<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some(client) = parts.conns.client(key) else {
+    pub(super) fn client_due<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        let Some(client) = cx.conns.client(key) else {
             return;
         };
         match client.exchange {
-            Some(id) => self.exchange_due(parts, id),
-            None if client.lingering => parts.close_client(key, None),
-            None if client.waits_for_authentication().is_some() => {
-                self.authentication_due(parts, key)
-            }
-            None if client.stash.is_empty() => close_idle_client(parts, key),
+            Some(id) => self.exchange_due(cx, id),
+            None if client.lingering => cx.close_client(key, None),
+            None if client.waits_for_authentication().is_some() => self.authentication_due(cx, key),
+            None if client.stash.is_empty() => close_idle_client(cx, key),
             None => {
                 client.scan = None;
                 let stash = client.stash.take();
-                self.refuse(parts, key, stash.bytes(), Reply::from(Fault::ClientTimeout));
+                self.refuse(cx, key, stash.bytes(), Reply::from(Fault::ClientTimeout));
             }
         }
     }
 
-    fn exchange_due<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId) {
+    fn exchange_due<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: ExchangeId) {
         let Some(exchange) = self.exchanges.at(id) else {
             return;
         };
         if !exchange.is_queued() {
-            let step = self.dispatcher.timed_out(parts, exchange);
-            return self.conclude(parts, id, step);
+            let step = self.dispatcher.timed_out(cx, exchange);
+            return self.conclude(cx, id, step);
         }
         if exchange.ticket().is_none() {
             let client = exchange.client();
-            return self.authentication_due(parts, client);
+            return self.authentication_due(cx, client);
         }
         // The latest table decides whether it waits on.
-        self.follow_table(parts, id);
+        self.follow_table(cx, id);
         if let Some(exchange) = self.exchanges.find(id)
             && exchange.ticket().is_some()
         {
-            let step = self.dispatcher.wait_due(parts, exchange);
-            self.conclude(parts, id, step);
+            let step = self.dispatcher.wait_due(cx, exchange);
+            self.conclude(cx, id, step);
         }
     }
 
@@ -617,45 +641,45 @@ impl Http {
     #[inline(always)]
     pub(super) fn upstream_bytes<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         key: Key,
         segment: Segment,
     ) -> Option<Box<Switched>> {
-        let Some(upstream) = parts.conns.upstream(key) else {
-            parts.conns.give_back(segment);
+        let Some(upstream) = cx.conns.upstream(key) else {
+            cx.conns.give_back(segment);
             return None;
         };
-        if let Some(stats) = parts.upstreams.stats(upstream.slot) {
+        if let Some(stats) = cx.upstreams.stats(upstream.slot) {
             stats.bytes_received.add(segment.len() as u64);
         }
         let is_first = upstream.stash.is_empty();
         let Some(id) = upstream.exchange else {
             let is_closing = upstream.closing;
-            parts.conns.give_back(segment);
+            cx.conns.give_back(segment);
             if !is_closing {
                 // Unsolicited bytes could be taken for the response to the next request.
-                parts.upstreams.close(&mut parts.conns, key);
+                cx.upstreams.close(&mut cx.conns, key);
             }
             return None;
         };
-        let Some(mut reader) = self.reader(parts, id, key) else {
-            parts.conns.give_back(segment);
+        let Some(mut reader) = self.reader(cx, id, key) else {
+            cx.conns.give_back(segment);
             return None;
         };
         let step = reader.receive(segment, is_first);
-        self.conclude(parts, id, step);
+        self.conclude(cx, id, step);
         self.switched.take()
     }
 
     #[inline(always)]
     fn reader<'r, D>(
         &'r mut self,
-        parts: &'r mut Parts<D>,
+        cx: &'r mut WorkerContext<D>,
         id: ExchangeId,
         upstream: Key,
     ) -> Option<ResponseReader<'r, D>> {
         Some(ResponseReader {
-            parts,
+            cx,
             dispatcher: &mut self.dispatcher,
             compressor: &mut self.compressor,
             exchange: self.exchanges.at(id)?,
@@ -665,17 +689,17 @@ impl Http {
 
     /// Records that a connection to a backend is established.
     #[cold]
-    pub(super) fn upstream_connected<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some(upstream) = parts.conns.upstream(key) else {
+    pub(super) fn upstream_connected<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        let Some(upstream) = cx.conns.upstream(key) else {
             return;
         };
-        if let Some(stats) = parts.upstreams.stats(upstream.slot)
+        if let Some(stats) = cx.upstreams.stats(upstream.slot)
             && !upstream.is_stream
         {
             stats.connects.inc();
         }
         if let Some(exchange) = upstream.exchange.and_then(|id| self.exchanges.at(id)) {
-            events::connected(exchange, key, parts.conns.clock.now.micros);
+            events::connected(exchange, key, cx.conns.clock.now.micros);
         }
     }
 
@@ -683,132 +707,132 @@ impl Http {
     /// first one on that connection.
     pub(super) fn upstream_sent<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         key: Key,
         segment: Segment,
         is_first: bool,
     ) {
-        match exchange_of_upstream(parts, key).and_then(|id| self.exchanges.at(id)) {
-            Some(exchange) => exchange.keep_sent(&mut parts.conns, key, segment, is_first),
-            None => parts.conns.give_back(segment),
+        match exchange_of_upstream(cx, key).and_then(|id| self.exchanges.at(id)) {
+            Some(exchange) => exchange.keep_sent(&mut cx.conns, key, segment, is_first),
+            None => cx.conns.give_back(segment),
         }
     }
 
     /// Continues with a request after everything queued for its backend has been sent.
     #[inline]
-    pub(super) fn upstream_flushed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some(exchange) = exchange_of_upstream(parts, key).and_then(|id| self.exchanges.at(id))
+    pub(super) fn upstream_flushed<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        let Some(exchange) = exchange_of_upstream(cx, key).and_then(|id| self.exchanges.at(id))
         else {
             return;
         };
         exchange.original_mut().release_memory();
         let progress = if unlikely(exchange.request().is_buffered()) {
             Progress::Request
-        } else if unlikely(parts.conns.is_paused(exchange.client())) {
+        } else if unlikely(cx.conns.is_paused(exchange.client())) {
             Progress::Nothing
         } else {
             // Nothing has waited for this, as with most requests.
             return;
         };
         let id = exchange.id();
-        self.conclude(parts, id, Step::Continue(progress));
+        self.conclude(cx, id, Step::Continue(progress));
     }
 
     /// Handles the end of a backend's input.
-    pub(super) fn upstream_ended<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some(id) = exchange_of_upstream(parts, key) else {
-            return parts.upstreams.close(&mut parts.conns, key);
+    pub(super) fn upstream_ended<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        let Some(id) = exchange_of_upstream(cx, key) else {
+            return cx.upstreams.close(&mut cx.conns, key);
         };
-        if let Some(mut reader) = self.reader(parts, id, key) {
+        if let Some(mut reader) = self.reader(cx, id, key) {
             let step = reader.input_ended();
-            self.conclude(parts, id, step);
+            self.conclude(cx, id, step);
         }
     }
 
     /// Handles a failed send to a backend.
     pub(super) fn upstream_send_failed<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         key: Key,
         error: Errno,
     ) {
-        self.on_failure(parts, key, error, Dispatcher::send_failed);
+        self.on_failure(cx, key, error, Dispatcher::send_failed);
     }
 
     /// Handles a failed connection to a backend.
     pub(super) fn upstream_failed<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         key: Key,
         error: Errno,
     ) {
-        self.on_failure(parts, key, error, Dispatcher::connection_failed);
+        self.on_failure(cx, key, error, Dispatcher::connection_failed);
     }
 
     /// Handles the last completion of a failed connection to a backend.
     pub(super) fn upstream_lost<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         key: Key,
         error: Errno,
     ) {
-        self.on_failure(parts, key, error, Dispatcher::connection_lost);
+        self.on_failure(cx, key, error, Dispatcher::connection_lost);
     }
 
     /// Runs `step` for the exchange of a connection to a backend, or closes it if it has none.
     #[cold]
     fn on_failure<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         key: Key,
         error: Errno,
-        step: fn(&mut Dispatcher, &mut Parts<D>, &mut Exchange, Key, Errno) -> Step,
+        step: fn(&mut Dispatcher, &mut WorkerContext<D>, &mut Exchange, Key, Errno) -> Step,
     ) {
-        let Some(exchange) = exchange_of_upstream(parts, key).and_then(|id| self.exchanges.at(id))
+        let Some(exchange) = exchange_of_upstream(cx, key).and_then(|id| self.exchanges.at(id))
         else {
-            return parts.upstreams.close(&mut parts.conns, key);
+            return cx.upstreams.close(&mut cx.conns, key);
         };
         let id = exchange.id();
-        let next = step(&mut self.dispatcher, parts, exchange, key, error);
-        self.conclude(parts, id, next);
+        let next = step(&mut self.dispatcher, cx, exchange, key, error);
+        self.conclude(cx, id, next);
     }
 
     /// Handles the deadline of a connection to a backend: it took too long to be established, or
     /// was idle for too long. An HTTP/2 stream has a deadline only if its gRPC call has one.
-    pub(super) fn upstream_due<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some(upstream) = parts.conns.upstream(key) else {
+    pub(super) fn upstream_due<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        let Some(upstream) = cx.conns.upstream(key) else {
             return;
         };
         match (upstream.exchange, upstream.is_stream) {
-            (Some(id), true) => self.on_event(parts, id, Event::Expired),
-            (Some(_), false) if parts.conns.is_connected(key) => {}
-            _ => self.upstream_failed(parts, key, Errno::TIMEDOUT),
+            (Some(id), true) => self.on_event(cx, id, Event::Expired),
+            (Some(_), false) if cx.conns.is_connected(key) => {}
+            _ => self.upstream_failed(cx, key, Errno::TIMEDOUT),
         }
     }
 
     /// Counts bytes that a transfer took from `source`, and continues with their exchange.
     pub(super) fn transferred<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         source: Key,
         count: u64,
         is_over: bool,
     ) {
-        if let Some(Role::Upstream(upstream)) = parts.conns.role(source) {
-            if let Some(stats) = parts.upstreams.stats(upstream.slot) {
+        if let Some(Role::Upstream(upstream)) = cx.conns.role(source) {
+            if let Some(stats) = cx.upstreams.stats(upstream.slot) {
                 stats.bytes_received.add(count);
             }
             if let Some(id) = upstream.exchange
-                && let Some(mut reader) = self.reader(parts, id, source)
+                && let Some(mut reader) = self.reader(cx, id, source)
             {
                 let step = reader.spliced(count, is_over);
-                self.conclude(parts, id, step);
+                self.conclude(cx, id, step);
             }
-        } else if let Some(id) = exchange_of_client(parts, source)
+        } else if let Some(id) = exchange_of_client(cx, source)
             && let Some(exchange) = self.exchanges.at(id)
         {
-            let step = request::spliced(parts, exchange, count);
-            self.conclude(parts, id, step);
+            let step = request::spliced(cx, exchange, count);
+            self.conclude(cx, id, step);
         }
     }
 
@@ -816,10 +840,10 @@ impl Http {
     /// `u64::MAX` for all until its end.
     pub(super) fn transfer_target<D: Driver>(
         &mut self,
-        parts: &Parts<D>,
+        cx: &WorkerContext<D>,
         source: Key,
     ) -> Option<(Key, u64)> {
-        match parts.conns.role(source)? {
+        match cx.conns.role(source)? {
             Role::Client(client) => {
                 let exchange = self.exchanges.at(client.exchange?)?;
                 let left = exchange.request().body().remaining().unwrap_or(0);
@@ -836,11 +860,11 @@ impl Http {
 }
 
 #[inline(always)]
-fn exchange_of_client<D: Driver>(parts: &mut Parts<D>, key: Key) -> Option<ExchangeId> {
-    parts.conns.client(key)?.exchange
+fn exchange_of_client<D: Driver>(cx: &mut WorkerContext<D>, key: Key) -> Option<ExchangeId> {
+    cx.conns.client(key)?.exchange
 }
 
 #[inline(always)]
-fn exchange_of_upstream<D: Driver>(parts: &mut Parts<D>, key: Key) -> Option<ExchangeId> {
-    parts.conns.upstream(key)?.exchange
+fn exchange_of_upstream<D: Driver>(cx: &mut WorkerContext<D>, key: Key) -> Option<ExchangeId> {
+    cx.conns.upstream(key)?.exchange
 }

@@ -25,9 +25,9 @@ use super::route::incoming_request::{HeadView, IncomingRequest};
 use super::route::{RouteDecision, RouteRejection};
 use super::rules::{edit_response, resolve_request_id, with_variables};
 use super::step::Step;
+use crate::context::WorkerContext;
 use crate::exchange::flow::Progress;
 use crate::exchange::{BodyFilter, ClientBytes, Exchange, RefusalCause};
-use crate::parts::Parts;
 use crate::transport::UNEXPECTED_PROXY_HEADER;
 use crate::upstreams::placement::PinnedTable;
 
@@ -209,7 +209,7 @@ const RESPONSE_RULE_FAILED: &str = "a rule cannot be applied to the response";
 /// begun, so that the client cannot take it for complete.
 #[cold]
 pub(super) fn respond<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     mut reply: Reply,
 ) -> Step {
@@ -225,31 +225,31 @@ pub(super) fn respond<D: Driver>(
     if !exchange.is_awaiting() || exchange.is_detached() {
         return Step::Abort(reply.fault);
     }
-    end_attempts(parts, exchange, reply.fault);
+    end_attempts(cx, exchange, reply.fault);
     let client = exchange.client();
-    let now = parts.conns.clock.now;
+    let now = cx.conns.clock.now;
     exchange.replied(reply.status, now.micros);
     exchange.set_fault(reply.fault);
-    if reply.close || is_last_request(parts, client) {
+    if reply.close || is_last_request(cx, client) {
         exchange.end_keep_alive();
     }
     // Jitter for `Retry-After`. The client's index makes it differ between clients that are
     // answered in the same iteration, for which `now` is the same.
     let chance = (now.micros ^ u64::from(client.index())).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let date = parts.conns.clock.date();
+    let date = cx.conns.clock.date();
     let written = write_reply(exchange, &reply, now.unix_micros(), chance, &date);
-    let response = written.unwrap_or_else(|RuleError| replace_failed_response(parts, exchange));
-    send_reply(parts, exchange, &response)
+    let response = written.unwrap_or_else(|RuleError| replace_failed_response(cx, exchange));
+    send_reply(cx, exchange, &response)
 }
 
 /// Queues the response that the configuration gives to a request.
 #[cold]
 pub(super) fn respond_locally<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
 ) -> Step {
-    let view = HeadView::new(request, &parts.conns);
+    let view = HeadView::new(request, &cx.conns);
     let mut reply = match ConfiguredReply::for_request(request.listener, exchange, &view) {
         Ok(reply) => reply,
         Err(refusal) => return Step::respond(refusal),
@@ -260,30 +260,30 @@ pub(super) fn respond_locally<D: Driver>(
         exchange.log_mut().readers = Readers::NONE;
     }
     let is_monitor = !has_route && reply.page.is_none();
-    let is_ready = !parts.listeners.ends_after_request(exchange.info().listener)
-        && parts.conns.stats.not_ready.read() == 0;
+    let is_ready = !cx.listeners.ends_after_request(exchange.info().listener)
+        && cx.conns.stats.not_ready.read() == 0;
     if is_monitor && !is_ready {
         reply.status = 503;
     }
-    exchange.replied(reply.status, parts.conns.clock.now.micros);
-    if is_last_request(parts, client) {
+    exchange.replied(reply.status, cx.conns.clock.now.micros);
+    if is_last_request(cx, client) {
         exchange.end_keep_alive();
     }
-    let written = reply.write(exchange, &parts.conns.clock.date());
-    let response = written.unwrap_or_else(|RuleError| replace_failed_response(parts, exchange));
-    send_reply(parts, exchange, &response)
+    let written = reply.write(exchange, &cx.conns.clock.date());
+    let response = written.unwrap_or_else(|RuleError| replace_failed_response(cx, exchange));
+    send_reply(cx, exchange, &response)
 }
 
 /// Returns the response that replaces one to which a rule cannot be applied. No rule applies to it.
 #[cold]
 pub(super) fn replace_failed_response<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
 ) -> Vec<u8> {
     exchange.replace_status(500);
     exchange.set_refusal(RefusalCause::Other(RESPONSE_RULE_FAILED));
     let reply = LocalReply::new(500, RESPONSE_RULE_FAILED);
-    let response = write_without_rules(exchange, reply, &parts.conns.clock.date());
+    let response = write_without_rules(exchange, reply, &cx.conns.clock.date());
     replace_body(exchange, &response);
     response
 }
@@ -297,9 +297,13 @@ fn replace_body(exchange: &mut Exchange, response: &[u8]) {
 }
 
 /// Queues a complete response of weir's own.
-fn send_reply<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, response: &[u8]) -> Step {
+fn send_reply<D: Driver>(
+    cx: &mut WorkerContext<D>,
+    exchange: &mut Exchange,
+    response: &[u8],
+) -> Step {
     replace_body(exchange, response);
-    exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(response));
+    exchange.send_to_client(&mut cx.conns, cx.worker, ClientBytes::Bytes(response));
     Step::Continue(Progress::Response)
 }
 
@@ -469,14 +473,14 @@ fn retry_after_seconds(exchange: &Exchange, fault: Fault, unix_millis: u64, chan
 /// because its body is too long.
 #[cold]
 pub(super) fn early_refusal<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &Exchange,
     table: &PinnedTable,
     decision: RouteDecision,
 ) -> Reply {
     let reply = Reply::to_unrouted(decision, table);
     match decision {
-        RouteDecision::Rejected(RouteRejection::Shed) => parts.pressure.count_shed(Shed::Answered),
+        RouteDecision::Rejected(RouteRejection::Shed) => cx.pressure.count_shed(Shed::Answered),
         RouteDecision::Rejected(RouteRejection::Denied(_)) => {}
         RouteDecision::Rejected(RouteRejection::Unauthenticated(_)) => {
             let refusal = exchange.facts().and_then(|facts| facts.refusal());

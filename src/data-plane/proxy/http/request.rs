@@ -35,10 +35,10 @@ use super::route::incoming_request::IncomingRequest;
 use super::route::{RouteDecision, Routed, assign, keep_shard_key, prepare_for_moves};
 use super::rules::{collect_facts, edit_request, keeps_facts, resolve_request_id};
 use super::step::Step;
+use crate::context::WorkerContext;
 use crate::exchange::flow::Progress;
 use crate::exchange::{DispatchReason, Exchange, Exchanges, head_limits};
 use crate::journal::trace::Trace;
-use crate::parts::Parts;
 use crate::transport::Roles;
 use crate::transport::read_buffer::Input;
 use crate::upstreams::header_for;
@@ -68,14 +68,14 @@ pub(super) fn parse_head<'s, 'b>(
 #[inline(always)]
 pub(super) fn begin_exchange<'e, D: Driver>(
     exchanges: &'e mut Exchanges,
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     request: &IncomingRequest<'_, '_, '_>,
     route: Option<RoutePosition>,
 ) -> Option<&'e mut Exchange> {
     let IncomingRequest { listener, head, .. } = *request;
     let limits = &listener.config.limits;
-    let now = parts.conns.clock.now.micros;
-    let client = parts.conns.client(request.client)?;
+    let now = cx.conns.clock.now.micros;
+    let client = cx.conns.client(request.client)?;
     let is_last = client.requests.saturating_add(1) >= limits.requests_max();
     let began = client.take_head_start(now);
     let accepted_by = client.listener;
@@ -84,9 +84,9 @@ pub(super) fn begin_exchange<'e, D: Driver>(
     client.exchange = Some(id);
     let exchange = exchanges.at(id)?;
     exchange.describe(head, listener.body_bytes_max(route));
-    let closes = announce_end_if_due(parts, accepted_by, request.client, head.keeps_alive());
+    let closes = announce_end_if_due(cx, accepted_by, request.client, head.keeps_alive());
     let is_old = unlikely(limits.age_max)
-        .is_some_and(|age_max| retire_if_old(&mut parts.conns, request.client, age_max));
+        .is_some_and(|age_max| retire_if_old(&mut cx.conns, request.client, age_max));
     if is_last || closes || is_old {
         exchange.end_keep_alive();
     }
@@ -97,7 +97,7 @@ pub(super) fn begin_exchange<'e, D: Driver>(
 /// request. Returns its trace.
 #[inline(always)]
 pub(super) fn apply_route<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     routed: Routed,
@@ -107,41 +107,40 @@ pub(super) fn apply_route<D: Driver>(
     exchange.set_route(matched.route);
     exchange.set_named_client(request.source.client);
     let named = request.source.client;
-    exchange.log_mut().label.client = named.or_else(|| parts.conns.address(request.client));
+    exchange.log_mut().label.client = named.or_else(|| cx.conns.address(request.client));
     let limits = matched.route.and_then(|at| listener.route(at).limits);
     exchange.placement_mut().set_limits(limits);
     if unlikely(listener.tls.is_some()) {
-        note_handshake(parts, exchange, listener);
+        note_handshake(cx, exchange, listener);
     }
     if let RouteDecision::Group(group) = decision {
-        assign(parts, exchange, request, group, matched.former);
+        assign(cx, exchange, request, group, matched.former);
         if let Some(rule) = matched.shard {
-            keep_shard_key(parts, exchange, request, rule);
+            keep_shard_key(cx, exchange, request, rule);
         }
         if unlikely(request.table.moves_connections) {
-            prepare_for_moves(parts, exchange, request, matched);
+            prepare_for_moves(cx, exchange, request, matched);
         }
     }
-    keep_facts(parts, exchange, request, matched);
+    keep_facts(cx, exchange, request, matched);
     let shard = matched.shard.map(|shard| &*request.table.shard(shard).name);
-    parts
-        .journal
+    cx.journal
         .begin(exchange, listener, request.head, request.filter(), shard)
 }
 
 /// Keeps what rules need to know of a request, and drops its trailers if they could evade a rule.
 #[inline(always)]
 fn keep_facts<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     matched: MatchedBy,
 ) {
     if unlikely(keeps_facts(request, exchange)) {
         let shard = matched.shard.map(|shard| &request.table.shard(shard).name);
-        *exchange.facts_mut() = Some(collect_facts(parts, request, exchange, shard));
+        *exchange.facts_mut() = Some(collect_facts(cx, request, exchange, shard));
     }
-    if let Some(client) = parts.conns.client(request.client) {
+    if let Some(client) = cx.conns.client(request.client) {
         // The route may have lost its authentication while the request waited for the result.
         client.forget_authentication();
     }
@@ -155,7 +154,7 @@ fn keep_facts<D: Driver>(
 /// empty for a buffered request; breaks if weir responds itself.
 #[inline(always)]
 pub(super) fn start<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     dispatcher: &mut Dispatcher,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
@@ -164,12 +163,12 @@ pub(super) fn start<D: Driver>(
     arrived: usize,
 ) -> ControlFlow<Step, Vec<u8>> {
     if unlikely(decision == RouteDecision::Local) {
-        return Break(respond_locally(parts, exchange, request));
+        return Break(respond_locally(cx, exchange, request));
     }
     if !exchange.has_request()
         && let Some(limit) = buffering::request_buffer_limit(exchange, arrived)
     {
-        return match buffering::begin(parts, exchange, request, trace, limit) {
+        return match buffering::begin(cx, exchange, request, trace, limit) {
             Ok(()) => Continue(Vec::new()),
             Err(RuleError) => Break(Step::respond(REQUEST_RULE_FAILED)),
         };
@@ -177,24 +176,24 @@ pub(super) fn start<D: Driver>(
     let has_group = matches!(decision, RouteDecision::Group(_));
     if unlikely(!has_group || exchange.request().body().is_oversized()) {
         return Break(Step::respond(early_refusal(
-            parts,
+            cx,
             exchange,
             request.table,
             decision,
         )));
     }
-    if let Err(fault) = dispatcher.dispatch(parts, exchange, DispatchReason::NewRequest) {
+    if let Err(fault) = dispatcher.dispatch(cx, exchange, DispatchReason::NewRequest) {
         return Break(Step::respond(fault));
     }
     let written = write_head(request, exchange, trace, || {
-        parts.conns.remember_address(request.client)
+        cx.conns.remember_address(request.client)
     });
     let Ok(written) = written else {
         return Break(Step::respond(REQUEST_RULE_FAILED));
     };
-    let head = with_proxy_header(parts, exchange, written);
+    let head = with_proxy_header(cx, exchange, written);
     exchange.original_mut().set_written(head.len());
-    parts.journal.forwarded.requests += 1;
+    cx.journal.forwarded.requests += 1;
     Continue(head)
 }
 
@@ -307,7 +306,7 @@ fn forwarding_mode(headers: ForwardedHeaders) -> Forwarding {
 /// Returns the head of a request, preceded by a PROXY header if its group wants one.
 #[inline(always)]
 pub(super) fn with_proxy_header<D: Driver>(
-    parts: &Parts<D>,
+    cx: &WorkerContext<D>,
     exchange: &Exchange,
     head: Vec<u8>,
 ) -> Vec<u8> {
@@ -318,19 +317,19 @@ pub(super) fn with_proxy_header<D: Driver>(
             .filter(|group| group.proxy_protocol.is_some()),
     ) {
         None => head,
-        Some(group) => prepend_header(parts, group, exchange, &head),
+        Some(group) => prepend_header(cx, group, exchange, &head),
     }
 }
 
 #[cold]
 fn prepend_header<D: Driver>(
-    parts: &Parts<D>,
+    cx: &WorkerContext<D>,
     group: &Group,
     exchange: &Exchange,
     head: &[u8],
 ) -> Vec<u8> {
     let mut written = header_for(group, || {
-        let ends = parts.conns.endpoints(exchange.client())?;
+        let ends = cx.conns.endpoints(exchange.client())?;
         let client = exchange.info().named_client.unwrap_or(ends.client);
         Some(Endpoints { client, ..ends })
     })
@@ -343,7 +342,7 @@ fn prepend_header<D: Driver>(
 /// first `used` ones of `input`.
 #[inline(always)]
 pub(super) fn forward<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     dispatcher: &mut Dispatcher,
     exchange: &mut Exchange,
     head: Vec<u8>,
@@ -355,27 +354,27 @@ pub(super) fn forward<D: Driver>(
     } else {
         Progress::Dispatched
     };
-    match exchange.forward_request(&mut parts.conns, head, input, used) {
-        Ok(rest) => keep_pipelined(parts, exchange.client(), rest),
+    match exchange.forward_request(&mut cx.conns, head, input, used) {
+        Ok(rest) => keep_pipelined(cx, exchange.client(), rest),
         Err(refusal) => return Step::respond(refusal),
     }
     if unlikely(exchange.is_buffering()) {
-        return buffering::advance(parts, dispatcher, exchange);
+        return buffering::advance(cx, dispatcher, exchange);
     }
     Step::Continue(progress)
 }
 
 /// Handles further bytes during an exchange: the body of its request, or pipelined requests.
 pub(super) fn receive<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     dispatcher: &mut Dispatcher,
     exchange: &mut Exchange,
     segment: Segment,
 ) -> Step {
     if !exchange.has_request() {
-        exchange.body_arrived(parts.conns.clock.now.micros);
+        exchange.body_arrived(cx.conns.clock.now.micros);
         return forward(
-            parts,
+            cx,
             dispatcher,
             exchange,
             Vec::new(),
@@ -383,19 +382,23 @@ pub(super) fn receive<D: Driver>(
             0,
         );
     }
-    if let Some(client) = parts.conns.client(exchange.client()) {
+    if let Some(client) = cx.conns.client(exchange.client()) {
         client.stash.append(segment.bytes());
     }
-    parts.conns.give_back(segment);
+    cx.conns.give_back(segment);
     Step::Continue(Progress::Nothing)
 }
 
 /// Counts bytes of the body that went to the backend by splice.
-pub(super) fn spliced<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange, count: u64) -> Step {
-    exchange.body_arrived(parts.conns.clock.now.micros);
+pub(super) fn spliced<D: Driver>(
+    cx: &WorkerContext<D>,
+    exchange: &mut Exchange,
+    count: u64,
+) -> Step {
+    exchange.body_arrived(cx.conns.clock.now.micros);
     exchange.count_spliced_request(count);
     if let Some(backend) = exchange.placement().backend() {
-        backend.stats.for_worker(parts.worker).bytes_sent.add(count);
+        backend.stats.for_worker(cx.worker).bytes_sent.add(count);
     }
     Step::Continue(Progress::Request)
 }

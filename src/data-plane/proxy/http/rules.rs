@@ -18,8 +18,8 @@ use weir_runtime::driver::Driver;
 
 use super::response::head::sticky_cookie;
 use super::route::incoming_request::{HeadView, IncomingRequest, RequestSource};
+use crate::context::WorkerContext;
 use crate::exchange::{Exchange, RequestFacts};
-use crate::parts::Parts;
 use crate::transport::Roles;
 
 /// Maximum length of an id from a trusted proxy.
@@ -28,14 +28,14 @@ const ID_BYTES_MAX: usize = 100;
 /// Collects what is known of a request; takes the result of its authentication.
 #[cold]
 pub(super) fn collect_facts<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     request: &IncomingRequest<'_, '_, '_>,
     exchange: &Exchange,
     shard: Option<&Arc<str>>,
 ) -> Box<RequestFacts> {
     let IncomingRequest { source, head, .. } = *request;
-    let peer = parts.conns.remember_address(request.client);
-    let client = parts.conns.client(request.client);
+    let peer = cx.conns.remember_address(request.client);
+    let client = cx.conns.client(request.client);
     let authentication = client.and_then(|client| client.authentication.take());
     let route = exchange_route(exchange);
     // Without a site, the error pages of the defaults may need it.
@@ -47,7 +47,7 @@ pub(super) fn collect_facts<D: Driver>(
             .iter()
             .flatten()
             .any(|rules| rules.needs_request);
-    let view = HeadView::new(request, &parts.conns);
+    let view = HeadView::new(request, &cx.conns);
     Box::new(RequestFacts {
         head: needs_head.then(|| request.copy_head()),
         is_preflight: route.is_some_and(|route| route.answers_preflight(&view)),

@@ -21,10 +21,10 @@ use super::route::incoming_request::IncomingRequest;
 use super::route::reroute;
 use super::step::Step;
 use super::{Http, buffering};
+use crate::context::WorkerContext;
 use crate::exchange::detached::{DetachedKind, ignores_abort, is_given_up, outlives_client};
 use crate::exchange::{END_WAIT, Event, Exchange, RequestInfo};
 use crate::journal::trace::Trace;
-use crate::parts::Parts;
 use crate::transport::read_buffer::Input;
 use crate::transport::{ExchangeId, Next, Role, Roles};
 
@@ -57,15 +57,15 @@ impl Http {
 
     /// Aborts exchanges that hold a backend for a client that has left. If its connection is
     /// paused, no event shows that.
-    pub(crate) fn notice_departures<D: Driver>(&mut self, parts: &mut Parts<D>) {
+    pub(crate) fn notice_departures<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {
         for id in self.exchanges.next_round(DEPARTURE_CHECKS_MAX) {
             if let Some(exchange) = self.exchanges.peek(id)
                 && exchange.upstream().is_some()
                 && !exchange.is_detached()
-                && parts.conns.is_paused(exchange.client())
-                && is_given_up(&parts.conns, exchange)
+                && cx.conns.is_paused(exchange.client())
+                && is_given_up(&cx.conns, exchange)
             {
-                self.conclude(parts, id, Step::Abort(Fault::ClientAborted));
+                self.conclude(cx, id, Step::Abort(Fault::ClientAborted));
             }
         }
     }
@@ -74,7 +74,7 @@ impl Http {
     #[cold]
     pub(crate) fn end_cleanly<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: ExchangeId,
         fault: Fault,
     ) {
@@ -90,25 +90,25 @@ impl Http {
                 Some(_) => Step::respond(fault),
                 None => Step::Abort(fault),
             };
-            return self.conclude(parts, id, step);
+            return self.conclude(cx, id, step);
         }
         exchange.response_mut().end_after_message(fault);
         if exchange.response().due_end().is_some() {
-            return self.end_stream(parts, id, fault);
+            return self.end_stream(cx, id, fault);
         }
-        let due = parts.conns.clock.now.micros + END_WAIT.as_micros() as u64;
+        let due = cx.conns.clock.now.micros + END_WAIT.as_micros() as u64;
         self.ending.push_back((due, id, fault));
     }
 
     /// Ends the responses whose last message has not been completed in time.
     #[cold]
-    fn end_overdue_streams<D: Driver>(&mut self, parts: &mut Parts<D>) {
-        let now = parts.conns.clock.now.micros;
+    fn end_overdue_streams<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {
+        let now = cx.conns.clock.now.micros;
         for _ in 0..OVERDUE_STREAMS_MAX {
             let Some((_, id, fault)) = self.ending.pop_front_if(|(due, ..)| *due <= now) else {
                 break;
             };
-            self.end_stream(parts, id, fault);
+            self.end_stream(cx, id, fault);
         }
         if self.ending.is_empty() {
             self.ending.shrink_to_fit();
@@ -116,11 +116,11 @@ impl Http {
     }
 
     /// Ends a response with messages now, unless its backend has finished.
-    fn end_stream<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId, fault: Fault) {
+    fn end_stream<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: ExchangeId, fault: Fault) {
         let Some(upstream) = self.exchanges.peek(id).and_then(Exchange::upstream) else {
             return;
         };
-        let Some(mut reader) = self.reader(parts, id, upstream) else {
+        let Some(mut reader) = self.reader(cx, id, upstream) else {
             return;
         };
         // Half an event must not look complete. The status of a call shows that it has failed.
@@ -130,7 +130,7 @@ impl Http {
         } else {
             reader.end_early(fault)
         };
-        self.conclude(parts, id, step);
+        self.conclude(cx, id, step);
     }
 
     /// Returns the time until the next task is due, at most `most`.
@@ -160,101 +160,101 @@ impl Http {
 
     /// Does the tasks that are due.
     #[inline]
-    pub(crate) fn run_due_tasks<D: Driver>(&mut self, parts: &mut Parts<D>) {
+    pub(crate) fn run_due_tasks<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {
         if unlikely(self.authentications.is_waiting()) {
-            self.take_authentications(parts);
+            self.take_authentications(cx);
         }
         if unlikely(!self.slow_clients.is_empty()) {
-            self.check_slow_clients(parts);
+            self.check_slow_clients(cx);
         }
         if unlikely(self.dispatcher.next_hedge().is_some()) {
-            self.send_hedges(parts);
+            self.send_hedges(cx);
         }
         if unlikely(!self.ending.is_empty()) {
-            self.end_overdue_streams(parts);
+            self.end_overdue_streams(cx);
         }
     }
 
     #[cold]
-    fn send_hedges<D: Driver>(&mut self, parts: &mut Parts<D>) {
+    fn send_hedges<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {
         while let Some((due, id)) = self.dispatcher.next_hedge()
-            && due <= parts.conns.clock.now.micros
+            && due <= cx.conns.clock.now.micros
         {
             self.dispatcher.remove_hedge();
             if let Some(exchange) = self.exchanges.find(id)
                 && exchange.awaits_hedge(due)
             {
-                let step = self.dispatcher.hedge_due(parts, exchange);
-                self.conclude(parts, id, step);
+                let step = self.dispatcher.hedge_due(cx, exchange);
+                self.conclude(cx, id, step);
             }
         }
     }
 
     /// Begins to buffer the responses that still wait for their clients when their check is due.
     #[cold]
-    fn check_slow_clients<D: Driver>(&mut self, parts: &mut Parts<D>) {
-        while let Some(id) = self.slow_clients.next_due(parts.conns.clock.now.micros) {
+    fn check_slow_clients<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {
+        while let Some(id) = self.slow_clients.next_due(cx.conns.clock.now.micros) {
             let Some(exchange) = self.exchanges.find(id) else {
                 continue;
             };
             exchange.response_mut().set_client_check(false);
             let upstream = exchange.upstream();
-            match begin_backlog(&mut parts.conns, exchange) {
+            match begin_backlog(&mut cx.conns, exchange) {
                 Ok(false) => {}
                 Ok(true) => {
                     // The end of the response may have been in the pipe.
                     let end = exchange.response().end_if_done(true);
-                    if let Some(mut reader) = upstream.and_then(|key| self.reader(parts, id, key)) {
+                    if let Some(mut reader) = upstream.and_then(|key| self.reader(cx, id, key)) {
                         let step = reader.advance(end);
-                        self.conclude(parts, id, step);
+                        self.conclude(cx, id, step);
                     }
                 }
-                Err(_) => self.conclude(parts, id, Step::Abort(Fault::Overload)),
+                Err(_) => self.conclude(cx, id, Step::Abort(Fault::Overload)),
             }
         }
     }
 
     /// Continues with the requests whose authentication has got a result.
     #[cold]
-    fn take_authentications<D: Driver>(&mut self, parts: &mut Parts<D>) {
-        while let Some(client) = self.authentications.next_answered(&mut parts.conns) {
-            self.authenticated(parts, client);
+    fn take_authentications<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {
+        while let Some(client) = self.authentications.next_answered(&mut cx.conns) {
+            self.authenticated(cx, client);
         }
     }
 
     /// Rejects a request that has waited too long for its authentication.
     #[cold]
-    pub(super) fn authentication_due<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        if let Some(client) = parts.conns.client(key)
+    pub(super) fn authentication_due<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        if let Some(client) = cx.conns.client(key)
             && let Some(pending) = &mut client.authentication
         {
             pending.give_up();
         }
-        self.authenticated(parts, key);
+        self.authenticated(cx, key);
     }
 
     /// Routes a request again, now that its authentication has a result.
-    fn authenticated<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some(client) = parts.conns.client(key) else {
+    fn authenticated<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        let Some(client) = cx.conns.client(key) else {
             return;
         };
         if let Some(id) = client.exchange {
-            return self.conclude(parts, id, Step::Reroute);
+            return self.conclude(cx, id, Step::Reroute);
         }
         let stash = client.stash.take();
-        if !client.has_request_that_outlives_it() && parts.conns.has_left(key) {
-            return parts.close_client(key, Some(Fault::ClientAborted));
+        if !client.has_request_that_outlives_it() && cx.conns.has_left(key) {
+            return cx.close_client(key, Some(Fault::ClientAborted));
         }
-        self.read_head(parts, key, Input::Gathered(stash));
-        if parts.conns.find_role(key).is_none() {
+        self.read_head(cx, key, Input::Gathered(stash));
+        if cx.conns.find_role(key).is_none() {
             return;
         }
         // The input of a stream ends with its request, although its client is still there.
-        if parts.conns.has_ended(key) && parts.conns.has_left(key) {
+        if cx.conns.has_ended(key) && cx.conns.has_left(key) {
             // The client left while there was no exchange to tell.
-            self.client_ended(parts, key);
+            self.client_ended(cx, key);
         } else {
-            resume_client(parts, key);
+            resume_client(cx, key);
         }
     }
 
@@ -266,7 +266,7 @@ impl Http {
     /// Gives turns to the responses that have waited longest for the compressor, until the budget
     /// of an iteration is used up.
     #[inline(never)]
-    pub(crate) fn compress<D: Driver>(&mut self, parts: &mut Parts<D>) {
+    pub(crate) fn compress<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {
         let mut spent = 0;
         while spent < COMPRESSION_TURN_BYTES
             && let Some(id) = self.compressor.next()
@@ -275,8 +275,8 @@ impl Http {
                 && let Some(body) = exchange.response().compressed()
             {
                 spent += body.work();
-                let step = self.compressor.take_turn(parts, exchange);
-                self.conclude(parts, id, step);
+                let step = self.compressor.take_turn(cx, exchange);
+                self.conclude(cx, id, step);
             }
         }
     }
@@ -284,14 +284,18 @@ impl Http {
     /// Returns a finished job of a file to its body. If that is a response, returns what is due on
     /// the connection of its client.
     #[cold]
-    pub(crate) fn job_finished<D: Driver>(&mut self, parts: &mut Parts<D>, job: FileJob) -> Next {
-        let exchange = match parts.conns.find_role(job.owner) {
+    pub(crate) fn job_finished<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        job: FileJob,
+    ) -> Next {
+        let exchange = match cx.conns.find_role(job.owner) {
             Some(Role::Client(client)) => client.exchange.and_then(|id| self.exchanges.at(id)),
             _ => None,
         };
         let Some(exchange) = exchange else {
             for block in job.blocks {
-                parts.conns.give_back(block);
+                cx.conns.give_back(block);
             }
             return Next::Nothing;
         };
@@ -301,25 +305,25 @@ impl Http {
             .buffered()
             .is_some_and(|request| request.owns(&job))
         {
-            buffering::job_finished(parts, &mut self.dispatcher, exchange, job)
+            buffering::job_finished(cx, &mut self.dispatcher, exchange, job)
         } else {
-            match parts.conns.backlog_job_finished(job) {
+            match cx.conns.backlog_job_finished(job) {
                 Ok(next) => return next,
                 Err(_) => Step::respond(Fault::Overload),
             }
         };
-        self.conclude(parts, id, step);
+        self.conclude(cx, id, step);
         Next::Nothing
     }
 
     /// Routes a request again if it waits and its table is outdated. This may end its wait.
-    pub(crate) fn follow_table<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId) {
+    pub(crate) fn follow_table<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: ExchangeId) {
         if self
             .exchanges
             .peek(id)
-            .is_some_and(|exchange| reroute::is_due(parts, exchange))
+            .is_some_and(|exchange| reroute::is_due(cx, exchange))
         {
-            self.conclude(parts, id, Step::Reroute);
+            self.conclude(cx, id, Step::Reroute);
         }
     }
 
@@ -328,11 +332,11 @@ impl Http {
     #[cold]
     pub(crate) fn capacity_freed<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: ExchangeId,
         wakeup: &Wakeup,
     ) {
-        self.follow_table(parts, id);
+        self.follow_table(cx, id);
         let Some(exchange) = self
             .exchanges
             .find(id)
@@ -340,46 +344,43 @@ impl Http {
         else {
             return;
         };
-        let step = if is_given_up(&parts.conns, exchange) {
+        let step = if is_given_up(&cx.conns, exchange) {
             Step::Abort(Fault::ClientAborted)
         } else if wakeup.is_displaced {
             Step::respond(exchange.placement().displaced())
         } else {
-            Step::dispatched(
-                self.dispatcher
-                    .capacity_freed(parts, exchange, Some(wakeup)),
-            )
+            Step::dispatched(self.dispatcher.capacity_freed(cx, exchange, Some(wakeup)))
         };
-        self.conclude(parts, id, step);
+        self.conclude(cx, id, step);
     }
 
     /// Reads the rest of a request before the end of its stream is handled, if the request can then
     /// go on without its client. The body of a request that waits is not read until then.
     #[inline(never)]
-    pub(crate) fn read_rest_of_stream<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        while matches!(parts.conns.find_role(key), Some(Role::Client(_)))
-            && let Some(id) = super::exchange_of_client(parts, key)
+    pub(crate) fn read_rest_of_stream<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        while matches!(cx.conns.find_role(key), Some(Role::Client(_)))
+            && let Some(id) = super::exchange_of_client(cx, key)
             && self.exchanges.peek(id).is_some_and(ignores_abort)
-            && let Some(segment) = parts
+            && let Some(segment) = cx
                 .conns
                 .stream_conn(key)
                 .and_then(|mut stream| stream.take_unread())
         {
-            self.further_bytes(parts, id, segment);
+            self.further_bytes(cx, id, segment);
         }
     }
 
     /// Lets an exchange go on although the connection of its client has failed. Returns false if it
     /// must end instead.
-    pub(super) fn abandon<D: Driver>(&mut self, parts: &mut Parts<D>, id: ExchangeId) -> bool {
+    pub(super) fn abandon<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: ExchangeId) -> bool {
         if let Some(exchange) = self.exchanges.at(id)
             && !exchange.is_detached()
             && exchange.is_awaiting()
             && outlives_client(exchange)
         {
-            let client = parts.client_address(exchange).map(|address| address.ip());
+            let client = cx.client_address(exchange).map(|address| address.ip());
             if self.detached.admits(DetachedKind::Abandoned, client) {
-                self.detach(parts, id, DetachedKind::Abandoned, client);
+                self.detach(cx, id, DetachedKind::Abandoned, client);
             }
         }
         let Some(exchange) = self
@@ -391,8 +392,8 @@ impl Http {
         };
         exchange.set_fault(Fault::ClientAborted);
         exchange.end_keep_alive();
-        let unsent = parts.conns.stop_sending(exchange.client());
-        parts.conns.give_back_all(unsent);
+        let unsent = cx.conns.stop_sending(exchange.client());
+        cx.conns.give_back_all(unsent);
         true
     }
 
@@ -400,7 +401,7 @@ impl Http {
     /// displaces.
     fn detach<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: ExchangeId,
         kind: DetachedKind,
         client: Option<IpAddr>,
@@ -411,7 +412,7 @@ impl Http {
         let (detached, displaced) = self.detached.take(kind, client, id);
         exchange.detach(detached);
         if let Some(displaced) = displaced.filter(|id| self.exchanges.peek(*id).is_some()) {
-            self.on_event(parts, displaced, Event::ClientFailed);
+            self.on_event(cx, displaced, Event::ClientFailed);
         }
     }
 
@@ -419,7 +420,7 @@ impl Http {
     #[cold]
     pub(super) fn begin_copies<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: ExchangeId,
         request: &IncomingRequest<'_, '_, '_>,
         mirrors: &[Mirror],
@@ -429,11 +430,11 @@ impl Http {
         for mirror in mirrors {
             if let Some(exchange) = self.exchanges.at(id)
                 && let Some(displaced) =
-                    mirror::begin(parts, permits, exchange, request, *mirror, trace)
+                    mirror::begin(cx, permits, exchange, request, *mirror, trace)
                 && let Some(displaced) = self.exchanges.find(displaced)
             {
                 let dropped = displaced.request_mut().take_copies().count();
-                parts.conns.stats.mirror.overload.add(dropped as u64);
+                cx.conns.stats.mirror.overload.add(dropped as u64);
             }
         }
     }
@@ -443,7 +444,7 @@ impl Http {
     #[cold]
     pub(super) fn copy_body<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         original: ExchangeId,
         input: &[u8],
     ) {
@@ -451,20 +452,20 @@ impl Http {
             return;
         };
         let RequestInfo { method, grpc, .. } = *original.info();
-        let address = parts.client_address(original);
+        let address = cx.client_address(original);
         let sender = address.map(|address| address.ip());
-        for copy in mirror::copy_body(parts, original, input) {
+        for copy in mirror::copy_body(cx, original, input) {
             if !self.detached.admits(DetachedKind::Mirrored, sender) {
-                parts.conns.stats.mirror.overload.inc();
+                cx.conns.stats.mirror.overload.inc();
                 continue;
             }
-            let id = mirror::open_exchange(parts, &mut self.exchanges, &copy);
-            self.detach(parts, id, DetachedKind::Mirrored, sender);
+            let id = mirror::open_exchange(cx, &mut self.exchanges, &copy);
+            self.detach(cx, id, DetachedKind::Mirrored, sender);
             if let Some(exchange) = self.exchanges.at(id) {
                 exchange.describe_copy(copy.placement, copy.body, method, grpc);
                 exchange.set_named_client(address);
-                let step = mirror::send(parts, &mut self.dispatcher, exchange, &copy.bytes);
-                self.conclude(parts, id, step);
+                let step = mirror::send(cx, &mut self.dispatcher, exchange, &copy.bytes);
+                self.conclude(cx, id, step);
             }
         }
     }

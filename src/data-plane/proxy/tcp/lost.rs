@@ -7,7 +7,7 @@ use weir_base::time::ticks::ticks;
 use weir_runtime::driver::Driver;
 
 use super::Relay;
-use crate::parts::Parts;
+use crate::context::WorkerContext;
 
 /// Interval at which it is checked whether the remaining side has got all bytes.
 const CHECK_DELIVERY_EVERY: Duration = Duration::from_millis(200);
@@ -23,13 +23,13 @@ impl LostSide {
     /// Whether the remaining side has got everything that came from this one. If not, this is
     /// checked again later.
     #[cold]
-    pub(super) fn has_delivered<D: Driver>(self, relay: &Relay, parts: &mut Parts<D>) -> bool {
+    pub(super) fn has_delivered<D: Driver>(self, relay: &Relay, cx: &mut WorkerContext<D>) -> bool {
         let source = relay.target(!self.is_client);
         let target = relay.target(self.is_client);
         let (Some(source), Some(target)) = (source, target) else {
             return true;
         };
-        let conns = &mut parts.conns;
+        let conns = &mut cx.conns;
         if !conns.has_ended(source) || !conns.is_flushed(target) {
             conns.driver.expedite_completions();
             return false;

@@ -36,8 +36,8 @@ use weir_runtime::driver::Driver;
 use self::clean_end::{CleanEnd, Closer, CloserStep};
 use self::record::record_relay;
 use self::route::QueuedRelay;
+use crate::context::WorkerContext;
 use crate::exchange::has_lasted_long;
-use crate::parts::Parts;
 use crate::transport::peer::Arrival;
 use crate::transport::pooling::hold;
 use crate::transport::read_buffer::ReadBuffer;
@@ -130,9 +130,9 @@ impl Relay {
     }
 
     /// Returns what handles its events while it is ending.
-    fn closer<'r, D>(&'r mut self, parts: &'r mut Parts<D>) -> Option<Closer<'r, D>> {
+    fn closer<'r, D>(&'r mut self, cx: &'r mut WorkerContext<D>) -> Option<Closer<'r, D>> {
         Some(Closer {
-            conns: &mut parts.conns,
+            conns: &mut cx.conns,
             end: self.end.as_mut()?,
             websocket: match &mut self.origin {
                 Origin::Tunnel(upgraded) => upgraded
@@ -187,33 +187,33 @@ impl Relays {
     /// Serves a TCP client that was just accepted.
     pub(super) fn accepted<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         table: &PinnedTable,
         listener: &Listener,
         arrival: Arrival,
     ) {
-        let Some(id) = self.add(parts, table, listener, arrival) else {
+        let Some(id) = self.add(cx, table, listener, arrival) else {
             return;
         };
         // With TLS, a backend is chosen after the handshake.
         if listener.tls.is_none() {
-            self.route(parts, id, &[]);
+            self.route(cx, id, &[]);
         }
     }
 
     /// Adds a relay for a client that has no backend yet.
     pub(super) fn add<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         table: &PinnedTable,
         listener: &Listener,
         arrival: Arrival,
     ) -> Option<RelayId> {
-        let started_micros = parts.conns.clock.now.micros;
+        let started_micros = cx.conns.clock.now.micros;
         let idle = listener.config.timeouts.idle;
         let mut id = None;
         let tls = listener.tls.as_ref();
-        let client = parts.conns.admit(arrival, tls.is_some(), |client| {
+        let client = cx.conns.admit(arrival, tls.is_some(), |client| {
             let relay = RelayId(self.0.insert_with(|_| Relay {
                 client,
                 accepted_by: listener.slot,
@@ -229,26 +229,31 @@ impl Relays {
             Role::Relay(RelaySide::client(relay))
         });
         // The address is looked up now, because a closed connection no longer has one.
-        parts.conns.remember_address(client);
+        cx.conns.remember_address(client);
         let timeout = tls.map_or(idle, |tls| tls.handshake_timeout);
-        parts.conns.set_deadline(client, timeout.ticks());
+        cx.conns.set_deadline(client, timeout.ticks());
         id
     }
 
     /// Connects a client whose TLS handshake is complete to a backend.
-    pub(super) fn secured<D: Driver>(&mut self, parts: &mut Parts<D>, client: Key) {
-        let Some((id, true)) = parts.conns.relay_side(client).map(|side| side.position()) else {
+    pub(super) fn secured<D: Driver>(&mut self, cx: &mut WorkerContext<D>, client: Key) {
+        let Some((id, true)) = cx.conns.relay_side(client).map(|side| side.position()) else {
             return;
         };
-        self.route(parts, id, &[]);
+        self.route(cx, id, &[]);
     }
 
     /// Handles bytes from either side of a relay.
-    pub(super) fn bytes<D: Driver>(&mut self, parts: &mut Parts<D>, source: Key, segment: Segment) {
+    pub(super) fn bytes<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        source: Key,
+        segment: Segment,
+    ) {
         let length = segment.len();
         let is_full = length == BUFFER_BYTES;
-        let Some(side) = parts.conns.relay_side(source) else {
-            return parts.conns.give_back(segment);
+        let Some(side) = cx.conns.relay_side(source) else {
+            return cx.conns.give_back(segment);
         };
         side.run_bytes = if is_full {
             side.run_bytes.saturating_add(length as u32)
@@ -258,29 +263,29 @@ impl Relays {
         let run_bytes = u64::from(side.run_bytes);
         let (id, is_client) = side.position();
         // No byte passes while the client waits for its turn to be verified again.
-        if unlikely(parts.conns.tls.has_unverified()) && !self.verify(parts, id) {
-            return parts.conns.give_back(segment);
+        if unlikely(cx.conns.tls.has_unverified()) && !self.verify(cx, id) {
+            return cx.conns.give_back(segment);
         }
         let Some(relay) = self.at_mut(id) else {
-            return parts.conns.give_back(segment);
+            return cx.conns.give_back(segment);
         };
         let Some(target) = relay.target(is_client) else {
             return match &mut relay.origin {
                 Origin::Queued(waiting) => {
                     waiting.first.push(segment);
-                    relay.moved(parts, true, length as u64);
+                    relay.moved(cx, true, length as u64);
                     // Nothing more is read until a backend has capacity.
-                    parts.conns.pause_reading(source);
+                    cx.conns.pause_reading(source);
                 }
-                _ => self.first_bytes(parts, id, segment),
+                _ => self.first_bytes(cx, id, segment),
             };
         };
-        if let Some(mut closer) = unlikely(relay.closer(parts)) {
+        if let Some(mut closer) = unlikely(relay.closer(cx)) {
             let (count, step) = closer.forward(is_client, segment);
-            relay.moved(parts, is_client, count);
-            return self.continue_end(parts, id, step);
+            relay.moved(cx, is_client, count);
+            return self.continue_end(cx, id, step);
         }
-        relay.moved(parts, is_client, length as u64);
+        relay.moved(cx, is_client, length as u64);
         // Of a WebSocket, only payloads are spliced: the headers of its frames must be seen.
         let left = relay.frames(is_client).map_or(u64::MAX, |frames| {
             frames.pass(segment.bytes());
@@ -289,95 +294,93 @@ impl Relays {
         if is_full {
             // The kernel may take only a part of a full block. The rest is sent once the completion
             // is reported, so that must not be deferred.
-            parts.conns.send(target, segment);
+            cx.conns.send(target, segment);
         } else {
-            parts.conns.send_deferred(target, segment);
+            cx.conns.send_deferred(target, segment);
         }
-        if is_worth_splicing(run_bytes, left) && parts.conns.can_splice(source, target) {
-            parts.conns.start_transfer(source);
-        } else if parts.conns.is_congested(target) {
-            parts.conns.pause_reading(source);
+        if is_worth_splicing(run_bytes, left) && cx.conns.can_splice(source, target) {
+            cx.conns.start_transfer(source);
+        } else if cx.conns.is_congested(target) {
+            cx.conns.pause_reading(source);
         }
     }
 
     /// Handles the end of input from one side of a relay.
-    pub(super) fn ended<D: Driver>(&mut self, parts: &mut Parts<D>, source: Key) {
-        let Some((id, is_client)) = parts.conns.relay_side(source).map(|side| side.position())
-        else {
+    pub(super) fn ended<D: Driver>(&mut self, cx: &mut WorkerContext<D>, source: Key) {
+        let Some((id, is_client)) = cx.conns.relay_side(source).map(|side| side.position()) else {
             return;
         };
         let Some(relay) = self.at_mut(id) else {
             return;
         };
         if is_client
-            && let Some(mut closer) = unlikely(relay.closer(parts))
+            && let Some(mut closer) = unlikely(relay.closer(cx))
             && closer.client_ended() == CloserStep::Abort
         {
-            return self.reset(parts, id, Fault::ClientAborted);
+            return self.reset(cx, id, Fault::ClientAborted);
         }
         match relay.target(is_client) {
             Some(target) => {
                 if relay.lost.is_none() {
-                    parts.conns.finish(target);
+                    cx.conns.finish(target);
                 }
-                self.end_if_finished(parts, id);
+                self.end_if_finished(cx, id);
             }
-            None => self.reset(parts, id, Fault::ClientAborted),
+            None => self.reset(cx, id, Fault::ClientAborted),
         }
     }
 
     /// Continues after everything queued for `target` has been sent.
-    pub(super) fn flushed<D: Driver>(&mut self, parts: &mut Parts<D>, target: Key) {
-        let Some((id, is_client)) = parts.conns.relay_side(target).map(|side| side.position())
-        else {
+    pub(super) fn flushed<D: Driver>(&mut self, cx: &mut WorkerContext<D>, target: Key) {
+        let Some((id, is_client)) = cx.conns.relay_side(target).map(|side| side.position()) else {
             return;
         };
-        if parts.conns.is_finished(target) {
-            return self.end_if_finished(parts, id);
+        if cx.conns.is_finished(target) {
+            return self.end_if_finished(cx, id);
         }
         let Some(relay) = self.at_mut(id) else {
             return;
         };
         if let Some(source) = relay.target(is_client) {
-            parts.conns.resume_reading(source);
+            cx.conns.resume_reading(source);
         }
         if unlikely(relay.lost.is_some()) {
-            self.end_if_finished(parts, id);
+            self.end_if_finished(cx, id);
         }
     }
 
     /// Ends a relay whose directions have both ended, or that has lost one side and has delivered
     /// everything to the other.
-    fn end_if_finished<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) {
+    fn end_if_finished<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: RelayId) {
         let Some(relay) = self.at_mut(id) else {
             return;
         };
         if let Some(lost) = relay.lost {
-            if lost.has_delivered(relay, parts) {
-                self.reset(parts, id, lost.fault);
+            if lost.has_delivered(relay, cx) {
+                self.reset(cx, id, lost.fault);
             }
             return;
         }
-        let conns = &parts.conns;
+        let conns = &cx.conns;
         let sides = [Some(relay.client), relay.placement.upstream()];
         let is_over = sides
             .into_iter()
             .flatten()
             .all(|key| conns.is_finished(key) && (!relay.is_ending() || conns.has_ended(key)));
         if is_over {
-            self.end(parts, id, None);
+            self.end(cx, id, None);
         }
     }
 
     /// Handles a failed receive or send on one side of a relay. The other side gets everything that
     /// had arrived, and then a reset.
-    pub(super) fn failed<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key, error: Errno) {
-        let Some((id, is_client)) = parts.conns.relay_side(key).map(|side| side.position()) else {
+    pub(super) fn failed<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key, error: Errno) {
+        let Some((id, is_client)) = cx.conns.relay_side(key).map(|side| side.position()) else {
             return;
         };
-        if !is_client && !parts.conns.is_established(key) {
-            if let Next::Failed(error) = parts.conns.fail(key, error) {
-                self.upstream_lost(parts, key, error);
+        if !is_client && !cx.conns.is_established(key) {
+            if let Next::Failed(error) = cx.conns.fail(key, error) {
+                self.upstream_lost(cx, key, error);
             }
             return;
         }
@@ -390,17 +393,17 @@ impl Relays {
             Fault::UpstreamAborted
         };
         if !is_client && relay.lost.is_none() && !relay.is_ending() {
-            let failures = &mut parts.upstreams.failures;
+            let failures = &mut cx.upstreams.failures;
             failures.add_error(&relay.placement, fault, error);
         }
         let lost = *relay.lost.get_or_insert(LostSide { is_client, fault });
         match relay.target(is_client) {
             Some(target) if lost.is_client == is_client => {
-                parts.conns.wind_down(key);
-                parts.conns.cancel_transfer(target);
-                self.end_if_finished(parts, id);
+                cx.conns.wind_down(key);
+                cx.conns.cancel_transfer(target);
+                self.end_if_finished(cx, id);
             }
-            _ => self.reset(parts, id, fault),
+            _ => self.reset(cx, id, fault),
         }
     }
 
@@ -408,90 +411,90 @@ impl Relays {
     /// this one had taken no bytes, else ends the relay.
     pub(super) fn upstream_lost<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         key: Key,
         error: Errno,
     ) {
-        let Some((id, _)) = parts.conns.relay_side(key).map(|side| side.position()) else {
+        let Some((id, _)) = cx.conns.relay_side(key).map(|side| side.position()) else {
             return;
         };
-        if parts.conns.is_established(key) {
-            return self.reset(parts, id, Fault::UpstreamAborted);
+        if cx.conns.is_established(key) {
+            return self.reset(cx, id, Fault::UpstreamAborted);
         }
-        let unsent = parts.conns.stop_sending(key);
-        parts.conns.close(key);
+        let unsent = cx.conns.stop_sending(key);
+        cx.conns.close(key);
         let Some(relay) = self.at_mut(id) else {
-            return parts.conns.give_back_all(unsent);
+            return cx.conns.give_back_all(unsent);
         };
         let fault = match error {
             Errno::TIMEDOUT => Fault::ConnectTimeout,
             _ => Fault::ConnectFailed,
         };
-        relay.record(parts, ExchangeResult::ConnectFailed);
-        let failures = &mut parts.upstreams.failures;
+        relay.record(cx, ExchangeResult::ConnectFailed);
+        let failures = &mut cx.upstreams.failures;
         failures.add_error(&relay.placement, fault, error);
         if let Some(backend) = relay.placement.backend() {
-            let stats = backend.stats.for_worker(parts.worker);
+            let stats = backend.stats.for_worker(cx.worker);
             stats.connect_failures.inc();
             stats.connections_open.down();
         }
-        relay.placement.end_attempt(parts.worker);
+        relay.placement.end_attempt(cx.worker);
         relay.placement.take_failed_attempt(fault);
-        self.connect_again(parts, id, unsent);
+        self.connect_again(cx, id, unsent);
     }
 
     /// Records that the connection to a backend is established.
     #[cold]
-    pub(super) fn connected<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some((id, false)) = parts.conns.relay_side(key).map(|side| side.position()) else {
+    pub(super) fn connected<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        let Some((id, false)) = cx.conns.relay_side(key).map(|side| side.position()) else {
             return;
         };
         let Some(relay) = self.at_mut(id) else {
             return;
         };
-        relay.placement.connected(parts.conns.clock.now.micros);
+        relay.placement.connected(cx.conns.clock.now.micros);
         if let Some(backend) = relay.placement.backend() {
-            backend.stats.for_worker(parts.worker).connects.inc();
+            backend.stats.for_worker(cx.worker).connects.inc();
         }
-        relay.record(parts, ExchangeResult::Connected);
-        if parts.conns.has_ended(relay.client) && relay.lost.is_none() {
-            parts.conns.finish(key);
+        relay.record(cx, ExchangeResult::Connected);
+        if cx.conns.has_ended(relay.client) && relay.lost.is_none() {
+            cx.conns.finish(key);
         }
     }
 
     /// Handles the deadline of one side: the idle timeout of a client, the connect timeout of a
     /// backend.
-    pub(super) fn due<D: Driver>(&mut self, parts: &mut Parts<D>, key: Key) {
-        let Some((id, is_client)) = parts.conns.relay_side(key).map(|side| side.position()) else {
+    pub(super) fn due<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        let Some((id, is_client)) = cx.conns.relay_side(key).map(|side| side.position()) else {
             return;
         };
         if !is_client {
-            if let Some(mut closer) = self.at_mut(id).and_then(|relay| relay.closer(parts)) {
+            if let Some(mut closer) = self.at_mut(id).and_then(|relay| relay.closer(cx)) {
                 let step = closer.due();
-                return self.continue_end(parts, id, step);
+                return self.continue_end(cx, id, step);
             }
-            return match parts.conns.is_connected(key) {
-                true if parts.conns.establish(key) => self.connected(parts, key),
-                true => self.end_if_finished(parts, id),
-                false => self.failed(parts, key, Errno::TIMEDOUT),
+            return match cx.conns.is_connected(key) {
+                true if cx.conns.establish(key) => self.connected(cx, key),
+                true => self.end_if_finished(cx, id),
+                false => self.failed(cx, key, Errno::TIMEDOUT),
             };
         }
         let Some(relay) = self.at_mut(id) else {
             return;
         };
         match relay.origin {
-            Origin::Queued(_) => return self.wait_due(parts, id),
-            Origin::Unrouted(_) => return self.hello_due(parts, id),
+            Origin::Queued(_) => return self.wait_due(cx, id),
+            Origin::Unrouted(_) => return self.hello_due(cx, id),
             Origin::Tcp(_) | Origin::Tunnel(_) => {}
         }
         let sides = std::iter::once(key).chain(relay.placement.upstream());
         for side in sides.clone() {
-            parts.conns.observe_unix_reader(side);
+            cx.conns.observe_unix_reader(side);
         }
-        let left = sides.filter_map(|side| parts.conns.time_to_take_bytes(side, relay.idle()));
+        let left = sides.filter_map(|side| cx.conns.time_to_take_bytes(side, relay.idle()));
         match left.max() {
-            Some(left) => parts.conns.set_deadline(key, left),
-            None => self.close(parts, id, Fault::ClientTimeout),
+            Some(left) => cx.conns.set_deadline(key, left),
+            None => self.close(cx, id, Fault::ClientTimeout),
         }
     }
 
@@ -499,7 +502,7 @@ impl Relays {
     #[cold]
     pub(super) fn end_cleanly<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: RelayId,
         fault: Fault,
     ) {
@@ -507,87 +510,102 @@ impl Relays {
             return;
         };
         let upstream = relay.placement.upstream();
-        let is_open = upstream.is_some_and(|key| parts.conns.is_established(key));
+        let is_open = upstream.is_some_and(|key| cx.conns.is_established(key));
         if !is_open || relay.lost.is_some() {
-            return self.close(parts, id, fault);
+            return self.close(cx, id, fault);
         }
         relay.end = Some(CleanEnd::new(fault));
-        if let Some(mut closer) = relay.closer(parts) {
+        if let Some(mut closer) = relay.closer(cx) {
             let step = closer.begin();
-            self.continue_end(parts, id, step);
+            self.continue_end(cx, id, step);
         }
     }
 
     /// Carries out what the [`Closer`] of a relay has returned.
     #[cold]
-    fn continue_end<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId, step: CloserStep) {
+    fn continue_end<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        id: RelayId,
+        step: CloserStep,
+    ) {
         let Some(end) = self.at(id).and_then(|relay| relay.end) else {
             return;
         };
         match step {
-            CloserStep::Continue => self.end_if_finished(parts, id),
-            CloserStep::End => self.end(parts, id, None),
-            CloserStep::Abort => self.reset(parts, id, end.fault()),
+            CloserStep::Continue => self.end_if_finished(cx, id),
+            CloserStep::End => self.end(cx, id, None),
+            CloserStep::Abort => self.reset(cx, id, end.fault()),
         }
     }
 
     /// Ends a relay at once. Both connections end with an end of file, unless more bytes were due:
     /// a reset shows that these are missing.
-    pub(super) fn close<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId, fault: Fault) {
+    pub(super) fn close<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        id: RelayId,
+        fault: Fault,
+    ) {
         let Some(relay) = self.at_mut(id) else { return };
         let sides = [Some(relay.client), relay.placement.upstream()];
         // After a half-close the other side was still expected to send.
         if sides.into_iter().flatten().any(|key| {
-            let conns = &parts.conns;
+            let conns = &cx.conns;
             conns.is_sending(key) || conns.has_queue(key) || conns.has_ended(key)
         }) {
-            self.reset(parts, id, fault)
+            self.reset(cx, id, fault)
         } else {
-            self.end(parts, id, Some(fault))
+            self.end(cx, id, Some(fault))
         }
     }
 
     /// Ends a relay at once and resets both connections.
-    pub(super) fn reset<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId, fault: Fault) {
+    pub(super) fn reset<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        id: RelayId,
+        fault: Fault,
+    ) {
         if let Some(relay) = self.at_mut(id) {
-            parts.conns.reset_on_close(relay.client);
+            cx.conns.reset_on_close(relay.client);
             if let Some(upstream) = relay.placement.upstream() {
-                parts.conns.reset_on_close(upstream);
+                cx.conns.reset_on_close(upstream);
             }
         }
-        self.end(parts, id, Some(fault));
+        self.end(cx, id, Some(fault));
     }
 
     /// Has relayed clients verified again if their listener has changed its settings for client
     /// certificates. HTTP clients are verified with their next request.
     pub(super) fn apply_table<D: Driver>(
         &self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         before: &Table,
         after: &Table,
     ) {
         if !self.0.is_empty() && verification::may_have_changed(before, after) {
-            parts.conns.tls.verify_later();
+            cx.conns.tls.verify_later();
         }
     }
 
     /// Verifies the client on this connection again, if it still has a relay.
-    pub(super) fn verify_client<D: Driver>(&mut self, parts: &mut Parts<D>, client: Key) {
-        if let Some(Role::Relay(side)) = parts.conns.find_role(client)
+    pub(super) fn verify_client<D: Driver>(&mut self, cx: &mut WorkerContext<D>, client: Key) {
+        if let Some(Role::Relay(side)) = cx.conns.find_role(client)
             && side.is_client
         {
-            self.verify(parts, side.relay);
+            self.verify(cx, side.relay);
         }
     }
 
     /// Resets a relay whose client the current TLS settings do not accept. Returns false then.
     #[cold]
-    fn verify<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) -> bool {
+    fn verify<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: RelayId) -> bool {
         let is_accepted = self
             .at(id)
-            .is_some_and(|relay| verification::is_accepted(relay, parts));
+            .is_some_and(|relay| verification::is_accepted(relay, cx));
         if !is_accepted {
-            self.reset(parts, id, Fault::Denied);
+            self.reset(cx, id, Fault::Denied);
         }
         is_accepted
     }
@@ -595,7 +613,7 @@ impl Relays {
     /// Closes both sides, and counts and logs the relay.
     pub(super) fn end<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: RelayId,
         fault: Option<Fault>,
     ) {
@@ -603,39 +621,37 @@ impl Relays {
             return;
         };
         let fault = relay.end.map(CleanEnd::fault).or(fault);
-        if let Some(waited) = relay.end_wait(parts) {
-            parts.conns.give_back_all(waited.first);
+        if let Some(waited) = relay.end_wait(cx) {
+            cx.conns.give_back_all(waited.first);
         }
         if let Some(backend) = relay.placement.backend() {
-            let stats = backend.stats.for_worker(parts.worker);
+            let stats = backend.stats.for_worker(cx.worker);
             stats.connections_open.down();
             if let Some(fault) = fault {
                 stats.faults[fault as usize].inc();
             }
         }
-        let upstream = relay.placement.end_attempt(parts.worker);
+        let upstream = relay.placement.end_attempt(cx.worker);
         let bytes = [Some(relay.client), upstream].map(|key| {
-            let side = key.and_then(|key| parts.conns.relay_side(key));
+            let side = key.and_then(|key| cx.conns.relay_side(key));
             side.map_or(0, |side| side.bytes)
         });
         let client = relay.client;
         let listener = relay.accepted_by;
-        record_relay(parts, relay, bytes, fault);
+        record_relay(cx, relay, bytes, fault);
         for key in [Some(client), upstream].into_iter().flatten() {
-            parts.conns.close(key);
+            cx.conns.close(key);
         }
-        parts
-            .listeners
-            .closed(listener, fault, &mut parts.conns.driver);
+        cx.listeners.closed(listener, fault, &mut cx.conns.driver);
     }
 
     /// Returns where the bytes of a transfer from `source` go, and how many may still be moved.
     pub(super) fn transfer_target<D: Driver>(
         &mut self,
-        parts: &Parts<D>,
+        cx: &WorkerContext<D>,
         source: Key,
     ) -> Option<(Key, u64)> {
-        let Some(Role::Relay(side)) = parts.conns.role(source) else {
+        let Some(Role::Relay(side)) = cx.conns.role(source) else {
             return None;
         };
         let relay = self.at_mut(side.relay)?;
@@ -651,12 +667,12 @@ impl Relays {
     /// detection restarts.
     pub(super) fn transferred<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         source: Key,
         count: u64,
         is_over: bool,
     ) {
-        let Some(side) = parts.conns.relay_side(source) else {
+        let Some(side) = cx.conns.relay_side(source) else {
             return;
         };
         if is_over {
@@ -666,11 +682,11 @@ impl Relays {
         let Some(relay) = self.at_mut(id) else {
             return;
         };
-        relay.moved(parts, is_client, count);
+        relay.moved(cx, is_client, count);
         if let Some(frames) = relay.frames(is_client) {
             frames.skip_payload(count);
         }
-        if let Some(mut closer) = unlikely(relay.closer(parts)) {
+        if let Some(mut closer) = unlikely(relay.closer(cx)) {
             closer.bytes_passed();
         }
     }
@@ -678,22 +694,27 @@ impl Relays {
 
 impl Relay {
     /// Counts bytes from one side and moves the deadline of the pair.
-    pub(super) fn moved<D: Driver>(&mut self, parts: &mut Parts<D>, from_client: bool, count: u64) {
+    pub(super) fn moved<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        from_client: bool,
+        count: u64,
+    ) {
         let of_listener = self
             .placement
             .table()
             .listener(self.listener)
-            .map(|listener| listener.stats.for_worker(parts.worker));
+            .map(|listener| listener.stats.for_worker(cx.worker));
         let of_backend = self
             .placement
             .backend()
-            .map(|backend| backend.stats.for_worker(parts.worker));
+            .map(|backend| backend.stats.for_worker(cx.worker));
         let source = if from_client {
             Some(self.client)
         } else {
             self.placement.upstream()
         };
-        if let Some(side) = source.and_then(|source| parts.conns.relay_side(source)) {
+        if let Some(side) = source.and_then(|source| cx.conns.relay_side(source)) {
             side.bytes += count;
         }
         if from_client {
@@ -704,17 +725,17 @@ impl Relay {
             of_backend.inspect(|stats| stats.bytes_received.add(count));
         }
         if !matches!(self.origin, Origin::Queued(_)) {
-            parts.conns.set_deadline(self.client, self.idle());
+            cx.conns.set_deadline(self.client, self.idle());
         }
     }
 
     /// Sets the preference for a backend of the group by the address of the client.
-    pub(super) fn find_affinity<D: Driver>(&mut self, parts: &Parts<D>) {
+    pub(super) fn find_affinity<D: Driver>(&mut self, cx: &WorkerContext<D>) {
         if let Some(group) = self
             .placement
             .group()
             .filter(|group| group.looks_at_requests())
-            && let Some(address) = parts.conns.address(self.client)
+            && let Some(address) = cx.conns.address(self.client)
         {
             let affinity = affinity_of_client(group, Some(address.ip()));
             self.placement.set_affinity(affinity);
@@ -724,35 +745,31 @@ impl Relay {
     /// Adds the connection of an attempt.
     pub(super) fn add_connection<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: RelayId,
         mut attempt: Attempt,
         socket: OwnedFd,
     ) -> Option<Key> {
         let group = self.placement.group()?;
         let backend = &group.backends[attempt.backend.index()];
-        backend.stats.for_worker(parts.worker).connections_open.up();
-        group.enter(attempt.backend, parts.worker);
+        backend.stats.for_worker(cx.worker).connections_open.up();
+        group.enter(attempt.backend, cx.worker);
         // Receiving starts before sending, because the kernel reports a refused connection only to
         // the first operation. A receive after that would see an orderly end.
         let side = RelaySide::upstream(id, hold(attempt.connection.take()));
         let tls = backend.tls.as_deref();
-        let upstream = parts
-            .conns
-            .connect(socket, tls, None, |_| Role::Relay(side));
-        parts
-            .conns
+        let upstream = cx.conns.connect(socket, tls, None, |_| Role::Relay(side));
+        cx.conns
             .set_deadline(upstream, group.timeouts.connect.ticks());
         let guard = AttemptGuard::for_connection(attempt);
-        let sent = SentAttempt::new(guard, upstream, false, parts.conns.clock.now.micros);
-        self.placement.begin_attempt(sent, parts.worker);
+        let sent = SentAttempt::new(guard, upstream, false, cx.conns.clock.now.micros);
+        self.placement.begin_attempt(sent, cx.worker);
         Some(upstream)
     }
 
     /// Records whether the backend has accepted the connection.
-    fn record<D: Driver>(&mut self, parts: &mut Parts<D>, result: ExchangeResult) {
-        parts
-            .upstreams
+    fn record<D: Driver>(&mut self, cx: &mut WorkerContext<D>, result: ExchangeResult) {
+        cx.upstreams
             .record(&mut self.placement, result, || ClientMark::from(None));
     }
 }

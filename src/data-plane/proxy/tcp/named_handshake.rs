@@ -11,7 +11,7 @@ use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
 use super::Relays;
-use crate::parts::Parts;
+use crate::context::WorkerContext;
 use crate::transport::Role;
 use crate::transport::tls::{TlsProgress, TlsSocket};
 use crate::upstreams::placement::PinnedTable;
@@ -25,49 +25,53 @@ const TLS_REMOVED: &str = "the listener no longer has TLS";
 
 /// Continues a handshake with the bytes that wait. It begins when the first message is complete.
 pub(crate) fn continue_handshake<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     relays: &mut Relays,
     key: Key,
 ) -> TlsProgress {
-    let Some(bytes) = parts.conns.tls_socket(key).and_then(TlsSocket::first_bytes) else {
-        return parts.conns.continue_handshake(key);
+    let Some(bytes) = cx.conns.tls_socket(key).and_then(TlsSocket::first_bytes) else {
+        return cx.conns.continue_handshake(key);
     };
     let name = match read_client_hello(bytes) {
         ClientHello::Found(name) => Some(name),
         ClientHello::Absent => None,
         ClientHello::NeedMore => {
-            parts.conns.await_hello(key);
+            cx.conns.await_hello(key);
             return TlsProgress::default();
         }
         ClientHello::NotTls => {
             let is_handshake = bytes.first() == Some(&HANDSHAKE);
             let reason = if is_handshake { UNREADABLE } else { NOT_TLS };
-            return parts.conns.expect_tls(key).reject_hello(reason);
+            return cx.conns.expect_tls(key).reject_hello(reason);
         }
     };
     let name = name.as_deref();
-    let slot = find_listener(parts, relays, key);
-    let table = slot.and_then(|slot| parts.listeners.table(slot).map(PinnedTable::clone));
+    let slot = find_listener(cx, relays, key);
+    let table = slot.and_then(|slot| cx.listeners.table(slot).map(PinnedTable::clone));
     let Some((table, listener)) = table
         .as_ref()
         .and_then(|table| Some((table, table.listener(slot?)?)))
     else {
-        return parts.conns.expect_tls(key).reject_hello(TLS_REMOVED);
+        return cx.conns.expect_tls(key).reject_hello(TLS_REMOVED);
     };
     let handshake = listener.handshake_for(name);
     if handshake == SiteHandshake::Passthrough {
-        relays.pass_through(parts, table, listener, key);
+        relays.pass_through(cx, table, listener, key);
         return TlsProgress::default();
     }
     let Some(settings) = listener.handshake_tls(handshake) else {
-        return parts.conns.expect_tls(key).reject_hello(TLS_REMOVED);
+        return cx.conns.expect_tls(key).reject_hello(TLS_REMOVED);
     };
-    parts.conns.expect_tls(key).begin_session(settings, name);
-    parts.conns.continue_handshake(key)
+    cx.conns.expect_tls(key).begin_session(settings, name);
+    cx.conns.continue_handshake(key)
 }
 
-fn find_listener<D: Driver>(parts: &Parts<D>, relays: &Relays, key: Key) -> Option<ListenerSlot> {
-    match parts.conns.role(key)? {
+fn find_listener<D: Driver>(
+    cx: &WorkerContext<D>,
+    relays: &Relays,
+    key: Key,
+) -> Option<ListenerSlot> {
+    match cx.conns.role(key)? {
         Role::Client(client) => Some(client.listener),
         Role::Relay(side) => Some(relays.find(side.relay)?.listener),
         _ => None,

@@ -16,13 +16,13 @@ use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_telemetry::access_log::{AccessRecord, Reached};
 
 use super::{Origin, Relay, Relays};
+use crate::context::WorkerContext;
 use crate::journal::{record_of_connection, shard_keys};
-use crate::parts::Parts;
 use crate::transport::{Role, Roles};
 
 /// Counts and logs a finished relay, with the bytes received from client and backend.
 pub(super) fn record_relay<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     relay: Relay,
     bytes: [u64; 2],
     fault: Option<Fault>,
@@ -32,57 +32,54 @@ pub(super) fn record_relay<D: Driver>(
             let mut exchange = upgraded.exchange;
             exchange.tunnel_ended(fault, bytes[1]);
             *exchange.placement_mut() = relay.placement;
-            parts.record(&mut exchange);
+            cx.record(&mut exchange);
         }
         Origin::Tcp(_) if fault == Some(Fault::TlsFailed) => {
-            parts.handshake_failed(relay.client, relay.listener, relay.started_micros);
+            cx.handshake_failed(relay.client, relay.listener, relay.started_micros);
         }
         Origin::Queued(_) | Origin::Tcp(_) | Origin::Unrouted(_) => {
             if let Some(fault) = fault {
-                parts
-                    .upstreams
-                    .failures
-                    .add_unplaced(&relay.placement, fault);
+                cx.upstreams.failures.add_unplaced(&relay.placement, fault);
                 if relay.placement.attempt().is_none() || fault == Fault::GroupFull {
-                    let now = parts.conns.clock.now.unix_micros();
+                    let now = cx.conns.clock.now.unix_micros();
                     let placement = &relay.placement;
                     placement.report_unserved(fault, relay.priority(), now);
                 }
             }
-            record_connection(parts, &relay, bytes, fault);
+            record_connection(cx, &relay, bytes, fault);
         }
     }
 }
 
 /// Counts and logs a finished TCP connection, with status 0.
 fn record_connection<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     relay: &Relay,
     [bytes_received, bytes_sent]: [u64; 2],
     fault: Option<Fault>,
 ) {
-    let client = parts.conns.address(relay.client);
-    let tls = parts.conns.tls_suite(relay.client);
-    let now = parts.conns.clock.now;
+    let client = cx.conns.address(relay.client);
+    let tls = cx.conns.tls_suite(relay.client);
+    let now = cx.conns.clock.now;
     let sums = RequestSums {
         requests: 1,
         errors: u64::from(fault.is_some_and(Fault::is_error)),
         bytes: bytes_received + bytes_sent,
         micros: 0,
     };
-    parts.journal.count_ends(client, &relay.placement, sums);
-    if !parts.journal.shard_keys.is_empty()
-        && let Some(key) = relay.shard_key(parts)
+    cx.journal.count_ends(client, &relay.placement, sums);
+    if !cx.journal.shard_keys.is_empty()
+        && let Some(key) = relay.shard_key(cx)
     {
-        shard_keys::count_one(&mut parts.journal.shard_keys, &key, &relay.placement);
+        shard_keys::count_one(&mut cx.journal.shard_keys, &key, &relay.placement);
     }
     let Some(client) = client else {
         return;
     };
-    if !parts.journal.is_logging() {
+    if !cx.journal.is_logging() {
         return;
     }
-    let side = parts.conns.relay_side(relay.client);
+    let side = cx.conns.relay_side(relay.client);
     let queue_micros = side.map_or(0, |side| side.queue_micros);
     let placement = &relay.placement;
     let backend = placement.backend().map(|backend| backend.slot);
@@ -123,7 +120,7 @@ fn record_connection<D: Driver>(
             ..RecordTexts::default()
         });
     }
-    parts.journal.push(&record, &mut texts);
+    cx.journal.push(&record, &mut texts);
 }
 
 /// Returns the name of the shard rule that routes the relayed connections of a site, or those of a
@@ -142,8 +139,12 @@ pub(crate) fn shard_name(
 
 /// Counts a relayed connection with TLS that has ended without close_notify.
 #[cold]
-pub(crate) fn note_unannounced_end<D: Driver>(parts: &mut Parts<D>, relays: &Relays, key: Key) {
-    let Some(Role::Relay(side)) = parts.conns.role(key) else {
+pub(crate) fn note_unannounced_end<D: Driver>(
+    cx: &mut WorkerContext<D>,
+    relays: &Relays,
+    key: Key,
+) {
+    let Some(Role::Relay(side)) = cx.conns.role(key) else {
         return;
     };
     let Some(relay) = relays
@@ -153,8 +154,8 @@ pub(crate) fn note_unannounced_end<D: Driver>(parts: &mut Parts<D>, relays: &Rel
         return;
     };
     if side.is_client {
-        let client = parts.conns.address(key);
-        let refused = &mut parts.listeners.refused;
+        let client = cx.conns.address(key);
+        let refused = &mut cx.listeners.refused;
         refused.add_client(
             relay.listener,
             Fault::ClientAborted,
@@ -163,7 +164,7 @@ pub(crate) fn note_unannounced_end<D: Driver>(parts: &mut Parts<D>, relays: &Rel
             "",
         );
     } else {
-        let failures = &mut parts.upstreams.failures;
+        let failures = &mut cx.upstreams.failures;
         failures.add_attempt(&relay.placement, Fault::UpstreamAborted, NO_CLOSE_NOTIFY);
     }
 }

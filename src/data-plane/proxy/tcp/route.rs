@@ -34,8 +34,8 @@ use weir_runtime::driver::Driver;
 use weir_telemetry::top::shard_keys::RoutedKey;
 
 use super::{ConnectionName, Origin, Relay, RelayId, Relays};
+use crate::context::WorkerContext;
 use crate::journal::shard_keys::routed_key;
-use crate::parts::Parts;
 use crate::transport::peer::Arrival;
 use crate::transport::read_buffer::ReadBuffer;
 use crate::transport::{Role, Roles, SendQueue};
@@ -120,25 +120,30 @@ enum Routing {
 impl Relays {
     /// Connects a new relay to a backend by the latest table, or waits for the bytes that decide
     /// its route. `bytes` is what the client has sent, unless weir terminates its TLS.
-    pub(crate) fn route<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId, bytes: &[u8]) {
-        self.route_as(parts, id, bytes, Routing::First);
+    pub(crate) fn route<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        id: RelayId,
+        bytes: &[u8],
+    ) {
+        self.route_as(cx, id, bytes, Routing::First);
     }
 
     /// Handles the deadline of a relay that waits for the bytes that decide its route.
-    pub(super) fn hello_due<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) {
+    pub(super) fn hello_due<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: RelayId) {
         if let Some(relay) = self.at_mut(id)
             && matches!(&relay.origin, Origin::Unrouted(received) if received.is_empty())
         {
             relay.origin = Origin::Tcp(None);
-            self.route_as(parts, id, &[], Routing::Silent);
+            self.route_as(cx, id, &[], Routing::Silent);
         } else {
-            self.close(parts, id, Fault::ClientTimeout);
+            self.close(cx, id, Fault::ClientTimeout);
         }
     }
 
     fn route_as<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: RelayId,
         bytes: &[u8],
         routing: Routing,
@@ -146,54 +151,54 @@ impl Relays {
         let Some(relay) = self.at_mut(id) else {
             return;
         };
-        if relay.is_outdated(parts) && relay.switch_table(parts).is_none() {
-            return self.reset(parts, id, Fault::NoRoute);
+        if relay.is_outdated(cx) && relay.switch_table(cx).is_none() {
+            return self.reset(cx, id, Fault::NoRoute);
         }
-        let group = match relay.choose_target(parts, bytes, routing) {
+        let group = match relay.choose_target(cx, bytes, routing) {
             RelayTarget::Group(group) => group,
             RelayTarget::Unread | RelayTarget::Refused(Fault::NoRoute)
                 if routing == Routing::Silent =>
             {
-                return self.close(parts, id, Fault::ClientTimeout);
+                return self.close(cx, id, Fault::ClientTimeout);
             }
-            RelayTarget::Refused(fault) => return self.reset(parts, id, fault),
+            RelayTarget::Refused(fault) => return self.reset(cx, id, fault),
             RelayTarget::Unread => {
                 relay.origin = Origin::Unrouted(ReadBuffer::copy_from(bytes));
-                let timeouts = parts.listeners.timeouts(relay.listener);
+                let timeouts = cx.listeners.timeouts(relay.listener);
                 let wait = timeouts.map_or(0, |timeouts| timeouts.head.ticks());
-                return parts.conns.set_deadline(relay.client, wait);
+                return cx.conns.set_deadline(relay.client, wait);
             }
         };
         relay.placement.set_group(group);
-        parts.conns.set_deadline(relay.client, relay.idle());
-        let first = relay.first_segments(parts, bytes);
-        self.connect(parts, id, first);
+        cx.conns.set_deadline(relay.client, relay.idle());
+        let first = relay.first_segments(cx, bytes);
+        self.connect(cx, id, first);
         if let Some(relay) = self.find_mut(id)
             && !bytes.is_empty()
         {
-            relay.moved(parts, true, bytes.len() as u64);
+            relay.moved(cx, true, bytes.len() as u64);
         }
     }
 
     /// Handles bytes of a connection that has no backend yet.
     pub(crate) fn first_bytes<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: RelayId,
         segment: Segment,
     ) {
         let Some(relay) = self.at_mut(id) else {
-            return parts.conns.give_back(segment);
+            return cx.conns.give_back(segment);
         };
         let Origin::Unrouted(received) = &mut relay.origin else {
-            return parts.conns.give_back(segment);
+            return cx.conns.give_back(segment);
         };
         received.append(segment.bytes());
-        parts.conns.give_back(segment);
+        cx.conns.give_back(segment);
         if read_client_hello(received.bytes()) != ClientHello::NeedMore {
             let received = received.take();
             relay.origin = Origin::Tcp(None);
-            self.route(parts, id, received.bytes());
+            self.route(cx, id, received.bytes());
         }
     }
 
@@ -201,40 +206,40 @@ impl Relays {
     /// client has sent the first message of its handshake.
     pub(super) fn pass_through<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         table: &PinnedTable,
         listener: &Listener,
         client: Key,
     ) {
-        let bytes = parts.conns.remove_tls(client);
-        let id = match parts.conns.role(client) {
+        let bytes = cx.conns.remove_tls(client);
+        let id = match cx.conns.role(client) {
             Some(Role::Relay(side)) => Some(side.relay),
-            _ => self.add(parts, table, listener, Arrival::Named(client)),
+            _ => self.add(cx, table, listener, Arrival::Named(client)),
         };
         if let Some(id) = id {
-            self.route(parts, id, &bytes);
+            self.route(cx, id, &bytes);
         }
     }
 
     /// Connects a relay to another backend after one has not accepted its connection.
     pub(super) fn connect_again<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: RelayId,
         mut first: SendQueue,
     ) {
         let rerouted = self
             .at_mut(id)
-            .map(|relay| relay.route_again(parts, &mut first));
+            .map(|relay| relay.route_again(cx, &mut first));
         if let Some(Err(fault)) = rerouted {
-            parts.conns.give_back_all(first);
-            return self.reset(parts, id, fault);
+            cx.conns.give_back_all(first);
+            return self.reset(cx, id, fault);
         }
-        self.connect(parts, id, first);
+        self.connect(cx, id, first);
     }
 
     /// Routes a waiting relay again if there is a newer table. This may end its wait.
-    fn follow_table<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) {
+    fn follow_table<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: RelayId) {
         let Some(relay) = self.at_mut(id) else {
             return;
         };
@@ -243,16 +248,16 @@ impl Relays {
         };
         let mut first = std::mem::take(&mut waiting.first);
         let end = waiting.end;
-        match (relay.route_again(parts, &mut first), &mut relay.origin) {
+        match (relay.route_again(cx, &mut first), &mut relay.origin) {
             (Ok(QueuePlace::Kept), Origin::Queued(waiting)) => {
                 waiting.first = first;
-                relay.find_claim(parts);
+                relay.find_claim(cx);
             }
             (Ok(_), _) => {
-                relay.end_wait(parts);
-                parts.conns.set_deadline(relay.client, relay.idle());
-                parts.conns.resume_reading(relay.client);
-                self.connect(parts, id, first);
+                relay.end_wait(cx);
+                cx.conns.set_deadline(relay.client, relay.idle());
+                cx.conns.resume_reading(relay.client);
+                self.connect(cx, id, first);
                 // A move to another queue does not prolong the wait.
                 if let Some(Origin::Queued(waiting)) =
                     self.find_mut(id).map(|relay| &mut relay.origin)
@@ -261,25 +266,25 @@ impl Relays {
                 }
             }
             (Err(fault), _) => {
-                parts.conns.give_back_all(first);
-                self.reset(parts, id, fault);
+                cx.conns.give_back_all(first);
+                self.reset(cx, id, fault);
             }
         }
     }
 
     /// Handles the deadline of a waiting relay: it waits on, by the latest table, or has waited
     /// long enough.
-    pub(crate) fn wait_due<D: Driver>(&mut self, parts: &mut Parts<D>, id: RelayId) {
-        self.follow_table(parts, id);
+    pub(crate) fn wait_due<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: RelayId) {
+        self.follow_table(cx, id);
         let Some(relay) = self.find(id) else {
             return;
         };
         let Origin::Queued(waiting) = &relay.origin else {
             return;
         };
-        match waiting.end.next_check(parts.conns.clock.now.micros) {
-            Some(wait) => parts.conns.set_deadline(relay.client, wait),
-            None => self.reset(parts, id, Fault::GroupFull),
+        match waiting.end.next_check(cx.conns.clock.now.micros) {
+            Some(wait) => cx.conns.set_deadline(relay.client, wait),
+            None => self.reset(cx, id, Fault::GroupFull),
         }
     }
 
@@ -287,37 +292,37 @@ impl Relays {
     /// relay until a backend has capacity.
     pub(crate) fn connect<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: RelayId,
         mut first: SendQueue,
     ) {
         let Some(relay) = self.at_mut(id) else {
-            return parts.conns.give_back_all(first);
+            return cx.conns.give_back_all(first);
         };
         loop {
-            relay.find_affinity(parts);
+            relay.find_affinity(cx);
             let group = relay.placement.group();
             if unlikely(group.is_some_and(|group| group.queue.needs_claims())) {
-                relay.find_claim(parts);
+                relay.find_claim(cx);
             }
             let is_new = relay.placement.attempts().tried() == 0;
-            let started = if is_new && relay.placement.must_wait(false, parts.worker) {
+            let started = if is_new && relay.placement.must_wait(false, cx.worker) {
                 Err(Fault::GroupFull)
             } else {
-                relay.start_attempt(parts, id)
+                relay.start_attempt(cx, id)
             };
             match started {
-                Ok(upstream) => return relay.send_first(parts, upstream, first),
-                Err(Fault::GroupFull) => match relay.enqueue(parts, first) {
+                Ok(upstream) => return relay.send_first(cx, upstream, first),
+                Err(Fault::GroupFull) => match relay.enqueue(cx, first) {
                     Ok(()) => return,
                     Err(back) => first = back,
                 },
                 Err(_) => {}
             }
-            if !relay.placement.turn_to_previous_owner(parts.worker) {
-                parts.conns.give_back_all(first);
+            if !relay.placement.turn_to_previous_owner(cx.worker) {
+                cx.conns.give_back_all(first);
                 let fault = started.err().unwrap_or(Fault::NoBackend);
-                return self.reset(parts, id, fault);
+                return self.reset(cx, id, fault);
             }
         }
     }
@@ -327,11 +332,11 @@ impl Relays {
     #[cold]
     pub(crate) fn capacity_freed<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: RelayId,
         wakeup: &Wakeup,
     ) {
-        self.follow_table(parts, id);
+        self.follow_table(cx, id);
         let Some(relay) = self.find_mut(id) else {
             return;
         };
@@ -339,25 +344,25 @@ impl Relays {
             Origin::Queued(waiting) if waiting.ticket.is_woken_by(wakeup) => {}
             _ => return,
         }
-        if parts.conns.has_left(relay.client) {
-            return self.reset(parts, id, Fault::ClientAborted);
+        if cx.conns.has_left(relay.client) {
+            return self.reset(cx, id, Fault::ClientAborted);
         }
         if wakeup.is_displaced {
             let fault = relay.placement.displaced();
-            return self.reset(parts, id, fault);
+            return self.reset(cx, id, fault);
         }
-        match relay.start_attempt(parts, id) {
+        match relay.start_attempt(cx, id) {
             Ok(upstream) => {
-                if let Some(waited) = relay.end_wait(parts) {
-                    waited.ticket.served(parts.conns.clock.now.unix_micros());
+                if let Some(waited) = relay.end_wait(cx) {
+                    waited.ticket.served(cx.conns.clock.now.unix_micros());
                     if let Some(backend) = relay.placement.backend() {
                         let bytes = waited.first.bytes() as u64;
-                        backend.stats.for_worker(parts.worker).bytes_sent.add(bytes);
+                        backend.stats.for_worker(cx.worker).bytes_sent.add(bytes);
                     }
-                    relay.send_first(parts, upstream, waited.first);
+                    relay.send_first(cx, upstream, waited.first);
                 }
-                parts.conns.set_deadline(relay.client, relay.idle());
-                parts.conns.resume_reading(relay.client);
+                cx.conns.set_deadline(relay.client, relay.idle());
+                cx.conns.resume_reading(relay.client);
             }
             Err(Fault::GroupFull) if relay.placement.keeps_place() => {
                 relay.placement.wait_again();
@@ -365,14 +370,17 @@ impl Relays {
                     waiting.ticket.wait_again(wakeup);
                 }
             }
-            Err(fault) => self.reset(parts, id, fault),
+            Err(fault) => self.reset(cx, id, fault),
         }
     }
 }
 
 impl Relay {
     /// Ends the wait of the relay, if it waits, and adds up the waiting time.
-    pub(crate) fn end_wait<D: Driver>(&mut self, parts: &mut Parts<D>) -> Option<Box<QueuedRelay>> {
+    pub(crate) fn end_wait<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+    ) -> Option<Box<QueuedRelay>> {
         if !matches!(self.origin, Origin::Queued(_)) {
             return None;
         }
@@ -381,13 +389,13 @@ impl Relay {
             return None;
         };
         self.origin = Origin::Tcp(waited.name.take());
-        let micros = parts
+        let micros = cx
             .conns
             .clock
             .now
             .micros
             .saturating_sub(waited.since_micros);
-        if let Some(side) = parts.conns.relay_side(self.client) {
+        if let Some(side) = cx.conns.relay_side(self.client) {
             side.queue_micros += micros;
         }
         Some(waited)
@@ -399,17 +407,17 @@ impl Relay {
     /// The fault that shows why no backend is available.
     fn start_attempt<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         id: RelayId,
     ) -> Result<Key, Fault> {
         let placement = &mut self.placement;
         placement.expect_long();
-        let chosen = parts
+        let chosen = cx
             .upstreams
-            .choose_backend(&parts.conns, placement, false, None)?;
+            .choose_backend(&cx.conns, placement, false, None)?;
         match chosen {
             (attempt, AttemptConnection::New(socket)) => {
-                let upstream = self.add_connection(parts, id, attempt, socket);
+                let upstream = self.add_connection(cx, id, attempt, socket);
                 upstream.ok_or(Fault::NoBackend)
             }
             (_, _) => unreachable!("relays use no pool"),
@@ -417,12 +425,17 @@ impl Relay {
     }
 
     /// Sends the first bytes of the client to its backend.
-    fn send_first<D: Driver>(&self, parts: &mut Parts<D>, upstream: Key, mut first: SendQueue) {
+    fn send_first<D: Driver>(
+        &self,
+        cx: &mut WorkerContext<D>,
+        upstream: Key,
+        mut first: SendQueue,
+    ) {
         while let Some(segment) = first.pop() {
-            parts.conns.send(upstream, segment);
+            cx.conns.send(upstream, segment);
         }
-        if parts.conns.has_ended(self.client) && self.lost.is_none() {
-            parts.conns.finish(upstream);
+        if cx.conns.has_ended(self.client) && self.lost.is_none() {
+            cx.conns.finish(upstream);
         }
     }
 
@@ -433,17 +446,17 @@ impl Relay {
     #[cold]
     fn enqueue<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         first: SendQueue,
     ) -> Result<(), SendQueue> {
-        self.find_claim(parts);
-        let upstreams = &parts.upstreams;
-        let now = parts.conns.clock.now;
+        self.find_claim(cx);
+        let upstreams = &cx.upstreams;
+        let now = cx.conns.clock.now;
         let Ok(ticket) = upstreams.enter_queue(&mut self.placement, self.client, false, now) else {
             return Err(first);
         };
         if !first.is_empty() {
-            parts.conns.pause_reading(self.client);
+            cx.conns.pause_reading(self.client);
         }
         let name = self.replace_name(None);
         let end = WaitEnd::after(self.placement.queue_timeout(), now.micros);
@@ -454,8 +467,7 @@ impl Relay {
             end,
             name,
         }));
-        parts
-            .conns
+        cx.conns
             .set_deadline(self.client, end.first_check(now.micros));
         Ok(())
     }
@@ -474,8 +486,8 @@ impl Relay {
 
     /// Gives the relay a claim if it has none, and passes that on to its ticket.
     #[cold]
-    fn find_claim<D: Driver>(&mut self, parts: &Parts<D>) {
-        let client = parts.conns.address(self.client).map(|address| address.ip());
+    fn find_claim<D: Driver>(&mut self, cx: &WorkerContext<D>) {
+        let client = cx.conns.address(self.client).map(|address| address.ip());
         self.placement.claim_by_address(client, self.priority());
         if let (Origin::Queued(waiting), Some(claim)) = (&mut self.origin, self.placement.claim()) {
             waiting.ticket.set_claim(claim);
@@ -483,14 +495,14 @@ impl Relay {
     }
 
     /// Reports whether there is a newer table than that of the relay.
-    fn is_outdated<D>(&self, parts: &Parts<D>) -> bool {
-        self.placement.table().epoch < parts.listeners.epoch()
+    fn is_outdated<D>(&self, cx: &WorkerContext<D>) -> bool {
+        self.placement.table().epoch < cx.listeners.epoch()
     }
 
     /// Starts over with the latest table, and returns the previous placement; `None` if the
     /// listener was removed and has no successor.
-    fn switch_table<D>(&mut self, parts: &Parts<D>) -> Option<Placement> {
-        let (table, listener) = parts.listeners.current(self.accepted_by)?;
+    fn switch_table<D>(&mut self, cx: &WorkerContext<D>) -> Option<Placement> {
+        let (table, listener) = cx.listeners.current(self.accepted_by)?;
         self.listener = listener.slot;
         let placement = Placement::new(PinnedTable::clone(table));
         Some(std::mem::replace(&mut self.placement, placement))
@@ -504,22 +516,22 @@ impl Relay {
     #[cold]
     fn route_again<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         first: &mut SendQueue,
     ) -> Result<QueuePlace, Fault> {
-        if !self.is_outdated(parts) {
+        if !self.is_outdated(cx) {
             return Ok(QueuePlace::Kept);
         }
-        let header = self.proxy_header(parts).unwrap_or_default();
+        let header = self.proxy_header(cx).unwrap_or_default();
         let unsent: Vec<&[u8]> = first.segments(0).map(Segment::bytes).collect();
         let unsent = unsent.concat();
         // Without the client address, the header cannot be distinguished from the client's data.
         let bytes = unsent.strip_prefix(&*header).ok_or(Fault::ClientAborted)?;
         let previous_listener = self.listener;
-        let previous = self.switch_table(parts).ok_or(Fault::NoRoute)?;
+        let previous = self.switch_table(cx).ok_or(Fault::NoRoute)?;
         let previous_name = self.replace_name(None);
         let previous_idle = self.idle;
-        let target = self.choose_target(parts, bytes, Routing::Again);
+        let target = self.choose_target(cx, bytes, Routing::Again);
         let name = self.replace_name(None);
         let previous_site = site_in(&previous, previous_listener, previous_name.as_deref());
         let site = site_in(&self.placement, self.listener, name.as_deref());
@@ -529,11 +541,9 @@ impl Relay {
             RelayTarget::Group(group) if is_same_site => {
                 self.replace_name(name);
                 self.placement.set_group(group);
-                let rewritten = self.first_segments(parts, bytes);
-                parts
-                    .conns
-                    .give_back_all(std::mem::replace(first, rewritten));
-                self.find_affinity(parts);
+                let rewritten = self.first_segments(cx, bytes);
+                cx.conns.give_back_all(std::mem::replace(first, rewritten));
+                self.find_affinity(cx);
                 let is_same_subqueue = self.placement.inherit(previous);
                 Ok(if is_same_subqueue {
                     QueuePlace::Kept
@@ -542,7 +552,7 @@ impl Relay {
                 })
             }
             RelayTarget::Group(_) | RelayTarget::Unread => {
-                if previous_site.is_some_and(|previous| parts.listeners.has_moved(previous, site)) {
+                if previous_site.is_some_and(|previous| cx.listeners.has_moved(previous, site)) {
                     self.replace_name(name);
                     return Err(Fault::NoRoute);
                 }
@@ -568,18 +578,16 @@ impl Relay {
         }
     }
 
-    fn proxy_header<D: Driver>(&self, parts: &Parts<D>) -> Option<Vec<u8>> {
-        header_for(self.placement.group()?, || {
-            parts.conns.endpoints(self.client)
-        })
+    fn proxy_header<D: Driver>(&self, cx: &WorkerContext<D>) -> Option<Vec<u8>> {
+        header_for(self.placement.group()?, || cx.conns.endpoints(self.client))
     }
 
     /// Returns what a backend of its group gets first, if the client has sent `bytes`.
-    fn first_segments<D: Driver>(&self, parts: &mut Parts<D>, bytes: &[u8]) -> SendQueue {
-        match self.proxy_header(parts) {
-            None => SendQueue::copy_from(bytes, parts.conns.driver.buffers()),
+    fn first_segments<D: Driver>(&self, cx: &mut WorkerContext<D>, bytes: &[u8]) -> SendQueue {
+        match self.proxy_header(cx) {
+            None => SendQueue::copy_from(bytes, cx.conns.driver.buffers()),
             Some(header) => {
-                SendQueue::copy_from(&[&header, bytes].concat(), parts.conns.driver.buffers())
+                SendQueue::copy_from(&[&header, bytes].concat(), cx.conns.driver.buffers())
             }
         }
     }
@@ -587,7 +595,7 @@ impl Relay {
     /// Finds where the table of the relay sends it. `bytes` is what the client has sent.
     fn choose_target<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         bytes: &[u8],
         routing: Routing,
     ) -> RelayTarget {
@@ -595,9 +603,9 @@ impl Relay {
         let Some(listener) = table.listener(self.listener) else {
             return RelayTarget::Refused(Fault::NoRoute);
         };
-        let now = parts.conns.clock.now.unix_time();
-        let Some(handshake) = parts.conns.handshake_mut(self.client) else {
-            return self.choose_by_hello(parts, listener, bytes, routing);
+        let now = cx.conns.clock.now.unix_time();
+        let Some(handshake) = cx.conns.handshake_mut(self.client) else {
+            return self.choose_by_hello(cx, listener, bytes, routing);
         };
         let is_accepted = listener
             .tls_for(handshake.server_name())
@@ -605,20 +613,20 @@ impl Relay {
                 handshake.verify(tls, now);
                 handshake.is_accepted_by(tls)
             });
-        let name = parts.conns.server_name(self.client);
+        let name = cx.conns.server_name(self.client);
         let is_terminated = listener.config.protocol == Protocol::Tcp
             && listener.handshake_for(name) != SiteHandshake::Passthrough;
         if !is_accepted || !is_terminated {
             return RelayTarget::Refused(Fault::Denied);
         }
         let hello = name.map_or(Extracted::Missing, |name| Extracted::Key(name.as_bytes()));
-        self.choose_by_name(parts, listener, hello, routing)
+        self.choose_by_name(cx, listener, hello, routing)
     }
 
     /// Finds the target of a connection that weir does not decrypt.
     fn choose_by_hello<D: Driver>(
         &mut self,
-        parts: &Parts<D>,
+        cx: &WorkerContext<D>,
         listener: &Listener,
         bytes: &[u8],
         routing: Routing,
@@ -639,14 +647,14 @@ impl Relay {
         if !is_relayed {
             return RelayTarget::Refused(Fault::Denied);
         }
-        self.choose_by_name(parts, listener, hello, routing)
+        self.choose_by_name(cx, listener, hello, routing)
     }
 
     /// Finds the site of the connection, if its listener has sites, and the group to which the site
     /// or the listener routes it.
     fn choose_by_name<D: Driver>(
         &mut self,
-        parts: &Parts<D>,
+        cx: &WorkerContext<D>,
         listener: &Listener,
         hello: Extracted<'_>,
         routing: Routing,
@@ -665,12 +673,12 @@ impl Relay {
         self.idle = listener.relay_idle(site).few_ticks();
         let destination = relay_destination(listener, site);
         let is_sharded = matches!(destination, Some(Destination::Shard(_)));
-        if site.is_some() || !name.is_empty() && (is_sharded || parts.journal.is_logging()) {
+        if site.is_some() || !name.is_empty() && (is_sharded || cx.journal.is_logging()) {
             let text = name.into();
             self.replace_name(Some(Box::new(ConnectionName { text, site })));
         }
         if listener.has_access_rules
-            && let Err(fault) = self.check_access(parts, listener, site, routing)
+            && let Err(fault) = self.check_access(cx, listener, site, routing)
         {
             return RelayTarget::Refused(fault);
         }
@@ -679,7 +687,7 @@ impl Relay {
         }
         match destination {
             Some(Destination::Group(group)) => RelayTarget::Group(group),
-            Some(Destination::Shard(shard)) => self.choose_owner(parts, shard, hello),
+            Some(Destination::Shard(shard)) => self.choose_owner(cx, shard, hello),
             // Only HTTP requests can get a local response.
             Some(Destination::Local) | None => RelayTarget::Refused(Fault::NoRoute),
         }
@@ -689,13 +697,13 @@ impl Relay {
     /// admitted it.
     fn check_access<D: Driver>(
         &self,
-        parts: &Parts<D>,
+        cx: &WorkerContext<D>,
         listener: &Listener,
         site: Option<RoutePosition>,
         routing: Routing,
     ) -> Result<(), Fault> {
         // A connection that has already ended has no address.
-        let address = parts.conns.address(self.client);
+        let address = cx.conns.address(self.client);
         let client = address.ok_or(Fault::ClientAborted)?.ip();
         if !listener.admits_address(Some(client), site) {
             return Err(Fault::Denied);
@@ -706,7 +714,7 @@ impl Relay {
         let Some(site) = site else {
             return Ok(());
         };
-        let now = parts.conns.clock.now.unix_micros();
+        let now = cx.conns.clock.now.unix_micros();
         listener
             .check_relay(site, client, now)
             .map_err(Denial::fault)
@@ -716,20 +724,20 @@ impl Relay {
     /// previous owner during a handover.
     fn choose_owner<D: Driver>(
         &mut self,
-        parts: &Parts<D>,
+        cx: &WorkerContext<D>,
         first: ShardIndex,
         hello: Extracted<'_>,
     ) -> RelayTarget {
-        let view = self.view(parts, hello);
+        let view = self.view(cx, hello);
         let table = self.placement.table();
-        let now = parts.conns.clock.now.unix_time();
+        let now = cx.conns.clock.now.unix_time();
         let Ok(found) = table.follow(first, &view, now) else {
             return RelayTarget::Unread;
         };
         if let (Ok(group), Some(owner)) = (found.group, found.former)
             && table.group(group).proxy_protocol == table.group(owner.group).proxy_protocol
         {
-            table.shard(owner.rule).count_moved(parts.worker);
+            table.shard(owner.rule).count_moved(cx.worker);
             self.placement.set_previous_owner(PreviousOwner {
                 text: None,
                 needs: None,
@@ -747,8 +755,12 @@ impl Relay {
         }
     }
 
-    fn view<'h, D: Driver>(&self, parts: &Parts<D>, hello: Extracted<'h>) -> ConnectionView<'h> {
-        let address = parts.conns.address(self.client);
+    fn view<'h, D: Driver>(
+        &self,
+        cx: &WorkerContext<D>,
+        hello: Extracted<'h>,
+    ) -> ConnectionView<'h> {
+        let address = cx.conns.address(self.client);
         ConnectionView {
             client: address.map(|address| address.ip()),
             // It stays the same when the connection is routed again.
@@ -758,7 +770,7 @@ impl Relay {
     }
 
     /// Finds the shard key of a TCP connection again, so that idle ones need no memory for it.
-    pub(crate) fn shard_key<D: Driver>(&self, parts: &Parts<D>) -> Option<RoutedKey> {
+    pub(crate) fn shard_key<D: Driver>(&self, cx: &WorkerContext<D>) -> Option<RoutedKey> {
         let name = match &self.origin {
             Origin::Queued(waiting) => waiting.name.as_deref(),
             Origin::Tcp(name) => name.as_deref(),
@@ -771,8 +783,8 @@ impl Relay {
             return None;
         };
         let text = name.map(|name| &*name.text).filter(|text| !text.is_empty());
-        let view = self.view(parts, text.map_or(Extracted::Missing, Extracted::Key));
-        let now = parts.conns.clock.now.unix_time();
+        let view = self.view(cx, text.map_or(Extracted::Missing, Extracted::Key));
+        let now = cx.conns.clock.now.unix_time();
         let found = table.follow(first, &view, now).ok()?;
         Some(routed_key(table.shard(found.rule), &view))
     }

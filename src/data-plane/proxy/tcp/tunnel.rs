@@ -5,8 +5,8 @@ use weir_runtime::driver::Driver;
 
 use super::clean_end::WebSocket;
 use super::{Origin, Relay, RelayId, RelaySide, Relays};
+use crate::context::WorkerContext;
 use crate::exchange::{Exchange, Switched, head_limits};
-use crate::parts::Parts;
 use crate::transport::{Role, Roles};
 
 /// The request that has opened a tunnel.
@@ -46,7 +46,7 @@ impl UpgradedRequest {
 #[cold]
 pub(crate) fn open_tunnel<D: Driver>(
     relays: &mut Relays,
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     switched: Switched,
 ) {
     let Switched {
@@ -57,7 +57,7 @@ pub(crate) fn open_tunnel<D: Driver>(
         early,
     } = switched;
     let listener = exchange.info().listener;
-    let accepted_by = parts
+    let accepted_by = cx
         .conns
         .client(client)
         .map_or(listener, |client| client.listener);
@@ -74,10 +74,10 @@ pub(crate) fn open_tunnel<D: Driver>(
         end: None,
         origin: Origin::Tunnel(Box::new(UpgradedRequest::new(*exchange))),
     }));
-    if let Some(role) = parts.conns.role_mut(client) {
+    if let Some(role) = cx.conns.role_mut(client) {
         *role = Role::Relay(RelaySide::client(id));
     }
-    if let Some(role) = parts.conns.role_mut(upstream) {
+    if let Some(role) = cx.conns.role_mut(upstream) {
         let permits = match role {
             Role::Upstream(upstream) => std::mem::take(&mut upstream.permits),
             Role::Http2(_)
@@ -88,25 +88,25 @@ pub(crate) fn open_tunnel<D: Driver>(
         };
         *role = Role::Relay(RelaySide::upstream(id, permits));
     }
-    parts.conns.clear_deadline(upstream);
+    cx.conns.clear_deadline(upstream);
     // The TLS settings may have changed since the request was sent.
-    if !relays.verify(parts, id) {
+    if !relays.verify(cx, id) {
         return;
     }
     if let Some(relay) = relays.at_mut(id) {
         for (from_client, bytes) in [(false, early.bytes()), (true, ahead.bytes())] {
-            relay.moved(parts, from_client, bytes.len() as u64);
+            relay.moved(cx, from_client, bytes.len() as u64);
             if let Some(frames) = relay.frames(from_client) {
                 frames.pass(bytes);
             }
         }
     }
-    parts.conns.send_bytes(client, early.bytes());
-    parts.conns.send_bytes(upstream, ahead.bytes());
+    cx.conns.send_bytes(client, early.bytes());
+    cx.conns.send_bytes(upstream, ahead.bytes());
     for key in [client, upstream] {
-        parts.conns.resume_reading(key);
-        if parts.conns.has_ended(key) {
-            relays.ended(parts, key);
+        cx.conns.resume_reading(key);
+        if cx.conns.has_ended(key) {
+            relays.ended(cx, key);
         }
     }
 }

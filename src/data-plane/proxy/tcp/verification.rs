@@ -14,7 +14,7 @@ use weir_runtime::driver::Driver;
 use weir_tls::{ClientVerdict, ServerTls};
 
 use super::{Origin, Relay};
-use crate::parts::Parts;
+use crate::context::WorkerContext;
 use crate::transport::Connections;
 
 /// The client of a relay, and what it was routed by.
@@ -36,13 +36,13 @@ struct Entrance<'l> {
 }
 
 /// Reports whether the current TLS settings accept the client of a relay.
-pub(super) fn is_accepted<D: Driver>(relay: &Relay, parts: &mut Parts<D>) -> bool {
-    let Some(client) = RelayedClient::from_relay(relay, &parts.conns) else {
+pub(super) fn is_accepted<D: Driver>(relay: &Relay, cx: &mut WorkerContext<D>) -> bool {
+    let Some(client) = RelayedClient::from_relay(relay, &cx.conns) else {
         // It is routed by the latest table before it gets a backend.
         return true;
     };
-    let conns = &mut parts.conns;
-    let at_address = parts.listeners.current(relay.accepted_by);
+    let conns = &mut cx.conns;
+    let at_address = cx.listeners.current(relay.accepted_by);
     let entrance = at_address.map(|(_, listener)| client.find_entrance(listener));
     let was_authenticated = conns
         .handshake_mut(client.key)
@@ -55,7 +55,7 @@ pub(super) fn is_accepted<D: Driver>(relay: &Relay, parts: &mut Parts<D>) -> boo
             return true;
         }
     }
-    let entrances = client.entrances_to_its_site(parts.listeners.all_current());
+    let entrances = client.entrances_to_its_site(cx.listeners.all_current());
     if entrances.is_empty() {
         // Its certificate could never be revoked if nothing verified it any more.
         let settings = entrance.and_then(Entrance::settings);

@@ -230,7 +230,7 @@ fn allows(table: &Table, group: &str, address: SocketAddr) -> bool {
 pub(crate) fn check_flow<D: Driver>(plane: &DataPlane<D>) {
     /// Tests with thousands of connections would take minutes.
     const CHECKED_MAX: usize = 64;
-    let conns = &plane.parts.conns;
+    let conns = &plane.cx.conns;
     for key in conns.keys().take(CHECKED_MAX) {
         if let Some(Role::Client(client)) = conns.find_role(key)
             && let Some(id) = client.exchange
@@ -312,7 +312,7 @@ pub(super) fn check_nothing_is_left(world: &mut World) {
     let buffers = world
         .worker()
         .data_plane
-        .parts
+        .cx
         .conns
         .driver
         .buffers()

@@ -257,7 +257,7 @@ fn old_grpc_call_gets_unavailable_behind_its_current_message() {
 /// Begins to end all long connections; returns their number.
 pub(super) fn end_long(world: &mut World, fault: Fault) -> usize {
     let plane = &mut world.worker().data_plane;
-    let keys = plane.parts.conns.keys();
+    let keys = plane.cx.conns.keys();
     let long: Vec<Key> = keys.filter(|key| plane.is_long(*key)).collect();
     for key in &long {
         plane.end_cleanly(*key, fault);

@@ -235,7 +235,7 @@ fn worker_that_is_behind_sends_new_responses_plain_until_it_has_caught_up() {
         let until = world.micros() + 2000;
         while world.micros() < until {
             let data_plane = &mut world.worker().data_plane;
-            let conns = &mut data_plane.parts.conns;
+            let conns = &mut data_plane.cx.conns;
             conns.driver.wait(millis(1)).unwrap();
             conns.clock.advance(&conns.driver);
             data_plane.run_once();
@@ -244,7 +244,7 @@ fn worker_that_is_behind_sends_new_responses_plain_until_it_has_caught_up() {
     let responses = clients.each_ref().map(|it| world.wait_for(it, 0).unwrap());
     assert!(responses.iter().all(|it| decoded(it) == body.as_bytes()));
     let plain = responses.iter().filter(|it| it.body.len() == body.len());
-    let stats = &world.worker().data_plane.parts.conns.stats.compression;
+    let stats = &world.worker().data_plane.cx.conns.stats.compression;
     assert_eq!((stats.gzip.read(), stats.skipped.read()), (128, 12));
     assert_eq!(plain.count(), 12);
     let later = world.ask(&clients[0], &request).unwrap();

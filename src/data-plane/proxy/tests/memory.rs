@@ -97,7 +97,7 @@ fn block_of_http2_requests_expands_only_within_the_allowance() {
         frames.extend([0, 0, 6, 1, 5, 0, 0, 0, stream]);
         frames.extend(b"\x82\x86\x84\x01\x01h");
     }
-    let conns = &mut world.worker().data_plane.parts.conns;
+    let conns = &mut world.worker().data_plane.cx.conns;
     let key = conns.keys_from(0).next().unwrap();
     conns.driver.buffers().renew_allowance(Some(40_000));
     conns.receive_frames(key, &frames);
@@ -122,7 +122,7 @@ fn idle_connections_are_aborted_if_nothing_else_is_left() {
 fn bytes_of_a_stream_count_again_when_they_are_processed() {
     let mut world = World::site(1, HTTP2, "");
     Browser::connect(&mut world, Http2Settings::default()).run(&mut world, 5, true);
-    let conns = &mut world.worker().data_plane.parts.conns;
+    let conns = &mut world.worker().data_plane.cx.conns;
     let key = conns.keys_from(0).next().unwrap();
     conns.receive_frames(key, b"\0\0\x06\x01\x05\0\0\0\x01\x82\x86\x84\x01\x01h");
     conns.driver.buffers().renew_allowance(Some(10));

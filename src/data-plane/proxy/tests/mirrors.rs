@@ -33,7 +33,7 @@ fn copies(mirror: &RefCell<Backend>) -> Vec<Message> {
 
 /// Returns the numbers of copies that were sent, too large, without a backend, and shed.
 fn counts(world: &mut World) -> [u64; 4] {
-    let stats = &world.worker().data_plane.parts.conns.stats.mirror;
+    let stats = &world.worker().data_plane.cx.conns.stats.mirror;
     [
         &stats.sent,
         &stats.too_large,
@@ -46,7 +46,7 @@ fn counts(world: &mut World) -> [u64; 4] {
 fn assert_nothing_is_left(world: &mut World) {
     world.run_for(millis(130_000));
     check_nothing_is_left(world);
-    assert_eq!(world.worker().data_plane.parts.conns.keys().count(), 0);
+    assert_eq!(world.worker().data_plane.cx.conns.keys().count(), 0);
 }
 
 #[test]

@@ -208,7 +208,7 @@ impl World {
     pub(super) fn buffers(&mut self) -> usize {
         self.worker()
             .data_plane
-            .parts
+            .cx
             .conns
             .driver
             .buffers()

@@ -458,7 +458,7 @@ fn early_response_does_not_reset_a_request_that_is_still_sent() {
     browser.run(&mut world, 3000, true);
     assert!(browser.resets.is_empty());
     assert_eq!(
-        world.worker().data_plane.parts.conns.keys().count(),
+        world.worker().data_plane.cx.conns.keys().count(),
         1,
         "only the parent"
     );

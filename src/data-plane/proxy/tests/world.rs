@@ -229,7 +229,7 @@ impl World {
             let mut is_busy = false;
             for (number, worker) in self.workers.iter_mut().enumerate() {
                 let is_kicked = rustix::io::read(&self.kicks[number], &mut [0; 8]).is_ok();
-                let is_woken = !worker.data_plane.parts.upstreams.wakeups.may_sleep();
+                let is_woken = !worker.data_plane.cx.upstreams.wakeups.may_sleep();
                 if self.network.borrow().is_awake(number) || is_kicked || is_woken {
                     is_busy = true;
                     // The second iteration submits the operations that the first one has caused,

@@ -29,66 +29,62 @@ impl<D: Driver> DataPlane<D> {
     /// Handles a connection accepted on the socket at `at`: serves it, or keeps it until the limit
     /// of its listener permits that.
     pub(super) fn accepted(&mut self, at: usize, socket: OwnedFd) {
-        let parts = &mut self.parts;
-        let Some(slot) = parts.listeners.of_socket(at) else {
-            return parts.conns.driver.close(socket);
+        let cx = &mut self.cx;
+        let Some(slot) = cx.listeners.of_socket(at) else {
+            return cx.conns.driver.close(socket);
         };
-        let wakeups = &parts.upstreams.wakeups;
-        let driver = &mut parts.conns.driver;
-        if let Some((socket, permit)) = parts.listeners.admit(slot, socket, wakeups, driver) {
+        let wakeups = &cx.upstreams.wakeups;
+        let driver = &mut cx.conns.driver;
+        if let Some((socket, permit)) = cx.listeners.admit(slot, socket, wakeups, driver) {
             self.serve(slot, socket, permit);
         }
     }
 
     /// Serves a connection that was accepted before, if the limit of its listener permits it now.
     pub(super) fn serve_accepted(&mut self, slot: ListenerSlot, wakeup: &Wakeup) {
-        let parts = &mut self.parts;
-        let wakeups = &parts.upstreams.wakeups;
-        let driver = &mut parts.conns.driver;
-        if let Some((socket, permit)) = parts
-            .listeners
-            .capacity_freed(slot, wakeup, wakeups, driver)
-        {
+        let cx = &mut self.cx;
+        let wakeups = &cx.upstreams.wakeups;
+        let driver = &mut cx.conns.driver;
+        if let Some((socket, permit)) = cx.listeners.capacity_freed(slot, wakeup, wakeups, driver) {
             self.serve(slot, socket, permit);
         }
     }
 
     /// Serves a new connection, which has a permit of its listener.
     fn serve(&mut self, slot: ListenerSlot, socket: OwnedFd, permit: Permit) {
-        let table = self.parts.listeners.table(slot).map(PinnedTable::clone);
+        let table = self.cx.listeners.table(slot).map(PinnedTable::clone);
         let Some(table) = table else {
-            return self.parts.conns.driver.close(socket);
+            return self.cx.conns.driver.close(socket);
         };
         let Some(listener) = table.listener(slot) else {
-            return self.parts.conns.driver.close(socket);
+            return self.cx.conns.driver.close(socket);
         };
         let is_relay = listener.config.protocol == Protocol::Tcp;
-        if self.parts.pressure.is_room_used(self.parts.conns.len()) {
-            relieve_pressure(&mut self.parts, &mut self.relays);
+        if self.cx.pressure.is_room_used(self.cx.conns.len()) {
+            relieve_pressure(&mut self.cx, &mut self.relays);
         }
-        let admission = self.parts.pressure.admission();
+        let admission = self.cx.pressure.admission();
         let is_rejected = match admission {
             Admission::Admitted => false,
             Admission::Answered => is_relay || listener.tls.is_some(),
             Admission::Reset => true,
         };
         let tls = listener.tls.as_ref();
-        if is_rejected
-            || tls.is_some_and(|tls| self.parts.conns.tls.is_behind(tls.handshake_timeout))
+        if is_rejected || tls.is_some_and(|tls| self.cx.conns.tls.is_behind(tls.handshake_timeout))
         {
             return self.reject(slot, socket);
         }
-        self.parts.listeners.opened(slot, permit);
+        self.cx.listeners.opened(slot, permit);
         // The listener may have been replaced while the client waited for its permit.
-        let current = self.parts.listeners.current(slot);
+        let current = self.cx.listeners.current(slot);
         let proxies = &current
             .map_or(&**listener, |(_, current)| current)
             .proxy_protocol_from;
         if unlikely(!proxies.is_empty()) {
-            let peer = self.parts.conns.driver.peer_address(socket.as_fd());
+            let peer = self.cx.conns.driver.peer_address(socket.as_fd());
             // A connection that has already ended has no address.
             if peer.is_none_or(|peer| proxies.contains(peer.ip())) {
-                return proxy_header::await_header(&mut self.parts, listener, socket);
+                return proxy_header::await_header(&mut self.cx, listener, socket);
             }
         }
         self.serve_client(&table, listener, socket.into(), admission);
@@ -101,28 +97,28 @@ impl<D: Driver> DataPlane<D> {
         arrival: Arrival,
         admission: Admission,
     ) {
-        let parts = &mut self.parts;
+        let cx = &mut self.cx;
         let arrival = if listener.checks_connections() {
-            client_access::check(parts, listener, arrival)
+            client_access::check(cx, listener, arrival)
         } else {
             Some(arrival)
         };
         let Some(arrival) = arrival else { return };
         match listener.config.protocol {
-            Protocol::Tcp => self.relays.accepted(parts, table, listener, arrival),
-            Protocol::Http => accept_client(parts, listener, arrival, admission),
+            Protocol::Tcp => self.relays.accepted(cx, table, listener, arrival),
+            Protocol::Http => accept_client(cx, listener, arrival, admission),
         }
     }
 
     /// Handles bytes of a connection that must begin with a PROXY header.
     #[cold]
     pub(super) fn proxy_header_bytes(&mut self, key: Key, mut segment: Segment) {
-        let parts = &mut self.parts;
-        let Some(slot) = proxy_header::header_bytes(parts, key, &mut segment) else {
-            return parts.conns.give_back(segment);
+        let cx = &mut self.cx;
+        let Some(slot) = proxy_header::header_bytes(cx, key, &mut segment) else {
+            return cx.conns.give_back(segment);
         };
-        let table = parts.listeners.table(slot).map(PinnedTable::clone);
-        let admission = parts.pressure.admission();
+        let table = cx.listeners.table(slot).map(PinnedTable::clone);
+        let admission = cx.pressure.admission();
         match table
             .as_ref()
             .and_then(|table| Some((table, table.listener(slot)?)))
@@ -130,11 +126,11 @@ impl<D: Driver> DataPlane<D> {
             Some((table, listener)) => {
                 self.serve_client(table, listener, Arrival::Named(key), admission);
             }
-            None => proxy_header::close(parts, key, None),
+            None => proxy_header::close(cx, key, None),
         }
-        if segment.is_empty() || self.parts.conns.find_role(key).is_none() {
-            self.parts.conns.give_back(segment);
-        } else if self.parts.conns.is_client_handshaking(key) {
+        if segment.is_empty() || self.cx.conns.find_role(key).is_none() {
+            self.cx.conns.give_back(segment);
+        } else if self.cx.conns.is_client_handshaking(key) {
             self.records_received(key, segment);
         } else {
             self.bytes(key, segment);
@@ -143,31 +139,28 @@ impl<D: Driver> DataPlane<D> {
 
     /// Resets a connection that was just accepted.
     pub(super) fn reject(&mut self, slot: ListenerSlot, socket: OwnedFd) {
-        self.parts.conns.reject(socket);
-        self.parts.pressure.count_shed(Shed::Reset);
-        self.parts.listeners.rejected(slot);
+        self.cx.conns.reject(socket);
+        self.cx.pressure.count_shed(Shed::Reset);
+        self.cx.listeners.rejected(slot);
     }
 
     /// Handles the end of accepting on the socket at `at`, after a cancellation or an error.
     pub(super) fn accept_ended(&mut self, at: usize, error: Errno) {
-        let parts = &mut self.parts;
-        let tick = parts.conns.clock.now.tick;
-        let driver = &mut parts.conns.driver;
-        if parts.listeners.accept_ended(at, error, tick, driver) {
+        let cx = &mut self.cx;
+        let tick = cx.conns.clock.now.tick;
+        let driver = &mut cx.conns.driver;
+        if cx.listeners.accept_ended(at, error, tick, driver) {
             self.close_socket(at);
         } else if is_local_resource_error(error) {
-            self.parts.pressure.exhausted(error, tick);
+            self.cx.pressure.exhausted(error, tick);
             self.reset_backlog(at);
         }
     }
 
     /// Permanently stops accepting on one listener, or on all if `only` is `None`.
     pub(super) fn stop_accepting(&mut self, only: Option<ListenerSlot>) {
-        let parts = &mut self.parts;
-        for at in parts
-            .listeners
-            .stop_accepting(only, &mut parts.conns.driver)
-        {
+        let cx = &mut self.cx;
+        for at in cx.listeners.stop_accepting(only, &mut cx.conns.driver) {
             self.close_socket(at);
         }
     }
@@ -178,32 +171,30 @@ impl<D: Driver> DataPlane<D> {
         while let Some(socket) = self.next_waiting(at) {
             self.accepted(at, socket);
         }
-        let parts = &mut self.parts;
-        parts.listeners.close_socket(at, &mut parts.conns.driver);
+        let cx = &mut self.cx;
+        cx.listeners.close_socket(at, &mut cx.conns.driver);
     }
 
     fn next_waiting(&self, at: usize) -> Option<OwnedFd> {
-        self.parts
-            .listeners
-            .next_waiting(at, &self.parts.conns.driver)
+        self.cx.listeners.next_waiting(at, &self.cx.conns.driver)
     }
 
     /// Resets connections in a listener's backlog for which there are no descriptors.
     fn reset_backlog(&mut self, at: usize) {
-        let Some(slot) = self.parts.listeners.of_socket(at) else {
+        let Some(slot) = self.cx.listeners.of_socket(at) else {
             return;
         };
-        let table = self.parts.pressure.table();
+        let table = self.cx.pressure.table();
         if table.is_none_or(|table| table.overload.reject_at.is_none()) {
             return;
         }
         for _ in 0..RESET_MAX {
-            self.parts.pressure.give_spare();
+            self.cx.pressure.give_spare();
             let Some(socket) = self.next_waiting(at) else {
                 break;
             };
             self.reject(slot, socket);
         }
-        self.parts.pressure.take_spare(&self.parts.conns.driver);
+        self.cx.pressure.take_spare(&self.cx.conns.driver);
     }
 }

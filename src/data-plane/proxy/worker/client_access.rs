@@ -10,38 +10,38 @@ use weir_base::fault::Fault;
 use weir_runtime::driver::Driver;
 
 use super::proxy_header;
+use crate::context::WorkerContext;
 use crate::journal::Journal;
-use crate::parts::Parts;
 use crate::transport::peer::Arrival;
 
 /// Checks whether a client may connect. If not, its connection is reset.
 #[cold]
 pub(crate) fn check<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     listener: &Listener,
     arrival: Arrival,
 ) -> Option<Arrival> {
-    let now = parts.conns.clock.now.unix_micros();
+    let now = cx.conns.clock.now.unix_micros();
     // A connection that has already ended has no address.
-    let address = arrival.address(&parts.conns).ok_or(Fault::ClientAborted);
+    let address = arrival.address(&cx.conns).ok_or(Fault::ClientAborted);
     let checked = address.and_then(|address| {
-        let permit = checked_permit(&mut parts.journal, listener, address.ip(), now)?;
+        let permit = checked_permit(&mut cx.journal, listener, address.ip(), now)?;
         Ok((address, permit))
     });
     match (checked, arrival) {
         (Ok((_, None)), arrival) => Some(arrival),
         (Ok((address, Some(permit))), arrival) => {
-            Some(arrival.hold(&mut parts.conns, address, permit))
+            Some(arrival.hold(&mut cx.conns, address, permit))
         }
         (Err(fault), Arrival::Accepted(socket, _)) => {
-            parts.conns.reject(socket);
-            let driver = &mut parts.conns.driver;
-            parts.listeners.closed(listener.slot, Some(fault), driver);
+            cx.conns.reject(socket);
+            let driver = &mut cx.conns.driver;
+            cx.listeners.closed(listener.slot, Some(fault), driver);
             None
         }
         (Err(fault), Arrival::Named(key)) => {
-            parts.conns.reset_on_close(key);
-            proxy_header::close(parts, key, Some(fault));
+            cx.conns.reset_on_close(key);
+            proxy_header::close(cx, key, Some(fault));
             None
         }
     }

@@ -13,9 +13,9 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::{Driver, Event, Readiness};
 
 use super::{http3, memory, proxy_header};
+use crate::context::WorkerContext;
 use crate::http::Http;
 use crate::http::client::await_request;
-use crate::parts::Parts;
 use crate::tcp::named_handshake::continue_handshake;
 use crate::tcp::record::note_unannounced_end;
 use crate::tcp::{Relays, open_tunnel};
@@ -37,7 +37,7 @@ const LATE: &str = "the client did not complete its handshake within handshake_t
 
 /// The connections of a worker, and the protocols that use them.
 pub(crate) struct DataPlane<D> {
-    pub(crate) parts: Parts<D>,
+    pub(crate) cx: WorkerContext<D>,
     pub(crate) http: Http,
     pub(crate) relays: Relays,
 }
@@ -45,12 +45,12 @@ pub(crate) struct DataPlane<D> {
 impl<D: Driver> DataPlane<D> {
     /// Returns how long the worker may sleep without being late for anything, at most `most`.
     pub(super) fn time_to_next_task(&mut self, mut most: Duration) -> Duration {
-        let conns = &mut self.parts.conns;
+        let conns = &mut self.cx.conns;
         if unlikely(!conns.quic.keys().is_empty()) {
             most = conns.quic.time_to_next_task(conns.clock.instant(), most);
         }
         most = self.http.time_to_next_task(conns.clock.now.micros, most);
-        if most.is_zero() || !self.parts.upstreams.wakeups.may_sleep() {
+        if most.is_zero() || !self.cx.upstreams.wakeups.may_sleep() {
             return Duration::ZERO;
         }
         conns.time_to_next_deadline(most)
@@ -60,43 +60,43 @@ impl<D: Driver> DataPlane<D> {
     #[inline(always)]
     pub(crate) fn run_once(&mut self) {
         let mut completions = 0;
-        while let Some(event) = self.parts.conns.driver.next() {
+        while let Some(event) = self.cx.conns.driver.next() {
             completions += 1;
             self.handle(event);
             memory::check_when_due(self);
         }
-        let stats = &self.parts.conns.stats;
+        let stats = &self.cx.conns.stats;
         stats.turns.inc();
         stats.completions.add(completions);
         stats.batches.record(completions);
-        self.parts.conns.collect_due();
+        self.cx.conns.collect_due();
         // A deadline may close a connection. A busy worker handles more of them in its longer
         // iterations, so that traffic cannot put off timeouts.
         for handled in 1..=CLOSED_MAX as u64 + completions / COMPLETIONS_PER_DEADLINE {
-            let Some(key) = self.parts.conns.next_due() else {
+            let Some(key) = self.cx.conns.next_due() else {
                 break;
             };
             self.due(key);
             if handled == CLOSED_MAX as u64 {
-                self.parts.conns.driver.catch_up();
+                self.cx.conns.driver.catch_up();
             }
         }
-        if unlikely(self.parts.upstreams.has_requests()) {
+        if unlikely(self.cx.upstreams.has_requests()) {
             self.yield_connections();
         }
-        if unlikely(self.parts.upstreams.wakeups.are_expected()) {
+        if unlikely(self.cx.upstreams.wakeups.are_expected()) {
             self.serve_waiting();
         }
 
-        if unlikely(self.parts.conns.store.has_jobs()) {
+        if unlikely(self.cx.conns.store.has_jobs()) {
             self.take_file_jobs();
         }
-        self.http.run_due_tasks(&mut self.parts);
-        while let Some((key, next)) = self.parts.conns.next_ready() {
+        self.http.run_due_tasks(&mut self.cx);
+        while let Some((key, next)) = self.cx.conns.next_ready() {
             self.continue_with(key, next);
             memory::check_when_due(self);
         }
-        if unlikely(self.parts.conns.tls.has_work()) {
+        if unlikely(self.cx.conns.tls.has_work()) {
             self.continue_handshakes();
         }
     }
@@ -104,9 +104,9 @@ impl<D: Driver> DataPlane<D> {
     /// Continues the buffered bodies whose files have been written or read.
     #[cold]
     fn take_file_jobs(&mut self) {
-        while let Some(job) = self.parts.conns.store.next_finished() {
+        while let Some(job) = self.cx.conns.store.next_finished() {
             let client = job.owner;
-            let next = self.http.job_finished(&mut self.parts, job);
+            let next = self.http.job_finished(&mut self.cx, job);
             self.continue_with(client, next);
         }
     }
@@ -114,17 +114,17 @@ impl<D: Driver> DataPlane<D> {
     /// Gives idle connections to other workers that may not open new ones.
     #[cold]
     fn yield_connections(&mut self) {
-        let parts = &mut self.parts;
-        if let Some(table) = parts.pressure.table() {
-            parts.upstreams.yield_connections(table, &mut parts.conns);
+        let cx = &mut self.cx;
+        if let Some(table) = cx.pressure.table() {
+            cx.upstreams.yield_connections(table, &mut cx.conns);
         }
     }
 
     /// Whether the client on this connection has a tunnel, a stream of events, or an old TCP relay
     /// or gRPC call, which weir has not begun to end.
     pub(crate) fn is_long(&self, client: Key) -> bool {
-        let now = self.parts.conns.clock.now.micros;
-        match self.parts.conns.find_role(client) {
+        let now = self.cx.conns.clock.now.micros;
+        match self.cx.conns.find_role(client) {
             Some(Role::Client(client)) => {
                 let exchange = client.exchange.and_then(|id| self.http.exchange(id));
                 exchange.is_some_and(|exchange| exchange.is_long(now))
@@ -141,15 +141,15 @@ impl<D: Driver> DataPlane<D> {
     /// messages.
     #[cold]
     pub(crate) fn end_cleanly(&mut self, client: Key, fault: Fault) {
-        match self.parts.conns.find_role(client) {
+        match self.cx.conns.find_role(client) {
             Some(Role::Client(client)) => {
                 if let Some(id) = client.exchange {
-                    self.http.end_cleanly(&mut self.parts, id, fault);
+                    self.http.end_cleanly(&mut self.cx, id, fault);
                 }
             }
             Some(Role::Relay(side)) if side.is_client => {
                 let relay = side.relay;
-                self.relays.end_cleanly(&mut self.parts, relay, fault);
+                self.relays.end_cleanly(&mut self.cx, relay, fault);
             }
             _ => {}
         }
@@ -160,18 +160,18 @@ impl<D: Driver> DataPlane<D> {
     pub(super) fn close_all(&mut self) {
         let mut walk = ConnectionWalk::start();
         while !walk.is_over() {
-            for key in walk.step(&self.parts.conns) {
-                match self.parts.conns.find_role(key) {
+            for key in walk.step(&self.cx.conns) {
+                match self.cx.conns.find_role(key) {
                     Some(Role::Upstream(_)) => {
-                        self.parts.upstreams.close_now(&mut self.parts.conns, key);
+                        self.cx.upstreams.close_now(&mut self.cx.conns, key);
                     }
                     Some(Role::Quic(_)) => {}
                     _ => self.abort(key, Fault::Shutdown),
                 }
             }
         }
-        http3::close_all(&mut self.parts);
-        let conns = &mut self.parts.conns;
+        http3::close_all(&mut self.cx);
+        let conns = &mut self.cx.conns;
         conns
             .departures
             .close_waiting(usize::MAX, &mut conns.driver);
@@ -179,18 +179,18 @@ impl<D: Driver> DataPlane<D> {
 
     /// Closes the connection of a client at once, with the connection to a backend that serves it.
     pub(super) fn abort(&mut self, key: Key, fault: Fault) {
-        let parts = &mut self.parts;
-        match parts.conns.find_role(key) {
+        let cx = &mut self.cx;
+        match cx.conns.find_role(key) {
             Some(Role::Client(client)) => match client.exchange {
-                Some(id) => self.http.abort(parts, id, fault),
-                None => parts.close_client(key, None),
+                Some(id) => self.http.abort(cx, id, fault),
+                None => cx.close_client(key, None),
             },
             Some(Role::Relay(side)) => {
                 let relay = side.relay;
-                self.relays.close(parts, relay, fault);
+                self.relays.close(cx, relay, fault);
             }
-            Some(Role::Http2(_) | Role::Quic(_)) => parts.close_client(key, None),
-            Some(Role::ProxyHeader(_)) => proxy_header::close(parts, key, None),
+            Some(Role::Http2(_) | Role::Quic(_)) => cx.close_client(key, None),
+            Some(Role::ProxyHeader(_)) => proxy_header::close(cx, key, None),
             Some(Role::Upstream(_)) | None => {}
         }
     }
@@ -213,11 +213,11 @@ impl<D: Driver> DataPlane<D> {
                 segment,
                 error,
             } => {
-                if self.parts.conns.not_sent(key, segment, error) {
+                if self.cx.conns.not_sent(key, segment, error) {
                     if !matches!(error, Errno::AGAIN | Errno::CANCELED) {
                         self.send_failed(key, error);
                     }
-                    let next = self.parts.conns.after_send(key);
+                    let next = self.cx.conns.after_send(key);
                     self.continue_with(key, next);
                 }
             }
@@ -227,8 +227,8 @@ impl<D: Driver> DataPlane<D> {
 
     #[inline(always)]
     fn received(&mut self, key: Key, segment: Segment, more: bool) {
-        match self.parts.conns.received(key, more) {
-            OperationEnd::AfterClose => return self.parts.conns.give_back(segment),
+        match self.cx.conns.received(key, more) {
+            OperationEnd::AfterClose => return self.cx.conns.give_back(segment),
             OperationEnd::Records => self.records_received(key, segment),
             OperationEnd::Plain { is_first } => {
                 if unlikely(is_first) {
@@ -238,7 +238,7 @@ impl<D: Driver> DataPlane<D> {
             }
         }
         if unlikely(!more) {
-            let next = self.parts.conns.after_receive(key);
+            let next = self.cx.conns.after_receive(key);
             self.continue_with(key, next);
         }
     }
@@ -246,32 +246,32 @@ impl<D: Driver> DataPlane<D> {
     /// Handles plain bytes.
     #[inline(always)]
     pub(super) fn bytes(&mut self, key: Key, segment: Segment) {
-        let parts = &mut self.parts;
-        match parts.conns.role(key) {
-            Some(Role::Client(_)) => self.http.client_bytes(parts, key, segment),
+        let cx = &mut self.cx;
+        match cx.conns.role(key) {
+            Some(Role::Client(_)) => self.http.client_bytes(cx, key, segment),
             Some(Role::Http2(_)) => {
-                let step = parts.conns.receive_frames(key, segment.bytes());
-                parts.conns.give_back(segment);
-                parts.http2_step(key, step);
+                let step = cx.conns.receive_frames(key, segment.bytes());
+                cx.conns.give_back(segment);
+                cx.http2_step(key, step);
             }
             Some(Role::Upstream(_)) => {
-                if let Some(switched) = unlikely(self.http.upstream_bytes(parts, key, segment)) {
-                    open_tunnel(&mut self.relays, parts, *switched);
+                if let Some(switched) = unlikely(self.http.upstream_bytes(cx, key, segment)) {
+                    open_tunnel(&mut self.relays, cx, *switched);
                 }
             }
-            Some(Role::Relay(_)) => self.relays.bytes(parts, key, segment),
+            Some(Role::Relay(_)) => self.relays.bytes(cx, key, segment),
             Some(Role::ProxyHeader(_)) => self.proxy_header_bytes(key, segment),
-            Some(Role::Quic(_)) | None => parts.conns.give_back(segment),
+            Some(Role::Quic(_)) | None => cx.conns.give_back(segment),
         }
     }
 
     /// Handles records of a connection with TLS.
     #[inline(never)]
     pub(super) fn records_received(&mut self, key: Key, records: Segment) {
-        if let Some(Role::ProxyHeader(_)) = self.parts.conns.role(key) {
+        if let Some(Role::ProxyHeader(_)) = self.cx.conns.role(key) {
             return self.proxy_header_bytes(key, records);
         }
-        let progress = self.parts.conns.receive_records(key, records);
+        let progress = self.cx.conns.receive_records(key, records);
         self.tls_progress(key, progress);
     }
 
@@ -280,23 +280,23 @@ impl<D: Driver> DataPlane<D> {
         if progress.established {
             self.secured(key);
         }
-        while let Some(segment) = self.parts.conns.tls.next_plain() {
+        while let Some(segment) = self.cx.conns.tls.next_plain() {
             // Earlier bytes may have closed the connection.
-            match self.parts.conns.find_role(key) {
+            match self.cx.conns.find_role(key) {
                 Some(_) => self.bytes(key, segment),
-                None => self.parts.conns.give_back(segment),
+                None => self.cx.conns.give_back(segment),
             }
         }
         // Postponed frames must not be overtaken by the end of the TLS session.
         memory::check_when_due(self);
-        let conn = self.parts.conns.tls_conn(key);
+        let conn = self.cx.conns.tls_conn(key);
         let end = conn.and_then(|mut conn| conn.end_of_input());
         if progress.failed {
             self.tls_failed(key);
         } else if let Some(end) = end {
             self.tls_input_ended(key, end);
         }
-        if let Some(mut conn) = self.parts.conns.tls_conn(key) {
+        if let Some(mut conn) = self.cx.conns.tls_conn(key) {
             conn.flush();
         }
     }
@@ -306,7 +306,7 @@ impl<D: Driver> DataPlane<D> {
             InputEnd::Closed => self.ended(key),
             InputEnd::Failed(error) => self.receive_failed(key, error),
             InputEnd::Unannounced => {
-                note_unannounced_end(&mut self.parts, &self.relays, key);
+                note_unannounced_end(&mut self.cx, &self.relays, key);
                 self.ended(key);
             }
         }
@@ -317,58 +317,57 @@ impl<D: Driver> DataPlane<D> {
     /// settings of their listener have changed.
     #[cold]
     fn continue_handshakes(&mut self) {
-        let began = self.parts.conns.driver.now();
+        let began = self.cx.conns.driver.now();
         let mut last = began;
-        self.parts.conns.find_unverified();
+        self.cx.conns.find_unverified();
         while last - began < HANDSHAKES_TIME {
-            let unverified = self.parts.conns.tls.next_unverified();
+            let unverified = self.cx.conns.tls.next_unverified();
             if let Some(client) = unverified {
-                self.relays.verify_client(&mut self.parts, client);
+                self.relays.verify_client(&mut self.cx, client);
             }
-            let handshake = self.parts.conns.next_handshake();
+            let handshake = self.cx.conns.next_handshake();
             if unverified.is_none() && handshake.is_none() {
                 break;
             }
             if let Some(key) = handshake {
-                let progress = continue_handshake(&mut self.parts, &mut self.relays, key);
+                let progress = continue_handshake(&mut self.cx, &mut self.relays, key);
                 self.tls_progress(key, progress);
             }
-            let now = self.parts.conns.driver.now();
-            self.parts.conns.tls.processed(now - last);
+            let now = self.cx.conns.driver.now();
+            self.cx.conns.tls.processed(now - last);
             last = now;
         }
     }
 
     /// Handles a completed handshake.
     fn secured(&mut self, key: Key) {
-        if self.parts.conns.establish(key) {
+        if self.cx.conns.establish(key) {
             self.connected(key);
         }
-        match self.parts.conns.role(key) {
-            Some(Role::Client(_)) => await_request(&mut self.parts, key),
-            Some(Role::Relay(_)) => self.relays.secured(&mut self.parts, key),
+        match self.cx.conns.role(key) {
+            Some(Role::Client(_)) => await_request(&mut self.cx, key),
+            Some(Role::Relay(_)) => self.relays.secured(&mut self.cx, key),
             Some(Role::Http2(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_))
             | None => {}
         }
-        self.parts.conns.send_next(key);
+        self.cx.conns.send_next(key);
     }
 
     /// Handles a connection whose TLS has failed.
     #[cold]
     fn tls_failed(&mut self, key: Key) {
-        let conns = &self.parts.conns;
+        let conns = &self.cx.conns;
         match conns.find_role(key) {
             Some(Role::Client(client)) if client.exchange.is_none() => {
                 let now = conns.clock.now.micros;
                 let began = client.began_micros.map_or(now, NonZeroU64::get);
                 let listener = client.listener;
-                self.parts.handshake_failed(key, listener, began);
-                self.parts.close_client(key, Some(Fault::TlsFailed));
+                self.cx.handshake_failed(key, listener, began);
+                self.cx.close_client(key, Some(Fault::TlsFailed));
             }
             Some(Role::Relay(side)) if side.is_client && !conns.is_established(key) => {
                 let relay = side.relay;
-                self.relays
-                    .end(&mut self.parts, relay, Some(Fault::TlsFailed));
+                self.relays.end(&mut self.cx, relay, Some(Fault::TlsFailed));
             }
             Some(_) => {
                 let failure = conns.tls_socket(key).and_then(TlsSocket::failure);
@@ -381,13 +380,13 @@ impl<D: Driver> DataPlane<D> {
     /// Handles a receive that ended without bytes.
     #[cold]
     fn receive_ended(&mut self, key: Key, error: Option<Errno>) {
-        if self.parts.conns.parent(key).is_some() {
-            self.http.read_rest_of_stream(&mut self.parts, key);
-            if self.parts.conns.find_role(key).is_none() {
+        if self.cx.conns.parent(key).is_some() {
+            self.http.read_rest_of_stream(&mut self.cx, key);
+            if self.cx.conns.find_role(key).is_none() {
                 return;
             }
         }
-        match self.parts.conns.receive_ended(key, error) {
+        match self.cx.conns.receive_ended(key, error) {
             OperationEnd::AfterClose => return,
             OperationEnd::Records => self.tls_progress(key, TlsProgress::default()),
             OperationEnd::Plain { is_first } => {
@@ -397,20 +396,20 @@ impl<D: Driver> DataPlane<D> {
                 match error {
                     None => self.ended(key),
                     Some(Errno::CANCELED) => {}
-                    Some(Errno::NOBUFS) => self.parts.conns.stats.buffer_starved.inc(),
+                    Some(Errno::NOBUFS) => self.cx.conns.stats.buffer_starved.inc(),
                     Some(error) => self.receive_failed(key, error),
                 }
             }
         }
-        let next = self.parts.conns.after_receive(key);
+        let next = self.cx.conns.after_receive(key);
         self.continue_with(key, next);
     }
 
     #[inline(always)]
     fn sent(&mut self, key: Key, segment: Segment, count: usize) {
-        let parts = &mut self.parts;
-        match parts.conns.sent(key) {
-            OperationEnd::AfterClose => return parts.conns.give_back(segment),
+        let cx = &mut self.cx;
+        match cx.conns.sent(key) {
+            OperationEnd::AfterClose => return cx.conns.give_back(segment),
             OperationEnd::Records => self.records_sent(key, segment, count),
             OperationEnd::Plain { is_first } => {
                 self.segment_sent(key, segment, count);
@@ -419,14 +418,14 @@ impl<D: Driver> DataPlane<D> {
                 }
             }
         }
-        let next = self.parts.conns.after_send(key);
+        let next = self.cx.conns.after_send(key);
         self.continue_with(key, next);
     }
 
     /// Handles a completed send of TLS records.
     #[inline(never)]
     fn records_sent(&mut self, key: Key, records: Segment, count: usize) {
-        if let Some(segment) = self.parts.conns.expect_tls(key).sent(records, count) {
+        if let Some(segment) = self.cx.conns.expect_tls(key).sent(records, count) {
             let count = segment.len();
             self.segment_sent(key, segment, count);
         }
@@ -435,22 +434,22 @@ impl<D: Driver> DataPlane<D> {
     /// Handles a plain segment of which `count` bytes were sent.
     #[inline(always)]
     fn segment_sent(&mut self, key: Key, segment: Segment, count: usize) {
-        let parts = &mut self.parts;
+        let cx = &mut self.cx;
         let mut is_first = false;
         let mut is_stream = false;
-        if let Some(Role::Upstream(upstream)) = parts.conns.role_mut(key) {
+        if let Some(Role::Upstream(upstream)) = cx.conns.role_mut(key) {
             is_first = std::mem::replace(&mut upstream.untouched, false);
             is_stream = upstream.is_stream;
-            if let Some(stats) = parts.upstreams.stats(upstream.slot) {
+            if let Some(stats) = cx.upstreams.stats(upstream.slot) {
                 stats.bytes_sent.add(count as u64);
             }
         }
         if unlikely(count < segment.len()) {
-            parts.conns.sent_in_part(key, segment, count);
+            cx.conns.sent_in_part(key, segment, count);
         } else if is_first || unlikely(is_stream) {
-            self.http.upstream_sent(parts, key, segment, is_first);
+            self.http.upstream_sent(cx, key, segment, is_first);
         } else {
-            parts.conns.give_back(segment);
+            cx.conns.give_back(segment);
         }
     }
 
@@ -460,9 +459,9 @@ impl<D: Driver> DataPlane<D> {
         match next {
             Next::Nothing => {}
             Next::Flushed => self.flushed(key),
-            Next::BacklogMoved => self.http.backlog_moved(&mut self.parts, key),
+            Next::BacklogMoved => self.http.backlog_moved(&mut self.cx, key),
             Next::Failed(error) => self.lost(key, error),
-            Next::Left => self.parts.upstreams.share(&mut self.parts.conns, key),
+            Next::Left => self.cx.upstreams.share(&mut self.cx.conns, key),
             Next::Transfer => self.transfer(key),
         }
     }
@@ -470,9 +469,9 @@ impl<D: Driver> DataPlane<D> {
     /// Records that a connection is established: the other end has sent or taken bytes.
     #[cold]
     fn connected(&mut self, key: Key) {
-        match self.parts.conns.role(key) {
-            Some(Role::Upstream(_)) => self.http.upstream_connected(&mut self.parts, key),
-            Some(Role::Relay(_)) => self.relays.connected(&mut self.parts, key),
+        match self.cx.conns.role(key) {
+            Some(Role::Upstream(_)) => self.http.upstream_connected(&mut self.cx, key),
+            Some(Role::Relay(_)) => self.relays.connected(&mut self.cx, key),
             Some(Role::Client(_) | Role::Http2(_) | Role::ProxyHeader(_) | Role::Quic(_))
             | None => {}
         }
@@ -481,16 +480,16 @@ impl<D: Driver> DataPlane<D> {
     /// Handles a connection whose other end will send nothing more.
     fn ended(&mut self, key: Key) {
         // The end of a transfer may have closed the connection.
-        match self.parts.conns.find_role(key) {
-            Some(Role::Client(_)) => self.http.client_ended(&mut self.parts, key),
+        match self.cx.conns.find_role(key) {
+            Some(Role::Client(_)) => self.http.client_ended(&mut self.cx, key),
             Some(Role::Http2(_)) => {
-                let step = self.parts.conns.http2_ended(key);
-                self.parts.http2_step(key, step);
+                let step = self.cx.conns.http2_ended(key);
+                self.cx.http2_step(key, step);
             }
-            Some(Role::Upstream(_)) => self.http.upstream_ended(&mut self.parts, key),
-            Some(Role::Relay(_)) => self.relays.ended(&mut self.parts, key),
+            Some(Role::Upstream(_)) => self.http.upstream_ended(&mut self.cx, key),
+            Some(Role::Relay(_)) => self.relays.ended(&mut self.cx, key),
             Some(Role::ProxyHeader(_)) => {
-                proxy_header::close(&mut self.parts, key, Some(Fault::ClientAborted));
+                proxy_header::close(&mut self.cx, key, Some(Fault::ClientAborted));
             }
             Some(Role::Quic(_)) | None => {}
         }
@@ -499,18 +498,18 @@ impl<D: Driver> DataPlane<D> {
     #[cold]
     fn receive_failed(&mut self, key: Key, error: Errno) {
         tracing::trace!(%error, "receive failed");
-        if let Some(mut conn) = self.parts.conns.tls_conn(key)
+        if let Some(mut conn) = self.cx.conns.tls_conn(key)
             && conn.end_handshake(CLOSED)
         {
             return self.tls_failed(key);
         }
-        match self.parts.conns.role(key) {
-            Some(Role::Client(_)) => self.http.client_failed(&mut self.parts, key),
-            Some(Role::Http2(_)) => self.parts.close_http2(key, error),
-            Some(Role::Upstream(_)) => self.http.upstream_failed(&mut self.parts, key, error),
-            Some(Role::Relay(_)) => self.relays.failed(&mut self.parts, key, error),
+        match self.cx.conns.role(key) {
+            Some(Role::Client(_)) => self.http.client_failed(&mut self.cx, key),
+            Some(Role::Http2(_)) => self.cx.close_http2(key, error),
+            Some(Role::Upstream(_)) => self.http.upstream_failed(&mut self.cx, key, error),
+            Some(Role::Relay(_)) => self.relays.failed(&mut self.cx, key, error),
             Some(Role::ProxyHeader(_)) => {
-                proxy_header::close(&mut self.parts, key, Some(Fault::ClientAborted));
+                proxy_header::close(&mut self.cx, key, Some(Fault::ClientAborted));
             }
             Some(Role::Quic(_)) | None => {}
         }
@@ -518,8 +517,8 @@ impl<D: Driver> DataPlane<D> {
 
     #[cold]
     fn send_failed(&mut self, key: Key, error: Errno) {
-        match self.parts.conns.role(key) {
-            Some(Role::Upstream(_)) => self.http.upstream_send_failed(&mut self.parts, key, error),
+        match self.cx.conns.role(key) {
+            Some(Role::Upstream(_)) => self.http.upstream_send_failed(&mut self.cx, key, error),
             _ => self.receive_failed(key, error),
         }
     }
@@ -527,15 +526,15 @@ impl<D: Driver> DataPlane<D> {
     /// Continues after everything queued for a connection has been sent.
     #[inline(always)]
     fn flushed(&mut self, key: Key) {
-        match self.parts.conns.role(key) {
-            Some(Role::Client(_)) => self.http.client_flushed(&mut self.parts, key),
+        match self.cx.conns.role(key) {
+            Some(Role::Client(_)) => self.http.client_flushed(&mut self.cx, key),
             Some(Role::Http2(_)) => {
-                if let Some(mut conn) = self.parts.conns.http2_conn(key) {
+                if let Some(mut conn) = self.cx.conns.http2_conn(key) {
                     conn.queue();
                 }
             }
-            Some(Role::Upstream(_)) => self.http.upstream_flushed(&mut self.parts, key),
-            Some(Role::Relay(_)) => self.relays.flushed(&mut self.parts, key),
+            Some(Role::Upstream(_)) => self.http.upstream_flushed(&mut self.cx, key),
+            Some(Role::Relay(_)) => self.relays.flushed(&mut self.cx, key),
             Some(Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
         }
     }
@@ -543,9 +542,9 @@ impl<D: Driver> DataPlane<D> {
     /// Handles the last completion of a failed connection to a backend.
     #[cold]
     fn lost(&mut self, key: Key, error: Errno) {
-        match self.parts.conns.role(key) {
-            Some(Role::Upstream(_)) => self.http.upstream_lost(&mut self.parts, key, error),
-            Some(Role::Relay(_)) => self.relays.upstream_lost(&mut self.parts, key, error),
+        match self.cx.conns.role(key) {
+            Some(Role::Upstream(_)) => self.http.upstream_lost(&mut self.cx, key, error),
+            Some(Role::Relay(_)) => self.relays.upstream_lost(&mut self.cx, key, error),
             Some(Role::Client(_) | Role::Http2(_) | Role::ProxyHeader(_) | Role::Quic(_))
             | None => {}
         }
@@ -553,26 +552,26 @@ impl<D: Driver> DataPlane<D> {
 
     /// Handles a passed deadline.
     fn due(&mut self, key: Key) {
-        if self.parts.conns.is_client_handshaking(key) {
-            self.parts.conns.expect_tls(key).end_handshake(LATE);
+        if self.cx.conns.is_client_handshaking(key) {
+            self.cx.conns.expect_tls(key).end_handshake(LATE);
             return self.tls_failed(key);
         }
-        match self.parts.conns.role(key) {
-            Some(Role::Client(_)) => self.http.client_due(&mut self.parts, key),
+        match self.cx.conns.role(key) {
+            Some(Role::Client(_)) => self.http.client_due(&mut self.cx, key),
             Some(Role::Http2(_)) => {
-                let step = self.parts.conns.http2_due(key);
-                self.parts.http2_step(key, step);
+                let step = self.cx.conns.http2_due(key);
+                self.cx.http2_step(key, step);
             }
-            Some(Role::Upstream(_)) => self.http.upstream_due(&mut self.parts, key),
-            Some(Role::Relay(_)) => self.relays.due(&mut self.parts, key),
+            Some(Role::Upstream(_)) => self.http.upstream_due(&mut self.cx, key),
+            Some(Role::Relay(_)) => self.relays.due(&mut self.cx, key),
             Some(Role::ProxyHeader(_)) => {
-                proxy_header::close(&mut self.parts, key, Some(Fault::ClientTimeout));
+                proxy_header::close(&mut self.cx, key, Some(Fault::ClientTimeout));
             }
             Some(Role::Quic(_)) => {
-                if let Some(mut conn) = self.parts.conns.quic_conn(key)
+                if let Some(mut conn) = self.cx.conns.quic_conn(key)
                     && conn.due()
                 {
-                    self.parts.close_client(key, None);
+                    self.cx.close_client(key, None);
                 }
             }
             None => {}
@@ -581,10 +580,10 @@ impl<D: Driver> DataPlane<D> {
 
     /// Handles the end of a wait for readiness.
     fn ready(&mut self, key: Key, readiness: Readiness) {
-        if let Some(&Role::Quic(QuicRole::Socket(socket))) = self.parts.conns.role(key) {
-            return self.parts.conns.quic_socket_ready(socket, readiness);
+        if let Some(&Role::Quic(QuicRole::Socket(socket))) = self.cx.conns.role(key) {
+            return self.cx.conns.quic_socket_ready(socket, readiness);
         }
-        let next = self.parts.conns.ready(key, readiness);
+        let next = self.cx.conns.ready(key, readiness);
         match (next, readiness) {
             // `key` is the target. The connections of a pair are each other's targets, so this
             // returns the source.
@@ -600,7 +599,7 @@ impl<D: Driver> DataPlane<D> {
     /// Serves waiting requests and connections for which there may be capacity now.
     #[cold]
     fn serve_waiting(&mut self) {
-        while let Some(wakeup) = self.parts.upstreams.wakeups.pop() {
+        while let Some(wakeup) = self.cx.upstreams.wakeups.pop() {
             let client = match wakeup.waiter {
                 Waiter::Client(client) => client,
                 Waiter::Listener(slot) => {
@@ -608,15 +607,15 @@ impl<D: Driver> DataPlane<D> {
                     continue;
                 }
             };
-            match self.parts.conns.find_role(client) {
+            match self.cx.conns.find_role(client) {
                 Some(Role::Client(client)) => {
                     if let Some(id) = client.exchange {
-                        self.http.capacity_freed(&mut self.parts, id, &wakeup);
+                        self.http.capacity_freed(&mut self.cx, id, &wakeup);
                     }
                 }
                 Some(Role::Relay(side)) => {
                     let relay = side.relay;
-                    self.relays.capacity_freed(&mut self.parts, relay, &wakeup);
+                    self.relays.capacity_freed(&mut self.cx, relay, &wakeup);
                 }
                 Some(Role::Http2(_) | Role::Upstream(_) | Role::ProxyHeader(_) | Role::Quic(_))
                 | None => {}
@@ -627,9 +626,9 @@ impl<D: Driver> DataPlane<D> {
 
     /// Returns where the bytes of a transfer from `source` go, and how many may still be moved.
     fn transfer_target(&mut self, source: Key) -> Option<(Key, u64)> {
-        match self.parts.conns.role(source)? {
-            Role::Relay(_) => self.relays.transfer_target(&self.parts, source),
-            Role::Client(_) | Role::Upstream(_) => self.http.transfer_target(&self.parts, source),
+        match self.cx.conns.role(source)? {
+            Role::Relay(_) => self.relays.transfer_target(&self.cx, source),
+            Role::Client(_) | Role::Upstream(_) => self.http.transfer_target(&self.cx, source),
             Role::Http2(_) | Role::ProxyHeader(_) | Role::Quic(_) => None,
         }
     }
@@ -638,24 +637,22 @@ impl<D: Driver> DataPlane<D> {
     #[cold]
     fn transfer(&mut self, source: Key) {
         let Some((target, left)) = self.transfer_target(source) else {
-            return self.parts.conns.cancel_transfer(source);
+            return self.cx.conns.cancel_transfer(source);
         };
-        let (moved, end) = self.parts.conns.transfer(source, target, left);
+        let (moved, end) = self.cx.conns.transfer(source, target, left);
         let is_over = matches!(end, Some(TransferEnd::Done | TransferEnd::SourceEnded));
         if moved > 0 || is_over {
-            match self.parts.conns.role(source) {
+            match self.cx.conns.role(source) {
                 Some(Role::Relay(_)) => {
                     self.relays
-                        .transferred(&mut self.parts, source, moved, is_over);
+                        .transferred(&mut self.cx, source, moved, is_over);
                 }
-                _ => self
-                    .http
-                    .transferred(&mut self.parts, source, moved, is_over),
+                _ => self.http.transferred(&mut self.cx, source, moved, is_over),
             }
         }
         match end {
             None => {}
-            Some(TransferEnd::Done) => self.parts.conns.receive_again(source),
+            Some(TransferEnd::Done) => self.cx.conns.receive_again(source),
             Some(TransferEnd::SourceEnded) => self.ended(source),
             Some(TransferEnd::SourceFailed(error)) => self.receive_failed(source, error),
             Some(TransferEnd::TargetFailed(error)) => self.send_failed(target, error),
@@ -666,11 +663,11 @@ impl<D: Driver> DataPlane<D> {
     #[cold]
     pub(super) fn serve_streams(&mut self) {
         loop {
-            if let Some(event) = self.parts.conns.next_stream_event() {
+            if let Some(event) = self.cx.conns.next_stream_event() {
                 self.handle(event);
                 memory::check_when_due(self);
-            } else if let Some((key, step)) = self.parts.conns.flush_next_http2() {
-                self.parts.http2_step(key, step);
+            } else if let Some((key, step)) = self.cx.conns.flush_next_http2() {
+                self.cx.http2_step(key, step);
             } else {
                 return;
             }

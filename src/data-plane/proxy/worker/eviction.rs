@@ -8,9 +8,9 @@ use weir_base::time::ticks::ticks;
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
 
+use crate::context::WorkerContext;
 use crate::listeners::Listeners;
 use crate::listeners::pressure::{IdleConnection, IdleKind};
-use crate::parts::Parts;
 use crate::tcp::{Origin, Relays};
 use crate::transport::quic::QuicRole;
 use crate::transport::{Connections, Role};
@@ -62,26 +62,26 @@ impl IdleConnection {
     }
 
     /// Closes the connection; returns the number of descriptors that become free.
-    fn close<D: Driver>(self, parts: &mut Parts<D>, relays: &mut Relays) -> usize {
-        match (self.kind, parts.conns.role(self.key)) {
+    fn close<D: Driver>(self, cx: &mut WorkerContext<D>, relays: &mut Relays) -> usize {
+        match (self.kind, cx.conns.role(self.key)) {
             (IdleKind::Client, _) => {
-                parts.pressure.count_shed(Shed::ClosedClient);
-                parts.close_client(self.key, Some(Fault::Overload));
+                cx.pressure.count_shed(Shed::ClosedClient);
+                cx.close_client(self.key, Some(Fault::Overload));
                 1
             }
             (IdleKind::Relay, Some(Role::Relay(side))) => {
                 let relay = side.relay;
-                parts.pressure.count_shed(Shed::ClosedRelay);
-                relays.reset(parts, relay, Fault::Overload);
+                cx.pressure.count_shed(Shed::ClosedRelay);
+                relays.reset(cx, relay, Fault::Overload);
                 2
             }
             (IdleKind::Upstream, role) => {
                 let is_shared = matches!(role, Some(Role::Http2(_)));
-                parts.pressure.count_shed(Shed::ClosedUpstream);
+                cx.pressure.count_shed(Shed::ClosedUpstream);
                 if is_shared {
-                    parts.close_http2(self.key, Errno::CONNRESET);
+                    cx.close_http2(self.key, Errno::CONNRESET);
                 } else {
-                    parts.upstreams.close(&mut parts.conns, self.key);
+                    cx.upstreams.close(&mut cx.conns, self.key);
                 }
                 1
             }
@@ -91,58 +91,56 @@ impl IdleConnection {
 }
 
 /// Checks how close the node is to its limits, and closes idle connections if necessary.
-pub(super) fn relieve_pressure<D: Driver>(parts: &mut Parts<D>, relays: &mut Relays) {
-    let Some(table) = parts.pressure.table().map(PinnedTable::clone) else {
+pub(super) fn relieve_pressure<D: Driver>(cx: &mut WorkerContext<D>, relays: &mut Relays) {
+    let Some(table) = cx.pressure.table().map(PinnedTable::clone) else {
         return;
     };
-    if parts.listeners.is_draining() {
+    if cx.listeners.is_draining() {
         return;
     }
-    let tick = parts.conns.clock.now.tick;
-    let conns = parts.conns.len();
-    parts.pressure.check(&table, tick, conns);
+    let tick = cx.conns.clock.now.tick;
+    let conns = cx.conns.len();
+    cx.pressure.check(&table, tick, conns);
     // Other workers, or the kernel, may have taken memory since this worker got its allowance.
-    if let Some(level) = parts.pressure.memory_level(&table) {
-        let is_due = parts.pressure.reclaim.is_due(level);
+    if let Some(level) = cx.pressure.memory_level(&table) {
+        let is_due = cx.pressure.reclaim.is_due(level);
         let allowance = if is_due { 0 } else { level.allowance() };
-        parts.conns.driver.buffers().limit_allowance(allowance);
+        cx.conns.driver.buffers().limit_allowance(allowance);
     }
-    parts
-        .conns
+    cx.conns
         .streams
-        .limit_windows(parts.pressure.ends_keep_alive());
-    parts.conns.store.is_overloaded = parts.pressure.ends_keep_alive();
-    if parts.pressure.eviction.is_needed() {
-        evict(parts, relays);
+        .limit_windows(cx.pressure.ends_keep_alive());
+    cx.conns.store.is_overloaded = cx.pressure.ends_keep_alive();
+    if cx.pressure.eviction.is_needed() {
+        evict(cx, relays);
     }
 }
 
 /// Closes some of the connections that have been idle for `idle_min`, the longest idle first, or
 /// continues the search for them.
 #[cold]
-pub(super) fn evict<D: Driver>(parts: &mut Parts<D>, relays: &mut Relays) {
-    let Some(table) = parts.pressure.table().map(PinnedTable::clone) else {
+pub(super) fn evict<D: Driver>(cx: &mut WorkerContext<D>, relays: &mut Relays) {
+    let Some(table) = cx.pressure.table().map(PinnedTable::clone) else {
         return;
     };
-    let tick = parts.conns.clock.now.tick;
+    let tick = cx.conns.clock.now.tick;
     let latest = tick.saturating_sub(ticks(table.overload.idle_min) - 1);
     let mut may_search = true;
     let mut freed = 0;
     for _ in 0..EVICTED_MAX {
-        let eviction = &mut parts.pressure.eviction;
+        let eviction = &mut cx.pressure.eviction;
         if !eviction.is_needed() {
             break;
         }
-        let find =
-            |key| IdleConnection::for_connection(&parts.conns, &parts.listeners, relays, key);
+        let find = |key| IdleConnection::for_connection(&cx.conns, &cx.listeners, relays, key);
         if let Some(idle) = eviction.next_idle() {
             if find(idle.key).is_some_and(|now| now.deadline == idle.deadline) {
-                let descriptors = idle.close(parts, relays);
-                parts.pressure.eviction.freed(descriptors);
+                let descriptors = idle.close(cx, relays);
+                cx.pressure.eviction.freed(descriptors);
                 freed += descriptors;
             }
         } else if std::mem::take(&mut may_search) {
-            eviction.search(&parts.conns, |key| {
+            eviction.search(&cx.conns, |key| {
                 find(key).filter(|idle| idle.idle_since <= latest)
             });
         } else {
@@ -150,8 +148,8 @@ pub(super) fn evict<D: Driver>(parts: &mut Parts<D>, relays: &mut Relays) {
         }
     }
     if freed > 0 {
-        parts.conns.driver.catch_up();
-        let conns = parts.conns.len();
-        parts.pressure.freed(&table, tick, freed, conns);
+        cx.conns.driver.catch_up();
+        let conns = cx.conns.len();
+        cx.pressure.freed(&table, tick, freed, conns);
     }
 }

@@ -23,7 +23,7 @@ use weir_telemetry::overload::Shed;
 use super::client_access::take_permit;
 use super::data_plane::{DataPlane, HANDSHAKES_TIME};
 use super::memory;
-use crate::parts::Parts;
+use crate::context::WorkerContext;
 use crate::transport::quic_sockets::{QuicSocket, RECEIVES_MAX, SocketService};
 
 /// Time for new clients in an iteration while their addresses may be forged. It is enough for a
@@ -42,30 +42,34 @@ const EXCEEDED: FailureReason = FailureReason::specific(
 #[cold]
 pub(super) fn serve<D: Driver>(plane: &mut DataPlane<D>) {
     let mut at = 0;
-    while let Some(&key) = plane.parts.conns.quic.keys().get(at) {
+    while let Some(&key) = plane.cx.conns.quic.keys().get(at) {
         at += 1;
-        let parts = &mut plane.parts;
-        if socket_service(parts, key) == SocketService::Closing {
+        let cx = &mut plane.cx;
+        if socket_service(cx, key) == SocketService::Closing {
             continue;
         }
-        if parts.listeners.is_draining() && parts.conns.is_quic_socket_taken(key) {
+        if cx.listeners.is_draining() && cx.conns.is_quic_socket_taken(key) {
             tracing::warn!("a newer process needs the UDP socket: its HTTP/3 connections end");
-            close_socket(parts, key);
+            close_socket(cx, key);
             plane.serve_streams();
             continue;
         }
-        parts.conns.receive_datagrams(key, RECEIVES_MAX);
+        cx.conns.receive_datagrams(key, RECEIVES_MAX);
         handle_events(plane, key);
-        plane.parts.conns.send_datagrams(key);
-        if admit_clients(&mut plane.parts, key) {
+        plane.cx.conns.send_datagrams(key);
+        if admit_clients(&mut plane.cx, key) {
             handle_events(plane, key);
-            plane.parts.conns.send_datagrams(key);
+            plane.cx.conns.send_datagrams(key);
         }
     }
 }
 
 /// Serves the UDP sockets that are new in this table, and gives the others its settings.
-pub(super) fn apply_table<D: Driver>(parts: &mut Parts<D>, table: &Table, new: Vec<ListenSocket>) {
+pub(super) fn apply_table<D: Driver>(
+    cx: &mut WorkerContext<D>,
+    table: &Table,
+    new: Vec<ListenSocket>,
+) {
     for ListenSocket {
         listener, fd, quic, ..
     } in new
@@ -73,189 +77,187 @@ pub(super) fn apply_table<D: Driver>(parts: &mut Parts<D>, table: &Table, new: V
         let (Some(assignment), Some(listener)) = (quic, table.listener(listener)) else {
             continue;
         };
-        if !parts.conns.quic.reuse(&fd, listener.slot)
-            && let Err(error) = parts.conns.open_quic_socket(listener, fd, assignment)
+        if !cx.conns.quic.reuse(&fd, listener.slot)
+            && let Err(error) = cx.conns.open_quic_socket(listener, fd, assignment)
         {
             tracing::error!(%error, listener = %listener.config.name, "cannot serve HTTP/3");
         }
     }
-    for key in parts.conns.quic.keys().to_vec() {
-        if let Some(socket) = parts.conns.quic.find_mut(key)
+    for key in cx.conns.quic.keys().to_vec() {
+        if let Some(socket) = cx.conns.quic.find_mut(key)
             && !socket.configure(table)
         {
-            stop_socket(parts, key);
+            stop_socket(cx, key);
         }
     }
 }
 
 /// Whether a socket accepts no more clients, so that the current ones must be asked to leave.
-pub(super) fn has_stopped_socket<D>(parts: &Parts<D>) -> bool {
-    let mut sockets = parts.conns.quic.keys().iter();
-    sockets.any(|key| socket_service(parts, *key) != SocketService::Accepting)
+pub(super) fn has_stopped_socket<D>(cx: &WorkerContext<D>) -> bool {
+    let mut sockets = cx.conns.quic.keys().iter();
+    sockets.any(|key| socket_service(cx, *key) != SocketService::Accepting)
 }
 
 /// Refuses new clients on all sockets.
-pub(super) fn drain<D: Driver>(parts: &mut Parts<D>) {
-    for key in parts.conns.quic.keys().to_vec() {
-        stop_socket(parts, key);
+pub(super) fn drain<D: Driver>(cx: &mut WorkerContext<D>) {
+    for key in cx.conns.quic.keys().to_vec() {
+        stop_socket(cx, key);
     }
 }
 
 /// Does what is due once a second.
-pub(super) fn clean_up<D: Driver>(parts: &mut Parts<D>) {
-    for key in parts.conns.quic.keys().to_vec() {
-        parts.conns.count_dropped_datagrams(key);
+pub(super) fn clean_up<D: Driver>(cx: &mut WorkerContext<D>) {
+    for key in cx.conns.quic.keys().to_vec() {
+        cx.conns.count_dropped_datagrams(key);
         // During a drain a socket stays open, so that new clients are refused at once.
-        if socket_service(parts, key) == SocketService::Finishing(0)
-            && !parts.listeners.is_draining()
-            && parts
+        if socket_service(cx, key) == SocketService::Finishing(0)
+            && !cx.listeners.is_draining()
+            && cx
                 .conns
                 .quic
                 .with_endpoint(key, |endpoint| endpoint.is_empty())
                 == Some(true)
         {
-            close_socket(parts, key);
+            close_socket(cx, key);
         }
     }
 }
 
 /// Closes all sockets, and notifies their clients.
-pub(super) fn close_all<D: Driver>(parts: &mut Parts<D>) {
-    for key in parts.conns.quic.keys().to_vec() {
-        close_socket(parts, key);
+pub(super) fn close_all<D: Driver>(cx: &mut WorkerContext<D>) {
+    for key in cx.conns.quic.keys().to_vec() {
+        close_socket(cx, key);
     }
 }
 
-fn socket_service<D>(parts: &Parts<D>, key: Key) -> SocketService {
-    let socket = parts.conns.quic.find(key);
+fn socket_service<D>(cx: &WorkerContext<D>, key: Key) -> SocketService {
+    let socket = cx.conns.quic.find(key);
     socket.map_or(SocketService::Closing, QuicSocket::service)
 }
 
-fn socket_sessions<D>(parts: &Parts<D>, key: Key) -> Vec<Key> {
-    parts
-        .conns
+fn socket_sessions<D>(cx: &WorkerContext<D>, key: Key) -> Vec<Key> {
+    cx.conns
         .quic
         .find(key)
         .map_or_else(Vec::new, QuicSocket::sessions)
 }
 
-fn find_listener<D>(parts: &Parts<D>, key: Key) -> Option<ListenerSlot> {
-    parts.conns.quic.find(key)?.listener()
+fn find_listener<D>(cx: &WorkerContext<D>, key: Key) -> Option<ListenerSlot> {
+    cx.conns.quic.find(key)?.listener()
 }
 
 /// Lets a socket finish its connections. Clients whose packets have arrived are still served.
-fn stop_socket<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    if socket_service(parts, key) != SocketService::Accepting {
+fn stop_socket<D: Driver>(cx: &mut WorkerContext<D>, key: Key) {
+    if socket_service(cx, key) != SocketService::Accepting {
         return;
     }
-    parts.conns.receive_datagrams(key, LAST_RECEIVES_MAX);
-    if let Some(socket) = parts.conns.quic.find_mut(key) {
+    cx.conns.receive_datagrams(key, LAST_RECEIVES_MAX);
+    if let Some(socket) = cx.conns.quic.find_mut(key) {
         socket.stop_accepting();
     }
 }
 
-fn close_socket<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    for session in socket_sessions(parts, key) {
-        parts.close_client(session, None);
+fn close_socket<D: Driver>(cx: &mut WorkerContext<D>, key: Key) {
+    for session in socket_sessions(cx, key) {
+        cx.close_client(session, None);
     }
-    while let Some(socket) = parts.conns.quic.find_mut(key)
+    while let Some(socket) = cx.conns.quic.find_mut(key)
         && socket.service() != SocketService::Closing
         && socket.has_output()
     {
-        parts.conns.send_datagrams(key);
+        cx.conns.send_datagrams(key);
     }
-    parts.conns.close_quic_socket(key);
+    cx.conns.close_quic_socket(key);
 }
 
 /// Handles the events of an endpoint and those of the streams, which cause each other.
 fn handle_events<D: Driver>(plane: &mut DataPlane<D>, key: Key) {
     loop {
         while let Some(Some(event)) = plane
-            .parts
+            .cx
             .conns
             .quic
             .with_endpoint(key, |endpoint| endpoint.next_event())
         {
-            handle_event(&mut plane.parts, key, event);
+            handle_event(&mut plane.cx, key, event);
             memory::check_when_due(plane);
         }
-        let parts = &mut plane.parts;
-        let socket = parts.conns.quic.find(key);
+        let cx = &mut plane.cx;
+        let socket = cx.conns.quic.find(key);
         if socket.is_some_and(QuicSocket::is_broken) {
-            replace_endpoint(parts, key);
+            replace_endpoint(cx, key);
         }
-        if !parts.conns.has_stream_work() {
+        if !cx.conns.has_stream_work() {
             return;
         }
         plane.serve_streams();
     }
 }
 
-fn handle_event<D: Driver>(parts: &mut Parts<D>, key: Key, event: QuicEvent) -> Option<()> {
+fn handle_event<D: Driver>(cx: &mut WorkerContext<D>, key: Key, event: QuicEvent) -> Option<()> {
     let find_session =
-        |parts: &Parts<D>, connection| parts.conns.quic.find(key)?.session(connection);
-    let find_stream = |parts: &Parts<D>, connection, number| {
-        parts
-            .conns
-            .quic_session(find_session(parts, connection)?)?
+        |cx: &WorkerContext<D>, connection| cx.conns.quic.find(key)?.session(connection);
+    let find_stream = |cx: &WorkerContext<D>, connection, number| {
+        cx.conns
+            .quic_session(find_session(cx, connection)?)?
             .find_stream(number)
     };
     match event {
-        QuicEvent::Connected(connection, client) => connected(parts, key, connection, *client),
+        QuicEvent::Connected(connection, client) => connected(cx, key, connection, *client),
         QuicEvent::HandshakeFailed {
             client,
             reason,
             name,
         } => {
-            let listener = find_listener(parts, key)?;
+            let listener = find_listener(cx, key)?;
             let fault = Fault::TlsFailed;
             let reason = FailureReason::specific(reason, "");
-            let refused = &mut parts.listeners.refused;
+            let refused = &mut cx.listeners.refused;
             let printable = name.escape_default().to_string();
             refused.add_client(listener, fault, reason, Some(client), &printable);
         }
         QuicEvent::Moved(connection, address) => {
-            let session = find_session(parts, connection)?;
-            parts.conns.set_address(session, address);
+            let session = find_session(cx, connection)?;
+            cx.conns.set_address(session, address);
         }
         QuicEvent::Opened(connection, number) => {
-            let session = find_session(parts, connection)?;
-            let stream = parts.conns.accept_quic_stream(session, number)?;
-            parts.conns.read_quic_stream(stream);
+            let session = find_session(cx, connection)?;
+            let stream = cx.conns.accept_quic_stream(session, number)?;
+            cx.conns.read_quic_stream(stream);
         }
         QuicEvent::Readable(connection, number) => {
-            let stream = find_stream(parts, connection, number)?;
-            parts.conns.read_quic_stream(stream);
+            let stream = find_stream(cx, connection, number)?;
+            cx.conns.read_quic_stream(stream);
         }
         QuicEvent::Writable(connection, number) => {
-            let stream = find_stream(parts, connection, number)?;
-            parts.conns.write_quic_stream(stream);
+            let stream = find_stream(cx, connection, number)?;
+            cx.conns.write_quic_stream(stream);
         }
         QuicEvent::Cancelled(connection, number) => {
-            let stream = find_stream(parts, connection, number)?;
-            parts.conns.quic_stream_failed(stream);
+            let stream = find_stream(cx, connection, number)?;
+            cx.conns.quic_stream_failed(stream);
         }
         QuicEvent::Exceeded(connection) => {
-            let session = find_session(parts, connection)?;
-            let listener = parts.conns.quic_session(session)?.listener();
-            let client = parts.conns.address(session);
-            let refused = &mut parts.listeners.refused;
+            let session = find_session(cx, connection)?;
+            let listener = cx.conns.quic_session(session)?.listener();
+            let client = cx.conns.address(session);
+            let refused = &mut cx.listeners.refused;
             refused.add_client(listener, Fault::ClientBadRequest, EXCEEDED, client, "");
-            parts.conns.go_away(session);
+            cx.conns.go_away(session);
         }
         QuicEvent::WindowExhausted(connection) => {
-            let session = find_session(parts, connection)?;
-            parts.conns.go_away(session);
+            let session = find_session(cx, connection)?;
+            cx.conns.go_away(session);
         }
-        QuicEvent::Closed(connection) => parts.close_client(find_session(parts, connection)?, None),
+        QuicEvent::Closed(connection) => cx.close_client(find_session(cx, connection)?, None),
     }
     Some(())
 }
 
 /// Begins the handshakes of new clients until their time in this iteration is used up. Returns
 /// false if none was waiting.
-fn admit_clients<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool {
-    let Some(socket) = parts.conns.quic.find_mut(key) else {
+fn admit_clients<D: Driver>(cx: &mut WorkerContext<D>, key: Key) -> bool {
+    let Some(socket) = cx.conns.quic.find_mut(key) else {
         return false;
     };
     if socket.with_endpoint(|endpoint| endpoint.backlog()) == Some(0) {
@@ -263,9 +265,9 @@ fn admit_clients<D: Driver>(parts: &mut Parts<D>, key: Key) -> bool {
     }
     let listener = socket
         .listener()
-        .and_then(|slot| parts.listeners.listener(slot));
-    let driver = &parts.conns.driver;
-    let pressure = &parts.pressure;
+        .and_then(|slot| cx.listeners.listener(slot));
+    let driver = &cx.conns.driver;
+    let pressure = &cx.pressure;
     let began = driver.now();
     loop {
         let has_stopped = socket.service() == SocketService::Finishing(0);
@@ -302,10 +304,10 @@ fn take_permits(
 }
 
 /// Serves a client whose handshake is complete, if the limits of its listener permit that.
-fn connected<D: Driver>(parts: &mut Parts<D>, key: Key, connection: Key, client: QuicClient) {
-    let listener = find_listener(parts, key).and_then(|slot| parts.listeners.listener(slot));
+fn connected<D: Driver>(cx: &mut WorkerContext<D>, key: Key, connection: Key, client: QuicClient) {
+    let listener = find_listener(cx, key).and_then(|slot| cx.listeners.listener(slot));
     let permits = listener.and_then(|listener| take_permits(listener, client.address).ok());
-    let conns = &mut parts.conns;
+    let conns = &mut cx.conns;
     let (Some(listener), Some((permit, client_permit))) = (listener, permits) else {
         conns.stats.http3.handshakes_refused.inc();
         conns.quic.with_endpoint(key, |endpoint| {
@@ -317,9 +319,9 @@ fn connected<D: Driver>(parts: &mut Parts<D>, key: Key, connection: Key, client:
     let slot = listener.slot;
     if let Some(session) = conns.add_quic_session(key, connection, listener, client, client_permit)
     {
-        parts.listeners.opened(slot, permit);
-        if socket_service(parts, key) != SocketService::Accepting {
-            parts.conns.go_away(session);
+        cx.listeners.opened(slot, permit);
+        if socket_service(cx, key) != SocketService::Accepting {
+            cx.conns.go_away(session);
         }
     }
 }
@@ -327,19 +329,19 @@ fn connected<D: Driver>(parts: &mut Parts<D>, key: Key, connection: Key, client:
 /// Ends the connections of an endpoint that has panicked, and begins with a new one. It answers
 /// their clients with stateless resets.
 #[cold]
-fn replace_endpoint<D: Driver>(parts: &mut Parts<D>, key: Key) {
-    let sessions = socket_sessions(parts, key);
+fn replace_endpoint<D: Driver>(cx: &mut WorkerContext<D>, key: Key) {
+    let sessions = socket_sessions(cx, key);
     tracing::error!(
-        worker = parts.worker.0,
+        worker = cx.worker.0,
         "QUIC has panicked, which ends {} HTTP/3 connections; please report this defect",
         sessions.len()
     );
-    parts.conns.stats.http3.panics.inc();
+    cx.conns.stats.http3.panics.inc();
     for session in sessions {
-        parts.close_client(session, None);
+        cx.close_client(session, None);
     }
-    match find_listener(parts, key).and_then(|slot| parts.listeners.table(slot)?.listener(slot)) {
-        Some(listener) => parts.conns.restart_quic_socket(key, listener),
-        None => parts.conns.close_quic_socket(key),
+    match find_listener(cx, key).and_then(|slot| cx.listeners.table(slot)?.listener(slot)) {
+        Some(listener) => cx.conns.restart_quic_socket(key, listener),
+        None => cx.conns.close_quic_socket(key),
     }
 }

@@ -67,7 +67,7 @@ impl Inspector {
         let Some(mut scan) = self.scan.take().or_else(|| self.begin(plane)) else {
             return;
         };
-        let keys = scan.walk.step(&plane.parts.conns);
+        let keys = scan.walk.step(&plane.cx.conns);
         match &mut scan.purpose {
             ScanPurpose::List(dump, rows_max, _) => {
                 list(plane, &keys, &scan.filter, dump, *rows_max)
@@ -111,7 +111,7 @@ impl Inspector {
 
     /// Answers the next inquiry, or returns the scan that it needs.
     fn begin<D: Driver>(&mut self, plane: &mut DataPlane<D>) -> Option<ConnectionScan> {
-        let parts = &mut plane.parts;
+        let cx = &mut plane.cx;
         let scan = |filter, purpose| {
             Some(ConnectionScan {
                 filter,
@@ -127,7 +127,7 @@ impl Inspector {
                 );
             }
             Inquiry::Close(filter, within, reply) => {
-                let window = ClosingWindow::new(parts.conns.clock.now.micros, within);
+                let window = ClosingWindow::new(cx.conns.clock.now.micros, within);
                 return scan(filter, ScanPurpose::Close(0, window, reply));
             }
             Inquiry::Forecast(table, reply) => {
@@ -135,16 +135,16 @@ impl Inspector {
                 return scan(Arc::default(), ScanPurpose::Forecast(forecaster, reply));
             }
             Inquiry::Connections(reply) => {
-                send(&reply, list_connections(&parts.conns, &plane.relays));
+                send(&reply, list_connections(&cx.conns, &plane.relays));
             }
-            Inquiry::Counts(seed, reply) => send(&reply, parts.journal.top.take(seed)),
+            Inquiry::Counts(seed, reply) => send(&reply, cx.journal.top.take(seed)),
             Inquiry::ShardKeys(rules, seed, reply) => {
                 let next = ShardKeyCounts::new(&rules, seed);
-                let ended = std::mem::replace(&mut parts.journal.shard_keys, next);
+                let ended = std::mem::replace(&mut cx.journal.shard_keys, next);
                 let open = ShardKeyCounts::new(&rules, seed);
                 return scan(Arc::default(), ScanPurpose::ShardKeys(ended, open, reply));
             }
-            Inquiry::Refused(reply) => send(&reply, parts.journal.refused.to_vec()),
+            Inquiry::Refused(reply) => send(&reply, cx.journal.refused.to_vec()),
         }
         None
     }

@@ -18,7 +18,7 @@ use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
 use super::data_plane::DataPlane;
-use crate::parts::Parts;
+use crate::context::WorkerContext;
 use crate::tcp::Origin;
 use crate::transport::{Role, SOCKET_BYTES};
 
@@ -37,55 +37,55 @@ type ClientHolding = MemoryHolder<(Abortable, Option<SocketAddr>)>;
 /// Checks the memory of the node if the worker has used its allowance.
 #[inline(always)]
 pub(super) fn check_when_due<D: Driver>(plane: &mut DataPlane<D>) {
-    while unlikely(plane.parts.conns.driver.buffers().is_allowance_used()) {
+    while unlikely(plane.cx.conns.driver.buffers().is_allowance_used()) {
         check(plane);
     }
 }
 
 #[cold]
 fn check<D: Driver>(plane: &mut DataPlane<D>) {
-    let mut level = measure(&mut plane.parts);
-    if level.is_some_and(|level| plane.parts.pressure.reclaim.is_due(level)) {
+    let mut level = measure(&mut plane.cx);
+    if level.is_some_and(|level| plane.cx.pressure.reclaim.is_due(level)) {
         level = reclaim(plane);
     }
-    let buffers = plane.parts.conns.driver.buffers();
+    let buffers = plane.cx.conns.driver.buffers();
     buffers.renew_allowance(level.map(MemoryLevel::allowance));
-    let store = &mut plane.parts.conns.store;
+    let store = &mut plane.cx.conns.store;
     store.set_free_memory(level.map(MemoryLevel::free_per_worker));
-    for (key, input) in plane.parts.conns.take_postponed_frames() {
-        let step = plane.parts.conns.receive_frames(key, &input);
-        plane.parts.http2_step(key, step);
+    for (key, input) in plane.cx.conns.take_postponed_frames() {
+        let step = plane.cx.conns.receive_frames(key, &input);
+        plane.cx.http2_step(key, step);
     }
 }
 
 /// Frees memory, and returns the level afterwards.
 fn reclaim<D: Driver>(plane: &mut DataPlane<D>) -> Option<MemoryLevel> {
-    let mut level = release_unused(&mut plane.parts)?;
+    let mut level = release_unused(&mut plane.cx)?;
     if abort_largest(plane, level) {
-        level = release_unused(&mut plane.parts)?;
+        level = release_unused(&mut plane.cx)?;
     }
-    plane.parts.pressure.reclaim.reclaimed(level);
+    plane.cx.pressure.reclaim.reclaimed(level);
     Some(level)
 }
 
 /// Returns unused memory to the kernel, and measures what remains.
-fn release_unused<D: Driver>(parts: &mut Parts<D>) -> Option<MemoryLevel> {
-    parts.conns.driver.buffers().clear();
+fn release_unused<D: Driver>(cx: &mut WorkerContext<D>) -> Option<MemoryLevel> {
+    cx.conns.driver.buffers().clear();
     weir_runtime::process::memory::trim();
-    measure(parts)
+    measure(cx)
 }
 
-fn measure<D: Driver>(parts: &mut Parts<D>) -> Option<MemoryLevel> {
-    let tick = parts.conns.clock.now.tick;
-    parts.pressure.measure(tick, parts.conns.len())
+fn measure<D: Driver>(cx: &mut WorkerContext<D>) -> Option<MemoryLevel> {
+    let tick = cx.conns.clock.now.tick;
+    cx.pressure.measure(tick, cx.conns.len())
 }
 
 /// Aborts as many requests and connections as `level` demands; returns whether there were any.
 pub(crate) fn abort_largest<D: Driver>(plane: &mut DataPlane<D>, level: MemoryLevel) -> bool {
-    let keys = plane.parts.conns.keys_from(0);
+    let keys = plane.cx.conns.keys_from(0);
     let mut holdings: Vec<_> = keys.filter_map(|key| weigh(plane, key, level)).collect();
-    for socket in plane.parts.conns.quic.keys().to_vec() {
-        plane.parts.conns.quic.with_endpoint(socket, |endpoint| {
+    for socket in plane.cx.conns.quic.keys().to_vec() {
+        plane.cx.conns.quic.with_endpoint(socket, |endpoint| {
             endpoint.visit_memory(|connection, client, bytes| {
                 holdings.push(Abortable::Quic { socket, connection }.held_by(Some(client), bytes));
             });
@@ -95,12 +95,12 @@ pub(crate) fn abort_largest<D: Driver>(plane: &mut DataPlane<D>, level: MemoryLe
     let Some(&(_, largest)) = selected.first() else {
         return false;
     };
-    let tick = plane.parts.conns.clock.now.tick;
-    plane.parts.pressure.aborted(selected.len(), largest, tick);
+    let tick = plane.cx.conns.clock.now.tick;
+    plane.cx.pressure.aborted(selected.len(), largest, tick);
     for (holding, _) in selected {
         holding.abort(plane);
     }
-    plane.parts.conns.driver.catch_up();
+    plane.cx.conns.driver.catch_up();
     true
 }
 
@@ -111,7 +111,7 @@ fn weigh<D: Driver>(
     client: Key,
     level: MemoryLevel,
 ) -> Option<ClientHolding> {
-    let conns = &plane.parts.conns;
+    let conns = &plane.cx.conns;
     let mut bytes = 0;
     let mut upstream = None;
     let mut address = None;
@@ -145,7 +145,7 @@ fn weigh<D: Driver>(
         if level.is_critical() {
             bytes += conns.idle_bytes(key);
         }
-        if plane.parts.pressure.counts_sockets(level) {
+        if plane.cx.pressure.counts_sockets(level) {
             bytes += conns.kernel_bytes(key);
         }
     }
@@ -166,7 +166,7 @@ impl Abortable {
     }
 
     fn abort<D: Driver>(self, plane: &mut DataPlane<D>) {
-        let conns = &mut plane.parts.conns;
+        let conns = &mut plane.cx.conns;
         match self {
             Abortable::Connection { client, upstream } => {
                 // Only a reset makes the kernel drop what it has yet to send.
@@ -176,7 +176,7 @@ impl Abortable {
                     }
                 }
                 plane.abort(client, Fault::Overload);
-                plane.parts.conns.discard_input(client);
+                plane.cx.conns.discard_input(client);
             }
             Abortable::Quic { socket, connection } => {
                 conns

@@ -33,12 +33,12 @@ use self::inspection::Inspector;
 use self::old_tables::OldTables;
 pub(super) use self::proxy_header::AwaitedHeader;
 use crate::WorkerSetup;
+use crate::context::WorkerContext;
 use crate::http::Http;
 use crate::http::route::authentication::Authentications;
 use crate::journal::Journal;
 use crate::listeners::Listeners;
 use crate::listeners::pressure::{HOUSEKEEPING_TICKS, Pressure};
-use crate::parts::Parts;
 use crate::tcp::Relays;
 use crate::transport::Connections;
 use crate::transport::spool::space::BufferStore;
@@ -76,7 +76,7 @@ impl<D: Driver> Worker<D> {
         setup.shared_pool.join(waker);
         Worker {
             data_plane: DataPlane {
-                parts: Parts {
+                cx: WorkerContext {
                     worker,
                     listeners: Listeners::new(worker),
                     upstreams: Upstreams::new(worker, seed, wakeups, setup.shared_pool),
@@ -102,7 +102,7 @@ impl<D: Driver> Worker<D> {
             match message {
                 ToWorker::Adopt { table, sockets } => self.apply_table(table, sockets),
                 ToWorker::Drain(limits) => self.drain(limits),
-                ToWorker::Stop => self.stop(self.data_plane.parts.listeners.connection_count()),
+                ToWorker::Stop => self.stop(self.data_plane.cx.listeners.connection_count()),
             }
         }
     }
@@ -112,33 +112,29 @@ impl<D: Driver> Worker<D> {
         let Some(table) = self.link.admit(table) else {
             return;
         };
-        let parts = &mut self.data_plane.parts;
+        let cx = &mut self.data_plane.cx;
         let before = self.link.current().map(|table| &***table);
-        self.closing
-            .apply_table(before, &table, parts.conns.clock.now);
-        upstreams::apply_table(&mut parts.upstreams, before, &table, &mut parts.conns);
+        self.closing.apply_table(before, &table, cx.conns.clock.now);
+        upstreams::apply_table(&mut cx.upstreams, before, &table, &mut cx.conns);
         let (udp, sockets) = sockets
             .into_iter()
             .partition(|socket| socket.quic.is_some());
-        let driver = &mut parts.conns.driver;
-        let wakeups = &parts.upstreams.wakeups;
-        for slot in parts
-            .listeners
-            .apply_table(&table, sockets, wakeups, driver)
-        {
+        let driver = &mut cx.conns.driver;
+        let wakeups = &cx.upstreams.wakeups;
+        for slot in cx.listeners.apply_table(&table, sockets, wakeups, driver) {
             self.data_plane.stop_accepting(Some(slot));
             self.closing.review();
         }
-        http3::apply_table(&mut self.data_plane.parts, &table, udp);
-        if http3::has_stopped_socket(&self.data_plane.parts) {
+        http3::apply_table(&mut self.data_plane.cx, &table, udp);
+        if http3::has_stopped_socket(&self.data_plane.cx) {
             self.closing.review();
         }
         if let Some(before) = self.link.current() {
             self.data_plane
                 .relays
-                .apply_table(&mut self.data_plane.parts, before, &table);
+                .apply_table(&mut self.data_plane.cx, before, &table);
         }
-        if self.data_plane.parts.upstreams.wakeups.are_expected() {
+        if self.data_plane.cx.upstreams.wakeups.are_expected() {
             // Waiting requests and clients may use new backends and higher limits.
             let before = self.link.current().map(|table| &***table);
             let groups = table.changed_groups(before);
@@ -147,13 +143,13 @@ impl<D: Driver> Worker<D> {
             let listeners = table.listeners.iter().flatten();
             listeners.for_each(|listener| listener.gate.queue().open());
         }
-        self.data_plane.parts.pressure.apply_table(&table);
+        self.data_plane.cx.pressure.apply_table(&table);
         self.link.adopt(table);
     }
 
     /// Sends what was learned about backends to the control thread.
     fn pass_reports(&mut self) {
-        for report in self.data_plane.parts.upstreams.take_reports() {
+        for report in self.data_plane.cx.upstreams.take_reports() {
             self.link.report(report);
         }
     }
@@ -162,9 +158,9 @@ impl<D: Driver> Worker<D> {
     /// earlier reports still wait to be sent.
     fn report_failures(&mut self) {
         if !self.link.has_waiting_reports() {
-            let parts = &mut self.data_plane.parts;
-            let failed = parts.upstreams.failures.take().into_iter();
-            for failed in failed.chain(parts.listeners.refused.take()) {
+            let cx = &mut self.data_plane.cx;
+            let failed = cx.upstreams.failures.take().into_iter();
+            for failed in failed.chain(cx.listeners.refused.take()) {
                 self.link.report(HealthReport::Failed(failed));
             }
         }
@@ -172,41 +168,41 @@ impl<D: Driver> Worker<D> {
 
     #[inline]
     fn check_pressure_when_due(&mut self) {
-        let parts = &mut self.data_plane.parts;
-        let tick = parts.conns.clock.now.tick;
-        if let Some(error) = parts.upstreams.take_exhausted() {
-            parts.pressure.exhausted(error, tick);
+        let cx = &mut self.data_plane.cx;
+        let tick = cx.conns.clock.now.tick;
+        if let Some(error) = cx.upstreams.take_exhausted() {
+            cx.pressure.exhausted(error, tick);
         }
-        if parts.pressure.is_due(tick, parts.conns.len()) {
-            relieve_pressure(parts, &mut self.data_plane.relays);
+        if cx.pressure.is_due(tick, cx.conns.len()) {
+            relieve_pressure(cx, &mut self.data_plane.relays);
         }
-        if unlikely(parts.pressure.eviction.is_needed()) {
-            evict(parts, &mut self.data_plane.relays);
+        if unlikely(cx.pressure.eviction.is_needed()) {
+            evict(cx, &mut self.data_plane.relays);
         }
         memory::check_when_due(&mut self.data_plane);
     }
 
     /// Stops accepting and ends the worker when all connections have ended or the deadline passes.
     fn drain(&mut self, limits: DrainLimits) {
-        let parts = &mut self.data_plane.parts;
-        let is_first = !parts.listeners.is_draining();
-        parts.listeners.begin_drain();
-        self.closing.drain(limits, parts.conns.clock.now.micros);
+        let cx = &mut self.data_plane.cx;
+        let is_first = !cx.listeners.is_draining();
+        cx.listeners.begin_drain();
+        self.closing.drain(limits, cx.conns.clock.now.micros);
         if is_first {
             self.data_plane.stop_accepting(None);
-            http3::drain(&mut self.data_plane.parts);
+            http3::drain(&mut self.data_plane.cx);
         }
     }
 
     /// Stops the worker if its drain is over.
     #[cold]
     fn continue_drain(&mut self) {
-        let parts = &mut self.data_plane.parts;
-        let is_drained = parts.listeners.is_drained()
+        let cx = &mut self.data_plane.cx;
+        let is_drained = cx.listeners.is_drained()
             && !self.data_plane.http.has_abandoned()
-            && !parts.conns.quic.has_handshakes();
+            && !cx.conns.quic.has_handshakes();
         if !self.stopped
-            && (is_drained || self.closing.has_drain_expired(parts.conns.clock.now.micros))
+            && (is_drained || self.closing.has_drain_expired(cx.conns.clock.now.micros))
         {
             self.stop(0);
         }
@@ -218,7 +214,7 @@ impl<D: Driver> Worker<D> {
         self.data_plane.close_all();
         self.stopped = true;
         // Hands the last operations (closing, above all) to the kernel before the thread ends.
-        let driver = &mut self.data_plane.parts.conns.driver;
+        let driver = &mut self.data_plane.cx.conns.driver;
         let _ = driver.wait(Duration::from_millis(1));
         self.pass_reports();
         self.report_failures();
@@ -228,11 +224,11 @@ impl<D: Driver> Worker<D> {
     /// Does the work that is not needed in every iteration.
     #[inline]
     fn housekeeping(&mut self) {
-        let parts = &mut self.data_plane.parts;
-        let tick = parts.conns.clock.now.tick;
+        let cx = &mut self.data_plane.cx;
+        let tick = cx.conns.clock.now.tick;
         let is_due = tick >= self.housekeeping_tick;
-        let driver = &mut parts.conns.driver;
-        parts.listeners.resume_accepting(tick, is_due, driver);
+        let driver = &mut cx.conns.driver;
+        cx.listeners.resume_accepting(tick, is_due, driver);
         if is_due {
             self.housekeeping_tick = tick + HOUSEKEEPING_TICKS;
             self.clean_up();
@@ -240,34 +236,34 @@ impl<D: Driver> Worker<D> {
     }
 
     fn clean_up(&mut self) {
-        let conns = &mut self.data_plane.parts.conns;
+        let conns = &mut self.data_plane.cx.conns;
         conns.clock.begin_second(&conns.driver);
         conns.store.warn(conns.clock.now.unix_time().as_secs());
-        for at in self.data_plane.parts.listeners.closable() {
+        for at in self.data_plane.cx.listeners.closable() {
             self.data_plane.close_socket(at);
         }
-        let parts = &mut self.data_plane.parts;
-        parts.listeners.drop_removed();
-        http3::clean_up(parts);
-        self.data_plane.http.notice_departures(parts);
+        let cx = &mut self.data_plane.cx;
+        cx.listeners.drop_removed();
+        http3::clean_up(cx);
+        self.data_plane.http.notice_departures(cx);
         if let Some(table) = self.link.current()
             && self.link.has_old_tables()
         {
             let http = &mut self.data_plane.http;
             let relays = &mut self.data_plane.relays;
-            self.old_tables.leave(table, parts, http, relays);
+            self.old_tables.leave(table, cx, http, relays);
         }
         self.report_failures();
         self.link.give_back();
-        let parts = &mut self.data_plane.parts;
-        parts.upstreams.close_unneeded(&parts.conns);
-        upstreams::close_in_maintenance(&mut parts.upstreams, &mut parts.conns);
+        let cx = &mut self.data_plane.cx;
+        cx.upstreams.close_unneeded(&cx.conns);
+        upstreams::close_in_maintenance(&mut cx.upstreams, &mut cx.conns);
         if let Some(table) = self.link.current() {
-            parts.upstreams.yield_connections(table, &mut parts.conns);
+            cx.upstreams.yield_connections(table, &mut cx.conns);
         }
-        parts.upstreams.publish_pool_sizes();
-        self.closing.observe(parts, self.link.has_old_tables());
-        let conns = &mut parts.conns;
+        cx.upstreams.publish_pool_sizes();
+        self.closing.observe(cx, self.link.has_old_tables());
+        let conns = &mut cx.conns;
         let http = &mut self.data_plane.http;
         let relays = &mut self.data_plane.relays;
         if conns.release_memory() | relays.release_memory() | http.release_memory() {
@@ -281,22 +277,22 @@ impl<D: Driver> Worker<D> {
 impl<D: Driver> EventLoop for Worker<D> {
     fn tick(&mut self) -> bool {
         let is_inspected = unlikely(self.inspector.has_work());
-        let parts = &self.data_plane.parts;
-        let most = if is_inspected || unlikely(parts.pressure.eviction.is_needed()) {
+        let cx = &self.data_plane.cx;
+        let most = if is_inspected || unlikely(cx.pressure.eviction.is_needed()) {
             Duration::ZERO
         } else {
             self.closing
-                .time_to_next_task(parts.conns.clock.now.micros, SLEEP_MAX)
+                .time_to_next_task(cx.conns.clock.now.micros, SLEEP_MAX)
         };
         let sleep_max = self.data_plane.time_to_next_task(most);
-        let parts = &mut self.data_plane.parts;
-        if let Err(error) = parts.conns.driver.wait(sleep_max) {
-            tracing::error!(%error, worker = parts.worker.0, "I/O driver failed");
+        let cx = &mut self.data_plane.cx;
+        if let Err(error) = cx.conns.driver.wait(sleep_max) {
+            tracing::error!(%error, worker = cx.worker.0, "I/O driver failed");
             return false;
         }
-        parts.conns.clock.advance(&parts.conns.driver);
-        parts.journal.follow_log_settings();
-        let forwarded = parts.journal.forwarded;
+        cx.conns.clock.advance(&cx.conns.driver);
+        cx.journal.follow_log_settings();
+        let forwarded = cx.journal.forwarded;
         self.data_plane.run_once();
         if is_inspected {
             self.inspector.step(&mut self.data_plane, &mut self.closing);
@@ -306,27 +302,24 @@ impl<D: Driver> EventLoop for Worker<D> {
         self.check_pressure_when_due();
         self.housekeeping();
         self.closing.run(&mut self.data_plane);
-        if unlikely(self.data_plane.parts.listeners.is_draining()) {
+        if unlikely(self.data_plane.cx.listeners.is_draining()) {
             self.continue_drain();
         }
-        if unlikely(self.data_plane.parts.conns.has_stream_work()) {
+        if unlikely(self.data_plane.cx.conns.has_stream_work()) {
             self.data_plane.serve_streams();
         }
         if unlikely(self.data_plane.http.has_content_to_compress()) {
             // Streams bring content, and send it.
-            self.data_plane.http.compress(&mut self.data_plane.parts);
+            self.data_plane.http.compress(&mut self.data_plane.cx);
             self.data_plane.serve_streams();
         }
-        if unlikely(!self.data_plane.parts.conns.quic.keys().is_empty()) {
+        if unlikely(!self.data_plane.cx.conns.quic.keys().is_empty()) {
             http3::serve(&mut self.data_plane);
         }
-        let parts = &mut self.data_plane.parts;
-        parts
-            .conns
-            .departures
-            .end_iteration(&mut parts.conns.driver);
-        if let Some(sample) = parts.conns.clock.duration(&parts.conns.driver) {
-            parts.journal.record_forwarding(sample, forwarded);
+        let cx = &mut self.data_plane.cx;
+        cx.conns.departures.end_iteration(&mut cx.conns.driver);
+        if let Some(sample) = cx.conns.clock.duration(&cx.conns.driver) {
+            cx.journal.record_forwarding(sample, forwarded);
         }
         #[cfg(test)]
         crate::tests::checker::check_flow(&self.data_plane);

@@ -16,9 +16,9 @@ use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, GroupSlot, WorkerId};
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
+use crate::context::WorkerContext;
 use crate::exchange::{Exchange, Phase};
 use crate::http::Http;
-use crate::parts::Parts;
 use crate::tcp::record::shard_name;
 use crate::tcp::{Origin, Relay, Relays};
 use crate::transport::{Connections, Role};
@@ -40,12 +40,12 @@ impl OldTables {
     pub(super) fn leave<D: Driver>(
         &mut self,
         table: &PinnedTable,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         http: &mut Http,
         relays: &mut Relays,
     ) {
-        let conns = &parts.conns;
-        let mut present = Present::new(table, parts.worker);
+        let conns = &cx.conns;
+        let mut present = Present::new(table, cx.worker);
         let mut visited = 0;
         let mut buffering = Vec::new();
         for key in conns.keys_from(self.next).take(ROUND_MAX) {
@@ -73,7 +73,7 @@ impl OldTables {
             self.next = 0;
         }
         for id in buffering {
-            http.follow_table(parts, id);
+            http.follow_table(cx, id);
         }
     }
 }

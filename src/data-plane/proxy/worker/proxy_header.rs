@@ -17,7 +17,7 @@ use weir_http::proxy_protocol::read_proxy_header;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
-use crate::parts::Parts;
+use crate::context::WorkerContext;
 use crate::transport::Role;
 
 /// Time for a header to arrive: a proxy sends it at once.
@@ -41,23 +41,27 @@ impl AwaitedHeader {
 }
 
 /// Waits for the header of a connection that was just accepted.
-pub(super) fn await_header<D: Driver>(parts: &mut Parts<D>, listener: &Listener, socket: OwnedFd) {
+pub(super) fn await_header<D: Driver>(
+    cx: &mut WorkerContext<D>,
+    listener: &Listener,
+    socket: OwnedFd,
+) {
     let role = Role::ProxyHeader(Box::new(AwaitedHeader {
         listener: listener.slot,
         bytes: Vec::new(),
     }));
-    let key = parts.conns.accept(socket, listener.tls.is_some(), |_| role);
-    parts.conns.set_deadline(key, ticks(HEADER_WAIT));
+    let key = cx.conns.accept(socket, listener.tls.is_some(), |_| role);
+    cx.conns.set_deadline(key, ticks(HEADER_WAIT));
 }
 
 /// Handles bytes of a connection whose header is incomplete. Returns its listener once the header
 /// is complete; `segment` then begins with the client's own bytes.
 pub(super) fn header_bytes<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     key: Key,
     segment: &mut Segment,
 ) -> Option<ListenerSlot> {
-    let Some(Role::ProxyHeader(awaited)) = parts.conns.role_mut(key) else {
+    let Some(Role::ProxyHeader(awaited)) = cx.conns.role_mut(key) else {
         return None;
     };
     let before = awaited.bytes.len();
@@ -68,7 +72,7 @@ pub(super) fn header_bytes<D: Driver>(
         Ok(Some(header)) => {
             segment.advance(header.length - before);
             if let Some(endpoints) = header.endpoints {
-                parts.conns.set_endpoints(key, endpoints);
+                cx.conns.set_endpoints(key, endpoints);
             }
             Some(slot)
         }
@@ -77,19 +81,19 @@ pub(super) fn header_bytes<D: Driver>(
                 "its address is in proxy_protocol_from, so a valid PROXY header must come first";
             let fault = Fault::ClientBadRequest;
             let reason = FailureReason::specific(problem, fix);
-            let now = parts.conns.clock.now.micros;
-            parts.refuse_connection(key, slot, now, fault, reason, "");
-            close(parts, key, Some(fault));
+            let now = cx.conns.clock.now.micros;
+            cx.refuse_connection(key, slot, now, fault, reason, "");
+            close(cx, key, Some(fault));
             None
         }
     }
 }
 
 /// Closes a connection whose header is incomplete.
-pub(crate) fn close<D: Driver>(parts: &mut Parts<D>, key: Key, fault: Option<Fault>) {
-    if let Some(Role::ProxyHeader(awaited)) = parts.conns.role(key) {
+pub(crate) fn close<D: Driver>(cx: &mut WorkerContext<D>, key: Key, fault: Option<Fault>) {
+    if let Some(Role::ProxyHeader(awaited)) = cx.conns.role(key) {
         let slot = awaited.listener;
-        parts.conns.close(key);
-        parts.listeners.closed(slot, fault, &mut parts.conns.driver);
+        cx.conns.close(key);
+        cx.listeners.closed(slot, fault, &mut cx.conns.driver);
     }
 }

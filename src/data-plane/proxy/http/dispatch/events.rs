@@ -8,40 +8,40 @@ use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
 use super::{Dispatcher, restart};
+use crate::context::WorkerContext;
 use crate::exchange::detached::is_given_up;
 use crate::exchange::flow::{Progress, time_for_slow_peer};
 use crate::exchange::{Action, Event, Exchange, Silence, describe_failure};
 use crate::http::grpc::end_call;
 use crate::http::route::reroute;
 use crate::http::step::Step;
-use crate::parts::Parts;
 use crate::transport::{Next, Roles, SendQueue, is_refusal};
 
 impl Dispatcher {
     /// Passes an event to an exchange, and carries out the action that it returns.
     pub(crate) fn on_event<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         event: Event,
     ) -> Step {
-        self.on_event_with(parts, exchange, event, SendQueue::default())
+        self.on_event_with(cx, exchange, event, SendQueue::default())
     }
 
     /// Does the same as [`Dispatcher::on_event`] if a part of the request is `unsent`.
     fn on_event_with<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         event: Event,
         unsent: SendQueue,
     ) -> Step {
         let action = exchange.on_event(event);
-        if let Some(step) = self.carry_out(parts, exchange, event, action, unsent) {
+        if let Some(step) = self.carry_out(cx, exchange, event, action, unsent) {
             return step;
         }
         let action = exchange.give_up_late_backend();
-        self.carry_out(parts, exchange, event, action, SendQueue::default())
+        self.carry_out(cx, exchange, event, action, SendQueue::default())
             .unwrap_or(Step::Continue(Progress::Nothing))
     }
 
@@ -50,59 +50,59 @@ impl Dispatcher {
     #[cold]
     pub(crate) fn carry_out<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         event: Event,
         action: Action,
         mut unsent: SendQueue,
     ) -> Option<Step> {
-        record_event(parts, exchange, event, action);
+        record_event(cx, exchange, event, action);
         let step = match action {
             Action::Continue => Some(Step::Continue(Progress::Nothing)),
             Action::Retry(next, _) => {
                 let unsent = std::mem::take(&mut unsent);
                 Some(
-                    match self.retry(parts, exchange, next, event.fault(), unsent) {
-                        Ok(()) if reroute::is_due(parts, exchange) => Step::Reroute,
+                    match self.retry(cx, exchange, next, event.fault(), unsent) {
+                        Ok(()) if reroute::is_due(cx, exchange) => Step::Reroute,
                         result => Step::dispatched(result),
                     },
                 )
             }
             Action::Replace(result) => self
-                .replace(parts, exchange, event, result)
+                .replace(cx, exchange, event, result)
                 .then_some(Step::Continue(Progress::Dispatched)),
             Action::Hedge => {
-                Dispatcher::hedge(parts, exchange);
+                Dispatcher::hedge(cx, exchange);
                 Some(Step::Continue(Progress::Nothing))
             }
             Action::DropAttempt(_) => {
-                if let Some(ended) = exchange.attempts_mut().drop_selected(parts.worker) {
-                    parts.upstreams.close(&mut parts.conns, ended);
+                if let Some(ended) = exchange.attempts_mut().drop_selected(cx.worker) {
+                    cx.upstreams.close(&mut cx.conns, ended);
                 }
                 Some(Step::Continue(Progress::AttemptDropped))
             }
             Action::FailConnection => exchange
                 .upstream()
-                .map(|upstream| self.connection_failed(parts, exchange, upstream, Errno::TIMEDOUT)),
+                .map(|upstream| self.connection_failed(cx, exchange, upstream, Errno::TIMEDOUT)),
             Action::Respond(fault, _) => Some(Step::respond(fault)),
-            Action::Abort(fault, _) if end_call(parts, exchange, fault) => {
+            Action::Abort(fault, _) if end_call(cx, exchange, fault) => {
                 Some(Step::Continue(Progress::Response))
             }
             Action::Abort(fault, _) => Some(Step::Abort(fault)),
         };
-        parts.conns.give_back_all(unsent);
+        cx.conns.give_back_all(unsent);
         step
     }
 
     /// Handles the deadline of an exchange that is not in a queue.
     pub(crate) fn timed_out<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
     ) -> Step {
         let client = exchange.client();
         let upstream = exchange.upstream();
-        let conns = &mut parts.conns;
+        let conns = &mut cx.conns;
         for key in std::iter::once(client).chain(upstream) {
             conns.observe_unix_reader(key);
         }
@@ -121,65 +121,65 @@ impl Dispatcher {
                 .upstream(key)
                 .is_some_and(|upstream| !upstream.stash.is_empty());
         }
-        self.on_event(parts, exchange, Event::TimedOut(silence))
+        self.on_event(cx, exchange, Event::TimedOut(silence))
     }
 
     /// Handles the deadline of a request in a queue: it waits on, or has waited long enough.
     pub(crate) fn wait_due<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
     ) -> Step {
-        if parts.conns.is_paused(exchange.client()) && is_given_up(&parts.conns, exchange) {
+        if cx.conns.is_paused(exchange.client()) && is_given_up(&cx.conns, exchange) {
             return Step::Abort(Fault::ClientAborted);
         }
         if exchange.attempts().pause().is_some() {
-            return restart::due(parts, self, exchange);
+            return restart::due(cx, self, exchange);
         }
-        let now = parts.conns.clock.now.micros;
+        let now = cx.conns.clock.now.micros;
         match exchange
             .waiting()
             .and_then(|waiting| waiting.end.next_check(now))
         {
             Some(_) => Step::Continue(Progress::Dispatched),
-            None => self.on_event(parts, exchange, Event::TimedOut(Silence::default())),
+            None => self.on_event(cx, exchange, Event::TimedOut(Silence::default())),
         }
     }
 
     /// Handles the time for which a hedge was planned.
     pub(crate) fn hedge_due<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
     ) -> Step {
         let Some(key) = exchange.upstream() else {
             return Step::Continue(Progress::Nothing);
         };
         exchange.attempts_mut().forget_planned_hedge();
-        let conns = &mut parts.conns;
+        let conns = &mut cx.conns;
         let answering = conns.has_failed(key)
             || conns
                 .upstream(key)
                 .is_none_or(|upstream| !upstream.stash.is_empty());
-        self.on_event(parts, exchange, Event::HedgeDue { answering })
+        self.on_event(cx, exchange, Event::HedgeDue { answering })
     }
 
     /// Handles a failed send to a backend. If the backend had taken part of the request, a response
     /// may still arrive (413, say), so only sending ends; otherwise the connection has failed.
     pub(crate) fn send_failed<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         key: Key,
         error: Errno,
     ) -> Step {
-        let conns = &mut parts.conns;
+        let conns = &mut cx.conns;
         if conns.has_ended(key)
             || conns
                 .upstream(key)
                 .is_none_or(|upstream| upstream.untouched)
         {
-            return self.connection_failed(parts, exchange, key, error);
+            return self.connection_failed(cx, exchange, key, error);
         }
         let unsent = conns.stop_sending(key);
         conns.give_back_all(unsent);
@@ -190,13 +190,13 @@ impl Dispatcher {
     /// Handles a failed connection to a backend, which may have further completions.
     pub(crate) fn connection_failed<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         key: Key,
         error: Errno,
     ) -> Step {
-        match parts.conns.fail(key, error) {
-            Next::Failed(error) => self.connection_lost(parts, exchange, key, error),
+        match cx.conns.fail(key, error) {
+            Next::Failed(error) => self.connection_lost(cx, exchange, key, error),
             _ => Step::Continue(Progress::Nothing),
         }
     }
@@ -206,14 +206,14 @@ impl Dispatcher {
     #[cold]
     pub(crate) fn connection_lost<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         key: Key,
         error: Errno,
     ) -> Step {
-        let now = parts.conns.clock.now;
-        let is_established = parts.conns.is_established(key);
-        let Some(upstream) = parts.conns.upstream(key) else {
+        let now = cx.conns.clock.now;
+        let is_established = cx.conns.is_established(key);
+        let Some(upstream) = cx.conns.upstream(key) else {
             return Step::Continue(Progress::Nothing);
         };
         let mut event = Event::AttemptFailed(upstream.failure(error, is_established));
@@ -233,14 +233,14 @@ impl Dispatcher {
             // Backends know the deadline, too, and may reset the stream when it has passed.
             event = Event::Expired;
         }
-        let unsent = parts.conns.stop_sending(key);
-        self.on_event_with(parts, exchange, event, unsent)
+        let unsent = cx.conns.stop_sending(key);
+        self.on_event_with(cx, exchange, event, unsent)
     }
 }
 
 /// Records what an event shows about the backend of the selected attempt.
 fn record_event<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     event: Event,
     action: Action,
@@ -249,13 +249,13 @@ fn record_event<D: Driver>(
         && let Some(group) = exchange.placement().group()
         && let Some(attempt) = exchange.placement().attempt()
     {
-        event.count(group, attempt, parts.worker, parts.conns.clock.now.micros);
+        event.count(group, attempt, cx.worker, cx.conns.clock.now.micros);
     }
     if let Some(result) = action.result() {
-        parts.record_result(exchange, result);
+        cx.record_result(exchange, result);
     }
     if let Some((fault, reason)) = describe_failure(exchange, event, action) {
-        let failures = &mut parts.upstreams.failures;
+        let failures = &mut cx.upstreams.failures;
         failures.add_attempt(exchange.placement(), fault, reason);
     }
 }

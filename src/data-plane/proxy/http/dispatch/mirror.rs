@@ -16,6 +16,7 @@ use weir_http::{Body, BodyFraming, Framing};
 use weir_runtime::driver::Driver;
 
 use super::Dispatcher;
+use crate::context::WorkerContext;
 use crate::exchange::detached::ExchangePermits;
 use crate::exchange::flow::Progress;
 use crate::exchange::{DispatchReason, Exchange, Exchanges, MirrorCopy, request_limits};
@@ -26,7 +27,6 @@ use crate::http::route::{assign, reroute};
 use crate::http::rules::collect_facts;
 use crate::http::step::Step;
 use crate::journal::trace::Trace;
-use crate::parts::Parts;
 use crate::transport::{ExchangeId, Role, Roles};
 use crate::upstreams::placement::{PinnedTable, Placement};
 
@@ -37,7 +37,7 @@ pub(crate) const NO_LISTENER: ListenerSlot = ListenerSlot(u32::MAX);
 /// whose copies have to make room for it.
 #[cold]
 pub(crate) fn begin<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     permits: &ExchangePermits,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
@@ -48,7 +48,7 @@ pub(crate) fn begin<D: Driver>(
     let serving = exchange.placement().group();
     if exchange.info().wants_upgrade
         || serving.is_some_and(|group| Arc::ptr_eq(&group.config, config))
-        || !is_chosen(parts, mirror.config.percent)
+        || !is_chosen(cx, mirror.config.percent)
     {
         return None;
     }
@@ -60,15 +60,15 @@ pub(crate) fn begin<D: Driver>(
     let mut copied = Body::new(framing, output, request_limits(mirror.config.body_bytes.0));
     copied.drop_trailers();
     if copied.is_oversized() {
-        parts.conns.stats.mirror.too_large.inc();
+        cx.conns.stats.mirror.too_large.inc();
         return None;
     }
-    if parts.pressure.ends_keep_alive() || parts.listeners.is_draining() {
-        parts.conns.stats.mirror.overload.inc();
+    if cx.pressure.ends_keep_alive() || cx.listeners.is_draining() {
+        cx.conns.stats.mirror.overload.inc();
         return None;
     }
-    let (placement, bytes) = write_copy(parts, exchange, request, mirror, trace).ok()?;
-    let client = parts.client_address(exchange).map(|address| address.ip());
+    let (placement, bytes) = write_copy(cx, exchange, request, mirror, trace).ok()?;
+    let client = cx.client_address(exchange).map(|address| address.ip());
     let (permit, displaced) = permits.take(client, exchange.id());
     exchange.request_mut().add_copy(Box::new(MirrorCopy {
         placement,
@@ -81,16 +81,16 @@ pub(crate) fn begin<D: Driver>(
 }
 
 /// Decides at random whether to select the current request, with a probability of `percent`.
-fn is_chosen<D: Driver>(parts: &Parts<D>, percent: u8) -> bool {
+fn is_chosen<D: Driver>(cx: &WorkerContext<D>, percent: u8) -> bool {
     // All requests of one iteration have the same time, so their number is hashed as well.
-    let number = parts.journal.forwarded.requests as u32;
-    chance(parts.conns.clock.now.unix_micros(), !number) % 100 < u64::from(percent)
+    let number = cx.journal.forwarded.requests as u32;
+    chance(cx.conns.clock.now.unix_micros(), !number) % 100 < u64::from(percent)
 }
 
 /// Returns the placement of a copy and its head, which is written as if the request were routed to
 /// the mirror. So it has nothing that the rules of the serving group add, such as credentials.
 fn write_copy<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     mirror: Mirror,
@@ -105,20 +105,20 @@ fn write_copy<D: Driver>(
         .placement()
         .for_mirror(PinnedTable::clone(request.table));
     let own = std::mem::replace(exchange.placement_mut(), placement);
-    assign(parts, exchange, request, mirror.group, None);
+    assign(cx, exchange, request, mirror.group, None);
     let rules = request.table.group(mirror.group).rules.as_deref();
     let lacks_facts = exchange.facts().is_none() && rules.is_some();
     if lacks_facts {
-        *exchange.facts_mut() = Some(collect_facts(parts, request, exchange, None));
+        *exchange.facts_mut() = Some(collect_facts(cx, request, exchange, None));
     } else if let Some(facts) = exchange.facts_mut()
         && rules.is_some_and(|rules| rules.needs_request)
     {
         facts.head.get_or_insert_with(|| request.copy_head());
     }
     let written = write_head(request, exchange, trace, || {
-        parts.conns.remember_address(request.client)
+        cx.conns.remember_address(request.client)
     });
-    let head = written.map(|head| with_proxy_header(parts, exchange, head));
+    let head = written.map(|head| with_proxy_header(cx, exchange, head));
     if lacks_facts {
         *exchange.facts_mut() = None;
     }
@@ -129,16 +129,16 @@ fn write_copy<D: Driver>(
 /// Adds the next bytes from the client to the copies of its request. Returns those that are
 /// complete and still wanted.
 pub(crate) fn copy_body<D: Driver>(
-    parts: &Parts<D>,
+    cx: &WorkerContext<D>,
     exchange: &mut Exchange,
     input: &[u8],
 ) -> Vec<MirrorCopy> {
-    let stats = &parts.conns.stats.mirror;
+    let stats = &cx.conns.stats.mirror;
     let mut complete = Vec::new();
     for mut copy in exchange.request_mut().take_copies() {
         match copy.body.transcode(input, &mut copy.bytes) {
             Ok(_) if !copy.body.is_done() => exchange.request_mut().add_copy(copy),
-            Ok(_) if reroute::supersedes(parts, exchange, copy.placement.epoch()) => {
+            Ok(_) if reroute::supersedes(cx, exchange, copy.placement.epoch()) => {
                 stats.outdated.inc()
             }
             Ok(_) => complete.push(*copy),
@@ -152,7 +152,7 @@ pub(crate) fn copy_body<D: Driver>(
 
 /// Begins the exchange of a complete copy, whose client is a connection without another end.
 pub(crate) fn open_exchange<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchanges: &mut Exchanges,
     copy: &MirrorCopy,
 ) -> ExchangeId {
@@ -161,11 +161,11 @@ pub(crate) fn open_exchange<D: Driver>(
         requests: 1,
         ..Client::of_stream(NO_LISTENER, false)
     };
-    let key = parts.conns.open_sink(Role::Client(client));
+    let key = cx.conns.open_sink(Role::Client(client));
     let table = PinnedTable::clone(copy.placement.table());
-    let now = parts.conns.clock.now.micros;
+    let now = cx.conns.clock.now.micros;
     let id = exchanges.begin(key, table, NO_LISTENER, now, now);
-    if let Some(client) = parts.conns.client(key) {
+    if let Some(client) = cx.conns.client(key) {
         client.exchange = Some(id);
     }
     id
@@ -173,18 +173,18 @@ pub(crate) fn open_exchange<D: Driver>(
 
 /// Sends the `bytes` of a copy, if a backend can take them at once.
 pub(crate) fn send<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     dispatcher: &mut Dispatcher,
     exchange: &mut Exchange,
     bytes: &[u8],
 ) -> Step {
-    if let Err(fault) = dispatcher.dispatch(parts, exchange, DispatchReason::NewRequest) {
-        parts.conns.stats.mirror.no_backend.inc();
+    if let Err(fault) = dispatcher.dispatch(cx, exchange, DispatchReason::NewRequest) {
+        cx.conns.stats.mirror.no_backend.inc();
         return Step::Abort(fault);
     }
-    parts.conns.stats.mirror.sent.inc();
+    cx.conns.stats.mirror.sent.inc();
     if let Some(upstream) = exchange.upstream() {
-        parts.conns.send_bytes(upstream, bytes);
+        cx.conns.send_bytes(upstream, bytes);
     }
     Step::Continue(Progress::Dispatched)
 }

@@ -38,9 +38,9 @@ use weir_base::fault::Fault;
 use weir_runtime::driver::Driver;
 
 use super::route::reroute;
+use crate::context::WorkerContext;
 use crate::exchange::detached::is_mirrored;
 use crate::exchange::{DispatchReason, Event, Exchange, Fallback, NextAttempt};
-use crate::parts::Parts;
 use crate::transport::{ExchangeId, Roles, SendQueue};
 use crate::upstreams::placement::Placement;
 use crate::upstreams::sent_attempt::SentAttempt;
@@ -67,21 +67,21 @@ impl Dispatcher {
     #[inline(always)]
     pub(crate) fn dispatch<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         reason: DispatchReason,
     ) -> Result<(), Fault> {
         let must_wait = reason == DispatchReason::NewRequest
-            && exchange.placement().must_wait(true, parts.worker)
-            && !restart::is_outage(exchange.placement(), parts.conns.clock.now);
+            && exchange.placement().must_wait(true, cx.worker)
+            && !restart::is_outage(exchange.placement(), cx.conns.clock.now);
         let started = if unlikely(must_wait) {
             Err(Fault::GroupFull)
         } else {
-            self.start_attempt(parts, exchange, None)
+            self.start_attempt(cx, exchange, None)
         };
         match started {
             Ok(()) => Ok(()),
-            Err(refusal) => self.fall_back(parts, exchange, reason, refusal),
+            Err(refusal) => self.fall_back(cx, exchange, reason, refusal),
         }
     }
 
@@ -90,25 +90,25 @@ impl Dispatcher {
     #[cold]
     fn fall_back<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         reason: DispatchReason,
         refusal: Fault,
     ) -> Result<(), Fault> {
         let mut queue_full = false;
         loop {
-            match exchange.choose_fallback(reason, refusal, queue_full, parts.worker) {
-                Fallback::Wait => match enqueue(parts, exchange) {
+            match exchange.choose_fallback(reason, refusal, queue_full, cx.worker) {
+                Fallback::Wait => match enqueue(cx, exchange) {
                     Ok(()) => return Ok(()),
                     Err(LimitReached) => queue_full = true,
                 },
                 Fallback::PreviousOwner => {
-                    if self.start_attempt(parts, exchange, None).is_ok() {
+                    if self.start_attempt(cx, exchange, None).is_ok() {
                         return Ok(());
                     }
                 }
                 Fallback::None(fault) => {
-                    return restart::begin(parts, exchange, reason, refusal, fault);
+                    return restart::begin(cx, exchange, reason, refusal, fault);
                 }
             }
         }
@@ -119,55 +119,49 @@ impl Dispatcher {
     #[inline(always)]
     fn start_attempt<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         admitted: Option<Attempt>,
     ) -> Result<(), Fault> {
-        let mut pooled = may_reuse(parts, exchange);
+        let mut pooled = may_reuse(cx, exchange);
         let id = exchange.id();
         let client = exchange.client();
         let placement = exchange.placement_mut();
         let is_first = admitted.is_none() && !placement.attempts().has_failed();
         let mut private = None;
-        if unlikely(private::is_in_use(&parts.upstreams)) && is_first {
-            private = private::lend(&mut parts.upstreams, &mut parts.conns, client, placement);
+        if unlikely(private::is_in_use(&cx.upstreams)) && is_first {
+            private = private::lend(&mut cx.upstreams, &mut cx.conns, client, placement);
             pooled |= private.is_some();
         }
-        let chosen = parts
+        let chosen = cx
             .upstreams
-            .choose_backend(&parts.conns, placement, pooled, admitted);
+            .choose_backend(&cx.conns, placement, pooled, admitted);
         if let Some(lent) = unlikely(private) {
-            private::end_loan(
-                &mut parts.upstreams,
-                &mut parts.conns,
-                client,
-                lent,
-                &chosen,
-            );
+            private::end_loan(&mut cx.upstreams, &mut cx.conns, client, lent, &chosen);
         }
         if placement.needs().is_some()
             && let (Err(Fault::GroupFull), Some(group)) = (&chosen, placement.group())
         {
-            parts.upstreams.make_room(&mut parts.conns, group);
+            cx.upstreams.make_room(&mut cx.conns, group);
         }
         let (attempt, connection) = chosen?;
-        match assign_connection(parts, id, placement, attempt, connection) {
+        match assign_connection(cx, id, placement, attempt, connection) {
             Some(sent) => {
-                placement.send_text(&sent, parts.worker);
-                placement.begin_attempt(sent, parts.worker);
+                placement.send_text(&sent, cx.worker);
+                placement.begin_attempt(sent, cx.worker);
             }
             None => placement.forget_attempt(),
         }
         if let (Some(call), Some(upstream)) = (unlikely(exchange.info().grpc), exchange.upstream())
         {
-            call.limit(&mut parts.conns, upstream);
+            call.limit(&mut cx.conns, upstream);
         }
         if is_first
             && let Some(delay) = exchange.hedge_delay()
             && self.hedges.len() < PLANNED_MAX
         {
             let delay = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
-            let due = parts.conns.clock.now.micros.saturating_add(delay);
+            let due = cx.conns.clock.now.micros.saturating_add(delay);
             exchange.attempts_mut().plan_hedge(due);
             self.hedges.push(Reverse((due, id)));
         }
@@ -181,17 +175,17 @@ impl Dispatcher {
     /// The fault to answer with if waiting does not help any more.
     pub(crate) fn capacity_freed<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         wakeup: Option<&Wakeup>,
     ) -> Result<(), Fault> {
-        let started = if restart::may_try(parts, exchange) {
-            self.start_attempt(parts, exchange, None)
+        let started = if restart::may_try(cx, exchange) {
+            self.start_attempt(cx, exchange, None)
         } else {
             Err(Fault::GroupFull)
         };
         match started {
-            Err(fault) if restart::keeps_waiting(parts, exchange, fault) => {
+            Err(fault) if restart::keeps_waiting(cx, exchange, fault) => {
                 exchange.placement_mut().wait_again();
                 if let (Some(ticket), Some(wakeup)) = (exchange.ticket(), wakeup) {
                     ticket.wait_again(wakeup);
@@ -199,12 +193,12 @@ impl Dispatcher {
             }
             Err(fault) => return Err(fault),
             Ok(()) => {
-                let waited = exchange.end_wait(parts.conns.clock.now.micros);
+                let waited = exchange.end_wait(cx.conns.clock.now.micros);
                 if let (Some(waited), Some(upstream)) = (waited, exchange.upstream()) {
                     if let Some(ticket) = waited.ticket {
-                        ticket.served(parts.conns.clock.now.unix_micros());
+                        ticket.served(cx.conns.clock.now.unix_micros());
                     }
-                    parts.conns.send_bytes(upstream, &waited.bytes);
+                    cx.conns.send_bytes(upstream, &waited.bytes);
                 }
             }
         }
@@ -217,26 +211,26 @@ impl Dispatcher {
     /// The fault to answer with if the request can neither be sent nor wait.
     pub(super) fn resume<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
     ) -> Result<(), Fault> {
-        let Some(waited) = exchange.end_wait(parts.conns.clock.now.micros) else {
+        let Some(waited) = exchange.end_wait(cx.conns.clock.now.micros) else {
             return Ok(());
         };
         match exchange.placement().attempts().failure() {
             Some((_, fault)) => {
                 let reason = DispatchReason::AttemptFailed(fault);
-                self.start_retry(parts, exchange, fault)
-                    .or_else(|refusal| self.fall_back(parts, exchange, reason, refusal))?;
+                self.start_retry(cx, exchange, fault)
+                    .or_else(|refusal| self.fall_back(cx, exchange, reason, refusal))?;
             }
-            None => self.dispatch(parts, exchange, DispatchReason::NewRequest)?,
+            None => self.dispatch(cx, exchange, DispatchReason::NewRequest)?,
         }
         if let Some(waiting) = exchange.waiting_mut() {
             waiting.bytes = waited.bytes;
             // A move to another queue does not prolong the wait.
             waiting.end = waiting.end.min(waited.end);
         } else if let Some(upstream) = exchange.upstream() {
-            parts.conns.send_bytes(upstream, &waited.bytes);
+            cx.conns.send_bytes(upstream, &waited.bytes);
         }
         Ok(())
     }
@@ -253,27 +247,24 @@ impl Dispatcher {
 
     /// Sends a second copy of the request, if another healthy backend is available and the retry
     /// budget permits it.
-    pub(crate) fn hedge<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+    pub(crate) fn hedge<D: Driver>(cx: &mut WorkerContext<D>, exchange: &mut Exchange) {
         if !exchange.request().permits_hedge() {
             return;
         }
-        let pooled = may_reuse(parts, exchange);
+        let pooled = may_reuse(cx, exchange);
         let id = exchange.id();
         let placement = exchange.placement_mut();
-        let Some((attempt, connection)) = parts.upstreams.hedge(&parts.conns, placement, pooled)
-        else {
+        let Some((attempt, connection)) = cx.upstreams.hedge(&cx.conns, placement, pooled) else {
             return;
         };
-        let Some(hedge) = assign_connection(parts, id, placement, attempt, connection) else {
+        let Some(hedge) = assign_connection(cx, id, placement, attempt, connection) else {
             return;
         };
-        placement.send_text(&hedge, parts.worker);
+        placement.send_text(&hedge, cx.worker);
         let upstream = hedge.upstream;
         exchange.attempts_mut().add_hedge(hedge);
         if let Some(upstream) = upstream {
-            exchange
-                .request_mut()
-                .send_hedge(&mut parts.conns, upstream);
+            exchange.request_mut().send_hedge(&mut cx.conns, upstream);
         }
     }
 
@@ -284,7 +275,7 @@ impl Dispatcher {
     /// The fault to answer with if no backend takes the request.
     pub(crate) fn retry<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         next: NextAttempt,
         fault: Fault,
@@ -292,45 +283,45 @@ impl Dispatcher {
     ) -> Result<(), Fault> {
         let placement = exchange.placement_mut();
         let kept = placement.take_permits();
-        if let Some(upstream) = placement.end_attempt(parts.worker) {
+        if let Some(upstream) = placement.end_attempt(cx.worker) {
             // Closed before the next attempt, because it may hold the last permit for a connection.
-            parts.upstreams.close(&mut parts.conns, upstream);
+            cx.upstreams.close(&mut cx.conns, upstream);
         }
         let started = match (next, placement.group(), kept) {
             // A new connection to the same backend keeps the permits for the request.
             (NextAttempt::Reconnect(backend), Some(group), Some((reason, permits))) => {
-                let is_open = parts.upstreams.has_place(group, backend);
+                let is_open = cx.upstreams.has_place(group, backend);
                 Attempt::reconnect(group, backend, reason, permits, is_open)
-                    .and_then(|attempt| self.start_attempt(parts, exchange, Some(attempt)))
+                    .and_then(|attempt| self.start_attempt(cx, exchange, Some(attempt)))
             }
             (NextAttempt::OtherBackend(backend) | NextAttempt::Reconnect(backend), ..) => {
                 placement.failed(backend, fault);
                 let is_unsent = matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout);
                 if is_unsent
                     && !exchange.attempts().is_hedged()
-                    && reroute::is_outdated(parts, exchange)
+                    && reroute::is_outdated(cx, exchange)
                 {
-                    reroute::suspend(exchange, parts.conns.clock.now.micros);
+                    reroute::suspend(exchange, cx.conns.clock.now.micros);
                     Ok(())
                 } else {
-                    self.start_retry(parts, exchange, fault)
+                    self.start_retry(cx, exchange, fault)
                 }
             }
         };
         let reason = DispatchReason::AttemptFailed(fault);
-        match started.or_else(|refusal| self.fall_back(parts, exchange, reason, refusal)) {
+        match started.or_else(|refusal| self.fall_back(cx, exchange, reason, refusal)) {
             Ok(()) => {
                 let upstream = exchange.upstream();
-                if let Some(upstream) = upstream.and_then(|key| parts.conns.upstream(key)) {
+                if let Some(upstream) = upstream.and_then(|key| cx.conns.upstream(key)) {
                     // If this attempt fails too, that counts against the backend, even if the
                     // connection has served other requests.
                     upstream.reused = false;
                 }
-                exchange.replay_request(&mut parts.conns, unsent);
+                exchange.replay_request(&mut cx.conns, unsent);
                 Ok(())
             }
             Err(fault) => {
-                parts.conns.give_back_all(unsent);
+                cx.conns.give_back_all(unsent);
                 Err(fault)
             }
         }
@@ -340,14 +331,14 @@ impl Dispatcher {
     /// refused waits again instead.
     fn start_retry<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         fault: Fault,
     ) -> Result<(), Fault> {
         if exchange.attempts().pause().is_some() && exchange.placement().was_refused() {
             return Err(fault);
         }
-        self.start_attempt(parts, exchange, None)
+        self.start_attempt(cx, exchange, None)
     }
 
     /// Sends the request to another backend instead of the present one, for which it records
@@ -355,18 +346,18 @@ impl Dispatcher {
     /// one.
     pub(crate) fn replace<D: Driver>(
         &mut self,
-        parts: &mut Parts<D>,
+        cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         event: Event,
         result: ExchangeResult,
     ) -> bool {
-        let worker = parts.worker;
-        let now = parts.conns.clock.now;
+        let worker = cx.worker;
+        let now = cx.conns.clock.now;
         let Some(mut replaced) = exchange.placement_mut().take_failed_attempt(event.fault()) else {
             return false;
         };
         if self
-            .dispatch(parts, exchange, DispatchReason::BetterBackend)
+            .dispatch(cx, exchange, DispatchReason::BetterBackend)
             .is_err()
         {
             exchange.placement_mut().restore_attempt(replaced);
@@ -387,8 +378,8 @@ impl Dispatcher {
             let probe = replaced.guard.probe_mut();
             let named = exchange.info().named_client;
             let key = exchange.client();
-            let conns = &parts.conns;
-            parts.upstreams.record_at(
+            let conns = &cx.conns;
+            cx.upstreams.record_at(
                 group,
                 backend,
                 result,
@@ -396,14 +387,14 @@ impl Dispatcher {
                 probe,
             );
             if let Event::TimedOut(_) = event {
-                parts.upstreams.failures.add_silent(group, backend);
+                cx.upstreams.failures.add_silent(group, backend);
             }
         }
         if let Some(upstream) = replaced.upstream {
             exchange.placement_mut().withdraw_text(upstream);
-            parts.upstreams.close(&mut parts.conns, upstream);
+            cx.upstreams.close(&mut cx.conns, upstream);
         }
-        exchange.replay_request(&mut parts.conns, SendQueue::default());
+        exchange.replay_request(&mut cx.conns, SendQueue::default());
         true
     }
 }
@@ -411,7 +402,7 @@ impl Dispatcher {
 /// Queues an exchange until a backend has capacity. A copy for a mirror never waits, because it
 /// would take the place of a client's request.
 pub(crate) fn enqueue<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
 ) -> Result<(), LimitReached> {
     if is_mirrored(exchange) {
@@ -422,19 +413,19 @@ pub(crate) fn enqueue<D: Driver>(
     let priority = exchange.priority();
     let placement = exchange.placement_mut();
     placement.claim_by_address(address, priority);
-    let now = parts.conns.clock.now;
-    let ticket = parts.upstreams.enter_queue(placement, client, true, now)?;
+    let now = cx.conns.clock.now;
+    let ticket = cx.upstreams.enter_queue(placement, client, true, now)?;
     let end = WaitEnd::after(placement.queue_timeout(), now.micros);
     placement.forget_attempt();
     exchange.queue(Some(ticket), end, now.micros);
 
-    restart::watch(parts, exchange);
+    restart::watch(cx, exchange);
     Ok(())
 }
 
 /// Returns whether a request may use a connection on which another client was served.
 #[inline(always)]
-fn may_reuse<D: Driver>(parts: &mut Parts<D>, exchange: &Exchange) -> bool {
+fn may_reuse<D: Driver>(cx: &mut WorkerContext<D>, exchange: &Exchange) -> bool {
     if unlikely(
         exchange
             .attempts()
@@ -448,14 +439,14 @@ fn may_reuse<D: Driver>(parts: &mut Parts<D>, exchange: &Exchange) -> bool {
     if !unlikely(group.is_some_and(|group| group.reuse == Reuse::Safe && group.http2.is_none())) {
         return true;
     }
-    let client = parts.conns.client(exchange.client());
+    let client = cx.conns.client(exchange.client());
     client.is_some_and(|client| client.requests > 0)
 }
 
 /// Makes `connection` serve an exchange, and counts the request at the backend of the attempt.
 #[inline(always)]
 fn assign_connection<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     id: ExchangeId,
     placement: &Placement,
     mut attempt: Attempt,
@@ -463,49 +454,53 @@ fn assign_connection<D: Driver>(
 ) -> Option<SentAttempt> {
     let group: &Group = placement.group()?;
     let backend = attempt.backend;
-    let now = parts.conns.clock.now;
-    group.enter(backend, parts.worker);
+    let now = cx.conns.clock.now;
+    group.enter(backend, cx.worker);
     let (upstream, is_connected) = match connection {
         AttemptConnection::Idle(upstream) => {
-            parts.conns.clear_deadline(upstream);
+            cx.conns.clear_deadline(upstream);
             (upstream, true)
         }
         AttemptConnection::Shared(shared) => {
             let backend = &group.backends[backend.index()];
-            let conns = &mut parts.conns;
-            let upstream = parts.upstreams.open_shared(conns, group, backend, *shared);
+            let conns = &mut cx.conns;
+            let upstream = cx.upstreams.open_shared(conns, group, backend, *shared);
             (upstream, true)
         }
         AttemptConnection::Stream(parent) => {
             let slot = group.backends[backend.index()].slot;
-            let upstream = parts.upstreams.open_stream(&mut parts.conns, slot, parent);
-            (upstream, parts.conns.is_established(upstream))
+            let upstream = cx.upstreams.open_stream(&mut cx.conns, slot, parent);
+            (upstream, cx.conns.is_established(upstream))
         }
         AttemptConnection::New(socket) => {
             let permits = attempt.connection.take();
-            let conns = &mut parts.conns;
+            let conns = &mut cx.conns;
             let needs = placement.needs();
-            let upstream = parts
+            let upstream = cx
                 .upstreams
                 .open(conns, group, backend, socket, permits, needs);
             (upstream, false)
         }
     };
-    let state = parts.conns.upstream(upstream)?;
+    let state = cx.conns.upstream(upstream)?;
     state.exchange = Some(id);
     state.untouched = true;
     state.keeps_alive = false;
-    let guard = AttemptGuard::for_request(attempt, group, parts.worker, now.unix_micros());
+    let guard = AttemptGuard::for_request(attempt, group, cx.worker, now.unix_micros());
     Some(SentAttempt::new(guard, upstream, is_connected, now.micros))
 }
 
 /// Ends the attempts of an exchange, and closes their connections, which cannot be reused.
-pub(super) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange, fault: Fault) {
-    exchange.request_mut().release(&mut parts.conns);
+pub(super) fn end_attempts<D: Driver>(
+    cx: &mut WorkerContext<D>,
+    exchange: &mut Exchange,
+    fault: Fault,
+) {
+    exchange.request_mut().release(&mut cx.conns);
     if let Some(backend) = exchange.placement().backend()
         && exchange.blames_backend()
     {
-        backend.stats.for_worker(parts.worker).faults[fault as usize].inc();
+        backend.stats.for_worker(cx.worker).faults[fault as usize].inc();
     }
     let awaits_backend = match fault {
         Fault::ClientAborted | Fault::DeadlineExceeded => exchange.has_request(),
@@ -513,14 +508,12 @@ pub(super) fn end_attempts<D: Driver>(parts: &mut Parts<D>, exchange: &mut Excha
     };
     if awaits_backend {
         let uploaded = exchange.outcome().times.uploaded;
-        let now = parts.conns.clock.now.micros;
-        exchange
-            .placement_mut()
-            .abandoned(parts.worker, uploaded, now);
+        let now = cx.conns.clock.now.micros;
+        exchange.placement_mut().abandoned(cx.worker, uploaded, now);
     }
-    let other = exchange.attempts_mut().end_other(parts.worker);
-    let selected = exchange.placement_mut().end_attempt(parts.worker);
+    let other = exchange.attempts_mut().end_other(cx.worker);
+    let selected = exchange.placement_mut().end_attempt(cx.worker);
     for upstream in other.into_iter().chain(selected) {
-        parts.upstreams.close(&mut parts.conns, upstream);
+        cx.upstreams.close(&mut cx.conns, upstream);
     }
 }

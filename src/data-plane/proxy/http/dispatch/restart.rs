@@ -13,11 +13,11 @@ use weir_base::fault::Fault;
 use weir_runtime::driver::Driver;
 
 use super::{Dispatcher, enqueue};
+use crate::context::WorkerContext;
 use crate::exchange::detached::is_given_up;
 use crate::exchange::flow::Progress;
 use crate::exchange::{DispatchReason, Exchange, Pause};
 use crate::http::step::Step;
-use crate::parts::Parts;
 use crate::transport::clock::LoopTime;
 use crate::upstreams::placement::Placement;
 
@@ -44,7 +44,7 @@ pub(super) fn is_outage(placement: &Placement, now: LoopTime) -> bool {
 /// The fault to answer with if it does not wait: `fault`, unless all backends refuse connections.
 #[cold]
 pub(crate) fn begin<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     reason: DispatchReason,
     refusal: Fault,
@@ -60,7 +60,7 @@ pub(crate) fn begin<D: Driver>(
         return Err(fault);
     }
     let pause = exchange.attempts().pause();
-    let (pause, fault) = match restart_phase(placement, parts.conns.clock.now) {
+    let (pause, fault) = match restart_phase(placement, cx.conns.clock.now) {
         RestartPhase::Restarting => (pause.unwrap_or_default(), Fault::NoBackend),
         RestartPhase::Outage => (pause.ok_or(Fault::NoBackend)?, Fault::NoBackend),
         // A group can have more backends than a request has retries. Whether all of them refuse
@@ -77,12 +77,12 @@ pub(crate) fn begin<D: Driver>(
     };
     exchange.attempts_mut().set_pause(Some(pause));
     exchange.placement_mut().start_over();
-    enqueue(parts, exchange).map_err(|_| fault)
+    enqueue(cx, exchange).map_err(|_| fault)
 }
 
 /// Pauses a waiting request if its group refuses connections, and returns whether it does.
-pub(crate) fn watch<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange) -> bool {
-    let now = parts.conns.clock.now;
+pub(crate) fn watch<D: Driver>(cx: &WorkerContext<D>, exchange: &mut Exchange) -> bool {
+    let now = cx.conns.clock.now;
     let is_refusing = restart_phase(exchange.placement(), now) != RestartPhase::Normal;
     if is_refusing {
         let pause = exchange.attempts().pause().unwrap_or_default();
@@ -93,12 +93,12 @@ pub(crate) fn watch<D: Driver>(parts: &Parts<D>, exchange: &mut Exchange) -> boo
 }
 
 /// Prepares the next attempt of a waiting request; returns false if it must keep waiting.
-pub(super) fn may_try<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> bool {
+pub(super) fn may_try<D: Driver>(cx: &mut WorkerContext<D>, exchange: &mut Exchange) -> bool {
     let is_probe = exchange
         .attempts()
         .pause()
         .is_some_and(|pause| pause.is_probe);
-    if !is_probe && watch(parts, exchange) {
+    if !is_probe && watch(cx, exchange) {
         return false;
     }
     if exchange.attempts().pause().is_some() {
@@ -110,14 +110,14 @@ pub(super) fn may_try<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) 
 /// Returns whether a waiting request keeps waiting after no attempt could be started because of
 /// `fault`.
 pub(super) fn keeps_waiting<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     fault: Fault,
 ) -> bool {
     let is_refused = match fault {
-        Fault::NoBackend => watch(parts, exchange),
+        Fault::NoBackend => watch(cx, exchange),
         Fault::ConnectFailed => {
-            watch(parts, exchange)
+            watch(cx, exchange)
                 || exchange.attempts().pause().is_some() && exchange.placement().was_refused()
         }
         _ => false,
@@ -133,11 +133,11 @@ pub(super) fn keeps_waiting<D: Driver>(
 /// Handles the deadline of a paused request: it probes, waits on, or has waited long enough.
 #[cold]
 pub(super) fn due<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     dispatcher: &mut Dispatcher,
     exchange: &mut Exchange,
 ) -> Step {
-    let now = parts.conns.clock.now;
+    let now = cx.conns.clock.now;
     if exchange.pause_left(now.micros).is_zero() {
         return Step::respond(match restart_phase(exchange.placement(), now) {
             RestartPhase::Normal => Fault::GroupFull,
@@ -148,7 +148,7 @@ pub(super) fn due<D: Driver>(
     if !group.is_some_and(|group| group.standing.take_probe(now.unix_micros())) {
         return Step::Continue(Progress::Dispatched);
     }
-    if is_given_up(&parts.conns, exchange) {
+    if is_given_up(&cx.conns, exchange) {
         return Step::Abort(Fault::ClientAborted);
     }
     let pause = exchange.attempts().pause();
@@ -157,7 +157,7 @@ pub(super) fn due<D: Driver>(
         ..pause
     });
     exchange.attempts_mut().set_pause(probe);
-    let resumed = dispatcher.capacity_freed(parts, exchange, None);
+    let resumed = dispatcher.capacity_freed(cx, exchange, None);
     exchange.attempts_mut().set_pause(pause);
     Step::dispatched(resumed)
 }

@@ -8,16 +8,16 @@ use weir_balance::rules::{RuleError, compression, page};
 use weir_http::{Method, Version};
 use weir_runtime::driver::Driver;
 
+use crate::context::WorkerContext;
 use crate::exchange::{BodyFilter, CompressedBody, Exchange};
 use crate::http::compressor::Compressor;
 use crate::http::rules::{edit_addresses, edit_response, visible_request, with_variables};
-use crate::parts::Parts;
 
 /// Returns the head of a backend's final response after all changes, with the page behind it if
 /// that replaces the body.
 #[inline(never)]
 pub(super) fn finish_head<D: Driver>(
-    parts: &Parts<D>,
+    cx: &WorkerContext<D>,
     compressor: &Compressor,
     exchange: &mut Exchange,
     head: Vec<u8>,
@@ -42,7 +42,7 @@ pub(super) fn finish_head<D: Driver>(
         Some(BodyFilter::Replace { length: text.len() })
     } else {
         head = edit_response(exchange, facts, head)?;
-        compress(parts, compressor, exchange, &mut head).map(BodyFilter::Compress)
+        compress(cx, compressor, exchange, &mut head).map(BodyFilter::Compress)
     };
     if let Some(filter) = filter {
         exchange.response_mut().set_filter(filter);
@@ -73,7 +73,7 @@ fn intercepting_page<'e>(exchange: &'e Exchange, head: &[u8]) -> Option<(&'e str
 
 /// Changes the head of a response as compression demands; returns the body if one is compressed.
 fn compress<D: Driver>(
-    parts: &Parts<D>,
+    cx: &WorkerContext<D>,
     compressor: &Compressor,
     exchange: &Exchange,
     head: &mut Vec<u8>,
@@ -94,7 +94,7 @@ fn compress<D: Driver>(
         return None;
     }
     if compressor.is_behind() {
-        parts.conns.stats.compression.skipped.inc();
+        cx.conns.stats.compression.skipped.inc();
         return None;
     }
     let has_body = exchange.info().method != Method::Head;

@@ -15,11 +15,11 @@ use weir_http::{
 };
 use weir_runtime::driver::Driver;
 
+use crate::context::WorkerContext;
 use crate::exchange::grpc::status_in_head;
 use crate::exchange::{ClientBytes, Exchange};
 use crate::http::rules::{edit_response, resolve_request_id};
 use crate::http::step::Step;
-use crate::parts::Parts;
 use crate::transport::Roles;
 use crate::upstreams::private;
 
@@ -54,12 +54,12 @@ pub(super) enum ResponseOutcome {
 /// few seconds for as long as an operation takes, so the next response has the full time again.
 #[cold]
 pub(super) fn interim_response<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     head: &ResponseHead<'_, '_>,
 ) -> ResponseOutcome {
     let length = head.head_len();
-    let date = parts.conns.clock.date();
+    let date = cx.conns.clock.date();
     if head.status() == 101 {
         if !exchange.info().wants_upgrade {
             return ResponseOutcome::Bad(RefusalReason::UnwantedUpgrade);
@@ -68,13 +68,13 @@ pub(super) fn interim_response<D: Driver>(
             return ResponseOutcome::Bad(RefusalReason::UnwantedUpgrade);
         };
         exchange.upgraded(protocol);
-        let now = parts.conns.clock.now;
+        let now = cx.conns.clock.now;
         let uploaded = exchange.outcome().times.uploaded;
         exchange
             .placement_mut()
-            .answered(101, parts.worker, uploaded, now);
-        parts.journal.capture(&mut exchange.log_mut().record, head);
-        parts.record_result(exchange, ExchangeResult::Answered);
+            .answered(101, cx.worker, uploaded, now);
+        cx.journal.capture(&mut exchange.log_mut().record, head);
+        cx.record_result(exchange, ExchangeResult::Answered);
         let mut written = write_head(exchange, head, true, &date);
         if let Some(facts) = exchange.facts() {
             let Ok(edited) = edit_response(exchange, facts, written) else {
@@ -91,43 +91,43 @@ pub(super) fn interim_response<D: Driver>(
     let is_wanted = head.status() != 100 || exchange.info().wants_continue;
     // Clients of HTTP/1.0 do not understand interim responses (RFC 9110 section 15.2).
     if exchange.info().version != Version::Http10 && is_wanted {
-        settle(parts, exchange);
+        settle(cx, exchange);
         let written = write_head(exchange, head, false, &date);
-        exchange.send_to_client(&mut parts.conns, parts.worker, ClientBytes::Bytes(&written));
+        exchange.send_to_client(&mut cx.conns, cx.worker, ClientBytes::Bytes(&written));
     }
     ResponseOutcome::Interim(length)
 }
 
 /// Drops the other attempt of a hedged request, because the response to the selected one has begun.
 #[inline(always)]
-fn settle<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) {
+fn settle<D: Driver>(cx: &mut WorkerContext<D>, exchange: &mut Exchange) {
     if let Some(other) = unlikely(
         exchange
             .attempts_mut()
-            .settle(parts.worker, parts.conns.clock.now),
+            .settle(cx.worker, cx.conns.clock.now),
     ) {
-        parts.upstreams.close(&mut parts.conns, other);
+        cx.upstreams.close(&mut cx.conns, other);
     }
 }
 
 /// Begins the final response; returns its head before rules change it.
 #[inline(always)]
 pub(super) fn begin_response<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
 
     exchange: &mut Exchange,
     head: &ResponseHead<'_, '_>,
 ) -> Vec<u8> {
-    settle(parts, exchange);
-    parts.journal.forwarded.responses += 1;
-    parts.journal.capture(&mut exchange.log_mut().record, head);
-    let worker = parts.worker;
-    let now = parts.conns.clock.now;
+    settle(cx, exchange);
+    cx.journal.forwarded.responses += 1;
+    cx.journal.capture(&mut exchange.log_mut().record, head);
+    let worker = cx.worker;
+    let now = cx.conns.clock.now;
     let status = head.status();
     let framing = head.framing(exchange.info().method);
     exchange.response_began(head, now.micros);
     // The limit on requests per connection was checked when this request began.
-    if parts.closes_soon(exchange.info().listener) {
+    if cx.closes_soon(exchange.info().listener) {
         exchange.end_keep_alive();
     }
     let mut judged = Some(status);
@@ -155,14 +155,14 @@ pub(super) fn begin_response<D: Driver>(
         .placement_mut()
         .answered(judged.unwrap_or(status), worker, uploaded, now);
     if let Some(status) = judged {
-        parts.record_result(exchange, ExchangeResult::from_status(status));
+        cx.record_result(exchange, ExchangeResult::from_status(status));
     }
     let upstream = exchange.upstream();
-    exchange.request_mut().release_blocks(&mut parts.conns);
+    exchange.request_mut().release_blocks(&mut cx.conns);
     if unlikely(exchange.request().is_buffered()) {
-        exchange.send_buffered(&mut parts.conns, &parts.upstreams);
+        exchange.send_buffered(&mut cx.conns, &cx.upstreams);
     }
-    if let Some(upstream) = upstream.and_then(|key| parts.conns.upstream(key)) {
+    if let Some(upstream) = upstream.and_then(|key| cx.conns.upstream(key)) {
         upstream.keeps_alive = head.keeps_alive() && framing != Framing::UntilClose;
         if let Some(seconds) = head.keep_alive_timeout() {
             upstream.announce_timeout(seconds);
@@ -172,7 +172,7 @@ pub(super) fn begin_response<D: Driver>(
             upstream.owner = Some(exchange.client());
         }
     }
-    let date = parts.conns.clock.date();
+    let date = cx.conns.clock.date();
     write_head(exchange, head, false, &date)
 }
 

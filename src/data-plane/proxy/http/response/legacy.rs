@@ -49,11 +49,8 @@ impl<D: Driver> ResponseReader<'_, D> {
         let cause = RefusalCause::Response(reason);
         self.exchange.set_refusal(cause);
         let head = MaskedHead::of_response(received.bytes(), &response_head_limits(self.exchange));
-        let now = self.parts.conns.clock.now;
-        self.parts
-            .journal
-            .refused
-            .add(self.exchange, cause, head, now);
+        let now = self.cx.conns.clock.now;
+        self.cx.journal.refused.add(self.exchange, cause, head, now);
         self.on_event(Event::BadResponse)
     }
 }

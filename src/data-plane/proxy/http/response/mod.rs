@@ -26,18 +26,18 @@ use super::dispatch::{Dispatcher, end_attempts};
 use super::grpc::{record_end, write_failure};
 use super::reply::replace_failed_response;
 use super::step::Step;
+use crate::context::WorkerContext;
 use crate::exchange::detached::is_too_long;
 use crate::exchange::flow::Progress;
 use crate::exchange::{
     Action, ClientBytes, Event, Exchange, Phase, RefusalCause, ResponseEnd, response_head_limits,
 };
-use crate::parts::Parts;
 use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{Roles, SendQueue};
 
 /// Handles one event of the connection that brings the response of an exchange.
 pub(super) struct ResponseReader<'r, D> {
-    pub(super) parts: &'r mut Parts<D>,
+    pub(super) cx: &'r mut WorkerContext<D>,
     /// Finds another backend if the response is a failure.
     pub(super) dispatcher: &'r mut Dispatcher,
     pub(super) compressor: &'r mut Compressor,
@@ -55,7 +55,7 @@ impl<D: Driver> ResponseReader<'_, D> {
             Phase::Awaiting => self.further_head(segment),
             Phase::Relaying => self.further_body(segment),
             Phase::Buffering | Phase::Queued(_) | Phase::Done => {
-                self.parts.conns.give_back(segment);
+                self.cx.conns.give_back(segment);
                 Step::Continue(Progress::Nothing)
             }
         }
@@ -65,15 +65,11 @@ impl<D: Driver> ResponseReader<'_, D> {
     #[cold]
     fn further_head(&mut self, segment: Segment) -> Step {
         let head_max = response_head_limits(self.exchange).head_bytes;
-        let stash = self
-            .parts
-            .conns
-            .upstream(self.upstream)
-            .and_then(|upstream| {
-                let is_complete = upstream.stash.append_to_head(segment.bytes(), head_max);
-                is_complete.then(|| upstream.stash.take())
-            });
-        self.parts.conns.give_back(segment);
+        let stash = self.cx.conns.upstream(self.upstream).and_then(|upstream| {
+            let is_complete = upstream.stash.append_to_head(segment.bytes(), head_max);
+            is_complete.then(|| upstream.stash.take())
+        });
+        self.cx.conns.give_back(segment);
         match stash {
             Some(stash) => self.read_heads(Input::Gathered(stash)),
             None => Step::Continue(Progress::Nothing),
@@ -91,25 +87,22 @@ impl<D: Driver> ResponseReader<'_, D> {
                 }
                 ResponseOutcome::Interim(length) => used += length,
                 ResponseOutcome::Again(step) => {
-                    input.give_back(&mut self.parts.conns);
+                    input.give_back(&mut self.cx.conns);
                     return step;
                 }
                 ResponseOutcome::Partial => {
-                    let rest = input.into_rest(used, &mut self.parts.conns);
+                    let rest = input.into_rest(used, &mut self.cx.conns);
                     return self.keep_partial(rest).after_interims(used > 0);
                 }
                 ResponseOutcome::Switched(head, length) => {
-                    let conns = &mut self.parts.conns;
-                    self.exchange.send_to_client(
-                        conns,
-                        self.parts.worker,
-                        ClientBytes::Bytes(&head),
-                    );
+                    let conns = &mut self.cx.conns;
+                    self.exchange
+                        .send_to_client(conns, self.cx.worker, ClientBytes::Bytes(&head));
                     return Step::Switch(input.into_rest(used + length, conns));
                 }
                 ResponseOutcome::Bad(_) if input.lower_version(used) => {}
                 ResponseOutcome::Bad(reason) => {
-                    let rest = input.into_rest(used, &mut self.parts.conns);
+                    let rest = input.into_rest(used, &mut self.cx.conns);
                     return self.read_again(rest, reason).after_interims(used > 0);
                 }
             }
@@ -119,7 +112,7 @@ impl<D: Driver> ResponseReader<'_, D> {
     /// Keeps the beginning of a head until more of it arrives. That is no progress, or else a
     /// backend could keep a request waiting with a byte now and then.
     fn keep_partial(&mut self, bytes: ReadBuffer) -> Step {
-        if let Some(upstream) = self.parts.conns.upstream(self.upstream) {
+        if let Some(upstream) = self.cx.conns.upstream(self.upstream) {
             upstream.stash = bytes;
         }
         Step::Continue(Progress::Nothing)
@@ -138,13 +131,13 @@ impl<D: Driver> ResponseReader<'_, D> {
         let status = head.status();
         // This includes 101 (Switching Protocols).
         if unlikely(status < 200) {
-            return interim_response(self.parts, self.exchange, head);
+            return interim_response(self.cx, self.exchange, head);
         }
         let event = Event::Answered { status };
         let action = self.exchange.on_event(event);
         if unlikely(action != Action::Continue)
             && let Some(step) = self.dispatcher.carry_out(
-                self.parts,
+                self.cx,
                 self.exchange,
                 event,
                 action,
@@ -153,7 +146,7 @@ impl<D: Driver> ResponseReader<'_, D> {
         {
             return ResponseOutcome::Again(step);
         }
-        let written = begin_response(self.parts, self.exchange, head);
+        let written = begin_response(self.cx, self.exchange, head);
         ResponseOutcome::Final(written, head.head_len())
     }
 
@@ -162,8 +155,8 @@ impl<D: Driver> ResponseReader<'_, D> {
     #[inline(always)]
     fn forward(&mut self, mut head: Vec<u8>, input: Input, used: usize) -> Step {
         if unlikely(self.exchange.facts().is_some()) && !self.exchange.is_detached() {
-            head = finish_head(self.parts, self.compressor, self.exchange, head)
-                .unwrap_or_else(|_| replace_failed_response(self.parts, self.exchange));
+            head = finish_head(self.cx, self.compressor, self.exchange, head)
+                .unwrap_or_else(|_| replace_failed_response(self.cx, self.exchange));
         }
         match input {
             Input::Received(mut segment) if self.exchange.response().is_verbatim() => {
@@ -174,7 +167,7 @@ impl<D: Driver> ResponseReader<'_, D> {
             }
             input => {
                 let step = self.encode(head, &input.bytes()[used..]);
-                input.give_back(&mut self.parts.conns);
+                input.give_back(&mut self.cx.conns);
                 step
             }
         }
@@ -183,7 +176,7 @@ impl<D: Driver> ResponseReader<'_, D> {
     fn further_body(&mut self, mut segment: Segment) -> Step {
         if !self.exchange.response().is_verbatim() {
             let step = self.encode(Vec::new(), segment.bytes());
-            self.parts.conns.give_back(segment);
+            self.cx.conns.give_back(segment);
             return step;
         }
         let end = self.exchange.response_mut().cut(&mut segment);
@@ -199,7 +192,7 @@ impl<D: Driver> ResponseReader<'_, D> {
             self.compressor.enqueue(id, body);
         }
         if unlikely(self.exchange.info().grpc.is_some()) {
-            record_end(self.parts, self.exchange, &out);
+            record_end(self.cx, self.exchange, &out);
         }
         self.send(ClientBytes::Bytes(&out));
         match (result, unlikely(self.exchange.response().due_end())) {
@@ -220,7 +213,7 @@ impl<D: Driver> ResponseReader<'_, D> {
             write_failure(&mut last, fault);
         }
         self.send(ClientBytes::Bytes(&last));
-        end_attempts(self.parts, self.exchange, fault);
+        end_attempts(self.cx, self.exchange, fault);
         self.exchange.set_fault(fault);
         self.body_ended()
     }
@@ -228,8 +221,7 @@ impl<D: Driver> ResponseReader<'_, D> {
     /// Counts bytes that went to the client by splice. Until the transfer `is_over`, the last ones
     /// of the response may still be in its pipe.
     pub(super) fn spliced(&mut self, count: u64, is_over: bool) -> Step {
-        self.exchange
-            .count_spliced_response(count, self.parts.worker);
+        self.exchange.count_spliced_response(count, self.cx.worker);
         if is_over {
             self.advance(self.exchange.response().end_if_done(true))
         } else {
@@ -242,7 +234,7 @@ impl<D: Driver> ResponseReader<'_, D> {
     pub(super) fn input_ended(&mut self) -> Step {
         if !matches!(self.exchange.phase(), Phase::Relaying) {
             return self.dispatcher.connection_failed(
-                self.parts,
+                self.cx,
                 self.exchange,
                 self.upstream,
                 Errno::PIPE,
@@ -251,7 +243,7 @@ impl<D: Driver> ResponseReader<'_, D> {
         let group = self.exchange.placement().group();
         if self.exchange.response().body().is_until_close()
             && self
-                .parts
+                .cx
                 .conns
                 .tls_socket(self.upstream)
                 .is_some_and(|tls| !tls.is_closed_by_peer())
@@ -275,7 +267,7 @@ impl<D: Driver> ResponseReader<'_, D> {
         if end != ResponseEnd::Pending {
             self.release_backend(end == ResponseEnd::Clean)
         } else if unlikely(self.exchange.is_detached())
-            && is_too_long(self.exchange, self.parts.conns.clock.now.micros)
+            && is_too_long(self.exchange, self.cx.conns.clock.now.micros)
         {
             Step::Abort(Fault::ClientAborted)
         } else {
@@ -291,10 +283,10 @@ impl<D: Driver> ResponseReader<'_, D> {
             && (end != ResponseEnd::Pending || exchange.response().body().bytes() > 0)
         {
             let status = exchange.outcome().status;
-            let now = self.parts.conns.clock.now.micros;
+            let now = self.cx.conns.clock.now.micros;
             exchange
                 .placement_mut()
-                .body_began(status, self.parts.worker, now);
+                .body_began(status, self.cx.worker, now);
         }
     }
 
@@ -302,36 +294,30 @@ impl<D: Driver> ResponseReader<'_, D> {
     /// `is_clean`, the connection may serve the next request.
     #[inline(always)]
     fn release_backend(&mut self, is_clean: bool) -> Step {
-        let ResponseReader {
-            parts, exchange, ..
-        } = self;
+        let ResponseReader { cx, exchange, .. } = self;
         if let Some(attempt) = exchange.placement().attempt()
             && let Some(group) = exchange.placement().group()
         {
             group.succeeded(attempt.backend(), ExchangeResult::Whole);
-            let now = parts.conns.clock.now;
+            let now = cx.conns.clock.now;
             let took = now.micros.saturating_sub(attempt.sent_micros);
             attempt
                 .guard
-                .completed(group, parts.worker, took, now.unix_micros());
+                .completed(group, cx.worker, took, now.unix_micros());
         }
         // A request that is still buffered was not sent completely.
         let is_cut = unlikely(exchange.request().is_buffered());
         if is_cut {
-            exchange.request_mut().release(&mut parts.conns);
+            exchange.request_mut().release(&mut cx.conns);
         }
         let is_reusable = is_clean
             && !is_cut
             && exchange.has_request()
             && !unlikely(exchange.has_unexpected_body())
-            && !parts.listeners.is_draining();
-        if let Some(upstream) = exchange.placement_mut().end_attempt(parts.worker) {
-            parts.upstreams.take_back(
-                &mut parts.conns,
-                upstream,
-                exchange.placement(),
-                is_reusable,
-            );
+            && !cx.listeners.is_draining();
+        if let Some(upstream) = exchange.placement_mut().end_attempt(cx.worker) {
+            cx.upstreams
+                .take_back(&mut cx.conns, upstream, exchange.placement(), is_reusable);
         }
         self.body_ended()
     }
@@ -344,7 +330,7 @@ impl<D: Driver> ResponseReader<'_, D> {
             self.compressor.enqueue(id, body);
             return Step::Continue(Progress::Response);
         }
-        response_queued(self.parts, self.exchange)
+        response_queued(self.cx, self.exchange)
     }
 
     #[cold]
@@ -354,24 +340,27 @@ impl<D: Driver> ResponseReader<'_, D> {
     }
 
     fn on_event(&mut self, event: Event) -> Step {
-        self.dispatcher.on_event(self.parts, self.exchange, event)
+        self.dispatcher.on_event(self.cx, self.exchange, event)
     }
 
     #[inline(always)]
     fn send(&mut self, bytes: ClientBytes<'_>) {
         self.exchange
-            .send_to_client(&mut self.parts.conns, self.parts.worker, bytes);
+            .send_to_client(&mut self.cx.conns, self.cx.worker, bytes);
     }
 }
 
 /// Handles a response whose last byte is queued. Its exchange ends when that has been sent, or at
 /// once if nothing has to wait for that.
 #[inline(always)]
-pub(super) fn response_queued<D: Driver>(parts: &mut Parts<D>, exchange: &mut Exchange) -> Step {
+pub(super) fn response_queued<D: Driver>(
+    cx: &mut WorkerContext<D>,
+    exchange: &mut Exchange,
+) -> Step {
     exchange.response_queued();
-    if can_finish_early(parts, exchange) || parts.conns.is_flushed(exchange.client()) {
+    if can_finish_early(cx, exchange) || cx.conns.is_flushed(exchange.client()) {
         return Step::Finish;
     }
-    parts.conns.driver.expedite_completions();
+    cx.conns.driver.expedite_completions();
     Step::Continue(Progress::Response)
 }

@@ -31,9 +31,9 @@ use weir_telemetry::access_log::line_buffer::IP_BYTES_MAX;
 
 use super::RouteRejection;
 use super::incoming_request::{HeadView, IncomingRequest};
+use crate::context::WorkerContext;
 use crate::exchange::{AUTHENTICATION_WAIT, Exchange};
 use crate::http::request::address_text;
-use crate::parts::Parts;
 use crate::transport::{Connections, Role, Roles};
 
 /// The pending questions of a worker, and the passwords that it has found to be correct.
@@ -201,13 +201,13 @@ fn refused(fault: Fault) -> Passage<RouteRejection> {
 /// asks for the result; the next call, after the result has arrived, returns it.
 #[cold]
 pub(crate) fn check<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     authentications: &mut Authentications,
     request: &IncomingRequest<'_, '_, '_>,
     route: Option<RoutePosition>,
 ) -> Passage<RouteRejection> {
     let rules = route.and_then(|at| request.listener.route(at).authentication.as_ref());
-    let Some(client) = parts.conns.client(request.client) else {
+    let Some(client) = cx.conns.client(request.client) else {
         return refused(Fault::AuthUnavailable);
     };
     client
@@ -224,9 +224,9 @@ pub(crate) fn check<D: Driver>(
     let mut password = None;
     let result = match &rules.method {
         Authentication::Basic(_) => {
-            check_password(parts, authentications, request, rules, &mut password)
+            check_password(cx, authentications, request, rules, &mut password)
         }
-        Authentication::Forward(forward) => match write_question(parts, request, forward) {
+        Authentication::Forward(forward) => match write_question(cx, request, forward) {
             Ok(question) => authentications.ask(rules, request.client, Evidence::Request(question)),
             Err(RuleError) => Some(AuthResult::Failed),
         },
@@ -240,7 +240,7 @@ pub(crate) fn check<D: Driver>(
         outlives_client: route.is_some_and(|at| request.listener.route(at).ignores_client_abort),
     };
     let passage = authentication.passage();
-    if let Some(client) = parts.conns.client(request.client) {
+    if let Some(client) = cx.conns.client(request.client) {
         client.authentication = Some(Box::new(authentication));
     }
     passage
@@ -249,7 +249,7 @@ pub(crate) fn check<D: Driver>(
 /// Returns the result of the login of this route, if the request has passed it.
 #[inline(always)]
 pub(crate) fn grant<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     request: &IncomingRequest<'_, '_, '_>,
     route: Option<RoutePosition>,
 ) -> Option<Arc<AuthGrant>> {
@@ -257,11 +257,7 @@ pub(crate) fn grant<D: Driver>(
         return None;
     }
     let rules = request.listener.route(route?).authentication.as_ref()?;
-    let pending = parts
-        .conns
-        .client(request.client)?
-        .authentication
-        .as_ref()?;
+    let pending = cx.conns.client(request.client)?.authentication.as_ref()?;
     match &pending.result {
         Some(AuthResult::Admitted(grant)) if pending.rules.method == rules.method => {
             Some(Arc::clone(grant))
@@ -272,7 +268,7 @@ pub(crate) fn grant<D: Driver>(
 
 /// Returns the result for a name and a password, if it is known; otherwise asks for it.
 fn check_password<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     authentications: &mut Authentications,
     request: &IncomingRequest<'_, '_, '_>,
     rules: &Arc<AuthRules>,
@@ -286,14 +282,14 @@ fn check_password<D: Driver>(
     let Some(credentials) = credentials else {
         return Some(rules.ask_for_password());
     };
-    let Some(client) = HeadView::new(request, &parts.conns).client() else {
+    let Some(client) = HeadView::new(request, &cx.conns).client() else {
         // The connection has already ended.
         return Some(AuthResult::Denied(Denial::Address));
     };
     let attempt = PasswordAttempt {
         credentials,
         client,
-        unix_micros: parts.conns.clock.now.unix_micros(),
+        unix_micros: cx.conns.clock.now.unix_micros(),
     };
     let passwords = &mut authentications.passwords;
     if let Some(result) = passwords.decide(rules, &attempt) {
@@ -348,7 +344,7 @@ fn is_for_service(request: &IncomingRequest<'_, '_, '_>, line: &[u8]) -> bool {
 
 /// Returns the request that asks the service of `forward_auth` whether `request` may pass.
 fn write_question<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     request: &IncomingRequest<'_, '_, '_>,
     forward: &ForwardAuth,
 ) -> Result<Vec<u8>, RuleError> {
@@ -360,7 +356,7 @@ fn write_question<D: Driver>(
     } = *request;
     let client = source
         .client
-        .or_else(|| parts.conns.remember_address(request.client));
+        .or_else(|| cx.conns.remember_address(request.client));
     let has_proxies = !listener.trusted_proxies.is_empty();
     let mut text = [0; IP_BYTES_MAX];
     let edits = RequestEdits {
@@ -415,7 +411,7 @@ fn write_question<D: Driver>(
     if forward.send_header.is_empty() {
         return Ok(question);
     }
-    let view = HeadView::new(request, &parts.conns);
+    let view = HeadView::new(request, &cx.conns);
     let copy = request.head_with(head.fields_where(|name| is_visible_to_service(request, name)));
     let variables = Variables {
         client,

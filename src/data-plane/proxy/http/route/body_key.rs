@@ -23,36 +23,36 @@ use weir_runtime::driver::Driver;
 
 use super::incoming_request::{HeadView, IncomingRequest};
 use super::{RouteDecision, RouteRejection, Routed};
+use crate::context::WorkerContext;
 use crate::exchange::Exchange;
 use crate::exchange::body_key::{ArrivedBody, BodyKeyScan, CONTINUE};
-use crate::parts::Parts;
 use crate::transport::Roles;
 
 /// Routes a request by shard keys in its body; `received` is the request as far as it has arrived.
 /// Returns `None` if more of the body is needed. The state of the search stays with the client.
 #[cold]
 pub(super) fn route_by_body<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     request: &IncomingRequest<'_, '_, '_>,
     route: Option<RoutePosition>,
     first: ShardIndex,
     received: &[u8],
 ) -> Option<Routed> {
-    let is_new = parts.conns.client(request.client)?.exchange.is_none();
-    let scan = take_scan(parts, request, route)?;
-    let view = HeadView::new(request, &parts.conns).with_body(ArrivedBody {
+    let is_new = cx.conns.client(request.client)?.exchange.is_none();
+    let scan = take_scan(cx, request, route)?;
+    let view = HeadView::new(request, &cx.conns).with_body(ArrivedBody {
         scan: &scan,
         request: received,
         is_final: false,
         chooses_group: true,
     });
-    let now = parts.conns.clock.now.unix_time();
+    let now = cx.conns.clock.now.unix_time();
     if let Ok(routed) = follow_rules(request.table, route, first, &view, now) {
-        return keep_scan(parts, request, scan, Some(routed));
+        return keep_scan(cx, request, scan, Some(routed));
     }
     let rejection = match scan.refusal() {
         Some(refusal) => Some(RouteRejection::Broken(refusal)),
-        None if is_new => obstacle(parts, &scan, received).map(RouteRejection::Unread),
+        None if is_new => obstacle(cx, &scan, received).map(RouteRejection::Unread),
         None => None,
     };
     let routed = rejection.map(|rejection| Routed {
@@ -63,7 +63,7 @@ pub(super) fn route_by_body<D: Driver>(
             former: None,
         },
     });
-    keep_scan(parts, request, scan, routed)
+    keep_scan(cx, request, scan, routed)
 }
 
 /// Searches the body of a routed request for what the policies of its groups need. Returns `None`
@@ -71,7 +71,7 @@ pub(super) fn route_by_body<D: Driver>(
 /// body is no longer collected.
 #[cold]
 pub(super) fn search_for_policy<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     request: &IncomingRequest<'_, '_, '_>,
     routed: Routed,
     received: &[u8],
@@ -89,15 +89,15 @@ pub(super) fn search_for_policy<D: Driver>(
     if is_duplex || head.framing() == Framing::Empty || !groups.clone().any(Group::reads_body) {
         return Some(routed);
     }
-    let is_new = parts.conns.client(request.client)?.exchange.is_none();
-    let scan = take_scan(parts, request, routed.matched.route)?;
+    let is_new = cx.conns.client(request.client)?.exchange.is_none();
+    let scan = take_scan(cx, request, routed.matched.route)?;
     let body = ArrivedBody {
         scan: &scan,
         request: received,
-        is_final: !is_new || obstacle(parts, &scan, received).is_some(),
+        is_final: !is_new || obstacle(cx, &scan, received).is_some(),
         chooses_group: false,
     };
-    let view = HeadView::new(request, &parts.conns).with_body(body);
+    let view = HeadView::new(request, &cx.conns).with_body(body);
     let needs_more = groups.any(|group| {
         let mut room = KeyRoom::default();
         let key = group
@@ -116,24 +116,23 @@ pub(super) fn search_for_policy<D: Driver>(
     } else {
         Some(routed)
     };
-    keep_scan(parts, request, scan, routed)
+    keep_scan(cx, request, scan, routed)
 }
 
 /// Continues the search in the body of a client's request. Returns whether the request waits on, so
 /// that it need not be routed again.
 #[cold]
-pub(crate) fn keeps_searching<D: Driver>(parts: &mut Parts<D>, key: Key, received: &[u8]) -> bool {
-    let Some(mut scan) = parts
-        .conns
-        .client(key)
-        .and_then(|client| client.scan.take())
-    else {
+pub(crate) fn keeps_searching<D: Driver>(
+    cx: &mut WorkerContext<D>,
+    key: Key,
+    received: &[u8],
+) -> bool {
+    let Some(mut scan) = cx.conns.client(key).and_then(|client| client.scan.take()) else {
         return false;
     };
-    let now = parts.conns.clock.now.unix_micros();
-    let waits =
-        scan.advance(received) && scan.obstacle(received, &parts.conns.store, now).is_none();
-    if let Some(client) = parts.conns.client(key) {
+    let now = cx.conns.clock.now.unix_micros();
+    let waits = scan.advance(received) && scan.obstacle(received, &cx.conns.store, now).is_none();
+    if let Some(client) = cx.conns.client(key) {
         client.scan = Some(scan);
     }
     waits
@@ -156,30 +155,34 @@ pub(super) fn text_for(exchange: &Exchange, group: &Group) -> Option<Arc<MarkedT
 }
 
 /// Returns why no more of a body may be collected, and counts a lack of space.
-fn obstacle<D: Driver>(parts: &mut Parts<D>, scan: &BodyKeyScan, received: &[u8]) -> Option<Fault> {
-    let now = parts.conns.clock.now.unix_micros();
-    let fault = scan.obstacle(received, &parts.conns.store, now)?;
+fn obstacle<D: Driver>(
+    cx: &mut WorkerContext<D>,
+    scan: &BodyKeyScan,
+    received: &[u8],
+) -> Option<Fault> {
+    let now = cx.conns.clock.now.unix_micros();
+    let fault = scan.obstacle(received, &cx.conns.store, now)?;
     if fault == Fault::Overload {
-        parts.conns.store.count_full();
+        cx.conns.store.count_full();
     }
     Some(fault)
 }
 
 fn take_scan<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     request: &IncomingRequest<'_, '_, '_>,
     route: Option<RoutePosition>,
 ) -> Option<Box<BodyKeyScan>> {
-    let begun = parts.conns.client(request.client)?.scan.take();
+    let begun = cx.conns.client(request.client)?.scan.take();
     Some(begun.unwrap_or_else(|| {
         let named = request.source.client;
-        let client = named.or_else(|| parts.conns.remember_address(request.client));
+        let client = named.or_else(|| cx.conns.remember_address(request.client));
         Box::new(BodyKeyScan::new(
             request.head,
             request.listener,
             route,
             request.routed_micros,
-            parts.conns.store.lease(ClientMark::from(client)),
+            cx.conns.store.lease(ClientMark::from(client)),
         ))
     }))
 }
@@ -187,15 +190,15 @@ fn take_scan<D: Driver>(
 /// Gives the state of the search back to the client, and returns `routed`. Without that, the
 /// request waits for more of its body.
 fn keep_scan<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     request: &IncomingRequest<'_, '_, '_>,
     mut scan: Box<BodyKeyScan>,
     routed: Option<Routed>,
 ) -> Option<Routed> {
     if routed.is_none() && request.head.expects_continue() && !scan.continued {
         scan.continued = true;
-        parts.conns.send_bytes(request.client, CONTINUE);
+        cx.conns.send_bytes(request.client, CONTINUE);
     }
-    parts.conns.client(request.client)?.scan = Some(scan);
+    cx.conns.client(request.client)?.scan = Some(scan);
     routed
 }

@@ -15,11 +15,11 @@ use weir_runtime::driver::Driver;
 use super::authentication::{self, Authentications};
 use super::incoming_request::{HeadView, IncomingRequest};
 use super::{RouteRejection, Routed, body_key};
-use crate::parts::Parts;
+use crate::context::WorkerContext;
 use crate::transport::Roles;
 
 pub(super) struct WorkerGate<'g, 's, 'b, D: Driver> {
-    parts: &'g mut Parts<D>,
+    cx: &'g mut WorkerContext<D>,
     authentications: &'g mut Authentications,
     request: IncomingRequest<'g, 's, 'b>,
     /// The request as far as it has arrived.
@@ -34,14 +34,14 @@ pub(super) struct WorkerGate<'g, 's, 'b, D: Driver> {
 impl<'g, 's, 'b, D: Driver> WorkerGate<'g, 's, 'b, D> {
     #[inline(always)]
     pub(super) fn new(
-        parts: &'g mut Parts<D>,
+        cx: &'g mut WorkerContext<D>,
         authentications: &'g mut Authentications,
         request: &IncomingRequest<'g, 's, 'b>,
         received: &'g [u8],
         grant: &'g OnceCell<Arc<AuthGrant>>,
     ) -> Self {
         WorkerGate {
-            parts,
+            cx,
             authentications,
             request: *request,
             received,
@@ -53,7 +53,7 @@ impl<'g, 's, 'b, D: Driver> WorkerGate<'g, 's, 'b, D> {
     /// Searches the body of a routed request for what the policies of its groups need. Returns
     /// `None` if more of the body is needed.
     pub(super) fn search_for_policy(&mut self, routed: Routed) -> Option<Routed> {
-        body_key::search_for_policy(self.parts, &self.request, routed, self.received)
+        body_key::search_for_policy(self.cx, &self.request, routed, self.received)
     }
 }
 
@@ -62,7 +62,7 @@ impl<D: Driver> RouteGate for WorkerGate<'_, '_, '_, D> {
 
     #[inline(always)]
     fn view(&self) -> impl RequestView {
-        HeadView::new(&self.request, &self.parts.conns)
+        HeadView::new(&self.request, &self.cx.conns)
     }
 
     fn site_on_trial(&mut self, site: u32) -> Option<u32> {
@@ -72,12 +72,12 @@ impl<D: Driver> RouteGate for WorkerGate<'_, '_, '_, D> {
             return None;
         }
         // The address is needed again when the request is counted.
-        let peer = self.parts.conns.remember_address(request.client);
+        let peer = self.cx.conns.remember_address(request.client);
         let on_trial = trial.site_for(site, request.source.client.or(peer)?.ip())?;
         if !trial.state.is_open() {
             return None;
         }
-        let requests = &mut self.parts.journal.trial_requests;
+        let requests = &mut self.cx.journal.trial_requests;
         requests.remember(request.client, request.head);
         Some(on_trial)
     }
@@ -89,15 +89,15 @@ impl<D: Driver> RouteGate for WorkerGate<'_, '_, '_, D> {
 
     #[inline(always)]
     fn is_misdirected(&self, route: Option<RoutePosition>) -> bool {
-        HeadView::new(&self.request, &self.parts.conns).is_misdirected(route)
+        HeadView::new(&self.request, &self.cx.conns).is_misdirected(route)
     }
 
     fn check_access(&mut self, route: Option<RoutePosition>) -> Result<(), RouteRejection> {
         let request = &self.request;
-        let client = self.parts.conns.client(request.client);
+        let client = self.cx.conns.client(request.client);
         self.is_new = !client.is_some_and(|client| client.has_routed_request());
-        self.parts.conns.remember_address(request.client);
-        check_rules(self.parts, request, route, |rate| {
+        self.cx.conns.remember_address(request.client);
+        check_rules(self.cx, request, route, |rate| {
             self.is_new && !rate.follows_login(request.filter())
         })
     }
@@ -105,15 +105,15 @@ impl<D: Driver> RouteGate for WorkerGate<'_, '_, '_, D> {
     #[cold]
     fn authenticate(&mut self, route: Option<RoutePosition>) -> Passage<RouteRejection> {
         let sent = self.request;
-        let passage = authentication::check(self.parts, self.authentications, &sent, route);
+        let passage = authentication::check(self.cx, self.authentications, &sent, route);
         if passage != Passage::Passes {
             return passage;
         }
-        let grant = authentication::grant(self.parts, &sent, route);
+        let grant = authentication::grant(self.cx, &sent, route);
         let grant = grant.map(|grant| &**self.grant.get_or_init(|| grant));
         self.request = sent.on_route(route, grant);
 
-        let client = self.parts.conns.client(sent.client);
+        let client = self.cx.conns.client(sent.client);
         let is_due = match client.and_then(|client| client.authentication.as_mut()) {
             Some(login) => login.count_once(),
             None => {
@@ -125,7 +125,7 @@ impl<D: Driver> RouteGate for WorkerGate<'_, '_, '_, D> {
             return Passage::Passes;
         }
         let admitted = &self.request;
-        let checked = check_rules(self.parts, admitted, route, |rate| {
+        let checked = check_rules(self.cx, admitted, route, |rate| {
             // With ext_authz, the service may have changed a header that is not listed.
             rate.follows_login(sent.filter())
                 || rate
@@ -136,22 +136,22 @@ impl<D: Driver> RouteGate for WorkerGate<'_, '_, '_, D> {
     }
 
     fn route_by_body(&mut self, route: Option<RoutePosition>, first: ShardIndex) -> Option<Routed> {
-        body_key::route_by_body(self.parts, &self.request, route, first, self.received)
+        body_key::route_by_body(self.cx, &self.request, route, first, self.received)
     }
 }
 
 /// Checks the address of a client, and counts its request for the rate limits that are due.
 fn check_rules<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     request: &IncomingRequest<'_, '_, '_>,
     route: Option<RoutePosition>,
     is_due: impl Fn(&ClientRate) -> bool,
 ) -> Result<(), RouteRejection> {
-    let view = HeadView::new(request, &parts.conns);
-    let now = parts.conns.clock.now.unix_micros();
+    let view = HeadView::new(request, &cx.conns);
+    let now = cx.conns.clock.now.unix_micros();
     let checked = request.listener.check_access(&view, route, now, is_due);
     checked.map_err(|by| {
-        parts.journal.count_denied(view.client(), by);
+        cx.journal.count_denied(view.client(), by);
         RouteRejection::Denied(by.denial)
     })
 }

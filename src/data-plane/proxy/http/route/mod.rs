@@ -34,9 +34,9 @@ use self::connection_needs::connection_needs;
 use self::gate::WorkerGate;
 use self::incoming_request::{HeadView, IncomingRequest};
 use super::client::verify_client;
+use crate::context::WorkerContext;
 use crate::exchange::Exchange;
 use crate::journal::shard_keys::routed_key;
-use crate::parts::Parts;
 use crate::transport::Roles;
 use crate::upstreams::placement::PreviousOwner;
 
@@ -63,20 +63,20 @@ pub(crate) enum RouteRejection {
 /// that moment. `received` is the request as far as it has arrived.
 #[inline(always)]
 pub(super) fn route_request<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     authentications: &mut Authentications,
     request: &IncomingRequest<'_, '_, '_>,
     received: &[u8],
 ) -> Option<Routed> {
-    if unlikely(parts.conns.client(request.client)?.refused) {
+    if unlikely(cx.conns.client(request.client)?.refused) {
         return Some(Routed::new(Decision::Rejected(RouteRejection::Shed), None));
     }
-    if unlikely(request.listener.tls.is_some()) && !verify_client(parts, request) {
+    if unlikely(request.listener.tls.is_some()) && !verify_client(cx, request) {
         return Some(Routed::new(Decision::Misdirected, None));
     }
-    let now = parts.conns.clock.now.unix_time();
+    let now = cx.conns.clock.now.unix_time();
     let grant = OnceCell::new();
-    let mut gate = WorkerGate::new(parts, authentications, request, received, &grant);
+    let mut gate = WorkerGate::new(cx, authentications, request, received, &grant);
     let routed = decide(request.table, request.listener, &mut gate, now)?;
     // The previous owner of a shard key may read the body even if the current one does not.
     if let Decision::Group(group) = routed.decision
@@ -91,16 +91,16 @@ pub(super) fn route_request<D: Driver>(
 /// second choice.
 #[inline(always)]
 pub(super) fn assign<D: Driver>(
-    parts: &Parts<D>,
+    cx: &WorkerContext<D>,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     group: GroupIndex,
     former: Option<FormerOwner>,
 ) {
     let table = request.table;
-    let view = HeadView::new(request, &parts.conns);
+    let view = HeadView::new(request, &cx.conns);
     let serving = table.group(group);
-    let preference = affinity(serving, request, parts, exchange);
+    let preference = affinity(serving, request, cx, exchange);
     let needs = connection_needs(exchange, request, serving);
     let placement = exchange.placement_mut();
     placement.set_group(group);
@@ -118,12 +118,12 @@ pub(super) fn assign<D: Driver>(
     if let Some(owner) = unlikely(former)
         && gets_same_request(table.group(owner.group), table.group(group))
     {
-        table.shard(owner.rule).count_moved(parts.worker);
+        table.shard(owner.rule).count_moved(cx.worker);
         let needs = connection_needs(exchange, request, table.group(owner.group));
         let previous = PreviousOwner {
             owner,
             needs,
-            affinity: affinity(table.group(owner.group), request, parts, exchange),
+            affinity: affinity(table.group(owner.group), request, cx, exchange),
             text: text_for(exchange, table.group(owner.group)),
         };
         exchange.placement_mut().set_previous_owner(previous);
@@ -134,18 +134,18 @@ pub(super) fn assign<D: Driver>(
 /// open a tunnel.
 #[inline]
 pub(super) fn keep_shard_key<D: Driver>(
-    parts: &Parts<D>,
+    cx: &WorkerContext<D>,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     rule: ShardIndex,
 ) {
     let rule = request.table.shard(rule);
-    let counts = &parts.journal.shard_keys;
+    let counts = &cx.journal.shard_keys;
     let is_counted = !counts.is_empty() && counts.has(ShardRuleId::from_name(&rule.name));
     if !is_counted && !exchange.info().wants_upgrade {
         return;
     }
-    let mut view = HeadView::new(request, &parts.conns);
+    let mut view = HeadView::new(request, &cx.conns);
     if let Some(body) = searched_body(exchange) {
         view = view.with_body(body);
     }
@@ -156,7 +156,7 @@ pub(super) fn keep_shard_key<D: Driver>(
 /// Prepares a request that was assigned to a group for `on_move` and `rebalance`.
 #[cold]
 pub(super) fn prepare_for_moves<D: Driver>(
-    parts: &Parts<D>,
+    cx: &WorkerContext<D>,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     matched: MatchedBy,
@@ -174,7 +174,7 @@ pub(super) fn prepare_for_moves<D: Driver>(
         && let Some(Destination::Shard(first)) = request.listener.route(at).destination
         && (first != last || request.table.shard(first).on_move == OnMove::Close)
     {
-        placement.keep_keys(first, &HeadView::new(request, &parts.conns));
+        placement.keep_keys(first, &HeadView::new(request, &cx.conns));
     }
 }
 
@@ -199,13 +199,13 @@ fn gets_same_request(one: &Group, other: &Group) -> bool {
 fn affinity<D: Driver>(
     group: &Group,
     request: &IncomingRequest<'_, '_, '_>,
-    parts: &Parts<D>,
+    cx: &WorkerContext<D>,
     exchange: &Exchange,
 ) -> Affinity {
     if !group.looks_at_requests() {
         return Affinity::default();
     }
-    let view = HeadView::new(request, &parts.conns);
+    let view = HeadView::new(request, &cx.conns);
     match searched_body(exchange) {
         None => sticky::affinity(group, &view),
         Some(body) => sticky::affinity(group, &view.with_body(body)),

@@ -34,6 +34,7 @@ use weir_runtime::driver::Driver;
 use super::authentication::{self, Authentications, PendingAuthentication};
 use super::incoming_request::{HeadView, IncomingRequest, RequestSource};
 use super::{RouteDecision, Routed, route_request};
+use crate::context::WorkerContext;
 use crate::exchange::detached::is_given_up;
 use crate::exchange::flow::Progress;
 use crate::exchange::{Exchange, Phase, request_limits};
@@ -45,7 +46,6 @@ use crate::http::reply::{
 };
 use crate::http::request::{apply_route, parse_head, with_proxy_header, write_head};
 use crate::http::step::Step;
-use crate::parts::Parts;
 use crate::transport::Roles;
 use crate::upstreams::placement::PinnedTable;
 use crate::upstreams::wait_end::WaitEnd;
@@ -62,19 +62,19 @@ enum Rerouted {
 }
 
 /// Reports whether there is a newer table than the one that has routed a request.
-pub(crate) fn is_outdated<D>(parts: &Parts<D>, exchange: &Exchange) -> bool {
+pub(crate) fn is_outdated<D>(cx: &WorkerContext<D>, exchange: &Exchange) -> bool {
     exchange.info().listener != NO_LISTENER
-        && exchange.info().original.epoch() < parts.listeners.epoch()
+        && exchange.info().original.epoch() < cx.listeners.epoch()
 }
 
 /// Reports whether a request waits, and a newer table has to route it again.
-pub(crate) fn is_due<D>(parts: &Parts<D>, exchange: &Exchange) -> bool {
-    (exchange.is_buffering() || exchange.is_queued()) && is_outdated(parts, exchange)
+pub(crate) fn is_due<D>(cx: &WorkerContext<D>, exchange: &Exchange) -> bool {
+    (exchange.is_buffering() || exchange.is_queued()) && is_outdated(cx, exchange)
 }
 
 /// Reports whether a newer table than that of `epoch` has routed a request, or is going to.
-pub(crate) fn supersedes<D>(parts: &Parts<D>, exchange: &Exchange, epoch: Epoch) -> bool {
-    epoch < exchange.info().original.epoch() || is_due(parts, exchange)
+pub(crate) fn supersedes<D>(cx: &WorkerContext<D>, exchange: &Exchange, epoch: Epoch) -> bool {
+    epoch < exchange.info().original.epoch() || is_due(cx, exchange)
 }
 
 /// Makes a request wait outside any queue, until it has been routed again.
@@ -85,7 +85,7 @@ pub(crate) fn suspend(exchange: &mut Exchange, now_micros: u64) {
 /// Routes a request by the latest table, unless it no longer waits. This may end its wait.
 #[cold]
 pub(crate) fn route_again<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     authentications: &mut Authentications,
     dispatcher: &mut Dispatcher,
     exchange: &mut Exchange,
@@ -94,34 +94,34 @@ pub(crate) fn route_again<D: Driver>(
         return Step::Continue(Progress::Nothing);
     }
     let client = exchange.client();
-    if !parts.conns.has_lost_parent(client)
-        && let Break(step) = apply_latest_table(parts, authentications, exchange)
+    if !cx.conns.has_lost_parent(client)
+        && let Break(step) = apply_latest_table(cx, authentications, exchange)
     {
         return step;
     }
-    exchange.original_mut().set_epoch(parts.listeners.epoch());
-    if let Some(client) = parts.conns.client(client) {
+    exchange.original_mut().set_epoch(cx.listeners.epoch());
+    if let Some(client) = cx.conns.client(client) {
         client.forget_authentication();
     }
     if !exchange.is_queued() || exchange.ticket().is_some() {
         Step::Continue(Progress::Dispatched)
-    } else if is_given_up(&parts.conns, exchange) {
+    } else if is_given_up(&cx.conns, exchange) {
         Step::Abort(Fault::ClientAborted)
     } else {
-        Step::dispatched(dispatcher.resume(parts, exchange))
+        Step::dispatched(dispatcher.resume(cx, exchange))
     }
 }
 
 /// Decides everything about a waiting request again. Breaks if the request gets a response or
 /// waits for its authentication.
 fn apply_latest_table<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     authentications: &mut Authentications,
     exchange: &mut Exchange,
 ) -> ControlFlow<Step> {
     let client = exchange.client();
-    let accepted_by = parts.conns.client(client).map(|client| client.listener);
-    let Some((table, listener)) = accepted_by.and_then(|slot| parts.listeners.current_http(slot))
+    let accepted_by = cx.conns.client(client).map(|client| client.listener);
+    let Some((table, listener)) = accepted_by.and_then(|slot| cx.listeners.current_http(slot))
     else {
         return Break(Step::respond(NO_LONGER_SERVED));
     };
@@ -131,11 +131,11 @@ fn apply_latest_table<D: Driver>(
         return Break(Step::respond(NO_LONGER_SERVED));
     };
     let received = received_bytes(exchange);
-    let is_stream = parts
+    let is_stream = cx
         .conns
         .client(client)
         .is_some_and(|client| client.is_stream);
-    let stream = is_stream.then(|| parts.conns.stream_version(client));
+    let stream = is_stream.then(|| cx.conns.stream_version(client));
     let mut storage = FieldStorage::new();
     let head = match parse_head(&received, &listener.config.limits, stream, &mut storage) {
         Ok(head) => head,
@@ -152,7 +152,7 @@ fn apply_latest_table<D: Driver>(
     let without_expectation = head.without_expectation();
     let mut request = IncomingRequest {
         client,
-        source: RequestSource::for_connection(&mut parts.conns, client, listener, &head),
+        source: RequestSource::for_connection(&mut cx.conns, client, listener, &head),
         table: &table,
         listener,
         head: &without_expectation,
@@ -160,7 +160,7 @@ fn apply_latest_table<D: Driver>(
         identity_headers: None,
         grant: None,
     };
-    let rerouted = decide(parts, authentications, exchange, &request, &received);
+    let rerouted = decide(cx, authentications, exchange, &request, &received);
     if exchange.info().wants_continue {
         request.head = &head;
     }
@@ -173,31 +173,31 @@ fn apply_latest_table<D: Driver>(
         }
         Rerouted::AsBefore => Continue(()),
         Rerouted::SiteMoved => {
-            if let Some(client) = parts.conns.client(client) {
+            if let Some(client) = cx.conns.client(client) {
                 client.forget_authentication();
             }
             Break(Step::respond(NO_LONGER_SERVED))
         }
-        Rerouted::To(routed) => follow(parts, exchange, &request, routed, &received),
+        Rerouted::To(routed) => follow(cx, exchange, &request, routed, &received),
     }
 }
 
 /// Carries out the decision of the latest table. Breaks if the request gets a response.
 fn follow<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     routed: Routed,
     received: &[u8],
 ) -> ControlFlow<Step> {
-    let grant = authentication::grant(parts, request, routed.matched.route);
+    let grant = authentication::grant(cx, request, routed.matched.route);
     let request = request.on_route(routed.matched.route, grant.as_deref());
-    if switch_table(parts, exchange, &request, routed).is_err() {
+    if switch_table(cx, exchange, &request, routed).is_err() {
         return Break(Step::respond(REQUEST_RULE_FAILED));
     }
     let body_bytes_max = request.listener.body_bytes_max(exchange.info().route);
     if !matches!(routed.decision, RouteDecision::Group(_)) {
-        Break(respond(parts, exchange, &request, routed.decision))
+        Break(respond(cx, exchange, &request, routed.decision))
     } else if !guard_new_keys(exchange, &received[request.head.head_len()..]) {
         // The client gets the reason when it sends the request again.
         Break(Step::respond(NO_LONGER_SERVED))
@@ -226,21 +226,21 @@ fn received_bytes(exchange: &Exchange) -> Vec<u8> {
 }
 
 fn decide<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     authentications: &mut Authentications,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     received: &[u8],
 ) -> Rerouted {
-    if let Some(client) = parts.conns.client(request.client) {
+    if let Some(client) = cx.conns.client(request.client) {
         client.scan = exchange.original_mut().scan.take();
         if client.authentication.is_none() {
             client.authentication = PendingAuthentication::passed_by(exchange);
         }
     }
-    let routed = route_request(parts, authentications, request, received);
+    let routed = route_request(cx, authentications, request, received);
     let mut waits = false;
-    if let Some(client) = parts.conns.client(request.client) {
+    if let Some(client) = cx.conns.client(request.client) {
         exchange.original_mut().scan = client.scan.take();
         waits = client.waits_for_authentication().is_some();
     }
@@ -248,7 +248,7 @@ fn decide<D: Driver>(
         return if waits {
             Rerouted::Waits
         } else {
-            keep_table(parts, exchange, request)
+            keep_table(cx, exchange, request)
         };
     };
     let site = routed.matched.route.map(|at| request.listener.site(at));
@@ -256,7 +256,7 @@ fn decide<D: Driver>(
         .zip(exchange.site())
         .is_some_and(|(site, previous)| !site.succeeds(previous));
     if is_other_site && matches!(routed.decision, RouteDecision::Group(_)) {
-        keep_table(parts, exchange, request)
+        keep_table(cx, exchange, request)
     } else {
         Rerouted::To(routed)
     }
@@ -264,15 +264,15 @@ fn decide<D: Driver>(
 
 /// Lets a request keep its previous table, unless that would evade the current rules of its site.
 fn keep_table<D: Driver>(
-    parts: &Parts<D>,
+    cx: &WorkerContext<D>,
     exchange: &Exchange,
     request: &IncomingRequest<'_, '_, '_>,
 ) -> Rerouted {
-    let view = HeadView::new(request, &parts.conns);
+    let view = HeadView::new(request, &cx.conns);
     let position = request.listener.site_of_connection(view.host());
     let found = position.map(|at| request.listener.site(at));
     let previous = exchange.site();
-    if previous.is_some_and(|previous| parts.listeners.has_moved(previous, found)) {
+    if previous.is_some_and(|previous| cx.listeners.has_moved(previous, found)) {
         Rerouted::SiteMoved
     } else {
         Rerouted::AsBefore
@@ -281,7 +281,7 @@ fn keep_table<D: Driver>(
 
 /// Replaces all that an exchange has from its previous table.
 fn switch_table<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     routed: Routed,
@@ -290,7 +290,7 @@ fn switch_table<D: Driver>(
     *exchange.facts_mut() = None;
     let number = exchange.log().number;
 
-    let trace = apply_route(parts, exchange, request, routed);
+    let trace = apply_route(cx, exchange, request, routed);
     if number != 0 {
         // A mirror may have got the request with this id.
         exchange.log_mut().number = number;
@@ -310,12 +310,12 @@ fn switch_table<D: Driver>(
         return Ok(());
     }
     let head = write_head(request, exchange, trace, || {
-        parts.conns.remember_address(request.client)
+        cx.conns.remember_address(request.client)
     })?;
     if exchange.request().is_buffered() {
-        buffering::set_head(parts, exchange, head);
+        buffering::set_head(cx, exchange, head);
     } else {
-        let head = with_proxy_header(parts, exchange, head);
+        let head = with_proxy_header(cx, exchange, head);
         replace_head(exchange, head);
     }
     Ok(())
@@ -350,15 +350,15 @@ fn replace_head(exchange: &mut Exchange, mut head: Vec<u8>) {
 
 /// Responds to a request that no longer goes to a group.
 fn respond<D: Driver>(
-    parts: &mut Parts<D>,
+    cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     decision: RouteDecision,
 ) -> Step {
     if decision == RouteDecision::Local && !exchange.is_detached() {
-        exchange.request_mut().release(&mut parts.conns);
-        respond_locally(parts, exchange, request)
+        exchange.request_mut().release(&mut cx.conns);
+        respond_locally(cx, exchange, request)
     } else {
-        Step::respond(early_refusal(parts, exchange, request.table, decision))
+        Step::respond(early_refusal(cx, exchange, request.table, decision))
     }
 }

@@ -17,7 +17,7 @@ const UNFINISHED: [u8; 4] = [1, 0, 1, 0];
 const CONNECTION_REFUSED: u64 = 2;
 
 fn unfinished(world: &mut World) -> usize {
-    let conns = &mut world.worker().data_plane.parts.conns;
+    let conns = &mut world.worker().data_plane.cx.conns;
     let socket = conns.quic.keys()[0];
     conns
         .quic
@@ -332,7 +332,7 @@ fn panic_in_quic_ends_its_connections_and_nothing_else() {
     caller.client.borrow_mut().is_reading = false;
     caller.request(&mut world, "/bytes/2000000");
     world.run_for(millis(50));
-    let conns = &mut world.worker().data_plane.parts.conns;
+    let conns = &mut world.worker().data_plane.cx.conns;
     let socket = conns.quic.keys()[0];
     assert_eq!(
         conns.quic.with_endpoint(socket, |_| panic!("a defect")),

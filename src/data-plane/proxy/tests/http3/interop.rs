@@ -87,7 +87,7 @@ fn chacha20_is_used_if_the_client_prefers_it() {
     ];
     let tls = authority.clients_over(provider, &[&rustls::version::TLS13]);
     QuicCaller::connect_with(&mut world, client_config(tls).unwrap()).download(&mut world, 50_000);
-    let conns = &world.worker().data_plane.parts.conns;
+    let conns = &world.worker().data_plane.cx.conns;
     let suite = conns.keys().find_map(|key| conns.tls_suite(key));
     assert_eq!(suite.unwrap().name(), "TLS_CHACHA20_POLY1305_SHA256");
 }

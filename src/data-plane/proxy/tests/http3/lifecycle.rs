@@ -16,7 +16,7 @@ fn go_away(caller: &QuicCaller) -> Option<u64> {
 }
 
 fn socket_count(world: &mut World) -> usize {
-    world.worker().data_plane.parts.conns.quic.keys().len()
+    world.worker().data_plane.cx.conns.quic.keys().len()
 }
 
 #[test]
@@ -61,21 +61,21 @@ fn requests_of_an_ended_connection_still_know_their_client_for_the_log() {
     world.backend(1, |_, _| vec![Act::Wait(5_000_000), reply("")]);
     QuicCaller::connect(&mut world).request(&mut world, "/");
     world.run_for(millis(100));
-    let parts = &mut world.worker().data_plane.parts;
-    let conns = &parts.conns;
+    let cx = &mut world.worker().data_plane.cx;
+    let conns = &cx.conns;
     let stream = conns
         .keys()
         .find(|key| matches!(conns.role(*key), Some(Role::Client(_))));
     let stream = stream.unwrap();
     let parent = conns.parent(stream).unwrap();
-    parts.close_client(parent, None);
-    assert!(parts.conns.address(stream).is_some() && parts.conns.tls_suite(stream).is_some());
+    cx.close_client(parent, None);
+    assert!(cx.conns.address(stream).is_some() && cx.conns.tls_suite(stream).is_some());
     world.run_for(millis(100));
     assert!(
         world
             .worker()
             .data_plane
-            .parts
+            .cx
             .conns
             .find_role(parent)
             .is_none()

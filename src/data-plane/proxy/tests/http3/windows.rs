@@ -59,7 +59,7 @@ fn growth(world: &mut World) -> u32 {
     world
         .worker()
         .data_plane
-        .parts
+        .cx
         .conns
         .streams
         .window_pool()
@@ -144,7 +144,7 @@ fn stalled_uploads_hold_up_no_other_request() {
 #[test]
 fn without_the_pool_stalled_uploads_send_the_client_to_another_connection() {
     let mut world = stalled_world();
-    let pool = world.worker().data_plane.parts.conns.streams.window_pool();
+    let pool = world.worker().data_plane.cx.conns.streams.window_pool();
     let mut others: Vec<_> = (0..200).map(|_| WindowGrowth::new(pool.clone())).collect();
     for other in &mut others {
         other.take(u32::MAX);

@@ -18,9 +18,9 @@ use weir_link::DrainLimits;
 use weir_runtime::driver::Driver;
 
 use super::session::LongSession;
+use crate::context::WorkerContext;
 use crate::http::client::ClientState;
 use crate::http::dispatch::mirror::NO_LISTENER;
-use crate::parts::Parts;
 use crate::tcp::RelayId;
 use crate::transport::Role;
 use crate::transport::clock::LoopTime;
@@ -200,7 +200,7 @@ impl Causes {
 
     /// Looks at the health and the load of backends. Returns whether connections may have got a
     /// cause.
-    pub(super) fn observe<D>(&mut self, parts: &Parts<D>) -> bool {
+    pub(super) fn observe<D>(&mut self, cx: &WorkerContext<D>) -> bool {
         let Some(table) = &self.table else {
             return false;
         };
@@ -209,21 +209,14 @@ impl Causes {
             .filter(|group| group.on_down == OnDown::Close)
             .flat_map(|group| &group.backends)
             .filter(|backend| backend.is_out())
-            .filter(|backend| {
-                backend
-                    .stats
-                    .for_worker(parts.worker)
-                    .connections_open
-                    .read()
-                    > 0
-            })
+            .filter(|backend| backend.stats.for_worker(cx.worker).connections_open.read() > 0)
             .map(|backend| backend.slot)
             .collect();
-        let pressure = &parts.pressure;
+        let pressure = &cx.pressure;
         let is_overloaded = pressure.ends_keep_alive()
             || pressure.eviction.is_needed()
             || pressure.admission() != Admission::Admitted;
-        let now = parts.conns.clock.now.unix_micros();
+        let now = cx.conns.clock.now.unix_micros();
         let mut has_new = !self.down.is_empty();
         for (index, rebalancer) in self.rebalancers.values_mut() {
             has_new |= rebalancer.observe(table.group(*index), is_overloaded, now);
@@ -237,7 +230,7 @@ impl Causes {
         if self.rebalancers.is_empty() || !plane.is_long(key) {
             return;
         }
-        let placement = match plane.parts.conns.find_role(key) {
+        let placement = match plane.cx.conns.find_role(key) {
             Some(Role::Relay(side)) => plane
                 .relays
                 .find_mut(side.relay)
@@ -253,7 +246,7 @@ impl Causes {
                 .group()
                 .is_some_and(|group| self.rebalancers.contains_key(&group.slot))
         {
-            placement.count_as_long(plane.parts.worker);
+            placement.count_as_long(plane.cx.worker);
         }
     }
 
@@ -263,14 +256,14 @@ impl Causes {
         plane: &DataPlane<D>,
         key: Key,
     ) -> Option<(u64, ClosingAction)> {
-        let parts = &plane.parts;
-        let now = parts.conns.clock.now;
+        let cx = &plane.cx;
+        let now = cx.conns.clock.now;
         let limit = self.drain.and_then(|drain| drain.limit);
         let is_overdue = limit.is_some_and(|limit| now.micros >= limit.end());
-        let (is_ending, is_reported) = match parts.conns.find_role(key)? {
+        let (is_ending, is_reported) = match cx.conns.find_role(key)? {
             Role::Client(client) => match (client.state(), client.exchange) {
                 (ClientState::Idle, _) if !client.is_stream => {
-                    let time = self.time_of_idle(parts, client.listener, key)?;
+                    let time = self.time_of_idle(cx, client.listener, key)?;
                     return Some((time, ClosingAction::CloseIdle));
                 }
                 (ClientState::Lingering, _) => return None,
@@ -285,12 +278,12 @@ impl Causes {
             }
             Role::ProxyHeader(_) => (false, true),
             Role::Http2(session) => {
-                let must_leave = !session.is_leaving()
-                    && parts.listeners.ends_after_request(session.listener()?);
+                let must_leave =
+                    !session.is_leaving() && cx.listeners.ends_after_request(session.listener()?);
                 return must_leave.then(|| self.leave(session.stream_count(), key));
             }
             Role::Quic(QuicRole::Session(session)) => {
-                let must_leave = session.must_leave(&parts.conns.quic);
+                let must_leave = session.must_leave(&cx.conns.quic);
                 return must_leave.then(|| self.leave(session.stream_count(), key));
             }
             Role::Quic(QuicRole::Socket(_)) | Role::Relay(_) | Role::Upstream(_) => return None,
@@ -303,8 +296,13 @@ impl Causes {
 
     /// The clients of a removed listener go without delay: they cannot come back to it, and their
     /// next request would be rejected.
-    fn time_of_idle<D>(&self, parts: &Parts<D>, listener: ListenerSlot, key: Key) -> Option<u64> {
-        if parts.listeners.ends_when_idle(listener) {
+    fn time_of_idle<D>(
+        &self,
+        cx: &WorkerContext<D>,
+        listener: ListenerSlot,
+        key: Key,
+    ) -> Option<u64> {
+        if cx.listeners.ends_when_idle(listener) {
             return Some(0);
         }
         Some(self.drain?.idle.closing_time(hash_connection(key)))

@@ -43,7 +43,7 @@ impl Forecaster {
             .iter()
             .filter_map(|key| LongSession::for_connection(plane, *key));
         for session in sessions.filter(LongSession::is_lasting) {
-            self.count_session(&session, plane.parts.conns.clock.now);
+            self.count_session(&session, plane.cx.conns.clock.now);
         }
     }
 

@@ -24,9 +24,9 @@ use weir_runtime::driver::Driver;
 use self::causes::{Causes, ClosingAction, DrainWindows, hash_connection};
 pub(super) use self::forecast::Forecaster;
 use super::data_plane::DataPlane;
+use crate::context::WorkerContext;
 use crate::exchange::END_WAIT;
 use crate::http::client::{ClientState, close_idle_client};
-use crate::parts::Parts;
 use crate::transport::clock::LoopTime;
 use crate::transport::{ConnectionWalk, Role};
 use crate::upstreams::placement::PinnedTable;
@@ -119,11 +119,11 @@ impl ClosingQueue {
     }
 
     /// Follows what changes without a new table; to be called once a second.
-    pub(super) fn observe<D>(&mut self, parts: &Parts<D>, has_old_tables: bool) {
+    pub(super) fn observe<D>(&mut self, cx: &WorkerContext<D>, has_old_tables: bool) {
         if !has_old_tables {
             self.causes.forget_removed();
         }
-        if self.causes.observe(parts) {
+        if self.causes.observe(cx) {
             self.review();
         }
     }
@@ -169,15 +169,15 @@ impl ClosingQueue {
     /// Does a bounded part of the work that is due.
     #[inline]
     pub(super) fn run<D: Driver>(&mut self, plane: &mut DataPlane<D>) {
-        if unlikely(self.next_task <= plane.parts.conns.clock.now.micros) {
+        if unlikely(self.next_task <= plane.cx.conns.clock.now.micros) {
             self.work(plane);
         }
     }
 
     #[cold]
     fn work<D: Driver>(&mut self, plane: &mut DataPlane<D>) {
-        let now = plane.parts.conns.clock.now.micros;
-        self.pass_limits(&mut plane.parts, now);
+        let now = plane.cx.conns.clock.now.micros;
+        self.pass_limits(&mut plane.cx, now);
         // The walk waits for the queue, which would otherwise grow to all connections.
         if self.first_appointment() > now {
             self.continue_walk(plane, now);
@@ -187,7 +187,7 @@ impl ClosingQueue {
                 && let Some(appointment) = self.appointments.pop_first()
             {
                 self.keep(plane, appointment, now);
-                plane.parts.conns.driver.catch_up();
+                plane.cx.conns.driver.catch_up();
             }
         }
         let next_step = if self.walk.is_over() {
@@ -221,14 +221,14 @@ impl ClosingQueue {
         }
     }
 
-    fn pass_limits<D>(&mut self, parts: &mut Parts<D>, now: u64) {
+    fn pass_limits<D>(&mut self, cx: &mut WorkerContext<D>, now: u64) {
         for (stage, next) in [
             (DrainStage::Early, DrainStage::IdleOver),
             (DrainStage::IdleOver, DrainStage::Overdue),
         ] {
             if self.drain == stage && now >= self.next_limit() {
                 self.drain = next;
-                parts.listeners.end_idle_time();
+                cx.listeners.end_idle_time();
                 self.review();
             }
         }
@@ -246,7 +246,7 @@ impl ClosingQueue {
                 NEVER
             };
         }
-        for client in self.walk.step(&plane.parts.conns) {
+        for client in self.walk.step(&plane.cx.conns) {
             self.causes.count_if_long(plane, client);
             if let Some((time, _)) = self.causes.departure(plane, client) {
                 self.plan(time, now, client);
@@ -297,16 +297,16 @@ impl ClosingQueue {
         if time > now {
             return self.plan(time, now, client);
         }
-        let parts = &mut plane.parts;
+        let cx = &mut plane.cx;
         match action {
             ClosingAction::Abort { is_reported } => {
                 self.aborted += usize::from(is_reported);
                 plane.abort(client, Fault::Shutdown);
             }
-            ClosingAction::CloseIdle => close_idle_client(parts, client),
+            ClosingAction::CloseIdle => close_idle_client(cx, client),
             ClosingAction::End(fault) => plane.end_cleanly(client, fault),
-            ClosingAction::Leave => parts.conns.go_away(client),
-            ClosingAction::Reset(relay) => plane.relays.reset(parts, relay, Fault::UpstreamAborted),
+            ClosingAction::Leave => cx.conns.go_away(client),
+            ClosingAction::Reset(relay) => plane.relays.reset(cx, relay, Fault::UpstreamAborted),
         }
     }
 }
@@ -319,7 +319,7 @@ fn follow_order<D: Driver>(
     fault: Fault,
     is_overdue: bool,
 ) -> bool {
-    if let Some(Role::Client(client)) = plane.parts.conns.find_role(key)
+    if let Some(Role::Client(client)) = plane.cx.conns.find_role(key)
         && let Some(exchange) = client.exchange.and_then(|id| plane.http.exchange_mut(id))
     {
         exchange.end_keep_alive();
@@ -328,7 +328,7 @@ fn follow_order<D: Driver>(
         plane.end_cleanly(key, fault);
         return true;
     }
-    match plane.parts.conns.find_role(key) {
+    match plane.cx.conns.find_role(key) {
         None => {}
         Some(Role::Relay(_)) if is_overdue && fault == Fault::Moved => {
             plane.end_cleanly(key, fault)
@@ -336,10 +336,10 @@ fn follow_order<D: Driver>(
         Some(Role::Client(client))
             if client.state() == ClientState::Idle && !is_overdue && !client.is_stream =>
         {
-            close_idle_client(&mut plane.parts, key);
+            close_idle_client(&mut plane.cx, key);
         }
         Some(Role::Http2(_) | Role::Quic(_)) if !is_overdue => {
-            plane.parts.conns.go_away(key);
+            plane.cx.conns.go_away(key);
             return false;
         }
         Some(_) if !is_overdue => return false,

@@ -26,8 +26,8 @@ impl<'p> LongSession<'p> {
         plane: &'p DataPlane<D>,
         key: Key,
     ) -> Option<LongSession<'p>> {
-        let now = plane.parts.conns.clock.now.micros;
-        match plane.parts.conns.find_role(key)? {
+        let now = plane.cx.conns.clock.now.micros;
+        match plane.cx.conns.find_role(key)? {
             Role::Client(client) => Self::of_exchange(plane.http.exchange(client.exchange?)?, now),
             Role::Relay(side) if side.is_client => {
                 Self::of_relay(plane.relays.find(side.relay)?, side.relay, now)

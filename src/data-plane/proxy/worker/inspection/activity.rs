@@ -11,19 +11,19 @@ use weir_runtime::driver::Driver;
 use weir_state::{RequestInProgress, RequestPhase};
 use weir_telemetry::top::shard_keys::ShardKeyCounts;
 
+use crate::context::WorkerContext;
 use crate::exchange::{Exchange, Phase, RequestLabel};
 use crate::http::client::{Client, ClientState};
 use crate::http::dispatch::mirror::NO_LISTENER;
 use crate::journal::refusals::{client_text, lossy};
 use crate::journal::shard_keys::count_one;
-use crate::parts::Parts;
 use crate::tcp::{Origin, Relay};
 use crate::transport::Role;
 use crate::upstreams::placement::Placement;
 use crate::worker::data_plane::DataPlane;
 
 pub(super) struct Activity<'p, D> {
-    parts: &'p Parts<D>,
+    cx: &'p WorkerContext<D>,
     key: Key,
     listener: ListenerSlot,
     /// `None` for an idle connection, and for one whose streams have the requests.
@@ -38,7 +38,7 @@ impl<'p, D: Driver> Activity<'p, D> {
     /// Returns `None` for a connection that is closed, or not one of a client.
     pub(super) fn for_connection(plane: &'p DataPlane<D>, key: Key) -> Option<Self> {
         let idle = |listener| Activity {
-            parts: &plane.parts,
+            cx: &plane.cx,
             key,
             listener,
             phase: None,
@@ -47,7 +47,7 @@ impl<'p, D: Driver> Activity<'p, D> {
             placement: None,
             relay: None,
         };
-        Some(match plane.parts.conns.find_role(key)? {
+        Some(match plane.cx.conns.find_role(key)? {
             Role::Client(client) if client.listener == NO_LISTENER => return None,
             Role::Client(client) => match client.exchange {
                 Some(id) => idle(client.listener).with_exchange(plane.http.exchange(id)?),
@@ -58,14 +58,14 @@ impl<'p, D: Driver> Activity<'p, D> {
                 idle(relay.listener).with_relay(relay)
             }
             Role::Http2(session) => idle(session.listener()?),
-            Role::Quic(_) => idle(plane.parts.conns.quic_session(key)?.listener()),
+            Role::Quic(_) => idle(plane.cx.conns.quic_session(key)?.listener()),
             Role::ProxyHeader(awaited) => idle(awaited.listener),
             Role::Relay(_) | Role::Upstream(_) => return None,
         })
     }
 
     fn in_phase(self, phase: RequestPhase, began_micros: u64) -> Self {
-        let now = self.parts.conns.clock.now.micros;
+        let now = self.cx.conns.clock.now.micros;
         Activity {
             phase: Some(phase),
             age_micros: now.saturating_sub(began_micros),
@@ -121,7 +121,7 @@ impl<'p, D: Driver> Activity<'p, D> {
         let Some(placement) = self.placement else {
             return;
         };
-        let found = self.relay.and_then(|relay| relay.shard_key(self.parts));
+        let found = self.relay.and_then(|relay| relay.shard_key(self.cx));
         if let Some(key) = found.as_ref().or(placement.shard_key()) {
             count_one(counts, key, placement);
         }
@@ -134,24 +134,24 @@ impl<'p, D: Driver> Activity<'p, D> {
             .attempt()
             .is_some_and(|attempt| attempt.connect_micros.is_some());
         let upstream = placement.upstream();
-        !is_known && upstream.is_some_and(|key| !self.parts.conns.is_connected(key))
+        !is_known && upstream.is_some_and(|key| !self.cx.conns.is_connected(key))
     }
 
     fn client(&self) -> Option<SocketAddr> {
         self.label
             .client
-            .or_else(|| self.parts.conns.address(self.key))
+            .or_else(|| self.cx.conns.address(self.key))
     }
 
     fn id(&self) -> ConnectionId {
         ConnectionId {
-            worker: self.parts.worker,
+            worker: self.cx.worker,
             key: self.key,
         }
     }
 
     fn listener_name(&self) -> &str {
-        let listener = self.parts.listeners.listener(self.listener);
+        let listener = self.cx.listeners.listener(self.listener);
         listener.map_or("", |listener| &listener.config.name)
     }
 

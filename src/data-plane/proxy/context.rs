@@ -1,5 +1,5 @@
-//! What HTTP and TCP both do with the parts of a worker: close the connection of a client, count
-//! and log what has ended.
+//! The state of a worker that HTTP and TCP share, and what both do with it: close the connection of
+//! a client, count and log what has ended.
 
 use std::net::SocketAddr;
 
@@ -24,8 +24,8 @@ use crate::transport::{Connections, Role};
 use crate::upstreams::failures::is_of_backend;
 use crate::upstreams::{Upstreams, private};
 
-/// The parts of a worker that HTTP and TCP both use.
-pub(super) struct Parts<D> {
+/// The state of a worker that HTTP and TCP both use.
+pub(super) struct WorkerContext<D> {
     pub(super) worker: WorkerId,
     pub(super) conns: Connections<D>,
     pub(super) listeners: Listeners,
@@ -34,7 +34,7 @@ pub(super) struct Parts<D> {
     pub(super) pressure: Pressure,
 }
 
-impl<D: Driver> Parts<D> {
+impl<D: Driver> WorkerContext<D> {
     /// Whether connections of a listener end with their present request.
     #[inline]
     pub(super) fn closes_soon(&self, slot: ListenerSlot) -> bool {
