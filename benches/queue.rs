@@ -7,7 +7,7 @@ use std::task::Waker;
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use weir_balance::backends::queue::claim::Claim;
 use weir_balance::backends::queue::{
-    Calls, FreedCapacity, Ticket, TicketRequest, WaitQueue, Waiter,
+    FreedCapacity, Ticket, TicketRequest, WaitQueue, Waiter, Wakeups,
 };
 use weir_base::id::GroupSlot;
 use weir_base::slab::Key;
@@ -18,7 +18,7 @@ const WAITING: u32 = 1000;
 
 struct Clients {
     queue: WaitQueue,
-    calls: Calls,
+    wakeups: Wakeups,
     keys: u64,
     arrived: u64,
 }
@@ -27,17 +27,17 @@ impl Clients {
     fn enter(&mut self, client: u32) -> (Ticket, Claim) {
         self.arrived += 1;
         let key = self.arrived % self.keys;
-        let claim = Claim::of_hash(hash_key(1, &key.to_le_bytes()), Priority::Normal);
+        let claim = Claim::from_hash(hash_key(1, &key.to_le_bytes()), Priority::Normal);
         let request = TicketRequest {
-            line: (GroupSlot(0), false, None),
+            subqueue: (GroupSlot(0), false, None),
             waiter: Waiter::Client(Key::new(client, 0)),
             claim,
             order: QueueOrder::Auto,
             now_micros: self.arrived,
         };
-        let ticket = self.queue.enter(request, &self.calls, u32::MAX);
+        let ticket = self.queue.enter(request, &self.wakeups, u32::MAX);
         let ticket = ticket.expect("the queue has no limit");
-        while let Some(call) = self.calls.pop() {
+        while let Some(call) = self.wakeups.pop() {
             ticket.wait_again(&call);
         }
         (ticket, claim)
@@ -49,7 +49,7 @@ fn choice(c: &mut Criterion) {
     for keys in [1, 1_000, 10_000, 1_000_000] {
         let mut clients = Clients {
             queue: WaitQueue::default(),
-            calls: Calls::new(Waker::noop().clone()),
+            wakeups: Wakeups::new(Waker::noop().clone()),
             keys,
             arrived: 0,
         };
@@ -57,7 +57,7 @@ fn choice(c: &mut Criterion) {
         bench.bench_function(BenchmarkId::from_parameter(keys), |b| {
             b.iter(|| {
                 clients.queue.release(FreedCapacity::Request);
-                let Some(Waiter::Client(client)) = clients.calls.pop().map(|call| call.waiter)
+                let Some(Waiter::Client(client)) = clients.wakeups.pop().map(|call| call.waiter)
                 else {
                     unreachable!("a client waits");
                 };

@@ -38,11 +38,11 @@ impl Counted {
     fn request(&self, worker: WorkerId, micros: u64) {
         self.backend.up(worker);
         self.group.up(worker);
-        let backend = self.of_backend.of(worker);
+        let backend = self.of_backend.for_worker(worker);
         backend.bytes_sent.add(micros);
         backend.latency.record_micros(micros);
         backend.requests.inc(200);
-        let listener = self.of_listener.of(worker);
+        let listener = self.of_listener.for_worker(worker);
         listener.requests.inc(200);
         listener.latency.record_micros(micros);
         self.backend.down(worker);
