@@ -152,13 +152,6 @@ const FLOORS: [Floors; 4] = [
             "sections/mod.rs",
             // The reader carries what sites inherit from the sections before them.
             "reader/problem.rs",
-            // A site checks the order of its routes when it is read.
-            "sections/site/cors.rs",
-            "sections/site/mod.rs",
-            "sections/site/route.rs",
-            // A full validation builds the index that later changes use.
-            "validate/identity.rs",
-            "validate/mod.rs",
         ],
     },
 ];

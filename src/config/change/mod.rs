@@ -5,7 +5,6 @@
 //! This keeps each error message in one place and allows the checks here to be stricter than those
 //! of a full load.
 
-pub(crate) mod index;
 pub(crate) mod trial;
 
 use std::collections::{BTreeSet, HashMap};
@@ -30,13 +29,13 @@ use crate::sections::shard::map::MapChanges;
 use crate::sections::shard::{ShardConfig, ShardFunction};
 use crate::sections::site::SiteConfig;
 use crate::sections::site::certificate::SiteCertificate;
+use crate::sections::site::unreachable_routes::LOOKUPS_MAX;
 use crate::validate::identity::has_closed_shards;
+use crate::validate::index::{ObjectIndex, site_destinations};
 use crate::validate::own_interfaces::OwnInterfaces;
 use crate::validate::shard_chains::Chains;
 use crate::validate::table_space::TableSpace;
-use crate::validate::unreachable_routes::LOOKUPS_MAX;
 use crate::validate::{CERTIFICATES_MAX, GROUPS_MAX, SHARDS_MAX, SITES_MAX, certificates, sites};
-use index::{ObjectIndex, site_destinations};
 
 /// Maximum number of positions that removed sites, or removed groups, leave vacant. Beyond it
 /// everything is read, which closes the gaps.

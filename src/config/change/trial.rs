@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use super::index::site_groups;
 use crate::Config;
 use crate::reader::problem::{Problem, ProblemKind};
 use crate::reader::references::GroupRef;
@@ -17,6 +16,7 @@ use crate::sections::listener::{DestinationRef, Protocol};
 use crate::sections::site::SiteConfig;
 use crate::sections::site::route::RouteAction;
 use crate::sections::site::tls::SiteTls;
+use crate::validate::index::site_groups;
 
 /// The end of the name of a site or group on trial. No configured name has this character.
 const SUFFIX: &str = "@trial";

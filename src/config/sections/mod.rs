@@ -16,7 +16,6 @@ use std::sync::{Arc, LazyLock};
 
 use imbl::OrdSet;
 
-use crate::change::index::ObjectIndex;
 use crate::change::trial::TrialConfig;
 use crate::reader::address::{BackendAddress, HostAddress};
 use crate::reader::declare::{self, Field, Names, Section as _, Shown};
@@ -29,6 +28,7 @@ use crate::reader::units::Refusal;
 use crate::reader::value::{Place, Value};
 use crate::reader::{hints, text};
 use crate::validate::check;
+use crate::validate::index::ObjectIndex;
 use certificate::CertificateConfig;
 use group::GroupConfig;
 use group::backend::BackendConfig;

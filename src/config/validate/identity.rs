@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::shard_chains::Chains;
-use crate::change::index::site_destinations;
 use crate::reader::problem::{ProblemKind, Reader};
 use crate::reader::value::{Place, Value};
 use crate::sections::site::identity::is_set_by_proxies;
+use crate::validate::index::site_destinations;
 use crate::{
     Authentication, Config, DestinationRef, GroupConfig, GroupRef, IdentityHeaders, ShardConfig,
     ShardKey, ShardKeySource, ShardOutcome, SharedIdentityHeaders, SiteConfig, Switch,

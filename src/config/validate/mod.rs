@@ -1,9 +1,9 @@
 //! Checks that involve several sections or objects.
 
 pub(crate) mod advice;
-pub(crate) mod bypassed_routes;
 pub(crate) mod certificates;
 pub(crate) mod identity;
+pub(crate) mod index;
 pub(crate) mod labels;
 mod listeners;
 pub(crate) mod own_interfaces;
@@ -13,15 +13,14 @@ mod site_certificates;
 mod site_listeners;
 pub(crate) mod sites;
 pub(crate) mod table_space;
-pub(crate) mod unreachable_routes;
 
 use crate::Config;
-use crate::change::index::ObjectIndex;
 use crate::reader::problem::Reader;
 use crate::reader::references::unique;
 use crate::reader::value::Value;
 use crate::sections::Derived;
 use crate::sections::node::{kubernetes, process};
+use crate::validate::index::ObjectIndex;
 
 /// Maximum number of listeners. Each has its own socket on each worker.
 pub const LISTENERS_MAX: usize = 1024;

@@ -22,9 +22,6 @@ mod trial;
 
 use std::borrow::Cow;
 
-use schemars::Schema;
-use schemars::generate::SchemaSettings;
-
 pub use attention::{AttentionItem, AttentionKind, AttentionSubject, Severity};
 pub use backend::{
     AgentQuery, AgentState, Backend, BackendDetails, Backends, BreakerState, BreakerTries,
@@ -74,44 +71,4 @@ pub type Word = Cow<'static, str>;
 /// have few figures.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
-}
-
-/// Returns the JSON schema of each response, with its name in the description of the API.
-#[must_use]
-pub fn schemas() -> Vec<(&'static str, Schema)> {
-    macro_rules! schemas {
-        ($($name:literal => $type:ident),* $(,)?) => {
-            vec![$(($name, {
-                let settings = SchemaSettings::draft2020_12().with(|settings| {
-                    settings.inline_subschemas = true;
-                    settings.meta_schema = None;
-                });
-                settings.into_generator().into_root_schema_for::<$type>()
-            })),*]
-        };
-    }
-    schemas! {
-        "BackendDetails" => BackendDetails,
-        "Backends" => Backends,
-        "Busiest" => Busiest,
-        "Certificates" => Certificates,
-        "ClientRates" => ClientRates,
-        "ClosedConnections" => ClosedConnections,
-        "Explanation" => Explanation,
-        "Handover" => Handover,
-        "History" => History,
-        "LogLevel" => CurrentLogLevel,
-        "PlannedChange" => Plan,
-        "RebalanceProposal" => RebalanceProposal,
-        "RecentChanges" => RecentChanges,
-        "RejectedMessages" => RejectedMessages,
-        "Reload" => Reload,
-        "RequestList" => RequestList,
-        "ShardTop" => ShardTop,
-        "Status" => Status,
-        "Traffic" => Traffic,
-        "TrafficHistory" => TrafficHistory,
-        "TrafficList" => TrafficList,
-        "Trial" => Trial,
-    }
 }

@@ -13,7 +13,7 @@ use crate::reader::switch::Switch;
 use crate::reader::text::{field_name, method, refuse};
 use crate::reader::units::Refusal;
 use crate::reader::value::Value;
-use crate::validate::bypassed_routes::covers_paths;
+use crate::sections::site::bypassed_routes::covers_paths;
 
 const USUAL_METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
 

@@ -7,6 +7,7 @@
 
 pub(crate) mod access_log;
 pub(crate) mod authentication;
+mod bypassed_routes;
 pub(crate) mod certificate;
 pub(crate) mod compression;
 pub(crate) mod cors;
@@ -17,6 +18,7 @@ pub(crate) mod replies;
 pub(crate) mod route;
 pub(crate) mod shorthand;
 pub(crate) mod tls;
+pub(crate) mod unreachable_routes;
 
 use std::sync::Arc;
 
@@ -36,7 +38,6 @@ use crate::reader::references::{GroupRef, ListenerRef};
 use crate::reader::switch::Switch;
 use crate::reader::text::site_name;
 use crate::reader::value::Value;
-use crate::validate::bypassed_routes;
 use access_log::SiteAccessLog;
 use authentication::Authentication;
 use certificate::SiteCertificate;

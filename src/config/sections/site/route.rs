@@ -34,8 +34,8 @@ use crate::sections::listener::DestinationRef;
 use crate::sections::node::buffer::BufferLimit;
 use crate::sections::rate_limit::RateLimit;
 use crate::sections::rules::{RequestRules, ResponseRules};
+use crate::sections::site::unreachable_routes::{self, condition_texts};
 use crate::sections::tls::CertificateField;
-use crate::validate::unreachable_routes::{self, condition_texts};
 
 /// Maximum length of a path pattern.
 const PATTERN_BYTES_MAX: usize = 1024;

@@ -14,11 +14,11 @@ use crate::sections::listener::DestinationRef;
 use crate::sections::site::SiteConfig;
 use crate::sections::site::defaults::KnownDefaults;
 use crate::sections::site::route::{HostPattern, RouteAction};
+use crate::sections::site::unreachable_routes::LOOKUPS_MAX;
 use crate::validate::labels::RequiredLabels;
 use crate::validate::rate_zones::RateZones;
 use crate::validate::shard_chains::Chains;
 use crate::validate::table_space::TableSpace;
-use crate::validate::unreachable_routes::LOOKUPS_MAX;
 
 /// An index of a configuration. Copies share what they have in common.
 #[derive(Clone, Debug)]
@@ -34,10 +34,10 @@ pub struct ObjectIndex {
     /// Number of sites on each listener.
     pub(crate) served: Vec<usize>,
     /// Number of times that each group and shard rule is named.
-    pub(super) uses: HashMap<DestinationRef, usize>,
+    pub(crate) uses: HashMap<DestinationRef, usize>,
     /// Each group with the position of each site that names it.
     users: OrdSet<(GroupRef, usize)>,
-    pub(super) required: RequiredLabels,
+    pub(crate) required: RequiredLabels,
     /// The positions of the groups that have a backends file, or backends with DNS names.
     pub(crate) with_names: OrdSet<usize>,
     /// The positions of the groups that have a backends file, or backends with unix sockets. Each
@@ -46,7 +46,7 @@ pub struct ObjectIndex {
     pub(crate) rate_zones: RateZones,
     pub(crate) room: TableSpace,
     /// True if a change reached the limit on warnings, so some may have been omitted.
-    pub(super) omits_warnings: bool,
+    pub(crate) omits_warnings: bool,
     /// As in [`Reader`], but including objects that were removed since everything was read.
     pub(crate) regex_bytes: usize,
     pub(crate) route_lookups: usize,
@@ -121,7 +121,7 @@ impl ObjectIndex {
         Some(index)
     }
 
-    pub(super) fn set_group(&mut self, position: usize, group: &GroupConfig) {
+    pub(crate) fn set_group(&mut self, position: usize, group: &GroupConfig) {
         self.forget_group(position);
         let mut has_names = group.backends_file.is_some();
         let mut has_paths = has_names;
@@ -138,12 +138,12 @@ impl ObjectIndex {
         self.with_paths.extend(has_paths.then_some(position));
     }
 
-    pub(super) fn forget_group(&mut self, position: usize) {
+    pub(crate) fn forget_group(&mut self, position: usize) {
         self.with_names.remove(&position);
         self.with_paths.remove(&position);
     }
 
-    pub(super) fn add_site(&mut self, position: usize, site: &SiteConfig, config: &Config) {
+    pub(crate) fn add_site(&mut self, position: usize, site: &SiteConfig, config: &Config) {
         self.sites.insert(Arc::clone(&site.name), position);
         for host in site.host_keys() {
             self.hosts.entry(host.cloned()).or_default().push(position);
@@ -160,7 +160,7 @@ impl ObjectIndex {
         }
     }
 
-    pub(super) fn remove_site(&mut self, position: usize, site: &SiteConfig, config: &Config) {
+    pub(crate) fn remove_site(&mut self, position: usize, site: &SiteConfig, config: &Config) {
         self.sites.remove(&site.name);
         for host in site.host_keys() {
             let host = host.cloned();
@@ -185,23 +185,23 @@ impl ObjectIndex {
     }
 
     /// Returns the positions of the sites that name a group.
-    pub(super) fn sites_with(&self, group: GroupRef) -> impl Iterator<Item = usize> {
+    pub(crate) fn sites_with(&self, group: GroupRef) -> impl Iterator<Item = usize> {
         let users = self.users.range((group, 0)..=(group, usize::MAX));
         users.map(|(_, site)| *site)
     }
 
-    pub(super) fn add_use(&mut self, destination: DestinationRef) {
+    pub(crate) fn add_use(&mut self, destination: DestinationRef) {
         *self.uses.entry(destination).or_default() += 1;
     }
 
-    pub(super) fn remove_use(&mut self, destination: DestinationRef) {
+    pub(crate) fn remove_use(&mut self, destination: DestinationRef) {
         match self.uses.get_mut(&destination) {
             Some(uses) if *uses > 1 => *uses -= 1,
             _ => drop(self.uses.remove(&destination)),
         }
     }
 
-    pub(super) fn is_used(&self, destination: DestinationRef) -> bool {
+    pub(crate) fn is_used(&self, destination: DestinationRef) -> bool {
         self.uses.contains_key(&destination)
     }
 }
@@ -215,7 +215,7 @@ pub(crate) fn site_destinations(site: &SiteConfig) -> impl Iterator<Item = Desti
 }
 
 /// Returns every group that a site names, once for each time.
-pub(super) fn site_groups(site: &SiteConfig) -> impl Iterator<Item = GroupRef> {
+pub(crate) fn site_groups(site: &SiteConfig) -> impl Iterator<Item = GroupRef> {
     site_destinations(site).filter_map(|destination| match destination {
         DestinationRef::Group(group) => Some(group),
         DestinationRef::Shard(_) => None,
