@@ -14,7 +14,7 @@ use weir_base::id::{BackendSlot, ListenerSlot};
 use weir_base::limits::{LOG_BATCH_BYTES, LOG_RING_BYTES};
 use weir_telemetry::access_log::batch::Batch;
 use weir_telemetry::access_log::format::{LineFormat, LineWriter};
-use weir_telemetry::access_log::frame::{RecordReader, RecordTexts};
+use weir_telemetry::access_log::frame::{RecordReader, RecordStrings};
 use weir_telemetry::access_log::names::LogNames;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_telemetry::access_log::{AccessLogSender, AccessRecord, Reached, Readers, Stickiness};
@@ -54,10 +54,10 @@ fn record(number: u64) -> AccessRecord {
     }
 }
 
-/// Returns the texts of one request, hidden from the optimizer so that nothing is computed at
+/// Returns the strings of one request, hidden from the optimizer so that nothing is computed at
 /// compile time.
-fn texts() -> RecordTexts<'static> {
-    black_box(RecordTexts {
+fn strings() -> RecordStrings<'static> {
+    black_box(RecordStrings {
         method: b"GET",
         target: b"/articles/2025/07/some-title-here?page=2",
         host: b"www.example.org",
@@ -65,11 +65,11 @@ fn texts() -> RecordTexts<'static> {
         referer: b"https://www.example.org/articles/",
         route: b"articles",
         shard: b"",
-        ..RecordTexts::default()
+        ..RecordStrings::default()
     })
 }
 
-/// A ring with both its ends, and the texts of one request.
+/// A ring with both its ends, and the strings of one request.
 struct Path {
     sender: AccessLogSender,
     reader: RecordReader,
@@ -81,7 +81,7 @@ impl Path {
     fn new() -> Self {
         let (producer, consumer) = RingBuffer::new(LOG_RING_BYTES);
         let mut draft = RecordBuilder::default();
-        draft.write(&texts());
+        draft.write(&strings());
         let backends = [
             ("app", "10.0.0.1:80"),
             ("app", "10.0.0.2:80"),
@@ -105,8 +105,8 @@ impl Path {
     /// Formats all queued records and passes the lines to `write`, as the log thread does.
     fn format(&mut self, writer: &mut LineWriter, out: &mut Batch, mut write: impl FnMut(&[u8])) {
         let names = &self.names;
-        self.reader.drain(|record, texts| {
-            writer.write(out, names, record, texts);
+        self.reader.drain(|record, strings| {
+            writer.write(out, names, record, strings);
             if out.bytes().len() >= LOG_BATCH_BYTES {
                 write(out.bytes());
                 out.clear();
@@ -126,7 +126,7 @@ fn queue(criterion: &mut Criterion) {
         let mut draft = RecordBuilder::default();
         bencher.iter(|| {
             for _ in 0..RECORDS {
-                draft.write(&texts());
+                draft.write(&strings());
                 black_box(&draft);
             }
         });
@@ -134,8 +134,8 @@ fn queue(criterion: &mut Criterion) {
     group.bench_function("push_and_drain", |bencher| {
         bencher.iter(|| {
             path.push();
-            path.reader.drain(|record, texts| {
-                black_box((record, texts));
+            path.reader.drain(|record, strings| {
+                black_box((record, strings));
                 true
             });
         });

@@ -28,8 +28,8 @@ const REPEATS: usize = 5;
 struct Counted {
     backend: BackendLoad,
     group: BackendLoad,
-    of_backend: PerWorker<BackendStats>,
-    of_listener: PerWorker<ListenerStats>,
+    for_backend: PerWorker<BackendStats>,
+    for_listener: PerWorker<ListenerStats>,
     shared: AtomicU64,
 }
 
@@ -38,11 +38,11 @@ impl Counted {
     fn request(&self, worker: WorkerId, micros: u64) {
         self.backend.up(worker);
         self.group.up(worker);
-        let backend = self.of_backend.for_worker(worker);
+        let backend = self.for_backend.for_worker(worker);
         backend.bytes_sent.add(micros);
         backend.latency.record_micros(micros);
         backend.requests.inc(200);
-        let listener = self.of_listener.for_worker(worker);
+        let listener = self.for_listener.for_worker(worker);
         listener.requests.inc(200);
         listener.latency.record_micros(micros);
         self.backend.down(worker);
@@ -170,8 +170,8 @@ fn main() {
     let counted = Counted {
         backend: board.claim(0),
         group: board.claim(1),
-        of_backend: PerWorker::new(WORKERS),
-        of_listener: PerWorker::new(WORKERS),
+        for_backend: PerWorker::new(WORKERS),
+        for_listener: PerWorker::new(WORKERS),
         shared: AtomicU64::new(0),
     };
     println!(

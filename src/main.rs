@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use weir_cli::{Cli, Task, refused, stderr};
+use weir_cli::{Cli, Task, rejected, stderr};
 use weir_host::config_file;
 
 fn main() -> ExitCode {
@@ -12,7 +12,7 @@ fn main() -> ExitCode {
     }
     let cli = match Cli::parse_words(std::env::args_os()) {
         Ok(cli) => cli,
-        Err(error) => return refused(&error).into(),
+        Err(error) => return rejected(&error).into(),
     };
     let exit = match cli.task() {
         Task::Bench(bench) => weir_bench::run(&bench),

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, Socket, Type};
 use weir_fixtures::certificates::rustls::StreamOwned;
-use weir_fixtures::certificates::{Authority, client, clients_of_authority};
+use weir_fixtures::certificates::{Ca, client, clients_of_ca};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -174,7 +174,7 @@ fn check_reads_every_certificate_of_the_directory() {
     assert_exit(&output, 0);
     let empty = "has no certificate; add NAME.pem";
     assert!(stderr(&output).contains(empty), "{}", stderr(&output));
-    let issued = Authority::new().issue(&["a.test"]);
+    let issued = Ca::new().issue(&["a.test"]);
     fs::write(
         directory.path().join("both.crt"),
         issued.certificate + &issued.key,
@@ -288,7 +288,7 @@ fn forbid_io_uring(errno: u32) -> std::io::Result<()> {
         filter: program.as_mut_ptr(),
     };
     // SAFETY: both calls only read their arguments, which live until they return.
-    let refused = unsafe {
+    let rejected = unsafe {
         libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0
             || libc::prctl(
                 libc::PR_SET_SECCOMP,
@@ -296,7 +296,7 @@ fn forbid_io_uring(errno: u32) -> std::io::Result<()> {
                 &raw const filter,
             ) != 0
     };
-    if refused {
+    if rejected {
         Err(std::io::Error::last_os_error())
     } else {
         Ok(())
@@ -544,9 +544,9 @@ fn log_in(admin: &str, code: &str) -> String {
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let fields = format!("Host: {admin}\r\nAuthorization: Bearer {code}\r\nConnection: close");
     write!(stream, "POST /login HTTP/1.1\r\n{fields}\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 /// Sends a request to a node's admin socket.
@@ -564,9 +564,9 @@ fn exchange(mut stream: impl Read + Write, request: &str, body: &str) -> String 
          Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
     )
     .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 #[test]
@@ -589,7 +589,7 @@ fn demo_serves_routes_reloads_and_cleans_up() {
     let certificate = fs::read_to_string(demo.word_after("--cacert ")).unwrap();
     let secure = demo.banner.split("https://").nth(1).unwrap();
     let (secure, _) = secure.split_once('/').unwrap();
-    let peer = client(clients_of_authority(&certificate), "127.0.0.1");
+    let peer = client(clients_of_ca(&certificate), "127.0.0.1");
     let stream = TcpStream::connect(secure).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let page = exchange(StreamOwned::new(peer.connection, stream), "GET /", "");

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::Config;
-use crate::load::refuse_dates;
+use crate::load::reject_dates;
 use crate::reader::declare::{Key, Section as _};
 use crate::reader::hints::find_key;
 use crate::reader::problem::{ConfigErrors, find_file};
@@ -36,7 +36,7 @@ pub fn to_json_with_places(
     source: &Source,
 ) -> Result<(serde_json::Value, Vec<WrittenObject>), ConfigErrors> {
     let (root, mut reader) = source.parse()?;
-    refuse_dates(&root, &mut reader);
+    reject_dates(&root, &mut reader);
     reader.finish(&root)?;
     let mut objects = Vec::new();
     for list in ["site", "group"] {

@@ -75,7 +75,7 @@ pub use sections::node::dns::{Dns, DnsResolver};
 pub use sections::node::heartbeat::HeartbeatConfig;
 pub use sections::node::kubernetes::{KUBERNETES_PREFIX, KubernetesConfig};
 pub use sections::node::log::{Log, LogFormat, LogLevel};
-pub use sections::node::overload::{Overload, RefuseWith};
+pub use sections::node::overload::{Overload, RejectWith};
 pub use sections::node::process::{IoChoice, Workers};
 pub use sections::node::shutdown::Shutdown;
 pub use sections::node::store::{Password, StoreConfig};
@@ -119,7 +119,7 @@ pub use sections::tls::{CertificateField, ClientAuth, ClientAuthMode, TlsVersion
 pub use sections::{Config, Derived, is_secret};
 pub use validate::advice::advice;
 pub use validate::labels::{LabelIndex, RequiredLabels};
-pub use validate::own_interfaces::{AddressRefusal, ClusterAddresses, OwnInterfaces};
+pub use validate::own_interfaces::{AddressRejection, ClusterAddresses, OwnInterfaces};
 pub use validate::table_space::{ALL_BACKENDS_MAX, Capacity, Shortage, TableSpace};
 pub use validate::{GROUPS_MAX, LISTENERS_MAX, SHARDS_MAX, SITES_MAX};
 
@@ -148,8 +148,8 @@ pub fn is_changeable_header(name: &str) -> bool {
     sections::rules::changeable(name).is_ok()
 }
 
-/// Returns why a text cannot be the token of the admin interface; `None` if it can.
+/// Returns why a string cannot be the token of the admin interface; `None` if it can.
 #[must_use]
-pub fn token_mistake(text: &str) -> Option<String> {
+pub fn token_error(text: &str) -> Option<String> {
     text::token(text).err().map(|(what, _)| what)
 }

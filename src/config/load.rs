@@ -59,20 +59,20 @@ pub fn load_backend(object: &Object<'_>) -> Result<BackendConfig, ConfigErrors> 
 /// Every syntax error, variable that is not set, file that cannot be read, and date.
 pub fn to_json(source: &Source) -> Result<serde_json::Value, ConfigErrors> {
     let (root, mut reader) = source.parse()?;
-    refuse_dates(&root, &mut reader);
+    reject_dates(&root, &mut reader);
     reader.finish(&root)?;
     Ok(root.to_json())
 }
 
 /// Reports dates, which JSON does not have. No key takes one.
-pub(crate) fn refuse_dates(value: &Value<'_>, reader: &mut Reader<'_>) {
+pub(crate) fn reject_dates(value: &Value<'_>, reader: &mut Reader<'_>) {
     if let Data::Date = value.data {
         let fix = "write it in double quotes";
         reader.error(value.place, "expected a string, found a date", fix);
     }
     let entries = value.entries().iter().map(|entry| &entry.value);
     for inner in entries.chain(value.items()) {
-        refuse_dates(inner, reader);
+        reject_dates(inner, reader);
     }
 }
 

@@ -97,13 +97,13 @@ pub fn check(file: &Path, print: bool) -> Exit {
     let Some((split, mut config)) = reported(file, read) else {
         return Exit::Config;
     };
-    let mut mistakes = files_mistakes(&config);
-    mistakes.extend(named_files::mistakes(&config));
-    mistakes.extend(CertificateReader::default().mistakes_in_directory(&config));
+    let mut problems = files_errors(&config);
+    problems.extend(named_files::errors(&config));
+    problems.extend(CertificateReader::default().errors_in_directory(&config));
     if let Err(error) = user::account_to_assume(&config) {
-        mistakes.push(format!("user: {error}"));
+        problems.push(format!("user: {error}"));
     }
-    if !are_none(&mistakes) {
+    if !are_none(&problems) {
         return Exit::Config;
     }
     let expired = named_files::expired(&config).into_iter();
@@ -176,11 +176,11 @@ pub fn export(export: &Export) -> Exit {
     let source = &export.source;
     let text = match (&source.config, &source.store, &source.admin) {
         (Some(file), _, _) => match load(file) {
-            Some((split, config)) => export::of_file(split, &config, export.with_secrets),
+            Some((split, config)) => export::from_file(split, &config, export.with_secrets),
             None => return Exit::Config,
         },
-        (None, Some(store), _) => export::of_store(store, export.with_secrets),
-        (None, None, admin) => export::of_node(
+        (None, Some(store), _) => export::from_store(store, export.with_secrets),
+        (None, None, admin) => export::from_node(
             admin.as_deref(),
             export.token_file.as_deref(),
             export.with_secrets,
@@ -196,26 +196,26 @@ pub fn export(export: &Export) -> Exit {
 }
 
 /// Prints all errors and returns true if there are none.
-fn are_none(mistakes: &[String]) -> bool {
-    for mistake in mistakes {
-        stderr::print_line(format_args!("error: {mistake}"));
+fn are_none(errors: &[String]) -> bool {
+    for error in errors {
+        stderr::print_line(format_args!("error: {error}"));
     }
-    mistakes.is_empty()
+    errors.is_empty()
 }
 
 /// Returns all errors in the backends files.
-fn files_mistakes(config: &Config) -> Vec<String> {
-    let mut mistakes = Vec::new();
+fn files_errors(config: &Config) -> Vec<String> {
+    let mut errors = Vec::new();
     for path in config.backends_files() {
         match files::read(&path).result {
             Ok(members) => {
                 let clashes = config.clashes(&path, &members);
-                mistakes.extend(clashes.iter().map(ToString::to_string));
+                errors.extend(clashes.iter().map(ToString::to_string));
             }
-            Err(found) => mistakes.extend(found),
+            Err(found) => errors.extend(found),
         }
     }
-    mistakes
+    errors
 }
 
 /// Serves with a configuration file until stopped; with `--takeover`, replaces another process.
@@ -244,7 +244,7 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
     start_log(&config.log);
     let certificates = CertificateReader::default();
     // With a store the certificates of the file may not be in use.
-    if config.store.is_none() && !are_none(&certificates.mistakes(&config)) {
+    if config.store.is_none() && !are_none(&certificates.errors(&config)) {
         return Exit::Config;
     }
     warn_of_exposed_secrets(&config, has_no_dumps);
@@ -290,7 +290,7 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
         Err(error) => return not_established(file, &error, claim),
     };
     // The previous process may still have the certificates that the files had before.
-    if claim.is_some() && !are_none(&certificates.mistakes_in_directory(&initial.config)) {
+    if claim.is_some() && !are_none(&certificates.errors_in_directory(&initial.config)) {
         return Exit::Config;
     }
     let (on_ready, _release) = match config.kubernetes.as_ref().map(KubernetesLink::new) {
@@ -334,7 +334,7 @@ fn warn_of_exposed_secrets(config: &Config, has_no_dumps: bool) {
     }
 }
 
-/// Requests the takeover of another process, if `takeover` is set. If no process answers, this one
+/// Requests the takeover of another process, if `takeover` is set. If no process responds, this one
 /// starts normally, so that a supervisor can always pass `--takeover`. It is an error, however, if
 /// another process that cannot be reached listens on the same addresses.
 fn claim(
@@ -387,7 +387,7 @@ fn exit_for_error(error: &InitialConfigError) -> Exit {
         | InitialConfigError::Unusable(..) => Exit::Start,
         InitialConfigError::Certificates(_)
         | InitialConfigError::Empty(_)
-        | InitialConfigError::Mistakes(_)
+        | InitialConfigError::Errors(_)
         | InitialConfigError::Runtime(_)
         | InitialConfigError::Seed(_)
         | InitialConfigError::Strange(..) => Exit::Config,
@@ -437,11 +437,11 @@ fn reported<T>(file: &Path, read: Result<(T, Config), ConfigErrors>) -> Option<(
 
 fn start_log(log: &weir_config::Log) {
     let directives = std::env::var(LOG_VARIABLE).ok();
-    let refused = directives
+    let rejected = directives
         .as_deref()
         .is_some_and(|directives| EnvFilter::try_new(directives).is_err());
     let level = match directives {
-        Some(directives) if !refused => directives,
+        Some(directives) if !rejected => directives,
         _ => log.level.name().to_owned(),
     };
     let builder = tracing_subscriber::fmt()
@@ -464,7 +464,7 @@ fn start_log(log: &weir_config::Log) {
     if let Ok(switch) = started {
         log_level::install(level, switch);
     }
-    if refused {
+    if rejected {
         tracing::warn!(variable = LOG_VARIABLE, "invalid log filter ignored");
     }
 }
@@ -506,15 +506,15 @@ fn choose_io(configured: IoChoice) -> Result<IoKind, String> {
         );
         return Ok(IoKind::IoUring);
     }
-    let texts: Vec<String> = lacks.iter().map(ToString::to_string).collect();
+    let strings: Vec<String> = lacks.iter().map(ToString::to_string).collect();
     match choice {
-        IoChoice::IoUring => Err(format!("- {}", texts.join("\n- "))),
+        IoChoice::IoUring => Err(format!("- {}", strings.join("\n- "))),
         IoChoice::Auto | IoChoice::Epoll => {
             tracing::warn!(
                 io = IoKind::Epoll.name(),
                 "using epoll, which takes more CPU, because io_uring is not available; \
                  io = \"epoll\" silences this: {}",
-                texts.join("; ")
+                strings.join("; ")
             );
             Ok(IoKind::Epoll)
         }

@@ -30,7 +30,7 @@ pub(super) fn account_to_assume(config: &Config) -> io::Result<Option<UserAccoun
 /// Switches to the configured user, if there is one. `file` is the configuration file.
 ///
 /// # Errors
-/// If the user is unknown or cannot reach the certificates, or the kernel refuses.
+/// If the user is unknown or cannot reach the certificates, or the kernel rejects.
 pub(super) fn switch(
     config: &Config,
     file: &Path,
@@ -47,7 +47,7 @@ pub(super) fn switch(
         return Ok(None);
     };
     // The reader keeps what root has read. Errors in the directory are logged later.
-    let _ = certificates.mistakes_in_directory(config);
+    let _ = certificates.errors_in_directory(config);
     let written = written_paths(config);
     if written
         .iter()

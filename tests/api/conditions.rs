@@ -5,7 +5,7 @@ use std::sync::{Arc, Barrier};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::{Answer, PATIENCE, Settings, Upstream, eventually};
+use crate::support::{PATIENCE, ServerResponse, Settings, Upstream, eventually};
 
 #[test]
 fn change_with_an_outdated_if_match_gets_412() {
@@ -21,7 +21,7 @@ fn change_with_an_outdated_if_match_gets_412() {
     let second = api
         .with("If-Match", &tag)
         .patch("/v1/groups/app", json!({"retries": 3}));
-    second.refused(412);
+    second.rejected(412);
     assert_eq!(second.json()["epoch"], first.epoch());
     assert_eq!(api.get("/v1/groups/app").json()["value"]["retries"], 1);
     let either = format!("\"1\", \"{}\"", first.epoch());
@@ -30,7 +30,7 @@ fn change_with_an_outdated_if_match_gets_412() {
         .expect(200);
     api.with("If-Match", "W/\"1\"")
         .patch("/v1/groups/app", json!({}))
-        .refused(400);
+        .rejected(400);
 }
 
 #[test]
@@ -41,13 +41,13 @@ fn if_match_star_only_updates_and_if_none_match_star_only_creates() {
     let group = json!({"backends": ["127.0.0.1:9"]});
     api.with("If-Match", "*")
         .put("/v1/groups/new", group.clone())
-        .refused(412);
+        .rejected(412);
     api.with("If-None-Match", "*")
         .put("/v1/groups/new", group.clone())
         .expect(201);
     api.with("If-None-Match", "*")
         .put("/v1/groups/new", group.clone())
-        .refused(412);
+        .rejected(412);
     api.with("If-Match", "*")
         .put("/v1/groups/new", group)
         .expect(200);
@@ -69,14 +69,14 @@ fn conditional_get_with_the_current_etag_gets_304() {
 }
 
 #[test]
-fn draining_node_refuses_changes_with_503() {
-    // The node would exit once its last request is answered, so the backend answers only when the
+fn draining_node_rejects_changes_with_503() {
+    // The node would exit once its last request is served, so the backend responds only when the
     // test allows it.
     let asked = Arc::new(Barrier::new(2));
-    let answering = Arc::clone(&asked);
+    let responding = Arc::clone(&asked);
     let upstream = Upstream::http(move |_| {
-        answering.wait();
-        Answer::text("late")
+        responding.wait();
+        ServerResponse::text("late")
     });
     let mut proxy = Settings::http_to(&[&upstream]).start();
     let api = proxy.api();
@@ -85,9 +85,9 @@ fn draining_node_refuses_changes_with_503() {
     upstream.wait_for_requests(1);
     proxy.signal(Signal::TERM);
     eventually("the node drains", || api.get("/ready").status() == 503);
-    let refused = api.patch("/v1/groups/app", json!({"retries": 1}));
-    refused.refused(503);
-    assert!(refused.head.has("retry-after"));
+    let rejected = api.patch("/v1/groups/app", json!({"retries": 1}));
+    rejected.rejected(503);
+    assert!(rejected.head.has("retry-after"));
     asked.wait();
     client.response();
     assert_eq!(proxy.wait_for_exit(PATIENCE).code(), Some(0));

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::support::ctl::Ctl;
 use crate::support::port::Port;
-use crate::support::{Answer, Settings, TOKEN, Upstream};
+use crate::support::{ServerResponse, Settings, TOKEN, Upstream};
 
 /// Returns the words of the table line that begins with `first`.
 #[track_caller]
@@ -62,7 +62,7 @@ fn traffic_follows_backends_added_drained_and_removed_by_ctl() {
 }
 
 #[test]
-fn add_refuses_an_existing_object_without_replace() {
+fn add_rejects_an_existing_object_without_replace() {
     let upstream = Upstream::named("x");
     let proxy = Settings::http_to(&[&upstream]).start();
     let ctl = proxy.ctl();
@@ -76,13 +76,13 @@ fn add_refuses_an_existing_object_without_replace() {
         ("group add app --backend 127.0.0.1:10", "groups/app"),
         ("route add web api path=/ group=app", "sites/web/routes/api"),
     ] {
-        let refusal = ctl.refused(add);
+        let rejection = ctl.rejected(add);
         assert!(
-            refusal.contains(&format!("{path} already exists")),
-            "{refusal}"
+            rejection.contains(&format!("{path} already exists")),
+            "{rejection}"
         );
-        assert!(refusal.contains("--replace"), "{refusal}");
-        ctl.refused(&format!("{add} --if-epoch 3"));
+        assert!(rejection.contains("--replace"), "{rejection}");
+        ctl.rejected(&format!("{add} --if-epoch 3"));
     }
     assert_eq!(ctl.json("backend show app b1")["value"]["weight"], 9);
     ctl.run("backend add app 127.0.0.1:10 --id b1 --replace");
@@ -118,9 +118,9 @@ fn groups_and_routes_are_added_listed_and_removed() {
     assert_eq!(names, [Some("two"), Some("rest")]);
     assert_eq!(proxy.client().get("/two").text(), "one");
     assert_eq!(proxy.client().get("/").text(), "two");
-    let refused = ctl.refused("group remove new");
+    let rejected = ctl.rejected("group remove new");
     let holder = "sites/web/routes/rest: group: uses groups/new";
-    assert!(refused.contains(holder), "{refused}");
+    assert!(rejected.contains(holder), "{rejected}");
     ctl.run("route remove web rest");
     ctl.run("route remove web two");
     ctl.run("group remove new --wait");
@@ -148,10 +148,10 @@ fn every_object_of_the_api_can_be_added_changed_and_removed() {
         ctl.run("route show more users")
             .contains("path_prefix = \"/u/\"")
     );
-    let refused = ctl.refused("shard remove by-user");
+    let rejected = ctl.rejected("shard remove by-user");
     assert!(
-        refused.contains("routes/users: shard: uses shards/by-user"),
-        "{refused}"
+        rejected.contains("routes/users: shard: uses shards/by-user"),
+        "{rejected}"
     );
     ctl.run("shard set by-user default=app");
     let backend = two.address();
@@ -168,7 +168,7 @@ fn every_object_of_the_api_can_be_added_changed_and_removed() {
 }
 
 #[test]
-fn reload_reports_mistakes_of_the_file() {
+fn reload_reports_errors_of_the_file() {
     let upstream = Upstream::named("one");
     let proxy = Settings::http_to(&[&upstream]).start();
     let (ctl, path) = (proxy.ctl(), proxy.directory().join("weir.toml"));
@@ -176,10 +176,10 @@ fn reload_reports_mistakes_of_the_file() {
     assert!(ctl.run("reload").contains("weir.toml reloaded, epoch 2"));
     assert_eq!(ctl.json("group show app")["value"]["retries"], 4);
     fs::write(&path, proxy.text() + "retrys = 4\n").unwrap();
-    let refused = ctl.refused("reload");
+    let rejected = ctl.rejected("reload");
     assert!(
-        refused.contains("retrys: unknown key; fix: write retry"),
-        "{refused}"
+        rejected.contains("retrys: unknown key; fix: write retry"),
+        "{rejected}"
     );
 }
 
@@ -199,10 +199,10 @@ fn listeners_shards_status_and_epoch_are_shown() {
     );
     assert_eq!(ctl.run("shard list").lines().count(), 1);
     assert!(
-        ctl.refused("shard show none")
+        ctl.rejected("shard show none")
             .contains("shards/none does not exist")
     );
-    assert!(ctl.refused("shard remove none").contains("404"));
+    assert!(ctl.rejected("shard remove none").contains("404"));
     let epoch = ctl.run("epoch");
     assert!(epoch.starts_with("epoch 1, serving\n"), "{epoch}");
     assert_eq!(line(&epoch, "0"), ["0", "1", "running"]);
@@ -235,7 +235,7 @@ fn transaction_is_read_from_toml_or_json() {
     let back = json!({"op": "patch", "path": "sites/web", "value": {"group": "app"}});
     fs::write(&file, json!({"operations": [back]}).to_string()).unwrap();
     assert!(
-        ctl.refused(&format!("transaction {name} --if-epoch 1"))
+        ctl.rejected(&format!("transaction {name} --if-epoch 1"))
             .contains("at epoch 2")
     );
     ctl.run(&format!("transaction {name} --if-epoch 2 --wait"));
@@ -244,9 +244,9 @@ fn transaction_is_read_from_toml_or_json() {
     let wrong = ["retries", "policy"]
         .map(|key| json!({"op": "patch", "path": "groups/app", "value": {key: "x"}}));
     fs::write(&file, json!({"operations": wrong}).to_string()).unwrap();
-    let refused = ctl.refused(&format!("transaction {name}"));
-    assert!(refused.contains("groups/app: retries: "), "{refused}");
-    assert!(refused.contains("groups/app: policy: "), "{refused}");
+    let rejected = ctl.rejected(&format!("transaction {name}"));
+    assert!(rejected.contains("groups/app: retries: "), "{rejected}");
+    assert!(rejected.contains("groups/app: policy: "), "{rejected}");
     assert_eq!(ctl.json("epoch")["epoch"]["published"], 3);
 }
 
@@ -290,10 +290,10 @@ fn tcp_address_requires_the_token_but_unix_socket_does_not() {
         ("group list", "the request has no token"),
         ("group list --token 0", "the token is wrong"),
     ] {
-        let refused = ctl.refused(line);
+        let rejected = ctl.rejected(line);
         assert!(
-            refused.contains(what) && refused.contains("--token-file"),
-            "{refused}"
+            rejected.contains(what) && rejected.contains("--token-file"),
+            "{rejected}"
         );
     }
     let file = proxy.directory().join("token");
@@ -314,10 +314,10 @@ fn control_characters_in_a_response_do_not_reach_the_terminal() {
         ..weir_state::Member::default()
     });
     let status = json!(status).to_string();
-    let refusal = json!({"detail": name}).to_string();
+    let rejection = json!({"detail": name}).to_string();
     let node = Upstream::http(move |request| match request.target() {
-        "/v1/status" | "/v1/status?backends" => Answer::new(200, "", status.as_bytes()),
-        _ => Answer::new(400, "", refusal.as_bytes()),
+        "/v1/status" | "/v1/status?backends" => ServerResponse::new(200, "", status.as_bytes()),
+        _ => ServerResponse::new(400, "", rejection.as_bytes()),
     });
     let ctl = Ctl::at(&node.address().to_string());
     for line in ["ctl status", "ctl status --json", "ctl node list"] {
@@ -333,8 +333,11 @@ fn control_characters_in_a_response_do_not_reach_the_terminal() {
 fn exit_codes_are_as_documented() {
     let nobody = Port::fresh();
     let ctl = Ctl::at(&nobody.address().to_string());
-    let refused = ctl.refused("group list");
-    assert!(refused.contains(&nobody.address().to_string()), "{refused}");
+    let rejected = ctl.rejected("group list");
+    assert!(
+        rejected.contains(&nobody.address().to_string()),
+        "{rejected}"
+    );
     for line in [
         "ctl",
         "ctl group",
@@ -348,7 +351,7 @@ fn exit_codes_are_as_documented() {
         assert_eq!(ctl.weir(&words).code, 2, "{line}");
     }
     assert!(
-        ctl.refused("transaction /nowhere/change.toml")
+        ctl.rejected("transaction /nowhere/change.toml")
             .contains("/nowhere/change.toml")
     );
     let help = ctl.weir(&["ctl", "--help"]);

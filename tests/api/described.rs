@@ -15,9 +15,8 @@ fn schemathesis_finds_no_deviation_from_the_api_description() {
     let program = cached("WEIR_SCHEMATHESIS", "schemathesis/bin/schemathesis");
     let upstream = Upstream::named("x");
     // Some of the requests make certificates that weir would order.
-    let authority =
-        "[acme]\ndirectory = \"https://127.0.0.1:1/\"\nstorage = \"DIRECTORY/acme.json\"\n";
-    let proxy = Settings::http_to(&[&upstream]).section(authority).start();
+    let ca = "[acme]\ndirectory = \"https://127.0.0.1:1/\"\nstorage = \"DIRECTORY/acme.json\"\n";
+    let proxy = Settings::http_to(&[&upstream]).section(ca).start();
     let description = format!("http://{}/v1/openapi.json", proxy.admin_address());
     let authorization = format!("Authorization: Bearer {TOKEN}");
     let examples = from_env("WEIR_TEST_EXAMPLES", 8).to_string();

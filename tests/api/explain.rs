@@ -116,7 +116,7 @@ fn explain_says_why_a_backend_cannot_be_chosen() {
 }
 
 #[test]
-fn invalid_explain_request_is_refused() {
+fn invalid_explain_request_is_rejected() {
     let upstream = Upstream::named("x");
     let proxy = Settings::http_to(&[&upstream])
         .listener("second", "http")
@@ -124,15 +124,15 @@ fn invalid_explain_request_is_refused() {
         .start();
     let api = proxy.api();
     assert_eq!(
-        api.post("/v1/explain", json!({})).refused(422),
+        api.post("/v1/explain", json!({})).rejected(422),
         ["- listener"]
     );
     api.post("/v1/explain", json!({"listener": "third"}))
-        .refused(404);
+        .rejected(404);
     api.post("/v1/explain", json!({"listener": "web", "client": "x"}))
-        .refused(422);
+        .rejected(422);
     let unknown = api.post("/v1/explain", json!({"listener": "web", "verb": "GET"}));
-    assert_eq!(unknown.refused(422), ["- verb"]);
+    assert_eq!(unknown.rejected(422), ["- verb"]);
     api.post("/v1/explain", json!({"listener": "web"}))
         .expect(200);
 }
@@ -149,8 +149,8 @@ fn explain_without_a_listener_counts_listeners_and_not_their_addresses() {
     let addresses = ports.map(|port| port.address().to_string());
     api.patch("/v1/listeners/second", json!({"address": addresses}))
         .expect(200);
-    let refusal = api.post("/v1/explain", json!({})).expect(422);
-    assert_eq!(refusal["errors"][0]["problem"], "there are 2 listeners");
+    let rejection = api.post("/v1/explain", json!({})).expect(422);
+    assert_eq!(rejection["errors"][0]["problem"], "there are 2 listeners");
 }
 
 #[test]

@@ -121,12 +121,12 @@ fn secrets_are_exported_only_on_request_and_survive_a_write_back() {
     assert!(now.contains(SECRET) && now.contains("retries = 9"), "{now}");
     // "(hidden)" stands for the stored secret, so it is rejected for a group that has none.
     group["name"] = "other".into();
-    let told = api.put("/v1/groups/other", group).refused(422);
+    let told = api.put("/v1/groups/other", group).rejected(422);
     assert_eq!(told, ["groups/other sticky.secret"]);
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), &shown).unwrap();
-    let refused = weir(&["-t", "-c", file.path().to_str().unwrap()]);
-    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let rejected = weir(&["-t", "-c", file.path().to_str().unwrap()]);
+    let said = String::from_utf8_lossy(&rejected.stderr).into_owned();
     assert!(
         said.contains("is hidden: this was exported without secrets"),
         "{said}"

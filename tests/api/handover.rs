@@ -21,24 +21,24 @@ fn change(window: &str) -> Value {
 }
 
 impl World {
-    /// Returns the backend that answers for a key, or the status of an error.
+    /// Returns the backend that serves a key, or the status of an error.
     #[track_caller]
     fn owner(&self, key: &str) -> String {
         let request = format!("GET / HTTP/1.1\r\nHost: test\r\nX-Key: {key}\r\n\r\n");
-        let answer = self.proxy.client().ask(&request);
-        match answer.status() {
-            200 => answer.text(),
+        let response = self.proxy.client().ask(&request);
+        match response.status() {
+            200 => response.text(),
             status => status.to_string(),
         }
     }
 }
 
 #[test]
-fn handover_prefers_new_group_and_falls_back_to_former_group() {
+fn handover_prefers_new_group_and_falls_back_to_previous_group() {
     let world = world();
     let api = world.proxy.api();
     assert_eq!(world.owner("x"), "old");
-    api.get("/v1/shards/s/handover").refused(404);
+    api.get("/v1/shards/s/handover").rejected(404);
     let operation = json!({"op": "patch", "path": "shards/s", "value": change("10m")});
     let plan = api
         .post("/v1/plan", json!({"operations": [operation]}))
@@ -51,7 +51,7 @@ fn handover_prefers_new_group_and_falls_back_to_former_group() {
     // The new owner is not running yet, so the previous one still responds.
     assert_eq!(world.owner("x"), "old");
     assert_eq!(world.owner("z"), "old");
-    let progress = world.one_was_taken_by_the_former();
+    let progress = world.one_was_taken_by_the_previous();
     let moves = &progress["moves"];
     assert_eq!(
         moves[0],
@@ -72,8 +72,8 @@ fn handover_prefers_new_group_and_falls_back_to_former_group() {
     // Aborting the handover affects the new owner at once.
     world.proxy.ctl().run("--wait shard abort s");
     assert_eq!(world.owner("y"), "old");
-    api.get("/v1/shards/s/handover").refused(404);
-    api.delete("/v1/shards/s/handover").refused(404);
+    api.get("/v1/shards/s/handover").rejected(404);
+    api.delete("/v1/shards/s/handover").rejected(404);
     let rule = api.get("/v1/shards/s").expect(200);
     let keys = &rule["value"]["map"][0]["key"];
     assert_eq!(*keys, json!(["x", "y", "z"]), "{rule}");
@@ -81,13 +81,13 @@ fn handover_prefers_new_group_and_falls_back_to_former_group() {
 }
 
 #[test]
-fn handover_ends_after_its_window_and_is_refused_if_no_key_moves() {
+fn handover_ends_after_its_window_and_is_rejected_if_no_key_moves() {
     let world = world();
     let api = world.proxy.api();
     let alone = api.patch("/v1/shards/s", json!({"handover": "10m"}));
-    let mistakes = alone.refused(422);
+    let errors = alone.rejected(422);
     assert!(
-        mistakes.iter().any(|told| told.contains("handover")),
+        errors.iter().any(|told| told.contains("handover")),
         "{}",
         alone.text
     );
@@ -98,12 +98,12 @@ fn handover_ends_after_its_window_and_is_refused_if_no_key_moves() {
         ["502", "503"].contains(&world.owner("x").as_str())
     });
     assert_eq!(world.owner("z"), "old");
-    api.delete("/v1/shards/s/handover").refused(404);
+    api.delete("/v1/shards/s/handover").rejected(404);
     assert!(!api.get("/v1/export").text.contains("handover]"));
     // Replacing the rule removes the handover.
     let rule = json!({"key": {"header": "x-key"}, "map": [{"key": ["x"], "group": "old"}]});
     api.put("/v1/shards/s", rule).expect(200);
-    api.get("/v1/shards/s/handover").refused(404);
+    api.get("/v1/shards/s/handover").rejected(404);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn handover_holds_behind_another_rule_which_protects_it_from_removal() {
 
     api.patch("/v1/shards/tenants?wait=node", change("10m"))
         .expect(200);
-    // The new owner is not running, so the former one responds.
+    // The new owner is not running, so the previous one responds.
     assert_eq!(world.owner("x"), "old");
     let progress = api.get("/v1/shards/tenants/handover").expect(200);
     assert_eq!(progress["requests_to_previous"], 1, "{progress}");
@@ -139,21 +139,21 @@ fn handover_holds_behind_another_rule_which_protects_it_from_removal() {
     let second = "second choice: group old, until the handover of shard rule tenants ends\n";
     assert!(explained.contains(second), "{explained}");
 
-    let refused = api.delete("/v1/shards/tenants");
-    assert_eq!(refused.refused(409), ["shards/s modulo[#1].shard"]);
+    let rejected = api.delete("/v1/shards/tenants");
+    assert_eq!(rejected.rejected(409), ["shards/s modulo[#1].shard"]);
     assert!(
-        refused.text.contains("change or remove shards/s first"),
+        rejected.text.contains("change or remove shards/s first"),
         "{}",
-        refused.text
+        rejected.text
     );
     let circle = json!({"map": null, "modulo": [{"shard": "s"}]});
     let circle = api.patch("/v1/shards/tenants", circle);
-    assert_eq!(circle.refused(422), ["shards/s "]);
+    assert_eq!(circle.rejected(422), ["shards/s "]);
     assert!(circle.text.contains("s -> tenants -> s"), "{}", circle.text);
 }
 
 #[test]
-fn former_group_is_found_by_the_former_key() {
+fn previous_group_is_found_by_the_previous_key() {
     let world = world();
     let api = world.proxy.api();
     let joined = json!([{"header": "x-region"}, {"header": "x-key"}]);
@@ -166,7 +166,7 @@ fn former_group_is_found_by_the_former_key() {
     let request = "GET / HTTP/1.1\r\nHost: test\r\nX-Region: eu\r\nX-Key: x\r\n\r\n";
     // The new owner is not running.
     assert_eq!(world.proxy.client().ask(request).text(), "old");
-    world.one_was_taken_by_the_former();
+    world.one_was_taken_by_the_previous();
     world.proxy.ctl().run("--wait shard abort s");
     assert_eq!(world.owner("x"), "old");
 }
@@ -184,8 +184,8 @@ fn one_entry_of_a_map_is_handed_over_and_removed_by_its_key() {
     assert!(ctl.run("shard map show s x").ends_with("group = \"new\"\n"));
     ctl.run("shard map remove s z --wait");
     assert_eq!(world.owner("z"), "404");
-    let refused = ctl.refused("shard map remove s z");
-    assert!(refused.contains("no entry for \"z\""), "{refused}");
+    let rejected = ctl.rejected("shard map remove s z");
+    assert!(rejected.contains("no entry for \"z\""), "{rejected}");
     let aborted = ctl.run("shard abort s --wait");
     assert_eq!(
         aborted,
@@ -236,5 +236,9 @@ fn rule_that_would_rebalance_credentials_serves_and_needs_attention() {
         status.contains("credentials cannot be rebalanced"),
         "{status}"
     );
-    world.proxy.api().get("/v1/shards/s/rebalance").refused(409);
+    world
+        .proxy
+        .api()
+        .get("/v1/shards/s/rebalance")
+        .rejected(409);
 }

@@ -32,7 +32,7 @@ fn new_group_serves_requests_of_its_route_until_both_are_deleted() {
     api.delete("/v1/sites/web/routes/new?wait=node").expect(200);
     assert_eq!(proxy.client().get("/two").text(), "one");
     api.delete("/v1/groups/new").expect(200);
-    api.get("/v1/groups/new").refused(404);
+    api.get("/v1/groups/new").rejected(404);
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_patch_merges_and_null_removes() {
     );
     api.patch("/v1/settings", json!({"shutdown": {"drain_timeout": "1s"}}))
         .expect(200);
-    api.patch("/v1/groups/none", json!({})).refused(404);
+    api.patch("/v1/groups/none", json!({})).rejected(404);
 }
 
 #[test]
@@ -122,22 +122,22 @@ fn weight_policy_and_state_have_their_own_endpoints() {
     assert_eq!(value["value"]["weight"], 7);
     let told = api
         .put(&format!("{backend}/weight"), json!({"weight": 70_000}))
-        .refused(422);
+        .rejected(422);
     assert_eq!(
         told,
         [format!("groups/app/backends/{} weight", one.address())]
     );
     api.put(&format!("{backend}/weight"), json!({"weight": 1, "x": 1}))
-        .refused(422);
+        .rejected(422);
     api.put(&format!("{backend}/weight"), json!({}))
-        .refused(422);
+        .rejected(422);
     let value = api.put(
         "/v1/groups/app/policy",
         json!({"policy": "least_connections"}),
     );
     assert_eq!(value.expect(200)["value"]["policy"], "least_connections");
     api.put("/v1/groups/app/policy", json!({"policy": "worst"}))
-        .refused(422);
+        .rejected(422);
     for (action, state) in [
         ("drain", json!("drain")),
         ("maint", json!("maint")),
@@ -179,7 +179,7 @@ fn route_can_be_inserted_before_another() {
     let narrow = json!({"path_prefix": "/x/y", "group": "other"});
     let late = api
         .put("/v1/sites/web/routes/narrow", narrow.clone())
-        .refused(422);
+        .rejected(422);
     assert_eq!(
         late,
         ["sites/web/routes/narrow "],
@@ -198,34 +198,34 @@ fn invalid_request_gets_a_fitting_status_and_changes_nothing() {
     let api = proxy.api();
     let epoch = api.get("/v1/groups").epoch();
     api.ask("PUT", "/v1/groups/x", Some("{".into()))
-        .refused(400);
+        .rejected(400);
     api.ask("PUT", "/v1/groups/x", Some("[]".into()))
-        .refused(400);
+        .rejected(400);
     api.with("Content-Type", "text/plain")
         .put("/v1/groups/x", json!({}))
-        .refused(415);
+        .rejected(415);
     api.put("/v1/groups/x?wait=for-ever", json!({}))
-        .refused(400);
+        .rejected(400);
     api.put("/v1/groups/x?wait=node&timeout=0", json!({}))
-        .refused(400);
-    api.put("/v1/groups/x?nonsense=1", json!({})).refused(400);
-    api.get("/v1/groups/none/backends").refused(404);
-    api.get("/v1/groups/%2F").refused(404);
+        .rejected(400);
+    api.put("/v1/groups/x?nonsense=1", json!({})).rejected(400);
+    api.get("/v1/groups/none/backends").rejected(404);
+    api.get("/v1/groups/%2F").rejected(404);
     let no_such_method = api.ask("DELETE", "/v1/settings", None);
-    no_such_method.refused(405);
+    no_such_method.rejected(405);
     assert!(no_such_method.head.field("allow").is_some());
-    api.get("/v1/nothing").refused(404);
+    api.get("/v1/nothing").rejected(404);
     let large = json!({"x": "y".repeat(5_000_000)});
-    api.put("/v1/groups/x", large).refused(413);
+    api.put("/v1/groups/x", large).rejected(413);
     let told = api
         .put("/v1/groups/x", json!({"backends": ["a"], "retrys": 1}))
-        .refused(422);
+        .rejected(422);
     assert_eq!(told, ["groups/x retrys", "groups/x/backends/a address"]);
     let told = api
         .patch("/v1/settings", json!({"workers": 2}))
-        .refused(422);
+        .rejected(422);
     assert_eq!(told, ["settings workers"]);
-    let told = api.delete("/v1/groups/app").refused(409);
+    let told = api.delete("/v1/groups/app").rejected(409);
     assert_eq!(told, ["sites/web group"]);
     assert_eq!(api.get("/v1/groups").epoch(), epoch);
 }
@@ -240,9 +240,9 @@ fn listener_on_an_address_in_use_gets_409_and_is_not_stored() {
     let taken = std::net::TcpListener::bind(address).unwrap();
     let epoch = api.get("/v1/listeners").epoch();
     let listener = json!({"address": address});
-    let refused = api.put("/v1/listeners/second", listener.clone());
-    refused.refused(409);
-    assert!(refused.text.contains("in use"), "{}", refused.text);
+    let rejected = api.put("/v1/listeners/second", listener.clone());
+    rejected.rejected(409);
+    assert!(rejected.text.contains("in use"), "{}", rejected.text);
     assert_eq!(api.get("/v1/listeners").epoch(), epoch);
     drop(taken);
     // A process that another test is just starting holds a copy of the socket for a moment.

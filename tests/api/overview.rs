@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Settings, Upstream};
+use crate::support::{ServerResponse, Settings, Upstream};
 
 fn count(buckets: &Value) -> u64 {
     let buckets: Vec<u64> = serde_json::from_value(buckets.clone()).unwrap();
@@ -12,8 +12,8 @@ fn count(buckets: &Value) -> u64 {
 #[test]
 fn status_counts_match_the_requests_sent() {
     let upstream = Upstream::http(|request| match request.head.target() {
-        "/broken" => Answer::new(500, "", b""),
-        _ => Answer::text("fine"),
+        "/broken" => ServerResponse::new(500, "", b""),
+        _ => ServerResponse::text("fine"),
     });
     let proxy = Settings::http_to(&[&upstream]).workers("2").start();
     for _ in 0..20 {
@@ -49,8 +49,8 @@ fn status_counts_match_the_requests_sent() {
 #[test]
 fn status_contains_the_busiest_sites_that_match_a_search() {
     let upstream = Upstream::http(|request| match request.head.target() {
-        "/broken" => Answer::new(500, "", b""),
-        _ => Answer::text("fine"),
+        "/broken" => ServerResponse::new(500, "", b""),
+        _ => ServerResponse::text("fine"),
     });
     let proxy = Settings::http_to(&[&upstream]).start();
     for number in 0..120 {
@@ -159,11 +159,11 @@ fn invalid_latency_slots_get_400() {
     let upstream = Upstream::named("x");
     let proxy = Settings::http_to(&[&upstream]).start();
     let api = proxy.api();
-    api.get("/v1/backends?latency=x").refused(400);
-    api.get("/v1/backends?other=1").refused(400);
+    api.get("/v1/backends?latency=x").rejected(400);
+    api.get("/v1/backends?other=1").rejected(400);
     let many = vec!["1"; 201].join(",");
     api.get(&format!("/v1/backends?latency={many}"))
-        .refused(400);
+        .rejected(400);
     let listed = api.get("/v1/backends?latency=4000000").expect(200);
     assert_eq!(listed["items"][0]["buckets"], Value::Null);
 }

@@ -82,7 +82,7 @@ fn plan_reports_groups_left_without_a_backend() {
 }
 
 #[test]
-fn plan_is_refused_with_the_same_errors_as_the_change() {
+fn plan_is_rejected_with_the_same_errors_as_the_change() {
     let (one, two) = (Upstream::named("a"), Upstream::named("b"));
     let proxy = sharded(&one, &two).start();
     let api = proxy.api();
@@ -111,11 +111,11 @@ fn plan_is_refused_with_the_same_errors_as_the_change() {
         json!({"operations": [{"op": "patch", "path": "groups/a", "value": {"retries": 1}}]});
     api.with("If-Match", "\"9\"")
         .post("/v1/plan", good.clone())
-        .refused(412);
+        .rejected(412);
     for keys in [json!(0), json!(1 << 21), json!("all")] {
         let mut body = good.clone();
         body["keys"] = keys;
-        assert_eq!(api.post("/v1/plan", body).refused(422), ["- keys"]);
+        assert_eq!(api.post("/v1/plan", body).rejected(422), ["- keys"]);
     }
 }
 
@@ -171,9 +171,9 @@ fn plan_command_prints_the_plan_and_applies_nothing() {
         "[[operations]]\nop = \"delete\"\npath = \"groups/app\"\n",
     )
     .unwrap();
-    let refused = ctl.weir(&["plan", name]);
-    assert_eq!((refused.code, &*refused.out), (1, ""));
-    assert!(refused.err.contains("409"), "{}", refused.err);
+    let rejected = ctl.weir(&["plan", name]);
+    assert_eq!((rejected.code, &*rejected.out), (1, ""));
+    assert!(rejected.err.contains("409"), "{}", rejected.err);
     assert_eq!(proxy.api().get("/v1/groups").epoch(), 1);
 }
 

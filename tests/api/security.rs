@@ -19,9 +19,9 @@ fn api_request_without_the_right_token_gets_401() {
         "/v1/export",
         "/v1/openapi.json",
     ] {
-        let refused = api.get(target);
-        refused.refused(401);
-        assert_eq!(refused.head.field("www-authenticate"), Some("Bearer"));
+        let rejected = api.get(target);
+        rejected.rejected(401);
+        assert_eq!(rejected.head.field("www-authenticate"), Some("Bearer"));
     }
     for shown in [
         "Bearer",
@@ -30,10 +30,10 @@ fn api_request_without_the_right_token_gets_401() {
         "Basic MDE6",
         "Bearer 0123456789abcdef",
     ] {
-        let refused = api.with("Authorization", shown);
-        refused
+        let rejected = api.with("Authorization", shown);
+        rejected
             .patch("/v1/groups/app", json!({"retries": 1}))
-            .refused(401);
+            .rejected(401);
     }
     for target in ["/ready", "/live", "/metrics"] {
         assert_eq!(api.get(target).status(), 200, "{target} is open");
@@ -55,14 +55,14 @@ fn token_is_read_from_token_file_and_a_reload_replaces_it_with_its_sessions() {
     let line = format!("token_file = {:?}", file.path());
     let proxy = Settings::http_to(&[&upstream]).admin_with(&line).start();
     let api = proxy.api_without_token();
-    api.get("/v1/groups").refused(401);
+    api.get("/v1/groups").rejected(401);
     proxy.api().get("/v1/groups").expect(200);
 
     let with = |secret: &str| api.with("Authorization", format!("Bearer {secret}"));
     let login = proxy.api().ask("POST", "/login", None).expect(200);
     let session = with(login["session"].as_str().unwrap());
-    session.ask("POST", "/login", None).refused(401);
-    session.get("/v1/export?secrets=true").refused(403);
+    session.ask("POST", "/login", None).rejected(401);
+    session.get("/v1/export?secrets=true").rejected(403);
     assert_eq!(session.get("/v1/export").status(), 200);
     let new = "another-long-token";
     for (content, warns) in [(TOKEN, false), ("short", true), (new, false)] {
@@ -73,13 +73,13 @@ fn token_is_read_from_token_file_and_a_reload_replaces_it_with_its_sessions() {
             .to_string();
         assert_eq!(reload.contains("token stays valid"), warns, "{reload}");
     }
-    session.get("/v1/groups").refused(401);
-    with(TOKEN).get("/v1/groups").refused(401);
+    session.get("/v1/groups").rejected(401);
+    with(TOKEN).get("/v1/groups").rejected(401);
     with(new).get("/v1/groups").expect(200);
 }
 
 #[test]
-fn request_through_a_proxy_is_refused_without_a_token() {
+fn request_through_a_proxy_is_rejected_without_a_token() {
     let proxy = Settings::http_to(&[&Upstream::named("x")]).start();
     for (name, value) in [
         ("X-Forwarded-For", "10.0.0.1"),
@@ -88,7 +88,7 @@ fn request_through_a_proxy_is_refused_without_a_token() {
     ] {
         let through = proxy.api_without_token().with(name, value);
         for target in ["/v1/export", "/metrics", "/ui/"] {
-            through.get(target).refused(403);
+            through.get(target).rejected(403);
         }
     }
     let known = proxy.api().with("X-Forwarded-For", "10.0.0.1");
@@ -102,7 +102,7 @@ fn cross_site_request_gets_403() {
     for site in ["cross-site", "same-site"] {
         let script = api.with("Sec-Fetch-Site", site);
         for target in ["/v1/export", "/metrics", "/nothing"] {
-            script.get(target).refused(403);
+            script.get(target).rejected(403);
         }
     }
     for (target, status) in [
@@ -135,11 +135,11 @@ fn unknown_host_name_gets_403_on_every_path() {
         ("weir1.example:9901", 200),
         ("[::1]:9901", 200),
     ] {
-        let answer = api.with("Host", host).get("/metrics");
-        assert_eq!(answer.status(), status, "{host}");
+        let response = api.with("Host", host).get("/metrics");
+        assert_eq!(response.status(), status, "{host}");
     }
     let rebound = api.with("Host", "evil.example:9901");
-    rebound.get("/v1/export").refused(403);
+    rebound.get("/v1/export").rejected(403);
 }
 
 /// The session is not a cookie, because a browser sends cookies to every port of a host: to web
@@ -148,12 +148,12 @@ fn unknown_host_name_gets_403_on_every_path() {
 fn login_gives_a_session_that_a_browser_sends_to_no_other_port() {
     let proxy = Settings::http_to(&[&Upstream::named("x")]).start();
     let wrong = proxy.api_without_token().with("Authorization", "Bearer 0");
-    let refused = wrong.ask("POST", "/login", None);
-    refused.refused(401);
-    assert!(refused.text.contains("the token is wrong"), "{refused:?}");
-    let answer = proxy.api().ask("POST", "/login", None);
-    assert_eq!(answer.head.field("set-cookie"), None);
-    let session = answer.expect(200)["session"].clone();
+    let rejected = wrong.ask("POST", "/login", None);
+    rejected.rejected(401);
+    assert!(rejected.text.contains("the token is wrong"), "{rejected:?}");
+    let response = proxy.api().ask("POST", "/login", None);
+    assert_eq!(response.head.field("set-cookie"), None);
+    let session = response.expect(200)["session"].clone();
     let session = session.as_str().expect("the secret of the session");
     let browser = proxy.api_without_token();
     let page = browser.with("Authorization", format!("Bearer {session}"));
@@ -161,7 +161,7 @@ fn login_gives_a_session_that_a_browser_sends_to_no_other_port() {
         .expect(200);
     let port = proxy.admin_address().port();
     let cookie = browser.with("Cookie", format!("weir-{port}={session}"));
-    cookie.get("/v1/groups").refused(401);
+    cookie.get("/v1/groups").rejected(401);
 }
 
 #[test]

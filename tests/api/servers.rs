@@ -35,7 +35,7 @@ fn rpc_adds_and_removes_servers_by_id() {
         "adding it again changes nothing"
     );
     let other = json!({"server_id": "s2", "address": "127.0.0.1:9"});
-    rpc(&api, "add_server", other).refused(409);
+    rpc(&api, "add_server", other).rejected(409);
     let mut client = proxy.client();
     let seen: BTreeSet<String> = (0..20).map(|_| client.get("/").text()).collect();
     assert_eq!(seen, BTreeSet::from(["one".to_owned(), "two".to_owned()]));
@@ -43,8 +43,8 @@ fn rpc_adds_and_removes_servers_by_id() {
     rpc(&api, "remove_server", first.clone()).expect(200);
     let seen: BTreeSet<String> = (0..10).map(|_| proxy.client().get("/").text()).collect();
     assert_eq!(seen, BTreeSet::from(["two".to_owned()]));
-    rpc(&api, "remove_server", first).refused(404);
-    rpc(&api, "remove_server", json!({"server_id": "s2"})).refused(409);
+    rpc(&api, "remove_server", first).rejected(404);
+    rpc(&api, "remove_server", json!({"server_id": "s2"})).rejected(409);
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn health_check_failed_excludes_server_until_health_check_passed() {
     let mut client = proxy.client();
     let seen: BTreeSet<String> = (0..20).map(|_| client.get("/").text()).collect();
     assert_eq!(seen.len(), 2);
-    rpc(&api, "health_check_failed", json!({"server_id": "none"})).refused(404);
+    rpc(&api, "health_check_failed", json!({"server_id": "none"})).rejected(404);
 }
 
 #[test]
@@ -94,12 +94,12 @@ fn rpc_picks_servers_in_turn_without_contacting_them() {
         assert_eq!(upstream.accepted(), 0);
     }
     next(&api, json!({"key": "tenant-7"})).expect(200);
-    next(&api, json!({"group": "none"})).refused(404);
+    next(&api, json!({"group": "none"})).rejected(404);
     for id in [&one, &two] {
         let body = json!({"server_id": id.address().to_string()});
         rpc(&api, "health_check_failed", body).expect(200);
     }
-    next(&api, json!({})).refused(409);
+    next(&api, json!({})).rejected(409);
 }
 
 #[test]
@@ -107,14 +107,14 @@ fn rpc_needs_a_group_name_if_there_are_several_groups() {
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));
     let proxy = Settings::http_to(&[&one]).group("b", &[&two]).start();
     let api = proxy.api();
-    assert_eq!(next(&api, json!({})).refused(422), ["- group"]);
+    assert_eq!(next(&api, json!({})).rejected(422), ["- group"]);
     let server = next(&api, json!({"group": "b"})).expect(200);
     assert_eq!(server["address"], two.address().to_string());
     let server = json!({"server_id": "s", "address": "127.0.0.1:9"});
-    assert_eq!(rpc(&api, "add_server", server).refused(422), ["- group"]);
+    assert_eq!(rpc(&api, "add_server", server).rejected(422), ["- group"]);
     let unknown = json!({"server": "s"});
     assert_eq!(
-        rpc(&api, "remove_server", unknown).refused(422),
+        rpc(&api, "remove_server", unknown).rejected(422),
         ["- server"]
     );
 }
@@ -131,12 +131,12 @@ fn server_needs_no_group_if_its_id_is_unique() {
     for call in ["health_check_failed", "health_check_passed"] {
         let reply = rpc(&api, call, unique.clone()).expect(200);
         assert_eq!(reply["path"], "groups/b/backends/x9");
-        assert_eq!(rpc(&api, call, in_both.clone()).refused(422), ["- group"]);
+        assert_eq!(rpc(&api, call, in_both.clone()).rejected(422), ["- group"]);
     }
-    let refused = rpc(&api, "remove_server", in_both).refused(422);
-    assert_eq!(refused, ["- group"]);
+    let rejected = rpc(&api, "remove_server", in_both).rejected(422);
+    assert_eq!(rejected, ["- group"]);
     rpc(&api, "remove_server", unique.clone()).expect(200);
-    rpc(&api, "remove_server", unique).refused(404);
+    rpc(&api, "remove_server", unique).rejected(404);
 }
 
 #[test]
@@ -152,8 +152,8 @@ fn next_server_needs_no_body_and_no_arguments_with_one_group() {
     }
     let by_query = |query: &str| api.get(&format!("{call}?{query}"));
     by_query("group=app&key=tenant-7").expect(200);
-    by_query("group=none").refused(404);
-    by_query("server=one").refused(400);
+    by_query("group=none").rejected(404);
+    by_query("server=one").rejected(400);
     assert_eq!(one.accepted(), 0);
 }
 

@@ -58,12 +58,12 @@ fn site_gets_an_access_log_of_its_own_while_weir_runs() {
         own.lines().count() == 1 && own.contains("\"GET /b HTTP/1.1\" 200"),
         "{own}"
     );
-    let refusal = ctl.refused("site set shop access_log.path=/etc/cron.d/x");
-    assert!(refusal.contains("log.site_directory"), "{refusal}");
+    let rejection = ctl.rejected("site set shop access_log.path=/etc/cron.d/x");
+    assert!(rejection.contains("log.site_directory"), "{rejection}");
 }
 
 #[test]
-fn site_changes_from_blue_to_green_and_the_answer_names_the_line_that_a_reload_brings_back() {
+fn site_changes_from_blue_to_green_and_the_response_names_the_line_that_a_reload_brings_back() {
     let (blue, green) = (Upstream::named("blue"), Upstream::named("green"));
     let site = "[[site]]\nname = \"shop\"\nhosts = \"shop.test\"\ngroup = \"blue\"";
     let proxy = Settings::http_to(&[&blue])

@@ -47,10 +47,10 @@ fn each_store_has_its_own_hash_seed_and_export_includes_it() {
     // it.
     let value = api.get("/v1/settings").expect(200)["value"].clone();
     api.put("/v1/settings", value).expect(200);
-    let refused = api
+    let rejected = api
         .patch("/v1/settings", json!({"hash_seed": 1}))
-        .refused(422);
-    assert_eq!(refused, ["settings hash_seed"]);
+        .rejected(422);
+    assert_eq!(rejected, ["settings hash_seed"]);
     assert_eq!(
         api.patch("/v1/settings", json!({"hash_seed": null}))
             .status(),
@@ -67,9 +67,9 @@ fn each_store_has_its_own_hash_seed_and_export_includes_it() {
         .unwrap();
     assert_eq!(line, format!("hash_seed = {first}"));
     let plain = Settings::http_to(&[&upstream]).start();
-    let of_file = plain.api().get("/v1/settings").expect(200)["value"].clone();
+    let from_file = plain.api().get("/v1/settings").expect(200)["value"].clone();
     assert_eq!(
-        of_file.get("hash_seed"),
+        from_file.get("hash_seed"),
         None,
         "a node without a store has no seed of its own"
     );
@@ -308,7 +308,7 @@ fn stored_route_that_tests_a_header_of_its_login_is_closed_and_a_new_one_is_reje
         check.err.contains("tests x-user") && !check.err.contains(": valid"),
         "{check:?}"
     );
-    let error = ctl.refused("route add shop new header.name=x-user header.value=a group=app");
+    let error = ctl.rejected("route add shop new header.name=x-user header.value=a group=app");
     assert!(error.contains("[[shard]]"), "{error}");
     ctl.run("site set shop priority=high");
     ctl.run("route remove shop admin --wait");

@@ -23,7 +23,7 @@ fn transaction_is_applied_as_one_epoch() {
     done.expect(200);
     assert_eq!(done.epoch(), before + 1);
     assert_eq!(proxy.client().get("/").text(), "two");
-    api.get("/v1/groups/app").refused(404);
+    api.get("/v1/groups/app").rejected(404);
 }
 
 #[test]
@@ -43,16 +43,16 @@ fn transaction_with_one_invalid_operation_changes_nothing() {
         (json!({"op": "burn", "path": "groups/app"}), 422),
         (json!({"op": "put", "path": "groups/app"}), 422),
     ] {
-        let refused = api.post("/v1/transaction", json!({"operations": [good, bad]}));
-        refused.refused(status);
+        let rejected = api.post("/v1/transaction", json!({"operations": [good, bad]}));
+        rejected.rejected(status);
     }
     api.post("/v1/transaction", json!({"operations": []}))
-        .refused(422);
+        .rejected(422);
     let old = api.with("If-Match", "\"0\"");
     old.post("/v1/transaction", json!({"operations": [good]}))
-        .refused(412);
+        .rejected(412);
     assert_eq!(api.get("/v1/groups").epoch(), before);
-    api.get("/v1/groups/new").refused(404);
+    api.get("/v1/groups/new").rejected(404);
 }
 
 /// Values that change together are never seen apart by any reader.

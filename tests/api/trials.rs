@@ -5,19 +5,19 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Client, Proxy, Settings, Upstream, eventually};
+use crate::support::{Client, Proxy, ServerResponse, Settings, Upstream, eventually};
 
 const SITE: &str = "/v1/sites/web";
 
 /// Returns settings with the groups `app` and `new`. Clients are named by X-Forwarded-For.
-pub fn settings(present: &Upstream, new: &Upstream) -> Settings {
-    let settings = Settings::http_to(&[present]).with("trusted_proxies", "[\"127.0.0.0/8\"]");
+pub fn settings(current: &Upstream, new: &Upstream) -> Settings {
+    let settings = Settings::http_to(&[current]).with("trusted_proxies", "[\"127.0.0.0/8\"]");
     settings.group("new", &[new]).ejecting_nobody()
 }
 
 /// Returns a backend that fails every request.
 pub fn failing() -> Upstream {
-    Upstream::http(|_| Answer::new(500, "", b"new"))
+    Upstream::http(|_| ServerResponse::new(500, "", b"new"))
 }
 
 /// Sends one request for each of `count` clients, and returns the numbers of those that get "new".
@@ -58,8 +58,8 @@ pub fn result(proxy: &Proxy) -> Value {
 
 #[test]
 fn failing_change_reaches_only_its_clients_and_is_reverted_with_an_example() {
-    let (present, new) = (Upstream::named("old"), failing());
-    let proxy = settings(&present, &new).start();
+    let (current, new) = (Upstream::named("old"), failing());
+    let proxy = settings(&current, &new).start();
     begin(&proxy, "5m");
     let on_trial = clients_with_new(&proxy, 60);
     assert!((10..=50).contains(&on_trial.len()), "{on_trial:?}");
@@ -82,8 +82,8 @@ fn failing_change_reaches_only_its_clients_and_is_reverted_with_an_example() {
 
 #[test]
 fn harmless_change_is_accepted_for_all_clients() {
-    let (present, new) = (Upstream::named("old"), Upstream::named("new"));
-    let proxy = settings(&present, &new).start();
+    let (current, new) = (Upstream::named("old"), Upstream::named("new"));
+    let proxy = settings(&current, &new).start();
     // A busy machine needs a longer trial for the same requests.
     let is_accepted = ["2s", "4s", "8s", "16s"].iter().any(|duration| {
         begin(&proxy, duration);
@@ -96,8 +96,8 @@ fn harmless_change_is_accepted_for_all_clients() {
 
 #[test]
 fn change_without_enough_traffic_is_reverted_unless_it_is_to_be_kept() {
-    let (present, new) = (Upstream::named("old"), Upstream::named("new"));
-    let proxy = settings(&present, &new).start();
+    let (current, new) = (Upstream::named("old"), Upstream::named("new"));
+    let proxy = settings(&current, &new).start();
     for (terms, state, clients) in [
         ("1s", "unsure_reverted", 0),
         ("1s&if_unsure=keep", "unsure_kept", 20),
@@ -117,31 +117,31 @@ fn change_without_enough_traffic_is_reverted_unless_it_is_to_be_kept() {
 
 #[test]
 fn operator_ends_a_trial_and_other_changes_go_on_meanwhile() {
-    let (present, new) = (Upstream::named("old"), Upstream::named("new"));
-    let proxy = settings(&present, &new).start();
+    let (current, new) = (Upstream::named("old"), Upstream::named("new"));
+    let proxy = settings(&current, &new).start();
     let (api, ctl) = (proxy.api(), proxy.ctl());
-    api.get("/v1/trial").refused(404);
+    api.get("/v1/trial").rejected(404);
     assert!(
-        ctl.refused("trial accept")
+        ctl.rejected("trial accept")
             .contains("no change is on trial")
     );
     assert!(
-        ctl.refused("listener set web backlog=9 --trial 5m")
+        ctl.rejected("listener set web backlog=9 --trial 5m")
             .contains("cannot be on trial")
     );
     assert!(
-        ctl.refused("reload --trial 5m")
+        ctl.rejected("reload --trial 5m")
             .contains("all clients at once")
     );
     for command in ["connection close --client 127.0.0.1", "log-level debug"] {
-        let refusal = ctl.refused(&format!("{command} --trial 5m"));
-        assert!(refusal.contains("all clients at once"), "{refusal}");
+        let rejection = ctl.rejected(&format!("{command} --trial 5m"));
+        assert!(rejection.contains("all clients at once"), "{rejection}");
     }
     for (verb, clients) in [("revert", 0), ("accept", 60)] {
         begin(&proxy, "1h");
         let on_trial = clients_with_new(&proxy, 60);
         assert!(
-            ctl.refused("site set web ignore_client_abort=true")
+            ctl.rejected("site set web ignore_client_abort=true")
                 .contains("on trial until")
         );
         ctl.run(&format!("group set app retries={} --wait", clients / 10));
@@ -159,8 +159,8 @@ fn operator_ends_a_trial_and_other_changes_go_on_meanwhile() {
 
 #[test]
 fn states_of_backends_hold_in_a_group_on_trial() {
-    let (present, new) = (Upstream::named("old"), Upstream::named("new"));
-    let proxy = Settings::http_to(&[&present, &new])
+    let (current, new) = (Upstream::named("old"), Upstream::named("new"));
+    let proxy = Settings::http_to(&[&current, &new])
         .with("trusted_proxies", "[\"127.0.0.0/8\"]")
         .start();
     let (api, ctl) = (proxy.api(), proxy.ctl());
@@ -202,9 +202,9 @@ fn call_that_changes_nothing_does_not_show_the_trial_of_another() {
 }
 
 #[test]
-fn node_that_is_killed_in_a_trial_starts_with_the_former_configuration() {
-    let (present, new) = (Upstream::named("old"), Upstream::named("new"));
-    let mut proxy = settings(&present, &new).with_store().start();
+fn node_that_is_killed_in_a_trial_starts_with_the_previous_configuration() {
+    let (current, new) = (Upstream::named("old"), Upstream::named("new"));
+    let mut proxy = settings(&current, &new).with_store().start();
     begin(&proxy, "1h&if_unsure=keep");
     assert!(!clients_with_new(&proxy, 60).is_empty());
     proxy.kill_and_start();
@@ -216,14 +216,14 @@ fn node_that_is_killed_in_a_trial_starts_with_the_former_configuration() {
 
 #[test]
 fn change_that_is_in_the_file_of_a_node_without_a_store_cannot_be_on_trial() {
-    let (present, new) = (Upstream::named("old"), Upstream::named("new"));
-    let proxy = settings(&present, &new).start();
+    let (current, new) = (Upstream::named("old"), Upstream::named("new"));
+    let proxy = settings(&current, &new).start();
     let (file, text) = (proxy.directory().join("weir.toml"), proxy.text());
     fs::write(&file, text.replace("group = \"app\"", "group = \"new\"")).unwrap();
     let apply = format!("apply --yes {}", file.display());
     for command in [&*apply, "site set web group=new"] {
-        let refusal = proxy.ctl().refused(&format!("{command} --trial 1h"));
-        assert!(refusal.contains("move the edit to a copy"), "{refusal}");
+        let rejection = proxy.ctl().rejected(&format!("{command} --trial 1h"));
+        assert!(rejection.contains("move the edit to a copy"), "{rejection}");
     }
     let more =
         "[[group]]\nname = \"more\"\n[[group.backend]]\nid = \"b\"\naddress = \"127.0.0.1:9\"";
@@ -241,8 +241,8 @@ fn change_that_is_in_the_file_of_a_node_without_a_store_cannot_be_on_trial() {
 
 #[test]
 fn trial_of_a_group_is_reverted_when_its_last_site_moves_to_another() {
-    let (present, new) = (Upstream::named("old"), Upstream::named("new"));
-    let proxy = settings(&present, &new).start();
+    let (current, new) = (Upstream::named("old"), Upstream::named("new"));
+    let proxy = settings(&current, &new).start();
     let (api, target) = (proxy.api(), "/v1/groups/app?trial=1h");
     api.patch(target, json!({"policy": "random"})).expect(200);
     api.patch(SITE, json!({"group": "new"})).expect(200);

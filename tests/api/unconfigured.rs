@@ -162,9 +162,9 @@ fn generated_token_is_found_by_clients_with_the_same_runtime_directory() {
     let address = port.address().to_string();
     let lines = format!("address = \"{address}\"\nunix = \"DIRECTORY/admin.sock\"");
     let node = Node::start(&lines);
-    let refused = Api::at(port.address()).get("/v1/export");
-    refused.refused(401);
-    assert!(refused.text.contains("--token-file"), "{refused:?}");
+    let rejected = Api::at(port.address()).get("/v1/export");
+    rejected.rejected(401);
+    assert!(rejected.text.contains("--token-file"), "{rejected:?}");
     let found = node.ctl(&["--admin", &address, "status"]);
     assert!(found.status.success(), "{found:?}");
     let exported = weir(node.directory.path(), &["export", "--admin", &address]).output();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::support::port::Port;
-use crate::support::{Answer, Settings, Upstream, eventually, tool};
+use crate::support::{ServerResponse, Settings, Upstream, eventually, tool};
 
 const WEIR: &str = env!("CARGO_BIN_EXE_weir");
 
@@ -80,10 +80,10 @@ fn closed_loop_counts_match_those_of_the_server() {
     let end = End::start(&["--threads", "2", "--body", "100"]);
     let url = format!("http://{}/x", end.address);
     let told = bench(&format!("http {url} -c 10 -t 2 -d 1"));
-    let answered = told["requests"]["answered"].as_u64().unwrap();
-    assert!(answered > 0, "{told}");
-    assert_eq!(told["requests"]["sent"], answered, "{told}");
-    assert_eq!(told["requests"]["statuses"]["200"], answered, "{told}");
+    let responded = told["requests"]["answered"].as_u64().unwrap();
+    assert!(responded > 0, "{told}");
+    assert_eq!(told["requests"]["sent"], responded, "{told}");
+    assert_eq!(told["requests"]["statuses"]["200"], responded, "{told}");
     assert_eq!(
         told["requests"]["errors"].as_object().unwrap().len(),
         0,
@@ -91,7 +91,7 @@ fn closed_loop_counts_match_those_of_the_server() {
     );
     assert_eq!(told["connections"]["established"], 10, "{told}");
     let served = end.finish();
-    assert_eq!(served["requests"], answered);
+    assert_eq!(served["requests"], responded);
     assert_eq!(served["accepted"], 10);
     assert_eq!(served["open"], 0);
     assert_eq!(served["bytes_received"], told["bytes"]["sent"]);
@@ -114,7 +114,7 @@ fn open_loop_keeps_its_rate_with_a_connection_per_request() {
 fn a_stall_counts_for_every_request_it_delays() {
     // Each response takes 100 ms on a single connection: of 50 requests a second, all but 10 are
     // late.
-    let upstream = Upstream::http(|_| Answer::text("ok").after(Duration::from_millis(100)));
+    let upstream = Upstream::http(|_| ServerResponse::text("ok").after(Duration::from_millis(100)));
     let url = format!("http://{}/", upstream.address());
     let told = bench(&format!("http {url} -c 1 -d 2 --rate 50"));
     let micros = |of: &str, percentile: &str| told[of][percentile].as_f64().unwrap();
@@ -270,7 +270,7 @@ fn response_may_be_longer_than_the_buffer() {
     let end = End::start(&["--body", "300000"]);
     let url = format!("http://{}/", end.address);
     let told = bench(&format!("http {url} -c 4 -d 1"));
-    let answered = told["requests"]["answered"].as_u64().unwrap();
-    assert!(answered > 0 && told["bytes"]["received"].as_u64().unwrap() >= answered * 300_000);
-    assert_eq!(end.finish()["requests"], answered);
+    let responded = told["requests"]["answered"].as_u64().unwrap();
+    assert!(responded > 0 && told["bytes"]["received"].as_u64().unwrap() >= responded * 300_000);
+    assert_eq!(end.finish()["requests"], responded);
 }

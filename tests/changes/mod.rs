@@ -77,20 +77,20 @@ fn load(proxy: &Proxy, seed: u64, changing: &AtomicBool, stop: &AtomicBool) -> V
         let during = changing.load(Ordering::Relaxed);
         let begun = Instant::now();
         let name = tenant(number);
-        let answer = client.ask(format!(
+        let response = client.ask(format!(
             "GET / HTTP/1.1\r\nHost: t\r\nX-Tenant: {name}\r\n\r\n"
         ));
-        assert_eq!(answer.status(), 200, "{answer:?}");
-        let backend = answer
+        assert_eq!(response.status(), 200, "{response:?}");
+        let backend = response
             .field("x-weir-backend")
             .expect("a backend")
             .to_owned();
         assert_eq!(
-            answer.text(),
+            response.text(),
             backend,
             "the header names the backend that responded"
         );
-        let epoch = answer.field("x-weir-epoch").expect("an epoch");
+        let epoch = response.field("x-weir-epoch").expect("an epoch");
         seen.push(Seen {
             epoch: epoch.parse().expect("a number"),
             tenant: number,

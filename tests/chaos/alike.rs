@@ -25,9 +25,9 @@ fn ask(node: &Node, from: IpAddr, fields: &str) -> Message {
     Client::on(Wire::new(socket.into())).ask(request)
 }
 
-fn backend(answer: &Message) -> String {
-    assert_eq!(answer.status(), 200, "{answer:?}");
-    answer.text()
+fn backend(response: &Message) -> String {
+    assert_eq!(response.status(), 200, "{response:?}");
+    response.text()
 }
 
 /// Makes a change and waits until both nodes serve it.
@@ -78,10 +78,10 @@ fn all_nodes_map_a_key_address_or_cookie_to_the_same_backend() {
             json!({"shard": "by-key"}),
         );
         alike(algorithm, &stage, |node, key| {
-            let answer = ask(node, own, &format!("X-Key: key-{key}\r\n"));
+            let response = ask(node, own, &format!("X-Key: key-{key}\r\n"));
             // Compares only the groups, of three backends each: the backend within the group may
             // differ.
-            let number: usize = backend(&answer)["backend-".len()..].parse().unwrap();
+            let number: usize = backend(&response)["backend-".len()..].parse().unwrap();
             GROUPS[number / 3].to_owned()
         });
     }
@@ -105,16 +105,16 @@ fn all_nodes_map_a_key_address_or_cookie_to_the_same_backend() {
     change(&stage, "PATCH", "/v1/groups/red", round_robin);
     let cookies: Vec<(String, String)> = (0..TRIED)
         .map(|_| {
-            let answer = ask(&stage.nodes[0], own, "");
-            let cookie = answer.field("set-cookie").expect("a cookie").to_owned();
+            let response = ask(&stage.nodes[0], own, "");
+            let cookie = response.field("set-cookie").expect("a cookie").to_owned();
             let pair = cookie.split(';').next().unwrap().to_owned();
-            (backend(&answer), pair)
+            (backend(&response), pair)
         })
         .collect();
     alike("cookie", &stage, |node, number| {
         let (given, pair) = &cookies[usize::from(number)];
-        let answer = ask(node, own, &format!("Cookie: {pair}\r\n"));
-        assert_eq!(backend(&answer), *given, "{}", node.name());
+        let response = ask(node, own, &format!("Cookie: {pair}\r\n"));
+        assert_eq!(backend(&response), *given, "{}", node.name());
         given.clone()
     });
 }

@@ -7,7 +7,7 @@
 //! * No acknowledged change is lost.
 //! * A change that is reported as served by all nodes is served by each of them, also while they
 //!   start.
-//! * A node that is not itself disturbed answers every request, whatever fails around it, over
+//! * A node that is not itself disturbed serves every request, whatever fails around it, over
 //!   every transport and during upgrades.
 //! * In a long run, memory and descriptors do not grow.
 
@@ -221,7 +221,7 @@ impl Stage {
         let from_it = |to: Vec<String>| to.into_iter().map(|to| (name(node), to)).collect();
         match what {
             Between::Asks => from_it(members),
-            Between::Answers => members.into_iter().map(|from| (from, name(node))).collect(),
+            Between::Responses => members.into_iter().map(|from| (from, name(node))).collect(),
             Between::CutNodes => both(from_it(vec![other])),
             Between::CutOneWay => from_it(vec![other]),
             Between::CutOff => both(from_it([members, others].concat())),
@@ -422,7 +422,10 @@ fn faults_cause_no_wrong_response_lost_change_or_older_epoch() {
     assert_eq!(verdict.wrong, [""; 0]);
     assert!(verdict.went_back.is_empty(), "{:#?}", verdict.went_back);
     assert!(verdict.lost.is_empty(), "{:#?}", verdict.lost);
-    assert!(verdict.answers > 1000 && verdict.epochs > 50, "{verdict:?}");
+    assert!(
+        verdict.responses > 1000 && verdict.epochs > 50,
+        "{verdict:?}"
+    );
     assert!(verdict.served.keys().eq(&Transport::ALL), "{verdict:?}");
     assert!(
         plan.span.is_zero() || upgrades_succeed(&faults),

@@ -10,7 +10,7 @@ use crate::model::History;
 /// The result of the check.
 #[derive(Debug, Default)]
 pub struct Verdict {
-    pub answers: u64,
+    pub responses: u64,
     pub served: BTreeMap<Transport, u64>,
     pub epochs: usize,
     pub excused: u64,
@@ -26,8 +26,8 @@ impl Verdict {
         let mut verdict = Verdict::default();
         let mut epochs = BTreeSet::new();
         for seen in seen {
-            for ((epoch, tenant, backend), count) in seen.answers {
-                verdict.answers += count;
+            for ((epoch, tenant, backend), count) in seen.responses {
+                verdict.responses += count;
                 epochs.insert(epoch);
                 if !history.allows(epoch, tenant, &backend) {
                     let told = format!("{count} x epoch {epoch}, tenant {tenant}: {backend}");
@@ -77,12 +77,13 @@ fn a_response_that_contradicts_its_epoch_is_found() {
     let history = History::new(3, World::first());
     let saw = |epoch, tenant, backend: &str| {
         let mut seen = Seen::default();
-        seen.answers.insert((epoch, tenant, backend.to_owned()), 2);
+        seen.responses
+            .insert((epoch, tenant, backend.to_owned()), 2);
         Verdict::of(vec![seen], &history)
     };
     // The first tenant belongs to the first group, which has the first three backends.
     assert!(saw(3, 0, "backend-2").wrong.is_empty());
-    assert_eq!(saw(9, 0, "backend-2").answers, 2);
+    assert_eq!(saw(9, 0, "backend-2").responses, 2);
     for (epoch, tenant, backend) in [
         (3, 1, "backend-2"),
         (3, 0, "backend-3"),

@@ -25,7 +25,7 @@ const RECONNECT: u64 = 50;
 #[derive(Default)]
 pub struct Seen {
     /// Number of responses by epoch, tenant and backend. Tunnels have no epoch.
-    pub answers: BTreeMap<(u64, usize, String), u64>,
+    pub responses: BTreeMap<(u64, usize, String), u64>,
     /// Number of responses with the right content.
     pub served: BTreeMap<Transport, u64>,
     /// Responses whose content does not belong to their request.
@@ -166,8 +166,8 @@ impl<'a> Visitor<'a> {
                     let told = format!("{name}: {epoch} after {floor}");
                     *self.seen.went_back.entry(told).or_default() += 1;
                 }
-                let answers = self.seen.answers.entry((epoch, number, backend));
-                *answers.or_default() += 1;
+                let responses = self.seen.responses.entry((epoch, number, backend));
+                *responses.or_default() += 1;
             }
         }
         *self.seen.served.entry(self.transport).or_default() += 1;

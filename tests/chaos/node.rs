@@ -19,10 +19,10 @@ use crate::support::api::{Api, Reply};
 use crate::support::{PATIENCE, eventually_within, inside};
 
 /// The timeout of admin requests.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSES_WITHIN: Duration = Duration::from_secs(5);
 
 /// The timeout of admin requests to a node that may be paused.
-const ANSWERS_AT_ONCE: Duration = Duration::from_millis(200);
+const RESPONSES_AT_ONCE: Duration = Duration::from_millis(200);
 
 /// The port for client requests.
 pub const HTTP_PORT: u16 = 8080;
@@ -240,15 +240,15 @@ impl Node {
 
     /// Sends a request to the admin interface.
     pub fn ask(&self, method: &str, target: &str, body: Option<String>) -> std::io::Result<Reply> {
-        self.api().try_ask(method, target, body, ANSWERS_WITHIN)
+        self.api().try_ask(method, target, body, RESPONSES_WITHIN)
     }
 
     /// Returns the oldest epoch that a worker serves, or `None` if the node does not serve or does
-    /// not answer at once.
+    /// not respond at once.
     pub fn served(&self) -> Option<u64> {
         let asked = self
             .api()
-            .try_ask("GET", "/v1/status", None, ANSWERS_AT_ONCE);
+            .try_ask("GET", "/v1/status", None, RESPONSES_AT_ONCE);
         let status: Status = serde_json::from_value(asked.ok()?.json()).unwrap();
         let adopted = status.workers.iter().map(|worker| worker.epoch).min()?;
         (adopted > 0 && status.node.phase == "serving").then_some(adopted)
@@ -261,7 +261,7 @@ impl Node {
         (method, target, body): (&str, &str, Option<String>),
     ) -> std::io::Result<Reply> {
         let api = self.api().with("If-Match", format!("\"{epoch}\""));
-        api.try_ask(method, target, body, ANSWERS_WITHIN)
+        api.try_ask(method, target, body, RESPONSES_WITHIN)
     }
 
     fn api(&self) -> Api {

@@ -35,7 +35,7 @@ pub enum Between {
     /// Traffic from a node to etcd is dropped.
     Asks,
     /// Traffic from etcd to a node is dropped: requests arrive, but responses are lost.
-    Answers,
+    Responses,
     /// Traffic between the etcd leader and the other members is dropped; nodes still reach the
     /// leader.
     CutLeader,
@@ -73,7 +73,7 @@ const TO_NODES: [ToNode; 8] = [
 
 const BETWEEN: [Between; 12] = [
     Between::Asks,
-    Between::Answers,
+    Between::Responses,
     Between::CutLeader,
     Between::CutNodes,
     Between::CutOneWay,

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard};
 
-use weir_fixtures::certificates::Authority;
+use weir_fixtures::certificates::Ca;
 use weir_fixtures::certificates::rustls::ClientConfig;
 
 use crate::backends;
@@ -42,8 +42,8 @@ impl Stage {
         let folder = folder.unwrap();
         let key = folder.path().join("key");
         std::fs::write(&key, "5a".repeat(32)).unwrap();
-        let authority = Authority::new();
-        let issued = authority.issue(&[HOST]);
+        let ca = Ca::new();
+        let issued = ca.issue(&[HOST]);
         let certificate = folder.path().join("certificate.pem");
         std::fs::write(&certificate, issued.certificate + &issued.key).unwrap();
         let clocks = Clocks::build(folder.path());
@@ -76,7 +76,7 @@ impl Stage {
             nodes: nodes.collect(),
             etcd: Mutex::new(etcd),
             backends,
-            tls: authority.clients(),
+            tls: ca.clients(),
             network,
             _folder: folder,
         };

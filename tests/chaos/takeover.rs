@@ -101,7 +101,7 @@ impl Drop for Keepalived {
 /// The results of one client.
 #[derive(Debug, Default)]
 struct Story {
-    answers: u64,
+    responses: u64,
     /// Connections that closed while in use.
     broken: u64,
     /// The longest time between two responses.
@@ -109,7 +109,7 @@ struct Story {
 }
 
 /// Sends requests until `stop` is set, and continues after any error.
-fn client(address: SocketAddr, [answer, connect]: [Duration; 2], stop: &AtomicBool) -> Story {
+fn client(address: SocketAddr, [reply, connect]: [Duration; 2], stop: &AtomicBool) -> Story {
     let mut story = Story::default();
     let request = Request {
         tenant: tenant(0),
@@ -122,7 +122,7 @@ fn client(address: SocketAddr, [answer, connect]: [Duration; 2], stop: &AtomicBo
         // Only a connection that has served a request counts as broken: not a failed attempt, nor
         // one that was still in the backlog of a killed process.
         let is_served = kept.is_some();
-        let open = || Connection::open_within(address, connect, answer).ok();
+        let open = || Connection::open_within(address, connect, reply).ok();
         let Some(mut connection) = kept.take().or_else(open) else {
             std::thread::sleep(Duration::from_millis(1));
             continue;
@@ -130,7 +130,7 @@ fn client(address: SocketAddr, [answer, connect]: [Duration; 2], stop: &AtomicBo
         match connection.exchange(&request) {
             Ok(Some(response)) if response.status == 200 => {
                 kept = Some(connection);
-                story.answers += 1;
+                story.responses += 1;
                 story.gap = story.gap.max(last.elapsed());
                 last = Instant::now();
                 std::thread::sleep(Duration::from_millis(5));
@@ -198,8 +198,8 @@ fn judge(what: &str, stories: &[Story]) -> Duration {
         .max()
         .unwrap_or_default();
     let broken: u64 = stories.iter().map(|story| story.broken).sum();
-    let answers: u64 = stories.iter().map(|story| story.answers).sum();
-    eprintln!("{what}: longest gap {gap:.2?}, {broken} broken connections, {answers} responses");
+    let responses: u64 = stories.iter().map(|story| story.responses).sum();
+    eprintln!("{what}: longest gap {gap:.2?}, {broken} broken connections, {responses} responses");
     assert!(
         stories.iter().all(|story| story.broken <= 1),
         "{what}: {stories:?}"
@@ -209,7 +209,7 @@ fn judge(what: &str, stories: &[Story]) -> Duration {
 
 #[track_caller]
 fn untouched(what: &str, stories: &[Story]) {
-    let touched = |story: &&Story| story.broken > 0 || story.answers == 0;
+    let touched = |story: &&Story| story.broken > 0 || story.responses == 0;
     assert_eq!(
         stories.iter().filter(touched).count(),
         0,

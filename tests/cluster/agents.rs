@@ -1,5 +1,5 @@
 //! Nodes share agent checks: a fixed number of nodes queries each agent, however many nodes there
-//! are, and all of them apply its answers.
+//! are, and all of them apply its replies.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -69,7 +69,7 @@ fn pace(agent: &Agent) -> f64 {
 }
 
 #[test]
-fn two_of_five_nodes_query_an_agent_and_all_apply_its_answer() {
+fn two_of_five_nodes_query_an_agent_and_all_apply_its_response() {
     let agent = Agent::saying("ready up 80%\n");
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));
     let nodes = Nodes::new(NODES);
@@ -108,7 +108,7 @@ fn two_of_five_nodes_query_an_agent_and_all_apply_its_answer() {
             seen(node)["agent"]["pollers"]["items"][0]["heard"] == json!(["drain", "up", "80%"])
         });
     }
-    // A querying node dies, and the agent sends no valid answer: its last state stays in effect.
+    // A querying node dies, and the agent sends no valid reply: its last state stays in effect.
     agent.says("nothing that is known\n");
     let asked = askers(all[0]);
     let dies = (0..NODES)

@@ -122,7 +122,7 @@ fn wait_cluster_times_out_and_names_the_stopped_node() {
             });
             return false;
         }
-        late.refused(504);
+        late.rejected(504);
         let missing = &late.json()["missing"];
         assert_eq!(names(missing), ["n1"], "{}", late.text);
         assert_eq!(missing[0]["epoch"].as_u64(), Some(tries));
@@ -157,7 +157,7 @@ fn dead_node_is_waited_for_until_its_lease_expires() {
         cluster[0].nodes("dead") == 1
     });
     let late = change(1);
-    late.refused(504);
+    late.rejected(504);
     let missing = &late.json()["missing"][0];
     assert_eq!(
         (&missing["node"], &missing["standing"]),
@@ -177,10 +177,10 @@ fn dead_node_is_waited_for_until_its_lease_expires() {
 fn wait_cluster_without_a_cluster_gets_400() {
     let upstream = Upstream::named("one");
     let node = Settings::http_to(&[&upstream]).start();
-    let refused = node
+    let rejected = node
         .api()
         .patch("/v1/groups/app?wait=cluster", json!({"retries": 1}));
-    refused.refused(400);
+    rejected.rejected(400);
     assert_eq!(node.epoch(), Some(1), "nothing was changed");
     let members = node.status()["cluster"].clone();
     assert_eq!(members.as_array().unwrap().len(), 1);

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::{Answer, Nodes, PATIENCE, Proxy, Settings, Upstream, eventually_within};
+use crate::support::{
+    Nodes, PATIENCE, Proxy, ServerResponse, Settings, Upstream, eventually_within,
+};
 
 /// The check timeout of the last node. A slow check (`SLOW`) takes longer than this, but less than
 /// the timeout of the other nodes (`OTHERS_WAIT`).
@@ -20,8 +22,8 @@ fn backend(slow: &Arc<AtomicBool>) -> Upstream {
     let slow = Arc::clone(slow);
     Upstream::http(move |request| {
         let late = request.target() == "/health" && slow.load(Ordering::SeqCst);
-        let answer = Answer::text("well");
-        if late { answer.after(SLOW) } else { answer }
+        let response = ServerResponse::text("well");
+        if late { response.after(SLOW) } else { response }
     })
 }
 

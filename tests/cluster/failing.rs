@@ -7,7 +7,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::support::{
-    Answer, Backend, Nodes, PATIENCE, Proxy, Settings, Upstream, closed_port, eventually_within,
+    Backend, Nodes, PATIENCE, Proxy, ServerResponse, Settings, Upstream, closed_port,
+    eventually_within,
 };
 
 const REQUESTS: usize = 10_000;
@@ -63,8 +64,8 @@ fn check_that_no_node_uses_them(cluster: &Cluster) {
     sleep(Duration::from_secs(1));
     for (node, proxy) in nodes.iter().enumerate() {
         let mut client = proxy.client();
-        let answers = (0..REQUESTS / 3).map(|_| client.get("/").text());
-        let well = answers.filter(|text| text == "healthy").count();
+        let responses = (0..REQUESTS / 3).map(|_| client.get("/").text());
+        let well = responses.filter(|text| text == "healthy").count();
         assert_eq!(well, REQUESTS / 3, "node {node}");
     }
 }
@@ -73,8 +74,8 @@ fn check_that_no_node_uses_them(cluster: &Cluster) {
 fn backends_that_fail_their_checks_are_used_by_no_node() {
     let sick = || {
         Upstream::http(|request| match request.target() {
-            "/health" => Answer::new(404, "", b""),
-            _ => Answer::text("sick"),
+            "/health" => ServerResponse::new(404, "", b""),
+            _ => ServerResponse::text("sick"),
         })
     };
     let check = "{ kind = \"http\", path = \"/health\", interval = \"200ms\" }";
@@ -89,8 +90,8 @@ fn backends_that_refuse_connections_are_used_by_no_node() {
 }
 
 #[test]
-fn backends_that_answer_500_are_used_by_no_node() {
-    let broken = || Upstream::http(|_| Answer::new(500, "", b"broken"));
+fn backends_that_response_500_are_used_by_no_node() {
+    let broken = || Upstream::http(|_| ServerResponse::new(500, "", b"broken"));
     let (one, two) = (broken(), broken());
     check_that_no_node_uses_them(&start(NO_CHECK, [&one, &two]));
 }

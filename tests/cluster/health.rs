@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Answer, Nodes, PATIENCE, Proxy, Settings, Upstream, eventually_within};
+use crate::support::{
+    Nodes, PATIENCE, Proxy, ServerResponse, Settings, Upstream, eventually_within,
+};
 
 const OBSERVERS: usize = 2;
 
@@ -30,10 +32,10 @@ fn checked() -> Checked {
         if request.target() == "/health" {
             counts.fetch_add(1, Ordering::SeqCst);
             if is_ill.load(Ordering::SeqCst) {
-                return Answer::new(500, "", b"");
+                return ServerResponse::new(500, "", b"");
             }
         }
-        Answer::text("well")
+        ServerResponse::text("well")
     });
     Checked {
         upstream,

@@ -1,4 +1,4 @@
-//! An etcd that answers anything costs a node neither memory nor requests: a server that speaks
+//! An etcd that responds to anything costs a node neither memory nor requests: a server that speaks
 //! HTTP/2 well enough to be heard, and draws each response from a seed.
 
 use std::collections::VecDeque;
@@ -35,7 +35,7 @@ const KINDS: u64 = 11;
 struct Connection<'c> {
     stream: TcpStream,
     dice: Dice,
-    /// What the node accepts on the connection, on each new stream, and on the present one.
+    /// What the node accepts on the connection, on each new stream, and on the current one.
     windows: [i64; 3],
     /// Requests that wait for a response.
     waiting: VecDeque<u32>,
@@ -234,7 +234,7 @@ fn serve(address: SocketAddr, stop: &AtomicBool, sent: &AtomicU64) {
 
 #[test]
 #[ignore = "needs etcd"]
-fn etcd_that_answers_anything_costs_neither_memory_nor_requests() {
+fn etcd_that_responds_anything_costs_neither_memory_nor_requests() {
     let (mut etcd, upstream) = (Etcd::start(1), Upstream::named("one"));
     let settings = Settings::http_to(&[&upstream]).section(&etcd.section());
     let node = Nodes::new(1).start(0, &settings);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use crate::support::{
-    Agent, Answer, Client, Etcd, Nodes, PATIENCE, Proxy, Settings, Upstream, Wire,
+    Agent, Client, Etcd, Nodes, PATIENCE, Proxy, ServerResponse, Settings, Upstream, Wire,
     eventually_within,
 };
 
@@ -36,7 +36,7 @@ fn counting(count: &Arc<Count>) -> Upstream {
         sleep(Duration::from_millis(1));
         count.now.fetch_sub(1, Ordering::SeqCst);
         count.done.fetch_add(1, Ordering::SeqCst);
-        Answer::text("done")
+        ServerResponse::text("done")
     })
 }
 

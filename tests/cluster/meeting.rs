@@ -25,7 +25,7 @@ fn change_everywhere(settings: &Settings, sections: [&str; 2]) -> ([Proxy; 2], V
     });
     let path = "/v1/groups/app?wait=cluster&timeout=1";
     let late = nodes[0].api().patch(path, json!({"retries": 1}));
-    late.refused(504);
+    late.rejected(504);
     (nodes, late.json())
 }
 

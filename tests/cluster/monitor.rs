@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Nodes, PATIENCE, Proxy, Settings, Upstream, eventually_within};
+use crate::support::{
+    Nodes, PATIENCE, Proxy, ServerResponse, Settings, Upstream, eventually_within,
+};
 
 /// Starts a backend that exports metrics, with `says` as its number of requests in flight.
 fn exporting(name: &'static str, says: &Arc<AtomicUsize>) -> Upstream {
@@ -15,14 +17,14 @@ fn exporting(name: &'static str, says: &Arc<AtomicUsize>) -> Upstream {
     Upstream::http(move |request| match request.target() {
         "/metrics" => {
             let seconds = cpu.fetch_add(1, Ordering::Relaxed);
-            Answer::text(format!(
+            ServerResponse::text(format!(
                 "# TYPE http_in_flight gauge\nhttp_in_flight{{path=\"/a/{{id}}\"}} {}\n\
                  workers 40\nprocess_cpu_seconds_total {seconds}\n\
                  process_resident_memory_bytes 104857600\n",
                 says.load(Ordering::Relaxed)
             ))
         }
-        _ => Answer::text(name).after(Duration::from_millis(20)),
+        _ => ServerResponse::text(name).after(Duration::from_millis(20)),
     })
 }
 
@@ -138,8 +140,10 @@ fn backend_without_metrics_has_no_capacity_and_fails_no_request() {
 #[test]
 fn every_node_shows_the_requests_of_the_whole_cluster() {
     let slow = Upstream::http(|request| match request.target() {
-        "/broken" => Answer::raw("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf").then_close(),
-        _ => Answer::text("slow").after(Duration::from_millis(60)),
+        "/broken" => {
+            ServerResponse::raw("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf").then_close()
+        }
+        _ => ServerResponse::text("slow").after(Duration::from_millis(60)),
     });
     let fast = Upstream::named("fast");
     let nodes = Nodes::new(2);

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::support::{
-    Answer, Client, Etcd, Nodes, PATIENCE, Proxy, Settings, Upstream, eventually, eventually_within,
+    Client, Etcd, Nodes, PATIENCE, Proxy, ServerResponse, Settings, Upstream, eventually,
+    eventually_within,
 };
 
 const GROUPS: [&str; 4] = ["a", "b", "c", "d"];
@@ -65,8 +66,9 @@ fn heat_two_keys(node: &Proxy, home: &str) -> String {
 fn one_of_two_hot_keys_moves_also_after_the_deciding_node_is_killed() {
     let etcd = Etcd::start(1);
     let nodes = Nodes::new(3);
-    let upstreams = GROUPS
-        .map(|name| Upstream::http(move |_| Answer::text(name).after(Duration::from_millis(5))));
+    let upstreams = GROUPS.map(|name| {
+        Upstream::http(move |_| ServerResponse::text(name).after(Duration::from_millis(5)))
+    });
     let mut settings = Settings::new()
         .listener("web", "http")
         .with("shard", "\"s\"")

@@ -81,7 +81,7 @@ fn no_backend_leads_to_the_store() {
     for host in ["127.0.0.1", "localhost"] {
         let backend = json!({"address": format!("{host}:{port}")});
         let reply = node.api().put("/v1/groups/app/backends/store", backend);
-        assert_eq!(reply.refused(422), ["groups/app/backends/store address"]);
+        assert_eq!(reply.rejected(422), ["groups/app/backends/store address"]);
         let text = &reply.text;
         assert!(text.contains("weir's own [store] interface"), "{text}");
     }
@@ -96,7 +96,7 @@ fn the_store_names_no_unix_sockets() {
     let node = node.start();
     let backend = json!({"address": "unix:/run/app.sock"});
     let reply = node.api().put("/v1/groups/app/backends/unix", backend);
-    assert_eq!(reply.refused(422), ["groups/app/backends/unix address"]);
+    assert_eq!(reply.rejected(422), ["groups/app/backends/unix address"]);
     assert!(reply.text.contains("etcd or a backends_file may not name"));
     let listener = json!({"address": "unix:/run/web.sock"});
     let reply = node.api().put("/v1/listeners/local", listener);
@@ -169,7 +169,7 @@ fn content_that_is_not_signed_with_the_cluster_key_is_reported_and_not_served() 
     );
     assert_eq!(node.client().get("/").text(), "one");
     let change = || node.api().patch("/v1/groups/app", json!({"retries": 3}));
-    change().refused(503);
+    change().rejected(503);
     node.ctl().run("store restore");
     eventually("the node follows the store again", || {
         sight(&node) == "\"current\""

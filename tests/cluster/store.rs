@@ -49,7 +49,7 @@ fn every_node_accepts_changes_and_all_agree_on_epochs() {
     // Conditions are checked on any node, whichever one created the epoch.
     let late = first.api().with("If-Match", "\"1\"");
     late.patch("/v1/groups/app", json!({"retries": 1}))
-        .refused(412);
+        .rejected(412);
     let fresh = first.api().with("If-Match", "\"2\"");
     fresh
         .patch("/v1/groups/app", json!({"retries": 1}))
@@ -100,12 +100,12 @@ fn node_starts_and_serves_without_etcd_and_catches_up_later() {
     eventually("the node reports that etcd is away", || {
         sight(&second) == "away"
     });
-    let refused = second.api().patch("/v1/groups/app", json!({"retries": 1}));
-    refused.refused(503);
+    let rejected = second.api().patch("/v1/groups/app", json!({"retries": 1}));
+    rejected.rejected(503);
     assert!(
-        refused.text.contains("the store is unreachable"),
+        rejected.text.contains("the store is unreachable"),
         "{}",
-        refused.text
+        rejected.text
     );
     drop(first);
     second.kill_and_start();
@@ -119,13 +119,13 @@ fn node_starts_and_serves_without_etcd_and_catches_up_later() {
         client.try_send("GET / HTTP/1.1\r\nHost: test\r\n\r\n")
             && client
                 .try_response()
-                .is_ok_and(|answer| answer.text() == "two")
+                .is_ok_and(|response| response.text() == "two")
     });
     assert_eq!(second.epoch(), Some(2));
     second
         .api()
         .patch("/v1/groups/app", json!({"retries": 1}))
-        .refused(503);
+        .rejected(503);
     let status = second.api().get("/v1/status").json();
     assert_eq!(
         (&status["store"]["served"], &status["store"]["revision"]),
@@ -150,7 +150,7 @@ fn node_starts_and_serves_without_etcd_and_catches_up_later() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn node_that_has_lost_etcd_refuses_a_change_within_two_seconds() {
+fn node_that_has_lost_etcd_rejects_a_change_within_two_seconds() {
     let etcd = Etcd::start(1);
     let upstream = Upstream::named("one");
     let node = settings(&etcd, &upstream).start();
@@ -159,17 +159,17 @@ fn node_that_has_lost_etcd_refuses_a_change_within_two_seconds() {
             .patch("/v1/groups/app", json!({"retries": retries}))
     };
     change(1).expect(200);
-    // A paused process keeps its connections open and answers nothing.
+    // A paused process keeps its connections open and never responds.
     etcd.signal(0, Signal::STOP);
     let begun = Instant::now();
-    let refused = change(2);
+    let rejected = change(2);
     let took = begun.elapsed();
     etcd.signal(0, Signal::CONT);
-    refused.refused(503);
-    assert!(took < Duration::from_secs(2), "{took:?}: {}", refused.text);
+    rejected.rejected(503);
+    assert!(took < Duration::from_secs(2), "{took:?}: {}", rejected.text);
     let endpoint = etcd.endpoints();
     let endpoint = endpoint.trim_matches(['[', ']', '"']);
-    assert!(refused.text.contains(endpoint), "{}", refused.text);
+    assert!(rejected.text.contains(endpoint), "{}", rejected.text);
 }
 
 /// The second node is asked to restore the old value before it has read the new one.
@@ -209,9 +209,9 @@ fn backends_can_be_taken_out_of_service_without_etcd() {
         .start();
     let ctl = proxy.ctl();
     etcd.kill(0);
-    let refused = ctl.refused("backend disable app one");
+    let rejected = ctl.rejected("backend disable app one");
     let command = "weir ctl backend maint --this-node app one";
-    assert!(refused.contains(command), "{refused}");
+    assert!(rejected.contains(command), "{rejected}");
     let said = ctl.weir(&command.split(' ').skip(1).collect::<Vec<_>>());
     assert_eq!(said.code, 0, "{said:?}");
     assert_eq!(proxy.client().get("/").text(), "two");

@@ -8,8 +8,8 @@ use crate::support::{Etcd, Nodes, Upstream, eventually};
 #[ignore = "needs etcd"]
 fn trial_is_reverted_by_the_node_that_has_the_traffic_and_stopped_without_the_store() {
     let (mut etcd, nodes) = (Etcd::start(1), Nodes::new(2));
-    let (present, new) = (Upstream::named("old"), failing());
-    let settings = settings(&present, &new).section(&etcd.section());
+    let (current, new) = (Upstream::named("old"), failing());
+    let settings = settings(&current, &new).section(&etcd.section());
     let own_port = Port::fresh();
     let own = format!(
         "[[listen]]\nlistener = \"web\"\naddress = \"{}\"",

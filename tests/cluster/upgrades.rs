@@ -11,7 +11,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::support::{
-    Answer, Client, Ending, Etcd, Nodes, Proxy, Settings, Upstream, Wire, eventually, from_env,
+    Client, Ending, Etcd, Nodes, Proxy, ServerResponse, Settings, Upstream, Wire, eventually,
+    from_env,
 };
 
 /// The limit of requests in flight at the backend, and the number of clients that send them.
@@ -69,16 +70,16 @@ fn check(address: std::net::SocketAddr, client: usize, record: &Record, stop: &A
         if !client.try_send("GET /number HTTP/1.1\r\nHost: a\r\n\r\n") {
             continue;
         }
-        let Ok(answer) = client.try_response() else {
+        let Ok(response) = client.try_response() else {
             continue;
         };
-        let number = answer.text().parse().unwrap_or(u64::MAX);
+        let number = response.text().parse().unwrap_or(u64::MAX);
         if number < served {
             let mut errors = record.errors.lock().unwrap();
             errors.push(format!("{number} after every node served {served}"));
         }
         record.checked.fetch_add(1, SeqCst);
-        if answer.field("connection") != Some("close") {
+        if response.field("connection") != Some("close") {
             kept = Some(client);
         }
     }
@@ -95,7 +96,7 @@ fn load(address: std::net::SocketAddr, stop: &AtomicBool) {
             && client.try_send("GET / HTTP/1.1\r\nHost: a\r\n\r\n")
             && client
                 .try_response()
-                .is_ok_and(|answer| answer.field("connection") != Some("close"))
+                .is_ok_and(|response| response.field("connection") != Some("close"))
         {}
     }
 }
@@ -110,7 +111,7 @@ fn upgrades_and_restarts_bring_back_no_old_configuration_and_exceed_no_limit() {
         most.fetch_max(now.fetch_add(1, SeqCst) + 1, SeqCst);
         sleep(Duration::from_millis(5));
         now.fetch_sub(1, SeqCst);
-        Answer::text("done")
+        ServerResponse::text("done")
     });
     let etcd = Etcd::start(1);
     let addresses = Nodes::new(3);

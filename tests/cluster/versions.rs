@@ -21,7 +21,7 @@ fn node_list_shows_versions() {
 }
 
 /// Requests an upgrade, and returns the line in which the old process says why it continues.
-fn refused_upgrade(node: &Proxy) -> String {
+fn rejected_upgrade(node: &Proxy) -> String {
     let failures = || node.status()["node"]["upgrades_failed"].as_u64();
     let before = failures();
     node.signal(Signal::USR2);
@@ -71,7 +71,7 @@ fn nothing_is_stored_or_taken_over_that_a_node_cannot_read() {
     let file = node.directory().join("weir.toml");
     let elsewhere = text.replace(&etcd.endpoints(), "[\"http://127.0.0.1:1\"]");
     std::fs::write(&file, elsewhere).unwrap();
-    let why = refused_upgrade(&node);
+    let why = rejected_upgrade(&node);
     assert!(why.contains("cannot take over: store http"), "{why}");
     std::fs::write(&file, text).unwrap();
 
@@ -80,7 +80,7 @@ fn nothing_is_stored_or_taken_over_that_a_node_cannot_read() {
             .trim()
             == "OK"
     });
-    let why = refused_upgrade(&node);
+    let why = rejected_upgrade(&node);
     assert!(why.contains("the store has format 200"), "{why}");
     node.kill_and_launch(|| {});
     assert_eq!(node.wait_for_exit(PATIENCE).code(), Some(4));

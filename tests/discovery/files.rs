@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::{shares, under_traffic, until_answered_by, until_served_by};
+use super::{shares, under_traffic, until_reply_from, until_served_by};
 use crate::support::dns::Service;
 use crate::support::{Dns, Proxy, Settings, Upstream, eventually};
 
@@ -82,11 +82,11 @@ fn invalid_backends_file_is_ignored_and_logged_with_line_and_key() {
     );
     eventually("the failure is counted", || failures(&proxy) == 1.0);
     let said = proxy.stderr();
-    for mistake in [
+    for error in [
         "2:1: backend[b2].address: is missing",
         "3:1: backend[b2].wieght: unknown key",
     ] {
-        assert!(said.contains(&format!("app.json:{mistake}")), "{said}");
+        assert!(said.contains(&format!("app.json:{error}")), "{said}");
     }
     fs::remove_file(folder.path().join("app.json")).unwrap();
     eventually("the failure is counted", || failures(&proxy) == 2.0);
@@ -126,7 +126,7 @@ fn file_backend_with_the_id_of_a_configured_one_is_skipped_and_logged() {
         .api()
         .put(path, json!({"address": "127.0.0.1:9", "state": "maint"}))
         .expect(201);
-    until_answered_by(&proxy, &["one"]);
+    until_reply_from(&proxy, &["one"]);
     assert_eq!(failures(&proxy), 2.0);
     proxy.api().delete(path).expect(200);
     until_served_by(&proxy, &["one", "two"]);

@@ -15,9 +15,9 @@ fn shares(proxy: &Proxy, requests: usize) -> BTreeMap<String, usize> {
     let mut client = proxy.client();
     let mut shares = BTreeMap::new();
     for _ in 0..requests {
-        let answer = client.get("/");
-        assert_eq!(answer.status(), 200, "{answer:?}");
-        *shares.entry(answer.text()).or_default() += 1;
+        let response = client.get("/");
+        assert_eq!(response.status(), 200, "{response:?}");
+        *shares.entry(response.text()).or_default() += 1;
     }
     shares
 }
@@ -33,20 +33,20 @@ fn until_served_by(proxy: &Proxy, names: &[&str]) {
         let used = backends.filter(|it| it["state"] != "removed" && !it["slot"].is_null());
         used.count() == names.len()
     });
-    until_answered_by(proxy, names);
+    until_reply_from(proxy, names);
 }
 
 /// Waits until exactly these backends respond.
 #[track_caller]
-fn until_answered_by(proxy: &Proxy, names: &[&str]) {
+fn until_reply_from(proxy: &Proxy, names: &[&str]) {
     let mut client = proxy.client();
     eventually(&format!("answered by {names:?}"), || {
-        let answers = (0..8 * names.len()).map(|_| client.get("/"));
-        let texts: BTreeSet<String> = answers
-            .filter(|answer| answer.status() == 200)
-            .map(|answer| answer.text())
+        let responses = (0..8 * names.len()).map(|_| client.get("/"));
+        let strings: BTreeSet<String> = responses
+            .filter(|response| response.status() == 200)
+            .map(|response| response.text())
             .collect();
-        texts.iter().eq(names)
+        strings.iter().eq(names)
     });
 }
 
@@ -63,8 +63,8 @@ fn under_traffic(proxy: &Proxy, change: impl FnOnce()) {
                     if !kept_alive {
                         client = Client::connect(address);
                     }
-                    let answer = client.post("/", b"body");
-                    assert_eq!(answer.status(), 200, "{answer:?}");
+                    let response = client.post("/", b"body");
+                    assert_eq!(response.status(), 200, "{response:?}");
                     served.fetch_add(1, Ordering::Relaxed);
                 }
             });

@@ -10,7 +10,7 @@ use crate::support::{Dns, Nodes, Proxy, Settings, Upstream, eventually};
 
 const NAME: &str = "_http._tcp.test";
 
-fn refused(proxy: &Proxy) -> serde_json::Value {
+fn rejected(proxy: &Proxy) -> serde_json::Value {
     proxy.api().get("/v1/status").json()["backends_rejected"].clone()
 }
 
@@ -33,7 +33,7 @@ fn srv_records_that_point_to_the_admin_interface_are_not_used() {
     until_served_by(&proxy, &["one"]);
     let admin = proxy.admin_address();
     dns.services(NAME, 1, &[record(admin.port())]);
-    eventually("the backend is refused", || refused(&proxy) != json!([]));
+    eventually("the backend is refused", || rejected(&proxy) != json!([]));
     assert_eq!(proxy.client().get("/v1/export").status(), 503);
     let expected = json!([{
         "group": "app",
@@ -42,7 +42,7 @@ fn srv_records_that_point_to_the_admin_interface_are_not_used() {
         "interface": "admin",
         "problem": "is weir's own [admin] interface; write the address of the application",
     }]);
-    assert_eq!(refused(&proxy), expected);
+    assert_eq!(rejected(&proxy), expected);
     let counted = proxy.metrics().count("weir_backends_rejected_total", &[]);
     assert_eq!(counted, 1.0);
     let warning = format!("group app: backend {NAME} at {admin} is not used");
@@ -59,7 +59,7 @@ fn a_name_that_leads_back_to_the_listener_makes_no_loop() {
         .backend(&format!("address = \"a.test:{port}\""))
         .section(&dns.section())
         .start();
-    assert_eq!(refused(&proxy)[0]["interface"], "listener");
+    assert_eq!(rejected(&proxy)[0]["interface"], "listener");
     assert_eq!(proxy.client().get("/").status(), 503);
 }
 
@@ -90,7 +90,7 @@ fn a_backends_file_cannot_name_the_listener_of_another_node() {
     there.set_ip(nodes.address(1).ip());
     fs::write(&path, json!([{"address": there.to_string()}]).to_string()).unwrap();
     eventually("the backend is refused", || {
-        refused(&proxy)[0]["address"] == there.to_string()
+        rejected(&proxy)[0]["address"] == there.to_string()
     });
 }
 
@@ -103,7 +103,7 @@ fn a_backends_file_cannot_name_the_admin_interface() {
     fs::write(&path, json!([{"address": admin.to_string()}]).to_string()).unwrap();
     let proxy = settings.start();
     assert_eq!(proxy.client().get("/v1/export").status(), 503);
-    assert_eq!(refused(&proxy)[0]["address"], admin.to_string());
+    assert_eq!(rejected(&proxy)[0]["address"], admin.to_string());
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn a_change_that_adds_the_admin_interface_as_a_backend_is_an_error() {
     ] {
         let backend = json!({"address": address});
         let reply = api.put("/v1/groups/app/backends/own", backend);
-        assert_eq!(reply.refused(422), ["groups/app/backends/own address"]);
+        assert_eq!(reply.rejected(422), ["groups/app/backends/own address"]);
         let text = &reply.text;
         assert!(text.contains("weir's own [admin] interface"), "{text}");
     }

@@ -29,9 +29,9 @@ fn srv_record_changes_are_followed_and_targets_name_the_backends() {
     dns.hosts("b.test", 60, &["127.0.0.1"]);
     dns.services(NAME, 1, &[record("a.test", &one, 0, 3)]);
     let proxy = settings(&dns).with("decision_headers", "true").start();
-    let answer = proxy.client().get("/");
+    let response = proxy.client().get("/");
     let id = format!("a.test:{}", one.address().port());
-    assert_eq!(answer.head.field("x-weir-backend"), Some(&*id));
+    assert_eq!(response.head.field("x-weir-backend"), Some(&*id));
     under_traffic(&proxy, || {
         dns.services(
             NAME,

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use weir_fixtures::certificates::{Authority, client};
+use weir_fixtures::certificates::{Ca, client};
 
 use crate::support::port::Port;
 use crate::support::settings::default_listeners_at;
 use crate::support::{Client, Message, Proxy, Settings, Upstream, Wire, eventually};
 
-/// Starts weir with a file in which these texts are replaced.
+/// Starts weir with a file in which these strings are replaced.
 fn start(file: &str, replaced: &[(&str, String)]) -> Proxy {
     let mut text = file.to_owned();
     for (old, new) in replaced {
@@ -26,8 +26,8 @@ fn start(file: &str, replaced: &[(&str, String)]) -> Proxy {
 #[test]
 fn website_is_served_by_https_under_one_name() {
     let directory = tempfile::tempdir().unwrap();
-    let authority = Authority::new();
-    let issued = authority.issue(&["example.org", "www.example.org"]);
+    let ca = Ca::new();
+    let issued = ca.issue(&["example.org", "www.example.org"]);
     std::fs::write(directory.path().join("site.pem"), &issued.certificate).unwrap();
     std::fs::write(directory.path().join("site.key"), &issued.key).unwrap();
     let site = Upstream::named("welcome");
@@ -42,23 +42,23 @@ fn website_is_served_by_https_under_one_name() {
         &[(backends, format!("\"{}\"", site.address()))],
     );
     let get = |host: &str| format!("GET /a?b HTTP/1.1\r\nHost: {host}\r\n\r\n");
-    let answer = Client::connect(http).ask(get("example.org"));
+    let response = Client::connect(http).ask(get("example.org"));
     let secure_url = format!("https://example.org:{}/a?b", https.port());
     assert_eq!(
-        (answer.status(), answer.field("location")),
+        (response.status(), response.field("location")),
         (308, Some(&*secure_url))
     );
     let secure = |host: &str| -> Message {
-        let wire = Wire::connect(https).over_tls(client(authority.clients(), host));
+        let wire = Wire::connect(https).over_tls(client(ca.clients(), host));
         Client::on(wire).ask(get(host))
     };
-    let answer = secure("example.org");
-    assert_eq!(answer.text(), "welcome");
-    let lasting = answer.field("strict-transport-security");
+    let response = secure("example.org");
+    assert_eq!(response.text(), "welcome");
+    let lasting = response.field("strict-transport-security");
     assert_eq!(lasting, Some("max-age=31536000"));
-    let answer = secure("www.example.org");
+    let response = secure("www.example.org");
     assert_eq!(
-        (answer.status(), answer.field("location")),
+        (response.status(), response.field("location")),
         (301, Some("https://example.org/a?b"))
     );
 }
@@ -131,8 +131,8 @@ fn postgresql_sessions_follow_the_leader() {
 #[test]
 fn kubernetes_clients_reach_only_servers_that_are_ready() {
     let directory = tempfile::tempdir().unwrap();
-    let authority = Authority::new();
-    let issued = authority.issue(&["127.0.0.1"]);
+    let ca = Ca::new();
+    let issued = ca.issue(&["127.0.0.1"]);
     let file = |name: &str, text: &str| {
         let path = directory.path().join(name);
         std::fs::write(&path, text).unwrap();
@@ -160,10 +160,7 @@ fn kubernetes_clients_reach_only_servers_that_are_ready() {
     let port = Port::fresh();
     let mut replaced = vec![
         ("0.0.0.0:6443", port.address().to_string()),
-        (
-            "/etc/weir/kubernetes-ca.crt",
-            file("ca.pem", &authority.pem),
-        ),
+        ("/etc/weir/kubernetes-ca.crt", file("ca.pem", &ca.pem)),
     ];
     for (name, server) in ["10.0.0.1:6443", "10.0.0.2:6443", "10.0.0.3:6443"]
         .iter()
@@ -183,11 +180,11 @@ fn kubernetes_clients_reach_only_servers_that_are_ready() {
         })
     });
     let ask = || {
-        let wire = Wire::connect(port.address()).over_tls(client(authority.clients(), "127.0.0.1"));
+        let wire = Wire::connect(port.address()).over_tls(client(ca.clients(), "127.0.0.1"));
         Client::on(wire).get("/version").text()
     };
-    let answers: BTreeSet<String> = (0..6).map(|_| ask()).collect();
-    assert_eq!(answers, BTreeSet::from(["1".to_owned(), "3".to_owned()]));
+    let responses: BTreeSet<String> = (0..6).map(|_| ask()).collect();
+    assert_eq!(responses, BTreeSet::from(["1".to_owned(), "3".to_owned()]));
 }
 
 #[test]

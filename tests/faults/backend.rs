@@ -36,12 +36,12 @@ pub struct Orders {
 struct Connection {
     stream: TcpStream,
     received: Vec<u8>,
-    /// True if a request was received and not yet answered.
+    /// True if a request was received and not yet served.
     asked: bool,
     asked_before: bool,
 }
 
-/// A backend that answers every request with its ID.
+/// A backend that serves every request with its ID.
 pub struct Backend<'a> {
     id: &'a str,
     orders: &'a Orders,
@@ -93,7 +93,7 @@ impl Backend<'_> {
                     number => self.receive(number),
                 }
             }
-            self.answer_late();
+            self.respond_late();
         }
         assert!(self.complaints.is_empty(), "{:#?}", self.complaints);
     }
@@ -154,7 +154,7 @@ impl Backend<'_> {
         connection.received.clear();
         (connection.asked, connection.asked_before) = (true, true);
         match self.orders.delay.load(Relaxed) {
-            0 => self.answer(number),
+            0 => self.respond(number),
             delay => {
                 let due = Instant::now() + Duration::from_millis(delay);
                 self.late.insert((due, number));
@@ -162,15 +162,15 @@ impl Backend<'_> {
         }
     }
 
-    fn answer_late(&mut self) {
+    fn respond_late(&mut self) {
         let now = Instant::now();
         while self.late.first().is_some_and(|(due, _)| *due <= now) {
             let (_, number) = self.late.pop_first().expect("it is not empty");
-            self.answer(number);
+            self.respond(number);
         }
     }
 
-    fn answer(&mut self, number: u64) {
+    fn respond(&mut self, number: u64) {
         let Some(connection) = self.connections.get_mut(&number) else {
             return;
         };

@@ -137,14 +137,14 @@ impl Shared {
         });
     }
 
-    /// Forwards bytes until one side closes; `answers` is true for the direction from the backend
+    /// Forwards bytes until one side closes; `responses` is true for the direction from the backend
     /// to the client.
-    fn pump(&self, mut from: TcpStream, mut to: TcpStream, answers: bool) {
+    fn pump(&self, mut from: TcpStream, mut to: TcpStream, responses: bool) {
         let mut buffer = vec![0; 16 * 1024];
         let ended = loop {
             match from.read(&mut buffer) {
                 Ok(0) => break true,
-                Ok(count) if self.pass(&mut to, &buffer[..count], answers) => {}
+                Ok(count) if self.pass(&mut to, &buffer[..count], responses) => {}
                 _ => break false,
             }
         };
@@ -156,19 +156,19 @@ impl Shared {
     }
 
     /// Forwards bytes subject to the current fault; returns false if that closes the connection.
-    fn pass(&self, to: &mut TcpStream, bytes: &[u8], answers: bool) -> bool {
+    fn pass(&self, to: &mut TcpStream, bytes: &[u8], responses: bool) -> bool {
         match self.fault() {
             Fault::Drop => true,
             Fault::Reset => false,
-            Fault::Delay(delay) if answers => {
+            Fault::Delay(delay) if responses => {
                 thread::sleep(delay);
                 to.write_all(bytes).is_ok()
             }
-            Fault::Trickle(bit, pause) if answers => bytes.chunks(bit).all(|bit| {
+            Fault::Trickle(bit, pause) if responses => bytes.chunks(bit).all(|bit| {
                 thread::sleep(pause);
                 to.write_all(bit).is_ok()
             }),
-            Fault::Truncate(kept) if answers => {
+            Fault::Truncate(kept) if responses => {
                 let kept = kept.min(bytes.len());
                 let _ = to.write_all(&bytes[..kept]);
                 let _ = to.shutdown(Shutdown::Both);

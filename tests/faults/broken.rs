@@ -50,7 +50,7 @@ fn truncated_body_closes_the_client_connection() {
         let mut client = fleet.proxy.client();
         client.send("GET / HTTP/1.1\r\nHost: test\r\n\r\n");
         match client.try_response() {
-            Ok(answer) => assert_eq!((answer.status(), answer.body.len()), (200, 2)),
+            Ok(response) => assert_eq!((response.status(), response.body.len()), (200, 2)),
             Err(Broken::Truncated(1) | Broken::Reset) => broken += 1,
             Err(other) => panic!("{other:?}"),
         }

@@ -32,7 +32,7 @@ fn flapping_backend_changes_state_only_a_few_times() {
     std::thread::sleep(size.pause);
     let since = now_ms();
     for turn in 0..TURNS {
-        fleet.servers[FLAPPING].answer_with(if turn % 2 == 0 { 500 } else { 200 });
+        fleet.servers[FLAPPING].respond_with(if turn % 2 == 0 { 500 } else { 200 });
         std::thread::sleep(HALF);
     }
     let changes = fleet.transitions(FLAPPING, since);

@@ -58,7 +58,7 @@ impl Size {
 pub const BACKENDS: usize = 10;
 
 /// Concurrent requests per backend; the rest queue. With a timeout of 50 ms per attempt, a backend
-/// must not get more than it can answer in that time: after a stall of the machine, the whole
+/// must not get more than it can serve in that time: after a stall of the machine, the whole
 /// backlog would time out, be retried on new connections, and never clear.
 const UNDER_WAY_MAX: usize = 50;
 
@@ -110,7 +110,7 @@ impl Fleet {
             fresh,
         };
         let running = load.start();
-        eventually("the load runs", || running.answered() > rate / 10);
+        eventually("the load runs", || running.responded() > rate / 10);
         running
     }
 

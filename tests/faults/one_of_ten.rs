@@ -117,7 +117,7 @@ impl Case {
         );
         let allowed = tally.count() as f64 * 0.2 + 10.0 * (span.as_secs_f64() + 10.0);
         assert!(retries <= allowed, "{what}: {retries} retries");
-        // Requests in flight at the ejection may still be answered.
+        // Requests in flight at the ejection may still be served.
         let quiet = tally.between(out + Duration::from_millis(50), healed);
         assert_eq!(
             quiet.by(number),
@@ -169,8 +169,8 @@ fn backend_that_returns_500_is_detected_without_loss() {
     let case = Case {
         what: "500 for every request",
         victim: DIRECT,
-        begin: |fleet| fleet.servers[DIRECT].answer_with(500),
-        end: |fleet| fleet.servers[DIRECT].answer_with(200),
+        begin: |fleet| fleet.servers[DIRECT].respond_with(500),
+        end: |fleet| fleet.servers[DIRECT].respond_with(200),
     };
     case.is_seen();
 }

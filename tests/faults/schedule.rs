@@ -28,7 +28,7 @@ enum What {
     Deploy,
     /// Nothing passes between weir and the backend.
     Drop,
-    /// The backend answers 500.
+    /// The backend responds with 500.
     Errors,
     /// The backend is killed (kill -9).
     Kill,
@@ -196,7 +196,7 @@ impl Stage {
         match event.what {
             What::Delay => between.set(Fault::Delay(Duration::from_secs(2))),
             What::Drop => between.set(Fault::Drop),
-            What::Errors => server.answer_with(500),
+            What::Errors => server.respond_with(500),
             What::Kill => server.kill(),
             What::Reset => between.set(Fault::Reset),
             What::Stop => server.stop(),
@@ -204,7 +204,7 @@ impl Stage {
         }
         std::thread::sleep(event.lasts);
         match event.what {
-            What::Errors => server.answer_with(200),
+            What::Errors => server.respond_with(200),
             What::Kill => server.revive(),
             What::Stop => server.go_on(),
             _ => between.set(Fault::None),

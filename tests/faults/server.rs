@@ -100,7 +100,7 @@ impl Server {
     }
 
     /// Sets the status of all further responses.
-    pub fn answer_with(&self, status: u16) {
+    pub fn respond_with(&self, status: u16) {
         self.order(&format!("status {status}"));
     }
 

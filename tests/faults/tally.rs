@@ -51,7 +51,7 @@ impl Tally {
         1.0 - self.lost().len() as f64 / self.count().max(1) as f64
     }
 
-    /// Returns the number of requests that this backend answered with 200.
+    /// Returns the number of requests that this backend served with 200.
     pub fn by(&self, number: u16) -> usize {
         let good = self.records.iter().filter(|record| record.status == 200);
         good.filter(|record| record.by == Some(number)).count()

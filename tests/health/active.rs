@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{becomes, said_by, thought_of};
 use crate::support::port::closed_port;
-use crate::support::{Answer, Proxy, Settings, Upstream, eventually};
+use crate::support::{Proxy, ServerResponse, Settings, Upstream, eventually};
 
 /// Returns a group of `one` and `two` with this health check.
 fn checked(one: &Upstream, two: &Upstream, check: &str) -> Settings {
@@ -53,7 +53,7 @@ fn dead_backend_is_down_after_fall_checks_and_up_after_rise_checks() {
     }
     let labels = [("backend", "two")];
     assert_eq!(proxy.metrics().sum("weir_backend_up", &labels), Some(0.0));
-    let _two = Upstream::http_at(port, |_| Answer::text("two"));
+    let _two = Upstream::http_at(port, |_| ServerResponse::text("two"));
     becomes(&proxy, "two", "up");
     let seen: BTreeSet<String> = (0..20).map(|_| proxy.client().get("/").text()).collect();
     assert_eq!(seen.len(), 2);
@@ -63,10 +63,10 @@ fn dead_backend_is_down_after_fall_checks_and_up_after_rise_checks() {
         (&"up".into(), &"down".into())
     );
     assert!(history[0]["at_ms"].as_u64() > history[1]["at_ms"].as_u64());
-    let of_checks = [("source", "check")];
+    let for_checks = [("source", "check")];
     let metrics = proxy.metrics();
     assert_eq!(
-        metrics.sum("weir_backend_transitions_total", &of_checks),
+        metrics.sum("weir_backend_transitions_total", &for_checks),
         Some(2.0)
     );
     let log = proxy.stderr();
@@ -79,8 +79,8 @@ fn http_check_sends_configured_path_and_host_and_judges_the_status() {
     let said = Arc::clone(&status);
     let one = Upstream::named("one");
     let two = Upstream::http(move |request| match request.target() {
-        "/up?full" => Answer::new(said.load(Ordering::Relaxed), "", b""),
-        _ => Answer::text("two"),
+        "/up?full" => ServerResponse::new(said.load(Ordering::Relaxed), "", b""),
+        _ => ServerResponse::text("two"),
     });
     let check = "kind = \"http\", path = \"/up?full\", host = \"a.org\", expect = [\"200-299\"]";
     let proxy = checked(&one, &two, check).start();
@@ -98,14 +98,14 @@ fn http_check_sends_configured_path_and_host_and_judges_the_status() {
 
 #[test]
 fn http_check_fails_on_a_wrong_body_or_a_timeout() {
-    let one = Upstream::http(|_| Answer::text("all is well"));
-    let two = Upstream::http(|_| Answer::text("all is lost"));
+    let one = Upstream::http(|_| ServerResponse::text("all is well"));
+    let two = Upstream::http(|_| ServerResponse::text("all is lost"));
     let silent = Upstream::scripted(|mut connection| {
         let _ = connection.try_request();
         let _ = connection.read_to_end();
     });
     // As Django does if it does not know the Host.
-    let picky = Upstream::http(|_| Answer::new(400, "", b""));
+    let picky = Upstream::http(|_| ServerResponse::new(400, "", b""));
     let check = "kind = \"http\", body = \"is w.ll\", timeout = \"100ms\"";
     let proxy = checked(&one, &two, check)
         .member(&silent, "id = \"silent\"")
@@ -123,8 +123,8 @@ fn http_check_fails_on_a_wrong_body_or_a_timeout() {
 fn http_check_sends_the_configured_headers() {
     let one = Upstream::named("one");
     let two = Upstream::http(|request| match request.field("authorization") {
-        Some("Bearer key") => Answer::text("two"),
-        _ => Answer::new(401, "", b""),
+        Some("Bearer key") => ServerResponse::text("two"),
+        _ => ServerResponse::new(401, "", b""),
     });
     let headers = "header = [\"Authorization: Bearer key\", \"User-Agent: probe\"]";
     let proxy = checked(&one, &two, headers).start();
@@ -132,7 +132,7 @@ fn http_check_sends_the_configured_headers() {
     assert_eq!(two.requests()[0].field("user-agent"), Some("probe"));
 }
 
-/// Starts a server that sends one of these replies to each request that begins with a text.
+/// Starts a server that sends one of these replies to each request that begins with a string.
 fn conversing(replies: &'static [(&'static str, &'static str)]) -> Upstream {
     Upstream::scripted(|mut connection| {
         while let Ok(bytes) = connection.read_some()

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::Value;
 
 use super::{becomes, thought_of};
-use crate::support::{Answer, Proxy, Settings, Upstream, eventually};
+use crate::support::{Proxy, ServerResponse, Settings, Upstream, eventually};
 
 /// A backend that responds with its name. While `ill` is set, it responds with 500 to every second
 /// request, so never twice in a row.
@@ -24,9 +24,9 @@ impl Flaky {
         let upstream = Upstream::http(move |_| {
             let fails = turn.fetch_add(1, Relaxed) % 2 == 0;
             if fails && is_ill.load(Relaxed) {
-                Answer::new(500, "", b"ill")
+                ServerResponse::new(500, "", b"ill")
             } else {
-                Answer::text(name)
+                ServerResponse::text(name)
             }
         });
         Flaky { ill, upstream }
@@ -131,13 +131,13 @@ fn half_open_backend_gets_exactly_the_configured_number_of_probes() {
     let counts = Arc::clone(&counted);
     let slow = Upstream::http(move |_| {
         if fails.load(Relaxed) {
-            return Answer::new(500, "", b"ill");
+            return ServerResponse::new(500, "", b"ill");
         }
         counts.fetch_add(1, Relaxed);
         while held.load(Relaxed) {
             std::thread::sleep(Duration::from_millis(5));
         }
-        Answer::text("slow")
+        ServerResponse::text("slow")
     });
     let proxy = Settings::http_to(&[])
         .workers("2")
@@ -176,9 +176,9 @@ fn open_group_breaker_rejects_requests_with_503_and_retry_after() {
     let ill = Arc::clone(&flaky);
     let only = Upstream::http(move |_| {
         if ill.load(Relaxed) {
-            Answer::raw("").then_close()
+            ServerResponse::raw("").then_close()
         } else {
-            Answer::text("well")
+            ServerResponse::text("well")
         }
     });
     let proxy = Settings::http_to(&[&only])
@@ -192,11 +192,11 @@ fn open_group_breaker_rejects_requests_with_503_and_retry_after() {
         state_of_group(&proxy) == 2.0
     });
     let before = only.request_count();
-    let answer = proxy.client().get("/");
-    assert_eq!(answer.status(), 503);
-    let wait: u32 = answer.field("retry-after").unwrap().parse().unwrap();
+    let response = proxy.client().get("/");
+    assert_eq!(response.status(), 503);
+    let wait: u32 = response.field("retry-after").unwrap().parse().unwrap();
     assert!((1..=2).contains(&wait), "open_time with jitter: {wait}");
-    assert!(answer.text().contains("breaker_open"), "{answer:?}");
+    assert!(response.text().contains("breaker_open"), "{response:?}");
     assert_eq!(
         only.request_count(),
         before,
@@ -234,7 +234,7 @@ fn requests_above_the_groups_limit_get_503_at_once() {
         while held.load(Relaxed) {
             std::thread::sleep(Duration::from_millis(5));
         }
-        Answer::text("slow")
+        ServerResponse::text("slow")
     });
     let proxy = Settings::http_to(&[&slow])
         .workers("2")
@@ -248,10 +248,10 @@ fn requests_above_the_groups_limit_get_503_at_once() {
         let used = [("group", "app"), ("limit", "requests")];
         let in_use = proxy.metrics().sum("weir_breaker_in_use", &used);
         assert_eq!(in_use, Some(3.0));
-        let refused = proxy.client().get("/");
-        assert_eq!(refused.status(), 503);
-        assert!(refused.text().contains("breaker_overflow"), "{refused:?}");
-        assert_eq!(refused.field("retry-after"), Some("1"));
+        let rejected = proxy.client().get("/");
+        assert_eq!(rejected.status(), 503);
+        assert!(rejected.text().contains("breaker_overflow"), "{rejected:?}");
+        assert_eq!(rejected.field("retry-after"), Some("1"));
         assert_eq!(overflows(&proxy, "requests"), 1.0);
         hold.store(false, Relaxed);
         for client in clients {
@@ -283,12 +283,12 @@ fn idle_connection_is_closed_when_the_group_needs_one_elsewhere() {
 fn concurrent_retries_are_limited_by_retries_max() {
     let hold = Arc::new(AtomicBool::new(true));
     let held = Arc::clone(&hold);
-    let busy = Upstream::http(|_| Answer::new(503, "", b"busy"));
+    let busy = Upstream::http(|_| ServerResponse::new(503, "", b"busy"));
     let slow = Upstream::http(move |_| {
         while held.load(Relaxed) {
             std::thread::sleep(Duration::from_millis(5));
         }
-        Answer::text("slow")
+        ServerResponse::text("slow")
     });
     let proxy = Settings::http_to(&[&busy, &slow])
         .ejecting_nobody()
@@ -305,13 +305,13 @@ fn concurrent_retries_are_limited_by_retries_max() {
         });
         hold.store(false, Relaxed);
         let statuses: Vec<u16> = clients.into_iter().map(|one| one.join().unwrap()).collect();
-        let refused = statuses.iter().filter(|status| **status == 503).count();
-        assert_eq!(refused, 3, "{statuses:?}: one of four was retried");
+        let rejected = statuses.iter().filter(|status| **status == 503).count();
+        assert_eq!(rejected, 3, "{statuses:?}: one of four was retried");
     });
 }
 
 #[test]
-fn tcp_connections_above_the_groups_limit_are_refused() {
+fn tcp_connections_above_the_groups_limit_are_rejected() {
     let upstream = Upstream::scripted(|mut connection| {
         let _ = connection.read_to_end();
     });
@@ -320,7 +320,7 @@ fn tcp_connections_above_the_groups_limit_are_refused() {
         .start();
     let (_one, _two) = (proxy.client(), proxy.client());
     eventually("two connections are open", || upstream.accepted() == 2);
-    proxy.expect_refusal();
+    proxy.expect_rejection();
     let fault = [("fault", "breaker_overflow")];
     proxy.wait_for_metric("weir_listener_faults_total", &fault, 1.0);
     assert_eq!(upstream.accepted(), 2);

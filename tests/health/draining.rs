@@ -28,11 +28,11 @@ fn ask(proxy: &Proxy, cookie: &str) -> Message {
 
 /// Returns the cookie of a client that was assigned to `a`.
 fn stuck_to_a(proxy: &Proxy) -> String {
-    let mut answers = (0..20).map(|_| ask(proxy, "x=1"));
-    let answer = answers
-        .find(|answer| answer.text() == "a")
+    let mut responses = (0..20).map(|_| ask(proxy, "x=1"));
+    let response = responses
+        .find(|response| response.text() == "a")
         .expect("half of the responses are from a");
-    let cookie = answer.field("set-cookie").expect("a cookie");
+    let cookie = response.field("set-cookie").expect("a cookie");
     cookie.split(';').next().unwrap().to_owned()
 }
 
@@ -76,8 +76,8 @@ fn sticky_client_stays_on_a_draining_backend_until_the_deadline() {
     assert!((0..5).all(|_| ask(&proxy, "x=1").text() == "b"));
     drain(&proxy, "a", "0s");
     eventually("the client moves and gets a new cookie", || {
-        let answer = ask(&proxy, &cookie);
-        answer.text() == "b" && answer.has("set-cookie")
+        let response = ask(&proxy, &cookie);
+        response.text() == "b" && response.has("set-cookie")
     });
     assert_eq!(shown(&proxy, "a")["over"], true);
     proxy
@@ -144,6 +144,6 @@ fn drain_by_file_uses_the_groups_timeout_and_ctl_can_override_it() {
     });
     proxy.ctl().run("backend drain app a --timeout none --wait");
     assert_eq!(ask(&proxy, &cookie).text(), "a");
-    let refused = proxy.ctl().refused("backend drain app a --timeout 25h");
-    assert!(refused.contains("at most 24h"), "{refused}");
+    let rejected = proxy.ctl().rejected("backend drain app a --timeout 25h");
+    assert!(rejected.contains("at most 24h"), "{rejected}");
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{becomes, said_by, thought_of};
 use crate::support::port::Port;
-use crate::support::{Answer, Api, Proxy, Reply, Settings, Upstream, eventually};
+use crate::support::{Api, Proxy, Reply, ServerResponse, Settings, Upstream, eventually};
 
 fn settings(one: &Upstream, two: &Upstream, check: &str) -> Settings {
     Settings::http_to(&[])
@@ -50,9 +50,9 @@ fn backend_without_heartbeats_is_down_until_the_next_one() {
     let proxy = settings(&one, &two, "heartbeat_timeout = \"600ms\"").start();
     let api = proxy.api();
     let epoch = api.get("/v1/status").json()["epoch"]["published"].clone();
-    let answer = beat(&api, claim(1, json!({}))).expect(200);
+    let response = beat(&api, claim(1, json!({}))).expect(200);
     assert_eq!(
-        (&answer["backends"], &answer["load_ignored"]),
+        (&response["backends"], &response["load_ignored"]),
         (&json!(1), &json!(false))
     );
     let thought = thought_of(&proxy, "one");
@@ -121,9 +121,9 @@ fn invalid_heartbeat_is_rejected_with_its_reason_and_counted() {
         (11, json!({"group": "none"}), 404, "unknown"),
     ] {
         let before = rejected(&proxy, reason);
-        let answer = beat(&api, claim(sequence, changes.clone()));
-        assert_eq!(answer.refused(status), Vec::<String>::new(), "{changes}");
-        assert_eq!(answer.json()["reason"], reason, "{changes}");
+        let response = beat(&api, claim(sequence, changes.clone()));
+        assert_eq!(response.rejected(status), Vec::<String>::new(), "{changes}");
+        assert_eq!(response.json()["reason"], reason, "{changes}");
         assert_eq!(rejected(&proxy, reason), before + 1.0, "{changes}");
     }
     for body in [
@@ -132,9 +132,9 @@ fn invalid_heartbeat_is_rejected_with_its_reason_and_counted() {
         "nonsense",
     ] {
         api.ask("POST", "/v1/heartbeat", Some(body.into()))
-            .refused(400);
+            .rejected(400);
     }
-    beat(&api, json!({"server_id": "one"})).refused(422);
+    beat(&api, json!({"server_id": "one"})).rejected(422);
     assert_eq!(rejected(&proxy, "malformed"), 4.0);
     let thought = thought_of(&proxy, "one");
     assert_eq!(
@@ -162,8 +162,8 @@ fn backend_that_others_fill_gets_nothing_until_it_reports_room() {
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));
     let proxy = settings(&one, &two, "heartbeat_timeout = \"1h\"").start();
     let served = || {
-        let texts = (0..100).map(|_| proxy.client().get("/").text());
-        texts.filter(|text| text == "one").count()
+        let strings = (0..100).map(|_| proxy.client().get("/").text());
+        strings.filter(|text| text == "one").count()
     };
     for (sequence, active) in [(1, 10), (2, 12)] {
         let full = claim(sequence, json!({"active": active}));
@@ -174,7 +174,7 @@ fn backend_that_others_fill_gets_nothing_until_it_reports_room() {
     assert!(served() > 30);
 }
 
-/// Returns the HMAC of a text as printed by `openssl`.
+/// Returns the HMAC of a string as printed by `openssl`.
 fn sign(key: &str, text: &str) -> String {
     let mut openssl = Command::new("openssl")
         .args(["dgst", "-sha256", "-r", "-hmac", key])
@@ -233,7 +233,7 @@ fn heartbeat_datagram_needs_a_valid_signature() {
         &proxy.api(),
         json!({"server_id": "one", "incarnation": 7, "sequence": 1, "active": 2}),
     )
-    .refused(403);
+    .rejected(403);
     send(signed("one", &claim(1, json!({}))));
     becomes(&proxy, "one", "up");
     // Over HTTP a backend needs no token, with which it could change the configuration.
@@ -244,10 +244,10 @@ fn heartbeat_datagram_needs_a_valid_signature() {
     };
     let beat = claim(2, json!({}));
     let signature = sign(&sign(secret, "app/one"), &beat);
-    over_http("0".repeat(64), beat.clone()).refused(403);
+    over_http("0".repeat(64), beat.clone()).rejected(403);
     over_http(signature, beat).expect(200);
     let long = claim(3, json!({"address": "a".repeat(2048)}));
-    over_http("0".repeat(64), long).refused(413);
+    over_http("0".repeat(64), long).rejected(413);
     let other = UdpSocket::bind("127.0.0.2:0").unwrap();
     let from_elsewhere = signed("one", &claim(3, json!({})));
     // The signature proves the sender, whatever its address; a copy is rejected.
@@ -268,7 +268,7 @@ fn heartbeat_that_contradicts_measured_load_only_proves_liveness() {
         while held.load(Relaxed) {
             std::thread::sleep(Duration::from_millis(5));
         }
-        Answer::text("one")
+        ServerResponse::text("one")
     });
     let proxy = Settings::http_to(&[])
         .group_with("check", "{ heartbeat_timeout = \"1h\" }")
@@ -314,6 +314,6 @@ fn heartbeat_without_an_address_applies_to_all_backends_with_its_id() {
     let at = json!({"address": one.address().to_string()});
     assert_eq!(beat(&api, claim(2, at)).expect(200)["backends"], 1);
     let nowhere = json!({"address": "127.0.0.1:1"});
-    beat(&api, claim(3, nowhere)).refused(409);
+    beat(&api, claim(3, nowhere)).rejected(409);
     assert_eq!(rejected(&proxy, "contradictory"), 1.0);
 }

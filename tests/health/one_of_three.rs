@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::{becomes, thought_of};
-use crate::support::{Answer, Proxy, Settings, Upstream, closed_port, eventually};
+use crate::support::{Proxy, ServerResponse, Settings, Upstream, closed_port, eventually};
 
 const REQUESTS: usize = 10_000;
 
@@ -34,8 +34,8 @@ fn healthy_one_serves_all(proxy: &Proxy) {
     });
     std::thread::sleep(Duration::from_secs(1));
     let mut clients = [(); 4].map(|()| proxy.client());
-    let answers = (0..REQUESTS).map(|number| clients[number % 4].get("/").text());
-    assert_eq!(answers.filter(|text| text == "healthy").count(), REQUESTS);
+    let responses = (0..REQUESTS).map(|number| clients[number % 4].get("/").text());
+    assert_eq!(responses.filter(|text| text == "healthy").count(), REQUESTS);
 }
 
 #[test]
@@ -43,8 +43,8 @@ fn healthy_one_of_three_serves_all_requests_when_two_fail_their_checks() {
     let healthy = Upstream::named("healthy");
     let sick = || {
         Upstream::http(|request| match request.target() {
-            "/health" => Answer::new(404, "", b""),
-            _ => Answer::text("sick"),
+            "/health" => ServerResponse::new(404, "", b""),
+            _ => ServerResponse::text("sick"),
         })
     };
     let (one, two) = (sick(), sick());
@@ -98,9 +98,9 @@ fn healthy_one_of_three_serves_all_requests_when_two_reset_connections() {
 }
 
 #[test]
-fn healthy_one_of_three_serves_all_requests_when_two_answer_500() {
+fn healthy_one_of_three_serves_all_requests_when_two_response_500() {
     let healthy = Upstream::named("healthy");
-    let broken = || Upstream::http(|_| Answer::new(500, "", b"broken"));
+    let broken = || Upstream::http(|_| ServerResponse::new(500, "", b"broken"));
     let (one, two) = (broken(), broken());
     let proxy = settings(&healthy).member(&one, B1).member(&two, B2).start();
     healthy_one_serves_all(&proxy);
@@ -109,7 +109,7 @@ fn healthy_one_of_three_serves_all_requests_when_two_answer_500() {
 #[test]
 fn panic_mode_is_shown_wherever_health_is_shown() {
     let healthy = Upstream::named("healthy");
-    let broken = || Upstream::http(|_| Answer::new(500, "", b"broken"));
+    let broken = || Upstream::http(|_| ServerResponse::new(500, "", b"broken"));
     let (one, two) = (broken(), broken());
     let outlier = format!("{{ {EJECTION}, panic_threshold = 50 }}");
     let mut settings = settings(&healthy).member(&one, B1).member(&two, B2);

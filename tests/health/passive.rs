@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::support::{Answer, Proxy, Settings, Upstream, eventually};
+use crate::support::{Proxy, ServerResponse, Settings, Upstream, eventually};
 
 fn ejections(proxy: &Proxy) -> f64 {
     let metrics = proxy.metrics();
@@ -13,13 +13,13 @@ fn ejections(proxy: &Proxy) -> f64 {
 
 /// Runs clients during `during`; returns the number of responses and the statuses of failed ones.
 fn under_load(proxy: &Proxy, clients: usize, during: impl FnOnce()) -> (usize, Vec<u16>) {
-    let (stop, answers) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let (stop, responses) = (AtomicBool::new(false), AtomicUsize::new(0));
     let bad = std::thread::scope(|scope| {
         let client = || {
             let (mut client, mut bad) = (proxy.client(), Vec::new());
             while !stop.load(Relaxed) {
                 let status = client.get("/").status();
-                answers.fetch_add(1, Relaxed);
+                responses.fetch_add(1, Relaxed);
                 if status != 200 {
                     bad.push(status);
                 }
@@ -27,7 +27,7 @@ fn under_load(proxy: &Proxy, clients: usize, during: impl FnOnce()) -> (usize, V
             bad
         };
         let clients: Vec<_> = (0..clients).map(|_| scope.spawn(client)).collect();
-        eventually("the load runs", || answers.load(Relaxed) > 200);
+        eventually("the load runs", || responses.load(Relaxed) > 200);
         during();
         stop.store(true, Relaxed);
         let bad = clients
@@ -35,7 +35,7 @@ fn under_load(proxy: &Proxy, clients: usize, during: impl FnOnce()) -> (usize, V
             .flat_map(|client| client.join().unwrap());
         bad.collect()
     });
-    (answers.into_inner(), bad)
+    (responses.into_inner(), bad)
 }
 
 #[test]
@@ -44,12 +44,12 @@ fn backend_that_dies_under_load_fails_no_get() {
     let [one, two, dying] = ["one", "two", "three"].map(Upstream::named);
     let address = dying.address();
     let proxy = Settings::http_to(&[&one, &two, &dying]).start();
-    let (answers, bad) = under_load(&proxy, CLIENTS, || {
+    let (responses, bad) = under_load(&proxy, CLIENTS, || {
         dying.drop_by_reset();
         eventually("the dead backend is ejected", || ejections(&proxy) == 1.0);
         std::thread::sleep(Duration::from_millis(200));
     });
-    assert!(bad.is_empty(), "{bad:?} of {answers}");
+    assert!(bad.is_empty(), "{bad:?} of {responses}");
     let failures = proxy.metrics().count(
         "weir_backend_connect_failures_total",
         &[("address", &address.to_string())],
@@ -63,7 +63,7 @@ fn backend_that_dies_under_load_fails_no_get() {
 #[test]
 fn backend_that_responds_with_500_is_ejected_if_others_succeed() {
     let (one, two) = (Upstream::named("ok"), Upstream::named("ok"));
-    let broken = Upstream::http(|_| Answer::new(500, "", b"broken"));
+    let broken = Upstream::http(|_| ServerResponse::new(500, "", b"broken"));
     let proxy = Settings::http_to(&[&one, &broken, &two]).start();
     let mut client = proxy.client();
     let errors = (0..60).filter(|_| client.get("/").status() == 500).count();
@@ -74,7 +74,7 @@ fn backend_that_responds_with_500_is_ejected_if_others_succeed() {
 #[test]
 fn ejection_is_listed_with_its_end_and_ends_when_an_operator_sets_the_backend_ready() {
     let one = Upstream::named("ok");
-    let broken = Upstream::http(|_| Answer::new(500, "", b"broken"));
+    let broken = Upstream::http(|_| ServerResponse::new(500, "", b"broken"));
     let proxy = Settings::http_to(&[&one, &broken]).start();
     let mut client = proxy.client();
     (0..40).for_each(|_| drop(client.get("/")));
@@ -96,8 +96,8 @@ fn ejection_is_listed_with_its_end_and_ends_when_an_operator_sets_the_backend_re
 fn url_that_fails_on_all_backends_ejects_none() {
     let server = || {
         Upstream::http(|request| match request.target() {
-            "/broken" => Answer::new(500, "", b""),
-            _ => Answer::text("ok"),
+            "/broken" => ServerResponse::new(500, "", b""),
+            _ => ServerResponse::text("ok"),
         })
     };
     let (one, two, three) = (server(), server(), server());
@@ -119,8 +119,8 @@ fn success_between_errors_resets_the_consecutive_count() {
     let ok = Upstream::named("ok");
     let served = Arc::new(AtomicUsize::new(0));
     let flaky = Upstream::http(move |_| match served.fetch_add(1, Relaxed) % 5 {
-        4 => Answer::text("for once"),
-        _ => Answer::new(503, "", b""),
+        4 => ServerResponse::text("for once"),
+        _ => ServerResponse::new(503, "", b""),
     });
     let proxy = Settings::http_to(&[&ok, &flaky]).start();
     let mut client = proxy.client();
@@ -153,9 +153,9 @@ fn backend_with_truncated_or_malformed_responses_is_ejected() {
         for _ in 0..30 {
             let mut wire = proxy.connect();
             wire.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-            let answer = wire.read_response("GET");
+            let response = wire.read_response("GET");
             assert!(
-                answer.is_err() || answer.unwrap().text() == "good",
+                response.is_err() || response.unwrap().text() == "good",
                 "{text}"
             );
         }
@@ -208,11 +208,11 @@ fn response_has_retry_after_if_no_backend_passes_its_check() {
     one.drop_by_reset();
     two.drop_by_reset();
     eventually("the 503 has a Retry-After", || {
-        let answer = proxy.client().get("/");
-        let wait = answer
+        let response = proxy.client().get("/");
+        let wait = response
             .field("retry-after")
             .and_then(|wait| wait.parse::<u32>().ok());
-        answer.text().contains("no_backend") && wait.is_some_and(|wait| (1..=60).contains(&wait))
+        response.text().contains("no_backend") && wait.is_some_and(|wait| (1..=60).contains(&wait))
     });
 }
 
@@ -223,9 +223,9 @@ fn sticky_client_leaves_a_backend_that_does_not_respond() {
         let broken = Arc::clone(&broken);
         Upstream::http(move |_| {
             if broken.load(Relaxed) == number {
-                Answer::raw("").then_close()
+                ServerResponse::raw("").then_close()
             } else {
-                Answer::text(number.to_string())
+                ServerResponse::text(number.to_string())
             }
         })
     });

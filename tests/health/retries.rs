@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{Answer, Settings, Upstream, closed_port, full_backlog};
+use crate::support::{ServerResponse, Settings, Upstream, closed_port, full_backlog};
 
 /// Starts an upstream that reads a request and resets the connection.
 fn resetting() -> Upstream {
@@ -22,7 +22,7 @@ fn black_hole() -> Upstream {
 }
 
 fn saying(status: u16, text: &'static str) -> Upstream {
-    Upstream::http(move |_| Answer::new(status, "", text.as_bytes()))
+    Upstream::http(move |_| ServerResponse::new(status, "", text.as_bytes()))
 }
 
 fn attempts(upstreams: &[&Upstream]) -> usize {
@@ -53,9 +53,9 @@ fn reset_post_is_not_retried() {
     let proxy = Settings::http_to(&[&bad, &good]).ejecting_nobody().start();
     let mut client = proxy.client();
     let statuses: Vec<u16> = (0..20).map(|_| client.post("/", b"pay").status()).collect();
-    let refused = statuses.iter().filter(|status| **status == 502).count();
+    let rejected = statuses.iter().filter(|status| **status == 502).count();
     assert_eq!(attempts(&[&bad, &good]), 20);
-    assert_eq!((refused, bad.request_count()), (10, 10));
+    assert_eq!((rejected, bad.request_count()), (10, 10));
 }
 
 #[test]
@@ -91,8 +91,8 @@ fn reset_is_not_retried_if_the_group_disables_it() {
         .group_with("retry", "{ on = [] }")
         .start();
     let mut client = proxy.client();
-    let refused = (0..20).filter(|_| client.get("/").status() == 502).count();
-    assert_eq!((refused, attempts(&[&bad, &good])), (10, 20));
+    let rejected = (0..20).filter(|_| client.get("/").status() == 502).count();
+    assert_eq!((rejected, attempts(&[&bad, &good])), (10, 20));
 }
 
 #[test]
@@ -108,8 +108,8 @@ fn configured_status_is_retried_for_get_but_not_for_post() {
     }
     assert_eq!(busy.request_count(), 10);
     let statuses: Vec<u16> = (0..10).map(|_| client.post("/", b"x").status()).collect();
-    let refused = statuses.iter().filter(|status| **status == 503).count();
-    assert_eq!(refused, 5, "a POST is not retried");
+    let rejected = statuses.iter().filter(|status| **status == 503).count();
+    assert_eq!(rejected, 5, "a POST is not retried");
 }
 
 #[test]
@@ -121,9 +121,9 @@ fn last_response_is_forwarded_if_every_attempt_fails() {
         .start();
     let mut client = proxy.client();
     for _ in 0..10 {
-        let answer = client.get("/");
-        assert_eq!(answer.status(), 503);
-        assert!(["one", "two"].contains(&&*answer.text()));
+        let response = client.get("/");
+        assert_eq!(response.status(), 503);
+        assert!(["one", "two"].contains(&&*response.text()));
     }
     assert_eq!((one.request_count(), two.request_count()), (10, 10));
     proxy.wait_for_metric("weir_backend_in_flight", &[], 0.0);
@@ -216,10 +216,10 @@ fn total_outage_retries_at_most_a_fifth_of_the_requests() {
         (REQUESTS * 11 / 10..=most).contains(&attempts),
         "{attempts}"
     );
-    let refused = proxy
+    let rejected = proxy
         .metrics()
         .count("weir_backend_retries_rejected_total", &[]);
-    assert_eq!(refused, (2 * REQUESTS - attempts) as f64);
+    assert_eq!(rejected, (2 * REQUESTS - attempts) as f64);
 }
 
 #[test]

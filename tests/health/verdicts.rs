@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{becomes, thought_of};
-use crate::support::{Answer, Settings, Upstream, eventually};
+use crate::support::{ServerResponse, Settings, Upstream, eventually};
 
 #[test]
 fn operator_overrides_verdict_which_overrides_heartbeat_and_check() {
@@ -61,13 +61,13 @@ fn operator_overrides_verdict_which_overrides_heartbeat_and_check() {
     let history = thought["history"].as_array().unwrap();
     let told: Vec<&Value> = history.iter().rev().map(|was| &was["to"]).collect();
     assert_eq!(told, ["down", "drain", "maint", "down"]);
-    proxy.api().get("/v1/backends/none").refused(404);
-    proxy.api().get("/v1/backends?group=none").refused(404);
+    proxy.api().get("/v1/backends/none").rejected(404);
+    proxy.api().get("/v1/backends?group=none").rejected(404);
 }
 
 #[test]
 fn health_check_passed_readmits_an_ejected_backend() {
-    let ill = Upstream::http(|_| Answer::new(500, "", b"ill"));
+    let ill = Upstream::http(|_| ServerResponse::new(500, "", b"ill"));
     let one = Upstream::named("one");
     // Failure rates are evaluated once per interval, and only if both backends have responded often
     // enough.
@@ -131,6 +131,9 @@ fn state_for_this_node_only_survives_upgrades_until_it_is_ended() {
         proxy.client().get("/").text() == "one"
     });
     proxy.ctl().run("backend disable app one");
-    let refused = proxy.ctl().refused("backend enable --this-node app one");
-    assert!(refused.contains("the configuration still has"), "{refused}");
+    let rejected = proxy.ctl().rejected("backend enable --this-node app one");
+    assert!(
+        rejected.contains("the configuration still has"),
+        "{rejected}"
+    );
 }

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::support::port::Port;
 use crate::support::tool::{needs, run, run_any};
-use crate::support::{Answer, Upstream, eventually};
+use crate::support::{ServerResponse, Upstream, eventually};
 
 const WEIR: &str = env!("CARGO_BIN_EXE_weir");
 
@@ -37,7 +37,7 @@ impl Drop for Running {
 fn backend(name: &'static str) -> Upstream {
     Upstream::http(move |request| {
         let fields = format!("X-Backend: {name} {}\r\n", request.target());
-        Answer::new(200, &fields, b"")
+        ServerResponse::new(200, &fields, b"")
     })
 }
 
@@ -80,10 +80,10 @@ fn move_from(old: &Path, port: &Port, listener: &str, difference: &str) {
         old,
         &[&["--compare", &url, "--requests", &list], &options[..]].concat(),
     );
-    let (answers, _) = text.split_once("\n\n").unwrap();
-    assert_eq!((code, answers.lines().count()), (1, 3), "{text}");
+    let (responses, _) = text.split_once("\n\n").unwrap();
+    assert_eq!((code, responses.lines().count()), (1, 3), "{text}");
     assert!(
-        answers.contains(difference) && answers.contains("/files/a"),
+        responses.contains(difference) && responses.contains("/files/a"),
         "{text}"
     );
     assert!(!text.contains("x-backend"), "{text}");
@@ -105,7 +105,7 @@ fn move_from(old: &Path, port: &Port, listener: &str, difference: &str) {
 
 #[test]
 #[ignore = "needs nginx"]
-fn imported_nginx_answers_like_the_real_one_except_for_what_is_reported() {
+fn imported_nginx_responses_like_the_real_one_except_for_what_is_reported() {
     needs("nginx");
     let (directory, port) = (tempfile::tempdir().unwrap(), Port::fresh());
     let (app, api) = (backend("app"), backend("api"));
@@ -146,7 +146,7 @@ fn imported_nginx_answers_like_the_real_one_except_for_what_is_reported() {
 
 #[test]
 #[ignore = "needs haproxy"]
-fn imported_haproxy_answers_like_the_real_one_except_for_what_is_reported() {
+fn imported_haproxy_responses_like_the_real_one_except_for_what_is_reported() {
     needs("haproxy");
     let (directory, port) = (tempfile::tempdir().unwrap(), Port::fresh());
     let (app, api) = (backend("app"), backend("api"));

@@ -11,7 +11,7 @@ use socket2::{Domain, Socket, Type};
 
 use crate::support::upstream::listen;
 use crate::support::{
-    Answer, PATIENCE, Settings, Upstream, Wire, eventually, from_env, observe, tool,
+    PATIENCE, ServerResponse, Settings, Upstream, Wire, eventually, from_env, observe, tool,
 };
 
 #[test]
@@ -19,8 +19,8 @@ fn no_io_wq_worker_is_ever_needed() {
     // The kernel starts an io-wq thread for an operation that would block, which costs a full
     // context switch.
     let upstream = Upstream::http(|request| match request.target() {
-        "/large" => Answer::new(200, "", &vec![b'L'; 2_000_000]),
-        _ => Answer::text("ok"),
+        "/large" => ServerResponse::new(200, "", &vec![b'L'; 2_000_000]),
+        _ => ServerResponse::text("ok"),
     });
     let settings = Settings::http_to(&[&upstream])
         .listener("relay", "tcp")

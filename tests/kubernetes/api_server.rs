@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use weir_fixtures::certificates::Authority;
+use weir_fixtures::certificates::Ca;
 
 use crate::support::etcd::Etcd;
 use crate::support::port::Port;
@@ -33,9 +33,9 @@ impl ApiServer {
             port: Port::fresh(),
             folder: tempfile::tempdir().unwrap(),
         };
-        let authority = Authority::new();
-        let issued = authority.issue(&["api.test"]);
-        server.write("ca.pem", &authority.pem);
+        let ca = Ca::new();
+        let issued = ca.issue(&["api.test"]);
+        server.write("ca.pem", &ca.pem);
         server.write("server.pem", &issued.certificate);
         server.write("server.key", &issued.key);
         let tokens = "admin,admin,1,system:masters\nweir,system:serviceaccount:weir:weir,2\n";

@@ -82,8 +82,8 @@ fn slice(name: &str, pod: &Upstream, is_terminating: bool) -> String {
     )
 }
 
-/// Returns the name of the pod that answers, or else the status.
-fn answer(gateway: SocketAddr) -> String {
+/// Returns the name of the pod that responds, or else the status.
+fn response(gateway: SocketAddr) -> String {
     let request = "GET / HTTP/1.1\r\nHost: echo.example.org\r\n\r\n";
     let response = Client::connect(gateway).ask(request);
     match response.status() {
@@ -133,7 +133,7 @@ fn example_is_served_whatever_happens_to_the_api_server() {
     wait_for("the node is ready", || {
         listens(proxy.admin_address()) && proxy.admin("/ready").status() == 200
     });
-    assert_eq!(answer(gateway), "old");
+    assert_eq!(response(gateway), "old");
     let reasons = "get httproutes -o jsonpath={..status..reason}";
     wait_for("the statuses are written", || {
         server.kubectl(reasons) == "UnsupportedValue ResolvedRefs Accepted ResolvedRefs"
@@ -142,7 +142,7 @@ fn example_is_served_whatever_happens_to_the_api_server() {
 
     server.apply(&(slice("old", &old, true) + &slice("new", &new, false)));
     wait_for("the pod that ends gets no requests", || {
-        (0..20).all(|_| answer(gateway) == "new")
+        (0..20).all(|_| response(gateway) == "new")
     });
     wait_for("the cache file has the new pod", || {
         std::fs::read_to_string(&cache).is_ok_and(|text| text.contains("\"name\":\"new\""))
@@ -150,21 +150,21 @@ fn example_is_served_whatever_happens_to_the_api_server() {
 
     server.kill();
     proxy.kill_and_start();
-    assert_eq!(answer(gateway), "new");
+    assert_eq!(response(gateway), "new");
 
     server.start("empty", "kind=DaemonSet");
     wait_for("the loss is noticed", || {
-        assert_eq!(answer(gateway), "new");
+        assert_eq!(response(gateway), "new");
         let log = proxy.stderr();
         (["HTTPRoute", "EndpointSlice"].iter())
             .all(|kind| log.contains(&format!("lost 2 resources of the kind {kind}")))
     });
     server.apply(&format!("{example}{}", slice("restored", &old, false)));
     wait_for("the restored slice replaces the lost ones", || {
-        (0..20).all(|_| answer(gateway) == "old")
+        (0..20).all(|_| response(gateway) == "old")
     });
     server.kubectl("delete httproute echo");
-    wait_for("a deleted route goes", || answer(gateway) == "404");
+    wait_for("a deleted route goes", || response(gateway) == "404");
 
     let holder = "-n weir get leases -o jsonpath={..holderIdentity}";
     wait_for("the node holds the Lease", || {

@@ -67,8 +67,8 @@ fn a_client_that_finished_sending_still_receives() {
     let proxy = Settings::tcp_to(&[&upstream]).start();
     let mut client = proxy.connect();
     client.send("question").finish();
-    let (answer, end) = client.read_to_end();
-    assert_eq!(answer, b"answer after your FIN");
+    let (response, end) = client.read_to_end();
+    assert_eq!(response, b"answer after your FIN");
     assert_eq!(end, Ok(()));
 }
 

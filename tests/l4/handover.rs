@@ -1,6 +1,6 @@
-//! Handover of shard keys on a TCP listener: new connections go to the new group, or to the former
-//! one while the new one is unreachable, or if the handover is aborted. Open connections stay where
-//! they are.
+//! Handover of shard keys on a TCP listener: new connections go to the new group, or to the
+//! previous one while the new one is unreachable, or if the handover is aborted. Open connections
+//! stay where they are.
 
 use std::net::Ipv4Addr;
 
@@ -40,7 +40,7 @@ impl World {
     fn abort(&self) {
         let api = self.proxy.api();
         api.delete("/v1/shards/s/handover?wait=node").expect(200);
-        api.get("/v1/shards/s/handover").refused(404);
+        api.get("/v1/shards/s/handover").rejected(404);
     }
 }
 
@@ -73,10 +73,10 @@ fn server_names_follow_a_handover_and_its_abort() {
         "map": [{"key": ["x.org", "y.org"], "group": "new"}, {"key": ["z.org"], "group": "old"}],
         "handover": "10m",
     }));
-    // The new group is not running yet, so the former one still responds.
+    // The new group is not running yet, so the previous one still responds.
     assert_eq!(ask("x.org").0, "old");
     assert_eq!(ask("z.org").0, "old");
-    world.one_was_taken_by_the_former();
+    world.one_was_taken_by_the_previous();
     let new = Upstream::scripted_at(world.place.clone(), named("new", length));
     eventually("the new group gets its keys", || ask("y.org").0 == "new");
     let (name, mut moved) = ask("x.org");

@@ -67,9 +67,9 @@ fn request_without_a_usable_source_gets_503_and_ejects_no_backend() {
     let settings = Settings::http_to(&[&upstream]);
     let proxy = settings.group_with("source", "[\"192.0.2.1\"]").start();
     for _ in 0..10 {
-        let answer = proxy.client().get("/");
-        assert_eq!(answer.status(), 503);
-        assert!(answer.text().contains("overload"), "{answer:?}");
+        let response = proxy.client().get("/");
+        assert_eq!(response.status(), 503);
+        assert!(response.text().contains("overload"), "{response:?}");
     }
     let up = [("status", "up")];
     assert_eq!(proxy.metrics().count("weir_group_backends", &up), 1.0);

@@ -2,13 +2,18 @@
 
 use serde_json::json;
 
-use crate::support::{Answer, Settings, Upstream, eventually};
+use crate::support::{ServerResponse, Settings, Upstream, eventually};
 
 /// Sends `count` requests, one after the other; returns how many each of three backends got.
 fn shares(proxy: &crate::support::Proxy, count: usize, names: [&str; 3]) -> [usize; 3] {
     let mut client = proxy.client();
-    let answers: Vec<String> = (0..count).map(|_| client.get("/").text()).collect();
-    names.map(|name| answers.iter().filter(|answer| **answer == name).count())
+    let responses: Vec<String> = (0..count).map(|_| client.get("/").text()).collect();
+    names.map(|name| {
+        responses
+            .iter()
+            .filter(|response| **response == name)
+            .count()
+    })
 }
 
 fn adaptive(upstreams: [&Upstream; 3], retries: &str) -> Settings {
@@ -23,7 +28,7 @@ fn adaptive(upstreams: [&Upstream; 3], retries: &str) -> Settings {
 #[test]
 fn failing_backend_is_avoided_and_says_so() {
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));
-    let broken = Upstream::http(|_| Answer::new(404, "", b"broken"));
+    let broken = Upstream::http(|_| ServerResponse::new(404, "", b"broken"));
     let proxy = adaptive([&one, &two, &broken], "0").start();
     let line = "backend app/slow is avoided: its rate of errors";
     eventually("the backend is reported", || {
@@ -76,9 +81,9 @@ fn laden(name: &'static str, in_flight: u32) -> Upstream {
     Upstream::http(move |request| match request.target() {
         "/load" => {
             let said = format!("TEXT named_metrics.requests_in_flight={in_flight}");
-            Answer::new(200, &format!("Endpoint-Load-Metrics: {said}\r\n"), b"")
+            ServerResponse::new(200, &format!("Endpoint-Load-Metrics: {said}\r\n"), b"")
         }
-        _ => Answer::text(name),
+        _ => ServerResponse::text(name),
     })
 }
 
@@ -87,12 +92,12 @@ fn load_probes_steer_requests_away_from_a_busy_backend() {
     let (one, two, slow) = (laden("one", 0), laden("two", 0), laden("slow", 40));
     let settings = adaptive([&one, &two, &slow], "2");
     let proxy = settings.group_with("probe", "{ timeout = \"2s\" }").start();
-    let answered = |proxy: &crate::support::Proxy| {
+    let responded = |proxy: &crate::support::Proxy| {
         let metrics = proxy.metrics();
         metrics.count("weir_load_probes_total", &[("result", "ok")])
     };
     // Without traffic there are ten probes a second.
-    eventually("all backends were probed", || answered(&proxy) >= 6.0);
+    eventually("all backends were probed", || responded(&proxy) >= 6.0);
     // Only the probes distinguish the three backends.
     let shares = shares(&proxy, 90, ["one", "two", "slow"]);
     assert!(shares[2] <= 3, "{shares:?}");
@@ -104,11 +109,11 @@ fn load_probes_steer_requests_away_from_a_busy_backend() {
 
 #[test]
 fn failing_load_probes_do_not_affect_requests() {
-    let answers = [("one", 404), ("two", 404), ("slow", 500)];
-    let upstreams = answers.map(|(name, status)| {
+    let responses = [("one", 404), ("two", 404), ("slow", 500)];
+    let upstreams = responses.map(|(name, status)| {
         Upstream::http(move |request| match request.target() {
-            "/load" => Answer::new(status, "", b"what?"),
-            _ => Answer::text(name),
+            "/load" => ServerResponse::new(status, "", b"what?"),
+            _ => ServerResponse::text(name),
         })
     });
     let settings = adaptive([&upstreams[0], &upstreams[1], &upstreams[2]], "2");

@@ -1,6 +1,6 @@
 //! Authentication by a running node, with real password hashes and a service for `forward_auth`.
 
-use crate::support::{Answer, Settings, Upstream, closed_port};
+use crate::support::{ServerResponse, Settings, Upstream, closed_port};
 
 /// The password of all users is "open sesame", in the formats of `htpasswd -B`, `-5` and `-m`.
 const USERS: &str = "alice:$2y$04$abcdefghijklmnopqrstuu/LVz6MZlItEy42I2juLihZ66HnQx/cy\n\
@@ -28,9 +28,9 @@ fn users_of_a_file_may_pass_with_their_passwords() {
         .start();
     let mut client = proxy.client();
     assert_eq!(client.get("/").status(), 200);
-    let refused = client.get("/admin");
-    assert_eq!(refused.status(), 401);
-    assert!(refused.field("www-authenticate").is_some());
+    let rejected = client.get("/admin");
+    assert_eq!(rejected.status(), 401);
+    assert!(rejected.field("www-authenticate").is_some());
     for (credentials, status) in [
         ("YWxpY2U6b3BlbiBzZXNhbWU=", 200),
         ("Ym9iOm9wZW4gc2VzYW1l", 200),
@@ -59,8 +59,8 @@ fn users_of_a_file_may_pass_with_their_passwords() {
 fn forward_auth_decides_over_kept_connections_and_fails_closed() {
     let upstream = Upstream::named("ok");
     let judge = Upstream::http(|request| match request.field("cookie") {
-        Some("good") => Answer::new(200, "Remote-User: alice\r\nSet-Cookie: s=2\r\n", b""),
-        _ => Answer::new(302, "Location: /login\r\n", b"please log in"),
+        Some("good") => ServerResponse::new(200, "Remote-User: alice\r\nSet-Cookie: s=2\r\n", b""),
+        _ => ServerResponse::new(302, "Location: /login\r\n", b"please log in"),
     });
     let route = |path: &str, address: &str| {
         format!(
@@ -81,19 +81,19 @@ fn forward_auth_decides_over_kept_connections_and_fails_closed() {
     for _ in 0..3 {
         let forged = "Cookie: good\r\nRemote-User: root\r\nX-Original-URL: http://h/\r\n\
                       X_Original_URL: http://h/\r\nX-Forwarded-For: 10.0.0.1, 192.0.2.7";
-        let answer = client.ask(ask("/app?x=1", forged));
-        assert_eq!(answer.text(), "ok");
-        assert_eq!(answer.field("set-cookie"), Some("s=2"));
-        assert_eq!(answer.field("cache-control"), Some("private"));
+        let response = client.ask(ask("/app?x=1", forged));
+        assert_eq!(response.text(), "ok");
+        assert_eq!(response.field("set-cookie"), Some("s=2"));
+        assert_eq!(response.field("cache-control"), Some("private"));
     }
     let explained = proxy.ctl().weir(&["explain", "http://h/app"]).out;
     assert!(explained.contains("it gets the cookies"), "{explained}");
-    let refused = client.ask(ask("/app", "Cookie: bad"));
+    let rejected = client.ask(ask("/app", "Cookie: bad"));
     assert_eq!(
-        (refused.status(), refused.field("location")),
+        (rejected.status(), rejected.field("location")),
         (302, Some("/login"))
     );
-    assert_eq!(refused.text(), "please log in");
+    assert_eq!(rejected.text(), "please log in");
     assert_eq!(client.get("/gone").status(), 503);
     let asked = judge.requests();
     assert_eq!(

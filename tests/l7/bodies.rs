@@ -1,6 +1,6 @@
 //! Bodies with every framing, in both directions.
 
-use crate::support::{Answer, Framing, Settings, Upstream};
+use crate::support::{Framing, ServerResponse, Settings, Upstream};
 
 #[test]
 fn a_body_with_a_length_arrives_with_that_length() {
@@ -35,7 +35,7 @@ fn a_chunked_body_arrives_whole_with_its_trailers() {
 }
 
 #[test]
-fn trailers_that_could_change_the_message_are_dropped_or_refused() {
+fn trailers_that_could_change_the_message_are_dropped_or_rejected() {
     let upstream = Upstream::named("ok");
     let proxy = Settings::http_to(&[&upstream]).start();
     for name in [
@@ -83,18 +83,19 @@ fn client_cannot_put_a_header_that_weir_controls_into_a_trailer() {
 
 #[test]
 fn a_response_with_a_length_arrives_with_that_length() {
-    let upstream = Upstream::http(|_| Answer::new(200, "ETag: \"x\"\r\n", &[b'x'; 100_000]));
+    let upstream =
+        Upstream::http(|_| ServerResponse::new(200, "ETag: \"x\"\r\n", &[b'x'; 100_000]));
     let proxy = Settings::http_to(&[&upstream]).start();
-    let answer = proxy.client().get("/");
-    assert_eq!(answer.framing, Framing::Length(100_000));
-    assert_eq!(answer.body, [b'x'; 100_000]);
-    assert_eq!(answer.field("etag"), Some("\"x\""));
+    let response = proxy.client().get("/");
+    assert_eq!(response.framing, Framing::Length(100_000));
+    assert_eq!(response.body, [b'x'; 100_000]);
+    assert_eq!(response.field("etag"), Some("\"x\""));
 }
 
 #[test]
 fn a_chunked_response_arrives_whole_with_its_trailers() {
     let upstream = Upstream::http(|_| {
-        Answer::raw(
+        ServerResponse::raw(
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n\
              5;ext\r\nhello\r\n6\r\n world\r\n0\r\nX-Sum: 11\r\n\r\n",
         )
@@ -102,10 +103,10 @@ fn a_chunked_response_arrives_whole_with_its_trailers() {
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     for _ in 0..3 {
-        let answer = client.get("/");
-        assert_eq!(answer.framing, Framing::Chunked);
-        assert_eq!(answer.body, b"hello world");
-        assert_eq!(answer.trailer("x-sum"), Some("11"));
+        let response = client.get("/");
+        assert_eq!(response.framing, Framing::Chunked);
+        assert_eq!(response.body, b"hello world");
+        assert_eq!(response.trailer("x-sum"), Some("11"));
     }
     assert_eq!(upstream.accepted(), 1);
 }
@@ -113,37 +114,40 @@ fn a_chunked_response_arrives_whole_with_its_trailers() {
 #[test]
 fn a_chunked_response_is_unchunked_for_http_1_0() {
     let upstream = Upstream::http(|_| {
-        Answer::raw(
+        ServerResponse::raw(
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n6\r\n world\r\n\
              0\r\n\r\n",
         )
     });
     let proxy = Settings::http_to(&[&upstream]).start();
-    let answer = proxy
+    let response = proxy
         .client()
         .ask("GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n");
-    assert_eq!(answer.framing, Framing::UntilClose);
-    assert_eq!(answer.body, b"hello world");
-    assert!(!answer.connection("keep-alive"), "{answer:?}");
+    assert_eq!(response.framing, Framing::UntilClose);
+    assert_eq!(response.body, b"hello world");
+    assert!(!response.connection("keep-alive"), "{response:?}");
 }
 
 #[test]
 fn close_delimited_response_is_unchanged_for_http_1_0() {
-    let upstream =
-        Upstream::http(|_| Answer::raw("HTTP/1.0 200 OK\r\n\r\nuntil I close").then_close());
+    let upstream = Upstream::http(|_| {
+        ServerResponse::raw("HTTP/1.0 200 OK\r\n\r\nuntil I close").then_close()
+    });
     let proxy = Settings::http_to(&[&upstream]).start();
-    let answer = proxy.client().ask("GET / HTTP/1.0\r\n\r\n");
-    assert_eq!(answer.framing, Framing::UntilClose);
-    assert_eq!(answer.body, b"until I close");
+    let response = proxy.client().ask("GET / HTTP/1.0\r\n\r\n");
+    assert_eq!(response.framing, Framing::UntilClose);
+    assert_eq!(response.body, b"until I close");
 }
 
 #[test]
 fn responses_with_204_and_304_have_no_body() {
     let upstream = Upstream::http(|request| match request.target() {
-        "/204" => Answer::raw("HTTP/1.1 204 No Content\r\n\r\n"),
-        "/304" => Answer::raw("HTTP/1.1 304 Not Modified\r\nETag: \"a\"\r\n\r\n"),
-        "/304-with-length" => Answer::raw("HTTP/1.1 304 Not Modified\r\nContent-Length: 9\r\n\r\n"),
-        _ => Answer::text("body"),
+        "/204" => ServerResponse::raw("HTTP/1.1 204 No Content\r\n\r\n"),
+        "/304" => ServerResponse::raw("HTTP/1.1 304 Not Modified\r\nETag: \"a\"\r\n\r\n"),
+        "/304-with-length" => {
+            ServerResponse::raw("HTTP/1.1 304 Not Modified\r\nContent-Length: 9\r\n\r\n")
+        }
+        _ => ServerResponse::text("body"),
     });
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
@@ -155,13 +159,13 @@ fn responses_with_204_and_304_have_no_body() {
 
 #[test]
 fn a_response_to_head_keeps_its_length_and_has_no_body() {
-    let upstream = Upstream::http(|_| Answer::text("nine bytes"));
+    let upstream = Upstream::http(|_| ServerResponse::text("nine bytes"));
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     for _ in 0..3 {
-        let answer = client.ask("HEAD / HTTP/1.1\r\nHost: test\r\n\r\n");
-        assert_eq!(answer.status(), 200);
-        assert_eq!(answer.field("content-length"), Some("10"));
+        let response = client.ask("HEAD / HTTP/1.1\r\nHost: test\r\n\r\n");
+        assert_eq!(response.status(), 200);
+        assert_eq!(response.field("content-length"), Some("10"));
         assert_eq!(client.get("/").text(), "nine bytes");
     }
     assert_eq!(upstream.accepted(), 1);
@@ -170,8 +174,8 @@ fn a_response_to_head_keeps_its_length_and_has_no_body() {
 #[test]
 fn chunked_response_to_head_keeps_the_connection_usable() {
     let upstream = Upstream::http(|request| match request.method() {
-        "HEAD" => Answer::raw("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"),
-        _ => Answer::text("body"),
+        "HEAD" => ServerResponse::raw("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"),
+        _ => ServerResponse::text("body"),
     });
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
@@ -186,7 +190,7 @@ fn chunked_response_to_head_keeps_the_connection_usable() {
 
 #[test]
 fn body_of_a_get_is_forwarded_whole() {
-    let upstream = Upstream::http(|request| Answer::text(request.text()));
+    let upstream = Upstream::http(|request| ServerResponse::text(request.text()));
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     let get = "GET / HTTP/1.1\r\nHost: test\r\nContent-Length: 5\r\n\r\nquery";
@@ -233,12 +237,12 @@ fn responses_of_every_size_follow_each_other_on_one_connection() {
     for size in SIZES {
         // Starts a new proxy for each size, because the kernel remembers properties of earlier
         // connections, which changes how bytes arrive.
-        let upstream = Upstream::http(move |_| Answer::new(200, "", &vec![b's'; size]));
+        let upstream = Upstream::http(move |_| ServerResponse::new(200, "", &vec![b's'; size]));
         let proxy = Settings::http_to(&[&upstream]).start();
         let mut client = proxy.client();
         for round in 0..20 {
             client.send("GET / HTTP/1.1\r\nHost: test\r\n\r\n");
-            let got = client.try_response().map(|answer| answer.body.len());
+            let got = client.try_response().map(|response| response.body.len());
             assert_eq!(got, Ok(size), "{size} bytes, round {round}");
         }
         assert_eq!(upstream.accepted(), 1);
@@ -248,7 +252,8 @@ fn responses_of_every_size_follow_each_other_on_one_connection() {
 #[test]
 fn uploads_of_every_size_follow_each_other_on_one_connection() {
     for size in SIZES {
-        let upstream = Upstream::http(|request| Answer::text(request.body.len().to_string()));
+        let upstream =
+            Upstream::http(|request| ServerResponse::text(request.body.len().to_string()));
         let proxy = Settings::http_to(&[&upstream]).start();
         let mut client = proxy.client();
         for round in 0..20 {
@@ -256,7 +261,7 @@ fn uploads_of_every_size_follow_each_other_on_one_connection() {
                 "PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: {size}\r\n\r\n"
             ));
             client.send(vec![b'u'; size]);
-            let got = client.try_response().map(|answer| answer.text());
+            let got = client.try_response().map(|response| response.text());
             assert_eq!(got, Ok(size.to_string()), "{size} bytes, round {round}");
         }
         assert_eq!(upstream.accepted(), 1);

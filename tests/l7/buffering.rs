@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::support::bulk::Pattern;
-use crate::support::{Answer, Client, Proxy, Settings, Upstream, Wire, eventually};
+use crate::support::{Client, Proxy, ServerResponse, Settings, Upstream, Wire, eventually};
 
 const LENGTH: usize = 12_000_000;
 
@@ -21,7 +21,7 @@ fn start(upstream: &Upstream, directory: &Path) -> Proxy {
 }
 
 fn echo() -> Upstream {
-    Upstream::http(|request| Answer::new(200, "", &request.body))
+    Upstream::http(|request| ServerResponse::new(200, "", &request.body))
 }
 
 /// Sends all of a request but its last byte, over a connection with a small window.

@@ -8,7 +8,7 @@ use crate::support::bulk::{
     Dice, Pattern, bulk_bytes, pause_of_a_slow_reader, send_pattern, send_pattern_chunked,
 };
 use crate::support::message::Head;
-use crate::support::{Answer, Framing, Settings, Upstream, Wire, eventually, observe};
+use crate::support::{Framing, ServerResponse, Settings, Upstream, Wire, eventually, observe};
 
 /// Reads a body and checks it against the pattern.
 fn receive_body(wire: &mut Wire, framing: Framing, seed: u64, total: u64, slow: bool) {
@@ -92,7 +92,7 @@ fn downloads_of_every_framing_arrive_unchanged() {
 #[test]
 fn bodies_of_all_lengths_share_connections_both_ways() {
     const REQUESTS: u64 = 60;
-    let upstream = Upstream::http(|request| Answer::new(200, "", &request.body));
+    let upstream = Upstream::http(|request| ServerResponse::new(200, "", &request.body));
     let proxy = Settings::http_to(&[&upstream]).start();
     let ask = |client: u64| {
         let mut wire = proxy.connect();
@@ -107,8 +107,8 @@ fn bodies_of_all_lengths_share_connections_both_ways() {
             }
         });
         for (count, body) in bodies().enumerate() {
-            let answer = wire.read_response("PUT").unwrap();
-            assert!(answer.body == body, "answer {count}: {}", body.len());
+            let response = wire.read_response("PUT").unwrap();
+            assert!(response.body == body, "answer {count}: {}", body.len());
         }
         sender.join().unwrap();
     };

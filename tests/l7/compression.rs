@@ -1,14 +1,15 @@
 //! Compression, with curl as the client that decodes it.
 
-use crate::support::{Answer, Settings, Upstream, tool};
+use crate::support::{ServerResponse, Settings, Upstream, tool};
 
 #[test]
 #[ignore = "needs curl"]
 fn curl_decodes_both_algorithms_and_the_log_has_the_bytes_sent() {
     let page: String = (0..20_000).map(|it| format!("<p>{it}</p>")).collect();
     let body = page.clone();
-    let upstream =
-        Upstream::http(move |_| Answer::new(200, "Content-Type: text/html\r\n", body.as_bytes()));
+    let upstream = Upstream::http(move |_| {
+        ServerResponse::new(200, "Content-Type: text/html\r\n", body.as_bytes())
+    });
     let proxy = Settings::http_to(&[&upstream])
         .with("compression", "true")
         .with("http2", "{}")

@@ -19,8 +19,11 @@ fn response_during_an_upload_reaches_the_client() {
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     client.send(UPLOAD).send(vec![b'u'; 10_000]);
-    let answer = client.response();
-    assert_eq!((answer.status(), answer.text()), (413, "big".to_owned()));
+    let response = client.response();
+    assert_eq!(
+        (response.status(), response.text()),
+        (413, "big".to_owned())
+    );
 }
 
 #[test]

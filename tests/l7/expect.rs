@@ -29,12 +29,12 @@ fn client_that_waits_for_100_continue_gets_it() {
         client.send(HEAD);
         assert_eq!(client.read_head().unwrap().status(), 100);
         client.send("body");
-        let answer = client.response();
-        assert_eq!(answer.text(), "done");
+        let response = client.response();
+        assert_eq!(response.text(), "done");
         assert!(
-            answer.interim.is_empty(),
+            response.interim.is_empty(),
             "a second interim response: {:?}",
-            answer.interim
+            response.interim
         );
     }
 }
@@ -45,9 +45,9 @@ fn client_that_does_not_wait_for_100_continue_is_served() {
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     client.send(format!("{HEAD}body"));
-    let answer = client.response();
-    assert_eq!(answer.text(), "done");
-    assert!(answer.interim.len() <= 1, "{:?}", answer.interim);
+    let response = client.response();
+    assert_eq!(response.text(), "done");
+    assert!(response.interim.len() <= 1, "{:?}", response.interim);
 }
 
 #[test]
@@ -64,9 +64,9 @@ fn final_response_instead_of_100_closes_the_connection() {
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     client.send(HEAD);
-    let answer = client.response();
-    assert_eq!((answer.status(), answer.text()), (403, "no".to_owned()));
-    assert!(answer.interim.is_empty());
+    let response = client.response();
+    assert_eq!((response.status(), response.text()), (403, "no".to_owned()));
+    assert!(response.interim.is_empty());
     // The client may or may not send the body now; the only safe option is to close.
     client.expect_closed();
     upstream.wait_until_idle();
@@ -102,9 +102,9 @@ fn an_http_1_0_client_never_sees_an_interim_response() {
         connection.send("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok");
     });
     let proxy = Settings::http_to(&[&upstream]).start();
-    let answer = proxy.client().ask("GET / HTTP/1.0\r\nHost: test\r\n\r\n");
-    assert!(answer.interim.is_empty(), "{:?}", answer.interim);
-    assert_eq!(answer.text(), "ok");
+    let response = proxy.client().ask("GET / HTTP/1.0\r\nHost: test\r\n\r\n");
+    assert!(response.interim.is_empty(), "{:?}", response.interim);
+    assert_eq!(response.text(), "ok");
 }
 
 #[test]
@@ -115,8 +115,8 @@ fn early_hints_reach_an_http_1_1_client() {
         connection.send("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok");
     });
     let proxy = Settings::http_to(&[&upstream]).start();
-    let answer = proxy.client().get("/");
-    assert_eq!(answer.interim.len(), 1);
-    assert_eq!(answer.interim[0].status(), 103);
-    assert_eq!(answer.interim[0].field("link"), Some("</a>"));
+    let response = proxy.client().get("/");
+    assert_eq!(response.interim.len(), 1);
+    assert_eq!(response.interim[0].status(), 103);
+    assert_eq!(response.interim[0].field("link"), Some("</a>"));
 }

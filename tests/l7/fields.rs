@@ -1,20 +1,20 @@
 //! Which header fields are forwarded and which are removed.
 
-use crate::support::{Answer, Settings, Upstream};
+use crate::support::{ServerResponse, Settings, Upstream};
 
 #[test]
 fn end_to_end_fields_pass_in_order_and_unchanged() {
     let upstream = Upstream::http(|_| {
         let fields = "Set-Cookie: a=1; Path=/\r\nX-Mixed-Case: Kept As Is\r\nSet-Cookie: b=2\r\n";
-        Answer::new(200, fields, b"")
+        ServerResponse::new(200, fields, b"")
     });
     let proxy = Settings::http_to(&[&upstream]).start();
-    let answer = proxy.client().ask(
+    let response = proxy.client().ask(
         "GET /a%2Fb/../c?q=%20&x=/ HTTP/1.1\r\nHost: Example.ORG:8080\r\nCookie: s=1\r\n\
          X-One: 1\r\nAccept: */*\r\nX-One: 2\r\nX-Latin: caf\u{e9}\r\nX-Empty:\r\n\r\n",
     );
-    assert_eq!(answer.all("set-cookie"), ["a=1; Path=/", "b=2"]);
-    assert_eq!(answer.field("x-mixed-case"), Some("Kept As Is"));
+    assert_eq!(response.all("set-cookie"), ["a=1; Path=/", "b=2"]);
+    assert_eq!(response.field("x-mixed-case"), Some("Kept As Is"));
     let request = upstream.only_request();
     assert_eq!(request.target(), "/a%2Fb/../c?q=%20&x=/");
     assert_eq!(request.field("host"), Some("Example.ORG:8080"));
@@ -69,14 +69,14 @@ fn hop_by_hop_response_fields_are_removed() {
     let upstream = Upstream::http(|_| {
         let fields = "Connection: X-Private\r\nX-Private: secret\r\nKeep-Alive: timeout=5\r\n\
                       Proxy-Authenticate: Basic\r\nX-Public: stays\r\n";
-        Answer::new(200, fields, b"ok")
+        ServerResponse::new(200, fields, b"ok")
     });
     let proxy = Settings::http_to(&[&upstream]).start();
-    let answer = proxy.client().get("/");
+    let response = proxy.client().get("/");
     for name in ["x-private", "keep-alive"] {
-        assert!(!answer.has(name), "{name} in {answer:?}");
+        assert!(!response.has(name), "{name} in {response:?}");
     }
-    assert_eq!(answer.field("x-public"), Some("stays"));
+    assert_eq!(response.field("x-public"), Some("stays"));
 }
 
 #[test]
@@ -101,11 +101,14 @@ fn fields_with_underscores_that_imitate_framing_are_removed() {
 fn h2c_is_never_forwarded() {
     let upstream = Upstream::named("plain");
     let proxy = Settings::http_to(&[&upstream]).start();
-    let answer = proxy.client().ask(
+    let response = proxy.client().ask(
         "GET / HTTP/1.1\r\nHost: test\r\nConnection: Upgrade, HTTP2-Settings\r\n\
          Upgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQAAP__\r\n\r\n",
     );
-    assert_eq!((answer.status(), answer.text()), (200, "plain".to_owned()));
+    assert_eq!(
+        (response.status(), response.text()),
+        (200, "plain".to_owned())
+    );
     let request = upstream.only_request();
     for name in ["upgrade", "http2-settings"] {
         assert!(!request.has(name), "{name} in {request:?}");
@@ -116,10 +119,10 @@ fn h2c_is_never_forwarded() {
 fn absolute_target_is_split_into_host_and_path() {
     let upstream = Upstream::named("ok");
     let proxy = Settings::http_to(&[&upstream]).start();
-    let answer = proxy
+    let response = proxy
         .client()
         .ask("GET http://a.example/path?q HTTP/1.1\r\nHost: a.example\r\n\r\n");
-    assert_eq!(answer.status(), 200);
+    assert_eq!(response.status(), 200);
     let request = upstream.only_request();
     assert_eq!(
         (request.target(), request.field("host")),
@@ -131,8 +134,8 @@ fn absolute_target_is_split_into_host_and_path() {
 fn a_response_without_date_gets_one() {
     let upstream = Upstream::named("ok");
     let proxy = Settings::http_to(&[&upstream]).start();
-    let answer = proxy.client().get("/");
-    let date = answer
+    let response = proxy.client().get("/");
+    let date = response
         .field("date")
         .expect("RFC 9110 6.6.1: a proxy with a clock adds it");
     assert!(date.ends_with(" GMT"), "{date:?}");

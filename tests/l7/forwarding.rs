@@ -7,10 +7,10 @@ fn pass(configure: impl Fn(Settings) -> Settings, fields: &str) -> (Message, Mes
     let upstream = Upstream::named("ok");
     let settings = Settings::new().listener("web", "http").to("app");
     let proxy = configure(settings).group("app", &[&upstream]).start();
-    let answer = proxy
+    let response = proxy
         .client()
         .ask(format!("GET / HTTP/1.1\r\nHost: test\r\n{fields}\r\n"));
-    (upstream.only_request(), answer)
+    (upstream.only_request(), response)
 }
 
 #[test]
@@ -52,22 +52,22 @@ fn forwarding_headers_can_be_turned_off() {
 
 #[test]
 fn via_is_added_in_both_directions_if_configured() {
-    let (request, answer) = pass(
+    let (request, response) = pass(
         |settings| settings.with("via", "\"weir-7\""),
         "Via: 1.0 a\r\n",
     );
     assert_eq!(request.all("via").join(", "), "1.0 a, 1.1 weir-7");
-    assert_eq!(answer.field("via"), Some("1.1 weir-7"));
-    let (request, answer) = pass(|settings| settings, "");
-    assert!(!request.has("via") && !answer.has("via"));
+    assert_eq!(response.field("via"), Some("1.1 weir-7"));
+    let (request, response) = pass(|settings| settings, "");
+    assert!(!request.has("via") && !response.has("via"));
 }
 
 #[test]
 fn a_request_id_goes_to_the_backend_and_back() {
-    let (request, answer) = pass(|settings| settings, "X-Request-Id: forged\r\n");
+    let (request, response) = pass(|settings| settings, "X-Request-Id: forged\r\n");
     let id = request.field("x-request-id").expect("on by default");
     assert!(!id.is_empty() && id != "forged");
-    assert_eq!(answer.field("x-request-id"), Some(id));
+    assert_eq!(response.field("x-request-id"), Some(id));
 }
 
 #[test]
@@ -80,8 +80,8 @@ fn request_id_of_a_trusted_proxy_is_the_same_everywhere() {
         .start();
     let ask = |fields: &str| {
         let request = format!("GET / HTTP/1.1\r\nHost: h\r\n{fields}\r\n");
-        let answer = proxy.client().ask(request);
-        answer.field("x-request-id").unwrap().to_owned()
+        let response = proxy.client().ask(request);
+        response.field("x-request-id").unwrap().to_owned()
     };
     let two = "X-Request-Id: a\r\nX-Request-Id: b\r\n";
     let ids = [
@@ -123,6 +123,6 @@ fn request_ids_are_unique() {
 
 #[test]
 fn request_ids_can_be_turned_off() {
-    let (request, answer) = pass(|settings| settings.with("request_id", "false"), "");
-    assert!(!request.has("x-request-id") && !answer.has("x-request-id"));
+    let (request, response) = pass(|settings| settings.with("request_id", "false"), "");
+    assert!(!request.has("x-request-id") && !response.has("x-request-id"));
 }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use crate::support::bulk::Dice;
-use crate::support::{Answer, Message, Proxy, Settings, Upstream};
+use crate::support::{Message, Proxy, ServerResponse, Settings, Upstream};
 
-/// Long enough to send and answer a second attempt, on a busy machine too.
+/// Long enough to send and respond to a second attempt, on a busy machine too.
 const SLOW: Duration = Duration::from_millis(1500);
 
 /// Returns settings with a group of these backends that hedges requests after 50 ms.
@@ -28,7 +28,7 @@ fn black_hole() -> Upstream {
 /// Starts a backend that responds with its name and the request target after a delay.
 fn naming(name: &'static str, delay: Duration) -> Upstream {
     Upstream::http(move |request: &Message| {
-        Answer::text(format!("{name} {}", request.target())).after(delay)
+        ServerResponse::text(format!("{name} {}", request.target())).after(delay)
     })
 }
 
@@ -47,7 +47,7 @@ fn comes_to_rest(proxy: &Proxy) {
 }
 
 #[test]
-fn hedges_answer_requests_that_are_stuck_at_one_backend() {
+fn hedges_response_requests_that_are_stuck_at_one_backend() {
     let (hole, fast) = (black_hole(), Upstream::named("fast"));
     let proxy = hedged(&[&hole, &fast]).access_log("json").start();
     let mut client = proxy.client();
@@ -76,11 +76,11 @@ fn request_with_a_sticky_cookie_is_not_hedged() {
     let (slow, fast) = (naming("slow", SLOW), naming("fast", Duration::ZERO));
     let cookie = "{ cookie = \"weir\", secret = \"0123456789abcdef\" }";
     let proxy = hedged(&[&slow, &fast]).group_with("sticky", cookie).start();
-    // A POST is not hedged, so the slow backend can answer it and set a cookie.
+    // A POST is not hedged, so the slow backend can respond to it and set a cookie.
     let ask = |line: &str| proxy.client().ask(line);
     let mut first = (0..4).map(|_| ask("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n"));
     let slow_one = first
-        .find(|answer| answer.text() == "slow /")
+        .find(|response| response.text() == "slow /")
         .expect("one of two");
     let given = slow_one.field("set-cookie").expect("a cookie");
     let pair = given.split(';').next().unwrap();
@@ -114,8 +114,8 @@ fn hedges_count_against_the_retry_budget() {
 
 #[test]
 fn last_response_is_forwarded_if_both_attempts_fail() {
-    let slow = Upstream::http(|_| Answer::new(500, "", b"slow").after(SLOW));
-    let quick = Upstream::http(|_| Answer::new(503, "", b"quick"));
+    let slow = Upstream::http(|_| ServerResponse::new(500, "", b"slow").after(SLOW));
+    let quick = Upstream::http(|_| ServerResponse::new(503, "", b"quick"));
     let proxy = hedged(&[&slow, &quick]).start();
     let mut client = proxy.client();
     let statuses: Vec<u16> = (0..6).map(|_| client.get("/").status()).collect();
@@ -175,7 +175,7 @@ fn moody() -> Upstream {
         let mut dice = Dice::new(connection.number as u64);
         while let Ok(request) = connection.try_request() {
             let text = request.target();
-            let answer = format!(
+            let response = format!(
                 "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{text}",
                 text.len()
             );
@@ -186,7 +186,7 @@ fn moody() -> Upstream {
                 2 => connection.try_send("HTTP/1.1 503 No\r\nContent-Length: 0\r\n\r\n"),
                 3 => connection.try_send("HTTP/1.1 200 OK\r\nCont"),
                 4 => connection.try_send("what\r\n\r\n"),
-                _ => connection.try_send(answer),
+                _ => connection.try_send(response),
             };
             if !sent {
                 return;
@@ -220,10 +220,10 @@ fn random_failures_leak_no_request_permit_or_connection() {
                     if dice.below(4) == 0 {
                         std::thread::sleep(Duration::from_millis(dice.below(60)));
                         wire.reset();
-                    } else if let Ok(answer) = wire.read_response("GET")
-                        && answer.status() == 200
+                    } else if let Ok(response) = wire.read_response("GET")
+                        && response.status() == 200
                     {
-                        assert_eq!(answer.text(), target);
+                        assert_eq!(response.text(), target);
                     }
                 }
             });

@@ -1,10 +1,10 @@
 //! Backends that die or send invalid data in the middle of a response.
 
-use crate::support::{Answer, Broken, Settings, Upstream};
+use crate::support::{Broken, ServerResponse, Settings, Upstream};
 
 /// Returns what the client gets for a response made of `bytes`, after which the backend closes.
 fn seen(bytes: &'static str) -> Result<crate::support::Message, Broken> {
-    let upstream = Upstream::http(move |_| Answer::raw(bytes).then_close());
+    let upstream = Upstream::http(move |_| ServerResponse::raw(bytes).then_close());
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     client.send("GET / HTTP/1.1\r\nHost: test\r\n\r\n");
@@ -78,7 +78,7 @@ fn close_or_reset_inside_a_large_body_truncates_the_response() {
             client.send("GET / HTTP/1.1\r\nHost: test\r\n\r\n");
             let broken = match client.try_response() {
                 // A reset can discard even the head; the client then gets a 502.
-                Ok(answer) if by_reset && answer.status() == 502 => continue,
+                Ok(response) if by_reset && response.status() == 502 => continue,
                 other => other.unwrap_err(),
             };
             assert!(
@@ -98,7 +98,7 @@ fn reset_at_the_end_of_a_close_delimited_body_is_not_a_clean_end() {
 #[test]
 fn truncated_body_with_a_length_stays_truncated_for_http_1_0() {
     let upstream = Upstream::http(|_| {
-        Answer::raw("HTTP/1.1 200 OK\r\nContent-Length: 50\r\n\r\nshort").then_close()
+        ServerResponse::raw("HTTP/1.1 200 OK\r\nContent-Length: 50\r\n\r\nshort").then_close()
     });
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
@@ -118,8 +118,8 @@ fn invalid_responses_become_502() {
         "HTTP/1.1 200 OK\r\nContent-Length: -5\r\n\r\nhello",
         "HTTP/2.0 200 OK\r\n\r\n",
     ] {
-        let answer = seen(bytes).unwrap_or_else(|broken| panic!("{bytes:?} gave {broken:?}"));
-        assert_eq!(answer.status(), 502, "{bytes:?}");
+        let response = seen(bytes).unwrap_or_else(|broken| panic!("{bytes:?} gave {broken:?}"));
+        assert_eq!(response.status(), 502, "{bytes:?}");
     }
 }
 
@@ -134,7 +134,7 @@ fn control_characters_cannot_split_a_response() {
         "HTTP/1.1 200 OK\r\nX: a\r\n Set-Cookie: evil=1\r\nContent-Length: 0\r\n\r\n",
         "HTTP/1.1 200 O\rK\r\nContent-Length: 0\r\n\r\n",
     ] {
-        let upstream = Upstream::http(move |_| Answer::raw(bytes).then_close());
+        let upstream = Upstream::http(move |_| ServerResponse::raw(bytes).then_close());
         let proxy = Settings::http_to(&[&upstream]).start();
         let mut client = proxy.client();
         client.send("GET / HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
@@ -177,7 +177,7 @@ fn a_flood_of_interim_responses_is_bounded() {
     let mut client = proxy.client();
     client.send("GET / HTTP/1.1\r\nHost: test\r\n\r\n");
     match client.try_response() {
-        Ok(answer) => assert_eq!(answer.status(), 502),
+        Ok(response) => assert_eq!(response.status(), 502),
         Err(broken) => assert!(is_cut(&broken), "{broken:?}"),
     }
     upstream.wait_until_idle();

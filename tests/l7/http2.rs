@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use crate::support::{Answer, Proxy, Settings, Upstream, eventually};
+use crate::support::{Proxy, ServerResponse, Settings, Upstream, eventually};
 
 /// Starts a proxy that speaks HTTP/2 with its only backend `inner`.
 fn in_front_of(inner: &Proxy) -> Proxy {
@@ -54,7 +54,7 @@ fn backend_without_http2_is_named_in_the_log() {
     });
 }
 
-/// The backend gets the call translated to HTTP/1.1, and answers in the same form.
+/// The backend gets the call translated to HTTP/1.1, and responds in the same form.
 #[test]
 fn grpc_health_check_follows_the_status_of_the_service() {
     let status = Arc::new(AtomicU8::new(1));
@@ -63,7 +63,7 @@ fn grpc_health_check_follows_the_status_of_the_service() {
         assert_eq!(request.target(), "/grpc.health.v1.Health/Check");
         assert_eq!(request.body, b"\0\0\0\0\x06\x0a\x04shop");
         let message = [0, 0, 0, 0, 2, 8, reported.load(Ordering::SeqCst)];
-        Answer::new(200, "grpc-status: 0\r\n", &message)
+        ServerResponse::new(200, "grpc-status: 0\r\n", &message)
     });
     let inner = Settings::http_to(&[&upstream]).with("http2", "{}").start();
     let check =

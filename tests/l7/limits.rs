@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-use crate::support::{Answer, Client, PATIENCE, Proxy, Settings, Upstream, eventually};
+use crate::support::{Client, PATIENCE, Proxy, ServerResponse, Settings, Upstream, eventually};
 
 /// A backend that counts its concurrent requests and their maximum.
 fn counting(pause: Duration) -> (Upstream, Arc<AtomicUsize>) {
@@ -15,7 +15,7 @@ fn counting(pause: Duration) -> (Upstream, Arc<AtomicUsize>) {
         seen.fetch_max(inside, Ordering::SeqCst);
         std::thread::sleep(pause);
         now.fetch_sub(1, Ordering::SeqCst);
-        Answer::text("ok")
+        ServerResponse::text("ok")
     });
     (upstream, most)
 }
@@ -30,7 +30,7 @@ fn limited(upstream: &Upstream, limits: &str) -> Settings {
 /// Sends requests from `count` concurrent clients until each was served `rounds` times, and returns
 /// the number of 503 responses. Clients reconnect now and then, so that both workers get some.
 fn hammer(proxy: &Proxy, count: usize, rounds: usize) -> usize {
-    let refused = AtomicUsize::new(0);
+    let rejected = AtomicUsize::new(0);
     let address = proxy.address();
     std::thread::scope(|scope| {
         for _ in 0..count {
@@ -38,15 +38,15 @@ fn hammer(proxy: &Proxy, count: usize, rounds: usize) -> usize {
                 let mut client = Client::connect(address);
                 let mut served = 0;
                 while served < rounds {
-                    let answer = client.get("/");
-                    match answer.status() {
+                    let response = client.get("/");
+                    match response.status() {
                         200 => served += 1,
                         503 => {
-                            assert!(answer.text().contains("group_full"), "{answer:?}");
-                            refused.fetch_add(1, Ordering::Relaxed);
+                            assert!(response.text().contains("group_full"), "{response:?}");
+                            rejected.fetch_add(1, Ordering::Relaxed);
                             std::thread::sleep(Duration::from_millis(1));
                         }
-                        status => panic!("{status}: {answer:?}"),
+                        status => panic!("{status}: {response:?}"),
                     }
                     if served % 7 == 6 {
                         client = Client::connect(address);
@@ -55,22 +55,22 @@ fn hammer(proxy: &Proxy, count: usize, rounds: usize) -> usize {
             });
         }
     });
-    refused.into_inner()
+    rejected.into_inner()
 }
 
 #[test]
 fn requests_max_is_never_exceeded_and_all_permits_return() {
     let (upstream, most) = counting(Duration::from_millis(3));
     let proxy = limited(&upstream, "requests_max = 3").start();
-    let refused = hammer(&proxy, 12, 25);
-    assert!(refused > 0, "twelve clients must exceed a limit of three");
+    let rejected = hammer(&proxy, 12, 25);
+    assert!(rejected > 0, "twelve clients must exceed a limit of three");
     assert_eq!(
         most.load(Ordering::SeqCst),
         3,
         "the limit is reached, never exceeded"
     );
     let full = [("fault", "group_full")];
-    proxy.wait_for_metric("weir_listener_faults_total", &full, refused as f64);
+    proxy.wait_for_metric("weir_listener_faults_total", &full, rejected as f64);
     proxy.wait_for_metric("weir_backend_in_flight", &[], 0.0);
     // All three permits are available again.
     most.store(0, Ordering::SeqCst);
@@ -81,10 +81,12 @@ fn requests_max_is_never_exceeded_and_all_permits_return() {
 #[test]
 fn permits_of_failed_requests_return() {
     let upstream = Upstream::http(|request| match request.target() {
-        "/dies" => Answer::raw("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nshort").then_close(),
-        "/broken" => Answer::raw("nonsense\r\n\r\n").then_close(),
-        "/stays" => Answer::text("late").after(Duration::from_secs(60)),
-        _ => Answer::text("ok"),
+        "/dies" => {
+            ServerResponse::raw("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nshort").then_close()
+        }
+        "/broken" => ServerResponse::raw("nonsense\r\n\r\n").then_close(),
+        "/stays" => ServerResponse::text("late").after(Duration::from_secs(60)),
+        _ => ServerResponse::text("ok"),
     });
     let settings = limited(&upstream, "requests_max = 1\nconnections_max = 2");
     let proxy = settings.group_timeout("response", "200ms").start();
@@ -148,7 +150,7 @@ fn limit_added_by_a_reload_counts_requests_in_flight() {
     let upstream = Upstream::http(move |_| {
         // Returns on a message, or once the sender is dropped.
         let _ = released.lock().unwrap().recv_timeout(PATIENCE);
-        Answer::text("ok")
+        ServerResponse::text("ok")
     });
     let settings = limited(&upstream, "");
     let mut proxy = settings.start();

@@ -25,7 +25,7 @@ mod policies;
 mod pooling;
 mod prompt;
 mod queue;
-mod refusals;
+mod rejections;
 mod requiring;
 mod restarts;
 mod retries;

@@ -1,9 +1,9 @@
 //! Keep-alive: many requests on one client connection, and when the proxy closes it.
 
-use crate::support::{Answer, Settings, Upstream};
+use crate::support::{ServerResponse, Settings, Upstream};
 
 fn echo_target() -> Upstream {
-    Upstream::http(|request| Answer::text(request.target()))
+    Upstream::http(|request| ServerResponse::text(request.target()))
 }
 
 #[test]
@@ -12,12 +12,12 @@ fn a_connection_carries_many_requests() {
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     for number in 0..100 {
-        let answer = client.get(&format!("/{number}"));
+        let response = client.get(&format!("/{number}"));
         assert_eq!(
-            (answer.status(), answer.text()),
+            (response.status(), response.text()),
             (200, format!("/{number}"))
         );
-        assert!(!answer.connection("close"));
+        assert!(!response.connection("close"));
     }
 }
 
@@ -42,9 +42,9 @@ fn client_that_sends_connection_close_is_closed() {
     let upstream = echo_target();
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
-    let answer = client.ask("GET / HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
-    assert_eq!(answer.status(), 200);
-    assert!(answer.connection("close"), "{answer:?}");
+    let response = client.ask("GET / HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
+    assert_eq!(response.status(), 200);
+    assert!(response.connection("close"), "{response:?}");
     client.expect_closed();
 }
 
@@ -70,25 +70,28 @@ fn client_that_closes_before_the_response_counts_as_499_and_its_backend_is_told(
 #[test]
 fn a_backend_that_closes_does_not_close_the_client() {
     let upstream = Upstream::http(|_| {
-        Answer::new(200, "Connection: close\r\n", b"one per connection").then_close()
+        ServerResponse::new(200, "Connection: close\r\n", b"one per connection").then_close()
     });
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     for _ in 0..5 {
-        let answer = client.get("/");
-        assert_eq!(answer.status(), 200);
-        assert!(!answer.connection("close"));
+        let response = client.get("/");
+        assert_eq!(response.status(), 200);
+        assert!(!response.connection("close"));
     }
     assert_eq!(upstream.accepted(), 5);
 }
 
 #[test]
-fn an_http_1_0_client_is_closed_after_its_answer() {
+fn an_http_1_0_client_is_closed_after_its_response() {
     let upstream = echo_target();
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
-    let answer = client.ask("GET /old HTTP/1.0\r\nHost: test\r\n\r\n");
-    assert_eq!((answer.status(), answer.text()), (200, "/old".to_owned()));
+    let response = client.ask("GET /old HTTP/1.0\r\nHost: test\r\n\r\n");
+    assert_eq!(
+        (response.status(), response.text()),
+        (200, "/old".to_owned())
+    );
     client.expect_closed();
     assert!(upstream.only_request().start.ends_with(" HTTP/1.1"));
 }
@@ -100,9 +103,9 @@ fn http_1_0_client_may_request_keep_alive() {
     let mut client = proxy.client();
     for target in ["/1", "/2"] {
         let ask = format!("GET {target} HTTP/1.0\r\nHost: test\r\nConnection: keep-alive\r\n\r\n");
-        let answer = client.ask(ask);
-        assert_eq!(answer.text(), target);
-        assert!(answer.connection("keep-alive"), "{answer:?}");
+        let response = client.ask(ask);
+        assert_eq!(response.text(), target);
+        assert!(response.connection("keep-alive"), "{response:?}");
     }
 }
 
@@ -113,8 +116,11 @@ fn http_1_0_request_without_host_gets_the_backend_address_as_host() {
     // A second proxy must accept the request that the first one writes.
     let far = Settings::http_to(&[&near.address()]).start();
     for (proxy, host) in [(&near, upstream.address()), (&far, near.address())] {
-        let answer = proxy.client().ask("GET /bare HTTP/1.0\r\n\r\n");
-        assert_eq!((answer.status(), answer.text()), (200, "/bare".to_owned()));
+        let response = proxy.client().ask("GET /bare HTTP/1.0\r\n\r\n");
+        assert_eq!(
+            (response.status(), response.text()),
+            (200, "/bare".to_owned())
+        );
         let requests = upstream.requests();
         let named = requests.last().and_then(|request| request.field("host"));
         assert_eq!(named, Some(&*host.to_string()));

@@ -6,7 +6,7 @@ use std::net::Shutdown;
 use std::time::Duration;
 
 use crate::support::{
-    Answer, Client, Proxy, Settings, Upstream, Wire, eventually, full_backlog, observe,
+    Client, Proxy, ServerResponse, Settings, Upstream, Wire, eventually, full_backlog, observe,
 };
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: test\r\n\r\n";
@@ -23,15 +23,15 @@ fn pipelining_client_takes_little_memory() {
     let mut client = proxy.client();
     let mut writer = client.writer();
     std::thread::scope(|scope| {
-        // Sends requests faster than they are answered.
+        // Sends requests faster than they are served.
         scope.spawn(move || {
             let many = GET.repeat(5000);
             while writer.write_all(many.as_bytes()).is_ok() {}
         });
-        let answered = (0..300).all(|_| client.try_response().is_ok());
+        let responded = (0..300).all(|_| client.try_response().is_ok());
         let after = observe::resident_bytes(proxy.pid());
         client.stream().shutdown(Shutdown::Both).unwrap();
-        assert!(answered);
+        assert!(responded);
         assert!(after < before + GROWTH_MAX, "{before} bytes became {after}");
     });
 }
@@ -61,7 +61,7 @@ fn pipelined_requests_are_spread_over_loop_iterations() {
 
 #[test]
 fn pipelined_bodies_of_every_framing_reach_their_requests() {
-    let upstream = Upstream::http(|request| Answer::text(request.text()));
+    let upstream = Upstream::http(|request| ServerResponse::text(request.text()));
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     let body = |number: usize| match number % 50 {
@@ -146,13 +146,16 @@ fn heads_in_single_bytes_are_understood() {
             client.send([byte]);
             std::thread::sleep(Duration::from_micros(200));
         }
-        let answer = client.response();
-        assert_eq!((answer.interim.len(), answer.text()), (1, "ok".to_owned()));
+        let response = client.response();
+        assert_eq!(
+            (response.interim.len(), response.text()),
+            (1, "ok".to_owned())
+        );
     }
 }
 
 #[test]
-fn head_without_an_end_of_line_is_refused_at_its_limit() {
+fn head_without_an_end_of_line_is_rejected_at_its_limit() {
     let upstream = Upstream::named("reached");
     let proxy = Settings::http_to(&[&upstream])
         .limit("head_bytes", "\"2KiB\"")
@@ -193,7 +196,7 @@ fn interim_responses_for_a_client_that_does_not_read_are_held_back() {
     let held = buffers_held(&proxy);
     assert!(held < 20.0 * 12.0, "{held} buffers for 20 clients");
     for client in &mut clients {
-        let answer = client.response();
-        assert_eq!((answer.interim.len(), answer.status()), (31, 200));
+        let response = client.response();
+        assert_eq!((response.interim.len(), response.status()), (31, 200));
     }
 }

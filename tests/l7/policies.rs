@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 use std::sync::{Arc, Mutex};
 
-use crate::support::{Answer, Client, Proxy, Settings, Upstream, eventually};
+use crate::support::{Client, Proxy, ServerResponse, Settings, Upstream, eventually};
 
 const POLICIES: [&str; 6] = [
     "adaptive",
@@ -21,8 +21,8 @@ fn with_policy(settings: Settings, policy: &str) -> Settings {
 /// Returns the number of requests each of two backends got.
 fn shares(proxy: &Proxy, count: usize, one: &str) -> [usize; 2] {
     let mut client = proxy.client();
-    let answers: Vec<String> = (0..count).map(|_| client.get("/").text()).collect();
-    let of_one = answers.iter().filter(|text| *text == one).count();
+    let responses: Vec<String> = (0..count).map(|_| client.get("/").text()).collect();
+    let of_one = responses.iter().filter(|text| *text == one).count();
     [of_one, count - of_one]
 }
 
@@ -60,8 +60,8 @@ fn round_robin_gives_30_10_10_of_50_requests_by_weights_3_1_1() {
                 .member(&upstreams[1], "")
                 .member(&upstreams[2], "");
             let proxy = with_policy(settings, policy).start();
-            let answers: Vec<String> = (0..50).map(|_| proxy.client().get("/").text()).collect();
-            let shares = names.map(|name| answers.iter().filter(|text| *text == name).count());
+            let responses: Vec<String> = (0..50).map(|_| proxy.client().get("/").text()).collect();
+            let shares = names.map(|name| responses.iter().filter(|text| *text == name).count());
             // Each worker has its own schedule, which may end in the middle of a cycle.
             for (share, expected) in shares.into_iter().zip([30, 10, 10]) {
                 assert!(share.abs_diff(expected) < workers, "{policy}: {shares:?}");
@@ -113,12 +113,12 @@ fn group_without_available_backends_gives_503() {
     let one = Upstream::named("one");
     let settings = Settings::http_to(&[]).member(&one, "state = \"maint\"");
     let proxy = settings.start();
-    let answer = proxy.client().get("/");
-    assert_eq!(answer.status(), 503);
-    assert!(answer.text().contains("no_backend"), "{answer:?}");
+    let response = proxy.client().get("/");
+    assert_eq!(response.status(), 503);
+    assert!(response.text().contains("no_backend"), "{response:?}");
 }
 
-/// Starts a backend that answers `/slow` only after a message on the returned channel.
+/// Starts a backend that responds to `/slow` only after a message on the returned channel.
 fn told(name: &'static str) -> (Upstream, mpsc::Sender<()>) {
     let (tell, told) = mpsc::channel();
     let told = Arc::new(Mutex::new(told));
@@ -126,7 +126,7 @@ fn told(name: &'static str) -> (Upstream, mpsc::Sender<()>) {
         if request.target() == "/slow" {
             let _ = told.lock().unwrap().recv();
         }
-        Answer::text(name)
+        ServerResponse::text(name)
     });
     (upstream, tell)
 }
@@ -180,11 +180,11 @@ fn client_address_keeps_its_backend_until_it_drains() {
         };
         let mut proxy = settings("", "").start();
         let asked = |proxy: &Proxy| {
-            let mut answers: Vec<String> =
+            let mut responses: Vec<String> =
                 (0..10).map(|_| proxy.client().get("/").text()).collect();
-            answers.dedup();
-            assert_eq!(answers.len(), 1, "{policy}: {answers:?}");
-            answers.remove(0)
+            responses.dedup();
+            assert_eq!(responses.len(), 1, "{policy}: {responses:?}");
+            responses.remove(0)
         };
         let own = asked(&proxy);
         let drained = match own.as_str() {

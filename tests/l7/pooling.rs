@@ -1,11 +1,12 @@
 //! Upstream connections: shared between clients, and never reused if their state is uncertain.
 
-use crate::support::{Answer, Settings, Upstream, eventually};
+use crate::support::{ServerResponse, Settings, Upstream, eventually};
 
 #[test]
 fn upstream_connections_never_exceed_concurrent_requests() {
-    let upstream =
-        Upstream::http(|_| Answer::text("slow").after(std::time::Duration::from_millis(20)));
+    let upstream = Upstream::http(|_| {
+        ServerResponse::text("slow").after(std::time::Duration::from_millis(20))
+    });
     let proxy = Settings::http_to(&[&upstream]).start();
     std::thread::scope(|scope| {
         for _ in 0..8 {
@@ -39,7 +40,7 @@ fn idle_client_holds_no_upstream_connection() {
 #[test]
 fn upstream_connection_is_not_reused_after_connection_close() {
     // The backend sends `Connection: close` but leaves the connection open: it must not be reused.
-    let upstream = Upstream::http(|_| Answer::new(200, "Connection: close\r\n", b"last"));
+    let upstream = Upstream::http(|_| ServerResponse::new(200, "Connection: close\r\n", b"last"));
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     for _ in 0..4 {
@@ -52,13 +53,17 @@ fn upstream_connection_is_not_reused_after_connection_close() {
 #[test]
 fn upstream_connection_is_not_reused_after_an_http_1_0_response() {
     let upstream =
-        Upstream::http(|_| Answer::raw("HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok"));
+        Upstream::http(|_| ServerResponse::raw("HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok"));
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     for _ in 0..3 {
-        let answer = client.get("/");
-        assert_eq!(answer.text(), "ok");
-        assert!(answer.start.starts_with("HTTP/1.1 200"), "{}", answer.start);
+        let response = client.get("/");
+        assert_eq!(response.text(), "ok");
+        assert!(
+            response.start.starts_with("HTTP/1.1 200"),
+            "{}",
+            response.start
+        );
     }
     assert_eq!(upstream.accepted(), 3);
 }

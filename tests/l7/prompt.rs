@@ -1,10 +1,10 @@
 //! Completed sends are handled promptly, even if nothing else happens on the worker.
 
-use crate::support::{Answer, Proxy, Settings, Upstream, promptly};
+use crate::support::{Proxy, ServerResponse, Settings, Upstream, promptly};
 
 /// Starts a proxy without other traffic in front of a backend that responds with this many bytes.
 fn alone(bytes: usize) -> (Upstream, Proxy) {
-    let upstream = Upstream::http(move |_| Answer::text("x".repeat(bytes)));
+    let upstream = Upstream::http(move |_| ServerResponse::text("x".repeat(bytes)));
     let proxy = Settings::http_to(&[&upstream]).workers("1").start();
     (upstream, proxy)
 }
@@ -64,7 +64,7 @@ fn connection_closes_right_after_its_last_response() {
 }
 
 #[test]
-fn pipelined_requests_are_answered_without_delay() {
+fn pipelined_requests_are_served_without_delay() {
     let (_upstream, proxy) = alone(10);
     let mut client = proxy.client();
     client.send("GET / HTTP/1.1\r\nHost: test\r\n\r\n".repeat(30));

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::support::settings::Backend;
-use crate::support::{Answer, Client, Settings, Upstream, closed_port, eventually};
+use crate::support::{Client, ServerResponse, Settings, Upstream, closed_port, eventually};
 
 /// A backend that handles one request at a time, each for `pause`, and echoes its body.
 fn one_at_a_time(pause: Duration) -> (Upstream, Arc<AtomicUsize>) {
@@ -15,7 +15,7 @@ fn one_at_a_time(pause: Duration) -> (Upstream, Arc<AtomicUsize>) {
         seen.fetch_max(now.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
         std::thread::sleep(pause);
         now.fetch_sub(1, Ordering::SeqCst);
-        Answer::new(200, "", &request.body)
+        ServerResponse::new(200, "", &request.body)
     });
     (upstream, most)
 }
@@ -48,8 +48,8 @@ fn queued_requests_are_all_served_with_their_own_response() {
                 let mut client = Client::connect(proxy.address());
                 for round in 0..5 {
                     let body = format!("body {number} {round}");
-                    let answer = client.ask(post("/", body.as_bytes()));
-                    assert_eq!((answer.status(), answer.text()), (200, body));
+                    let response = client.ask(post("/", body.as_bytes()));
+                    assert_eq!((response.status(), response.text()), (200, body));
                 }
             });
         }
@@ -69,7 +69,7 @@ fn occupy(proxy: &crate::support::Proxy, upstream: &Upstream) -> Client {
 
 #[test]
 fn status_names_an_overloaded_group_and_its_longest_key() {
-    let upstream = Upstream::http(|_| Answer::text("").after(Duration::from_secs(600)));
+    let upstream = Upstream::http(|_| ServerResponse::text("").after(Duration::from_secs(600)));
     let queue = "{ timeout = \"10m\", fair_by = { header = \"x-tenant\" } }";
     let proxy = settings(&upstream, queue).start();
     let _first = occupy(&proxy, &upstream);
@@ -116,7 +116,7 @@ fn retry_after_a_connect_failure_queues_for_a_full_backend() {
 
 #[test]
 fn retry_after_a_500_queues_for_a_full_backend() {
-    let failing = Upstream::http(|_| Answer::new(500, "", b"no"));
+    let failing = Upstream::http(|_| ServerResponse::new(500, "", b"no"));
     assert_retries_are_queued(&failing, "{ on = [\"5xx\"] }");
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::support::{Answer, Proxy, Settings, Upstream};
+use crate::support::{Proxy, ServerResponse, Settings, Upstream};
 
 /// Returns settings with a group `app` of the backends `gpu`, `eu` and `plain`, and a route to it
 /// for `/render/` that requires the label `gpu`.
@@ -33,10 +33,13 @@ fn served(proxy: &Proxy, target: &str) -> BTreeMap<String, usize> {
     let mut client = proxy.client();
     for number in 0..60 {
         let request = format!("GET {target} HTTP/1.1\r\nHost: t\r\nX-User: {number}\r\n\r\n");
-        let answer = client.ask(request);
-        assert_eq!(answer.status(), 200, "{answer:?}");
-        assert_eq!(answer.field("x-weir-backend"), Some(answer.text().as_str()));
-        *counts.entry(answer.text()).or_default() += 1;
+        let response = client.ask(request);
+        assert_eq!(response.status(), 200, "{response:?}");
+        assert_eq!(
+            response.field("x-weir-backend"),
+            Some(response.text().as_str())
+        );
+        *counts.entry(response.text()).or_default() += 1;
     }
     counts
 }
@@ -121,8 +124,8 @@ fn requirements_and_labels_can_change_at_runtime() {
         served(&proxy, "/render/x").into_keys().collect::<Vec<_>>(),
         ["eu", "gpu"]
     );
-    let refused = api.patch(route, json!({"require": "ssd"})).refused(422);
-    assert_eq!(refused, ["sites/web/routes/render require"]);
+    let rejected = api.patch(route, json!({"require": "ssd"})).rejected(422);
+    assert_eq!(rejected, ["sites/web/routes/render require"]);
     let member = "/v1/groups/app/backends/plain?wait=node";
     api.patch(member, json!({"labels": ["ssd"]})).expect(200);
     api.patch(&format!("{route}?wait=node"), json!({"require": "ssd"}))
@@ -151,7 +154,7 @@ fn backend_limit_counts_requests_with_and_without_a_requirement() {
         } else {
             0
         };
-        Answer::text("one").after(Duration::from_millis(wait))
+        ServerResponse::text("one").after(Duration::from_millis(wait))
     });
     let proxy = Settings::http_to(&[])
         .route("path = \"/gpu\"\ngroup = \"app\"\nrequire = \"gpu\"")

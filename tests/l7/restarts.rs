@@ -1,6 +1,6 @@
 //! A restart of the application is a pause for its clients.
 
-use crate::support::{Answer, Settings, Upstream, closed_port, eventually};
+use crate::support::{ServerResponse, Settings, Upstream, closed_port, eventually};
 
 #[test]
 fn request_waits_for_a_backend_that_its_checks_have_found_down() {
@@ -27,7 +27,7 @@ fn request_waits_for_a_backend_that_its_checks_have_found_down() {
                     .contains("no available backend: requests wait")
             });
             assert!(!proxy.stderr().contains("requests fail"));
-            let _back = Upstream::http_at(port.clone(), |_| Answer::text("back"));
+            let _back = Upstream::http_at(port.clone(), |_| ServerResponse::text("back"));
             assert_eq!(client.join().unwrap(), "back", "{check}");
         });
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use crate::support::{Answer, Settings, Upstream, closed_port, eventually};
+use crate::support::{ServerResponse, Settings, Upstream, closed_port, eventually};
 
 #[test]
 fn a_refused_connection_is_tried_on_another_backend() {
@@ -36,9 +36,9 @@ fn reconnecting_to_the_same_backend_is_not_counted_as_a_retry() {
     let settings = Settings::http_to(&[&dying, &other]).group_with("retries", "1");
     let proxy = settings.start();
     let mut client = proxy.client();
-    let answers: Vec<String> = (0..4).map(|_| client.get("/").text()).collect();
-    assert!(answers.contains(&"once".to_owned()), "{answers:?}");
-    assert_eq!(answers.iter().filter(|it| *it == "other").count(), 3);
+    let responses: Vec<String> = (0..4).map(|_| client.get("/").text()).collect();
+    assert!(responses.contains(&"once".to_owned()), "{responses:?}");
+    assert_eq!(responses.iter().filter(|it| *it == "other").count(), 3);
     assert!(
         dying.request_count() >= 3,
         "tried on the pooled and on a new connection"
@@ -79,7 +79,7 @@ fn a_backend_that_comes_back_is_used_again() {
     assert_eq!(client.get("/").text(), "before");
     drop(upstream);
     assert!(client.get("/").status() >= 500);
-    let _back = Upstream::http_at(port, |_| Answer::text("after"));
+    let _back = Upstream::http_at(port, |_| ServerResponse::text("after"));
     eventually("the backend is used again", || {
         client.get("/").text() == "after"
     });

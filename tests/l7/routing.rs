@@ -3,11 +3,11 @@
 use crate::support::{Proxy, Settings, Upstream};
 
 fn ask(proxy: &Proxy, host: &str, target: &str) -> String {
-    let answer = proxy
+    let response = proxy
         .client()
         .ask(format!("GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n"));
-    match answer.status() {
-        200 => answer.text(),
+    match response.status() {
+        200 => response.text(),
         status => status.to_string(),
     }
 }

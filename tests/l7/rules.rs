@@ -1,4 +1,4 @@
-//! Rules and local answers of a running node: changed through the API, with pages from files.
+//! Rules and local responses of a running node: changed through the API, with pages from files.
 
 use serde_json::json;
 
@@ -19,15 +19,15 @@ fn rules_and_redirects_change_without_a_reload() {
     });
     api.put("/v1/sites/web/routes/api?wait=node", rules)
         .expect(201);
-    let answer = client.get("/api/x");
+    let response = client.get("/api/x");
     let backend = upstream.address().to_string();
-    assert_eq!(answer.field("x-backend"), Some(&*backend));
+    assert_eq!(response.field("x-backend"), Some(&*backend));
     let to_https = json!({"path": "/login", "redirect": {"scheme": "https", "status": 308}});
     api.put("/v1/sites/web/routes/login?wait=node", to_https)
         .expect(201);
-    let answer = client.get("/login");
-    assert_eq!(answer.status(), 308);
-    assert_eq!(answer.field("location"), Some("https://test/login"));
+    let response = client.get("/login");
+    assert_eq!(response.status(), 308);
+    assert_eq!(response.field("location"), Some("https://test/login"));
     let requests = upstream.requests();
     let targets: Vec<_> = requests.iter().map(|request| request.target()).collect();
     assert_eq!(targets, ["/api/x", "/x"]);
@@ -45,7 +45,7 @@ fn error_page_comes_from_a_file() {
         .without_queue()
         .with("error_page", &pages)
         .start();
-    let answer = proxy.client().get("/");
-    assert!(answer.status() >= 502, "{answer:?}");
-    assert_eq!(answer.text(), "<h1>Back soon</h1>");
+    let response = proxy.client().get("/");
+    assert!(response.status() >= 502, "{response:?}");
+    assert_eq!(response.text(), "<h1>Back soon</h1>");
 }

@@ -32,17 +32,17 @@ impl Sharded {
         }
     }
 
-    /// Returns the group that answers, or weir's error status.
+    /// Returns the group that responds, or weir's error status.
     #[track_caller]
     fn ask(&self, request: &str) -> String {
-        let answer = self.proxy.client().ask(request);
-        match answer.status() {
-            200 => answer.text(),
+        let response = self.proxy.client().ask(request);
+        match response.status() {
+            200 => response.text(),
             status => status.to_string(),
         }
     }
 
-    /// Sends a GET with these header lines and returns the group that answers, or weir's error
+    /// Sends a GET with these header lines and returns the group that responds, or weir's error
     /// status.
     #[track_caller]
     fn get(&self, target: &str, lines: &str) -> String {
@@ -51,7 +51,7 @@ impl Sharded {
         ))
     }
 
-    /// Sends a POST with a Content-Length and returns the group that answers, or weir's error
+    /// Sends a POST with a Content-Length and returns the group that responds, or weir's error
     /// status.
     #[track_caller]
     fn post(&self, lines: &str, body: &str) -> String {
@@ -90,12 +90,12 @@ fn header_selects_the_group_unless_values_conflict() {
 fn missing_key_response_names_the_rule_and_keeps_the_connection() {
     let sharded = Sharded::by(&format!("key = {{ header = \"x-tenant\" }}\n{MAP}"));
     let mut client = sharded.proxy.client();
-    let answer = client.get("/");
-    assert_eq!(answer.status(), 400);
+    let response = client.get("/");
+    assert_eq!(response.status(), 400);
     assert!(
-        answer.text().contains("shard rule s: the key is missing"),
+        response.text().contains("shard rule s: the key is missing"),
         "{}",
-        answer.text()
+        response.text()
     );
     // Pipelined in one packet: the second request is not lost with the first.
     client
@@ -360,9 +360,9 @@ fn weir_sends_100_continue_itself_if_it_needs_the_body() {
         ));
         assert_eq!(client.read_head().unwrap().status(), 100);
         client.send(USER_2);
-        let answer = client.response();
-        assert_eq!(answer.text(), "b");
-        assert!(answer.interim.is_empty());
+        let response = client.response();
+        assert_eq!(response.text(), "b");
+        assert!(response.interim.is_empty());
     }
     let requests = sharded.upstreams[1].requests();
     assert!(requests.iter().all(|request| !request.head.has("expect")));
@@ -474,9 +474,9 @@ fn rules_lead_to_each_other_and_join_keys_from_head_and_body() {
         for byte in (head + body).into_bytes() {
             client.send([byte]);
         }
-        let answer = client.response();
-        let found = match answer.status() {
-            200 => answer.text(),
+        let response = client.response();
+        let found = match response.status() {
+            200 => response.text(),
             status => status.to_string(),
         };
         assert_eq!(found, expected, "{region} {body}, byte by byte");

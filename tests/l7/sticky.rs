@@ -14,9 +14,9 @@ fn ask(proxy: &Proxy, cookie: &str) -> Message {
 }
 
 /// Returns the name-value pair of a `Set-Cookie` header.
-fn given(answer: &Message) -> String {
-    let all = answer.all("set-cookie");
-    assert_eq!(all.len(), 1, "{answer:?}");
+fn given(response: &Message) -> String {
+    let all = response.all("set-cookie");
+    assert_eq!(all.len(), 1, "{response:?}");
     all[0].split(';').next().unwrap().to_owned()
 }
 
@@ -43,9 +43,9 @@ fn client_with_the_cookie_keeps_its_backend_and_gets_no_new_cookie() {
         let first = ask(&proxy, "y=2");
         let cookie = given(&first);
         for _ in 0..10 {
-            let answer = ask(&proxy, &cookie);
-            assert_eq!(answer.text(), first.text());
-            assert!(!answer.has("set-cookie"));
+            let response = ask(&proxy, &cookie);
+            assert_eq!(response.text(), first.text());
+            assert!(!response.has("set-cookie"));
         }
     }
 }
@@ -73,7 +73,7 @@ fn a_draining_backend_keeps_its_clients_and_gets_no_others() {
     let mut proxy = settings(&plain, &upstreams, ["ready"; 3]).start();
     let cookies: Vec<(String, String)> = (0..9)
         .map(|_| ask(&proxy, "y=2"))
-        .map(|answer| (given(&answer), answer.text()))
+        .map(|response| (given(&response), response.text()))
         .collect();
     proxy.reload(settings(&plain, &upstreams, ["drain", "ready", "ready"]));
     for (cookie, name) in &cookies {
@@ -82,10 +82,10 @@ fn a_draining_backend_keeps_its_clients_and_gets_no_others() {
     assert!((0..9).all(|_| ask(&proxy, "y=2").text() != "a"));
     proxy.reload(settings(&plain, &upstreams, ["maint", "ready", "ready"]));
     for (cookie, name) in &cookies {
-        let answer = ask(&proxy, cookie);
-        assert_eq!(&answer.text() == name, name != "a");
+        let response = ask(&proxy, cookie);
+        assert_eq!(&response.text() == name, name != "a");
         assert_eq!(
-            answer.has("set-cookie"),
+            response.has("set-cookie"),
             name == "a",
             "only clients that moved get a new cookie"
         );

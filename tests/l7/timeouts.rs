@@ -58,8 +58,8 @@ fn stalled_upload_gets_408_and_is_not_completed_upstream() {
         .start();
     let mut client = proxy.client();
     client.send("POST / HTTP/1.1\r\nHost: test\r\nContent-Length: 10\r\n\r\nhello");
-    let answer = client.response();
-    assert_eq!(answer.status(), 408);
+    let response = client.response();
+    assert_eq!(response.status(), 408);
     client.expect_closed();
     upstream.wait_until_idle();
 }
@@ -96,8 +96,12 @@ fn connect_timeout_gives_503_or_504() {
     let full = full_backlog();
     let settings = Settings::http_to(&[&full]).group_with("retries", "0");
     let proxy = settings.group_timeout("connect", "300ms").start();
-    let answer = proxy.client().get("/");
-    assert!([503, 504].contains(&answer.status()), "{}", answer.start);
+    let response = proxy.client().get("/");
+    assert!(
+        [503, 504].contains(&response.status()),
+        "{}",
+        response.start
+    );
 }
 
 #[test]

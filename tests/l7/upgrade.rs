@@ -10,12 +10,12 @@ const KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";
 
 /// Performs the client's handshake.
 fn open(client: &mut Client) {
-    let answer = client.ask(handshake("/chat", KEY));
-    assert_eq!(answer.status(), 101, "{answer:?}");
-    assert!(answer.connection("upgrade"));
-    assert_eq!(answer.field("upgrade"), Some("websocket"));
+    let response = client.ask(handshake("/chat", KEY));
+    assert_eq!(response.status(), 101, "{response:?}");
+    assert!(response.connection("upgrade"));
+    assert_eq!(response.field("upgrade"), Some("websocket"));
     assert_eq!(
-        answer.field("sec-websocket-accept"),
+        response.field("sec-websocket-accept"),
         Some(&*accept_for(KEY))
     );
 }
@@ -86,9 +86,9 @@ fn rejected_upgrade_is_an_ordinary_response() {
     let upstream = Upstream::named("no upgrade here");
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
-    let answer = client.ask(handshake("/chat", KEY));
+    let response = client.ask(handshake("/chat", KEY));
     assert_eq!(
-        (answer.status(), answer.text()),
+        (response.status(), response.text()),
         (200, "no upgrade here".to_owned())
     );
     assert_eq!(client.get("/next").status(), 200);

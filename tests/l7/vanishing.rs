@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::support::metrics::Metrics;
-use crate::support::{Answer, Proxy, Settings, Upstream, eventually};
+use crate::support::{Proxy, ServerResponse, Settings, Upstream, eventually};
 
 fn all_quiet(proxy: &Proxy) {
     let zero = |metrics: &Metrics, name| metrics.count(name, &[]) == 0.0;
@@ -128,8 +128,9 @@ fn disconnect_inside_a_request_head_leaves_nothing_open() {
 
 #[test]
 fn disconnect_with_pipelined_requests_leaves_nothing_open() {
-    let upstream =
-        Upstream::http(|_| Answer::text("slow").after(std::time::Duration::from_millis(20)));
+    let upstream = Upstream::http(|_| {
+        ServerResponse::text("slow").after(std::time::Duration::from_millis(20))
+    });
     let proxy = Settings::http_to(&[&upstream]).start();
     for _ in 0..10 {
         let mut client = proxy.client();
@@ -147,7 +148,7 @@ fn aborted_bulk_transfer_leaves_no_bytes_for_the_next_client() {
     const LARGE: usize = 2_000_000;
     let upstream = Upstream::http(|request| {
         let letter = request.target().as_bytes()[1];
-        Answer::new(200, "", &vec![letter; LARGE])
+        ServerResponse::new(200, "", &vec![letter; LARGE])
     });
     let proxy = Settings::http_to(&[&upstream]).start();
     for cut in 0..20 {
@@ -156,10 +157,10 @@ fn aborted_bulk_transfer_leaves_no_bytes_for_the_next_client() {
         leaving.read_exactly(150_000 + cut * 10_000);
         leaving.into_wire().reset();
         let mut next = proxy.client();
-        let answer = next.get("/b");
-        assert_eq!(answer.body.len(), LARGE, "after cut {cut}");
+        let response = next.get("/b");
+        assert_eq!(response.body.len(), LARGE, "after cut {cut}");
         assert!(
-            answer.body.iter().all(|&byte| byte == b'b'),
+            response.body.iter().all(|&byte| byte == b'b'),
             "after cut {cut}"
         );
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{Answer, PATIENCE, Settings, Upstream, closed_port};
+use crate::support::{PATIENCE, ServerResponse, Settings, Upstream, closed_port};
 
 fn json(line: &str) -> Value {
     serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line:?}"))
@@ -15,12 +15,12 @@ fn json(line: &str) -> Value {
 
 #[test]
 fn json_line_has_all_fields_of_the_request() {
-    let upstream = Upstream::http(|_| Answer::new(201, "", &[b'b'; 500]));
+    let upstream = Upstream::http(|_| ServerResponse::new(201, "", &[b'b'; 500]));
     let proxy = Settings::http_to(&[&upstream]).access_log("json").start();
     let mut client = proxy.client();
     let request = "POST /things?q=1 HTTP/1.1\r\nHost: shop.example\r\nUser-Agent: probe/1\r\n\
                    Referer: http://a/\r\nContent-Length: 4\r\n\r\nbody";
-    let answer = client.ask(request);
+    let response = client.ask(request);
     let line = json(&proxy.wait_for_log_lines(1)[0]);
     assert_eq!(line["method"], "POST");
     assert_eq!(line["target"], "/things?q=1");
@@ -32,11 +32,11 @@ fn json_line_has_all_fields_of_the_request() {
     assert_eq!(line["user_agent"], "probe/1");
     assert_eq!(line["referer"], "http://a/");
     assert_eq!(line["bytes_received"], request.len());
-    assert_eq!(line["bytes_sent"], answer.head.raw.len() + 500);
+    assert_eq!(line["bytes_sent"], response.head.raw.len() + 500);
     assert_eq!(line["retries"], 0);
     let me = client.stream().local_addr().unwrap().to_string();
     assert_eq!(line["client"], me);
-    assert_eq!(line["request_id"], answer.field("x-request-id").unwrap());
+    assert_eq!(line["request_id"], response.field("x-request-id").unwrap());
     assert!(line["duration_ms"].as_f64().unwrap() >= line["upstream_ms"].as_f64().unwrap());
     assert!(line["time"].as_str().unwrap().ends_with('Z'));
 }
@@ -116,8 +116,8 @@ fn line_names_the_route_and_shard_rule_of_the_request() {
 #[test]
 fn template_has_headers_of_request_and_response() {
     let upstream = Upstream::http(|request| match request.target() {
-        "/cached" => Answer::new(200, "X-Cache: hit\r\n", b""),
-        _ => Answer::new(404, "", b""),
+        "/cached" => ServerResponse::new(200, "X-Cache: hit\r\n", b""),
+        _ => ServerResponse::new(404, "", b""),
     });
     let template = r#"{method} {target} {status} \"{http_x_user}\" {sent_http_x_cache} {backend}"#;
     let section =
@@ -169,7 +169,7 @@ fn every_request_has_exactly_one_line() {
 }
 
 #[test]
-fn refused_and_failed_requests_are_logged_with_their_fault() {
+fn rejected_and_failed_requests_are_logged_with_their_fault() {
     let closed = closed_port();
     let proxy = Settings::http_to(&[&closed])
         .without_queue()
@@ -220,7 +220,7 @@ fn a_relayed_connection_is_one_line() {
 
 #[test]
 fn combined_lines_have_the_standard_format() {
-    let upstream = Upstream::http(|_| Answer::new(200, "", &[b'b'; 123]));
+    let upstream = Upstream::http(|_| ServerResponse::new(200, "", &[b'b'; 123]));
     let proxy = Settings::http_to(&[&upstream])
         .access_log("combined")
         .start();
@@ -345,8 +345,8 @@ fn quoted(text: &str) -> (String, &str) {
 #[test]
 fn sampled_log_keeps_one_request_in_ten_and_all_errors() {
     let upstream = Upstream::http(|request| match request.target() {
-        "/broken" => Answer::new(500, "", b""),
-        _ => Answer::text("fine"),
+        "/broken" => ServerResponse::new(500, "", b""),
+        _ => ServerResponse::text("fine"),
     });
     let log = "[access_log]\npath = \"DIRECTORY/access.log\"\nsample = 10";
     let proxy = Settings::http_to(&[&upstream]).section(log).start();

@@ -1,13 +1,13 @@
 //! Metrics compared exactly with the traffic the test sent.
 
-use crate::support::{Answer, Settings, Upstream, closed_port};
+use crate::support::{ServerResponse, Settings, Upstream, closed_port};
 
 #[test]
 fn requests_are_counted_by_status_on_both_sides() {
     let upstream = Upstream::http(|request| match request.target() {
-        "/missing" => Answer::new(404, "", b"no"),
-        "/broken" => Answer::new(500, "", b"oh"),
-        _ => Answer::text("ok"),
+        "/missing" => ServerResponse::new(404, "", b"no"),
+        "/broken" => ServerResponse::new(500, "", b"oh"),
+        _ => ServerResponse::text("ok"),
     });
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
@@ -45,7 +45,7 @@ fn requests_are_counted_by_status_on_both_sides() {
 
 #[test]
 fn bytes_are_counted_as_they_were_on_the_wire() {
-    let upstream = Upstream::http(|_| Answer::new(200, "Date: x\r\n", &[b'b'; 1000]));
+    let upstream = Upstream::http(|_| ServerResponse::new(200, "Date: x\r\n", &[b'b'; 1000]));
     let proxy = Settings::http_to(&[&upstream])
         .with("request_id", "false")
         .start();
@@ -55,8 +55,8 @@ fn bytes_are_counted_as_they_were_on_the_wire() {
     for _ in 0..4 {
         client.send(request).send([b'a'; 300]);
         sent += request.len() + 300;
-        let answer = client.response();
-        received += answer.head.raw.len() + answer.body.len();
+        let response = client.response();
+        received += response.head.raw.len() + response.body.len();
     }
     let arrived: usize = upstream
         .requests()

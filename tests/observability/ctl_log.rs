@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
-use crate::support::{Answer, Proxy, Settings, TOKEN, Upstream, eventually};
+use crate::support::{Proxy, ServerResponse, Settings, TOKEN, Upstream, eventually};
 
 /// The only logging setting of these tests.
 const LOG: &str = "[access_log]\npath = \"DIRECTORY/access.log\"";
@@ -14,8 +14,8 @@ const LOG: &str = "[access_log]\npath = \"DIRECTORY/access.log\"";
 /// Starts a proxy that has served two requests, with its backend.
 fn site(log: &str) -> (Proxy, Upstream) {
     let upstream = Upstream::http(|request| match request.target() {
-        "/missing" => Answer::new(404, "", b""),
-        _ => Answer::text("fine"),
+        "/missing" => ServerResponse::new(404, "", b""),
+        _ => ServerResponse::text("fine"),
     });
     let proxy = Settings::http_to(&[])
         .member(&upstream, "id = \"b1\"")
@@ -81,8 +81,8 @@ fn following_goes_on_after_a_rotation() {
 
 #[test]
 fn node_without_a_log_file_says_what_to_do() {
-    let refused = site("").0.ctl().refused("log");
-    assert!(refused.contains("[access_log]\npath = "), "{refused}");
+    let rejected = site("").0.ctl().rejected("log");
+    assert!(rejected.contains("[access_log]\npath = "), "{rejected}");
     let (combined, _upstream) = site(&format!("{LOG}\nformat = \"combined\""));
     combined.wait_for_log_lines(2);
     assert!(
@@ -96,8 +96,8 @@ fn node_without_a_log_file_says_what_to_do() {
         missing.lines().count() == 1 && missing.contains("/missing"),
         "{missing}"
     );
-    let refused = combined.ctl().refused("log --slower 1s");
-    assert!(refused.contains("format = \"json\""), "{refused}");
+    let rejected = combined.ctl().rejected("log --slower 1s");
+    assert!(rejected.contains("format = \"json\""), "{rejected}");
 }
 
 #[test]
@@ -125,5 +125,5 @@ fn ctl_log_reads_the_log_of_one_site() {
             shown.lines().count() == 1 && shown.contains(&format!("\"target\":\"{target}\""))
         });
     }
-    assert!(ctl.refused("log --site blog").contains("no site blog"));
+    assert!(ctl.rejected("log --site blog").contains("no site blog"));
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Answer, Settings, Upstream, closed_port, eventually};
+use crate::support::{ServerResponse, Settings, Upstream, closed_port, eventually};
 
 #[test]
 fn failures_of_a_group_are_one_warning_with_backend_and_reason() {
@@ -47,16 +47,16 @@ fn failures_of_a_group_are_one_warning_with_backend_and_reason() {
 }
 
 #[test]
-fn refused_client_is_in_both_logs_with_the_reason_that_it_is_told() {
+fn rejected_client_is_in_both_logs_with_the_reason_that_it_is_told() {
     let upstream = Upstream::named("ok");
     let proxy = Settings::http_to(&[&upstream]).access_log("json").start();
     let mut client = proxy.client();
     let me = client.stream().local_addr().unwrap();
-    let answer = client.ask(
+    let response = client.ask(
         "POST /\"old\"?a=b HTTP/1.1\r\nHost: shop\r\nContent-Length: 1\r\n\
          Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
     );
-    assert!(answer.text().contains("length-and-chunked"));
+    assert!(response.text().contains("length-and-chunked"));
     let line = &proxy.wait_for_log_lines(1)[0];
     let line: serde_json::Value = serde_json::from_str(line).unwrap();
     for (key, value) in [
@@ -64,7 +64,7 @@ fn refused_client_is_in_both_logs_with_the_reason_that_it_is_told() {
         ("method", "POST"),
         ("target", "/\"old\"?a=b"),
         ("host", "shop"),
-        ("request_id", answer.field("x-request-id").unwrap()),
+        ("request_id", response.field("x-request-id").unwrap()),
     ] {
         assert_eq!(line[key], value, "{line}");
     }
@@ -83,7 +83,10 @@ fn refused_client_is_in_both_logs_with_the_reason_that_it_is_told() {
 
 #[test]
 fn failures_that_led_to_an_ejection_are_not_logged_again() {
-    let (closed, fine) = (closed_port(), Upstream::http(|_| Answer::text("fine")));
+    let (closed, fine) = (
+        closed_port(),
+        Upstream::http(|_| ServerResponse::text("fine")),
+    );
     let proxy = Settings::http_to(&[&fine])
         .member(&closed, "id = \"b1\"")
         .group_with("policy", "\"round_robin\"")

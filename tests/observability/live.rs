@@ -1,9 +1,9 @@
-//! `weir ctl` shows hanging requests, the busiest clients, rate limits and refused messages, and
+//! `weir ctl` shows hanging requests, the busiest clients, rate limits and rejected messages, and
 //! changes the logs of a running node.
 
 use std::time::Duration;
 
-use crate::support::{Answer, Settings, Upstream, eventually, eventually_within};
+use crate::support::{ServerResponse, Settings, Upstream, eventually, eventually_within};
 
 #[test]
 fn hanging_request_is_listed_with_its_backend_and_closed() {
@@ -63,7 +63,7 @@ fn client_that_is_limited_by_its_key_is_found_by_its_address_cleared_and_given_m
 }
 
 #[test]
-fn refused_request_is_shown_without_its_secrets() {
+fn rejected_request_is_shown_without_its_secrets() {
     let upstream = Upstream::named("ok");
     let proxy = Settings::http_to(&[&upstream]).start();
     let request = "GET /?secret HTTP/1.1\r\nHost: h\r\nCookie: secret\x01secret\r\n\r\n";
@@ -78,7 +78,7 @@ fn refused_request_is_shown_without_its_secrets() {
 
 #[test]
 fn status_names_a_high_share_of_errors_and_a_removed_backend_is_gone_at_once() {
-    let upstream = Upstream::http(|_| Answer::new(500, "", b""));
+    let upstream = Upstream::http(|_| ServerResponse::new(500, "", b""));
     let settings = Settings::http_to(&[]).member(&upstream, "id = \"b1\"");
     let other = Upstream::named("ok");
     let proxy = settings

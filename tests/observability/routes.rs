@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::{Answer, Settings, Upstream, closed_port};
+use crate::support::{ServerResponse, Settings, Upstream, closed_port};
 
 #[test]
 fn requests_are_counted_by_route_group_and_status() {
     let upstream = Upstream::http(|request| match request.target() {
-        "/api/broken" => Answer::new(500, "", b"oh"),
-        _ => Answer::text("ok"),
+        "/api/broken" => ServerResponse::new(500, "", b"oh"),
+        _ => ServerResponse::text("ok"),
     });
     let closed = closed_port();
     let proxy = Settings::new()
@@ -56,7 +56,7 @@ fn requests_are_counted_by_route_group_and_status() {
 
 #[test]
 fn profile_shows_the_mean_time_of_each_phase() {
-    let upstream = Upstream::http(|_| Answer::text("ok").after(Duration::from_millis(100)));
+    let upstream = Upstream::http(|_| ServerResponse::text("ok").after(Duration::from_millis(100)));
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     for _ in 0..5 {

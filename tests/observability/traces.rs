@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
-use crate::support::{Answer, Message, Settings, Upstream, closed_port, eventually};
+use crate::support::{Message, ServerResponse, Settings, Upstream, closed_port, eventually};
 
 const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
 fn collector() -> Upstream {
-    Upstream::http(|_| Answer::new(200, "Content-Type: application/json\r\n", b"{}"))
+    Upstream::http(|_| ServerResponse::new(200, "Content-Type: application/json\r\n", b"{}"))
 }
 
 fn tracing_to(collector: &Upstream, sample: u32) -> String {
@@ -62,10 +62,10 @@ fn traceparent(request: &Message) -> Vec<String> {
 }
 
 fn ask(proxy: &crate::support::Proxy, fields: &str) {
-    let answer = proxy
+    let response = proxy
         .client()
         .ask(format!("GET /a?b HTTP/1.1\r\nHost: test\r\n{fields}\r\n"));
-    assert_eq!(answer.status(), 200);
+    assert_eq!(response.status(), 200);
 }
 
 #[test]

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use crate::support::tool::{needs, run};
 use crate::support::{
-    Answer, Api, Ending, PATIENCE, Proxy, Settings, Upstream, eventually, eventually_within,
-    from_env,
+    Api, Ending, PATIENCE, Proxy, ServerResponse, Settings, Upstream, eventually,
+    eventually_within, from_env,
 };
 use crate::upgrade::load::Load;
 
@@ -29,7 +29,7 @@ fn upstream(word: &Arc<Mutex<mpsc::Receiver<()>>>) -> Upstream {
             0 => 40,
             other => other % 13,
         };
-        Answer::new(200, "", &[b'x'; 300]).after(Duration::from_millis(millis))
+        ServerResponse::new(200, "", &[b'x'; 300]).after(Duration::from_millis(millis))
     })
 }
 
@@ -253,7 +253,7 @@ fn assert_counts(proxy: &Proxy, load: &Load, upstreams: &[Upstream]) -> Vec<Logg
     trace
 }
 
-/// Stops the last process while two requests are in flight: one is answered during the drain and
+/// Stops the last process while two requests are in flight: one is served during the drain and
 /// counted; the process stays until the other one ends.
 fn figures_go_on_while_the_node_drains(proxy: &Proxy, served: usize, word: mpsc::Sender<()>) {
     let mut held = [proxy.client(), proxy.client()];

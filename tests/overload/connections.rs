@@ -34,9 +34,9 @@ fn keepalive_is_disabled_while_connections_are_near_the_limit() {
     assert_eq!(client.get("/").field("connection"), None);
     let mut others = silent(&proxy, 16);
     wait_for_action(&proxy, "disable_keepalive", 1.0);
-    let answer = client.get("/");
-    assert_eq!(answer.status(), 200);
-    assert_eq!(answer.field("connection"), Some("close"));
+    let response = client.get("/");
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.field("connection"), Some("close"));
     client.into_wire().expect_closed();
     assert_eq!(shed(&proxy, "keep_alive"), 1.0);
     let told = status(&proxy);
@@ -76,8 +76,9 @@ fn longest_idle_connections_are_closed_first() {
 
 #[test]
 fn connection_with_a_request_in_flight_is_never_closed() {
-    let upstream =
-        Upstream::http(|_| crate::support::Answer::text("late").after(Duration::from_millis(1500)));
+    let upstream = Upstream::http(|_| {
+        crate::support::ServerResponse::text("late").after(Duration::from_millis(1500))
+    });
     let proxy = limited(&upstream, "close_idle_at = 50").start();
     let mut asking: Vec<Client> = (0..12).map(|_| proxy.client()).collect();
     for client in &mut asking {
@@ -100,13 +101,13 @@ fn new_clients_get_503_then_resets_while_others_are_served() {
     assert!(is_served(&mut served));
     let others = silent(&proxy, 17);
     wait_for_action(&proxy, "reject", 1.0);
-    let mut refused = proxy.client();
-    let answer = refused.get("/");
-    assert_eq!(answer.status(), 503);
-    assert!(answer.text().contains("overload"), "{answer:?}");
-    assert_eq!(answer.field("connection"), Some("close"));
-    assert_eq!(answer.field("retry-after"), Some("1"));
-    refused.into_wire().expect_closed();
+    let mut rejected = proxy.client();
+    let response = rejected.get("/");
+    assert_eq!(response.status(), 503);
+    assert!(response.text().contains("overload"), "{response:?}");
+    assert_eq!(response.field("connection"), Some("close"));
+    assert_eq!(response.field("retry-after"), Some("1"));
+    rejected.into_wire().expect_closed();
     assert_eq!(shed(&proxy, "rejected"), 1.0);
     assert!(is_served(&mut served), "existing clients are served");
     // Clients that get a 503 count as connections too. From half-way between `reject_at` and the
@@ -136,7 +137,7 @@ fn reject_with_reset_resets_new_connections_at_once() {
     let proxy = limited(&upstream, lines).start();
     let _others = silent(&proxy, 18);
     wait_for_action(&proxy, "reject", 1.0);
-    proxy.expect_refusal();
+    proxy.expect_rejection();
     assert_eq!(shed(&proxy, "reset"), 1.0);
 }
 
@@ -157,7 +158,7 @@ fn tcp_listener_resets_new_clients_and_closes_silent_relays() {
     let mut proxy = settings.start();
     let mut relays = silent(&proxy, 19);
     wait_for_action(&proxy, "reject", 1.0);
-    proxy.expect_refusal();
+    proxy.expect_rejection();
     let mut busy = relays.remove(7);
     busy.send("a");
     assert_eq!(busy.read_exactly(1), b"a");

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{Answer, Client, PATIENCE, Proxy, Settings, Upstream, Wire, eventually, port};
+use crate::support::{
+    Client, PATIENCE, Proxy, ServerResponse, Settings, Upstream, Wire, eventually, port,
+};
 
 /// Starts a proxy and a client whose request has reached the backend but has no response yet.
 fn under_way(upstream: &Upstream, settings: &Settings) -> (Proxy, Client) {
@@ -31,7 +33,7 @@ fn held() -> (Upstream, mpsc::Sender<()>) {
     let released = Mutex::new(released);
     let upstream = Upstream::http(move |_| {
         let _ = released.lock().unwrap().recv();
-        Answer::text("done")
+        ServerResponse::text("done")
     });
     (upstream, release)
 }
@@ -43,8 +45,8 @@ fn drain_finishes_requests_in_flight_and_exits_with_0() {
     proxy.signal(Signal::TERM);
     eventually("the listener is closed", || !port::listens(proxy.address()));
     release.send(()).unwrap();
-    let answer = client.response();
-    assert_eq!(answer.text(), "done");
+    let response = client.response();
+    assert_eq!(response.text(), "done");
     client.expect_closed();
     assert_eq!(proxy.wait_for_exit(PATIENCE).code(), Some(0));
 }
@@ -85,8 +87,8 @@ fn idle_client_may_send_one_more_request_during_a_drain() {
     proxy.signal(Signal::TERM);
     eventually("the listener is closed", || !port::listens(proxy.address()));
     for client in [&mut used, &mut fresh] {
-        let answer = client.get("/");
-        assert!(answer.connection("close"), "{answer:?}");
+        let response = client.get("/");
+        assert!(response.connection("close"), "{response:?}");
         client.expect_closed();
     }
     // No connection is left, so the drain ends before its timeout.
@@ -96,22 +98,22 @@ fn idle_client_may_send_one_more_request_during_a_drain() {
 /// Sends requests on one connection until a response has `Connection: close`; returns their number.
 /// A client that finds its connection closed before it sends a request has lost nothing.
 fn ask_until_told(mut wire: Wire, pause: Duration) -> usize {
-    let mut answered = 0;
+    let mut responded = 0;
     loop {
         if wire.closes_within(pause) {
-            return answered;
+            return responded;
         }
         assert!(
             wire.try_send("GET / HTTP/1.1\r\nHost: a\r\n\r\n"),
             "closed without a response with Connection: close"
         );
-        let answer = wire
+        let response = wire
             .read_response("GET")
             .expect("a response to every request sent");
-        assert_eq!(answer.text(), "ok");
-        answered += 1;
-        if answer.connection("close") {
-            return answered;
+        assert_eq!(response.text(), "ok");
+        responded += 1;
+        if response.connection("close") {
+            return responded;
         }
     }
 }
@@ -145,11 +147,12 @@ fn drain_under_load_loses_no_request_on_a_kept_alive_connection() {
 
 #[test]
 fn response_during_a_drain_has_connection_close() {
-    let upstream = Upstream::http(|_| Answer::text("done").after(Duration::from_millis(1000)));
+    let upstream =
+        Upstream::http(|_| ServerResponse::text("done").after(Duration::from_millis(1000)));
     let (mut proxy, mut client) = under_way(&upstream, &Settings::http_to(&[&upstream]));
     proxy.signal(Signal::TERM);
-    let answer = client.response();
-    assert!(answer.connection("close"), "{answer:?}");
+    let response = client.response();
+    assert!(response.connection("close"), "{response:?}");
     assert_eq!(proxy.wait_for_exit(PATIENCE).code(), Some(0));
 }
 

@@ -1,5 +1,5 @@
 //! Configuration changes and shutdown under traffic.
 
 mod draining;
-mod refused;
+mod rejected;
 mod swapping;

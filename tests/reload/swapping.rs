@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::support::{Answer, Client, Proxy, Settings, Upstream, eventually, port};
+use crate::support::{Client, Proxy, ServerResponse, Settings, Upstream, eventually, port};
 
 #[test]
 fn requests_after_a_reload_go_to_the_new_backend() {
@@ -117,9 +117,9 @@ fn twenty_reloads_under_traffic(proxy: &mut Proxy, reload: impl Fn(&mut Proxy, u
                     if !kept_alive {
                         client = Client::connect(address);
                     }
-                    let answer = client.post("/", b"body");
-                    assert_eq!(answer.status(), 200, "{answer:?}");
-                    assert!(!answer.connection("close"), "a reload closes nothing");
+                    let response = client.post("/", b"body");
+                    assert_eq!(response.status(), 200, "{response:?}");
+                    assert!(!response.connection("close"), "a reload closes nothing");
                     served.fetch_add(1, Ordering::Relaxed);
                 }
             });
@@ -141,7 +141,7 @@ fn twenty_reloads_under_traffic(proxy: &mut Proxy, reload: impl Fn(&mut Proxy, u
 
 #[test]
 fn request_in_flight_finishes_at_its_old_backend_after_a_reload() {
-    let old = Upstream::http(|_| Answer::text("old").after(Duration::from_millis(800)));
+    let old = Upstream::http(|_| ServerResponse::text("old").after(Duration::from_millis(800)));
     let new = Upstream::named("new");
     let settings = Settings::http_to(&[&old]);
     let mut proxy = settings.start();

@@ -10,30 +10,33 @@ use crate::support::port::Port;
 use crate::support::settings::Backend;
 use crate::support::websocket::{self, CLOSE, TEXT, handshake, read_frame, write_frame};
 use crate::support::{
-    Answer, Broken, Client, Message, Proxy, Settings, Upstream, Wire, eventually, from_env, observe,
+    Broken, Client, Message, Proxy, ServerResponse, Settings, Upstream, Wire, eventually, from_env,
+    observe,
 };
 
 /// Allowed memory growth after a warm-up round of the same traffic.
 const GROWTH_MAX: u64 = 16 << 20;
 
-fn serve(request: &Message) -> Answer {
+fn serve(request: &Message) -> ServerResponse {
     let mut dice = Dice::new(request.target().len() as u64 ^ request.body.len() as u64);
     match request.target().split('?').next().unwrap_or_default() {
-        "/small" => Answer::text("small"),
-        "/large" => Answer::new(200, "", &vec![b'L'; 300_000]),
-        "/chunked" => Answer::raw(
+        "/small" => ServerResponse::text("small"),
+        "/large" => ServerResponse::new(200, "", &vec![b'L'; 300_000]),
+        "/chunked" => ServerResponse::raw(
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n",
         ),
-        "/close" => Answer::raw("HTTP/1.1 200 OK\r\n\r\nbye").then_close(),
-        "/slow" => Answer::text("slow").after(Duration::from_millis(dice.below(30))),
-        "/die" => Answer::raw("HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\nx").then_close(),
-        _ => Answer::new(404, "", b"?"),
+        "/close" => ServerResponse::raw("HTTP/1.1 200 OK\r\n\r\nbye").then_close(),
+        "/slow" => ServerResponse::text("slow").after(Duration::from_millis(dice.below(30))),
+        "/die" => {
+            ServerResponse::raw("HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\nx").then_close()
+        }
+        _ => ServerResponse::new(404, "", b"?"),
     }
 }
 
 /// Waits until a client request completes, with any result: backends come and go here.
 fn outcome(client: &mut Client) -> Result<u16, Broken> {
-    client.try_response().map(|answer| answer.status())
+    client.try_response().map(|response| response.status())
 }
 
 struct Traffic {

@@ -133,7 +133,7 @@ impl Api {
         }
         text.push_str("\r\n");
         text.push_str(body.as_deref().unwrap_or(""));
-        let answer = match &self.door {
+        let response = match &self.door {
             Door::Address(address) => {
                 let stream = TcpStream::connect(address)?;
                 stream.set_read_timeout(Some(within))?;
@@ -145,23 +145,23 @@ impl Api {
                 exchange(stream, &text)
             }
         };
-        Reply::parse(&answer).map_err(io::Error::other)
+        Reply::parse(&response).map_err(io::Error::other)
     }
 }
 
 fn exchange(mut stream: impl Read + Write, request: &str) -> Vec<u8> {
     // An error response may arrive before all of a large body was read.
     let _ = stream.write_all(request.as_bytes());
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer);
-    answer
+    let mut response = Vec::new();
+    let _ = stream.read_to_end(&mut response);
+    response
 }
 
 impl Reply {
     /// Reads a complete response; a truncated one is an error.
-    fn parse(answer: &[u8]) -> Result<Reply, String> {
-        let end = answer.windows(4).position(|window| window == b"\r\n\r\n");
-        let (head, body) = answer.split_at(end.ok_or("no answer")? + 4);
+    fn parse(response: &[u8]) -> Result<Reply, String> {
+        let end = response.windows(4).position(|window| window == b"\r\n\r\n");
+        let (head, body) = response.split_at(end.ok_or("no answer")? + 4);
         let head = Head::parse(head.to_vec())?;
         let told = head
             .field("content-length")
@@ -208,7 +208,7 @@ impl Reply {
 
     /// Asserts an RFC 9457 error and returns `object field` of each problem.
     #[track_caller]
-    pub fn refused(&self, status: u16) -> Vec<String> {
+    pub fn rejected(&self, status: u16) -> Vec<String> {
         let body = self.expect(status);
         assert_eq!(
             self.head.field("content-type"),

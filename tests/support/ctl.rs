@@ -94,7 +94,7 @@ impl Ctl {
 
     /// Runs `weir ctl`, which must fail, and returns its error output.
     #[track_caller]
-    pub fn refused(&self, line: &str) -> String {
+    pub fn rejected(&self, line: &str) -> String {
         let words: Vec<&str> = ["ctl"].into_iter().chain(line.split(' ')).collect();
         let said = self.weir(&words);
         assert_eq!((said.code, &*said.out), (1, ""), "{line}: {said:?}");

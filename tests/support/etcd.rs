@@ -280,7 +280,7 @@ impl Etcd {
         })
     }
 
-    /// Waits until every member answers linearizable reads; returns how long that took.
+    /// Waits until every member responds to linearizable reads; returns how long that took.
     #[track_caller]
     pub fn until_whole(&self, within: Duration) -> Duration {
         let begun = Instant::now();

@@ -42,7 +42,7 @@ impl World {
     /// Returns the progress, after asserting that the previous owner served the one request so far
     /// for a moved key.
     #[track_caller]
-    pub fn one_was_taken_by_the_former(&self) -> Value {
+    pub fn one_was_taken_by_the_previous(&self) -> Value {
         let progress = self.progress();
         assert_eq!(
             (

@@ -41,7 +41,7 @@ pub use nodes::Nodes;
 pub use port::{closed_port, full_backlog};
 pub use proxy::Proxy;
 pub use settings::{Backend, Settings, TOKEN};
-pub use upstream::{Answer, Upstream};
+pub use upstream::{ServerResponse, Upstream};
 pub use wire::{Broken, Wire};
 
 use std::process::Command;

@@ -207,7 +207,7 @@ impl Proxy {
     /// Asserts that a new connection to the first listener is reset, possibly while it is still
     /// connecting.
     #[track_caller]
-    pub fn expect_refusal(&self) {
+    pub fn expect_rejection(&self) {
         match Wire::try_connect(self.address()) {
             Ok(mut wire) => wire.expect_reset(),
             Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset),
@@ -227,9 +227,9 @@ impl Proxy {
     /// Returns the current metrics.
     #[track_caller]
     pub fn metrics(&self) -> Metrics {
-        let answer = self.admin("/metrics");
-        assert_eq!(answer.status(), 200, "{}", answer.text());
-        Metrics::parse(&answer.text())
+        let response = self.admin("/metrics");
+        assert_eq!(response.status(), 200, "{}", response.text());
+        Metrics::parse(&response.text())
     }
 
     /// Waits until a sum of metrics has a value.
@@ -252,9 +252,9 @@ impl Proxy {
     /// Returns the response of `/v1/status`.
     #[track_caller]
     pub fn status(&self) -> serde_json::Value {
-        let answer = self.admin("/v1/status");
-        assert_eq!(answer.status(), 200, "{}", answer.text());
-        serde_json::from_slice(&answer.body).unwrap()
+        let response = self.admin("/v1/status");
+        assert_eq!(response.status(), 200, "{}", response.text());
+        serde_json::from_slice(&response.body).unwrap()
     }
 
     /// Returns the epoch that every worker serves, or `None` while a worker is behind.

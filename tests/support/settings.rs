@@ -394,8 +394,8 @@ impl Listener {
                 OF_SITE.contains(&key) || OF_SITE.contains(&section)
             }
         };
-        let part = |keys: &[(String, String)], of_site: bool| -> Vec<(String, String)> {
-            let keys = keys.iter().filter(|(key, _)| is_of_site(key) == of_site);
+        let part = |keys: &[(String, String)], for_site: bool| -> Vec<(String, String)> {
+            let keys = keys.iter().filter(|(key, _)| is_of_site(key) == for_site);
             keys.cloned().collect()
         };
         let group = self

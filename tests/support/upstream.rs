@@ -122,28 +122,28 @@ impl Connection {
 }
 
 /// A response of the well-behaved server.
-pub struct Answer {
+pub struct ServerResponse {
     bytes: Vec<u8>,
     delay: Duration,
     close: bool,
 }
 
-impl Answer {
+impl ServerResponse {
     /// Returns a 200 with this text.
-    pub fn text(body: impl AsRef<str>) -> Answer {
-        Answer::new(200, "", body.as_ref().as_bytes())
+    pub fn text(body: impl AsRef<str>) -> ServerResponse {
+        ServerResponse::new(200, "", body.as_ref().as_bytes())
     }
 
     /// Returns any status, extra header lines (each with its CRLF) and a body with its length.
-    pub fn new(status: u16, fields: &str, body: &[u8]) -> Answer {
+    pub fn new(status: u16, fields: &str, body: &[u8]) -> ServerResponse {
         let length = body.len();
         let head = format!("HTTP/1.1 {status} Any\r\nContent-Length: {length}\r\n{fields}\r\n");
-        Answer::raw([head.as_bytes(), body].concat())
+        ServerResponse::raw([head.as_bytes(), body].concat())
     }
 
     /// Returns exactly these bytes.
-    pub fn raw(bytes: impl Into<Vec<u8>>) -> Answer {
-        Answer {
+    pub fn raw(bytes: impl Into<Vec<u8>>) -> ServerResponse {
+        ServerResponse {
             bytes: bytes.into(),
             delay: Duration::ZERO,
             close: false,
@@ -151,13 +151,13 @@ impl Answer {
     }
 
     /// Delays the response.
-    pub fn after(mut self, delay: Duration) -> Answer {
+    pub fn after(mut self, delay: Duration) -> ServerResponse {
         self.delay = delay;
         self
     }
 
     /// Closes the connection after the response.
-    pub fn then_close(mut self) -> Answer {
+    pub fn then_close(mut self) -> ServerResponse {
         self.close = true;
         self
     }
@@ -165,27 +165,27 @@ impl Answer {
 
 impl Upstream {
     /// Starts an HTTP server that keeps connections alive.
-    pub fn http(answer: impl Fn(&Message) -> Answer + Send + Sync + 'static) -> Upstream {
-        Upstream::http_at(Port::fresh(), answer)
+    pub fn http(response: impl Fn(&Message) -> ServerResponse + Send + Sync + 'static) -> Upstream {
+        Upstream::http_at(Port::fresh(), response)
     }
 
     /// Starts an HTTP server on a known port, for backends that die and are restarted.
     pub fn http_at(
         port: Port,
-        answer: impl Fn(&Message) -> Answer + Send + Sync + 'static,
+        response: impl Fn(&Message) -> ServerResponse + Send + Sync + 'static,
     ) -> Upstream {
         Upstream::scripted_at(port, move |mut connection| {
             // A pool may keep a connection much longer than one step of a test takes.
             connection.patient_for(Duration::from_secs(900));
             while let Ok(request) = connection.try_request() {
-                let answer = answer(&request);
-                thread::sleep(answer.delay);
-                let mut bytes = answer.bytes;
+                let response = response(&request);
+                thread::sleep(response.delay);
+                let mut bytes = response.bytes;
                 if request.method() == "HEAD" {
                     let end = super::wire::find(&bytes, b"\r\n\r\n").unwrap() + 4;
                     bytes.truncate(end);
                 }
-                if !connection.try_send(bytes) || answer.close {
+                if !connection.try_send(bytes) || response.close {
                     return;
                 }
             }
@@ -194,7 +194,7 @@ impl Upstream {
 
     /// Starts an HTTP server that responds to every request with its name.
     pub fn named(name: &'static str) -> Upstream {
-        Upstream::http(move |_| Answer::text(name))
+        Upstream::http(move |_| ServerResponse::text(name))
     }
 
     /// Starts an HTTP server that responds with its name at `address`, or returns `None` if that is
@@ -202,7 +202,9 @@ impl Upstream {
     pub fn named_at(name: &str, address: &str) -> Option<Upstream> {
         let name = name.to_owned();
         let port = Port::at(address.parse().unwrap())?;
-        Some(Upstream::http_at(port, move |_| Answer::text(&name)))
+        Some(Upstream::http_at(port, move |_| {
+            ServerResponse::text(&name)
+        }))
     }
 
     /// Runs `script` in a thread of its own for every connection.

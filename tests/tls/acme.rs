@@ -1,5 +1,5 @@
-//! Certificates ordered from an ACME authority: Pebble, which Let's Encrypt provides for tests. It
-//! checks signatures, and connects to the proxy to verify each name.
+//! Certificates ordered from an ACME CA: Pebble, which Let's Encrypt provides for tests. It checks
+//! signatures, and connects to the proxy to verify each name.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -8,25 +8,25 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
 use weir_fixtures::certificates::rustls::ClientConfig;
-use weir_fixtures::certificates::{client, clients_of_authority};
+use weir_fixtures::certificates::{client, clients_of_ca};
 
 use super::Certificates;
 use crate::support::port::Port;
 use crate::support::settings::default_listeners_at;
 use crate::support::{
-    Answer, Client, Dns, Etcd, Nodes, Proxy, Settings, Upstream, Wire, eventually, tool,
+    Client, Dns, Etcd, Nodes, Proxy, ServerResponse, Settings, Upstream, Wire, eventually, tool,
 };
 
 /// A name for which weir orders a certificate by itself. It does not exist outside of these tests.
 const PUBLIC: &str = "shop.weir-tests.net";
 
-/// The same, but the authority refuses it.
-const REFUSED: &str = "refused.weir-tests.net";
+/// The same, but the CA rejects it.
+const REJECTED: &str = "refused.weir-tests.net";
 
-/// An ACME authority; dropping it stops it.
+/// An ACME CA; dropping it stops it.
 pub struct Pebble {
     child: Child,
-    /// Its own certificate, and the authority that issued that.
+    /// Its own certificate, and the CA that issued that.
     own: Certificates,
     directory: Port,
     management: Port,
@@ -34,7 +34,7 @@ pub struct Pebble {
 }
 
 impl Pebble {
-    /// Starts an authority that connects to the listeners of these settings.
+    /// Starts a CA that connects to the listeners of these settings.
     pub fn start(settings: &Settings) -> Pebble {
         let port = |name: &str| {
             let mut listeners = settings.listeners.iter();
@@ -44,7 +44,7 @@ impl Pebble {
         Pebble::reaching(port("web"), port("secure"))
     }
 
-    /// Starts an authority that connects to these ports, for http and for https.
+    /// Starts a CA that connects to these ports, for http and for https.
     fn reaching(http: u16, https: u16) -> Pebble {
         tool::needs("pebble");
         let own = Certificates::of(&["localhost"]);
@@ -61,7 +61,7 @@ impl Pebble {
             "privateKey": file("localhost.key"),
             "httpPort": http,
             "tlsPort": https,
-            "domainBlocklist": ["blocked.test", REFUSED],
+            "domainBlocklist": ["blocked.test", REJECTED],
         }});
         let config = own.file("pebble.json", &config.to_string());
         let log = fs::File::create(own.directory.path().join("log")).unwrap();
@@ -69,7 +69,7 @@ impl Pebble {
             .args(["-strict", "-config", &config, "-dnsserver"])
             .arg(dns.address().to_string())
             .env("PEBBLE_VA_NOSLEEP", "1")
-            // It refuses one in twenty by default; three in a row end an order.
+            // It rejects one in twenty by default; three in a row end an order.
             .env("PEBBLE_WFE_NONCEREJECT", "0")
             .stdout(Stdio::from(log.try_clone().unwrap()))
             .stderr(Stdio::from(log))
@@ -89,9 +89,9 @@ impl Pebble {
         pebble
     }
 
-    /// Returns the `[acme]` section that makes weir use this authority.
+    /// Returns the `[acme]` section that makes weir use this CA.
     pub fn section(&self) -> String {
-        let ca = self.own.file("ca", &self.own.authority.pem);
+        let ca = self.own.file("ca", &self.own.ca.pem);
         let port = self.directory.address().port();
         format!(
             "[acme]\nemail = \"a@example.org\"\ndirectory = \"https://localhost:{port}/dir\"\n\
@@ -103,7 +103,7 @@ impl Pebble {
     pub fn clients(&self) -> ClientConfig {
         let wire = self.own.connect(self.management.address(), "localhost");
         let root = Client::on(wire).get("/roots/0");
-        clients_of_authority(&root.text())
+        clients_of_ca(&root.text())
     }
 
     /// Returns the number of certificates that it has issued.
@@ -225,7 +225,7 @@ fn challenge_that_a_cdn_redirects_to_https_gets_its_response() {
     let port = settings.listeners[1].port.address().port();
     let cdn = Upstream::http(move |request| {
         let location = format!("Location: https://a.test:{port}{}\r\n", request.target());
-        Answer::new(301, &location, b"")
+        ServerResponse::new(301, &location, b"")
     });
     let pebble = Pebble::reaching(cdn.address().port(), 1);
     let proxy = settings
@@ -252,7 +252,7 @@ fn one_node_of_a_cluster_orders_for_all_and_keys_are_stored_encrypted() {
         .section(&pebble.section())
         .section(&etcd.section())
         .section("[[certificate]]\nnames = [\"a.test\", \"b.test\"]\n");
-    // Both nodes have the same listeners, so the authority may connect to either.
+    // Both nodes have the same listeners, so the CA may connect to either.
     let mut proxies: Vec<Proxy> = (0..2).map(|node| nodes.start(node, &settings)).collect();
     let trusting = pebble.clients();
     let has_one = |proxy: &Proxy| listed(proxy)["sha256"].as_str().map(str::to_owned);
@@ -284,7 +284,7 @@ fn one_node_of_a_cluster_orders_for_all_and_keys_are_stored_encrypted() {
 
 #[test]
 #[ignore = "needs pebble"]
-fn a_refused_order_is_explained_and_not_repeated_at_once() {
+fn a_rejected_order_is_explained_and_not_repeated_at_once() {
     let upstream = Upstream::named("a");
     let settings = Settings::http_to(&[&upstream]);
     let pebble = Pebble::start(&settings);
@@ -329,7 +329,7 @@ fn site_without_listeners_gets_a_certificate_for_each_host_and_then_redirects_to
             "[[site]]\nname = \"shop\"\nhosts = {hosts:?}\nbackends = \"{backend}\"\n"
         ))
     };
-    let mut proxy = site(&[REFUSED, PUBLIC]).start();
+    let mut proxy = site(&[REJECTED, PUBLIC]).start();
     let plain = |host: &str| {
         let request = format!("GET /a?b HTTP/1.1\r\nHost: {host}\r\n\r\n");
         let response = Client::connect(http).ask(request);
@@ -347,9 +347,9 @@ fn site_without_listeners_gets_a_certificate_for_each_host_and_then_redirects_to
     assert_eq!(plain(PUBLIC), (308, Some(location)));
     eventually("the refusal is listed", || {
         let list = proxy.ctl().run("certificate list");
-        list.contains(REFUSED) && list.contains(PUBLIC)
+        list.contains(REJECTED) && list.contains(PUBLIC)
     });
-    assert_eq!(plain(REFUSED), (200, None));
+    assert_eq!(plain(REJECTED), (200, None));
 
     proxy.reload(site(&[PUBLIC]));
     proxy.kill_and_start();

@@ -31,8 +31,8 @@ fn only_backends_with_a_valid_certificate_get_requests() {
     let upstream = Upstream::named("a");
     let certificates = Certificates::of(&["app.test"]);
     let inner = certificates.secure(Settings::http_to(&[&upstream])).start();
-    let own = certificates.file("ca", &certificates.authority.pem);
-    let other = certificates.file("other", &Certificates::of(&[]).authority.pem);
+    let own = certificates.file("ca", &certificates.ca.pem);
+    let other = certificates.file("other", &Certificates::of(&[]).ca.pem);
     for (tls, status) in [
         (
             format!("{{ ca_file = \"{own}\", server_name = \"app.test\" }}"),
@@ -50,9 +50,9 @@ fn only_backends_with_a_valid_certificate_get_requests() {
         let mut client = outer.client();
         for _ in 0..3 {
             let response = client.get("/");
-            let is_refused = status != 200 && [502, 503].contains(&response.status());
+            let is_rejected = status != 200 && [502, 503].contains(&response.status());
             assert!(
-                response.status() == status || is_refused,
+                response.status() == status || is_rejected,
                 "{tls}: {response:?}"
             );
         }
@@ -109,9 +109,9 @@ fn connections_are_reused_and_requests_not_repeated() {
 
 /// Starts a backend whose responses end with the connection, but without close_notify.
 fn abrupt(certificates: &Certificates) -> Upstream {
-    let issued = certificates.authority.issue(&["app.test"]);
+    let issued = certificates.ca.issue(&["app.test"]);
     let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
-    let provider = Arc::clone(certificates.authority.clients().crypto_provider());
+    let provider = Arc::clone(certificates.ca.clients().crypto_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

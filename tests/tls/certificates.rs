@@ -31,8 +31,8 @@ fn changed_files_take_effect_without_losing_a_connection() {
     let first = served(&certificates, &proxy, "a.test").expect("a certificate");
     assert_eq!(served(&certificates, &proxy, "b.test"), None);
 
-    certificates.write("b", &certificates.authority.issue(&["b.test"]));
-    certificates.write("a.test", &certificates.authority.issue(&["a.test"]));
+    certificates.write("b", &certificates.ca.issue(&["b.test"]));
+    certificates.write("a.test", &certificates.ca.issue(&["a.test"]));
     eventually("the new certificates are served", || {
         let replaced = served(&certificates, &proxy, "a.test");
         served(&certificates, &proxy, "b.test").is_some() && replaced.is_some_and(|it| it != first)
@@ -63,7 +63,7 @@ fn one_of_many_certificates_is_replaced_at_once() {
     let key = key();
     for number in 1..count {
         let name = format!("{number}.test");
-        let issued = certificates.authority.issue_for(&[&name], &key, |_| ());
+        let issued = certificates.ca.issue_for(&[&name], &key, |_| ());
         certificates.write(&name, &issued);
     }
     let (proxy, with_all) = start(&settings);
@@ -71,7 +71,7 @@ fn one_of_many_certificates_is_replaced_at_once() {
     let mut times = Vec::new();
     for _ in 0..7 {
         let before = served(&certificates, &proxy, "a.test").expect("a certificate");
-        let issued = certificates.authority.issue(&["a.test"]);
+        let issued = certificates.ca.issue(&["a.test"]);
         let began = Instant::now();
         certificates.write("a.test", &issued);
         while served(&certificates, &proxy, "a.test").as_ref() == Some(&before) {
@@ -105,7 +105,7 @@ fn certificate_that_changes_during_a_reload_stays_in_use() {
     eventually("the reload waits for DNS", || {
         dns.asked("app.test").len() > asked
     });
-    certificates.write("a.test", &certificates.authority.issue(&["a.test"]));
+    certificates.write("a.test", &certificates.ca.issue(&["a.test"]));
     let is_new = || served(&certificates, &proxy, "a.test").is_some_and(|it| it != first);
     eventually("the new certificate is served", is_new);
     dns.hosts("app.test", 3600, &["127.0.0.1"]);
@@ -122,7 +122,7 @@ fn certificate_changes_and_upgrades_under_load_fail_no_request() {
     let upstream = Upstream::named("a");
     let certificates = Certificates::of(&["a.test"]);
     let mut proxy = certificates.secure(Settings::http_to(&[&upstream])).start();
-    let (address, config) = (proxy.address(), certificates.authority.clients());
+    let (address, config) = (proxy.address(), certificates.ca.clients());
     let (stop, count) = (AtomicBool::new(false), AtomicUsize::new(0));
     let until = Instant::now() + PATIENCE * u32::try_from(changes).unwrap();
     let first = served(&certificates, &proxy, "a.test");
@@ -137,7 +137,7 @@ fn certificate_changes_and_upgrades_under_load_fail_no_request() {
             });
         }
         for change in 0..changes {
-            certificates.write("a.test", &certificates.authority.issue(&["a.test"]));
+            certificates.write("a.test", &certificates.ca.issue(&["a.test"]));
             std::thread::sleep(Duration::from_millis(50));
             if change % 4 == 3 {
                 proxy.upgrade();
@@ -154,14 +154,14 @@ fn certificate_written_by_the_api_is_served_if_its_key_fits() {
     let upstream = Upstream::named("a");
     let certificates = Certificates::of(&["a.test"]);
     let proxy = certificates.secure(Settings::http_to(&[&upstream])).start();
-    let [issued, other] = [(); 2].map(|()| certificates.authority.issue(&["b.test"]));
+    let [issued, other] = [(); 2].map(|()| certificates.ca.issue(&["b.test"]));
     let put = |key: &str| {
         let value = json!({"certificate": issued.certificate, "private_key": key});
         proxy.api().put("/v1/certificates/b?wait=node", value)
     };
-    let refused = put(&other.key);
-    assert_eq!(refused.status(), 422, "{refused:?}");
-    assert!(refused.text.contains("does not belong"), "{refused:?}");
+    let rejected = put(&other.key);
+    assert_eq!(rejected.status(), 422, "{rejected:?}");
+    assert!(rejected.text.contains("does not belong"), "{rejected:?}");
     assert_eq!(served(&certificates, &proxy, "b.test"), None);
     assert_eq!(put(&issued.key).status(), 201);
     assert_eq!(
@@ -193,8 +193,8 @@ fn missing_certificate_file_fails_the_check_and_the_reload() {
         "{checked:?}"
     );
     for _ in 0..2 {
-        let refused = ctl.refused("reload");
-        assert!(refused.contains("typo.pem: No such file"), "{refused}");
+        let rejected = ctl.rejected("reload");
+        assert!(rejected.contains("typo.pem: No such file"), "{rejected}");
     }
     assert!(served(&certificates, &proxy, "a.test").is_some());
     let started = ctl.weir(&["run", "-c", &file]);
@@ -206,12 +206,12 @@ fn missing_certificate_file_fails_the_check_and_the_reload() {
 }
 
 #[test]
-fn missing_certificate_file_is_refused_by_the_api_and_never_fills_a_store() {
+fn missing_certificate_file_is_rejected_by_the_api_and_never_fills_a_store() {
     let upstream = Upstream::named("a");
     let proxy = Settings::http_to(&[&upstream]).with_store().start();
     let ctl = proxy.ctl();
-    let refused = ctl.refused("group set app tls.ca_file=/typo.pem");
-    assert!(refused.contains("/typo.pem: No such file"), "{refused}");
+    let rejected = ctl.rejected("group set app tls.ca_file=/typo.pem");
+    assert!(rejected.contains("/typo.pem: No such file"), "{rejected}");
     let file = proxy.directory().join("new.toml");
     let text = proxy.text() + "\n[[certificate]]\ncert_file = \"/typo.pem\"\n";
     std::fs::write(&file, &text).unwrap();

@@ -11,8 +11,8 @@ use crate::support::{Broken, Client, Proxy, Settings, Upstream, Wire, eventually
 
 fn ask(certificates: &Certificates, proxy: &Proxy, issued: Option<&Issued>) -> Option<u16> {
     let config = match issued {
-        Some(issued) => certificates.authority.clients_with(issued),
-        None => certificates.authority.clients(),
+        Some(issued) => certificates.ca.clients_with(issued),
+        None => certificates.ca.clients(),
     };
     let wire = Wire::connect(proxy.address()).over_tls(client(config, "a.test"));
     let mut client = Client::on(wire);
@@ -26,15 +26,15 @@ fn ask(certificates: &Certificates, proxy: &Proxy, issued: Option<&Issued>) -> O
 fn only_clients_with_a_valid_certificate_are_served() {
     let upstream = Upstream::named("a");
     let certificates = Certificates::of(&["a.test"]);
-    let authority = &certificates.authority;
+    let issuer = &certificates.ca;
     let revoked = |params: &mut CertificateParams| {
         params.serial_number = Some(7_u64.into());
     };
-    let good = authority.issue(&["client"]);
-    let revoked = authority.issue_for(&["other"], &key(), revoked);
-    let stranger = Certificates::of(&[]).authority.issue(&["client"]);
-    let ca = certificates.file("ca", &authority.pem);
-    let crl = certificates.file("crl", &authority.revoke(&[&[7]]));
+    let good = issuer.issue(&["client"]);
+    let revoked = issuer.issue_for(&["other"], &key(), revoked);
+    let stranger = Certificates::of(&[]).ca.issue(&["client"]);
+    let ca = certificates.file("ca", &issuer.pem);
+    let crl = certificates.file("crl", &issuer.revoke(&[&[7]]));
     for (mode, without) in [("required", None), ("optional", Some(200))] {
         let auth = format!(
             "{{ client_auth = {{ mode = \"{mode}\", ca_file = \"{ca}\", crl_file = \"{crl}\" }} }}"
@@ -67,13 +67,13 @@ fn certificate_decides_the_route_and_the_shard_and_is_logged() {
         Upstream::named("c"),
     ];
     let certificates = Certificates::of(&["a.test"]);
-    let authority = &certificates.authority;
+    let issuer = &certificates.ca;
     let named = |name: &'static str| {
-        authority.issue_for(&["client"], &key(), |params: &mut CertificateParams| {
+        issuer.issue_for(&["client"], &key(), |params: &mut CertificateParams| {
             params.distinguished_name.push(DnType::CommonName, name);
         })
     };
-    let ca = certificates.file("ca", &authority.pem);
+    let ca = certificates.file("ca", &issuer.pem);
     let auth = format!("{{ client_auth = {{ mode = \"optional\", ca_file = \"{ca}\" }} }}");
     let rule = "name = \"s\"\nkey = { client_certificate = \"subject\" }\nmissing = { group = \
                 \"c\" }\nmap = [{ key = \"CN=two\", group = \"b\" }]\ndefault = \"c\"";
@@ -98,8 +98,8 @@ fn certificate_decides_the_route_and_the_shard_and_is_logged() {
         (None, "c"),
     ] {
         let config = match issued {
-            Some(issued) => authority.clients_with(issued),
-            None => authority.clients(),
+            Some(issued) => issuer.clients_with(issued),
+            None => issuer.clients(),
         };
         let wire = Wire::connect(proxy.address()).over_tls(client(config, "a.test"));
         assert_eq!(Client::on(wire).get("/").text(), expected);
@@ -122,13 +122,13 @@ fn certificate_decides_the_route_and_the_shard_and_is_logged() {
 }
 
 #[test]
-fn clients_are_refused_when_the_revocation_list_has_expired() {
+fn clients_are_rejected_when_the_revocation_list_has_expired() {
     let upstream = Upstream::named("a");
     let certificates = Certificates::of(&["a.test"]);
-    let authority = &certificates.authority;
-    let good = authority.issue(&["client"]);
-    let ca = certificates.file("ca", &authority.pem);
-    let crl = certificates.file("crl", &authority.revoke_until(2021, &[]));
+    let issuer = &certificates.ca;
+    let good = issuer.issue(&["client"]);
+    let ca = certificates.file("ca", &issuer.pem);
+    let crl = certificates.file("crl", &issuer.revoke_until(2021, &[]));
     let auth = format!("{{ client_auth = {{ ca_file = \"{ca}\", crl_file = \"{crl}\" }} }}");
     let settings = certificates.secure(Settings::http_to(&[&upstream]));
     let proxy = settings.with("tls", &auth).start();
@@ -136,17 +136,17 @@ fn clients_are_refused_when_the_revocation_list_has_expired() {
     eventually("the reason is logged", || {
         proxy.stderr().contains("revocation list") && proxy.stderr().contains("has expired")
     });
-    certificates.file("crl", &authority.revoke(&[]));
+    certificates.file("crl", &issuer.revoke(&[]));
     eventually("clients are accepted with a new list", || {
         ask(&certificates, &proxy, Some(&good)) == Some(200)
     });
 }
 
 #[test]
-fn session_begun_without_a_certificate_is_refused_where_one_is_required() {
+fn session_begun_without_a_certificate_is_rejected_where_one_is_required() {
     let upstream = Upstream::named("a");
     let certificates = Certificates::of(&["a.test"]);
-    let ca = certificates.file("ca", &certificates.authority.pem);
+    let ca = certificates.file("ca", &certificates.ca.pem);
     let auth = format!("{{ client_auth = {{ ca_file = \"{ca}\" }} }}");
     let proxy = certificates
         .secure(Settings::http_to(&[&upstream]))
@@ -154,7 +154,7 @@ fn session_begun_without_a_certificate_is_refused_where_one_is_required() {
         .to("app")
         .with("tls", &auth)
         .start();
-    let mut config = certificates.authority.clients();
+    let mut config = certificates.ca.clients();
     config.resumption = Resumption::in_memory_sessions(8);
     let connect = |listener: &str| {
         let wire = Wire::connect(proxy.address_of(listener));
@@ -175,7 +175,7 @@ fn session_begun_without_a_certificate_is_refused_where_one_is_required() {
 fn routes_distinguish_clients_by_certificate_and_server_name() {
     let (robots, site) = (Upstream::named("robots"), Upstream::named("site"));
     let certificates = Certificates::of(&["a.test", "b.test"]);
-    let ca = certificates.file("ca", &certificates.authority.pem);
+    let ca = certificates.file("ca", &certificates.ca.pem);
     let auth = format!(
         "{{ client_auth = {{ mode = \"optional\", ca_file = \"{ca}\", forward = false }} }}"
     );
@@ -186,9 +186,9 @@ fn routes_distinguish_clients_by_certificate_and_server_name() {
         .route("sni = \"b.test\"\nreturn = { status = 204 }")
         .with("tls", &auth)
         .start();
-    let robot = certificates.authority.issue(&["client"]);
-    let with = certificates.authority.clients_with(&robot);
-    let without = || certificates.authority.clients();
+    let robot = certificates.ca.issue(&["client"]);
+    let with = certificates.ca.clients_with(&robot);
+    let without = || certificates.ca.clients();
     for (config, name, expected) in [
         (with, "b.test", "robots"),
         (without(), "a.test", "site"),
@@ -203,9 +203,9 @@ fn routes_distinguish_clients_by_certificate_and_server_name() {
 fn changed_verification_applies_to_open_connections() {
     let upstream = Upstream::named("a");
     let certificates = Certificates::of(&["a.test"]);
-    let authority = &certificates.authority;
-    let ca = certificates.file("ca", &authority.pem);
-    let crl = certificates.file("crl", &authority.revoke(&[]));
+    let issuer = &certificates.ca;
+    let ca = certificates.file("ca", &issuer.pem);
+    let crl = certificates.file("crl", &issuer.revoke(&[]));
     let plain = certificates.secure(Settings::http_to(&[&upstream]));
     let auth = format!("{{ client_auth = {{ ca_file = \"{ca}\", crl_file = \"{crl}\" }} }}");
     let strict = plain.clone().with("tls", &auth);
@@ -213,17 +213,17 @@ fn changed_verification_applies_to_open_connections() {
     let mut unknown = certificates.client(&proxy, "a.test");
     assert_eq!(unknown.get("/").status(), 200);
     proxy.reload(strict);
-    let refused = unknown.get("/");
+    let rejected = unknown.get("/");
     assert_eq!(
-        (refused.status(), refused.field("connection")),
+        (rejected.status(), rejected.field("connection")),
         (421, Some("close"))
     );
 
-    let issued = authority.issue(&["client"]);
+    let issued = issuer.issue(&["client"]);
     let wire = Wire::connect(proxy.address());
-    let mut known = Client::on(wire.over_tls(client(authority.clients_with(&issued), "a.test")));
+    let mut known = Client::on(wire.over_tls(client(issuer.clients_with(&issued), "a.test")));
     assert_eq!(known.get("/").field("connection"), None);
-    certificates.file("crl", &authority.revoke(&[&[7]]));
+    certificates.file("crl", &issuer.revoke(&[&[7]]));
     eventually("the connection ends after a response", || {
         let response = known.get("/");
         assert_eq!(response.status(), 200);
@@ -242,28 +242,28 @@ fn open_tunnels_end_when_their_client_is_revoked() {
         }
     });
     let certificates = Certificates::of(&["a.test"]);
-    let authority = &certificates.authority;
-    let ca = certificates.file("ca", &authority.pem);
-    let good = authority.issue(&["client"]);
-    let revoked = authority.issue_for(&["other"], &key(), |params| {
+    let issuer = &certificates.ca;
+    let ca = certificates.file("ca", &issuer.pem);
+    let good = issuer.issue(&["client"]);
+    let revoked = issuer.issue_for(&["other"], &key(), |params| {
         params.serial_number = Some(7_u64.into());
     });
     for settings in [
         Settings::http_to(&[&upstream]),
         Settings::tcp_to(&[&upstream]),
     ] {
-        let crl = certificates.file("crl", &authority.revoke(&[]));
+        let crl = certificates.file("crl", &issuer.revoke(&[]));
         let auth = format!("{{ client_auth = {{ ca_file = \"{ca}\", crl_file = \"{crl}\" }} }}");
         let proxy = certificates.secure(settings).with("tls", &auth).start();
         let open = |issued: &Issued| {
-            let peer = client(authority.clients_with(issued), "a.test");
+            let peer = client(issuer.clients_with(issued), "a.test");
             let mut client = Client::on(Wire::connect(proxy.address()).over_tls(peer));
             let response = client.ask(websocket::handshake("/", "dGhlIHNhbXBsZSBub25jZQ=="));
             assert_eq!(response.status(), 101);
             client
         };
         let (mut kept, mut ended) = (open(&good), open(&revoked));
-        certificates.file("crl", &authority.revoke(&[&[7]]));
+        certificates.file("crl", &issuer.revoke(&[&[7]]));
         assert_eq!(ended.read_to_end(), (Vec::new(), Err(Broken::Reset)));
         kept.send("still here");
         assert_eq!(kept.read_exactly(10), b"still here");
@@ -285,17 +285,14 @@ fn echoing() -> Upstream {
 fn tunnels_from_before_an_upgrade_end_when_a_client_is_revoked() {
     let upstream = echoing();
     let certificates = Certificates::of(&["a.test"]);
-    let authority = &certificates.authority;
-    let ca = certificates.file("ca", &authority.pem);
-    let crl = certificates.file("crl", &authority.revoke(&[]));
+    let issuer = &certificates.ca;
+    let ca = certificates.file("ca", &issuer.pem);
+    let crl = certificates.file("crl", &issuer.revoke(&[]));
     let auth = format!("{{ client_auth = {{ ca_file = \"{ca}\", crl_file = \"{crl}\" }} }}");
     let settings = Settings::tcp_to(&[&upstream]).drain_timeout("1s");
     let settings = settings.section("[upgrade]\nsocket = \"DIRECTORY/up.sock\"");
     let mut proxy = certificates.secure(settings).with("tls", &auth).start();
-    let peer = client(
-        authority.clients_with(&authority.issue(&["client"])),
-        "a.test",
-    );
+    let peer = client(issuer.clients_with(&issuer.issue(&["client"])), "a.test");
     let mut tunnel = Client::on(Wire::connect(proxy.address()).over_tls(peer));
     let mut echoes = |byte: &str| {
         tunnel.send(byte);
@@ -304,7 +301,7 @@ fn tunnels_from_before_an_upgrade_end_when_a_client_is_revoked() {
     assert!(echoes("a"));
     let mut old = proxy.take_over();
     assert!(echoes("b"));
-    certificates.file("crl", &authority.revoke(&[&[7]]));
+    certificates.file("crl", &issuer.revoke(&[&[7]]));
     eventually("the old process has ended", || {
         old.try_wait().unwrap().is_some()
     });
@@ -314,7 +311,7 @@ fn tunnels_from_before_an_upgrade_end_when_a_client_is_revoked() {
 fn tunnels_end_after_an_upgrade_that_brings_stricter_client_auth() {
     let upstream = echoing();
     let certificates = Certificates::of(&["a.test"]);
-    let authority = &certificates.authority;
+    let issuer = &certificates.ca;
     let settings = Settings::tcp_to(&[&upstream]).drain_timeout("1s");
     let settings = settings.section("[upgrade]\nsocket = \"DIRECTORY/up.sock\"");
     let settings = certificates.secure(settings);
@@ -327,7 +324,7 @@ fn tunnels_end_after_an_upgrade_that_brings_stricter_client_auth() {
     assert!(echoes("a"));
     let mut unchanged = proxy.take_over();
     assert!(echoes("b"));
-    let ca = certificates.file("ca", &authority.pem);
+    let ca = certificates.file("ca", &issuer.pem);
     proxy.rewrite(settings.with(
         "tls",
         &format!("{{ client_auth = {{ ca_file = \"{ca}\" }} }}"),

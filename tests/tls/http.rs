@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use weir_fixtures::certificates::{Authority, client};
+use weir_fixtures::certificates::{Ca, client};
 
 use super::Certificates;
 use crate::support::bulk::{Pattern, bulk_bytes, send_pattern};
 use crate::support::wire::find;
-use crate::support::{Answer, Broken, Settings, Upstream, eventually};
+use crate::support::{Broken, ServerResponse, Settings, Upstream, eventually};
 
 #[test]
 fn requests_are_served_and_their_scheme_is_known() {
-    let upstream = Upstream::http(|request| Answer::text(request.target()));
+    let upstream = Upstream::http(|request| ServerResponse::text(request.target()));
     let certificates = Certificates::of(&["a.test"]);
     let proxy = certificates.secure(Settings::http_to(&[&upstream])).start();
     let mut client = certificates.client(&proxy, "a.test");
@@ -135,7 +135,7 @@ fn failed_handshake_is_logged_with_its_client_name_and_reason() {
         let mut clients = Vec::new();
         let mut distrustful = proxy
             .connect()
-            .over_tls(client(Authority::new().clients(), "a.test"));
+            .over_tls(client(Ca::new().clients(), "a.test"));
         clients.push(distrustful.stream().local_addr().unwrap());
         assert!(distrustful.read_to_end().1.is_err());
         proxy.wait_for_log_lines(1);
@@ -190,7 +190,7 @@ fn invalid_server_names_do_not_flood_the_log_before_or_after_a_change_of_its_lev
     let upstream = Upstream::named("a");
     let certificates = Certificates::of(&["a.test"]);
     let proxy = certificates.secure(Settings::http_to(&[&upstream])).start();
-    let mut hello = client(certificates.authority.clients(), "a.test-443").output();
+    let mut hello = client(certificates.ca.clients(), "a.test-443").output();
     let name = find(&hello, b"a.test-443").unwrap();
     hello[name..][..10].copy_from_slice(b"a.test:443");
     for number in 0..20 {
@@ -213,11 +213,11 @@ fn plain_http_request_gets_400_in_plain_text() {
     let certificates = Certificates::of(&["a.test"]);
     let proxy = certificates.secure(Settings::http_to(&[&upstream])).start();
     let mut client = proxy.client();
-    let answer = client.get("/");
-    assert_eq!(answer.status(), 400);
-    assert_eq!(answer.field("connection"), Some("close"));
+    let response = client.get("/");
+    assert_eq!(response.status(), 400);
+    assert_eq!(response.field("connection"), Some("close"));
     let text = "400 The plain HTTP request was sent to HTTPS port\n";
-    assert_eq!(answer.text(), text);
+    assert_eq!(response.text(), text);
     client.expect_closed();
     assert!(upstream.requests().is_empty());
 }

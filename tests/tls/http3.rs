@@ -8,7 +8,7 @@ use weir_base::datagram::{DatagramPath, OutgoingDatagrams};
 use weir_quic::client::{Http3Client, client_config};
 
 use super::Certificates;
-use crate::support::{Answer, Proxy, Settings, Upstream, eventually};
+use crate::support::{Proxy, ServerResponse, Settings, Upstream, eventually};
 
 fn wait_for_requests(proxy: &Proxy) {
     eventually("the newest process serves HTTP/3", || {
@@ -20,7 +20,7 @@ fn wait_for_requests(proxy: &Proxy) {
 
 #[test]
 fn reload_and_upgrades_fail_no_request() {
-    let upstream = Upstream::http(|_| Answer::text("here"));
+    let upstream = Upstream::http(|_| ServerResponse::text("here"));
     let certificates = Certificates::of(&["a.test"]);
     let settings = certificates.secure(Settings::http_to(&[&upstream]).workers("2"));
     let mut proxy = settings.start();
@@ -73,7 +73,7 @@ fn reload_and_upgrades_fail_no_request() {
 
 #[test]
 fn client_gets_a_stateless_reset_after_a_crash() {
-    let upstream = Upstream::http(|_| Answer::text("here"));
+    let upstream = Upstream::http(|_| ServerResponse::text("here"));
     let certificates = Certificates::of(&["a.test"]);
     let settings = certificates.secure(Settings::http_to(&[&upstream]).workers("2"));
     let mut proxy = settings.start();
@@ -82,7 +82,7 @@ fn client_gets_a_stateless_reset_after_a_crash() {
     let address = proxy.address();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_nonblocking(true).unwrap();
-    let config = client_config(certificates.authority.clients()).unwrap();
+    let config = client_config(certificates.ca.clients()).unwrap();
     let mut client = Http3Client::connect(config, address, "a.test", Instant::now()).unwrap();
     eventually("the handshake is complete", || {
         exchange_datagrams(&mut client, &socket);

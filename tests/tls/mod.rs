@@ -13,14 +13,14 @@ mod tools;
 
 use std::net::SocketAddr;
 
-use weir_fixtures::certificates::{Authority, Issued, client};
+use weir_fixtures::certificates::{Ca, Issued, client};
 
 use crate::support::{Client, Proxy, Settings, Wire};
 
-/// A directory of certificates and the authority that issues them.
+/// A directory of certificates and the CA that issues them.
 struct Certificates {
     directory: tempfile::TempDir,
-    authority: Authority,
+    ca: Ca,
 }
 
 impl Certificates {
@@ -28,10 +28,10 @@ impl Certificates {
     fn of(names: &[&str]) -> Certificates {
         let certificates = Certificates {
             directory: tempfile::tempdir().unwrap(),
-            authority: Authority::new(),
+            ca: Ca::new(),
         };
         for name in names {
-            certificates.write(name, &certificates.authority.issue(&[name]));
+            certificates.write(name, &certificates.ca.issue(&[name]));
         }
         certificates
     }
@@ -57,7 +57,7 @@ impl Certificates {
     }
 
     fn connect(&self, address: SocketAddr, name: &str) -> Wire {
-        let peer = client(self.authority.clients(), name);
+        let peer = client(self.ca.clients(), name);
         Wire::connect(address).over_tls(peer)
     }
 

@@ -9,15 +9,15 @@ use weir_fixtures::certificates::{Issued, client};
 use super::Certificates;
 use crate::support::{Client, Proxy, Settings, Upstream, Wire, eventually};
 
-/// Connects a client that asks for a name; `None` if its handshake is refused.
+/// Connects a client that asks for a name; `None` if its handshake is rejected.
 fn connect(
     certificates: &Certificates,
     proxy: &Proxy,
     name: &str,
     issued: Option<&Issued>,
 ) -> Option<Client> {
-    let authority = &certificates.authority;
-    let config = issued.map_or_else(|| authority.clients(), |it| authority.clients_with(it));
+    let ca = &certificates.ca;
+    let config = issued.map_or_else(|| ca.clients(), |it| ca.clients_with(it));
     let mut client = Client::on(Wire::connect(proxy.address()).over_tls(client(config, name)));
     let is_served = client.try_send(request(name)) && client.try_response().is_ok();
     is_served.then_some(client)
@@ -31,13 +31,13 @@ fn request(host: &str) -> String {
 fn api_with_client_certificates_is_served_beside_public_hosts() {
     let (public, api) = (Upstream::named("public"), Upstream::named("api"));
     let certificates = Certificates::of(&["a.test", "b.test", "api.test"]);
-    let ca = certificates.file("ca", &certificates.authority.pem);
+    let ca = certificates.file("ca", &certificates.ca.pem);
     let site = format!(
         "[[site]]\nhosts = \"api.test\"\ngroup = \"api\"\ntls.client_auth.ca_file = \"{ca}\""
     );
     let settings = Settings::http_to(&[&public]).group("api", &[&api]);
     let proxy = certificates.secure(settings.section(&site)).start();
-    let issued = certificates.authority.issue(&["client"]);
+    let issued = certificates.ca.issue(&["client"]);
     assert!(connect(&certificates, &proxy, "api.test", None).is_none());
     let mut known = connect(&certificates, &proxy, "api.test", Some(&issued)).expect("a client");
     assert_eq!(known.ask(request("api.test")).text(), "api");
@@ -70,7 +70,7 @@ fn one_name_is_passed_through_beside_a_site_that_is_terminated() {
 
     let mut decrypted = own.client(&proxy, "a.test");
     assert_eq!(decrypted.get("/").text(), "outer");
-    // The client accepts only certificates of the authority behind.
+    // The client accepts only certificates of the CA behind.
     let mut passed = other.client(&proxy, "b.test");
     assert_eq!(passed.get("/").text(), "inner");
     let address = passed.into_wire().stream().local_addr().unwrap();
@@ -93,7 +93,7 @@ fn resumed_session_keeps_the_settings_of_its_site() {
     let site = "[[site]]\nhosts = \"new.test\"\ngroup = \"app\"\ntls.min_version = \"1.3\"";
     let settings = Settings::http_to(&[&upstream]).section(site);
     let proxy = certificates.secure(settings).start();
-    let mut config = certificates.authority.clients();
+    let mut config = certificates.ca.clients();
     config.resumption = Resumption::in_memory_sessions(8);
     for is_resumed in [false, true] {
         let wire = Wire::connect(proxy.address()).over_tls(client(config.clone(), "new.test"));
@@ -102,7 +102,7 @@ fn resumed_session_keeps_the_settings_of_its_site() {
         assert_eq!(client.ask(request("a.test")).status(), 421);
         assert_eq!(client.is_resumed(), is_resumed);
     }
-    let old = certificates.authority.clients_of(&[&TLS12]);
+    let old = certificates.ca.clients_of(&[&TLS12]);
     for (name, is_served) in [("a.test", true), ("new.test", false)] {
         let wire = Wire::connect(proxy.address()).over_tls(client(old.clone(), name));
         let mut client = Client::on(wire);

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use super::Certificates;
-use crate::support::{Answer, Proxy, Settings, Upstream, tool};
+use crate::support::{Proxy, ServerResponse, Settings, Upstream, tool};
 
 #[test]
 #[ignore = "needs curl"]
@@ -13,13 +13,13 @@ fn curl_gets_a_page_over_both_versions() {
     let upstream = Upstream::named("a");
     let certificates = Certificates::of(&["a.test"]);
     let proxy = certificates.secure(Settings::http_to(&[&upstream])).start();
-    let authority = certificates.directory.path().join("authority");
-    std::fs::write(&authority, &certificates.authority.pem).unwrap();
+    let ca = certificates.directory.path().join("authority");
+    std::fs::write(&ca, &certificates.ca.pem).unwrap();
     let (address, port) = (proxy.address().ip(), proxy.address().port());
     for version in ["1.2", "1.3"] {
         let output = Command::new("curl")
             .args(["-sSf", "--tls-max", version, "--tlsv1.2", "--cacert"])
-            .arg(&authority)
+            .arg(&ca)
             .args(["--resolve", &format!("a.test:{port}:{address}")])
             .arg(format!("https://a.test:{port}/"))
             .output()
@@ -36,13 +36,13 @@ fn openssl_verifies_the_chain_and_gets_a_page() {
     let upstream = Upstream::named("a");
     let certificates = Certificates::of(&["a.test"]);
     let proxy = certificates.secure(Settings::http_to(&[&upstream])).start();
-    let authority = certificates.directory.path().join("authority");
-    std::fs::write(&authority, &certificates.authority.pem).unwrap();
+    let ca = certificates.directory.path().join("authority");
+    std::fs::write(&ca, &certificates.ca.pem).unwrap();
     let mut openssl = Command::new("openssl")
         .args(["s_client", "-quiet", "-verify_return_error"])
         .args(["-servername", "a.test", "-verify_hostname", "a.test"])
         .args(["-connect", &proxy.address().to_string(), "-CAfile"])
-        .arg(&authority)
+        .arg(&ca)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -84,12 +84,12 @@ fn python_and_node_get_a_page() {
     let upstream = Upstream::named("a");
     let certificates = Certificates::of(&["a.test"]);
     let proxy = certificates.secure(Settings::http_to(&[&upstream])).start();
-    let authority = certificates.file("authority", &certificates.authority.pem);
+    let ca = certificates.file("authority", &certificates.ca.pem);
     for (program, option, script) in [("python3", "-c", PYTHON), ("node", "-e", NODE)] {
         tool::needs(program);
         let port = proxy.address().port().to_string();
         let output = Command::new(program)
-            .args([option, script, &port, &authority])
+            .args([option, script, &port, &ca])
             .output()
             .unwrap();
         let told = String::from_utf8_lossy(&output.stderr);
@@ -100,8 +100,8 @@ fn python_and_node_get_a_page() {
 /// Starts a proxy that offers HTTP/2 and returns `page`, or the length of the request's body.
 fn with_http2(certificates: &Certificates, page: &'static str) -> (Upstream, Proxy) {
     let upstream = Upstream::http(move |request| match request.body.len() {
-        0 => Answer::new(200, "Content-Type: text/html\r\n", page.as_bytes()),
-        length => Answer::text(length.to_string()),
+        0 => ServerResponse::new(200, "Content-Type: text/html\r\n", page.as_bytes()),
+        length => ServerResponse::text(length.to_string()),
     });
     let settings = certificates.secure(Settings::http_to(&[&upstream]));
     let proxy = settings.with("http2", "{}").start();
@@ -132,9 +132,9 @@ Promise.all(Array.from({ length: 100 }, upload)).then((right) => {
 fn node_uploads_over_http2() {
     let certificates = Certificates::of(&["a.test"]);
     let (_upstream, proxy) = with_http2(&certificates, "");
-    let authority = certificates.file("authority", &certificates.authority.pem);
+    let ca = certificates.file("authority", &certificates.ca.pem);
     let port = proxy.address().port().to_string();
-    let said = tool::run("node", &["-e", NODE_HTTP2, &port, &authority]);
+    let said = tool::run("node", &["-e", NODE_HTTP2, &port, &ca]);
     assert_eq!(said, "h2 100");
 }
 

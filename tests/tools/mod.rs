@@ -112,8 +112,9 @@ fn curl_gets_pages_large_files_and_ranges() {
 #[test]
 #[ignore = "needs curl"]
 fn curl_uploads_with_expect_and_in_chunks() {
-    let upstream =
-        Upstream::http(|request| crate::support::Answer::text(request.body.len().to_string()));
+    let upstream = Upstream::http(|request| {
+        crate::support::ServerResponse::text(request.body.len().to_string())
+    });
     let proxy = Settings::http_to(&[&upstream]).start();
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), large()).unwrap();
@@ -200,7 +201,7 @@ fn load_generators_see_no_error_through_the_relay() {
 
 #[test]
 #[ignore = "needs nginx"]
-fn nginx_answers_pipelined_requests_and_an_invalid_range() {
+fn nginx_responses_pipelined_requests_and_an_invalid_range() {
     let nginx = Nginx::start();
     let proxy = Settings::http_to(&[&nginx.port]).start();
     let mut client = proxy.client();
@@ -219,8 +220,8 @@ fn nginx_answers_pipelined_requests_and_an_invalid_range() {
         assert_eq!(client.response().status(), 404);
     }
     let mut other = Client::connect(proxy.address());
-    let answer = other.ask("GET /index.html HTTP/1.1\r\nHost: a\r\nRange: bytes=99-1\r\n\r\n");
-    assert!([200, 416].contains(&answer.status()), "{answer:?}");
+    let response = other.ask("GET /index.html HTTP/1.1\r\nHost: a\r\nRange: bytes=99-1\r\n\r\n");
+    assert!([200, 416].contains(&response.status()), "{response:?}");
 }
 
 /// The tests of httpwg for RFC 9113, each on a connection of its own.

@@ -38,8 +38,8 @@ fn requests_share_a_connection_to_a_unix_backend() {
     assert_eq!(upstream.requests()[3].body, long);
     assert_eq!(upstream.accepted(), 1);
     // As in nginx, a request without Host gets this one.
-    let answer = proxy.client().ask("GET / HTTP/1.0\r\n\r\n");
-    assert_eq!(answer.status(), 200);
+    let response = proxy.client().ask("GET / HTTP/1.0\r\n\r\n");
+    assert_eq!(response.status(), 200);
     assert_eq!(upstream.requests()[4].field("host"), Some("localhost"));
     let name = address(&path);
     let labels = [("backend", &*name), ("address", &*name)];
@@ -143,7 +143,7 @@ fn no_path_leads_to_a_socket_of_weir_itself() {
         for path in links.iter().chain([&own]) {
             let value = json!({"address": address(path)});
             let reply = proxy.api().put("/v1/groups/app/backends/own", value);
-            assert_eq!(reply.refused(422), ["groups/app/backends/own address"]);
+            assert_eq!(reply.rejected(422), ["groups/app/backends/own address"]);
             let wanted = format!("weir's own [{interface}] interface");
             assert!(reply.text.contains(&wanted), "{}", reply.text);
         }

@@ -147,7 +147,7 @@ fn all_workers_accept_from_a_unix_socket() {
 }
 
 #[test]
-fn file_of_a_dead_process_is_replaced_and_a_served_one_is_refused() {
+fn file_of_a_dead_process_is_replaced_and_a_served_one_is_rejected() {
     let upstream = Upstream::named("here");
     let mut proxy = Settings::http_to(&[&upstream])
         .section(&listener(""))
@@ -242,9 +242,9 @@ fn backends_file_cannot_name_a_unix_socket_of_a_listener() {
         .group_with("backends_file", &format!("{file:?}"))
         .section(&listener("").replace("unix:DIRECTORY/local.sock", &address))
         .start();
-    let refused = &proxy.api().get("/v1/status").json()["backends_rejected"][0];
+    let rejected = &proxy.api().get("/v1/status").json()["backends_rejected"][0];
     assert_eq!(
-        (&refused["interface"], &refused["address"]),
+        (&rejected["interface"], &rejected["address"]),
         (&json!("listener"), &json!(address))
     );
 }

@@ -156,7 +156,7 @@ fn impossible_takeover_reports_its_cause() {
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(6), "{said}");
     assert!(said.contains("[upgrade] socket"), "{said}");
-    // No process answers at the socket, but one listens on the addresses.
+    // No process responds at the socket, but one listens on the addresses.
     let elsewhere = format!("{text}[upgrade]\nsocket = \"/nonexistent/up.sock\"\n");
     let output = run(&proxy, &elsewhere);
     let said = String::from_utf8_lossy(&output.stderr).into_owned();

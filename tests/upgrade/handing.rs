@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::load::Load;
 use crate::support::{
-    Answer, Api, Broken, PATIENCE, Proxy, Settings, Upstream, Wire, eventually, port,
+    Api, Broken, PATIENCE, Proxy, ServerResponse, Settings, Upstream, Wire, eventually, port,
 };
 
 /// Returns settings with an upgrade socket, which `--takeover` needs.
@@ -27,7 +27,7 @@ fn old_process_finishes_its_requests_and_relays_after_an_upgrade() {
         if request.target() == "/long" {
             released.lock().unwrap().recv_timeout(PATIENCE).unwrap();
         }
-        Answer::text("here")
+        ServerResponse::text("here")
     });
     let echo = echo();
     let mut proxy = relaying(settings(&upstream), &echo).start();
@@ -43,9 +43,9 @@ fn old_process_finishes_its_requests_and_relays_after_an_upgrade() {
     relay.send("b");
     assert_eq!(relay.read_exactly(1), b"b");
     // An idle client may send one more request; the response closes its connection.
-    let answer = idle.get("/");
+    let response = idle.get("/");
     assert_eq!(
-        (answer.status(), answer.field("connection")),
+        (response.status(), response.field("connection")),
         (200, Some("close"))
     );
     assert_eq!(idle.try_response().unwrap_err(), Broken::Closed);
@@ -69,7 +69,7 @@ fn old_process_finishes_its_requests_and_relays_after_an_upgrade() {
 fn change_after_two_upgrades_holds_for_the_connections_from_before() {
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));
     let mut proxy = settings(&one).group("new", &[&two]).start();
-    // An old process answers one more request on each connection.
+    // An old process serves one more request on each connection.
     let clients = [(); 2].map(|()| {
         let mut pair = [proxy.client(), proxy.client()];
         for client in &mut pair {
@@ -97,7 +97,7 @@ fn breaker_rejects_a_connection_from_before_an_upgrade_only_if_the_group_is_full
     let released = Mutex::new(released);
     let upstream = Upstream::http(move |_| {
         let _ = released.lock().unwrap().recv();
-        Answer::text("done")
+        ServerResponse::text("done")
     });
     let mut proxy = settings(&upstream)
         .group_with("breaker", "{ requests_max = 1 }")
@@ -244,7 +244,7 @@ fn upgrade_adds_and_removes_listeners() {
 }
 
 #[test]
-fn admin_socket_answers_throughout_repeated_upgrades() {
+fn admin_socket_responses_throughout_repeated_upgrades() {
     let upstream = Upstream::named("b");
     let heartbeats = port::Port::fresh();
     let mut proxy = settings(&upstream)
@@ -262,11 +262,11 @@ fn admin_socket_answers_throughout_repeated_upgrades() {
             let mut asked = 0;
             let pause = Duration::from_millis(2);
             while stopped.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
-                let answer = api.get("/ready");
+                let response = api.get("/ready");
                 // A request that reaches the old process just before it exits gets a response, not
                 // a reset.
-                let left = answer.head.field("connection") == Some("close");
-                assert!(answer.status() == 200 || left, "{answer:?}");
+                let left = response.head.field("connection") == Some("close");
+                assert!(response.status() == 200 || left, "{response:?}");
                 asked += 1;
             }
             asked

@@ -7,7 +7,7 @@ use std::thread::scope;
 use serde_json::{Value, json};
 
 use crate::support::{
-    Agent, Answer, Ending, Proxy, Settings, Upstream, closed_port, eventually, from_env,
+    Agent, Ending, Proxy, ServerResponse, Settings, Upstream, closed_port, eventually, from_env,
 };
 
 fn settings(upstream: &Upstream) -> Settings {
@@ -123,7 +123,7 @@ fn without_times(thought: &Value) -> Vec<Value> {
 #[test]
 fn health_and_history_of_backends_survive_an_upgrade() {
     let good = Upstream::named("good");
-    let bad = Upstream::http(|_| Answer::new(500, "", b"bad"));
+    let bad = Upstream::http(|_| ServerResponse::new(500, "", b"bad"));
     let dead = closed_port();
     let check = "{ kind = \"tcp\", interval = \"200ms\", rise = 100 }";
     let mut proxy = Settings::http_to(&[])

@@ -13,7 +13,7 @@ use crate::support::{Client, Ending, Wire};
 #[derive(Default)]
 pub struct Load {
     stop: AtomicBool,
-    /// Requests answered correctly.
+    /// Requests served correctly.
     pub served: AtomicU64,
     /// Connections opened.
     pub connections: AtomicU64,
@@ -93,13 +93,13 @@ impl Load {
             return None;
         }
         match client.try_response() {
-            Ok(answer) if answer.status() == 200 => {
+            Ok(response) if response.status() == 200 => {
                 self.served.fetch_add(1, Relaxed);
-                let closes = answer.field("connection") == Some("close");
+                let closes = response.field("connection") == Some("close");
                 (habit == Habit::Keeps && !closes).then_some(client)
             }
-            Ok(answer) => {
-                self.fail(format!("status {}", answer.status()));
+            Ok(response) => {
+                self.fail(format!("status {}", response.status()));
                 None
             }
             Err(broken) => {

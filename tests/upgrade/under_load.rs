@@ -8,10 +8,12 @@ use serde_json::json;
 
 use super::load::Load;
 use crate::support::tool::run;
-use crate::support::{Answer, Ending, Etcd, Nodes, Settings, Upstream, eventually, from_env};
+use crate::support::{
+    Ending, Etcd, Nodes, ServerResponse, Settings, Upstream, eventually, from_env,
+};
 
 fn upstream() -> Upstream {
-    Upstream::http(|_| Answer::text("here"))
+    Upstream::http(|_| ServerResponse::text("here"))
 }
 
 #[test]

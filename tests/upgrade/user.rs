@@ -8,7 +8,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::json;
-use weir_fixtures::certificates::Authority;
+use weir_fixtures::certificates::Ca;
 
 use crate::support::{PATIENCE, Proxy, Settings, Upstream, eventually, tool};
 
@@ -121,7 +121,7 @@ fn files_that_only_root_may_use_are_reported_with_what_to_grant() {
     let upstream = Upstream::named("b");
     let private = tempfile::tempdir().unwrap();
     let certificate = private.path().join("site.pem");
-    let issued = Authority::new().issue(&["a.test"]);
+    let issued = Ca::new().issue(&["a.test"]);
     fs::write(&certificate, issued.certificate + &issued.key).unwrap();
     fs::set_permissions(&certificate, Permissions::from_mode(0o600)).unwrap();
     let settings = Settings::http_to(&[&upstream])

@@ -122,7 +122,7 @@ fn second(proxy: &Proxy, mut client: Client, ok: bool, require: &str) -> String 
     }
     if ok && require != "early" && client.try_send(AGAIN) {
         match client.try_response() {
-            Ok(answer) => return answer.text(),
+            Ok(response) => return response.text(),
             Err(Broken::Closed | Broken::Reset) => {}
             Err(broken) => return format!("{broken:?}"),
         }
@@ -131,15 +131,18 @@ fn second(proxy: &Proxy, mut client: Client, ok: bool, require: &str) -> String 
     fresh.send(AGAIN);
     fresh
         .try_response()
-        .map_or_else(|broken| format!("{broken:?}"), |answer| answer.text())
+        .map_or_else(|broken| format!("{broken:?}"), |response| response.text())
 }
 
 fn judge(case: &Value, outcome: &Outcome) -> Result<(), String> {
     if outcome.second != "SECOND" {
         return Err(format!("the next request got {:?}", outcome.second));
     }
-    let status = outcome.first.as_ref().map_or(0, |answer| answer.status());
-    let refused = status == 502;
+    let status = outcome
+        .first
+        .as_ref()
+        .map_or(0, |response| response.status());
+    let rejected = status == 502;
     let cut = matches!(
         outcome.first,
         Err(Broken::Truncated(_) | Broken::Reset | Broken::Closed)
@@ -154,19 +157,19 @@ fn judge(case: &Value, outcome: &Outcome) -> Result<(), String> {
         Ok(())
     };
     match text(case, "require") {
-        "502" => expect(refused),
-        "502_timeout" => expect(refused || status == 504),
-        "502_or_te_only_close" | "502_or_close" => expect(refused || status == 200).and(no_reuse),
-        "close_delimited_or_502" => expect(refused || is_ok(outcome, "xx")).and(no_reuse),
-        "truncate_abort" => expect(cut || refused).and(no_reuse),
+        "502" => expect(rejected),
+        "502_timeout" => expect(rejected || status == 504),
+        "502_or_te_only_close" | "502_or_close" => expect(rejected || status == 200).and(no_reuse),
+        "close_delimited_or_502" => expect(rejected || is_ok(outcome, "xx")).and(no_reuse),
+        "truncate_abort" => expect(cut || rejected).and(no_reuse),
         "ok_no_reuse" => expect(is_ok(outcome, "hello")).and(no_reuse),
         "idle_close" => expect(is_ok(outcome, "FIRST")).and(no_reuse),
         "no_body" => expect(is_empty(outcome)),
         "no_body_no_reuse" => expect(is_empty(outcome)).and(no_reuse),
-        "bounded" => expect(refused || cut || interim_count(outcome) < 100),
+        "bounded" => expect(rejected || cut || interim_count(outcome) < 100),
         "ok" => expect(is_ok(outcome, "ok") || is_ok(outcome, "hello")),
         "ok_not_tunnel" => expect(is_ok(outcome, "ok")),
-        "502_or_sp" | "502_or_canon" | "strip_or_502" => expect(refused || is_clean(outcome)),
+        "502_or_sp" | "502_or_canon" | "strip_or_502" => expect(rejected || is_clean(outcome)),
         "ok_drop_trailers" => expect(is_ok(outcome, "ok") && trailers_are_harmless(outcome)),
         "ok_strip" => expect(is_ok(outcome, "ok") && lacks(outcome, &["x-foo", "keep-alive"])),
         "early" => expect(status == 413 || is_ok(outcome, "ok")).and(no_reuse),
@@ -178,7 +181,7 @@ fn is_ok(outcome: &Outcome, body: &str) -> bool {
     outcome
         .first
         .as_ref()
-        .is_ok_and(|answer| answer.status() == 200 && answer.text() == body)
+        .is_ok_and(|response| response.status() == 200 && response.text() == body)
 }
 
 fn is_empty(outcome: &Outcome) -> bool {
@@ -192,24 +195,24 @@ fn interim_count(outcome: &Outcome) -> usize {
     outcome
         .first
         .as_ref()
-        .map_or(0, |answer| answer.interim.len())
+        .map_or(0, |response| response.interim.len())
 }
 
 /// Whether the response is a 200 whose head has no byte that another parser could take for a line
 /// end.
 fn is_clean(outcome: &Outcome) -> bool {
-    outcome.first.as_ref().is_ok_and(|answer| {
-        let lines = latin1(&answer.head.raw).replace("\r\n", "");
-        answer.status() == 200 && !lines.contains(['\r', '\n', '\0'])
+    outcome.first.as_ref().is_ok_and(|response| {
+        let lines = latin1(&response.head.raw).replace("\r\n", "");
+        response.status() == 200 && !lines.contains(['\r', '\n', '\0'])
     })
 }
 
 fn trailers_are_harmless(outcome: &Outcome) -> bool {
-    let answer = outcome.first.as_ref().unwrap();
-    answer.trailer("content-length").is_none() && answer.trailer("set-cookie").is_none()
+    let response = outcome.first.as_ref().unwrap();
+    response.trailer("content-length").is_none() && response.trailer("set-cookie").is_none()
 }
 
 fn lacks(outcome: &Outcome, names: &[&str]) -> bool {
-    let answer = outcome.first.as_ref().unwrap();
-    names.iter().all(|name| !answer.has(name))
+    let response = outcome.first.as_ref().unwrap();
+    names.iter().all(|name| !response.has(name))
 }

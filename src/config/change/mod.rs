@@ -379,11 +379,11 @@ impl ChangedConfig<'_> {
 
     /// Updates the index with what a rule names, requires and takes.
     fn count_shard(&mut self, before: Option<&ShardConfig>, now: &ShardConfig) -> Option<()> {
-        let freed = before.map(TableSpace::of_shard).unwrap_or_default();
+        let freed = before.map(TableSpace::for_shard).unwrap_or_default();
         self.index.room = self
             .index
             .room
-            .exchanged(freed, TableSpace::of_shard(now))?;
+            .exchanged(freed, TableSpace::for_shard(now))?;
         let (added, removed) = match before {
             Some(before) => (
                 now.destinations_not_in(before),
@@ -416,7 +416,7 @@ impl ChangedConfig<'_> {
         removed: &[Value<'_>],
         reader: &mut Reader<'_>,
     ) -> Option<()> {
-        // All former sites go first, because hosts may move from one to another.
+        // All previous sites go first, because hosts may move from one to another.
         let mut positions = Vec::new();
         for keys in written.iter().chain(removed) {
             let known = self.index.sites.get(keys.get("name")?.text()?).copied();
@@ -458,15 +458,15 @@ impl ChangedConfig<'_> {
         if groups.len() > GROUPS_MAX || sites.len() > SITES_MAX || vacant > VACANT_MAX {
             return None;
         }
-        let formerly_required = &self.before.index.as_ref()?.required;
+        let previously_required = &self.before.index.as_ref()?.required;
         let required = &self.index.required;
         for at in &self.resized {
             let group = groups.get(at.0);
             if group.is_some_and(|group| !required.are_met(*at, group)) {
                 return None;
             }
-            let freed = TableSpace::of_group(self.before, *at, formerly_required)?;
-            let needed = TableSpace::of_group(&self.config, *at, required)?;
+            let freed = TableSpace::for_group(self.before, *at, previously_required)?;
+            let needed = TableSpace::for_group(&self.config, *at, required)?;
             self.index.room = self.index.room.exchanged(freed, needed)?;
         }
         Some(())
@@ -505,7 +505,7 @@ impl ChangedConfig<'_> {
     }
 
     /// Returns the configuration with its warnings: `new` ones about the objects that were `read`,
-    /// and the former ones about all others.
+    /// and the previous ones about all others.
     fn finish(
         mut self,
         read: &[&dyn Display],

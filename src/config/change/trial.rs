@@ -1,6 +1,6 @@
 //! Joins a configuration and a change on trial, so that one table is made from both.
 //!
-//! Each site and group that the change affects gets a second version beside the present one, named
+//! Each site and group that the change affects gets a second version beside the current one, named
 //! like `shop@trial`. A group on trial is a group like any other, with its own connections, health
 //! and limits. So whatever goes wrong there ejects no backend for the other clients.
 
@@ -58,11 +58,11 @@ pub fn original_name(name: &str) -> &str {
 
 /// A configuration to which the versions on trial are added.
 struct JoinedConfig<'c> {
-    present: &'c Config,
+    current: &'c Config,
     joined: Config,
     /// The groups of the changed configuration that have another position in the joined one.
     positions: BTreeMap<GroupRef, GroupRef>,
-    /// The groups that have two versions: the present one, and the one on trial.
+    /// The groups that have two versions: the current one, and the one on trial.
     changed_groups: Vec<[GroupRef; 2]>,
     /// The sites that have two versions.
     changed_sites: Vec<[Arc<SiteConfig>; 2]>,
@@ -82,7 +82,7 @@ impl Config {
         percent: u8,
     ) -> Result<Config, Vec<Problem>> {
         let mut joining = JoinedConfig {
-            present: self,
+            current: self,
             joined: self.clone(),
             positions: BTreeMap::new(),
             changed_groups: Vec::new(),
@@ -117,18 +117,18 @@ impl Config {
 
 impl JoinedConfig<'_> {
     fn add_groups(&mut self, changed: &Config) {
-        let present = self.present;
-        let differences = changed.groups.differences(&present.groups);
+        let current = self.current;
+        let differences = changed.groups.differences(&current.groups);
         let known: HashMap<&str, usize> = differences
             .clone()
-            .filter_map(|at| Some((&*present.groups.get(at)?.name, at)))
+            .filter_map(|at| Some((&*current.groups.get(at)?.name, at)))
             .collect();
         for position in differences {
             let Some(group) = changed.groups.get(position) else {
                 continue;
             };
             let joined = match known.get(&*group.name).copied() {
-                Some(at) if present.groups[at] == *group => GroupRef(at),
+                Some(at) if current.groups[at] == *group => GroupRef(at),
                 Some(at) => {
                     self.check_group(GroupRef(at));
                     let added = self.add_group(Arc::new(GroupConfig {
@@ -155,15 +155,15 @@ impl JoinedConfig<'_> {
         GroupRef(position)
     }
 
-    /// Refuses the change of a group that gets anything but the requests of routes.
+    /// Rejects the change of a group that gets anything but the requests of routes.
     fn check_group(&mut self, group: GroupRef) {
-        let present = self.present;
+        let current = self.current;
         let destination = Some(DestinationRef::Group(group));
-        let listener = present
+        let listener = current
             .listeners
             .iter()
             .find(|listener| listener.destination == destination);
-        let rule = present
+        let rule = current
             .shards
             .iter()
             .find(|rule| rule.groups().contains(&group));
@@ -178,61 +178,61 @@ impl JoinedConfig<'_> {
             ),
             (None, None) => return,
         };
-        self.refuse(format!("groups/{}", present.group(group).name), "", &what);
+        self.reject(format!("groups/{}", current.group(group).name), "", &what);
     }
 
     fn add_sites(&mut self, changed: &Config) {
-        let present = self.present;
+        let current = self.current;
         let affected = self.affected_sites(changed);
         let mut known: HashMap<&str, &Arc<SiteConfig>> = affected
             .iter()
-            .filter_map(|at| present.sites.get(*at))
+            .filter_map(|at| current.sites.get(*at))
             .map(|site| (&*site.name, site))
             .collect();
         let handshake = "the TLS handshake depends on it, and comes before a client is known";
         for site in affected.iter().filter_map(|at| changed.sites.get(*at)) {
             let path = || format!("sites/{}", site.name);
-            let Some(present) = known.remove(&*site.name) else {
-                self.refuse(path(), "", "a new site has nothing to be compared with");
+            let Some(current) = known.remove(&*site.name) else {
+                self.reject(path(), "", "a new site has nothing to be compared with");
                 continue;
             };
             let site = self.with_joined_groups(site);
-            if Arc::ptr_eq(present, &site) || *present == site {
+            if Arc::ptr_eq(current, &site) || *current == site {
                 continue;
             }
             let keys = [
-                ("hosts", present.hosts != site.hosts),
-                ("listeners", present.listeners != site.listeners),
-                ("certificate", present.certificate != site.certificate),
-                ("tls", present.tls != site.tls),
+                ("hosts", current.hosts != site.hosts),
+                ("listeners", current.listeners != site.listeners),
+                ("certificate", current.certificate != site.certificate),
+                ("tls", current.tls != site.tls),
             ];
             if let Some((key, _)) = keys.iter().find(|(_, differs)| *differs) {
-                self.refuse(path(), key, handshake);
-            } else if self.present.relays(present) {
+                self.reject(path(), key, handshake);
+            } else if self.current.relays(current) {
                 let what = "its connections are relayed, so there are no responses to judge";
-                self.refuse(path(), "", what);
+                self.reject(path(), "", what);
             } else if self.changed_sites.len() == SITES_ON_TRIAL_MAX {
                 let what = format!("the change affects more than {SITES_ON_TRIAL_MAX} sites");
-                return self.refuse(path(), "", &what);
+                return self.reject(path(), "", &what);
             } else {
                 let on_trial = Arc::new(SiteConfig {
                     name: trial_name(&site.name),
                     ..Arc::unwrap_or_clone(site)
                 });
                 self.joined.sites.push(Arc::clone(&on_trial));
-                self.changed_sites.push([Arc::clone(present), on_trial]);
+                self.changed_sites.push([Arc::clone(current), on_trial]);
             }
         }
         for name in known.into_keys().collect::<BTreeSet<_>>() {
             let what = "a removed site has no requests that could be compared";
-            self.refuse(format!("sites/{name}"), "", what);
+            self.reject(format!("sites/{name}"), "", what);
         }
     }
 
     /// Returns the positions at which the sites differ, or use a group that does.
     fn affected_sites(&self, changed: &Config) -> BTreeSet<usize> {
         let mut affected: BTreeSet<usize> =
-            changed.sites.differences(&self.present.sites).collect();
+            changed.sites.differences(&self.current.sites).collect();
         match &*changed.index {
             Some(index) => {
                 let groups = self.positions.keys();
@@ -268,18 +268,18 @@ impl JoinedConfig<'_> {
 
     /// Returns the names of the changed groups that respond to both kinds of clients.
     fn compared_groups(&self) -> Vec<Arc<str>> {
-        let present = destinations(self.changed_sites.iter().map(|[site, _]| &**site));
+        let current = destinations(self.changed_sites.iter().map(|[site, _]| &**site));
         let on_trial = destinations(self.changed_sites.iter().map(|[_, site]| &**site));
         let compared = self.changed_groups.iter().filter(|[one, other]| {
-            present.contains(&DestinationRef::Group(*one))
+            current.contains(&DestinationRef::Group(*one))
                 && on_trial.contains(&DestinationRef::Group(*other))
         });
         compared
-            .map(|[group, _]| Arc::clone(&self.present.group(*group).name))
+            .map(|[group, _]| Arc::clone(&self.current.group(*group).name))
             .collect()
     }
 
-    fn refuse(&mut self, path: String, key: &str, reason: &str) {
+    fn reject(&mut self, path: String, key: &str, reason: &str) {
         self.problems.push(Problem {
             file: path,
             line: 0,

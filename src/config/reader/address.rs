@@ -9,9 +9,9 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use weir_base::address::{Address, UNIX, UNIX_CLIENT, UNIX_PATH_BYTES_MAX, UnixPath};
 
-use super::macros::{one_of, texts};
-use super::text::{host_name, refuse};
-use super::units::Refusal;
+use super::macros::{one_of, strings};
+use super::text::{host_name, reject};
+use super::units::Complaint;
 
 one_of! {
     #[derive(Eq, Hash)]
@@ -59,7 +59,7 @@ pub struct HttpUrl {
     pub path: Arc<str>,
 }
 
-texts! {
+strings! {
     Address: listen_address, Address::to_string, SocketAddr::from(([0; 4], 0)).into();
     HttpUrl: http_url, |url| format!("http://{}{}", url.authority, url.path), HttpUrl::default();
     HostAddress: host_address, HostAddress::to_string,
@@ -120,7 +120,7 @@ pub(crate) fn overlap(left: &Address, right: &Address) -> bool {
     left.port() == right.port() && (a == b || (any && a.is_ipv4() == b.is_ipv4()))
 }
 
-fn listen_address(text: &str) -> Result<Address, Refusal> {
+fn listen_address(text: &str) -> Result<Address, Complaint> {
     match unix_socket(text)? {
         Some(address) => Ok(address),
         None => listen(text).map(Address::Ip),
@@ -128,28 +128,28 @@ fn listen_address(text: &str) -> Result<Address, Refusal> {
 }
 
 /// Parses an IP address and port to listen on.
-pub(crate) fn listen(text: &str) -> Result<SocketAddr, Refusal> {
+pub(crate) fn listen(text: &str) -> Result<SocketAddr, Complaint> {
     match SocketAddr::from_str(text) {
-        Ok(address) if address.port() == 0 => refuse("has port 0", "write a port from 1 to 65535"),
+        Ok(address) if address.port() == 0 => reject("has port 0", "write a port from 1 to 65535"),
         Ok(address) => Ok(address),
-        Err(_) => refuse("is not an IP address and port", listen_fix(text)),
+        Err(_) => reject("is not an IP address and port", listen_fix(text)),
     }
 }
 
 /// Parses an address to send to.
-pub(crate) fn receiver(text: &str) -> Result<SocketAddr, Refusal> {
+pub(crate) fn receiver(text: &str) -> Result<SocketAddr, Complaint> {
     match SocketAddr::from_str(text) {
         Ok(address) if address.port() != 0 => Ok(address),
-        _ => refuse(
+        _ => reject(
             "is not an IP address with a port",
             "write an address with a port, such as \"10.0.0.1:9000\"",
         ),
     }
 }
 
-fn http_url(text: &str) -> Result<HttpUrl, Refusal> {
+fn http_url(text: &str) -> Result<HttpUrl, Complaint> {
     let fix = "write it with its port and path, such as \"http://127.0.0.1:4318/v1/traces\"";
-    split_http_url(text).map_or_else(|| refuse("is not an http URL", fix), Ok)
+    split_http_url(text).map_or_else(|| reject("is not an http URL", fix), Ok)
 }
 
 /// Returns `None` if the text is not the URL of a host with a port and a path.
@@ -167,8 +167,8 @@ fn split_http_url(text: &str) -> Option<HttpUrl> {
 }
 
 /// Parses the name of the SRV records that define backends. It need not begin with underscores:
-/// Consul also answers for plain names.
-fn service(text: &str) -> Result<Arc<str>, Refusal> {
+/// Consul also resolves plain names.
+fn service(text: &str) -> Result<Arc<str>, Complaint> {
     const FIX: &str = "write a name without a port, such as \"_http._tcp.example.org\"";
     let name = host_name(text).map_err(|what| (what, FIX.to_owned()))?;
     let dot = if text.ends_with('.') { "." } else { "" };
@@ -176,7 +176,7 @@ fn service(text: &str) -> Result<Arc<str>, Refusal> {
 }
 
 /// Parses the address of a client or proxy, or a network of them.
-pub(crate) fn network(text: &str) -> Result<Network, Refusal> {
+pub(crate) fn network(text: &str) -> Result<Network, Complaint> {
     const FIX: &str = "write an IP address, or a network such as \"10.0.0.0/8\"";
     if text == UNIX {
         let address = UNIX_CLIENT.ip();
@@ -189,7 +189,7 @@ pub(crate) fn network(text: &str) -> Result<Network, Refusal> {
         } else {
             "::/0"
         };
-        return refuse(
+        return reject(
             "is not the address of a client",
             format!("write {all:?} for all"),
         );
@@ -213,37 +213,37 @@ fn unmapped(network: Network) -> Network {
     }
 }
 
-fn prefix(text: &str, fix: &str) -> Result<Network, Refusal> {
+fn prefix(text: &str, fix: &str) -> Result<Network, Complaint> {
     let (address, bits) = match text.split_once('/') {
         Some((address, bits)) => (address, Some(bits)),
         None => (text, None),
     };
     let Ok(address) = IpAddr::from_str(address) else {
-        return refuse("is neither an IP address nor a prefix", fix);
+        return reject("is neither an IP address nor a prefix", fix);
     };
     let width = if address.is_ipv4() { 32 } else { 128 };
     let bits = bits.map_or(Ok(width), u8::from_str);
     match bits.ok().filter(|bits| *bits <= width) {
         Some(bits) => Ok(Network { address, bits }),
-        None => refuse("has an invalid prefix length", fix),
+        None => reject("has an invalid prefix length", fix),
     }
 }
 
 /// Parses the source address of connections, or a prefix.
-pub(crate) fn source(text: &str) -> Result<Network, Refusal> {
+pub(crate) fn source(text: &str) -> Result<Network, Complaint> {
     /// Maximum size of a source network, in host bits. Each address has its own source ports, so
     /// 65,536 addresses are enough for any machine.
     const HOST_BITS_MAX: u8 = 16;
     const FIX: &str = "write an IP address of this machine, or a prefix such as \"10.0.0.0/28\"";
     let Network { address, bits } = prefix(text, FIX)?;
     if address.is_unspecified() || address.is_multicast() {
-        return refuse("cannot be a source address", FIX);
+        return reject("cannot be a source address", FIX);
     }
     let width = if address.is_ipv4() { 32 } else { 128 };
     if width - bits > HOST_BITS_MAX {
         let least = width - HOST_BITS_MAX;
         let fix = format!("write a prefix of at least {least} bits");
-        return refuse("covers too many addresses", fix);
+        return reject("covers too many addresses", fix);
     }
     Ok(Network { address, bits })
 }
@@ -278,7 +278,7 @@ fn add_port(ip: IpAddr, text: &str) -> String {
     }
 }
 
-pub(crate) fn backend(text: &str) -> Result<HostAddress, Refusal> {
+pub(crate) fn backend(text: &str) -> Result<HostAddress, Complaint> {
     match unix_socket(text)? {
         Some(address) => Ok(HostAddress::Socket(address)),
         None => host_address(text),
@@ -286,12 +286,12 @@ pub(crate) fn backend(text: &str) -> Result<HostAddress, Refusal> {
 }
 
 /// Parses the address of a unix socket; returns `None` for other addresses.
-fn unix_socket(text: &str) -> Result<Option<Address>, Refusal> {
+fn unix_socket(text: &str) -> Result<Option<Address>, Complaint> {
     let Some(path) = text.strip_prefix(UNIX) else {
         // A path alone, or as HAProxy writes it.
         let path = text.strip_prefix("unix@").unwrap_or(text);
         return if path.starts_with('/') {
-            refuse("is not an address", format!("write \"unix:{path}\""))
+            reject("is not an address", format!("write \"unix:{path}\""))
         } else {
             Ok(None)
         };
@@ -304,7 +304,7 @@ fn unix_socket(text: &str) -> Result<Option<Address>, Refusal> {
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"/-_.+:@".contains(&byte))
     {
-        return refuse(
+        return reject(
             "is not the address of a unix socket",
             "write its whole path, of letters, digits and /-_.+:@, as in \"unix:/run/app.sock\"",
         );
@@ -312,49 +312,49 @@ fn unix_socket(text: &str) -> Result<Option<Address>, Refusal> {
     let Some(socket) = UnixPath::new(path) else {
         let what = format!("has a path of {} bytes", path.len());
         let fix = format!("use a shorter one: Linux allows {UNIX_PATH_BYTES_MAX}");
-        return refuse(what, fix);
+        return reject(what, fix);
     };
     Ok(Some(Address::Unix(socket)))
 }
 
 /// Parses an IP address and port, or a host name and port.
-pub(crate) fn host_address(text: &str) -> Result<HostAddress, Refusal> {
+pub(crate) fn host_address(text: &str) -> Result<HostAddress, Complaint> {
     const EXAMPLES: &str =
         "write it like \"127.0.0.1:9001\", \"[::1]:9001\" or \"app.internal:80\"";
     if let Ok(address) = SocketAddr::from_str(text) {
         if address.port() == 0 {
-            return refuse("has port 0", "write a port from 1 to 65535");
+            return reject("has port 0", "write a port from 1 to 65535");
         }
         if address.ip().is_unspecified() {
             let fix = format!(
                 "write \"127.0.0.1:{}\" if the backend is on this machine",
                 address.port()
             );
-            return refuse("is not an address to connect to", fix);
+            return reject("is not an address to connect to", fix);
         }
         return Ok(HostAddress::Socket(address.into()));
     }
     if let Ok(ip) = IpAddr::from_str(text) {
-        return refuse("has no port", add_port(ip, text));
+        return reject("has no port", add_port(ip, text));
     }
     if let Some((scheme, rest)) = text.split_once("://") {
         let authority = rest.split('/').next().unwrap_or(rest);
         let port = if authority.contains(':') { "" } else { ":80" };
         return match scheme {
-            "http" | "ws" | "tcp" => refuse("is a URL", format!("write \"{authority}{port}\"")),
+            "http" | "ws" | "tcp" => reject("is a URL", format!("write \"{authority}{port}\"")),
             "https" | "wss" | "grpcs" => {
-                refuse("is a URL, but TLS is configured in [group.tls]", EXAMPLES)
+                reject("is a URL, but TLS is configured in [group.tls]", EXAMPLES)
             }
-            "grpc" | "h2c" => refuse("is a URL, but HTTP/2 is set by [group.http2]", EXAMPLES),
-            "fastcgi" | "fcgi" | "uwsgi" | "scgi" | "ajp" => refuse(
+            "grpc" | "h2c" => reject("is a URL, but HTTP/2 is set by [group.http2]", EXAMPLES),
+            "fastcgi" | "fcgi" | "uwsgi" | "scgi" | "ajp" => reject(
                 format!("needs {scheme}, which weir does not speak"),
                 "run an HTTP server in front of the application, and write that server's address",
             ),
-            _ => refuse("is a URL", EXAMPLES),
+            _ => reject("is a URL", EXAMPLES),
         };
     }
     let Some((host, port)) = text.rsplit_once(':') else {
-        return refuse(
+        return reject(
             "has no port",
             host_name(text).map_or(EXAMPLES.to_owned(), |_| {
                 format!("add the port: \"{text}:80\"")
@@ -362,13 +362,13 @@ pub(crate) fn host_address(text: &str) -> Result<HostAddress, Refusal> {
         );
     };
     if host.contains([':', '[', ']']) {
-        return refuse("is not an address", EXAMPLES);
+        return reject("is not an address", EXAMPLES);
     }
     // `parse` alone would accept a sign, as in `+80`.
     let digits = port.bytes().all(|byte| byte.is_ascii_digit());
     let port = port.parse::<u16>().ok().filter(|port| digits && *port > 0);
     let Some(port) = port else {
-        return refuse("has no valid port", "write a port from 1 to 65535");
+        return reject("has no valid port", "write a port from 1 to 65535");
     };
     let name = host_name(host).map_err(|what| (what, EXAMPLES.to_owned()))?;
     // A final dot keeps the resolver from trying search domains, so it stays.

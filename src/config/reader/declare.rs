@@ -212,7 +212,7 @@ pub(crate) enum Lookup<T> {
 
 /// A type that a key can have.
 pub(crate) trait Field: Sized {
-    /// An option of the declaration: a range (`in`), or the function that reads a text (`as`).
+    /// An option of the declaration: a range (`in`), or the function that reads a string (`as`).
     type Rule;
 
     const TABLE: Option<&'static Table> = None;
@@ -312,25 +312,25 @@ pub(crate) trait Section: Clone + Default {
     /// Returns the keys that are declared with `needs restart` and have another value in `next`.
     fn keys_that_need_restart(&self, next: &Self) -> Vec<&'static str>;
 
-    /// Notes an error for each key of the list `refused` (separated by blanks) that the user has
+    /// Notes an error for each key of the list `rejected` (separated by blanks) that the user has
     /// set, because it has no effect. Keys that have their default value are accepted, so that a
     /// printed configuration, which contains all defaults, can be loaded.
-    fn refuse(
+    fn reject(
         &self,
-        refused: &str,
+        rejected: &str,
         keys: &Value<'_>,
         what: &str,
         fix: &str,
         reader: &mut Reader<'_>,
     ) {
-        if !refused.split(' ').any(|name| keys.get(name).is_some()) {
+        if !rejected.split(' ').any(|name| keys.get(name).is_some()) {
             return;
         }
         let names = Names::default();
         let [own, default] = [self.shown(&names), Self::default().shown(&names)];
         let differing = differing(&flattened(own), &flattened(default), keys);
         for (name, place) in differing {
-            if refused.split(' ').any(|refused| refused == name) {
+            if rejected.split(' ').any(|rejected| rejected == name) {
                 reader.error(place, what, fix);
             }
         }

@@ -1,4 +1,4 @@
-//! The types of values: numbers, durations, sizes, texts, words.
+//! The types of values: numbers, durations, sizes, strings, words.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -12,10 +12,10 @@ use weir_base::time::ticks::Timeout;
 use super::declare::{Field, Key, Lookup, Names, Shape, Shown, wrong_type};
 use super::form::ValueForm;
 use super::hints;
-use super::macros::texts;
+use super::macros::strings;
 use super::problem::Reader;
-use super::text::refuse;
-use super::units::{self, Refusal};
+use super::text::reject;
+use super::units::{self, Complaint};
 use super::value::{Data, Place, Value};
 
 /// Replaces secrets where a configuration is shown. No valid secret is this short.
@@ -45,7 +45,7 @@ impl Bytes {
     }
 }
 
-/// A text that must not be logged.
+/// A string that must not be logged.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub Arc<str>);
 
@@ -325,14 +325,14 @@ impl Field for Bytes {
     }
 }
 
-/// Maximum length of a text that a message quotes. A longer one is a page or a certificate.
+/// Maximum length of a string that a message quotes. A longer one is a page or a certificate.
 const QUOTED_BYTES_MAX: usize = 1024;
 
-/// Reads a text with the function that the declaration names. If the text is invalid, that function
-/// returns the problem and a fix.
+/// Reads a string with the function that the declaration names. If the text is invalid, that
+/// function returns the problem and a fix.
 pub(crate) fn parse<T>(
     value: &Value<'_>,
-    read: fn(&str) -> Result<T, Refusal>,
+    read: fn(&str) -> Result<T, Complaint>,
     reader: &mut Reader<'_>,
 ) -> Option<T> {
     let Some(text) = value.text() else {
@@ -354,7 +354,7 @@ pub(crate) fn parse<T>(
     }
 }
 
-texts! {
+strings! {
     Arc<str>: |text| Ok(text.into()), |text| text.to_string(), Arc::default();
     PathBuf, with IS_PATH:
         super::text::path, |path| path.to_string_lossy().into_owned(), PathBuf::new();
@@ -365,7 +365,7 @@ texts! {
 /// The function in the declaration checks the secret. Its error messages must not contain the
 /// secret.
 impl Field for Secret {
-    type Rule = fn(&str) -> Result<(), Refusal>;
+    type Rule = fn(&str) -> Result<(), Complaint>;
 
     const IS_SECRET: bool = true;
 
@@ -374,7 +374,7 @@ impl Field for Secret {
             return wrong_type(value, "a string", "\"a-long-random-text\"", reader);
         };
         let checked = if text == HIDDEN {
-            refuse(
+            reject(
                 "is hidden: this was exported without secrets",
                 "write it, or use weir export --with-secrets",
             )

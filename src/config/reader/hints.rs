@@ -451,7 +451,7 @@ pub(super) fn for_line(line: &str) -> Option<String> {
     longest.map(|(_, path)| belongs(path))
 }
 
-/// Reports whether a text can be a key in TOML without quotes; dots separate its parts.
+/// Reports whether a string can be a key in TOML without quotes; dots separate its parts.
 fn is_bare_key(text: &str) -> bool {
     !text.is_empty()
         && text

@@ -11,7 +11,7 @@ pub(crate) mod names {
     pub(crate) use crate::reader::fields::{choice, only_key, parse, quoted};
     pub(crate) use crate::reader::form::ValueForm;
     pub(crate) use crate::reader::problem::Reader;
-    pub(crate) use crate::reader::units::Refusal;
+    pub(crate) use crate::reader::units::Complaint;
     pub(crate) use crate::reader::value::Value;
 }
 
@@ -322,7 +322,7 @@ macro_rules! one_of {
 /// Implements `Field` for types that are written as strings. Each type needs a function that parses
 /// the string (a declaration can override it with `as`), a function that prints it, and a
 /// placeholder for an invalid value.
-macro_rules! texts {
+macro_rules! strings {
     ($(
         $type:ty $(, or $none:literal)? $(, with $property:ident)?:
             $read:expr, $show:expr, $placeholder:expr;
@@ -331,7 +331,7 @@ macro_rules! texts {
             use $crate::reader::macros::names::*;
 
             impl Field for $type {
-                type Rule = fn(&str) -> Result<$type, Refusal>;
+                type Rule = fn(&str) -> Result<$type, Complaint>;
 
                 const HAS_NONE: bool = first!($({ let _ = $none; true },)? false);
 
@@ -358,4 +358,4 @@ macro_rules! texts {
     )*};
 }
 
-pub(crate) use {choices, first, needs_restart, one_of, rule, section, texts, words};
+pub(crate) use {choices, first, needs_restart, one_of, rule, section, strings, words};

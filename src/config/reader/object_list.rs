@@ -108,8 +108,8 @@ impl<T> ObjectList<T> {
         while self.end() <= position {
             self.append(None);
         }
-        let former = self.slot_mut(position).replace(object);
-        self.len += usize::from(former.is_none());
+        let previous = self.slot_mut(position).replace(object);
+        self.len += usize::from(previous.is_none());
     }
 
     /// Removes the object at a position, if there is one. All others keep their positions.
@@ -326,7 +326,7 @@ mod tests {
             let mut model = Vec::from_iter(objects.map(Some));
             let mut list: ObjectList<usize> = model.iter().flatten().cloned().collect();
             for new in (10_000..10_200).map(Arc::new) {
-                let (former, former_model) = (list.clone(), model.clone());
+                let (previous, previous_model) = (list.clone(), model.clone());
                 let at = rng.below(model.len() as u64 + 3) as usize;
                 let is_dense = at < model.len() && model.iter().all(Option::is_some);
                 match rng.below(6) {
@@ -347,18 +347,18 @@ mod tests {
                     }
                 }
                 assert!(list.iter().rev().eq(model.iter().flatten().rev()));
-                assert!(former.iter().eq(former_model.iter().flatten()));
+                assert!(previous.iter().eq(previous_model.iter().flatten()));
                 assert_eq!(list.len(), model.iter().flatten().count());
                 assert_eq!(list.end(), model.len());
                 assert!(
                     list.positioned()
                         .all(|(at, object)| model[at].as_ref() == Some(object))
                 );
-                let differences = (0..model.len().max(former_model.len())).filter(|at| {
-                    let [now, before] = [&model, &former_model].map(|model| model.get(*at));
+                let differences = (0..model.len().max(previous_model.len())).filter(|at| {
+                    let [now, before] = [&model, &previous_model].map(|model| model.get(*at));
                     now.cloned().flatten() != before.cloned().flatten()
                 });
-                assert!(list.differences(&former).eq(differences));
+                assert!(list.differences(&previous).eq(differences));
             }
         });
     }

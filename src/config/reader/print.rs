@@ -45,10 +45,10 @@ fn complete_key_paths(keys: &mut [ShownKey], declared: &'static [Key], directory
 impl Shown {
     /// Returns a JSON value to be printed. TOML has no null, which becomes an empty text.
     #[must_use]
-    pub fn of_json(value: &serde_json::Value) -> Shown {
+    pub fn from_json(value: &serde_json::Value) -> Shown {
         match value {
             serde_json::Value::Array(items) => {
-                let items = items.iter().map(|item| Shown::of_json(item).into_value());
+                let items = items.iter().map(|item| Shown::from_json(item).into_value());
                 Shown::Value(items.collect::<Vec<_>>().into())
             }
             serde_json::Value::Bool(value) => Shown::Value((*value).into()),
@@ -59,7 +59,7 @@ impl Shown {
             }),
             serde_json::Value::Object(map) => Shown::Table(
                 map.iter()
-                    .map(|(key, value)| (key.clone().into(), Shown::of_json(value)))
+                    .map(|(key, value)| (key.clone().into(), Shown::from_json(value)))
                     .collect(),
             ),
             serde_json::Value::String(text) => Shown::text(text),

@@ -119,7 +119,7 @@ pub(crate) enum ConfigOrigin<'v> {
 /// millions.
 pub(crate) const KEPT_MAX: usize = 100;
 
-/// Maximum length of a text in a message, in bytes. A message may quote a value of several
+/// Maximum length of a string in a message, in bytes. A message may quote a value of several
 /// megabytes.
 const TEXT_BYTES_MAX: usize = 2000;
 

@@ -10,8 +10,8 @@ use weir_base::limits::REGEX_BYTES_MAX;
 use super::declare::{Field, Names, Shown};
 use super::fields::parse;
 use super::problem::Reader;
-use super::text::refuse;
-use super::units::Refusal;
+use super::text::reject;
+use super::units::Complaint;
 use super::value::Value;
 
 /// Maximum size of all expressions of a configuration together, once they are compiled.
@@ -67,14 +67,14 @@ impl Field for RegexText {
 ///
 /// # Errors
 /// If it is invalid or too large.
-pub fn compiled_regex_bytes(text: &str) -> Result<usize, Refusal> {
+pub fn compiled_regex_bytes(text: &str) -> Result<usize, Complaint> {
     let sizes = [64, 16, 4].map(|part| REGEX_BYTES_MAX / part);
     let fitting = sizes
         .into_iter()
         .find(|bytes| byte_regex(text).size_limit(*bytes).build().is_ok());
     let compiled = fitting.map_or_else(|| compile_regex(text).map(|_| REGEX_BYTES_MAX), Ok);
     compiled.or_else(|error| match error {
-        regex::Error::CompiledTooBig(_) => refuse(
+        regex::Error::CompiledTooBig(_) => reject(
             "is too large when compiled",
             "write a shorter one, or fewer repetitions",
         ),
@@ -82,14 +82,14 @@ pub fn compiled_regex_bytes(text: &str) -> Result<usize, Refusal> {
             let message = error.to_string();
             let reason = message.lines().last().unwrap_or_default();
             let what = format!("is not a regular expression: {reason}");
-            refuse(what, "use the syntax of Rust's regex crate")
+            reject(what, "use the syntax of Rust's regex crate")
         }
     })
 }
 
 /// Compiles an expression for paths, headers and other parts of requests. As in HAProxy and nginx
-/// it matches anywhere in a text, unless it is anchored by `^` and `$`. `.` and `[^/]` match every
-/// byte: otherwise `%0A` or `%FF` in a path would evade `^/admin/.*$`.
+/// it matches anywhere in a string, unless it is anchored by `^` and `$`. `.` and `[^/]` match
+/// every byte: otherwise `%0A` or `%FF` in a path would evade `^/admin/.*$`.
 ///
 /// # Errors
 /// If it is invalid or too large.

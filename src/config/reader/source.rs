@@ -20,7 +20,7 @@ const FILES_MAX: usize = 100_000;
 /// themselves once for each level, so the stack limits the depth.
 const NESTING_MAX: u32 = 128;
 
-/// Names and texts of files, or why they cannot be read.
+/// Names and strings of files, or why they cannot be read.
 pub type Opened = Result<Vec<(String, String)>, String>;
 
 /// A configuration file, and those it includes.
@@ -28,8 +28,8 @@ pub struct Source {
     files: Vec<File>,
     /// Returns the value of an environment variable.
     variable: fn(&str) -> Option<String>,
-    /// Mistakes in `include`: place, problem and fix.
-    mistakes: Vec<(Place, String, &'static str)>,
+    /// Errors in `include`: place, problem and fix.
+    errors: Vec<(Place, String, &'static str)>,
     /// True if the files are merged into a configuration that has listeners of its own.
     is_part: bool,
 }
@@ -94,7 +94,7 @@ impl Source {
         Source {
             files: vec![File::new(name.to_owned(), text.to_owned(), 0)],
             variable: |_| None,
-            mistakes: Vec::new(),
+            errors: Vec::new(),
             is_part: false,
         }
     }
@@ -144,17 +144,17 @@ impl Source {
         const FIX: &str = "write include = [\"conf.d/*.toml\"], relative to this file";
         let files = match opened {
             Ok(files) => files,
-            Err(what) => return self.mistakes.push((place, what, FIX)),
+            Err(what) => return self.errors.push((place, what, FIX)),
         };
         let mut names: HashSet<String> = self.files.iter().map(|file| file.name.clone()).collect();
         for (name, text) in files {
             if !names.insert(name.clone()) {
                 let what = format!("{name} is included twice");
-                return self.mistakes.push((place, what, "name each file once"));
+                return self.errors.push((place, what, "name each file once"));
             }
             if self.files.len() == FILES_MAX {
                 let what = format!("more than {FILES_MAX} files");
-                return self.mistakes.push((place, what, "merge some of them"));
+                return self.errors.push((place, what, "merge some of them"));
             }
             let end = self
                 .files
@@ -189,7 +189,7 @@ impl Source {
         let mut root = Value::empty();
         let mut positions = HashMap::new();
         let mut sound = true;
-        for (place, what, fix) in &self.mistakes {
+        for (place, what, fix) in &self.errors {
             reader.error(*place, what, *fix);
         }
         for file in &self.files {
@@ -247,7 +247,7 @@ impl Source {
         }
     }
 
-    /// Replaces `${NAME}` in all texts; `$${` stands for `${`.
+    /// Replaces `${NAME}` in all strings; `$${` stands for `${`.
     fn replace_variables(&self, value: &mut Value<'_>, reader: &mut Reader<'_>) {
         let place = value.place;
         match &mut value.data {
@@ -280,7 +280,7 @@ impl Source {
         }
     }
 
-    /// Returns a text with its variables replaced, or the name of one that is not set.
+    /// Returns a string with its variables replaced, or the name of one that is not set.
     fn replaced(&self, text: &str, place: Place) -> Result<String, String> {
         let mut result = String::new();
         let mut rest = text;
@@ -312,10 +312,10 @@ fn beside(file: &str, path: &str) -> PathBuf {
     Path::new(file).with_file_name(path)
 }
 
-/// Returns the offset at which a text in TOML exceeds [`NESTING_MAX`], if it does. The `toml` crate
-/// limits nested tables and the parts of a key, but not the product of both. This function counts
-/// the events from which the crate makes its tables, so even a malformed text cannot have more
-/// levels than were counted.
+/// Returns the offset at which a string in TOML exceeds [`NESTING_MAX`], if it does. The `toml`
+/// crate limits nested tables and the parts of a key, but not the product of both. This function
+/// counts the events from which the crate makes its tables, so even a malformed text cannot have
+/// more levels than were counted.
 fn excess_nesting(text: &str) -> Option<usize> {
     // For each open bracket the level outside it.
     let mut open = Vec::new();

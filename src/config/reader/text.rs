@@ -1,5 +1,5 @@
-//! Checks of texts: names, host names, tokens of HTTP, secrets. Each returns the text in its normal
-//! form, or what is wrong with it and a fix.
+//! Checks of strings: names, host names, tokens of HTTP, secrets. Each returns the text in its
+//! normal form, or what is wrong with it and a fix.
 //!
 //! Names become labels of metrics and fields of logs, so they are short and never need quoting.
 
@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use weir_base::limits::FIELD_NAME_BYTES_MAX;
 
-use super::units::Refusal;
+use super::units::Complaint;
 
-type Checked<T> = Result<T, Refusal>;
+type Checked<T> = Result<T, Complaint>;
 
 const NAME_BYTES_MAX: usize = 64;
 
-pub(crate) fn refuse<T>(what: impl Into<String>, fix: impl Into<String>) -> Checked<T> {
+pub(crate) fn reject<T>(what: impl Into<String>, fix: impl Into<String>) -> Checked<T> {
     Err((what.into(), fix.into()))
 }
 
@@ -29,11 +29,11 @@ pub(crate) fn checked<'t, T: From<&'t str>>(
     if sound {
         Ok(text.into())
     } else {
-        refuse(what, fix)
+        reject(what, fix)
     }
 }
 
-/// Reports whether a text is a valid name of a listener, group or route.
+/// Reports whether a string is a valid name of a listener, group or route.
 pub(crate) fn is_name(text: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&text.len())
         && text
@@ -122,12 +122,12 @@ pub(crate) fn authority(text: &str) -> Checked<Arc<str>> {
         || name.parse::<Ipv4Addr>().is_ok();
     let fix = "write it like \"app.internal\" or \"app.internal:8080\"";
     match host_name(name) {
-        Err(what) if !is_address => refuse(what, fix),
+        Err(what) if !is_address => reject(what, fix),
         _ => Ok(text.into()),
     }
 }
 
-/// Reports whether a text is a token, as names of headers are (RFC 9110 section 5.6.2).
+/// Reports whether a string is a token, as names of headers are (RFC 9110 section 5.6.2).
 fn is_token(text: &str) -> bool {
     !text.is_empty()
         && text
@@ -164,25 +164,25 @@ pub(crate) fn pseudonym(text: &str) -> Checked<Arc<str>> {
 /// Checks a method. It is a case-sensitive token; all methods in use are in capital letters.
 pub(crate) fn method(text: &str) -> Checked<Arc<str>> {
     if !is_token(text) || text.len() > 32 {
-        return refuse("is not a method", "write a name such as \"GET\"");
+        return reject("is not a method", "write a name such as \"GET\"");
     }
     let upper = text.to_ascii_uppercase();
     if upper == text {
         Ok(text.into())
     } else {
-        refuse(
+        reject(
             "has lowercase letters, and methods are case-sensitive",
             format!("write {upper:?}"),
         )
     }
 }
 
-/// Checks that a text can equal a field value: surrounding blanks are not part of it (RFC 9110
+/// Checks that a string can equal a field value: surrounding blanks are not part of it (RFC 9110
 /// section 5.5).
 pub(crate) fn field_value(text: &str) -> Checked<String> {
     let trimmed = text.trim_start_matches([' ', '\t']);
     if trimmed.len() < text.len() || text.chars().any(char::is_control) {
-        refuse(
+        reject(
             "is not a valid header value",
             format!("write {:?}", trimmed.replace(char::is_control, "")),
         )
@@ -191,7 +191,7 @@ pub(crate) fn field_value(text: &str) -> Checked<String> {
     }
 }
 
-/// The error for a text that cannot be part of a request.
+/// The error for a string that cannot be part of a request.
 pub(crate) const NOT_IN_REQUESTS: &str = "is not valid in a request";
 
 /// Checks the path and query of a request.
@@ -206,11 +206,11 @@ pub(crate) fn request_path(text: &str) -> Checked<Arc<str>> {
 pub(crate) fn token(text: &str) -> Checked<()> {
     const FIX: &str = "generate one with `openssl rand -hex 32`";
     if !(16..=512).contains(&text.len()) {
-        return refuse("a token must have 16 to 512 characters", FIX);
+        return reject("a token must have 16 to 512 characters", FIX);
     }
     if text.bytes().all(|byte| byte.is_ascii_graphic()) {
         Ok(())
     } else {
-        refuse("a token must have only visible ASCII characters", FIX)
+        reject("a token must have only visible ASCII characters", FIX)
     }
 }

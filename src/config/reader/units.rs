@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 /// An error message for an invalid string, and a suggested fix.
-pub(crate) type Refusal = (String, String);
+pub(crate) type Complaint = (String, String);
 
 const DURATION_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
@@ -38,7 +38,7 @@ const DURATION_SLIPS: [(&str, &str); 5] = [
 ];
 
 /// Parses a number with a unit, or several with the largest unit first: "500ms", "10s", "1h30m".
-pub(crate) fn duration(text: &str) -> Result<Duration, Refusal> {
+pub(crate) fn duration(text: &str) -> Result<Duration, Complaint> {
     let mut rest = text;
     let mut millis = 0_u64;
     let mut units = std::iter::once(&DAYS).chain(&DURATION_UNITS);
@@ -48,7 +48,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, Refusal> {
             .find(|(name, _)| *name == unit)
             .map(|(_, factor)| *factor);
         let (Ok(number), Some(factor)) = (number.parse::<u64>(), factor) else {
-            return Err(duration_refusal(text, number, unit));
+            return Err(duration_rejection(text, number, unit));
         };
         millis = number
             .checked_mul(factor)
@@ -62,7 +62,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, Refusal> {
         rest = after;
     }
     if text.is_empty() {
-        return Err(duration_refusal(text, "", ""));
+        return Err(duration_rejection(text, "", ""));
     }
     Ok(Duration::from_millis(millis))
 }
@@ -80,7 +80,7 @@ pub fn duration_text(duration: &Duration) -> String {
 }
 
 /// Parses a number and a unit: "16KiB", "10MB".
-pub(super) fn size(text: &str) -> Result<u64, Refusal> {
+pub(super) fn size(text: &str) -> Result<u64, Complaint> {
     let (number, unit, after) = split(text);
     let factor = SIZE_UNITS
         .iter()
@@ -92,7 +92,7 @@ pub(super) fn size(text: &str) -> Result<u64, Refusal> {
                 "write a smaller value".to_owned(),
             )
         }),
-        _ => Err(size_refusal(text, number, unit)),
+        _ => Err(size_rejection(text, number, unit)),
     }
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn size_text(bytes: &u64) -> String {
     "0B".to_owned()
 }
 
-/// Splits a text into leading digits, the letters after them, and the rest.
+/// Splits a string into leading digits, the letters after them, and the rest.
 fn split(text: &str) -> (&str, &str, &str) {
     let digits = text
         .find(|c: char| !c.is_ascii_digit())
@@ -119,7 +119,7 @@ fn split(text: &str) -> (&str, &str, &str) {
     (number, unit, rest)
 }
 
-fn duration_refusal(text: &str, number: &str, unit: &str) -> Refusal {
+fn duration_rejection(text: &str, number: &str, unit: &str) -> Complaint {
     let what = format!("{text:?} is not a duration");
     let word = unit.trim().to_ascii_lowercase();
     let mut units = DURATION_SLIPS.iter();
@@ -135,7 +135,7 @@ fn duration_refusal(text: &str, number: &str, unit: &str) -> Refusal {
     (what, fix)
 }
 
-fn size_refusal(text: &str, number: &str, unit: &str) -> Refusal {
+fn size_rejection(text: &str, number: &str, unit: &str) -> Complaint {
     let what = format!("{text:?} is not a valid size");
     let whole = text.trim() == format!("{number}{unit}").trim() && !number.is_empty();
     let letter = unit
@@ -182,7 +182,7 @@ mod tests {
             ("5S", "write \"5s\""),
         ] {
             assert_eq!(
-                duration(text).map_err(|refusal| refusal.1),
+                duration(text).map_err(|rejection| rejection.1),
                 Err(fix.to_owned())
             );
         }

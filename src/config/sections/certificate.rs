@@ -7,8 +7,8 @@ use super::tls::pem_certificate;
 use crate::reader::fields::Secret;
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
-use crate::reader::text::{checked, host, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::text::{checked, host, reject};
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 
 section! {
@@ -100,7 +100,7 @@ fn check_certificate(
 }
 
 /// Checks the name of a certificate. By default it is a host name, which may be long.
-pub(super) fn certificate_name(text: &str) -> Result<Arc<str>, Refusal> {
+pub(super) fn certificate_name(text: &str) -> Result<Arc<str>, Complaint> {
     let is_sound = (1..=253).contains(&text.len())
         && text
             .bytes()
@@ -110,9 +110,9 @@ pub(super) fn certificate_name(text: &str) -> Result<Arc<str>, Refusal> {
 }
 
 /// Checks a name that a certificate is ordered for.
-fn ordered_name(text: &str) -> Result<Arc<str>, Refusal> {
+fn ordered_name(text: &str) -> Result<Arc<str>, Complaint> {
     if text.starts_with("*.") {
-        refuse(
+        reject(
             "is a wildcard, which weir cannot order: CAs verify it in DNS",
             "write each host name, or use cert_file with a certificate from another ACME client",
         )

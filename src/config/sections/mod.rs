@@ -24,7 +24,7 @@ use crate::reader::object_list::ObjectList;
 use crate::reader::print::sections_to_toml;
 use crate::reader::problem::{Problem, Reader};
 use crate::reader::references::{GroupRef, ShardRef};
-use crate::reader::units::Refusal;
+use crate::reader::units::Complaint;
 use crate::reader::value::{Place, Value};
 use crate::reader::{hints, text};
 use crate::validate::check;
@@ -141,8 +141,8 @@ pub struct Derived<T>(pub(crate) T);
 
 /// Rejects `include` in configurations that do not come from files. In those that do,
 /// [`Source`](crate::Source) has already replaced it by the content of the included files.
-fn in_files(_: &str) -> Result<Arc<str>, Refusal> {
-    text::refuse(
+fn in_files(_: &str) -> Result<Arc<str>, Complaint> {
+    text::reject(
         "is supported only in files",
         "send the content of the files",
     )

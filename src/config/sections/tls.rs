@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
-use crate::reader::text::{checked, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::text::{checked, reject};
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 
 choices! {
@@ -52,7 +52,7 @@ section! {
         /// PEM file with the CAs that issue the certificates of clients.
         ca_file: Option<PathBuf>, like "/etc/weir/clients.pem";
         /// Instead of ca_file: the CA certificates themselves, as PEM.
-        ca: Option<Arc<str>>, as pem_authorities, like "${file:/etc/weir/clients.pem}";
+        ca: Option<Arc<str>>, as pem_ca_bundle, like "${file:/etc/weir/clients.pem}";
         /// PEM file with the revocation lists of all these CAs. When a list has expired,
         /// the clients of its CA are rejected; weir warns before that.
         crl_file: Option<PathBuf>, like "/etc/weir/clients.crl";
@@ -68,10 +68,10 @@ fn check_client_auth(_: &mut ClientAuth, keys: &Value<'_>, reader: &mut Reader<'
         let fix = "add ca_file = \"/etc/weir/clients.pem\"";
         reader.missing(keys.place, "ca_file", fix);
     }
-    refuse_both("ca", "ca_file", keys, reader);
+    reject_both("ca", "ca_file", keys, reader);
 }
 
-pub(super) fn refuse_both(text: &str, file: &str, keys: &Value<'_>, reader: &mut Reader<'_>) {
+pub(super) fn reject_both(text: &str, file: &str, keys: &Value<'_>, reader: &mut Reader<'_>) {
     if let Some(written) = keys.get(text)
         && keys.get(file).is_some()
     {
@@ -82,28 +82,28 @@ pub(super) fn refuse_both(text: &str, file: &str, keys: &Value<'_>, reader: &mut
 
 /// Checks a PEM certificate. It is visible to anyone who can read the configuration, so it must not
 /// contain a private key.
-pub(super) fn pem_certificate(text: &str) -> Result<Arc<str>, Refusal> {
+pub(super) fn pem_certificate(text: &str) -> Result<Arc<str>, Complaint> {
     if text.contains("PRIVATE KEY-----") {
-        return refuse("contains a private key", "move that into private_key");
+        return reject("contains a private key", "move that into private_key");
     }
     if text.contains("-----BEGIN CERTIFICATE-----") {
         Ok(text.into())
     } else {
-        refuse(
+        reject(
             "is not a certificate in PEM",
             "write \"${file:/etc/weir/site.pem}\"",
         )
     }
 }
 
-pub(super) fn pem_authorities(text: &str) -> Result<Arc<str>, Refusal> {
+pub(super) fn pem_ca_bundle(text: &str) -> Result<Arc<str>, Complaint> {
     if text.contains("PRIVATE KEY-----") {
-        return refuse("contains a private key", "remove that");
+        return reject("contains a private key", "remove that");
     }
     pem_certificate(text)
 }
 
-pub(super) fn server_name(text: &str) -> Result<Arc<str>, Refusal> {
+pub(super) fn server_name(text: &str) -> Result<Arc<str>, Complaint> {
     let is_sound = (1..=253).contains(&text.len())
         && text
             .bytes()

@@ -6,7 +6,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::*;
 use crate::problem::nearest;
 
-/// Far more CPU time than any of the texts needs, even without optimisation.
+/// Far more CPU time than any of the strings needs, even without optimisation.
 const LIMIT: Duration = Duration::from_secs(20);
 
 /// Returns the result of `work`; fails if that takes too much CPU time.
@@ -19,7 +19,7 @@ fn in_time<T>(name: &str, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Returns the texts for the numbers below `count`, joined.
+/// Returns the strings for the numbers below `count`, joined.
 fn each(count: usize, text: impl Fn(usize) -> String) -> String {
     (0..count).map(text).collect()
 }
@@ -54,7 +54,7 @@ fn long_word_has_no_hint_and_is_shortened_in_the_message() {
 }
 
 #[test]
-fn configuration_with_thousands_of_errors_is_refused_in_time() {
+fn configuration_with_thousands_of_errors_is_rejected_in_time() {
     let name = |number: usize| format!("{number:030}");
     let strangers = each(1000, |number| {
         let listener = LISTENER.replace("web", &name(number));
@@ -118,7 +118,7 @@ fn configuration_with_thousands_of_conditions_is_read_in_time() {
 }
 
 #[test]
-fn hostile_file_of_backends_is_refused_in_time() {
+fn hostile_file_of_backends_is_rejected_in_time() {
     let unknown = each(200_000, |_| "\"\":0,".to_owned());
     let twice = each(200_000, |_| "\"id\":0,".to_owned());
     for (name, form, text) in [

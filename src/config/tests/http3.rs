@@ -38,7 +38,7 @@ fn section_without_an_address_adds_http3_to_the_default_listeners() {
 }
 
 #[test]
-fn http3_is_refused_where_it_cannot_work() {
+fn http3_is_rejected_where_it_cannot_work() {
     for (keys, expected) in [
         ("address = \"0.0.0.0:443\"", "needs TLS"),
         (

@@ -177,7 +177,7 @@ const ALL_FOUND: [&str; 18] = [
 ];
 
 #[test]
-fn all_mistakes_are_reported_at_once() {
+fn all_errors_are_reported_at_once() {
     let found = errors(ALL_WRONG);
     for (found, expected) in found.iter().zip(&ALL_FOUND) {
         assert_eq!(found, expected);
@@ -236,7 +236,7 @@ fn lines_that_are_not_toml_have_a_fix() {
 }
 
 #[test]
-fn a_key_under_another_name_or_in_another_place_is_one_mistake() {
+fn a_key_under_another_name_or_in_another_place_is_one_error() {
     one_error(
         &format!("{}{GROUP}", LISTENER.replace("address", "bind")),
         "weir.toml:5:1: listener[web].bind: unknown key; fix: write address",
@@ -277,7 +277,7 @@ fn empty_file_reports_the_missing_listener() {
 }
 
 /// Lines added to a listener, and the expected message.
-const LISTENER_MISTAKES: [(&str, &str); 11] = [
+const LISTENER_ERRORS: [(&str, &str); 11] = [
     (
         "via = \"not a token\"\n",
         "6:7: listener[web].via: \"not a token\" is not a valid pseudonym for Via; fix: write one \
@@ -359,7 +359,7 @@ fn listeners_are_checked() {
             &format!("weir.toml:5:11: listener[web].address: {what}"),
         );
     }
-    for (lines, expected) in LISTENER_MISTAKES {
+    for (lines, expected) in LISTENER_ERRORS {
         listener_error(lines, &format!("weir.toml:{expected}"));
     }
 }
@@ -457,7 +457,7 @@ fn backends_are_checked() {
 }
 
 #[test]
-fn a_value_of_the_wrong_type_is_one_mistake() {
+fn a_value_of_the_wrong_type_is_one_error() {
     for (text, place) in [
         (
             format!("{}{GROUP}", LISTENER.replace("\"web\"", "5")),

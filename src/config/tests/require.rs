@@ -17,13 +17,13 @@ fn file(rule: &str, route: &str) -> String {
     )
 }
 
-fn texts(labels: &[&str]) -> Vec<Arc<str>> {
+fn strings(labels: &[&str]) -> Vec<Arc<str>> {
     labels.iter().map(|label| (*label).into()).collect()
 }
 
 #[test]
 fn plain_label_matches_any_value_and_a_value_only_itself() {
-    let backends = [&[][..], &["gpu", "zone=eu", "zone=us", "zones"], &["gpu=1"]].map(texts);
+    let backends = [&[][..], &["gpu", "zone=eu", "zone=us", "zones"], &["gpu=1"]].map(strings);
     for (required, expected) in [
         (&["gpu"][..], &[1, 2][..]),
         (&["zone"], &[1]),
@@ -35,7 +35,7 @@ fn plain_label_matches_any_value_and_a_value_only_itself() {
         (&["GPU"], &[]),
         (&["eu"], &[]),
     ] {
-        let required = texts(required);
+        let required = strings(required);
         let index = LabelIndex::new([&required[..]], backends.iter().map(|labels| &labels[..]));
         assert_eq!(index.satisfying(&required), expected, "{required:?}");
     }
@@ -48,8 +48,8 @@ fn rules_and_routes_keep_what_they_require_sorted() {
         "group = \"a\"\nrequire = \"zone\"",
     );
     let config = sound(&text);
-    assert_eq!(config.shards[0].require, texts(&["gpu", "zone=us"]));
-    assert_eq!(config.sites[0].routes[0].require, texts(&["zone"]));
+    assert_eq!(config.shards[0].require, strings(&["gpu", "zone=us"]));
+    assert_eq!(config.sites[0].routes[0].require, strings(&["zone"]));
     let printed = config.to_toml();
     assert!(
         printed.contains("require = [\"gpu\", \"zone=us\"]"),

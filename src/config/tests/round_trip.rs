@@ -6,9 +6,9 @@ use super::*;
 use weir_fixtures::any_file::any_file;
 
 #[test]
-fn printed_texts_contain_no_variables() {
+fn printed_strings_contain_no_variables() {
     let page = serde_json::json!({"body": ["${file:/x} $${A} $B"]});
-    let text = sections_to_toml(vec![("page".into(), Shown::of_json(&page))]);
+    let text = sections_to_toml(vec![("page".into(), Shown::from_json(&page))]);
     let source = Source::new("", &text);
     let source = source.complete(|_| Some("secret".to_owned()), &|_, _| Ok(Vec::new()));
     assert_eq!(to_json(&source).unwrap()["page"], page);

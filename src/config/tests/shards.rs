@@ -17,7 +17,7 @@ const MAP: &str = "map = [{ key = \"x\", group = \"a\" }, { key = [\"y\", \"z\"]
 
 /// Checks that the rule produces exactly this error; `expected` starts after `weir.toml:`.
 #[track_caller]
-fn mistake(rule: &str, expected: &str) {
+fn error(rule: &str, expected: &str) {
     let found = errors(&file(rule));
     assert_eq!(found, [format!("weir.toml:{expected}")], "{rule}");
 }
@@ -112,13 +112,13 @@ fn a_key_has_one_source_and_a_name_that_can_be_sent() {
              listener; fix: use a rule whose key is host",
         ),
     ] {
-        mistake(&format!("key = {key}\n{MAP}"), expected);
+        error(&format!("key = {key}\n{MAP}"), expected);
     }
-    mistake(
+    error(
         MAP,
         "6:1: shard[s].key: is missing; fix: add key = { header = \"x-tenant\" }",
     );
-    mistake(
+    error(
         &format!("{KEY}key_bytes_max = 2000\n{MAP}"),
         "9:17: shard[s].key_bytes_max: 2000 is out of range; fix: write a value from 1 to 1024",
     );
@@ -190,7 +190,7 @@ fn a_rule_has_one_function_and_each_key_one_owner() {
              fix: add groups = [{ group = \"a\" }, { group = \"b\" }]",
         ),
     ] {
-        mistake(&format!("{KEY}{function}"), expected);
+        error(&format!("{KEY}{function}"), expected);
     }
 }
 
@@ -236,9 +236,9 @@ fn ranges_have_one_type_and_do_not_overlap() {
         ),
     ] {
         let ranges = format!("ranges = [{},\n{}]", range(first, "a"), range(second, "b"));
-        mistake(&format!("{KEY}{ranges}"), expected);
+        error(&format!("{KEY}{ranges}"), expected);
     }
-    mistake(
+    error(
         &format!("{KEY}ranges = [{{ group = \"a\" }}]"),
         "9:11: shard[s].ranges[#1]: has no bounds; fix: write from, to or both; use default for \
          all other keys",
@@ -278,7 +278,7 @@ fn outcomes_and_uses_are_checked() {
              compressed; fix: remove it, or take the key from json",
         ),
     ] {
-        mistake(&format!("{KEY}{MAP}\n{lines}"), expected);
+        error(&format!("{KEY}{MAP}\n{lines}"), expected);
     }
     let twice =
         file(&format!("{KEY}{MAP}")).replace("shard = \"s\"", "shard = \"s\"\ngroup = \"a\"");
@@ -396,8 +396,8 @@ fn few_bytes_cannot_make_tables_and_expressions_of_gigabytes() {
     sound(&rules(14));
     let found = errors(&rules(20));
     assert_eq!(found.len(), 1, "{found:?}");
-    let mistake = "shard[s14]: all hash tables together take more than 256 MiB; fix: ";
-    assert!(found[0].contains(mistake), "{found:?}");
+    let error = "shard[s14]: all hash tables together take more than 256 MiB; fix: ";
+    assert!(found[0].contains(error), "{found:?}");
 
     let routes = |count: usize| {
         let paths = (0..count).map(|at| format!("\"/{at}[a-z]{{1500}}\""));
@@ -410,9 +410,9 @@ fn few_bytes_cannot_make_tables_and_expressions_of_gigabytes() {
     sound(&routes(128));
     let found = errors(&routes(129));
     assert_eq!(found.len(), 1, "{found:?}");
-    let mistake = "site[default].route[#1].path_regex[#129]: the regular expressions together \
+    let error = "site[default].route[#1].path_regex[#129]: the regular expressions together \
                    take more than 32 MiB; fix: ";
-    assert!(found[0].contains(mistake), "{found:?}");
+    assert!(found[0].contains(error), "{found:?}");
 }
 
 /// Returns a file with a listener that uses the rule `r0`, and with rules `r0`, `r1` and so on that
@@ -459,7 +459,7 @@ fn a_rule_can_lead_to_a_rule_wherever_it_can_lead_to_a_group() {
         );
         assert_eq!(sound(&config.to_toml()), config);
     }
-    mistake(
+    error(
         &format!("{KEY}map = [{{ key = \"x\", shard = \"t\" }}]"),
         "9:29: shard[s].map[#1].shard: no shard rule is named \"t\"; fix: add a [[shard]] with \
          name = \"t\"",
@@ -467,7 +467,7 @@ fn a_rule_can_lead_to_a_rule_wherever_it_can_lead_to_a_group() {
 }
 
 #[test]
-fn circles_and_long_chains_of_rules_are_refused() {
+fn circles_and_long_chains_of_rules_are_rejected() {
     let chain = |length: usize| {
         let next = (1..length).map(|at| format!("r{at}"));
         let names: Vec<String> = next.chain(["a".to_owned()]).collect();
@@ -539,7 +539,7 @@ fn joined_keys_are_checked() {
     assert_eq!(config.shards[0].key.len(), 2);
     assert_eq!(sound(&config.to_toml()), config);
     for key in ["eu", "eu|", "eu|acme|x", "50%|x"] {
-        mistake(
+        error(
             &format!("{joined}map = [{{ key = \"{key}\", group = \"a\" }}]"),
             &format!(
                 "9:16: shard[s].map[#1].key: \"{key}\" is not a key of 2 values; fix: write it \

@@ -43,14 +43,14 @@ pub(crate) fn check_ordered<'c>(
     let store = config.store.as_ref();
     let is_shared = store.is_some_and(StoreConfig::is_shared);
     let has_key = config.cluster.is_some() || !is_shared;
-    let answers = config
+    let serves_challenges = config
         .listeners
         .iter()
-        .any(|listener| listener.answers_http_challenges() || listener.answers_tls_challenges());
+        .any(|listener| listener.serves_http_challenges() || listener.serves_tls_challenges());
     for (certificate, keys) in certificates.into_iter().zip(written) {
         // Certificates that weir ordered automatically must not block a change.
         let is_ordered = !certificate.names.is_empty() && !certificate.automatic;
-        if is_ordered && !answers {
+        if is_ordered && !serves_challenges {
             let what = "has names, but no listener can respond to the CA's challenges";
             let fix = "add an http listener without tls on port 80";
             reader.error(keys.place, what, fix);

@@ -71,10 +71,7 @@ impl ObjectIndex {
         let mut index = ObjectIndex {
             positions: reader.references.positions(),
             chains: Arc::new(chains),
-            site_defaults: reader
-                .site_defaults
-                .as_ref()
-                .map(KnownDefaults::of_unchanged),
+            site_defaults: reader.site_defaults.as_ref().map(KnownDefaults::unchanged),
             sites: HashMap::new(),
             hosts: HashMap::new(),
             served: vec![0; config.listeners.len()],

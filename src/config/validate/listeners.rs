@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use weir_base::address::Address;
 
-use super::own_interfaces::AddressRefusal;
+use super::own_interfaces::AddressRejection;
 use super::shard_chains::Chains;
 use super::sites;
 use crate::Config;
@@ -42,7 +42,7 @@ pub(super) fn use_node_addresses(config: &mut Config, root: &Value<'_>, reader: 
     }
 }
 
-/// Returns the listener to which a `listen` with this name applies. A former name counts unless
+/// Returns the listener to which a `listen` with this name applies. A previous name counts unless
 /// another `listen` has the listener's current name.
 fn find_listener(name: &Arc<str>, config: &Config) -> Option<usize> {
     let mut listeners = config.listeners.iter();
@@ -86,7 +86,7 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
             }
             let what = "does not apply to a tcp listener";
             let fix = "remove it, or write protocol = \"http\"";
-            plain.refuse(HTTP, keys, what, fix, reader);
+            plain.reject(HTTP, keys, what, fix, reader);
             check_rates(&listener.rate_limits, keys, reader);
             let has_destination = keys.get("group").or_else(|| keys.get("shard")).is_some();
             if !has_destination && !has_sites {
@@ -152,7 +152,7 @@ fn check_addresses(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
         if let Address::Unix(_) = address
             && let Some(interface) = own.reached_at(&address)
         {
-            let what = format!("{address} {}", AddressRefusal::Own(interface));
+            let what = format!("{address} {}", AddressRejection::Own(interface));
             reader.error(value.place, what, "use another path");
         }
         let same_port = seen.entry(address.port()).or_default();

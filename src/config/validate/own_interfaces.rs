@@ -43,7 +43,7 @@ pub struct ClusterAddresses {
 
 /// The reason why a backend or a listener may not have an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum AddressRefusal {
+pub enum AddressRejection {
     /// It is an interface of weir itself, which this section configures.
     #[error("is weir's own [{0}] interface")]
     Own(&'static str),
@@ -52,13 +52,13 @@ pub enum AddressRefusal {
     ForeignSocket,
 }
 
-impl AddressRefusal {
+impl AddressRejection {
     /// Returns the fix for the error message.
     #[must_use]
     pub fn fix(self) -> &'static str {
         match self {
-            AddressRefusal::Own(_) => "write the address of the application",
-            AddressRefusal::ForeignSocket => "write an address with a port",
+            AddressRejection::Own(_) => "write the address of the application",
+            AddressRejection::ForeignSocket => "write an address with a port",
         }
     }
 }
@@ -162,7 +162,7 @@ impl OwnInterfaces {
     }
 
     /// Finds the unix sockets of `config` whose paths lead to a socket of weir. `file_at`
-    /// identifies the file at a path. Paths that are refused anyway are not looked at.
+    /// identifies the file at a path. Paths that are rejected anyway are not looked at.
     #[must_use]
     pub fn with_files<F: PartialEq>(
         mut self,
@@ -184,7 +184,7 @@ impl OwnInterfaces {
             .filter_map(found)
             .collect();
         let backends: Vec<_> = unix_backends(config)
-            .filter(|(_, is_from_file)| !self.refuses_sockets(*is_from_file))
+            .filter(|(_, is_from_file)| !self.rejects_sockets(*is_from_file))
             .filter_map(|(path, _)| found(path))
             .collect();
 
@@ -205,18 +205,18 @@ impl OwnInterfaces {
     /// Reports whether a backend may not have a unix socket: it is from a file of backends, or from
     /// a store to which others can write.
     #[must_use]
-    pub fn refuses_sockets(&self, is_from_file: bool) -> bool {
+    pub fn rejects_sockets(&self, is_from_file: bool) -> bool {
         is_from_file || self.is_store_shared
     }
 
     /// Returns why a listener of `config` may not have this address, if that is so.
     #[must_use]
-    pub fn refuses_listener(&self, address: &Address, config: &Config) -> Option<AddressRefusal> {
+    pub fn rejects_listener(&self, address: &Address, config: &Config) -> Option<AddressRejection> {
         if let Some(interface) = self.reached_at(address) {
-            return Some(AddressRefusal::Own(interface));
+            return Some(AddressRejection::Own(interface));
         }
         let is_foreign = self.is_foreign_listener(address, config);
-        is_foreign.then_some(AddressRefusal::ForeignSocket)
+        is_foreign.then_some(AddressRejection::ForeignSocket)
     }
 
     /// Reports whether a unix socket of a listener is named in a store to which others can write,
@@ -320,8 +320,8 @@ pub(super) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) 
             if let Some(interface) = own.reached_at(address)
                 && !reader.noted(place)
             {
-                let refusal = AddressRefusal::Own(interface);
-                reader.error(place, format!("{address} {refusal}"), refusal.fix());
+                let rejection = AddressRejection::Own(interface);
+                reader.error(place, format!("{address} {rejection}"), rejection.fix());
             }
         }
     }
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn unix_sockets_of_a_shared_store_are_refused() {
+    fn unix_sockets_of_a_shared_store_are_rejected() {
         let text = "[[site]]\ngroup = \"app\"\n[[listener]]\nname = \"own\"\n\
             address = \"127.0.0.1:1\"\n\
                     [[listener]]\nname = \"web\"\naddress = \"unix:/run/web.sock\"\n\
@@ -416,13 +416,13 @@ mod tests {
                 assert!(is_looked_at, "{path:?}");
                 None::<()>
             });
-            assert_eq!(own.refuses_sockets(false), is_shared, "{store}");
-            assert!(own.refuses_sockets(true));
-            let refusal = |path: &str| own.refuses_listener(&path.parse().unwrap(), &config);
-            assert_eq!(refusal("unix:/run/own.sock"), None);
-            assert_eq!(refusal("127.0.0.1:1"), None);
-            let foreign = is_shared.then_some(AddressRefusal::ForeignSocket);
-            assert_eq!(refusal("unix:/run/web.sock"), foreign);
+            assert_eq!(own.rejects_sockets(false), is_shared, "{store}");
+            assert!(own.rejects_sockets(true));
+            let rejection = |path: &str| own.rejects_listener(&path.parse().unwrap(), &config);
+            assert_eq!(rejection("unix:/run/own.sock"), None);
+            assert_eq!(rejection("127.0.0.1:1"), None);
+            let foreign = is_shared.then_some(AddressRejection::ForeignSocket);
+            assert_eq!(rejection("unix:/run/web.sock"), foreign);
         }
     }
 

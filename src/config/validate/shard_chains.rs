@@ -89,7 +89,7 @@ impl Chains {
     }
 
     /// Returns the chains of a configuration with further or changed rules. Returns `None` if one
-    /// is too long, or if the listeners of a former rule must be checked again.
+    /// is too long, or if the listeners of a previous rule must be checked again.
     pub(crate) fn changed(&self, config: &Config) -> Option<Chains> {
         let chains = Chains::from_config(config);
         let are_short = chains.reached.iter().all(|now| now.length < TOO_LONG);
@@ -172,7 +172,7 @@ impl Chains {
     }
 
     /// Checks that a listener of this protocol can provide the keys of the rule `first` and of all
-    /// rules to which it leads. Mistakes are reported at `written`.
+    /// rules to which it leads. Errors are reported at `written`.
     pub(crate) fn check_keys(
         &self,
         first: ShardRef,

@@ -28,7 +28,7 @@ pub(super) fn check_listeners(
         let Some(listener) = config.listeners.get(listener.0) else {
             continue;
         };
-        if let Some((what, fix)) = mistake(site, listener, relays) {
+        if let Some((what, fix)) = error(site, listener, relays) {
             reader.error(written.place, what, fix);
         }
     }
@@ -55,7 +55,7 @@ pub(super) fn check_listeners(
 }
 
 /// Returns why a listener cannot serve a site, and what to do.
-fn mistake(
+fn error(
     site: &SiteConfig,
     listener: &ListenerConfig,
     relays: bool,
@@ -180,7 +180,7 @@ pub(super) fn check_relaying(
     };
     let what = "applies to HTTP, but connections of this site are relayed";
     let fix = "remove it, or serve the site on an http listener without tls = \"passthrough\"";
-    without_idle.refuse(HTTP, keys, what, fix, reader);
+    without_idle.reject(HTTP, keys, what, fix, reader);
     check_rates(&site.rate_limits, keys, reader);
     if let (Some(RouteAction::Shard(rule)), Some(written)) = (&site.action, keys.get("shard")) {
         chains.check_keys(*rule, config, Protocol::Tcp, written, reader);

@@ -55,7 +55,7 @@ pub(super) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) 
 impl TableSpace {
     /// Returns the space that a group takes with its subsets, which is none at a vacant position.
     /// Returns `None` if no table has that much.
-    pub(crate) fn of_group(
+    pub(crate) fn for_group(
         config: &Config,
         group: GroupRef,
         required: &RequiredLabels,
@@ -69,7 +69,7 @@ impl TableSpace {
         all.exchanged(TableSpace::default(), capacity.left())
     }
 
-    pub(crate) fn of_shard(shard: &ShardConfig) -> TableSpace {
+    pub(crate) fn for_shard(shard: &ShardConfig) -> TableSpace {
         TableSpace {
             backends: 0,
             bytes: shard.table_bytes(),

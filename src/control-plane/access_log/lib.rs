@@ -272,7 +272,7 @@ impl LogThread {
     fn fill_batch(&mut self, reader: usize, names: &LogNames) -> bool {
         let outputs = &mut self.outputs;
         let unreadable =
-            self.readers[reader].drain(|record, texts| outputs.add(names, record, texts));
+            self.readers[reader].drain(|record, strings| outputs.add(names, record, strings));
         if unreadable > 0 {
             self.stats.lost.add(unreadable as u64);
             tracing::error!(worker = reader, unreadable, "access log records unreadable");

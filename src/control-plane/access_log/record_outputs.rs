@@ -6,7 +6,7 @@ use std::sync::Arc;
 use weir_base::limits::LOG_BATCH_BYTES;
 use weir_telemetry::access_log::batch::Batch;
 use weir_telemetry::access_log::format::LineWriter;
-use weir_telemetry::access_log::frame::RecordTexts;
+use weir_telemetry::access_log::frame::RecordStrings;
 use weir_telemetry::access_log::names::LogNames;
 use weir_telemetry::access_log::{AccessRecord, SiteLog};
 use weir_telemetry::stats::LogStats;
@@ -71,21 +71,21 @@ impl RecordOutputs {
         &mut self,
         names: &LogNames,
         record: &AccessRecord,
-        texts: &RecordTexts<'_>,
+        strings: &RecordStrings<'_>,
     ) -> bool {
         let is_written = match record.readers.log {
             // A site that was removed before the request ended has no file any more.
-            SiteLog::Own(site) => self.site_files.add(site, names, record, texts),
+            SiteLog::Own(site) => self.site_files.add(site, names, record, strings),
             SiteLog::Shared | SiteLog::Off => false,
         };
         if record.readers.line && !is_written {
             match &mut self.lines {
-                Some((lines, _)) => lines.write(&mut self.batch, names, record, texts),
+                Some((lines, _)) => lines.write(&mut self.batch, names, record, strings),
                 None => self.stats.lost.inc(),
             }
         }
         if let (Some(spans), true) = (&mut self.spans, record.readers.spans) {
-            spans.add(names, record, texts);
+            spans.add(names, record, strings);
         }
         !self.is_full()
     }

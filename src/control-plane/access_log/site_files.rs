@@ -11,7 +11,7 @@ use weir_config::SiteLogFile;
 use weir_telemetry::access_log::AccessRecord;
 use weir_telemetry::access_log::batch::Batch;
 use weir_telemetry::access_log::format::LineWriter;
-use weir_telemetry::access_log::frame::RecordTexts;
+use weir_telemetry::access_log::frame::RecordStrings;
 use weir_telemetry::access_log::names::LogNames;
 use weir_telemetry::stats::LogStats;
 
@@ -103,7 +103,7 @@ impl SiteFiles {
         site: RouteSerial,
         names: &LogNames,
         record: &AccessRecord,
-        texts: &RecordTexts<'_>,
+        strings: &RecordStrings<'_>,
     ) -> bool {
         let Some(position) = self.positions.get(&site) else {
             return false;
@@ -114,7 +114,7 @@ impl SiteFiles {
             sink,
             ..
         } = &mut self.files[*position];
-        writer.write(batch, names, record, texts);
+        writer.write(batch, names, record, strings);
         if batch.bytes().len() >= LOG_BATCH_BYTES {
             sink.write(batch);
         }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc::Sender;
 use weir_base::limits::SPANS_BATCH_BYTES;
 use weir_telemetry::access_log::AccessRecord;
-use weir_telemetry::access_log::frame::RecordTexts;
+use weir_telemetry::access_log::frame::RecordStrings;
 use weir_telemetry::access_log::names::LogNames;
 use weir_telemetry::spans;
 use weir_telemetry::stats::LogStats;
@@ -53,12 +53,17 @@ impl SpanBatches {
         }
     }
 
-    pub(super) fn add(&mut self, names: &LogNames, record: &AccessRecord, texts: &RecordTexts<'_>) {
+    pub(super) fn add(
+        &mut self,
+        names: &LogNames,
+        record: &AccessRecord,
+        strings: &RecordStrings<'_>,
+    ) {
         if self.spans == 0 {
             self.body = spans::begin(&self.target.service, env!("CARGO_PKG_VERSION"));
             self.began = Instant::now();
         }
-        self.spans += spans::write(&mut self.body, names, record, texts);
+        self.spans += spans::write(&mut self.body, names, record, strings);
         if self.body.len() >= SPANS_BATCH_BYTES {
             self.send();
         }

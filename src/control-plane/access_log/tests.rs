@@ -10,7 +10,7 @@ use weir_base::http_version::Version;
 use weir_base::id::{BackendSlot, ListenerSlot, RouteSerial};
 use weir_base::trace::TraceContext;
 use weir_config::SiteLogFile;
-use weir_telemetry::access_log::frame::RecordTexts;
+use weir_telemetry::access_log::frame::RecordStrings;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_telemetry::access_log::{AccessRecord, Reached, Readers, SiteLog, Stickiness};
 
@@ -46,14 +46,14 @@ fn push_traced(sender: &mut AccessLogSender) -> bool {
 fn push_for(sender: &mut AccessLogSender, target: &str, trace: Option<TraceContext>) -> bool {
     let trace = trace.map(|trace| trace.to_raw());
     let mut draft = RecordBuilder::default();
-    let of_request = RecordTexts {
+    let for_request = RecordStrings {
         method: b"GET",
         target: target.as_bytes(),
         host: b"h",
         trace: trace.as_ref().map_or(b"", |raw| &raw[..]),
-        ..RecordTexts::default()
+        ..RecordStrings::default()
     };
-    draft.write(&of_request);
+    draft.write(&for_request);
     sender.push(&record(trace.is_some()), &mut draft)
 }
 
@@ -357,9 +357,9 @@ fn sites_write_to_their_files_and_without_one_to_the_shared_log() {
     until("the file of sites", || dir.path().join("both.log").exists());
     let mut push = |target: &str, log: SiteLog| {
         let mut draft = RecordBuilder::default();
-        draft.write(&RecordTexts {
+        draft.write(&RecordStrings {
             target: target.as_bytes(),
-            ..RecordTexts::default()
+            ..RecordStrings::default()
         });
         let readers = Readers {
             log,

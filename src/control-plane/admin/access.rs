@@ -23,8 +23,8 @@ use axum::response::Response;
 use axum::routing::post;
 use serde_json::json;
 
-use super::answer;
 use super::problem::problem;
+use super::respond;
 use super::sessions::Sessions;
 
 /// The access rules of one admin listener.
@@ -46,26 +46,26 @@ pub(super) struct Access {
 pub(super) struct FullAccess;
 
 /// The status and reason of a rejection.
-type AccessRefusal = (StatusCode, &'static str);
+type AccessRejection = (StatusCode, &'static str);
 
-const NO_TOKEN: AccessRefusal = (
+const NO_TOKEN: AccessRejection = (
     StatusCode::UNAUTHORIZED,
     "the request has no token: weir ctl reads it from --token-file FILE, other clients send \
      \"Authorization: Bearer TOKEN\"",
 );
-const WRONG_TOKEN: AccessRefusal = (
+const WRONG_TOKEN: AccessRejection = (
     StatusCode::UNAUTHORIZED,
     "the token is wrong: weir ctl reads it from --token-file FILE",
 );
-const OTHER_SITE: AccessRefusal = (
+const OTHER_SITE: AccessRejection = (
     StatusCode::FORBIDDEN,
     "the request comes from a page on another site",
 );
-const OTHER_HOST: AccessRefusal = (
+const OTHER_HOST: AccessRejection = (
     StatusCode::FORBIDDEN,
     "without a valid token the Host must be an IP address, localhost or one of [admin] host_names",
 );
-const THROUGH_PROXY: AccessRefusal = (
+const THROUGH_PROXY: AccessRejection = (
     StatusCode::FORBIDDEN,
     "the request came through a proxy (Via, Forwarded or X-Forwarded-*) and has no valid token",
 );
@@ -107,7 +107,7 @@ async fn keep_to_own_site(mut response: Response) -> Response {
 async fn screen(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
     match access.screen(&request) {
         Ok(()) => next.run(request).await,
-        Err(refusal) => refuse(refusal),
+        Err(rejection) => reject(rejection),
     }
 }
 
@@ -121,23 +121,23 @@ async fn authorize(
         request.extensions_mut().insert(FullAccess);
     }
     match access.authorize(request.headers()) {
-        Err(refusal) if !access.is_signed(&request) => refuse(refusal),
+        Err(rejection) if !access.is_signed(&request) => reject(rejection),
         _ => next.run(request).await,
     }
 }
 
-fn refuse((status, what): AccessRefusal) -> Response {
-    let mut answer = problem(status, what);
+fn reject((status, what): AccessRejection) -> Response {
+    let mut respond = problem(status, what);
     if status == StatusCode::UNAUTHORIZED {
         let asks = HeaderValue::from_static("Bearer");
-        answer.headers_mut().insert(header::WWW_AUTHENTICATE, asks);
+        respond.headers_mut().insert(header::WWW_AUTHENTICATE, asks);
     }
-    answer
+    respond
 }
 
 impl Access {
     /// Rejects requests that another site or a proxy may have caused, unless they have the token.
-    fn screen<B>(&self, request: &axum::http::Request<B>) -> Result<(), AccessRefusal> {
+    fn screen<B>(&self, request: &axum::http::Request<B>) -> Result<(), AccessRejection> {
         let headers = request.headers();
         if secret_in(headers).is_some_and(|secret| self.is_known(secret)) || self.is_signed(request)
         {
@@ -171,7 +171,7 @@ impl Access {
 
     /// Rejects clients without the token or a session. On the unix socket they are accepted, unless
     /// the request comes from a page of another site.
-    fn authorize(&self, headers: &HeaderMap) -> Result<(), AccessRefusal> {
+    fn authorize(&self, headers: &HeaderMap) -> Result<(), AccessRejection> {
         let secret = secret_in(headers);
         if secret.is_some_and(|secret| self.is_known(secret)) {
             return Ok(());
@@ -190,15 +190,15 @@ impl Access {
     /// session's secret. A session cannot start a new session, or it could be extended forever.
     fn log_in(&self, headers: &HeaderMap) -> Response {
         let Some(secret) = secret_in(headers) else {
-            return refuse(NO_TOKEN);
+            return reject(NO_TOKEN);
         };
         if !self.sessions.is_token(secret) && !self.sessions.redeem(secret) {
-            return refuse(WRONG_TOKEN);
+            return reject(WRONG_TOKEN);
         }
         match self.sessions.begin() {
             Ok(session) => {
                 let body = json!({"session": session}).to_string();
-                answer(StatusCode::OK, "application/json", body)
+                respond(StatusCode::OK, "application/json", body)
             }
             Err(error) => problem(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
         }

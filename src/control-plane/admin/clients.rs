@@ -21,14 +21,14 @@ pub(crate) fn limits_by_id(table: &Table) -> BTreeMap<u64, &ClientRate> {
     rates.map(|rate| (rate.id(), rate)).collect()
 }
 
-/// Returns the clients that were refused with the number of times, the highest first.
-pub(crate) fn refused_clients(limited: &SketchSummary) -> Vec<(LimitedClient, u64)> {
+/// Returns the clients that were rejected with the number of times, the highest first.
+pub(crate) fn rejected_clients(limited: &SketchSummary) -> Vec<(LimitedClient, u64)> {
     let each = limited
         .keys()
-        .filter_map(|(key, sums)| Some((LimitedClient::of_key(key)?, sums.requests)));
-    let mut refused: Vec<_> = each.collect();
-    refused.sort_by_key(|(_, count)| Reverse(*count));
-    refused
+        .filter_map(|(key, sums)| Some((LimitedClient::from_key(key)?, sums.requests)));
+    let mut rejected: Vec<_> = each.collect();
+    rejected.sort_by_key(|(_, count)| Reverse(*count));
+    rejected
 }
 
 pub(crate) fn name_of_client(key: &[u8]) -> Option<String> {

@@ -84,7 +84,7 @@ pub(super) async fn accept<L: Listener>(
             waits,
             task: task.abort_handle(),
         });
-        // A request that has arrived is answered before the next connection can replace this one.
+        // A request that has arrived is served before the next connection can replace this one.
         yield_now().await;
     }
 }
@@ -181,12 +181,12 @@ impl ServedConnection {
             let extensions = request.extensions_mut();
             extensions.insert(ConnectInfo(self.peer));
             extensions.insert(waits.clone());
-            let answer = router.call(request);
+            let response = router.call(request);
             async move {
-                let mut answer = answer.await?;
+                let mut response = response.await?;
                 // A body of known length is complete, so from now on the connection waits for its
                 // peer. A streamed body is still being written, and is the last on its connection.
-                let is_complete = answer.body().size_hint().exact().is_some();
+                let is_complete = response.body().size_hint().exact().is_some();
                 if is_complete {
                     waits.begin();
                 }
@@ -196,9 +196,9 @@ impl ServedConnection {
                 let is_full = places.available_permits() == 0;
                 if is_full || !is_complete || open.has_changed().is_err() {
                     let close = HeaderValue::from_static("close");
-                    answer.headers_mut().insert(header::CONNECTION, close);
+                    response.headers_mut().insert(header::CONNECTION, close);
                 }
-                Ok::<_, Infallible>(answer)
+                Ok::<_, Infallible>(response)
             }
         });
         let connection = LimitedConnection::new(stream, waits.clone());
@@ -350,12 +350,12 @@ mod tests {
             for _ in 0..ADMIN_CONNECTIONS_MAX {
                 unread.push(ask(page).await);
             }
-            let mut answer = String::new();
+            let mut response = String::new();
             let mut live = ask("/live").await;
-            let read = live.read_to_string(&mut answer);
+            let read = live.read_to_string(&mut response);
             let read = timeout(UNREAD_MAX / 2, read).await;
             read.expect("an answer in time").unwrap();
-            assert!(answer.ends_with("live"), "{page}: {answer}");
+            assert!(response.ends_with("live"), "{page}: {response}");
         }
     }
 
@@ -377,11 +377,11 @@ mod tests {
             let mut stream = UnixStream::connect(&path).await.unwrap();
             let head = b"GET /live HTTP/1.1\r\nHost: a\r\n\r\n";
             stream.write_all(head).await.unwrap();
-            let mut answer = Vec::new();
-            while !answer.ends_with(b"live") {
-                assert!(stream.read_buf(&mut answer).await.unwrap() > 0);
+            let mut response = Vec::new();
+            while !response.ends_with(b"live") {
+                assert!(stream.read_buf(&mut response).await.unwrap() > 0);
             }
-            let closes = String::from_utf8_lossy(&answer).contains("connection: close");
+            let closes = String::from_utf8_lossy(&response).contains("connection: close");
             assert_eq!(closes, count == ADMIN_CONNECTIONS_MAX, "{count}");
             streams.push(stream);
         }

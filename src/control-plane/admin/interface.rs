@@ -1,7 +1,7 @@
 //! Opens, serves and closes the admin interface. Its sockets are opened when the node starts, so
-//! that an address in use is reported before any traffic is served. Requests are answered later,
-//! from `Interface::answer` on. When another process has taken over, this interface closes, because
-//! it would report the state of a node that is stopping.
+//! that an address in use is reported before any traffic is served. Requests are served later, from
+//! `Interface::respond` on. When another process has taken over, this interface closes, because it
+//! would report the state of a node that is stopping.
 
 use std::io;
 use std::net::SocketAddr;
@@ -32,7 +32,7 @@ use super::{
     recent, router, token, traffic,
 };
 
-/// Opens the sockets, reusing those in `handed` that have the same address. No request is answered
+/// Opens the sockets, reusing those in `handed` that have the same address. No request is served
 /// yet.
 ///
 /// # Errors
@@ -54,7 +54,7 @@ struct Interface {
     /// Duplicates of the listening sockets, to be passed to another process.
     sockets: AdminSockets,
     waiting: Option<UnservedListeners>,
-    answering: Vec<ActiveListener>,
+    responding: Vec<ActiveListener>,
     /// Task that collects samples of the traffic, and of the time that requests take.
     profiling: Option<JoinHandle<()>>,
     /// Dropped to stop the listeners: they accept no more connections, and open connections get one
@@ -117,7 +117,7 @@ impl Interface {
             .node
             .reloads
             .set_token_holder(Arc::new(interface.sessions.clone()));
-        let of_socket = Arc::new(Access {
+        let for_socket = Arc::new(Access {
             is_socket: true,
             ..access.clone()
         });
@@ -126,7 +126,7 @@ impl Interface {
         let health =
             health.map(|listener| (listener, health_router(Arc::clone(&sources), &access)));
         interface.waiting = Some(UnservedListeners {
-            unix: unix.map(|listener| (listener, router(Arc::clone(&sources), &of_socket))),
+            unix: unix.map(|listener| (listener, router(Arc::clone(&sources), &for_socket))),
             tcp: tcp.into_iter().chain(health).collect(),
             sources,
         });
@@ -235,7 +235,7 @@ impl AdminInterface for Interface {
         })
     }
 
-    fn answer(&mut self) {
+    fn respond(&mut self) {
         let Some(waiting) = self.waiting.take() else {
             return;
         };
@@ -252,10 +252,10 @@ impl AdminInterface for Interface {
         self.going_on = Some(going_on);
         if let Some((listener, router)) = unix {
             let listener = listeners::OperatorSocket::new(listener, self.is_only_for_root);
-            self.answering.push(serve(listener, router, over.clone()));
+            self.responding.push(serve(listener, router, over.clone()));
         }
         for (listener, router) in tcp {
-            self.answering.push(serve(listener, router, over.clone()));
+            self.responding.push(serve(listener, router, over.clone()));
         }
     }
 
@@ -271,8 +271,8 @@ impl AdminInterface for Interface {
     fn finish(&self, within: Duration) -> Pin<Box<dyn Future<Output = ()> + '_>> {
         let deadline = Instant::now() + within;
         Box::pin(async move {
-            for answering in &self.answering {
-                answering.finish(deadline).await;
+            for responding in &self.responding {
+                responding.finish(deadline).await;
             }
         })
     }

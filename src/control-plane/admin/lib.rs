@@ -232,7 +232,7 @@ async fn ready(State(sources): State<Arc<ApiContext>>) -> Response {
 }
 
 /// Reports whether the last contact with the store is longer ago than `ready_age_max`. If the
-/// content is refused, that is no reason: all nodes refuse it, so none would be ready.
+/// content is rejected, that is no reason: all nodes reject it, so none would be ready.
 fn is_stale(sources: &ApiContext) -> bool {
     let (Some(store), Some(max)) = (
         &sources.node.store.following,
@@ -244,10 +244,10 @@ fn is_stale(sources: &ApiContext) -> bool {
 }
 
 fn plain(status: StatusCode, word: &str) -> Response {
-    answer(status, "text/plain; charset=utf-8", format!("{word}\n"))
+    respond(status, "text/plain; charset=utf-8", format!("{word}\n"))
 }
 
-fn answer(status: StatusCode, content_type: &'static str, body: impl IntoResponse) -> Response {
+fn respond(status: StatusCode, content_type: &'static str, body: impl IntoResponse) -> Response {
     let mut response = (status, body).into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));

@@ -104,7 +104,7 @@ fn routes(view: &TableMetadata) -> Vec<RouteFacts<'_>> {
 
 fn backends(view: &TableMetadata) -> Vec<BackendFacts<'_>> {
     let mut estimates = estimates(&view.table);
-    // Former backends without traffic are left out: a DNS name may have had many addresses.
+    // Previous backends without traffic are left out: a DNS name may have had many addresses.
     let entries = view.backends().iter();
     let shown = entries.filter(|entry| entry.live || entry.had_traffic());
     let facts = shown.map(|entry| {
@@ -155,13 +155,13 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
         }
         let limit = group.requests_limit();
         let queue = &group.queue.waiting;
-        let refused = Priority::ALL
+        let rejected = Priority::ALL
             .iter()
-            .map(|priority| (priority.name(), queue.refused(*priority)))
+            .map(|priority| (priority.name(), queue.rejected(*priority)))
             .filter(|(_, count)| limit.is_some() || *count > 0);
         GroupFacts {
             limit,
-            refused: refused.collect(),
+            rejected: rejected.collect(),
             prefixes: group
                 .prefixes
                 .as_ref()

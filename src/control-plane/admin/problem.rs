@@ -35,14 +35,14 @@ pub(super) fn problem_with(
     for (key, value) in members {
         body[key] = value.clone();
     }
-    let mut answer = (status, format!("{body:#}\n")).into_response();
-    let headers = answer.headers_mut();
+    let mut response = (status, format!("{body:#}\n")).into_response();
+    let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, CONTENT_TYPE);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if status == StatusCode::SERVICE_UNAVAILABLE {
         headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }
-    answer
+    response
 }
 
 /// Responds to a path that does not exist.
@@ -59,48 +59,45 @@ pub(super) async fn no_such_method() -> Response {
 
 /// Rewords an error for an operator who wants to remove an object. If another object refers to the
 /// removed one, the error becomes "uses PATH", with the advice to change that object first.
-fn held(mistake: &ObjectError, removed: &[ObjectPath]) -> ObjectError {
-    match (&mistake.object, mistake.missing.as_deref()) {
+fn held(error: &ObjectError, removed: &[ObjectPath]) -> ObjectError {
+    match (&error.object, error.missing.as_deref()) {
         (Some(holder), Some(path)) if removed.contains(path) => ObjectError {
             problem: format!("uses {path}"),
             fix: format!("change or remove {holder} first"),
-            ..mistake.clone()
+            ..error.clone()
         },
-        _ => mistake.clone(),
+        _ => error.clone(),
     }
 }
 
 /// Reports invalid values, listing the object and field of each error.
-pub(super) fn invalid(status: StatusCode, mistakes: &[ObjectError]) -> Response {
-    let errors: Vec<FieldError> = mistakes
+pub(super) fn invalid(status: StatusCode, problems: &[ObjectError]) -> Response {
+    let errors: Vec<FieldError> = problems
         .iter()
-        .map(|mistake| FieldError {
-            object: mistake.object.as_ref().map(ToString::to_string),
-            field: mistake.field.clone(),
-            problem: mistake.problem.clone(),
-            fix: mistake.fix.clone(),
+        .map(|error| FieldError {
+            object: error.object.as_ref().map(ToString::to_string),
+            field: error.field.clone(),
+            problem: error.problem.clone(),
+            fix: error.fix.clone(),
         })
         .collect();
-    let detail = match mistakes {
+    let detail = match problems {
         [only] => only.to_string(),
-        _ => format!("{} errors; nothing was changed", mistakes.len()),
+        _ => format!("{} errors; nothing was changed", problems.len()),
     };
     problem_with(status, &detail, &[("errors", json!(errors))])
 }
 
 /// Reports why a change was rejected. If the change only removes objects (`removed`), its errors
 /// are conflicts with the existing configuration; otherwise they are in the value that was sent.
-pub(super) fn refused(refusal: &ChangeError, removed: &[ObjectPath]) -> Response {
-    let status = match refusal {
-        ChangeError::Invalid(mistakes) if !removed.is_empty() => {
-            let mistakes: Vec<_> = mistakes
-                .iter()
-                .map(|mistake| held(mistake, removed))
-                .collect();
-            return invalid(StatusCode::CONFLICT, &mistakes);
+pub(super) fn rejected(rejection: &ChangeError, removed: &[ObjectPath]) -> Response {
+    let status = match rejection {
+        ChangeError::Invalid(errors) if !removed.is_empty() => {
+            let errors: Vec<_> = errors.iter().map(|error| held(error, removed)).collect();
+            return invalid(StatusCode::CONFLICT, &errors);
         }
-        ChangeError::Invalid(mistakes) => {
-            return invalid(StatusCode::UNPROCESSABLE_ENTITY, mistakes);
+        ChangeError::Invalid(errors) => {
+            return invalid(StatusCode::UNPROCESSABLE_ENTITY, errors);
         }
         ChangeError::Absent(_)
         | ChangeError::NoBackend(_)
@@ -117,9 +114,9 @@ pub(super) fn refused(refusal: &ChangeError, removed: &[ObjectPath]) -> Response
         | ChangeError::Store(_)
         | ChangeError::Stuck(_) => StatusCode::SERVICE_UNAVAILABLE,
     };
-    let members = match refusal {
+    let members = match rejection {
         ChangeError::NotAt(epoch) => vec![("epoch", epoch.revision().into())],
         _ => Vec::new(),
     };
-    problem_with(status, &refusal.to_string(), &members)
+    problem_with(status, &rejection.to_string(), &members)
 }

@@ -110,7 +110,7 @@ fn count_requests(view: &TableMetadata, found: &mut [SelectedSite<'_>]) {
     }
     for backend in view.backends() {
         for worker in backend.stats.iter() {
-            worker.answered.visit(|route, counts| {
+            worker.responded.visit(|route, counts| {
                 if let Some(position) = route.and_then(|route| owners.get(&route)) {
                     found[*position].add(counts);
                 }

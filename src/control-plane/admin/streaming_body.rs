@@ -25,7 +25,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 use weir_runtime::cpu::priority;
 
-use super::{ClientAddress, answer, plain};
+use super::{ClientAddress, plain, respond};
 
 /// Maximum number of pages that are rendered at one time; further requests wait.
 pub(super) const PAGES_MAX: usize = 2;
@@ -165,10 +165,10 @@ pub(super) async fn page(
         tracing::warn!(%error, "cannot start a thread for the metrics endpoint");
     }
     match coming.recv().await {
-        Some((whole, true)) => answer(StatusCode::OK, content_type, whole),
+        Some((whole, true)) => respond(StatusCode::OK, content_type, whole),
         Some((first, false)) => {
             let first = Some(Bytes::from(first));
-            let mut response = answer(StatusCode::OK, content_type, String::new());
+            let mut response = respond(StatusCode::OK, content_type, String::new());
             *response.body_mut() = Body::new(StreamingBody {
                 first,
                 coming: Some(coming),
@@ -220,7 +220,7 @@ mod tests {
 
     use super::*;
 
-    async fn answered(make: impl FnOnce(PageSender) + Send + 'static) -> Response {
+    async fn responded(make: impl FnOnce(PageSender) + Send + 'static) -> Response {
         page(
             &Arc::default(),
             ClientAddress::default(),
@@ -237,7 +237,7 @@ mod tests {
     #[tokio::test]
     async fn a_page_arrives_in_order_and_whole() {
         for parts in [1, 2, 50] {
-            let response = answered(move |mut sender| {
+            let response = responded(move |mut sender| {
                 for number in 1..=parts {
                     sender.put(format!("{number} "), number == parts);
                 }
@@ -253,9 +253,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_page_that_ends_early_is_no_page() {
-        let response = answered(drop).await;
+        let response = responded(drop).await;
         assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
-        let response = answered(|mut sender| sender.put("half".into(), false)).await;
+        let response = responded(|mut sender| sender.put("half".into(), false)).await;
         assert!(to_bytes(response.into_body(), usize::MAX).await.is_err());
     }
 

@@ -29,7 +29,7 @@ use super::*;
 struct Site {
     address: SocketAddr,
     progress: watch::Sender<PublishProgress>,
-    answering: interface::ActiveListener,
+    responding: interface::ActiveListener,
     /// None once connections are no longer accepted.
     going_on: Option<watch::Sender<()>>,
     changes: tokio::sync::mpsc::Receiver<Change>,
@@ -106,7 +106,7 @@ async fn site_with(change: impl FnOnce(&mut ApiContext)) -> Site {
     Site {
         address,
         progress,
-        answering: interface::serve(listener, router(Arc::new(sources), &access), open),
+        responding: interface::serve(listener, router(Arc::new(sources), &access), open),
         going_on: Some(going_on),
         changes,
     }
@@ -120,13 +120,13 @@ async fn fetch(site: &Site, path: &str) -> (u16, String, String) {
 async fn fetch_on(mut stream: TcpStream, path: &str) -> (u16, String, String) {
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    let reading = stream.read_to_string(&mut answer);
+    let mut response = String::new();
+    let reading = stream.read_to_string(&mut response);
     tokio::time::timeout(Duration::from_secs(10), reading)
         .await
         .unwrap()
         .unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     let status = head[9..12].parse().unwrap();
     (status, head.to_owned(), body.to_owned())
 }
@@ -153,7 +153,7 @@ async fn readiness_follows_the_phase_and_liveness_the_workers() {
 #[tokio::test]
 async fn node_with_a_store_older_than_ready_age_max_is_not_ready() {
     let seconds = Duration::from_secs;
-    for (max, has_refused, status, word) in [
+    for (max, has_rejected, status, word) in [
         (None, false, 200, "ready\n"),
         (Some(seconds(3600)), false, 200, "ready\n"),
         (Some(seconds(5)), false, 503, "stale\n"),
@@ -161,7 +161,7 @@ async fn node_with_a_store_older_than_ready_age_max_is_not_ready() {
     ] {
         let stats = Arc::new(StoreStats::default());
         stats.verified(SystemTime::now() - seconds(60));
-        if has_refused {
+        if has_rejected {
             stats.reached(SystemTime::now());
         }
         let (_, feed) = watch::channel(StoreFeed::default());
@@ -230,8 +230,8 @@ async fn half_open_connections_delay_no_supervisor() {
             let _ = stream.write_all(begun.as_bytes()).await;
             half_open.push(stream);
         }
-        let answered = tokio::time::timeout(Duration::from_secs(1), fetch(&site, "/live")).await;
-        assert_eq!(answered.expect("an answer in time").0, 200);
+        let responded = tokio::time::timeout(Duration::from_secs(1), fetch(&site, "/live")).await;
+        assert_eq!(responded.expect("an answer in time").0, 200);
     }
 }
 
@@ -249,8 +249,8 @@ async fn idle_connections_and_slow_bodies_give_way() {
         let _ = stream.write_all(requests[number % 2].as_bytes()).await;
         open.push(stream);
     }
-    let answered = tokio::time::timeout(Duration::from_secs(1), fetch(&site, "/live")).await;
-    assert_eq!(answered.expect("an answer in time").0, 200);
+    let responded = tokio::time::timeout(Duration::from_secs(1), fetch(&site, "/live")).await;
+    assert_eq!(responded.expect("an answer in time").0, 200);
 }
 
 #[tokio::test]
@@ -287,12 +287,12 @@ async fn request_head_that_comes_byte_by_byte_ends_the_connection() {
 }
 
 #[tokio::test]
-async fn who_came_before_the_end_is_answered_and_nobody_comes_after_it() {
+async fn who_came_before_the_end_is_served_and_nobody_comes_after_it() {
     let mut site = site().await;
     let silent = TcpStream::connect(site.address).await.unwrap();
     let closed = async {
         // `silent` holds one permit.
-        while site.answering.free_places() != ADMIN_CONNECTIONS_MAX - 1 {
+        while site.responding.free_places() != ADMIN_CONNECTIONS_MAX - 1 {
             tokio::task::yield_now().await;
         }
         site.going_on = None;
@@ -303,10 +303,10 @@ async fn who_came_before_the_end_is_answered_and_nobody_comes_after_it() {
     let closed = tokio::time::timeout(Duration::from_secs(10), closed).await;
     assert!(closed.is_ok(), "not closed");
     assert_eq!(fetch_on(silent, "/live").await.0, 200);
-    site.answering
+    site.responding
         .finish(Instant::now() + Duration::from_secs(10))
         .await;
-    assert_eq!(site.answering.free_places(), ADMIN_CONNECTIONS_MAX);
+    assert_eq!(site.responding.free_places(), ADMIN_CONNECTIONS_MAX);
 }
 
 #[tokio::test]
@@ -315,15 +315,15 @@ async fn change_that_waits_when_another_process_takes_over_gets_503_with_retry_a
     let (mut stream, change) = site.change("").await;
     site.going_on = None;
     change.reply(Err(ChangeError::HandingOver));
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
     for part in [
         "retry-after: 1\r\n",
         "connection: close\r\n",
         "another process is taking over; retry",
     ] {
-        assert!(answer.contains(part), "{answer}");
+        assert!(response.contains(part), "{response}");
     }
 }
 
@@ -342,9 +342,9 @@ async fn waiting_change_times_out_and_names_the_workers_that_are_behind() {
         after: Arc::new(after),
     }));
     site.going_on = None;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     assert!(head.starts_with("HTTP/1.1 504"), "{head}");
     let body: serde_json::Value = serde_json::from_str(body).unwrap();
     assert_eq!(body["stragglers"], serde_json::json!([0, 1]));
@@ -367,9 +367,9 @@ async fn status_shows_why_the_newest_revision_is_not_served() {
     let mut stream = TcpStream::connect(site.address).await.unwrap();
     let request = b"GET /v1/status HTTP/1.0\r\n\r\n";
     stream.write_all(request).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    let (_, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    let (_, body) = response.split_once("\r\n\r\n").unwrap();
     let store = &serde_json::from_str::<serde_json::Value>(body).unwrap()["store"];
     assert_eq!(
         (&store["revision"], &store["served"]),

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use weir_config::Secret;
-use weir_config::token_mistake;
+use weir_config::token_error;
 use weir_runtime::fs::files::{SECRET_BYTES_MAX, read_text};
 use weir_runtime::process::user::Permission;
 
@@ -43,7 +43,7 @@ fn token_from_file(path: &Path) -> io::Result<Token> {
     let text = read_text(path, SECRET_BYTES_MAX)
         .map_err(|error| io::Error::new(error.kind(), format!("token file {name}: {error}")))?;
     let line = text.lines().next().unwrap_or("").trim();
-    match token_mistake(line) {
+    match token_error(line) {
         Some(what) => Err(io::Error::other(format!("token file {name}: {what}"))),
         None => Ok(Token(Arc::from(line))),
     }
@@ -89,7 +89,7 @@ pub fn random_token() -> io::Result<String> {
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Compares two texts in a time that does not depend on where they differ.
+/// Compares two strings in a time that does not depend on where they differ.
 pub(super) fn same(shown: &[u8], token: &[u8]) -> bool {
     let mut differ = u8::from(shown.len() != token.len());
     for (index, byte) in shown.iter().enumerate() {

@@ -30,7 +30,7 @@ use self::services::Services;
 /// Maximum number of questions that wait for the thread.
 const QUESTIONS_MAX: usize = 1024;
 
-/// Answers the questions of the workers.
+/// Responds to the questions of the workers.
 pub struct AuthService {
     look_up: LookUp,
     /// `None` if the thread could not be started.
@@ -78,17 +78,17 @@ fn start(look_up: LookUp) -> io::Result<mpsc::Sender<AuthQuestion>> {
         // Give it the CPUs of the main thread instead.
         let cpus = sched_getaffinity(Some(getpid()));
         let _ = cpus.and_then(|cpus| sched_setaffinity(None, &cpus));
-        runtime.block_on(answer_all(questions, look_up));
+        runtime.block_on(serve_all(questions, look_up));
     })?;
     Ok(sender)
 }
 
-async fn answer_all(mut questions: mpsc::Receiver<AuthQuestion>, look_up: LookUp) {
-    let answering = Arc::new((PasswordQueues::new(), Services::new(look_up)));
+async fn serve_all(mut questions: mpsc::Receiver<AuthQuestion>, look_up: LookUp) {
+    let responding = Arc::new((PasswordQueues::new(), Services::new(look_up)));
     while let Some(question) = questions.recv().await {
-        let answering = Arc::clone(&answering);
+        let responding = Arc::clone(&responding);
         tokio::spawn(async move {
-            let (queues, services) = &*answering;
+            let (queues, services) = &*responding;
             let AuthQuestion {
                 rules,
                 evidence,

@@ -123,7 +123,7 @@ impl Passwords {
         let id = self.known().password_id(&rules, &attempt.credentials);
         let result = match self.result_cell(id, hash_of_customer(self.seed, attempt.client)) {
             Ok(result) => result,
-            Err(refusal) => return refusal,
+            Err(rejection) => return rejection,
         };
         let hash = async || {
             let is_right = self.hash(&rules, &attempt, id).await;
@@ -132,7 +132,7 @@ impl Passwords {
         };
         let is_right = match result.get_or_try_init(hash).await {
             Ok(is_right) => is_right,
-            Err(refusal) => return refusal,
+            Err(rejection) => return rejection,
         };
         // The client may have been locked out while it waited for the hash of another request.
         if let Err(denial) = rules.check_attempt(&attempt) {
@@ -149,11 +149,11 @@ impl Passwords {
     /// password or the request may not wait.
     fn result_cell(&self, id: PasswordId, client: u64) -> Result<Arc<OnceCell<bool>>, AuthResult> {
         let mut waiting = self.waiting();
-        let of_client = waiting.values().filter(|(first, _)| *first == client);
+        let for_client = waiting.values().filter(|(first, _)| *first == client);
         let is_full = match waiting.get(&id) {
             Some((_, result)) => Arc::strong_count(result) > WAITING_MAX,
             None if waiting.len() >= WAITING_MAX / 2
-                && of_client.count() >= WAITING_OF_CLIENT_MAX =>
+                && for_client.count() >= WAITING_OF_CLIENT_MAX =>
             {
                 return Err(AuthResult::Denied(Denial::Rate(1)));
             }

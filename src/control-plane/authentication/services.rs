@@ -80,7 +80,7 @@ pub(super) struct Services {
     warned: Mutex<(Throttle<Instant>, u64)>,
 }
 
-struct Answer {
+struct ServiceResponse {
     status: u16,
     fields: Vec<(String, Vec<u8>)>,
     body: Vec<u8>,
@@ -119,9 +119,9 @@ impl Services {
             return AuthResult::Failed;
         };
         match timeout(forward.timeout, self.exchange(service, request)).await {
-            Ok(Ok(answer)) => match answer.status {
-                500.. => self.failed(service, &format!("it responded with {}", answer.status)),
-                _ => answer.judge(rules, forward),
+            Ok(Ok(response)) => match response.status {
+                500.. => self.failed(service, &format!("it responded with {}", response.status)),
+                _ => response.judge(rules, forward),
             },
             Ok(Err(error)) => self.failed(service, &error.to_string()),
             Err(_) => self.failed(service, "no response in time"),
@@ -151,19 +151,19 @@ impl Services {
         AuthResult::Failed
     }
 
-    async fn exchange(&self, service: &Arc<str>, request: &[u8]) -> io::Result<Answer> {
-        let answered = match self.idle_connection(service) {
+    async fn exchange(&self, service: &Arc<str>, request: &[u8]) -> io::Result<ServiceResponse> {
+        let responded = match self.idle_connection(service) {
             Some(stream) => talk(stream, request).await.ok(),
             None => None,
         };
-        let (answer, stream) = match answered {
-            Some(answered) => answered,
+        let (response, stream) = match responded {
+            Some(responded) => responded,
             None => talk(self.connect(service).await?, request).await?,
         };
         if let Some(stream) = stream {
             self.keep(service, stream);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn connect(&self, service: &Arc<str>) -> io::Result<TcpStream> {
@@ -259,7 +259,7 @@ fn is_quiet(stream: &TcpStream) -> bool {
     read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
 }
 
-impl Answer {
+impl ServiceResponse {
     fn judge(self, rules: &AuthRules, forward: &ForwardAuth) -> AuthResult {
         let is_ext_authz = forward.protocol == AuthProtocol::ExtAuthz;
         match self.status {
@@ -270,7 +270,7 @@ impl Answer {
                     .map(|(name, value)| HeaderLine::from_bytes(name, value));
                 rules.admit(copied.collect(), self.fields_named(&["set-cookie"]))
             }
-            201..=299 if is_ext_authz => rules.refuse(403, None, Vec::new()),
+            201..=299 if is_ext_authz => rules.reject(403, None, Vec::new()),
             200..=299 => {
                 let copied = forward.set_header.iter().flat_map(|header| {
                     let fields = self.fields.iter();
@@ -296,7 +296,7 @@ impl Answer {
                     .unwrap_or("text/plain; charset=utf-8");
                 let text = String::from_utf8_lossy(&self.body).into_owned();
                 let page = (!text.is_empty()).then_some((kind.to_owned(), text));
-                rules.refuse(self.status, page, self.fields_named(&PASSED_ON))
+                rules.reject(self.status, page, self.fields_named(&PASSED_ON))
             }
             _ => AuthResult::Failed,
         }
@@ -316,12 +316,15 @@ fn is_for_backend(name: &str) -> bool {
     is_changeable_header(&name) && !name.starts_with("content-") && !OF_RESPONSE.contains(&&*name)
 }
 
-fn refused(refusal: weir_http::Refusal) -> io::Error {
-    io::Error::other(refusal.reason.name())
+fn rejected(rejection: weir_http::Rejection) -> io::Error {
+    io::Error::other(rejection.reason.name())
 }
 
 /// Sends a request and reads the response. Returns the connection if it can be used again.
-async fn talk(mut stream: TcpStream, request: &[u8]) -> io::Result<(Answer, Option<TcpStream>)> {
+async fn talk(
+    mut stream: TcpStream,
+    request: &[u8],
+) -> io::Result<(ServiceResponse, Option<TcpStream>)> {
     stream.set_nodelay(true)?;
     stream.write_all(request).await?;
     let mut bytes = Vec::with_capacity(4096);
@@ -351,23 +354,23 @@ async fn talk(mut stream: TcpStream, request: &[u8]) -> io::Result<(Answer, Opti
         if body.is_oversized() {
             return Err(io::Error::other("the response is too long"));
         }
-        let taken = body.transcode(&bytes, &mut content).map_err(refused)?;
+        let taken = body.transcode(&bytes, &mut content).map_err(rejected)?;
         if body.is_done() {
             break taken == bytes.len();
         }
         bytes.clear();
         if stream.read_buf(&mut bytes).await? == 0 {
-            body.finish_at_eof(&mut content).map_err(refused)?;
+            body.finish_at_eof(&mut content).map_err(rejected)?;
             break false;
         }
     };
-    let answer = Answer {
+    let response = ServiceResponse {
         status: head.status,
         fields: head.fields,
         body: content,
     };
     let is_reusable = is_clean && head.keeps_alive && head.framing != Framing::UntilClose;
-    Ok((answer, is_reusable.then_some(stream)))
+    Ok((response, is_reusable.then_some(stream)))
 }
 
 /// Reads a response head; returns `None` if it is incomplete.
@@ -390,7 +393,7 @@ fn read_head(bytes: &[u8], method: Method) -> io::Result<Option<ResponseStart>> 
             length: head.head_len(),
         })),
         Err(NoHead::Partial) => Ok(None),
-        Err(NoHead::Refused(refusal)) => Err(refused(refusal)),
+        Err(NoHead::Rejected(rejection)) => Err(rejected(rejection)),
     }
 }
 
@@ -415,14 +418,14 @@ mod tests {
         let limits = Arc::new(ClientLimits::new(1));
         let rules = AuthRules::new(&Authentication::Forward(forward.clone()), &limits);
         let fields = [("X-User", "other"), ("X-Auth-User", "alice")];
-        let answer = Answer {
+        let response = ServiceResponse {
             status: 204,
             fields: fields
                 .map(|(name, value)| (name.into(), value.into()))
                 .into(),
             body: Vec::new(),
         };
-        let AuthResult::Admitted(grant) = answer.judge(&rules, &forward) else {
+        let AuthResult::Admitted(grant) = response.judge(&rules, &forward) else {
             panic!("not admitted");
         };
         let head = b"GET / HTTP/1.1\r\nHost: h\r\nX-User: root\r\n\r\n";
@@ -442,7 +445,7 @@ mod tests {
         let limits = Arc::new(ClientLimits::new(1));
         let rules = AuthRules::new(&Authentication::Forward(forward.clone()), &limits);
         let response = b"HTTP/1.1 200 OK\r\nX-User: Jos\xe9\r\n\r\n";
-        let response = Answer {
+        let response = ServiceResponse {
             status: 200,
             fields: read_head(response, Method::Get).unwrap().unwrap().fields,
             body: Vec::new(),
@@ -464,17 +467,17 @@ mod tests {
         let limits = Arc::new(ClientLimits::new(1));
         let rules = AuthRules::new(&Authentication::Forward(forward.clone()), &limits);
         let fields = [("X-User", "alice"), ("Content-Length", "0"), ("Host", "x")];
-        let [admitted, refused] = [200, 204].map(|status| {
-            let answer = Answer {
+        let [admitted, rejected] = [200, 204].map(|status| {
+            let response = ServiceResponse {
                 status,
                 fields: fields
                     .map(|(name, value)| (name.into(), value.into()))
                     .into(),
                 body: Vec::new(),
             };
-            answer.judge(&rules, &forward)
+            response.judge(&rules, &forward)
         });
-        assert!(matches!(refused, AuthResult::Refused(_)));
+        assert!(matches!(rejected, AuthResult::Rejected(_)));
         let AuthResult::Admitted(grant) = admitted else {
             panic!("not admitted");
         };
@@ -566,14 +569,14 @@ mod tests {
             },
             ..ForwardAuth::default()
         };
-        let answers = service("/verify");
+        let responses = service("/verify");
         let hangs = service("/slow");
         let limits = Arc::new(ClientLimits::new(1));
-        let rules = AuthRules::new(&Authentication::Forward(answers.clone()), &limits);
+        let rules = AuthRules::new(&Authentication::Forward(responses.clone()), &limits);
         tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
-            stream.write_all(answer).await.unwrap();
+            let response = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
+            stream.write_all(response).await.unwrap();
         });
         let services = Services::new(slow_dns);
         let places = services.url_semaphore(&hangs.url);
@@ -581,7 +584,7 @@ mod tests {
         let result = services.ask(&rules, &hangs, b"").await;
         assert!(matches!(result, AuthResult::Failed));
         let result = services
-            .ask(&rules, &answers, b"GET / HTTP/1.1\r\n\r\n")
+            .ask(&rules, &responses, b"GET / HTTP/1.1\r\n\r\n")
             .await;
         assert!(matches!(result, AuthResult::Admitted(_)), "{result:?}");
     }

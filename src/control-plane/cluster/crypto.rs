@@ -66,7 +66,7 @@ pub struct ClusterKeys {
 
 const KEY_FIX: &str = "write 64 hexadecimal digits (`openssl rand -hex 32`)";
 
-/// The reason why a text is not a valid list of keys.
+/// The reason why a string is not a valid list of keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// No line has a key.
@@ -288,8 +288,8 @@ mod tests {
             (&key.replacen('a', "g", 1), KeyError::Shape(1)),
             (&format!("{key}\n").repeat(KEYS_MAX + 1), KeyError::TooMany),
         ];
-        for (text, mistake) in cases {
-            assert_eq!(ClusterKeys::parse(text, "weir").err(), Some(mistake));
+        for (text, error) in cases {
+            assert_eq!(ClusterKeys::parse(text, "weir").err(), Some(error));
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::facts::{Fact, FactMessage, FactTable, Topic, UNKNOWN_MAX};
 use super::wire::{MalformedValue, WireReader, put_text};
-use super::{Moment, NodeIdentity, hash_texts};
+use super::{Moment, NodeIdentity, hash_strings};
 
 /// Pause between two reviews of all results.
 const REVIEW_AFTER: Duration = Duration::from_secs(1);
@@ -45,10 +45,10 @@ pub struct ExternalResults {
 impl ExternalResults {
     /// Records a result that was reported to this node.
     pub fn report(&mut self, backend: GroupAndBackend, has_failed: bool, unix_micros: u64) {
-        let key = hash_texts(&[&backend.0, &backend.1]);
+        let key = hash_strings(&[&backend.0, &backend.1]);
         let known = self
             .table
-            .of_all(key)
+            .all_nodes(key)
             .map(|result| result.version.saturating_add(1));
         let version = known.fold(unix_micros, u64::max);
         self.table.set(
@@ -81,7 +81,7 @@ impl ExternalResults {
             .collect()
     }
 
-    /// Reviews some results, because backends come and go and a change may have been refused.
+    /// Reviews some results, because backends come and go and a change may have been rejected.
     /// Returns those that this node must apply.
     pub fn step(&mut self, has_failed: HasFailed<'_>, now: Moment) -> Vec<ExternalResult> {
         let mut due = Vec::new();
@@ -111,12 +111,12 @@ impl ExternalResults {
     }
 
     /// Takes the latest result as this node's own, if it has the backend. Returns the result if it
-    /// is the first one, or the opposite of the former one.
+    /// is the first one, or the opposite of the previous one.
     fn take_latest(&mut self, key: u64, has_failed: HasFailed<'_>) -> Option<ExternalResult> {
         let before = self.table.own(key).map(|result| result.has_failed);
         let latest = self
             .table
-            .of_all(key)
+            .all_nodes(key)
             .max()
             .filter(|result| has_failed(&result.backend).is_some())
             .cloned();
@@ -145,7 +145,7 @@ impl Fact for ExternalResult {
         let group = from.text(usize::MAX)?;
         let id = from.text(usize::MAX)?;
         // A later report must be able to exceed the version.
-        let is_valid = kind <= 2 && version <= version_max && key == hash_texts(&[group, id]);
+        let is_valid = kind <= 2 && version <= version_max && key == hash_strings(&[group, id]);
         if !is_valid {
             return Err(MalformedValue);
         }
@@ -162,7 +162,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::facts::PresentNode;
+    use crate::facts::ActiveNode;
 
     /// A node, and whether each of its backends is marked as failed.
     struct TestNode {
@@ -201,7 +201,7 @@ mod tests {
 
         /// Takes a step, and delivers the messages to the only other node that is present.
         fn step(&mut self, other: &mut TestNode, now: Moment) {
-            self.results.table.look_around(&[PresentNode {
+            self.results.table.look_around(&[ActiveNode {
                 member: &other.member,
                 heard: Some(now),
                 serves: true,
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn result_is_applied_later_if_the_backend_was_unknown_or_the_change_was_refused() {
+    fn result_is_applied_later_if_the_backend_was_unknown_or_the_change_was_rejected() {
         let [mut one, mut other] = ["one", "other"].map(node);
         other.failed.remove(&backend(1));
         one.report(1, true, 5);

@@ -22,8 +22,8 @@ pub fn fuzz_datagram(bytes: &[u8]) {
         seed: [7; 32],
     };
     let mut circle = Membership::new(setting, Duration::ZERO);
-    let refused = circle.handle(bytes, Duration::ZERO);
-    assert_eq!(refused, Err(DatagramRejection::Foreign));
+    let rejected = circle.handle(bytes, Duration::ZERO);
+    assert_eq!(rejected, Err(DatagramRejection::Foreign));
     for (now, generation) in [
         (0, None),
         (0, Some(1)),

@@ -2,12 +2,12 @@
 
 use xxhash_rust::xxh3::Xxh3;
 
-/// Hashes the texts together with their lengths, so that it matters where one text ends and the
+/// Hashes the strings together with their lengths, so that it matters where one text ends and the
 /// next begins.
 #[must_use]
-pub fn hash_texts(texts: &[&str]) -> u64 {
+pub fn hash_strings(strings: &[&str]) -> u64 {
     let mut hasher = Xxh3::new();
-    for text in texts {
+    for text in strings {
         hasher.update(&(text.len() as u64).to_le_bytes());
         hasher.update(text.as_bytes());
     }

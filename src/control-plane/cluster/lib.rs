@@ -37,7 +37,7 @@ use strum::{IntoStaticStr, VariantArray};
 pub use crypto::{ClusterKeys, KEYS_MAX, KeyError, derived_keys};
 pub use external_results::{ExternalResult, ExternalResults, GroupAndBackend, HasFailed};
 pub use facts::FACT_BYTES_MAX;
-pub use key::hash_texts;
+pub use key::hash_strings;
 pub use lag::{Behind, RevisionLag};
 pub use member::NodeIdentity;
 pub use membership::{Membership, NodeSettings, PeerMessage};

@@ -18,7 +18,7 @@ use weir_base::counted_request::CountedRequest;
 
 use super::crypto::{ClusterKeys, DecryptedDatagram, Nonce, Recipient};
 use super::external_results::ExternalResult;
-use super::facts::{Fact, FactMessage, FactTable, PresentNode, Topic};
+use super::facts::{ActiveNode, Fact, FactMessage, FactTable, Topic};
 use super::member::NodeIdentity;
 use super::peers::{Peer, Peers};
 use super::quota::QuotaMessage;
@@ -76,7 +76,7 @@ pub(super) enum DatagramKind {
     /// Informs the receiver that the sender knows a later generation of the receiver.
     Stale = 3,
     Swim = 4,
-    /// Answers a `Hello`.
+    /// Responds to a `Hello`.
     Welcome = 5,
     /// Requests that small rate limits have admitted.
     Rates = 7,
@@ -226,7 +226,7 @@ impl Membership {
                 // This node's own `Hello` has come back, because its address is among the seeds.
                 return Ok(());
             }
-            // The `Hello` is answered, so that the other node notices the conflict as well.
+            // The `Hello` gets a reply, so that the other node notices the conflict as well.
             if kind == DatagramKind::Hello {
                 self.send(&sender, DatagramKind::Welcome, &[]);
             }
@@ -235,7 +235,7 @@ impl Membership {
         match opened.generation {
             None if kind == DatagramKind::Hello => {
                 from.end()?;
-                self.answer_hello(&sender, now);
+                self.reply_to_hello(&sender, now);
                 return Ok(());
             }
             Some(_) if kind == DatagramKind::Hello => return Err(DatagramRejection::Malformed),
@@ -252,7 +252,7 @@ impl Membership {
         }
         if let Err(rejection) = self.peers.admit(&sender, number, now) {
             if rejection == DatagramRejection::Stale {
-                self.answer_stale(&sender, now);
+                self.reply_to_stale(&sender, now);
             }
             return Err(rejection);
         }
@@ -266,7 +266,7 @@ impl Membership {
         result
     }
 
-    /// Returns the highest generation, and the highest count of an agent's answer, that is accepted
+    /// Returns the highest generation, and the highest count of an agent's reply, that is accepted
     /// from other nodes.
     pub(super) fn highest_number(&self, now: Moment) -> u64 {
         let micros = u64::try_from((now + AHEAD_MAX).as_micros()).unwrap_or(u64::MAX);
@@ -374,10 +374,10 @@ impl Membership {
 
     /// Returns the nodes that are present, each with the version of its facts on a topic.
     #[must_use]
-    pub fn present(&self, topic: Topic) -> Vec<PresentNode<'_>> {
-        let present = self.peers.there().map(|peer| {
+    pub fn active(&self, topic: Topic) -> Vec<ActiveNode<'_>> {
+        let active = self.peers.there().map(|peer| {
             let state = peer.state.as_ref();
-            PresentNode {
+            ActiveNode {
                 member: &peer.member,
                 heard: peer.heard,
                 serves: state.is_some_and(|state| state.phase == NodePhase::Serving),
@@ -386,7 +386,7 @@ impl Membership {
                     .unwrap_or(0),
             }
         });
-        present.collect()
+        active.collect()
     }
 
     /// Sends the messages of a table. Every report contains its version from now on, so that other
@@ -489,17 +489,17 @@ impl Membership {
         }
     }
 
-    /// Answers a `Hello`, which may be a replay. So its sender becomes a peer only later, when it
-    /// sends a datagram that is addressed to this node.
-    fn answer_hello(&mut self, sender: &NodeIdentity, now: Moment) {
+    /// Responds to a `Hello`, which may be a replay. So its sender becomes a peer only later, when
+    /// it sends a datagram that is addressed to this node.
+    fn reply_to_hello(&mut self, sender: &NodeIdentity, now: Moment) {
         if self.peers.has_later_life(sender) {
-            self.answer_stale(sender, now)
+            self.reply_to_stale(sender, now)
         } else {
             self.send(sender, DatagramKind::Welcome, &[])
         }
     }
 
-    fn answer_stale(&mut self, sender: &NodeIdentity, now: Moment) {
+    fn reply_to_stale(&mut self, sender: &NodeIdentity, now: Moment) {
         if let Some(generation) = self.peers.later_life(&sender.name, now) {
             self.send(sender, DatagramKind::Stale, &generation.to_be_bytes());
         }

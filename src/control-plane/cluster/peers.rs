@@ -18,19 +18,19 @@ use super::swim::{REMEMBER_FOR, REMEMBERED_MAX, SUSPECT_FOR};
 use super::version::{Formats, NodeVersion};
 use super::{DatagramRejection, Moment};
 
-/// Shortest interval between two `Stale` answers to one node.
+/// Shortest interval between two `Stale` responses to one node.
 const TELL_STALE_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum PeerStatus {
-    /// It answers.
+    /// It responds.
     Alive,
     /// It was suspected, and has not proved in time that it is alive.
     Dead,
     /// It has left on purpose.
     Left,
-    /// It did not answer another node, and may still prove that it is alive.
+    /// It did not respond to another node, and may still prove that it is alive.
     Suspect,
 }
 

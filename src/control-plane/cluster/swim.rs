@@ -19,7 +19,7 @@ use super::{DATAGRAM_BYTES_MAX, DatagramRejection, Moment, NAME_BYTES_MAX, NODES
 /// Interval between two probes of a member.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Longest wait for an answer before other nodes are asked to probe.
+/// Longest wait for a response before other nodes are asked to probe.
 const PROBE_RTT: Duration = Duration::from_millis(400);
 
 /// Time that a suspected node has to prove that it is alive before it counts as dead.

@@ -56,7 +56,7 @@ impl<'a> WireReader<'a> {
         self.0.split_off(..length).ok_or(MalformedValue)
     }
 
-    /// Reads a text of at most `max` bytes.
+    /// Reads a string of at most `max` bytes.
     pub(super) fn text(&mut self, max: usize) -> Result<&'a str, MalformedValue> {
         let length = usize::from(self.u8()?);
         let text = std::str::from_utf8(self.bytes(length)?).map_err(|_| MalformedValue)?;

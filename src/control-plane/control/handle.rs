@@ -3,7 +3,7 @@
 //!
 //! Reading returns the most recently published state and never waits. A change is sent to the
 //! control loop, which makes all changes together that wait. If too many are waiting, a further one
-//! is refused at once.
+//! is rejected at once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -55,7 +55,7 @@ impl ReloadRequests {
 
     /// Returns why the last reload was rejected, if it was.
     #[must_use]
-    pub fn last_refusal(&self) -> Option<String> {
+    pub fn last_rejection(&self) -> Option<String> {
         self.done.borrow().as_ref().err().cloned()
     }
 

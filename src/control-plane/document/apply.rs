@@ -483,8 +483,8 @@ pub(super) fn misshapen<T>(
     problem: &str,
     fix: impl Into<String>,
 ) -> Result<T, OperationError> {
-    let mistake = ObjectError::new(path, field, problem, fix);
-    Err(OperationError::Shape(mistake))
+    let error = ObjectError::new(path, field, problem, fix);
+    Err(OperationError::Shape(error))
 }
 
 /// Applies a merge patch (RFC 7386).

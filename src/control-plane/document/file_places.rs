@@ -68,12 +68,12 @@ pub fn keys_set_by(ops: &[Operation]) -> Vec<SetKey> {
 
 pub(super) fn lines_that_differ(
     document: &Document,
-    present: &Document,
+    current: &Document,
     keys: &[SetKey],
 ) -> Vec<String> {
     let lines = keys.iter().filter_map(|SetKey { path, key }| {
         let value = document.value(path)?.get(key)?;
-        if present.value(path)?.get(key) == Some(value) {
+        if current.value(path)?.get(key) == Some(value) {
             return None;
         }
         let places = document.places.0.get(path)?;
@@ -89,7 +89,7 @@ pub(super) fn lines_that_differ(
 /// Returns a key with its value as in a file, if it fits a line.
 fn assignment(key: &str, value: &Value) -> String {
     const LENGTH_MAX: usize = 100;
-    let section = sections_to_toml(vec![(key.to_owned().into(), Shown::of_json(value))]);
+    let section = sections_to_toml(vec![(key.to_owned().into(), Shown::from_json(value))]);
     let text = section.trim_end();
     if value.is_object() || text.contains('\n') || text.len() > LENGTH_MAX {
         format!("other {key}")
@@ -116,8 +116,8 @@ mod tests {
             let path = path.parse().unwrap();
             let value = value.as_object().unwrap().clone();
             let ops = [Operation::Patch { path, value }];
-            let present = file.document.apply(&ops).unwrap();
-            (file.document).lines_that_differ(&present, &keys_set_by(&ops))
+            let current = file.document.apply(&ops).unwrap();
+            (file.document).lines_that_differ(&current, &keys_set_by(&ops))
         };
         let lines = changed(
             "sites/shop",

@@ -232,10 +232,10 @@ impl Document {
         let writes = differences.flat_map(|(path, before, now)| {
             stored_maps::writes(path, before.map(Arc::as_ref), now.map(Arc::as_ref))
         });
-        let of_trial = self.trial.writes_since(&before.trial, &mut |_, _| None);
+        let for_trial = self.trial.writes_since(&before.trial, &mut |_, _| None);
         writes
             .chain(self.applied_since(before))
-            .chain(of_trial)
+            .chain(for_trial)
             .collect()
     }
 
@@ -284,7 +284,7 @@ impl Document {
     }
 
     /// Returns the value of an object, without the objects in it. In place of the map of a shard
-    /// rule it has a text that is the same for equal maps.
+    /// rule it has a string that is the same for equal maps.
     #[must_use]
     pub fn value(&self, path: &ObjectPath) -> Option<&Section> {
         self.entries.get(path).map(|entry| &entry.value)
@@ -532,10 +532,10 @@ impl Document {
         merge::undone_by(self, next, file)
     }
 
-    /// Returns the lines of this file whose values differ from `present`, for these keys: what the
+    /// Returns the lines of this file whose values differ from `current`, for these keys: what the
     /// next reload would bring back.
-    pub fn lines_that_differ(&self, present: &Document, keys: &[SetKey]) -> Vec<String> {
-        file_places::lines_that_differ(self, present, keys)
+    pub fn lines_that_differ(&self, current: &Document, keys: &[SetKey]) -> Vec<String> {
+        file_places::lines_that_differ(self, current, keys)
     }
 
     /// Returns where the map of a shard rule leads this key: `{"group": "g"}` or
@@ -670,16 +670,16 @@ impl Entry {
             return Cow::Borrowed(&self.value);
         }
         let map = self.map().map(SharedMap::to_list);
-        let former = self.handover_map().map(SharedMap::to_list);
-        Cow::Owned(self.with_lists(map, former))
+        let previous = self.handover_map().map(SharedMap::to_list);
+        Cow::Owned(self.with_lists(map, previous))
     }
 
     /// Returns the value with these lists in place of its map and that of its handover.
-    fn with_lists(&self, map: Option<Value>, former: Option<Value>) -> Section {
+    fn with_lists(&self, map: Option<Value>, previous: Option<Value>) -> Section {
         let mut value = self.value.clone();
         value.extend(map.map(|map| (MAP_KEY.to_owned(), map)));
         if let Some(Value::Object(handover)) = value.get_mut(HANDOVER_KEY) {
-            handover.extend(former.map(|former| (MAP_KEY.to_owned(), former)));
+            handover.extend(previous.map(|previous| (MAP_KEY.to_owned(), previous)));
         }
         value
     }

@@ -178,7 +178,7 @@ impl fmt::Display for ObjectPath {
     }
 }
 
-/// The error for a text that is not the path of an object.
+/// The error for a string that is not the path of an object.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not the path of an object")]
 pub struct InvalidPath;
@@ -213,7 +213,7 @@ impl FromStr for ObjectPath {
     }
 }
 
-/// Reports whether a text can be a name in a path.
+/// Reports whether a string can be a name in a path.
 #[must_use]
 pub fn is_name(text: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&text.len())
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_no_paths() {
+    fn other_strings_are_no_paths() {
         for text in [
             "",
             "/",

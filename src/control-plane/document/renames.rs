@@ -131,8 +131,8 @@ impl<'d> RenameCandidate<'d> {
             (_, Some(Value::Array(addresses))) => addresses.iter().collect(),
             (_, address) => address.into_iter().collect(),
         };
-        let texts = addresses.into_iter().filter_map(Value::as_str);
-        texts.map(|text| (self.path.family(), text)).collect()
+        let strings = addresses.into_iter().filter_map(Value::as_str);
+        strings.map(|text| (self.path.family(), text)).collect()
     }
 }
 

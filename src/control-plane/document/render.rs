@@ -51,7 +51,7 @@ fn is_hidden(value: &serde_json::Value) -> bool {
 }
 
 fn shown(key: &str, value: &serde_json::Value) -> ShownKey {
-    (key.to_owned().into(), Shown::of_json(value))
+    (key.to_owned().into(), Shown::from_json(value))
 }
 
 /// Does the same as [`shown`], with the maps of a shard rule in place of their fingerprints. Their
@@ -61,7 +61,7 @@ fn shown_with_maps(entry: &Entry, key: &str, value: &serde_json::Value) -> Shown
         && let Some(map) = with_fingerprint(&entry.maps, value)
     {
         let entries =
-            (0..map.len()).map(|position| Shown::of_json(&map.entry(position)).into_value());
+            (0..map.len()).map(|position| Shown::from_json(&map.entry(position)).into_value());
         (
             MAP_KEY.into(),
             Shown::Value(toml::Value::Array(entries.collect())),
@@ -95,7 +95,7 @@ fn section(document: &Document, path: &ObjectPath, entry: &Entry) -> Vec<ShownKe
         .name()
         .map(|name| serde_json::Value::from(&**name))
         .filter(|name| address != Some(name))
-        .map(|name| (path.name_key().into(), Shown::of_json(&name)));
+        .map(|name| (path.name_key().into(), Shown::from_json(&name)));
     let keys = value
         .iter()
         .filter(|(key, _)| *key != HEALTH_KEY)

@@ -89,7 +89,7 @@ pub(super) fn sealed_records_since(
     mut nonce: impl FnMut() -> [u8; NONCE_BYTES],
 ) -> Vec<(String, Option<Vec<u8>>)> {
     let seal = &mut |place: &str, text: &str| vault.seal(place, text, nonce());
-    let of_trial = document.trial.writes_since(&before.trial, seal);
+    let for_trial = document.trial.writes_since(&before.trial, seal);
     let writes = document
         .differences_from(before)
         .flat_map(|(path, old, now)| {
@@ -99,7 +99,7 @@ pub(super) fn sealed_records_since(
         });
     writes
         .chain(document.applied_since(before))
-        .chain(of_trial)
+        .chain(for_trial)
         .collect()
 }
 
@@ -404,11 +404,11 @@ mod tests {
     }
 
     #[test]
-    fn a_hidden_secret_that_stands_for_none_is_refused() {
+    fn a_hidden_secret_that_stands_for_none_is_rejected() {
         let shown = document().without_secrets();
         let empty = restore_secrets(Document::default(), &Document::default());
-        let mistakes = validate(&Section::new(), &restore_secrets(shown, &empty)).unwrap_err();
-        assert!(mistakes[0].problem.contains("is hidden"), "{mistakes:?}");
+        let errors = validate(&Section::new(), &restore_secrets(shown, &empty)).unwrap_err();
+        assert!(errors[0].problem.contains("is hidden"), "{errors:?}");
     }
 
     #[test]

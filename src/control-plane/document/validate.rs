@@ -10,7 +10,7 @@ use weir_config::{
     BackendChanges, Config, ConfigErrors, KUBERNETES_PREFIX, MapChanges, Object, ObjectChanges,
     Problem, ProblemKind, SITE_DEFAULTS, ShardChanges,
 };
-use weir_planner::compile::RefusedBackend;
+use weir_planner::compile::RejectedBackend;
 
 use super::difference::Difference;
 use super::path::{Family, ObjectPath};
@@ -50,14 +50,14 @@ impl ObjectError {
     }
 }
 
-impl From<&RefusedBackend> for ObjectError {
-    fn from(refused: &RefusedBackend) -> ObjectError {
-        let family = Family::Backends(Arc::clone(&refused.group));
+impl From<&RejectedBackend> for ObjectError {
+    fn from(rejected: &RejectedBackend) -> ObjectError {
+        let family = Family::Backends(Arc::clone(&rejected.group));
         ObjectError::new(
-            &family.member(&refused.backend),
+            &family.member(&rejected.backend),
             "address",
-            format!("{} {}", refused.address, refused.refusal),
-            refused.refusal.fix(),
+            format!("{} {}", rejected.address, rejected.rejection),
+            rejected.rejection.fix(),
         )
     }
 }
@@ -118,7 +118,7 @@ pub fn validate(process: &Section, document: &Document) -> Result<Config, Vec<Ob
             .map(|(key, family)| (*key, objects(document, family)))
             .collect(),
     };
-    weir_config::load_objects(&root).map_err(mistakes)
+    weir_config::load_objects(&root).map_err(errors)
 }
 
 /// Returns the configuration that `after` describes. `config` must be the one that `before`
@@ -260,14 +260,14 @@ fn shard_changes<'d>(
     before: Option<&Arc<Entry>>,
     entry: &'d Entry,
 ) -> ShardChanges<'d> {
-    let Some((map, former)) = entry.map().zip(before.and_then(|before| before.map())) else {
+    let Some((map, previous)) = entry.map().zip(before.and_then(|before| before.map())) else {
         return ShardChanges {
             rule: object(path, entry, Vec::new()),
             map: None,
             handover_map: None,
         };
     };
-    let (changes, entries) = map_changes(map, former);
+    let (changes, entries) = map_changes(map, previous);
     let (handover_map, of_handover) = entry
         .handover_map()
         .map(|handover_map| map_changes(handover_map, map))
@@ -324,11 +324,11 @@ fn backend_changes<'d>(
     }
 }
 
-fn mistakes(errors: ConfigErrors) -> Vec<ObjectError> {
+fn errors(errors: ConfigErrors) -> Vec<ObjectError> {
     let ConfigErrors { errors, more, .. } = errors;
-    let mut mistakes: Vec<ObjectError> = errors.into_iter().map(ObjectError::from).collect();
+    let mut problems: Vec<ObjectError> = errors.into_iter().map(ObjectError::from).collect();
     if more > 0 {
-        mistakes.push(ObjectError {
+        problems.push(ObjectError {
             object: None,
             field: String::new(),
             problem: format!("there are {more} more errors"),
@@ -336,7 +336,7 @@ fn mistakes(errors: ConfigErrors) -> Vec<ObjectError> {
             missing: None,
         });
     }
-    mistakes
+    problems
 }
 
 /// Returns the members of a family in order, with their parts.
@@ -388,13 +388,13 @@ fn object<'d>(
         name: name.filter(|(key, name)| {
             *key != "id" || address.and_then(|address| address.as_str()) != Some(name)
         }),
-        value: of_health(entry.whole_value()),
+        value: health_settings(entry.whole_value()),
         parts,
     }
 }
 
 /// Returns the settings of a backend as the planner sees them: a failed one is in maintenance.
-fn of_health(mut settings: Cow<'_, Section>) -> Cow<'_, Section> {
+fn health_settings(mut settings: Cow<'_, Section>) -> Cow<'_, Section> {
     if settings
         .get(HEALTH_KEY)
         .is_some_and(|health| health == "failed")

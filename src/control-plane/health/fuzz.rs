@@ -1,12 +1,12 @@
 //! Fuzz entry points: they accept any bytes, and panic if an invariant is violated.
 //!
-//! Only the first line of an agent's answer counts, whatever follows it, and letter case does not
+//! Only the first line of an agent's reply counts, whatever follows it, and letter case does not
 //! matter. A reason is bounded and printable.
 
 use super::agent::{AgentLine, LINE_BYTES_MAX, parse};
 use super::status::Opinion;
 
-/// Parses the bytes as an answer of an agent.
+/// Parses the bytes as a reply of an agent.
 pub fn fuzz_agent(bytes: &[u8]) {
     let line = parse(bytes);
     if let Ok(AgentLine {

@@ -51,7 +51,7 @@ pub struct MetricsPage {
 pub fn read(text: &str, names: &MetricNames<'_>) -> MetricsPage {
     let mut page = MetricsPage::default();
     let mut seconds = None;
-    let mut answers = None;
+    let mut responses = None;
     for (name, value) in text.lines().take(LINES_MAX).filter_map(sample) {
         let latency_part = names.latency.and_then(|latency| name.strip_prefix(latency));
         let place = if names.active == Some(name) {
@@ -65,13 +65,13 @@ pub fn read(text: &str, names: &MetricNames<'_>) -> MetricsPage {
         } else if latency_part == Some("_sum") {
             &mut seconds
         } else if latency_part == Some("_count") {
-            &mut answers
+            &mut responses
         } else {
             continue;
         };
         *place = Some(place.unwrap_or(0.0) + value);
     }
-    page.latency = seconds.zip(answers);
+    page.latency = seconds.zip(responses);
     page
 }
 
@@ -134,11 +134,13 @@ impl MetricsReader {
             page.latency.map(|one| one.0),
             before.latency.map(|one| one.0),
         );
-        let answers = growth(
+        let responses = growth(
             page.latency.map(|one| one.1),
             before.latency.map(|one| one.1),
         );
-        let latency = seconds.zip(answers).filter(|(_, answers)| *answers > 0.0);
+        let latency = seconds
+            .zip(responses)
+            .filter(|(_, responses)| *responses > 0.0);
         LoadReport {
             active: page.active,
             // Some exporters use 0 for "no limit".
@@ -146,7 +148,7 @@ impl MetricsReader {
             cpu,
             memory: page.memory,
             latency_ms: latency
-                .map(|(seconds, answers)| seconds / answers * 1000.0)
+                .map(|(seconds, responses)| seconds / responses * 1000.0)
                 .filter(|millis| millis.is_finite()),
         }
     }

@@ -218,14 +218,14 @@ impl Opinions {
 
     /// Returns the problem that a source reports; of several, the most restrictive.
     fn against(&self, source: HealthSource) -> Option<(HealthStatus, HealthReason)> {
-        let of_node = source == HealthSource::Node;
+        let from_node = source == HealthSource::Node;
         match (self.admin_state_from(source), self.for_source(source)) {
-            (OperatorState::Maint, _) if of_node => {
+            (OperatorState::Maint, _) if from_node => {
                 Some((HealthStatus::Maint, "maintenance on this node only".into()))
             }
             (OperatorState::Maint, _) => Some((HealthStatus::Maint, "maintenance".into())),
             (_, Opinion::Down(why)) => Some((HealthStatus::Down, why.clone())),
-            (OperatorState::Drain, _) if of_node => {
+            (OperatorState::Drain, _) if from_node => {
                 Some((HealthStatus::Drain, "draining on this node only".into()))
             }
             (OperatorState::Drain, _) => Some((HealthStatus::Drain, "draining".into())),

@@ -133,13 +133,13 @@ impl OpenedFiles {
         self.note(&pattern.with_file_name("."));
         let paths =
             matching(&pattern).map_err(|error| format!("{}: {error}", pattern.display()))?;
-        let texts = paths.into_iter().map(|path| {
+        let strings = paths.into_iter().map(|path| {
             let name = path.display().to_string();
             self.text(&path)
                 .map(|text| (name.clone(), text))
                 .map_err(|error| format!("{name}: {error}"))
         });
-        texts.collect()
+        strings.collect()
     }
 
     fn text(&self, path: &Path) -> io::Result<String> {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn included_files_are_read_in_order_and_name_their_mistakes() {
+    fn included_files_are_read_in_order_and_name_their_errors() {
         let folder = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).unwrap();
         fs::create_dir(folder.path().join("conf.d")).unwrap();
@@ -303,8 +303,8 @@ mod tests {
         let (_, config) = read(&path).unwrap();
         let group = &config.groups[0];
         assert_eq!(group.backends_file, Some(inside.join("a.json")));
-        let authorities = group.tls.as_ref().unwrap().ca_file.as_deref();
-        assert_eq!(authorities, Some(Path::new("/ca.pem")));
+        let ca_bundles = group.tls.as_ref().unwrap().ca_file.as_deref();
+        assert_eq!(ca_bundles, Some(Path::new("/ca.pem")));
         assert_eq!(&*config.sites[0].error_pages[0].body, "later");
     }
 

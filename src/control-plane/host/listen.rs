@@ -70,8 +70,8 @@ impl ListenError {
     /// Reports whether the port is one that only root may use.
     #[must_use]
     pub fn is_privileged_port(&self) -> bool {
-        let is_refused = self.source.kind() == io::ErrorKind::PermissionDenied;
-        is_refused && self.address.socket_addr().is_some()
+        let is_rejected = self.source.kind() == io::ErrorKind::PermissionDenied;
+        is_rejected && self.address.socket_addr().is_some()
     }
 
     /// Reports whether the address is that of all IPv6 interfaces, and this machine has no IPv6.

@@ -73,12 +73,12 @@ pub(crate) struct Controller {
     hosts: HostSharing,
     /// The objects that the node has.
     applied: PlannedObjects,
-    /// A translation that the node has refused for a reason that may pass.
+    /// A translation that the node has rejected for a reason that may pass.
     postponed: Option<ClusterPlan>,
     writer: StatusWriter,
     reporter: Reporter,
     leads: bool,
-    /// The scopes that cannot be watched at present.
+    /// The scopes that cannot be watched at the moment.
     interrupted: BTreeSet<WatchScope>,
     is_cache_outdated: bool,
     /// The last write of the cache file.
@@ -123,7 +123,7 @@ struct Reporter {
 /// The result of a change.
 enum ChangeVerdict {
     Made,
-    /// The node has refused something that is left out from now on.
+    /// The node has rejected something that is left out from now on.
     Narrowed,
     Failed,
 }
@@ -200,7 +200,7 @@ impl Controller {
                 _ = upkeep.tick() => self.keep_up().await,
             }
             looked_at = Instant::now();
-            // With only some kinds, routes would be refused for Services that do exist.
+            // With only some kinds, routes would be rejected for Services that do exist.
             if self
                 .known
                 .unlisted()
@@ -422,7 +422,7 @@ impl Controller {
         self.report_ready().await;
     }
 
-    /// Changes the node. If it refuses endpoints or some of the `planned` objects, their causes are
+    /// Changes the node. If it rejects endpoints or some of the `planned` objects, their causes are
     /// left out from now on.
     async fn change(
         &mut self,
@@ -445,12 +445,12 @@ impl Controller {
         let mut is_narrowed = false;
         match (&error, &mut self.translator) {
             (ChangeError::Ending, _) => return ChangeVerdict::Failed,
-            (ChangeError::Invalid(mistakes), translator) => {
-                lines = self.endpoints.reject(mistakes);
+            (ChangeError::Invalid(errors), translator) => {
+                lines = self.endpoints.reject(errors);
                 is_narrowed = translator
                     .as_mut()
-                    .is_some_and(|translator| translator.reject(mistakes, objects));
-                why = mistakes.first().map_or(why, ToString::to_string);
+                    .is_some_and(|translator| translator.reject(errors, objects));
+                why = errors.first().map_or(why, ToString::to_string);
             }
             (ChangeError::Listen { listeners, .. }, Some(translator)) => {
                 for path in objects.keys() {

@@ -33,7 +33,7 @@ pub(crate) struct EndpointWriter {
     budget: usize,
     slices: EndpointSlices,
     /// The addresses that the node does not accept as backends.
-    refused: BTreeSet<SocketAddr>,
+    rejected: BTreeSet<SocketAddr>,
     /// The Services whose endpoints differ from those that the node has.
     moved: BTreeSet<ResourceId>,
     /// The number of pods of each group, by the namespace of its Service.
@@ -57,7 +57,7 @@ impl EndpointWriter {
             zone: settings.zone.as_deref().map(str::to_owned),
             budget: one_namespace(settings, ALL_BACKENDS_MAX),
             slices: EndpointSlices::default(),
-            refused: BTreeSet::new(),
+            rejected: BTreeSet::new(),
             moved: BTreeSet::new(),
             demands: BTreeMap::new(),
             caps: GroupCaps::new(),
@@ -142,14 +142,15 @@ impl EndpointWriter {
         self.count(applied.keys(), applied);
     }
 
-    /// Leaves out the endpoints that the node has refused, and returns a line for the log for each.
-    pub(crate) fn reject(&mut self, mistakes: &[ObjectError]) -> Vec<String> {
-        let lines = mistakes.iter().filter_map(|mistake| {
-            let Some(ObjectPath::Backend { id, .. }) = &mistake.object else {
+    /// Leaves out the endpoints that the node has rejected, and returns a line for the log for
+    /// each.
+    pub(crate) fn reject(&mut self, errors: &[ObjectError]) -> Vec<String> {
+        let lines = errors.iter().filter_map(|error| {
+            let Some(ObjectPath::Backend { id, .. }) = &error.object else {
                 return None;
             };
-            let is_new = self.refused.insert(id.parse().ok()?);
-            is_new.then(|| format!("endpoint {id} is not served: {}", mistake.problem))
+            let is_new = self.rejected.insert(id.parse().ok()?);
+            is_new.then(|| format!("endpoint {id} is not served: {}", error.problem))
         });
         lines.collect()
     }
@@ -267,7 +268,7 @@ impl EndpointWriter {
         let entry = known.entry((&source.service, &source.port));
         entry.or_insert_with(|| {
             self.slices
-                .usable(&source.service, &source.port, zone, &self.refused)
+                .usable(&source.service, &source.port, zone, &self.rejected)
         })
     }
 

@@ -165,8 +165,8 @@ impl WatchScope {
             } else if is_needed_at_home && !namespaces.contains(&settings.namespace) {
                 namespaces.push(Arc::clone(&settings.namespace));
             }
-            let of_kind = namespaces.into_iter();
-            scopes.extend(of_kind.map(|namespace| WatchScope { kind, namespace }));
+            let with_kind = namespaces.into_iter();
+            scopes.extend(with_kind.map(|namespace| WatchScope { kind, namespace }));
         }
         scopes
     }

@@ -24,7 +24,7 @@ pub(crate) struct PlannedObject {
     pub(crate) routes: Vec<Arc<MatchEntry>>,
     /// For a group, the source of its backends. They change often, so they are not planned.
     pub(crate) endpoints: Option<EndpointSource>,
-    /// The resource that is at fault if the node refuses the object.
+    /// The resource that is at fault if the node rejects the object.
     pub(crate) owner: Option<ResourceId>,
 }
 

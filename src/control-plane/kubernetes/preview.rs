@@ -89,10 +89,10 @@ impl Manifests {
             resource["metadata"]["creationTimestamp"] = created.into();
         }
         resource["metadata"]["uid"] = "not-created-so-far".into();
-        if let Value::Object(texts) = resource["stringData"].take()
+        if let Value::Object(strings) = resource["stringData"].take()
             && (resource["data"].is_null() || resource["data"].is_object())
         {
-            for (key, text) in texts {
+            for (key, text) in strings {
                 resource["data"][key] = STANDARD.encode(text.as_str().unwrap_or("")).into();
             }
         }

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use weir_document::ObjectPath;
-use weir_tls::{Authorities, Certificate};
+use weir_tls::{CaBundle, Certificate};
 
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::objects::{NeededObject, PlannedObject, object_name};
@@ -21,7 +21,7 @@ use crate::specs::{
 use crate::status::Objection;
 
 /// Maximum total size of the CA certificates of a policy or listener. The public CAs take 220 KB.
-const AUTHORITIES_BYTES_MAX: usize = 512 << 10;
+const CA_BUNDLE_BYTES_MAX: usize = 512 << 10;
 
 /// Maximum number of names in a certificate. Public CAs allow at most a few hundred.
 const NAMES_MAX: usize = 1024;
@@ -87,7 +87,7 @@ impl Resources {
     }
 
     /// Reports whether a BackendTLSPolicy refers to a ConfigMap.
-    pub(crate) fn is_authority_of_backends(&self, config_map: &ResourceId) -> bool {
+    pub(crate) fn is_backend_ca(&self, config_map: &ResourceId) -> bool {
         let first = ResourceKind::BackendTlsPolicy.id(&config_map.namespace, "");
         self.tls_policies
             .range(first..)
@@ -208,7 +208,7 @@ impl Resources {
     ///
     /// # Errors
     /// Fails if one of them cannot be used. The reason is `wrong_kind` if it is not a ConfigMap.
-    pub(crate) fn authorities(
+    pub(crate) fn ca_bundles(
         &self,
         from: &ResourceId,
         references: &[ObjectReference],
@@ -221,13 +221,13 @@ impl Resources {
             let config_map = self.config_maps.get(&id).ok_or("does not exist".to_owned());
             let pem = config_map.and_then(|ApiResource { spec, .. }| {
                 let text = spec.data.get("ca.crt").map_or("", |text| text);
-                let read = || authorities_in(text).map(Arc::from);
-                spec.authorities.get_or_init(read).clone()
+                let read = || ca_bundle_in(text).map(Arc::from);
+                spec.ca_bundles.get_or_init(read).clone()
             });
             all.push(pem.map_err(|why| Objection::new(INVALID, format!("{id}: {why}")))?);
         }
-        if all.iter().map(|pem| pem.len()).sum::<usize>() > AUTHORITIES_BYTES_MAX {
-            let kib = AUTHORITIES_BYTES_MAX >> 10;
+        if all.iter().map(|pem| pem.len()).sum::<usize>() > CA_BUNDLE_BYTES_MAX {
+            let kib = CA_BUNDLE_BYTES_MAX >> 10;
             let message = format!("the CA certificates take more than {kib} KiB");
             return Err(Objection::new(INVALID, message));
         }
@@ -249,8 +249,8 @@ impl SecretSpec {
     ///
     /// # Errors
     /// Fails if there are none or they cannot be used.
-    pub(crate) fn authorities(&self) -> Result<String, String> {
-        authorities_in(&self.text("ca.crt"))
+    pub(crate) fn ca_bundles(&self) -> Result<String, String> {
+        ca_bundle_in(&self.text("ca.crt"))
     }
 }
 
@@ -259,9 +259,9 @@ fn find_spec<'m, T>(map: &'m ResourceMap<T>, id: &ResourceId) -> Result<&'m T, S
     found.ok_or_else(|| format!("{id} does not exist"))
 }
 
-fn authorities_in(text: &str) -> Result<String, String> {
+fn ca_bundle_in(text: &str) -> Result<String, String> {
     let pem = certificates_in(text);
-    Authorities::from_pem(pem.as_bytes()).map_err(|why| format!("ca.crt: {why}"))?;
+    CaBundle::from_pem(pem.as_bytes()).map_err(|why| format!("ca.crt: {why}"))?;
     Ok(pem)
 }
 
@@ -310,7 +310,7 @@ fn certificates_in(text: &str) -> String {
         .split_inclusive(END)
         .filter(|block| block.ends_with(END))
         .filter_map(|block| Some(&block[block.rfind("-----BEGIN CERTIFICATE-----")?..]));
-    // The node refuses a key inside of a block, and would blame no resource for it.
+    // The node rejects a key inside of a block, and would blame no resource for it.
     blocks
         .filter(|block| !block.contains("PRIVATE KEY-----"))
         .flat_map(|block| [block, "\n"])

@@ -59,7 +59,7 @@ impl EndpointSlices {
     }
 
     /// Returns the slices of a Service that have IP addresses. In those of the type FQDN, the API
-    /// server takes even 127.0.0.1 and 169.254.169.254 for names, which it refuses in the others.
+    /// server takes even 127.0.0.1 and 169.254.169.254 for names, which it rejects in the others.
     pub(crate) fn for_service(&self, service: &ResourceId) -> impl Iterator<Item = &SliceSpec> {
         let ids = self.ids.get(service).into_iter().flatten();
         ids.filter_map(|id| Some(&self.all.get(id)?.spec))
@@ -73,13 +73,13 @@ impl EndpointSlices {
         own.zone.clone()
     }
 
-    /// Returns the pods for a port of a Service, without the `refused` addresses.
+    /// Returns the pods for a port of a Service, without the `rejected` addresses.
     pub(crate) fn usable(
         &self,
         service: &ResourceId,
         port_name: &str,
         zone: Option<&str>,
-        refused: &BTreeSet<SocketAddr>,
+        rejected: &BTreeSet<SocketAddr>,
     ) -> Vec<UsablePod> {
         let mut ready = BTreeMap::new();
         let mut terminating = BTreeMap::new();
@@ -112,7 +112,7 @@ impl EndpointSlices {
         let mut usable = if ready.is_empty() { terminating } else { ready };
         // With two families, each pod is listed twice.
         let has_ipv4 = usable.keys().any(SocketAddr::is_ipv4);
-        usable.retain(|address, _| address.is_ipv4() == has_ipv4 && !refused.contains(address));
+        usable.retain(|address, _| address.is_ipv4() == has_ipv4 && !rejected.contains(address));
         let has_hints = usable
             .values()
             .all(|endpoint| !endpoint.hints.for_zones.is_empty())

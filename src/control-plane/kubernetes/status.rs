@@ -13,7 +13,7 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 /// The keys of each status that weir owns, without times.
 pub(crate) type WantedStatuses = BTreeMap<ResourceId, Arc<Value>>;
 
-/// The problems that resources have at present.
+/// The problems that resources have at the moment.
 pub(crate) type Problems = BTreeMap<ResourceId, Vec<Objection>>;
 
 /// The reason why a condition is false.
@@ -57,17 +57,17 @@ pub(crate) fn condition(
 
 /// Returns the keys of a status that must be written; `None` if it is as wanted. What other
 /// controllers have written stays, and so do the times of conditions that have not changed.
-pub(crate) fn patch(present: &Value, wanted: &Value, controller: &str, now: &str) -> Option<Value> {
+pub(crate) fn patch(current: &Value, wanted: &Value, controller: &str, now: &str) -> Option<Value> {
     let mut patch = Map::new();
     for (key, wanted) in wanted.as_object()? {
         let Value::Array(wanted) = wanted else {
-            if present[key] != *wanted {
+            if current[key] != *wanted {
                 patch.insert(key.clone(), wanted.clone());
             }
             continue;
         };
         let (foreign, own): (Vec<&Value>, Vec<&Value>) =
-            items(&present[key]).partition(|item| match &**key {
+            items(&current[key]).partition(|item| match &**key {
                 "ancestors" | "parents" => item["controllerName"] != controller,
                 "conditions" => item["type"].as_str().is_some_and(|name| name.contains('/')),
                 _ => false,
@@ -92,16 +92,19 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 fn with_times(item: &Value, before: &[&Value], now: &str) -> Value {
     const IDENTITY: [&str; 5] = ["ancestorRef", "name", "parentRef", "status", "type"];
     let mut before = before.iter().copied();
-    let former = before
+    let previous = before
         .find(|candidate| IDENTITY.iter().all(|key| candidate[key] == item[key]))
         .unwrap_or(&Value::Null);
     let mut item = item.clone();
     if item.get("reason").is_some() {
-        item["lastTransitionTime"] = former["lastTransitionTime"].as_str().unwrap_or(now).into();
+        item["lastTransitionTime"] = previous["lastTransitionTime"]
+            .as_str()
+            .unwrap_or(now)
+            .into();
     } else if let Some(conditions) = item.get_mut("conditions") {
-        let former: Vec<&Value> = items(&former["conditions"]).collect();
+        let previous: Vec<&Value> = items(&previous["conditions"]).collect();
         *conditions = items(conditions)
-            .map(|condition| with_times(condition, &former, now))
+            .map(|condition| with_times(condition, &previous, now))
             .collect();
     }
     item

@@ -143,7 +143,7 @@ impl TestCluster {
                     (self.document, self.applied) = (next, wanted);
                     (self.statuses, count) = (translation.statuses, operations.len());
                 }
-                Err(mistakes) => panic!("the review has missed {mistakes:?}"),
+                Err(errors) => panic!("the review has missed {errors:?}"),
             }
         }
         count
@@ -172,11 +172,11 @@ impl TestCluster {
     fn routes(&self, host: &str) -> Vec<String> {
         let site = self.site(80, host);
         let routes = site["route"].as_array().into_iter().flatten();
-        let texts = routes.map(|route| {
+        let strings = routes.map(|route| {
             let path = route["path_prefix"].as_str().or(route["path"].as_str());
             format!("{} {}", path.unwrap_or("/"), service_name(&route["group"]))
         });
-        texts.collect()
+        strings.collect()
     }
 
     /// Returns the group or shard rule of a route or site.
@@ -195,7 +195,7 @@ impl TestCluster {
     }
 }
 
-/// Reads a text like `Service namespace/name`.
+/// Reads a string like `Service namespace/name`.
 fn id(text: &str) -> ResourceId {
     let (kind, rest) = text.split_once(' ').unwrap();
     let (namespace, name) = rest.split_once('/').unwrap();
@@ -260,9 +260,9 @@ fn patch_keeps_other_controllers_and_the_times_of_unchanged_conditions() {
     };
     let own = entry("own", "True", ["old".into(), "old".into()]);
     let other = entry("other", "True", ["old".into(), "old".into()]);
-    let present = json!({"parents": [own, other]});
+    let current = json!({"parents": [own, other]});
     let patch =
-        |wanted: Value| crate::status::patch(&present, &json!({"parents": wanted}), "own", "now");
+        |wanted: Value| crate::status::patch(&current, &json!({"parents": wanted}), "own", "now");
     let wanted = |resolved| json!([entry("own", resolved, Default::default())]);
     assert_eq!(patch(wanted("True")), None);
     let changed = entry("own", "False", ["old".into(), "now".into()]);

@@ -276,7 +276,7 @@ impl Embedded {
         let store = self.clone();
         Box::pin(async move {
             let done = tokio::task::spawn_blocking(move || work(&store)).await;
-            done.map_err(failed).and_then(|answer| answer)
+            done.map_err(failed).and_then(|result| result)
         })
     }
 }

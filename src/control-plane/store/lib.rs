@@ -102,7 +102,7 @@ pub enum StoreError {
     /// The store is not at the expected revision, because something else has changed it.
     #[error("another writer changed the store, which is at revision {now}")]
     Conflict {
-        /// The present revision.
+        /// The current revision.
         now: Revision,
     },
     /// The store cannot be read or written.
@@ -260,7 +260,7 @@ pub struct Following {
 pub struct StoreFaults {
     /// The local copy of the node is not up to date.
     pub copy: ArcSwapOption<String>,
-    /// etcd refuses all changes.
+    /// etcd rejects all changes.
     pub full: ArcSwapOption<String>,
 }
 

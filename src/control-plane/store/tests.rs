@@ -100,7 +100,7 @@ async fn etcd_keeps_the_contract() {
 }
 
 #[test]
-fn a_file_that_is_no_store_is_refused_and_left_alone() {
+fn a_file_that_is_no_store_is_rejected_and_left_alone() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("weir.toml");
     std::fs::write(&path, "workers = 2\n").unwrap();

@@ -10,11 +10,11 @@ use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::slab::Key;
-use weir_http::{MaskedHead, RefusalReason, masked_target};
+use weir_http::{MaskedHead, RejectionReason, masked_target};
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::AccessRecord;
 
-use crate::exchange::{Exchange, RefusalCause};
+use crate::exchange::{Exchange, RejectionCause};
 use crate::journal::{Journal, record_of_connection};
 use crate::listeners::Listeners;
 use crate::listeners::pressure::Pressure;
@@ -35,7 +35,7 @@ pub(super) struct WorkerContext<D> {
 }
 
 impl<D: Driver> WorkerContext<D> {
-    /// Whether connections of a listener end with their present request.
+    /// Whether connections of a listener end with their current request.
     #[inline]
     pub(super) fn closes_soon(&self, slot: ListenerSlot) -> bool {
         self.listeners.ends_after_request(slot) || self.pressure.ends_keep_alive()
@@ -85,7 +85,7 @@ impl<D: Driver> WorkerContext<D> {
         });
     }
 
-    /// Counts a failed exchange for the log, and adds to its record why something was refused.
+    /// Counts a failed exchange for the log, and adds to its record why something was rejected.
     #[cold]
     fn exchange_failed(&mut self, exchange: &mut Exchange, fault: Fault) {
         if !is_of_backend(fault) {
@@ -99,50 +99,51 @@ impl<D: Driver> WorkerContext<D> {
         if !is_refusal {
             return;
         }
-        let Some(refusal) = exchange.outcome().refusal else {
+        let Some(rejection) = exchange.outcome().rejection else {
             return;
         };
         // An invalid head was kept when its bytes were at hand.
         let is_of_body = match fault {
             Fault::ClientBadRequest => !exchange.log().label.is_unreadable(),
-            _ => fault == Fault::UpstreamBadResponse && exchange.outcome().times.answered > 0,
+            _ => fault == Fault::UpstreamBadResponse && exchange.outcome().times.responded > 0,
         };
         if is_of_body {
-            let refused = &mut self.journal.refused;
+            let rejected = &mut self.journal.rejected;
             let now = self.conns.clock.now;
-            refused.add(exchange, refusal, MaskedHead::default(), now);
+            rejected.add(exchange, rejection, MaskedHead::default(), now);
         }
         if fault == Fault::ClientBadRequest {
             let address = self.conns.address(exchange.client());
-            let texts = exchange.log().record.texts();
+            let strings = exchange.log().record.strings();
             // Only a path gets the host in front of it: the target of an invalid request may be
             // anything.
-            let host = match texts.target {
-                [b'/', ..] => texts.host,
+            let host = match strings.target {
+                [b'/', ..] => strings.host,
                 _ => b"",
             };
-            let method = texts.method.escape_ascii();
+            let method = strings.method.escape_ascii();
             let host = host.escape_ascii();
-            let request = format!("{method} {host}{}", masked_target(texts.target));
+            let request = format!("{method} {host}{}", masked_target(strings.target));
             let line = request.trim_ascii();
             // Who tries a port by hand, such as by `echo | openssl s_client`, sends an empty line.
-            if refusal != RefusalCause::Request(RefusalReason::EmptyLines) || !line.is_empty() {
-                self.listeners.refused.add_client(
+            if rejection != RejectionCause::Request(RejectionReason::EmptyLines) || !line.is_empty()
+            {
+                self.listeners.rejected.add_client(
                     exchange.info().listener,
                     fault,
-                    FailureReason::specific(refusal.text(), ""),
+                    FailureReason::specific(rejection.text(), ""),
                     exchange.info().named_client.or(address),
                     line,
                 );
             }
         }
-        exchange.log_mut().record.refuse(refusal.text());
+        exchange.log_mut().record.reject(rejection.text());
     }
 
-    /// Counts and logs a client that was refused before its first request, although it has sent
+    /// Counts and logs a client that was rejected before its first request, although it has sent
     /// something. `name` is the server name that it has asked for.
     #[cold]
-    pub(crate) fn refuse_connection(
+    pub(crate) fn reject_connection(
         &mut self,
         key: Key,
         listener: ListenerSlot,
@@ -152,9 +153,9 @@ impl<D: Driver> WorkerContext<D> {
         name: &str,
     ) {
         let client = self.conns.address(key);
-        let refused = &mut self.listeners.refused;
+        let rejected = &mut self.listeners.rejected;
         let printable = name.escape_default().to_string();
-        refused.add_client(listener, fault, reason, client, &printable);
+        rejected.add_client(listener, fault, reason, client, &printable);
         if let Some(client) = client {
             let epoch = self.listeners.table(listener).map(|table| table.epoch);
             let record = AccessRecord {
@@ -162,7 +163,7 @@ impl<D: Driver> WorkerContext<D> {
                 fault: Some(fault),
                 ..record_of_connection(listener, client, began_micros, self.conns.clock.now)
             };
-            self.journal.record_refused(&record, reason.text, name);
+            self.journal.record_rejected(&record, reason.text, name);
         }
     }
 
@@ -172,7 +173,7 @@ impl<D: Driver> WorkerContext<D> {
         let failure = self.conns.tls_socket(key).and_then(TlsSocket::failure);
         let reason = FailureReason::specific(failure.map_or("", TlsFailure::reason), "");
         let name = failure.map_or("", TlsFailure::server_name).to_owned();
-        self.refuse_connection(key, listener, began_micros, Fault::TlsFailed, reason, &name);
+        self.reject_connection(key, listener, began_micros, Fault::TlsFailed, reason, &name);
     }
 
     /// Closes an HTTP client's connection that has no exchange.
@@ -221,8 +222,8 @@ impl<D: Driver> WorkerContext<D> {
         if let Some(Role::Http2(session)) = self.conns.role(key)
             && let Some(listener) = session.listener()
         {
-            let refused = &mut self.listeners.refused;
-            refused.add_client(listener, Fault::ClientBadRequest, REASON, client, "");
+            let rejected = &mut self.listeners.rejected;
+            rejected.add_client(listener, Fault::ClientBadRequest, REASON, client, "");
         }
     }
 

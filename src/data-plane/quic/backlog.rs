@@ -11,26 +11,27 @@ use weir_base::datagram::DatagramPath;
 const DATAGRAMS_MAX: usize = 1024;
 
 pub(crate) struct HandshakeBacklog {
-    /// Datagrams to an id of ours. These answer a Retry, and do not wait behind a flood of others.
-    answers: SharedCapacity<(DatagramPath, BytesMut)>,
+    /// Datagrams to an id of ours. These respond to a Retry, and do not wait behind a flood of
+    /// others.
+    responses: SharedCapacity<(DatagramPath, BytesMut)>,
     others: SharedCapacity<(DatagramPath, BytesMut)>,
-    /// The queues take turns, because any client that has seen an id of ours can fill `answers`.
-    is_turn_of_answers: bool,
+    /// The queues take turns, because any client that has seen an id of ours can fill `responses`.
+    is_responses_turn: bool,
 }
 
 impl HandshakeBacklog {
     pub(crate) fn new() -> HandshakeBacklog {
         HandshakeBacklog {
-            answers: SharedCapacity::new(DATAGRAMS_MAX),
+            responses: SharedCapacity::new(DATAGRAMS_MAX),
             others: SharedCapacity::new(DATAGRAMS_MAX),
-            is_turn_of_answers: false,
+            is_responses_turn: false,
         }
     }
 
     /// Adds a datagram. Returns false if this or another datagram was dropped for lack of space.
     pub(crate) fn push(&mut self, path: DatagramPath, bytes: &[u8], has_our_id: bool) -> bool {
         let queue = if has_our_id {
-            &mut self.answers
+            &mut self.responses
         } else {
             &mut self.others
         };
@@ -43,16 +44,16 @@ impl HandshakeBacklog {
     }
 
     pub(crate) fn pop(&mut self) -> Option<(DatagramPath, BytesMut)> {
-        self.is_turn_of_answers = !self.is_turn_of_answers;
-        if self.is_turn_of_answers {
-            self.answers.pop().or_else(|| self.others.pop())
+        self.is_responses_turn = !self.is_responses_turn;
+        if self.is_responses_turn {
+            self.responses.pop().or_else(|| self.others.pop())
         } else {
-            self.others.pop().or_else(|| self.answers.pop())
+            self.others.pop().or_else(|| self.responses.pop())
         }
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.answers.len() + self.others.len()
+        self.responses.len() + self.others.len()
     }
 }
 

@@ -88,8 +88,8 @@ impl Http3Client {
     pub fn advance(&mut self, now: Instant) {
         self.connection.handle_timeout(now);
         while let Some(event) = self.connection.poll_endpoint_events() {
-            if let Some(answer) = self.endpoint.handle_event(self.handle, event) {
-                self.connection.handle_event(answer);
+            if let Some(response) = self.endpoint.handle_event(self.handle, event) {
+                self.connection.handle_event(response);
             }
         }
         while let Some(event) = self.connection.poll() {

@@ -322,14 +322,14 @@ impl Http3Connection {
         let code = request.closing_code();
         stop_reading(self.quic.recv_stream(id), code);
         let mut stream = self.quic.send_stream(id);
-        if !request.is_answered() || stream.stopped().is_ok_and(|code| code.is_some()) {
+        if !request.has_response() || stream.stopped().is_ok_and(|code| code.is_some()) {
             let _ = stream.reset(varint(code));
         }
         if request.is_malformed() {
             let charged = self.session.stream_error(context.micros);
             self.settle(charged, context);
-        } else if request.is_answered() {
-            self.session.answered();
+        } else if request.has_response() {
+            self.session.responded();
         }
     }
 

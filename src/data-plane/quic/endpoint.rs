@@ -82,7 +82,7 @@ impl QuicEndpoint {
         now: Instant,
     ) -> QuicEndpoint {
         let shared = Arc::new(SharedHandshakeState::new(Arc::clone(listener)));
-        // The key for tokens is that of this socket alone: the answer to a Retry carries our id.
+        // The key for tokens is that of this socket alone: the response to a Retry carries our id.
         let mut config = ServerConfig::with_crypto(shared.clone());
         config.time_source(shared.clone());
         let mut endpoint = QuicEndpoint {
@@ -159,8 +159,8 @@ impl QuicEndpoint {
         let number = destination_id(bytes).map(|id| identity.secret.decode(id));
         let is_ours = number == Some(identity.number);
         let has_long_header = bytes.first().is_some_and(|first| first & 0x80 != 0);
-        // quinn-proto answers an unknown id with a stateless reset, which the client believes. So
-        // it must not see the packets of another socket whose reader may be alive. Their arrival
+        // quinn-proto responds to an unknown id with a stateless reset, which the client believes.
+        // So it must not see the packets of another socket whose reader may be alive. Their arrival
         // here proves nothing: the kernel steers a segmented send by its first datagram alone.
         let is_orphan = |number| number < SOCKETS_MAX && !has_reader(number);
         if is_ours || !has_long_header && number.is_some_and(is_orphan) {
@@ -515,9 +515,9 @@ impl QuicEndpoint {
         connection.poll(&mut self.context);
         while let Some(event) = connection.quic.poll_endpoint_events() {
             let is_drained = event.is_drained();
-            if let Some(answer) = self.quic.handle_event(connection.handle, event) {
-                // The only answer of an endpoint is a list of new ids.
-                connection.quic.handle_event(answer);
+            if let Some(response) = self.quic.handle_event(connection.handle, event) {
+                // The only response of an endpoint is a list of new ids.
+                connection.quic.handle_event(response);
                 connection.charge_new_id(&mut self.context);
             }
             if is_drained {

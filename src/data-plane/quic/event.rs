@@ -10,7 +10,7 @@ use weir_tls::ClientHandshake;
 pub enum QuicEvent {
     /// A handshake is complete. This is the first event of a connection.
     Connected(Key, Box<QuicClient>),
-    /// TLS has refused a client, for this reason; `name` is the one that it asked for.
+    /// TLS has rejected a client, for this reason; `name` is the one that it asked for.
     HandshakeFailed {
         client: SocketAddr,
         reason: &'static str,

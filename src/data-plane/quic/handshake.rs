@@ -128,7 +128,7 @@ impl QuicHandshake {
     /// Begins TLS with the settings for the name in a complete first message.
     fn begin(&mut self, hello: &[u8]) -> Result<(), TransportError> {
         let listener = Arc::clone(&self.shared.state().listener);
-        let refuse = |reason, name: Option<&str>| {
+        let reject = |reason, name: Option<&str>| {
             let alert = AlertDescription::HandshakeFailure;
             self.shared.fail(alert, reason, name.unwrap_or_default())
         };
@@ -153,9 +153,9 @@ impl QuicHandshake {
             SiteHandshake::Passthrough => None,
             handshake => listener.handshake_tls(handshake),
         };
-        let settings = site_tls.ok_or_else(|| refuse(PASSED_THROUGH, name))?;
+        let settings = site_tls.ok_or_else(|| reject(PASSED_THROUGH, name))?;
         let tls = settings.accept_quic(name, std::mem::take(&mut self.parameters));
-        self.tls = Some(tls.map_err(|error| refuse(error.client_problem(), name))?);
+        self.tls = Some(tls.map_err(|error| reject(error.client_problem(), name))?);
         Ok(())
     }
 

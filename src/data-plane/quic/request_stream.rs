@@ -111,7 +111,7 @@ impl RequestStream {
         }
         // A stream that waits for its backend holds no buffer.
         self.frames = Vec::new();
-        if self.is_answered() {
+        if self.has_response() {
             let _ = stream.finish();
         }
         progress
@@ -119,7 +119,7 @@ impl RequestStream {
 
     /// Whether the stream has taken the whole response. That to a malformed request does not count:
     /// its stream must be reset (RFC 9114 section 4.1.2).
-    pub(crate) fn is_answered(&self) -> bool {
+    pub(crate) fn has_response(&self) -> bool {
         self.writer.is_complete() && self.frames.is_empty() && !self.reader.is_malformed
     }
 
@@ -132,7 +132,7 @@ impl RequestStream {
         match self.error {
             Some(code) => code,
             None if self.reader.is_malformed => Http3Code::MessageError,
-            None if self.is_answered() => Http3Code::NoError,
+            None if self.has_response() => Http3Code::NoError,
             None if self.reader.has_head() => Http3Code::InternalError,
             None => Http3Code::RequestRejected,
         }

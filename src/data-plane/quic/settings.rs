@@ -97,7 +97,7 @@ impl HmacKey for ResetKey {
         32
     }
 
-    /// Refuses everything: only clients verify these tokens.
+    /// Rejects everything: only clients verify these tokens.
     fn verify(&self, _id: &[u8], _signature: &[u8]) -> Result<(), CryptoError> {
         Err(CryptoError)
     }

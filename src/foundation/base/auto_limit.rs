@@ -26,7 +26,7 @@ pub struct TimeSamples(u64);
 impl TimeSamples {
     /// Returns a set of one duration.
     #[must_use]
-    pub fn of_micros(micros: u64) -> TimeSamples {
+    pub fn from_micros(micros: u64) -> TimeSamples {
         let log = (micros.max(TIME_MIN_MICROS) as f64).ln() * LOG_SCALE;
         TimeSamples(1 << SUM_BITS | (log + 0.5) as u64)
     }
@@ -72,7 +72,7 @@ pub struct LimitUsage {
     /// Requests that wait because of the limit.
     pub waiting: u32,
     /// The times until the heads of responses arrived.
-    pub answered: TimeSamples,
+    pub responded: TimeSamples,
     /// The times after which the client or a timeout ended requests that had no response.
     pub abandoned: TimeSamples,
 }
@@ -81,7 +81,7 @@ impl AddAssign for LimitUsage {
     fn add_assign(&mut self, other: LimitUsage) {
         self.in_flight = self.in_flight.saturating_add(other.in_flight);
         self.waiting = self.waiting.saturating_add(other.waiting);
-        self.answered += other.answered;
+        self.responded += other.responded;
         self.abandoned += other.abandoned;
     }
 }
@@ -106,7 +106,7 @@ mod tests {
         let mut times = TimeSamples::default();
         assert_eq!(times.typical(), None);
         for micros in [10_000, 1_000_000, 0, 2_000_000] {
-            times += TimeSamples::of_micros(micros);
+            times += TimeSamples::from_micros(micros);
         }
         assert_eq!(times.count(), 4);
         let typical = times.typical().unwrap().as_secs_f64();

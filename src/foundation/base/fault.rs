@@ -26,7 +26,7 @@ pub enum Fault {
     RateLimited,
     /// The client has not authenticated itself, or may not pass.
     Unauthorized,
-    /// The service that decides whether the client may pass did not answer.
+    /// The service that decides whether the client may pass did not respond.
     AuthUnavailable,
     /// The group has no eligible backend.
     NoBackend,
@@ -44,7 +44,7 @@ pub enum Fault {
     UpstreamAborted,
     /// The backend sent something that is not a valid response.
     UpstreamBadResponse,
-    /// The backend did not answer in time.
+    /// The backend did not respond in time.
     UpstreamTimeout,
     /// A limit of this node was reached (connections, descriptors, buffers).
     Overload,

@@ -67,8 +67,8 @@ pub const FROM_WORKER_MAX: usize = 4 * TO_WORKER_MAX;
 /// the cache.
 pub const LOG_RING_BYTES: usize = 1024 * 1024;
 
-/// Maximum length in bytes of a text (target, host, user agent, referer) in the access log; longer
-/// texts are cut.
+/// Maximum length in bytes of a string (target, host, user agent, referer) in the access log;
+/// longer strings are cut.
 pub const LOG_TEXT_BYTES_MAX: usize = 4096;
 
 /// Number of bytes of formatted lines that are written to the access log together. That is about a
@@ -102,8 +102,8 @@ pub const EVICTED_MAX: usize = 128;
 /// Maximum number of deadlines that a worker handles in one iteration.
 pub const DEADLINES_MAX: usize = 256;
 
-/// Number of refused messages that are kept for each listener and group.
-pub const REFUSED_KEPT_MAX: usize = 3;
+/// Number of rejected messages that are kept for each listener and group.
+pub const REJECTED_KEPT_MAX: usize = 3;
 
 /// Time after which a request that waits for a backend is reported as hanging.
 pub const HANGING_AFTER: Duration = Duration::from_secs(5);
@@ -167,5 +167,5 @@ pub const REGEX_BYTES_MAX: usize = 256 * 1024;
 pub const MATCH_STEPS_MAX: usize = 1 << 21;
 
 const _: () = assert!(FROM_WORKER_MAX >= 2 * TO_WORKER_MAX + 2);
-// The ring has room for at least 16 records of maximum length: twelve texts and a header.
+// The ring has room for at least 16 records of maximum length: twelve strings and a header.
 const _: () = assert!(LOG_RING_BYTES >= 16 * (12 * (LOG_TEXT_BYTES_MAX + 2) + 256));

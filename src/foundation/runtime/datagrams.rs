@@ -58,7 +58,7 @@ impl DatagramSocket {
     /// Sets the options that QUIC needs.
     ///
     /// # Errors
-    /// If the kernel refuses one of them.
+    /// If the kernel rejects one of them.
     pub fn new(fd: BorrowedFd<'_>) -> io::Result<DatagramSocket> {
         let state = UdpSocketState::new((&fd).into())?;
         // Receive offload merges the datagrams of one address and port, even those of different
@@ -270,7 +270,7 @@ pub fn dropped(fd: BorrowedFd<'_>) -> Option<u32> {
 /// it has no effect on a socket that never blocks.
 ///
 /// # Errors
-/// If the kernel refuses the option.
+/// If the kernel rejects the option.
 pub fn set_reader(fd: BorrowedFd<'_>, reader: u32) -> Result<(), Errno> {
     sockopt::set_socket_timeout(fd, Timeout::Recv, Some(Duration::from_secs(reader.into())))
 }
@@ -278,7 +278,7 @@ pub fn set_reader(fd: BorrowedFd<'_>, reader: u32) -> Result<(), Errno> {
 /// Removes the mark of [`set_reader`].
 ///
 /// # Errors
-/// If the kernel refuses the option.
+/// If the kernel rejects the option.
 pub fn clear_reader(fd: BorrowedFd<'_>) -> Result<(), Errno> {
     sockopt::set_socket_timeout(fd, Timeout::Recv, None)
 }

@@ -87,7 +87,7 @@ fn bind_without_port(fd: &OwnedFd) -> Result<(), Errno> {
 }
 
 /// Makes the kernel probe a connection after `idle` without traffic, every `interval`, and end it
-/// after `count` probes without an answer; without `idle` there are no probes. Connections inherit
+/// after `count` probes without a response; without `idle` there are no probes. Connections inherit
 /// this from their listening socket.
 ///
 /// # Errors
@@ -310,7 +310,7 @@ pub(crate) fn reset_on_close(fd: BorrowedFd<'_>) {
 }
 
 /// Creates a pipe for [`splice`] that holds `capacity` bytes, or the usual 64 KiB if the kernel
-/// refuses that (`pipe-max-size`).
+/// rejects that (`pipe-max-size`).
 ///
 /// # Errors
 /// Out of descriptors, or of pages for pipes: a user with many pipes gets further ones of only two

@@ -75,7 +75,7 @@ impl PacketSteering {
     /// Replaces the program of all sockets that share the address of `fd`.
     ///
     /// # Errors
-    /// If the kernel refuses it.
+    /// If the kernel rejects it.
     pub fn attach(&self, fd: BorrowedFd<'_>) -> io::Result<()> {
         let is_ipv6 = sockopt::socket_domain(fd)? == AddressFamily::INET6;
         let mut instructions = self.choose_by_id();

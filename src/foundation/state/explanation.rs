@@ -29,9 +29,9 @@ pub struct Explanation {
     /// `ambiguous`, `denied`, `group`, `local`, `misdirected`, `no_route` or `rejected`.
     pub outcome: Word,
     /// The group that is the second choice during a handover.
-    pub previous: Option<FormerOwner>,
+    pub previous: Option<PreviousGroup>,
     /// The response of weir itself, if the outcome is `local`.
-    pub response: Option<Answer>,
+    pub response: Option<LocalResponse>,
     /// What rules change, in the order in which they apply to the request.
     pub changes: Vec<RuleLines>,
     /// Sentences about the mirror, retries, clients that leave and the age of connections.
@@ -56,14 +56,14 @@ pub struct ShardStep {
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
-pub struct FormerOwner {
+pub struct PreviousGroup {
     pub group: String,
     /// The shard rule that hands keys over.
     pub shard: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
-pub struct Answer {
+pub struct LocalResponse {
     pub status: u16,
     pub location: Option<String>,
 }
@@ -108,7 +108,7 @@ pub struct Candidate {
     pub in_flight: u32,
     /// What the adaptive policy expects of it.
     pub estimate: Option<Estimate>,
-    /// How the prefix policy rates it, if the request has a text.
+    /// How the prefix policy rates it, if the request has a string.
     pub prefix: Option<PrefixScore>,
     pub requests_max: Option<u32>,
     pub connections_max: Option<u32>,

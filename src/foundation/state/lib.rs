@@ -30,8 +30,8 @@ pub use backend::{
 };
 pub use change::{Change, Reload};
 pub use explanation::{
-    Answer, Candidate, Choice, Estimate, Explanation, FormerOwner, PickedBackend, PrefixScore,
-    RuleLines, ShardStep,
+    Candidate, Choice, Estimate, Explanation, LocalResponse, PickedBackend, PrefixScore,
+    PreviousGroup, RuleLines, ShardStep,
 };
 pub use history::{BackendHistory, BackendSample, History, NodeHistory, NodeSample, Samples};
 pub use live::{
@@ -41,7 +41,7 @@ pub use live::{
 pub use node::{
     AccessLog, Certificate, Certificates, Epoch, EpochOfNode, Group, GroupAutoLimit, GroupOverload,
     HealthEvent, Listener, Member, Node, Overload, OwnedKeys, PartOfTime, Profile, ReadableFormats,
-    RefusedBackend, Shard, Site, SiteLog, Status, Store, Worker,
+    RejectedBackend, Shard, Site, SiteLog, Status, Store, Worker,
 };
 pub use objects::{
     ActionSummary, GroupSummary, HeaderSummary, ListedObject, ListedObjects, ListenerSummary,

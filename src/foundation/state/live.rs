@@ -1,4 +1,4 @@
-//! What happens right now: requests in progress, the busiest clients and paths, refused messages,
+//! What happens right now: requests in progress, the busiest clients and paths, rejected messages,
 //! and the rate limits of single clients. All of it is about one node.
 
 use std::collections::BTreeMap;

@@ -41,7 +41,7 @@ pub struct Status {
     /// Recent changes of the health of backends, the newest first.
     pub events: Vec<HealthEvent>,
     /// Backends that are left out because of their addresses.
-    pub backends_rejected: Vec<RefusedBackend>,
+    pub backends_rejected: Vec<RejectedBackend>,
     /// The change on trial, or the last one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub trial: Option<super::Trial>,
@@ -346,7 +346,7 @@ pub struct HealthEvent {
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
-pub struct RefusedBackend {
+pub struct RejectedBackend {
     pub group: String,
     pub backend: String,
     pub address: String,

@@ -82,9 +82,9 @@ impl OverloadStats {
 pub enum Shed {
     /// A request or a connection was aborted, because it held memory that was about to run out.
     Aborted,
-    /// A request was answered with 503.
+    /// A request was rejected with 503.
     #[strum(serialize = "rejected")]
-    Answered,
+    Responded,
     /// An idle client connection, or one that was slow to send a request, was closed.
     ClosedClient,
     /// An idle TCP relay was reset.

@@ -11,7 +11,7 @@ use weir_base::epoch::Epoch;
 use weir_base::hex;
 use weir_base::trace::{self, TraceContext, mixed};
 
-use crate::access_log::frame::RecordTexts;
+use crate::access_log::frame::RecordStrings;
 use crate::access_log::names::LogNames;
 use crate::access_log::{AccessRecord, Reached, escape};
 
@@ -49,19 +49,19 @@ pub fn write(
     out: &mut Vec<u8>,
     names: &LogNames,
     record: &AccessRecord,
-    texts: &RecordTexts<'_>,
+    strings: &RecordStrings<'_>,
 ) -> u64 {
-    let Some(context) = TraceContext::from_raw(texts.trace) else {
+    let Some(context) = TraceContext::from_raw(strings.trace) else {
         return 0;
     };
     let began = record
         .ended_unix_micros
         .saturating_sub(record.duration_micros);
     let server = derived(&context, 1);
-    let mut name = String::from_utf8_lossy(texts.method).into_owned();
-    if !texts.route.is_empty() {
+    let mut name = String::from_utf8_lossy(strings.method).into_owned();
+    if !strings.route.is_empty() {
         name.push(' ');
-        name.push_str(&String::from_utf8_lossy(texts.route));
+        name.push_str(&String::from_utf8_lossy(strings.route));
     }
     let whole = Span {
         number: server,
@@ -72,7 +72,7 @@ pub fn write(
         to: record.duration_micros,
     };
     whole.open(out, &context, began);
-    attributes(out, names, record, texts);
+    attributes(out, names, record, strings);
     let mut count = 1;
     for part in parts(&context, server, record) {
         part.open(out, &context, began);
@@ -91,7 +91,7 @@ fn parts(
     let handed = record.handed_micros;
     let has_backend = record.backend.is_some();
     let has_head = matches!(record.reached, Reached::Body | Reached::End) && has_backend;
-    let answered = if has_head {
+    let responded = if has_head {
         handed + record.upstream_micros
     } else {
         record.duration_micros
@@ -108,7 +108,7 @@ fn parts(
     };
     let upstream = Span {
         number: context.span,
-        ..part(0, "upstream", CLIENT, handed, answered)
+        ..part(0, "upstream", CLIENT, handed, responded)
     };
     [
         (record.head_micros > 0).then(|| part(2, "client wait", INTERNAL, 0, record.head_micros)),
@@ -116,7 +116,7 @@ fn parts(
             .then(|| part(3, "queue", INTERNAL, queued, queued + record.queue_micros)),
         (connect > 0).then(|| part(4, "connect", INTERNAL, handed, handed + connect)),
         has_backend.then_some(upstream),
-        has_head.then(|| part(5, "relay", INTERNAL, answered, record.duration_micros)),
+        has_head.then(|| part(5, "relay", INTERNAL, responded, record.duration_micros)),
     ]
     .into_iter()
     .flatten()
@@ -159,34 +159,39 @@ impl Span<'_> {
 
 /// Writes attributes and status of the server span, and its end. Names follow OpenTelemetry's
 /// conventions where they exist.
-fn attributes(out: &mut Vec<u8>, names: &LogNames, record: &AccessRecord, texts: &RecordTexts<'_>) {
+fn attributes(
+    out: &mut Vec<u8>,
+    names: &LogNames,
+    record: &AccessRecord,
+    strings: &RecordStrings<'_>,
+) {
     out.extend_from_slice(b",\"attributes\":[");
-    let (path, query) = match memchr::memchr(b'?', texts.target) {
-        Some(at) => (&texts.target[..at], &texts.target[at + 1..]),
-        None => (texts.target, &b""[..]),
+    let (path, query) = match memchr::memchr(b'?', strings.target) {
+        Some(at) => (&strings.target[..at], &strings.target[at + 1..]),
+        None => (strings.target, &b""[..]),
     };
     let mut digits = [0; 16];
-    let id = record.request_id(texts, &mut digits);
+    let id = record.request_id(strings, &mut digits);
     let fault = record.fault.map_or("", |fault| fault.name());
     let client = ShownClient(record.client.ip()).to_string();
     let listener = names.listener(record.listener).unwrap_or(b"");
     let backend = record.backend.and_then(|slot| names.backend(slot));
-    let texts = [
-        ("http.request.method", texts.method),
+    let strings = [
+        ("http.request.method", strings.method),
         ("url.path", path),
         ("url.query", query),
-        ("server.address", texts.host),
+        ("server.address", strings.host),
         ("client.address", client.as_bytes()),
-        ("user_agent.original", texts.user_agent),
+        ("user_agent.original", strings.user_agent),
         ("error.type", fault.as_bytes()),
         ("weir.listener", listener),
-        ("weir.route", texts.route),
-        ("weir.shard", texts.shard),
+        ("weir.route", strings.route),
+        ("weir.shard", strings.shard),
         ("weir.backend", backend.unwrap_or(b"")),
         ("weir.reason", record.reason.name().as_bytes()),
         ("weir.request_id", id),
     ];
-    for (key, text) in texts.into_iter().filter(|(_, text)| !text.is_empty()) {
+    for (key, text) in strings.into_iter().filter(|(_, text)| !text.is_empty()) {
         text_attribute(out, key, text);
         out.push(b',');
     }
@@ -234,15 +239,15 @@ mod tests {
 
     fn spans(record: &AccessRecord, trace: &[u8]) -> Vec<Value> {
         let names = LogNames::new(["web"].into_iter(), [("a", "x"), ("app", "b2")].into_iter());
-        let texts = RecordTexts {
+        let strings = RecordStrings {
             method: b"GET",
             target: b"/a?b=\"c\"",
             route: b"api",
             trace,
-            ..RecordTexts::default()
+            ..RecordStrings::default()
         };
         let mut out = begin("edge", "1.2.3");
-        let count = write(&mut out, &names, record, &texts);
+        let count = write(&mut out, &names, record, &strings);
         if count > 0 {
             out.pop();
         }
@@ -322,7 +327,7 @@ mod tests {
     #[test]
     fn phases_that_did_not_happen_have_no_span() {
         let context = TraceContext::begun(5, 6, true);
-        let refused = AccessRecord {
+        let rejected = AccessRecord {
             backend: None,
             head_micros: 0,
             queue_micros: 0,
@@ -332,7 +337,7 @@ mod tests {
             reached: Reached::Head,
             ..record()
         };
-        let spans = spans(&refused, &context.to_raw());
+        let spans = spans(&rejected, &context.to_raw());
         assert_eq!(spans.len(), 1);
         assert!(spans[0].get("parentSpanId").is_none());
         assert_eq!(spans[0]["status"]["code"], 2);

@@ -187,7 +187,7 @@ pub struct BackendStats {
     pub retries_rejected: Counter,
     /// Hedges sent to this backend because a different backend was slow.
     pub hedges: Counter,
-    /// Hedges that this backend answered before the other one.
+    /// Hedges that this backend served before the other one.
     pub hedges_won: Counter,
     /// Allocated with its first value, since few groups have a shadow policy.
     pub shadow: OnceLock<Box<ShadowStats>>,
@@ -198,7 +198,7 @@ pub struct BackendStats {
     /// Requests by the status that the backend returned.
     pub requests: StatusCounts,
     /// Requests for which this was the last backend, by route and by the status sent to the client.
-    pub answered: RouteCounts,
+    pub responded: RouteCounts,
     /// Exchanges that failed while they were at this backend, by [`Fault`].
     pub faults: [Counter; Fault::VARIANTS.len()],
     /// Failures that show nothing about the backend, because few clients saw them. The number can
@@ -398,7 +398,7 @@ pub struct StoreStats {
     pub copy_failures: Counter,
     /// When the node last knew that it had the newest revision, in milliseconds since 1970.
     pub verified_unix_millis: Counter,
-    /// When the store last responded, even with content that the node refuses, in milliseconds
+    /// When the store last responded, even with content that the node rejects, in milliseconds
     /// since 1970.
     pub reached_unix_millis: Counter,
     /// Size of the database of the etcd member in use, and its quota.
@@ -449,7 +449,7 @@ pub struct HandoverStats {
     /// Requests whose key has a new owner.
     pub moved: Counter,
     /// Requests sent to the previous owner of their key, because the new one could not take them.
-    pub former: Counter,
+    pub previous: Counter,
 }
 
 /// The results with which a trial can end.
@@ -484,7 +484,7 @@ pub struct ControlStats {
     /// Times a file of backends could not be used.
     pub file_failures: Counter,
     /// Backends left out because of their addresses.
-    pub refused_backends: Counter,
+    pub rejected_backends: Counter,
     /// 1 while this node gives some clients a change on trial.
     pub trial_running: Counter,
     /// Trials that have ended, in the order of [`TRIAL_RESULTS`].

@@ -12,7 +12,7 @@ use httparse::Header;
 use super::fields::{
     Census, FieldKind, FieldSet, classify, folds_to_any, is_same, is_token_byte, list,
 };
-use super::refusal::{Refusal, RefusalReason};
+use super::rejection::{Rejection, RejectionReason};
 
 /// Maximum number of fields that a head may nominate for removal. Each costs a comparison with
 /// every field.
@@ -65,7 +65,7 @@ pub(super) struct ConnectionOptions {
 
 impl ConnectionOptions {
     #[inline(always)]
-    pub(super) fn read(fields: &[Header<'_>], census: &Census) -> Result<Self, Refusal> {
+    pub(super) fn read(fields: &[Header<'_>], census: &Census) -> Result<Self, Rejection> {
         let mut options = Self {
             close: false,
             keep_alive: false,
@@ -97,12 +97,12 @@ impl ConnectionOptions {
 
     /// Records each option of a Connection field. An unknown option nominates the field of that
     /// name for removal.
-    fn note_each(&mut self, fields: &[Header<'_>], value: &[u8]) -> Result<(), Refusal> {
+    fn note_each(&mut self, fields: &[Header<'_>], value: &[u8]) -> Result<(), Rejection> {
         for option in list(value) {
             if !option.is_empty() && !self.note(option) {
                 self.nominations += 1;
                 if self.nominations > NOMINATIONS_MAX {
-                    return Err(Refusal::bad(RefusalReason::ConnectionOptions));
+                    return Err(Rejection::bad(RejectionReason::ConnectionOptions));
                 }
                 self.nominate(fields, option);
             }

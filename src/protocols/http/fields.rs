@@ -11,7 +11,7 @@ use httparse::Header;
 use weir_base::cold::unlikely;
 
 use super::head::{FIELDS_MAX, offset};
-use super::refusal::{Refusal, RefusalReason};
+use super::rejection::{Rejection, RejectionReason};
 
 /// The kinds of fields we act on. `Hop` and `Twin` are never forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,14 +129,14 @@ impl Census {
         room: &'s mut MaybeUninit<Self>,
         head: &[u8],
         fields: &[Header<'_>],
-    ) -> Result<&'s Self, Refusal> {
+    ) -> Result<&'s Self, Rejection> {
         let census = room.write(Self {
             places: [FieldSet::EMPTY; KINDS],
             kinds: 0,
             is_tidy: true,
         });
         if !head.ends_with(b"\r\n\r\n") {
-            return Err(Refusal::bad(RefusalReason::BareLf));
+            return Err(Rejection::bad(RejectionReason::BareLf));
         }
         let mut end = start_line_len(head, fields);
         for (index, field) in fields.iter().enumerate() {
@@ -144,7 +144,7 @@ impl Census {
             let at = offset(head, name);
             let value_at = offset(head, field.value);
             if head.get(at.wrapping_sub(2)..at) != Some(b"\r\n") {
-                return Err(Refusal::bad(RefusalReason::BareLf));
+                return Err(Rejection::bad(RejectionReason::BareLf));
             }
             let is_spaced = head.get(value_at.wrapping_sub(1)) == Some(&b' ');
             census.is_tidy &= (at == end) & (value_at == at + name.len() + 2) & is_spaced;
@@ -262,7 +262,7 @@ pub(super) fn is_same(text: &[u8], name: &[u8]) -> bool {
         }
 }
 
-/// Returns the first and the last four or eight bytes of a text, in lower case. They may overlap,
+/// Returns the first and the last four or eight bytes of a string, in lower case. They may overlap,
 /// and cover the whole text; returns `None` if it is too short or too long for that. Setting bit 5
 /// lower-cases letters. It also alters other bytes, but no other byte that a field may contain
 /// becomes a letter, a digit or `-`.

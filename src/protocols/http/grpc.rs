@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::fields::number;
 use crate::h1::encode::{write_checked_field, write_number};
 
-/// The result of a call that weir answers itself.
+/// The result of a call that weir responds to itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum GrpcStatus {
@@ -24,7 +24,7 @@ impl GrpcStatus {
     /// Returns the gRPC status for an HTTP status: the one that gRPC clients derive from it, except
     /// that a request that is too large gets RESOURCE_EXHAUSTED.
     #[must_use]
-    pub fn of_http(status: u16) -> GrpcStatus {
+    pub fn from_http(status: u16) -> GrpcStatus {
         match status {
             400 => GrpcStatus::Internal,
             401 => GrpcStatus::Unauthenticated,
@@ -146,6 +146,6 @@ mod tests {
     fn only_faults_of_the_backend_count_as_server_errors() {
         let statuses = ["0", "4", "13", "14"].map(|code| http_status(code.as_bytes()));
         assert_eq!(statuses, [200, 200, 500, 503]);
-        assert_eq!(GrpcStatus::of_http(503), GrpcStatus::Unavailable);
+        assert_eq!(GrpcStatus::from_http(503), GrpcStatus::Unavailable);
     }
 }

@@ -10,7 +10,7 @@ use httparse::Header;
 pub use weir_base::http_version::Version;
 
 use super::fields::Census;
-use super::refusal::{Refusal, RefusalReason};
+use super::rejection::{Rejection, RejectionReason};
 
 /// Maximum number of fields in any head; `HeadLimits::fields` can only be lower.
 pub const FIELDS_MAX: usize = 128;
@@ -71,12 +71,12 @@ pub enum NoHead {
     /// Valid so far: read more and parse again from the start.
     Partial,
     /// Respond with this status (502 if the head came from a backend) and close.
-    Refused(Refusal),
+    Rejected(Rejection),
 }
 
-impl From<Refusal> for NoHead {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
+impl From<Rejection> for NoHead {
+    fn from(rejection: Rejection) -> Self {
+        Self::Rejected(rejection)
     }
 }
 
@@ -179,19 +179,19 @@ pub(super) fn offset(whole: &[u8], part: &[u8]) -> usize {
     part.as_ptr().addr().wrapping_sub(whole.as_ptr().addr())
 }
 
-/// Converts an httparse error to a refusal; `head` serves only to recognise an obs-fold (RFC 9112
+/// Converts an httparse error to a rejection; `head` serves only to recognise an obs-fold (RFC 9112
 /// 5.2).
 #[cold]
-pub(super) fn syntax_refusal(error: httparse::Error, head: &[u8]) -> Refusal {
+pub(super) fn syntax_rejection(error: httparse::Error, head: &[u8]) -> Rejection {
     match error {
-        httparse::Error::HeaderName if has_fold(head) => Refusal::bad(RefusalReason::ObsFold),
-        httparse::Error::HeaderName => Refusal::bad(RefusalReason::FieldName),
-        httparse::Error::HeaderValue => Refusal::bad(RefusalReason::FieldValue),
-        httparse::Error::NewLine => Refusal::bad(RefusalReason::LineEnd),
-        httparse::Error::Status => Refusal::bad(RefusalReason::StatusLine),
-        httparse::Error::Token => Refusal::bad(RefusalReason::RequestLine),
-        httparse::Error::TooManyHeaders => Refusal::new(431, RefusalReason::TooManyFields),
-        httparse::Error::Version => Refusal::bad(RefusalReason::Version),
+        httparse::Error::HeaderName if has_fold(head) => Rejection::bad(RejectionReason::ObsFold),
+        httparse::Error::HeaderName => Rejection::bad(RejectionReason::FieldName),
+        httparse::Error::HeaderValue => Rejection::bad(RejectionReason::FieldValue),
+        httparse::Error::NewLine => Rejection::bad(RejectionReason::LineEnd),
+        httparse::Error::Status => Rejection::bad(RejectionReason::StatusLine),
+        httparse::Error::Token => Rejection::bad(RejectionReason::RequestLine),
+        httparse::Error::TooManyHeaders => Rejection::new(431, RejectionReason::TooManyFields),
+        httparse::Error::Version => Rejection::bad(RejectionReason::Version),
     }
 }
 

@@ -10,11 +10,11 @@ use std::net::Ipv6Addr;
 use weir_base::cold::unlikely;
 
 use super::fields::number;
-use super::refusal::{Refusal, RefusalReason};
+use super::rejection::{Rejection, RejectionReason};
 
 const PORT_MAX: u64 = 65535;
 
-const REFUSED: Refusal = Refusal::bad(RefusalReason::Host);
+const REJECTED: Rejection = Rejection::bad(RejectionReason::Host);
 
 /// A valid authority, as it will be forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,9 +31,9 @@ impl<'b> Authority<'b> {
     };
 
     #[inline(always)]
-    pub(super) fn parse(text: &'b [u8]) -> Result<Self, Refusal> {
+    pub(super) fn parse(text: &'b [u8]) -> Result<Self, Rejection> {
         let host_len = match text.first() {
-            None => return Err(Refusal::bad(RefusalReason::HostEmpty)),
+            None => return Err(Rejection::bad(RejectionReason::HostEmpty)),
             Some(b'[') => address_len(text)?,
             Some(_) => name_len(text)?,
         };
@@ -43,7 +43,7 @@ impl<'b> Authority<'b> {
             [b':', port @ ..] if number(port, 5).is_some_and(|port| port <= PORT_MAX) => {
                 Ok(Self { text, host })
             }
-            _ => Err(REFUSED),
+            _ => Err(REJECTED),
         }
     }
 }
@@ -64,13 +64,13 @@ const PLAIN: [bool; 256] = {
 };
 
 #[inline]
-fn name_len(text: &[u8]) -> Result<usize, Refusal> {
+fn name_len(text: &[u8]) -> Result<usize, Rejection> {
     let mut len = plain_len(text);
     while unlikely(text.get(len) == Some(&b'%')) {
-        let escape = text.get(len + 1..len + 3).ok_or(REFUSED)?;
+        let escape = text.get(len + 1..len + 3).ok_or(REJECTED)?;
         // Clients of unix sockets send names like `%2Frun%2Fapp.sock`.
         if !escape.eq_ignore_ascii_case(b"2f") {
-            return Err(REFUSED);
+            return Err(REJECTED);
         }
         len += 3;
         len += plain_len(&text[len..]);
@@ -78,7 +78,7 @@ fn name_len(text: &[u8]) -> Result<usize, Refusal> {
     let name = &text[..len];
     let has_empty_label = name.starts_with(b".") || name.windows(2).any(|pair| pair == b"..");
     if len == 0 || has_empty_label {
-        return Err(REFUSED);
+        return Err(REJECTED);
     }
     Ok(len)
 }
@@ -89,10 +89,10 @@ fn plain_len(text: &[u8]) -> usize {
     plain.count()
 }
 
-fn address_len(text: &[u8]) -> Result<usize, Refusal> {
-    let end = text.iter().position(|byte| *byte == b']').ok_or(REFUSED)?;
-    let address = std::str::from_utf8(&text[1..end]).map_err(|_| REFUSED)?;
-    address.parse::<Ipv6Addr>().map_err(|_| REFUSED)?;
+fn address_len(text: &[u8]) -> Result<usize, Rejection> {
+    let end = text.iter().position(|byte| *byte == b']').ok_or(REJECTED)?;
+    let address = std::str::from_utf8(&text[1..end]).map_err(|_| REJECTED)?;
+    address.parse::<Ipv6Addr>().map_err(|_| REJECTED)?;
     Ok(end + 1)
 }
 
@@ -113,7 +113,7 @@ mod tests {
             "%EF%BD%81dmin.test",
             "a%09.test",
         ] {
-            assert_eq!(Authority::parse(host.as_bytes()), Err(REFUSED), "{host}");
+            assert_eq!(Authority::parse(host.as_bytes()), Err(REJECTED), "{host}");
         }
         for host in ["a.test.", "a.test.:80", "%2Frun%2Fapp.sock"] {
             assert!(Authority::parse(host.as_bytes()).is_ok(), "{host}");

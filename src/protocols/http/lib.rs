@@ -24,7 +24,7 @@ mod local_reply;
 mod masked;
 mod message_stream;
 pub mod proxy_protocol;
-mod refusal;
+mod rejection;
 mod target;
 mod unreadable;
 pub mod websocket;
@@ -45,7 +45,7 @@ pub use head::{
 pub use local_reply::{LocalReply, reason_phrase, write_local_reply};
 pub use masked::{MaskedHead, masked_target};
 pub use message_stream::MessageStream;
-pub use refusal::{Refusal, RefusalReason};
+pub use rejection::{Rejection, RejectionReason};
 pub use unreadable::UnreadableRequest;
 
 #[cfg(test)]

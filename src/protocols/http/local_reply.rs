@@ -64,65 +64,65 @@ impl<'a> LocalReply<'a> {
 }
 
 /// Appends the response; `date` is the value of the Date field (RFC 9110 6.6.1).
-pub fn write_local_reply(out: &mut Vec<u8>, answer: &LocalReply<'_>, date: &[u8]) {
-    if let Some(status) = answer.grpc_status {
-        return write_grpc_reply(out, answer, status, date);
+pub fn write_local_reply(out: &mut Vec<u8>, response: &LocalReply<'_>, date: &[u8]) {
+    if let Some(status) = response.grpc_status {
+        return write_grpc_reply(out, response, status, date);
     }
-    let has_body = answer.status >= 200 && answer.status != 204 && answer.status != 304;
-    let reason = reason_phrase(answer.status);
-    write_status_line(out, answer.status, reason);
-    if answer.status >= 200 {
+    let has_body = response.status >= 200 && response.status != 204 && response.status != 304;
+    let reason = reason_phrase(response.status);
+    write_status_line(out, response.status, reason);
+    if response.status >= 200 {
         write_field(out, b"Date", date);
     }
     if has_body {
-        let detail = if answer.detail.is_empty() {
+        let detail = if response.detail.is_empty() {
             0
         } else {
-            2 + answer.detail.len()
+            2 + response.detail.len()
         };
-        let (kind, length) = match answer.page {
+        let (kind, length) = match response.page {
             Some((kind, text)) => (kind, text.len()),
             None => ("text/plain; charset=utf-8", 4 + reason.len() + detail + 1),
         };
         write_checked_field(out, b"Content-Type", kind.as_bytes());
         write_number(out, b"Content-Length", length as u64);
     }
-    if answer.status >= 400 {
+    if response.status >= 400 {
         write_field(out, b"Cache-Control", b"no-store");
     }
-    if answer.is_about_proxy && matches!(answer.status, 204 | 405) {
+    if response.is_about_proxy && matches!(response.status, 204 | 405) {
         write_field(out, b"Allow", ALLOW);
     }
-    if let Some(seconds) = answer.retry_after {
+    if let Some(seconds) = response.retry_after {
         write_number(out, b"Retry-After", u64::from(seconds));
     }
-    if let Some(location) = answer.location {
+    if let Some(location) = response.location {
         write_checked_field(out, b"Location", location);
     }
-    if let Some(id) = answer.request_id {
+    if let Some(id) = response.request_id {
         write_checked_field(out, b"X-Request-Id", id);
     }
-    write_own(out, answer.own);
-    if answer.status >= 200 {
-        if answer.close {
+    write_own(out, response.own);
+    if response.status >= 200 {
+        if response.close {
             write_field(out, b"Connection", b"close");
-        } else if answer.version == Version::Http10 {
+        } else if response.version == Version::Http10 {
             write_field(out, b"Connection", b"keep-alive");
         }
     }
     out.extend_from_slice(b"\r\n");
-    if !has_body || answer.head_only {
+    if !has_body || response.head_only {
         return;
     }
-    if let Some((_, text)) = answer.page {
+    if let Some((_, text)) = response.page {
         out.extend_from_slice(text.as_bytes());
     } else {
-        out.extend_from_slice(itoa::Buffer::new().format(answer.status).as_bytes());
+        out.extend_from_slice(itoa::Buffer::new().format(response.status).as_bytes());
         out.push(b' ');
         out.extend_from_slice(reason.as_bytes());
-        if !answer.detail.is_empty() {
+        if !response.detail.is_empty() {
             out.extend_from_slice(b": ");
-            out.extend_from_slice(answer.detail.as_bytes());
+            out.extend_from_slice(response.detail.as_bytes());
         }
         out.push(b'\n');
     }
@@ -130,9 +130,9 @@ pub fn write_local_reply(out: &mut Vec<u8>, answer: &LocalReply<'_>, date: &[u8]
 
 /// Appends a gRPC response that consists of its head only, with the status of the call in it.
 #[cold]
-fn write_grpc_reply(out: &mut Vec<u8>, answer: &LocalReply<'_>, status: GrpcStatus, date: &[u8]) {
-    let message = match answer.detail {
-        "" => reason_phrase(answer.status),
+fn write_grpc_reply(out: &mut Vec<u8>, response: &LocalReply<'_>, status: GrpcStatus, date: &[u8]) {
+    let message = match response.detail {
+        "" => reason_phrase(response.status),
         detail => detail,
     };
     write_status_line(out, 200, reason_phrase(200));
@@ -141,10 +141,10 @@ fn write_grpc_reply(out: &mut Vec<u8>, answer: &LocalReply<'_>, status: GrpcStat
     write_number(out, b"Content-Length", 0);
     write_number(out, b"Grpc-Status", status as u64);
     write_checked_field(out, b"Grpc-Message", message.as_bytes());
-    if let Some(id) = answer.request_id {
+    if let Some(id) = response.request_id {
         write_checked_field(out, b"X-Request-Id", id);
     }
-    write_own(out, answer.own);
+    write_own(out, response.own);
     out.extend_from_slice(b"\r\n");
 }
 

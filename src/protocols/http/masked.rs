@@ -1,4 +1,4 @@
-//! The head of a refused message as an operator may see it: up to the faulty byte, and without
+//! The head of a rejected message as an operator may see it: up to the faulty byte, and without
 //! anything that could be a secret.
 //!
 //! Behind the faulty byte it is unknown where a field begins, so nothing is shown. Before it, only
@@ -35,19 +35,19 @@ const LINES_MAX: usize = 30;
 /// Maximum number of bytes that are shown of a name, a value or a path.
 const SHOWN_BYTES_MAX: usize = 100;
 
-/// The lines of a refused head, in printable ASCII.
+/// The lines of a rejected head, in printable ASCII.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MaskedHead {
     pub lines: Vec<String>,
     /// The position of the faulty byte, with which the last line ends; `None` if the head is
-    /// refused as a whole.
+    /// rejected as a whole.
     pub faulty_byte: Option<usize>,
 }
 
 impl MaskedHead {
-    /// Masks a request that [`parse_request`] refuses.
+    /// Masks a request that [`parse_request`] rejects.
     #[must_use]
-    pub fn of_request(bytes: &[u8], limits: &HeadLimits) -> MaskedHead {
+    pub fn for_request(bytes: &[u8], limits: &HeadLimits) -> MaskedHead {
         MaskedHead::from_bytes(bytes, |part| {
             let mut storage = FieldStorage::new();
             let parsed = parse_request(part, limits, &mut storage);
@@ -55,9 +55,9 @@ impl MaskedHead {
         })
     }
 
-    /// Masks a response that was refused.
+    /// Masks a response that was rejected.
     #[must_use]
-    pub fn of_response(bytes: &[u8], limits: &HeadLimits) -> MaskedHead {
+    pub fn for_response(bytes: &[u8], limits: &HeadLimits) -> MaskedHead {
         MaskedHead::from_bytes(bytes, |part| {
             let mut storage = FieldStorage::new();
             let parsed = parse_response(part, limits, &mut storage);
@@ -69,23 +69,23 @@ impl MaskedHead {
     /// faulty byte is found by bisection: it is the first with which the head is no longer partial.
     fn from_bytes(bytes: &[u8], is_partial: impl Fn(&[u8]) -> bool) -> MaskedHead {
         let mut partial = 0;
-        let mut refused = bytes.len();
-        while partial + 1 < refused {
-            let middle = partial.midpoint(refused);
+        let mut rejected = bytes.len();
+        while partial + 1 < rejected {
+            let middle = partial.midpoint(rejected);
             if is_partial(&bytes[..middle]) {
                 partial = middle;
             } else {
-                refused = middle;
+                rejected = middle;
             }
         }
-        let head = &bytes[..refused];
+        let head = &bytes[..rejected];
         // The parser looks for a bare LF only in a complete head.
         let bare_lf = memchr::memchr_iter(b'\n', head).find(|at| !head[..*at].ends_with(b"\r"));
         let faulty_byte = bare_lf.or_else(|| {
             if head.ends_with(b"\r\n\r\n") {
                 None
             } else {
-                refused.checked_sub(1)
+                rejected.checked_sub(1)
             }
         });
         let valid = faulty_byte.map_or(head.trim_ascii_end(), |at| &head[..at]);
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     fn request(bytes: &str) -> (String, Option<usize>) {
-        let head = MaskedHead::of_request(bytes.as_bytes(), &HeadLimits::default());
+        let head = MaskedHead::for_request(bytes.as_bytes(), &HeadLimits::default());
         (head.lines.join("|"), head.faulty_byte)
     }
 
@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn response_is_masked_like_a_request() {
         let bytes = b"HTTP/1.1 200 OK\r\nSet-Cookie: secret\r\nServer: a\x7fb\r\n\r\n";
-        let head = MaskedHead::of_response(bytes, &HeadLimits::default());
+        let head = MaskedHead::for_response(bytes, &HeadLimits::default());
         let expected = ["HTTP/1.1 200 OK", "Set-Cookie: <6 bytes>", "Server: a\\x7f"];
         assert_eq!(head.lines, expected);
     }

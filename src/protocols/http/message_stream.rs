@@ -31,7 +31,7 @@ impl MessageStream {
 
     /// Returns the beginning of a response if that is a stream of server-sent events.
     #[must_use]
-    pub fn of_events(head: &ResponseHead<'_, '_>) -> Option<MessageStream> {
+    pub fn for_events(head: &ResponseHead<'_, '_>) -> Option<MessageStream> {
         let media_type = head
             .field("content-type")?
             .split(|byte| *byte == b';')

@@ -221,7 +221,7 @@ fn checksum(header: &[u8], zeroed: std::ops::Range<usize>) -> u32 {
 /// check.
 #[must_use]
 pub fn write_proxy_header(version: ProxyVersion, endpoints: Option<Endpoints>) -> Vec<u8> {
-    let endpoints = endpoints.map(of_one_family);
+    let endpoints = endpoints.map(in_one_family);
     match version {
         ProxyVersion::V1 => write_line(endpoints),
         ProxyVersion::V2 => write_binary(endpoints),
@@ -230,7 +230,7 @@ pub fn write_proxy_header(version: ProxyVersion, endpoints: Option<Endpoints>) -
 
 /// Returns both endpoints as IPv4 addresses if possible, or else both as IPv6, because a header has
 /// a single address family.
-fn of_one_family(endpoints: Endpoints) -> Endpoints {
+fn in_one_family(endpoints: Endpoints) -> Endpoints {
     let Endpoints {
         client,
         destination,

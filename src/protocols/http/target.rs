@@ -6,7 +6,7 @@
 
 use super::head::Method;
 use super::host::Authority;
-use super::refusal::{Refusal, RefusalReason};
+use super::rejection::{Rejection, RejectionReason};
 
 /// A valid target and its parts.
 pub(super) struct RequestTarget<'b> {
@@ -21,9 +21,9 @@ pub(super) struct RequestTarget<'b> {
 impl<'b> RequestTarget<'b> {
     /// Parses origin-form, absolute-form or asterisk-form (RFC 9112 3.2).
     #[inline(always)]
-    pub(super) fn parse(text: &'b [u8], method: Method) -> Result<Self, Refusal> {
+    pub(super) fn parse(text: &'b [u8], method: Method) -> Result<Self, Rejection> {
         if !text.is_ascii() {
-            return Err(Refusal::bad(RefusalReason::TargetByte));
+            return Err(Rejection::bad(RejectionReason::TargetByte));
         }
         if text.first() == Some(&b'/') {
             return Ok(Self {
@@ -36,7 +36,7 @@ impl<'b> RequestTarget<'b> {
     }
 
     #[cold]
-    fn parse_other_forms(text: &'b [u8], method: Method) -> Result<Self, Refusal> {
+    fn parse_other_forms(text: &'b [u8], method: Method) -> Result<Self, Rejection> {
         if text == b"*" && method == Method::Options {
             return Ok(Self {
                 text,
@@ -44,7 +44,7 @@ impl<'b> RequestTarget<'b> {
                 authority: None,
             });
         }
-        let rest = strip_scheme(text).ok_or(Refusal::bad(RefusalReason::TargetForm))?;
+        let rest = strip_scheme(text).ok_or(Rejection::bad(RejectionReason::TargetForm))?;
         let end = rest
             .iter()
             .position(|b| matches!(b, b'/' | b'?' | b'#'))
@@ -78,11 +78,11 @@ fn strip_scheme(text: &[u8]) -> Option<&[u8]> {
 /// Returns the part before the query. Rejects a fragment, which must not be sent and which parsers
 /// interpret differently.
 #[inline]
-fn strip_query(target: &[u8]) -> Result<&[u8], Refusal> {
+fn strip_query(target: &[u8]) -> Result<&[u8], Rejection> {
     match memchr::memchr2(b'?', b'#', target) {
         None => Ok(target),
         Some(at) if memchr::memchr(b'#', &target[at..]).is_some() => {
-            Err(Refusal::bad(RefusalReason::TargetFragment))
+            Err(Rejection::bad(RejectionReason::TargetFragment))
         }
         Some(at) => Ok(&target[..at]),
     }

@@ -50,15 +50,15 @@ enum FramePart {
 
 impl Frames {
     #[must_use]
-    pub fn of_client() -> Frames {
+    pub fn for_client() -> Frames {
         Frames {
             is_masked: true,
-            ..Frames::of_server()
+            ..Frames::for_server()
         }
     }
 
     #[must_use]
-    pub fn of_server() -> Frames {
+    pub fn for_server() -> Frames {
         Frames {
             left: 0,
             next: FramePart::Opcode,
@@ -222,7 +222,7 @@ mod tests {
             for length in [0, 1, 125, 126, 65_535, 65_536] {
                 let bytes = frame(FIN | BINARY, length, is_masked);
                 for piece in [1, 3, 1000, bytes.len()] {
-                    let mut frames = Frames::of_server();
+                    let mut frames = Frames::for_server();
                     frames.is_masked = is_masked;
                     for _ in 0..2 {
                         let ends = bytes.chunks(piece).map(|piece| {
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn message_ends_with_its_last_fragment_and_not_with_a_ping() {
-        let mut frames = Frames::of_server();
+        let mut frames = Frames::for_server();
         frames.pass(&frame(TEXT, 3, false));
         assert!(frames.is_between_frames() && !frames.is_between_messages());
         let rest = [frame(FIN | PING, 0, false), frame(FIN, 200, false)].concat();
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn close_frame_is_found_only_where_a_frame_begins() {
-        let mut frames = Frames::of_client();
+        let mut frames = Frames::for_client();
         let data = frame(FIN | BINARY, 300, true);
         let close = close_of_client(CloseCode::GoingAway, [1, 2, 3, 4]);
         assert_eq!(close, [0x88, 0x82, 1, 2, 3, 4, 0x03 ^ 1, 0xe9 ^ 2]);
@@ -269,7 +269,7 @@ mod tests {
     fn bytes_that_are_not_frames_never_have_a_boundary() {
         let too_long = [0x82, 127, 255, 255, 255, 255, 255, 255, 255, 255];
         for start in [&b"SSH-2.0"[..], &frame(FIN | TEXT, 1, true), &too_long] {
-            let mut frames = Frames::of_server();
+            let mut frames = Frames::for_server();
             frames.pass(start);
             frames.skip_payload(u64::MAX);
             frames.pass(&frame(FIN | TEXT, 0, false));

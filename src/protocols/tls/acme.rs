@@ -30,7 +30,7 @@ pub struct Challenge {
     pub response: Arc<str>,
 }
 
-/// The open challenges. Each is answered over HTTP and over TLS.
+/// The open challenges. Each is served over HTTP and over TLS.
 #[derive(Debug, Default)]
 pub struct Challenges {
     all: Vec<Challenge>,
@@ -74,7 +74,7 @@ impl Challenges {
         Some(&challenge.response)
     }
 
-    /// Returns the certificate that answers the challenge for a name.
+    /// Returns the certificate that serves the challenge for a name.
     pub(crate) fn certificate(&self, name: &str) -> Option<Arc<CertifiedKey>> {
         self.certificates.get(name).cloned()
     }
@@ -101,7 +101,7 @@ fn certificate_for(challenge: &Challenge) -> Result<CertifiedKey, String> {
         .key_provider
         .load_private_key(PrivatePkcs8KeyDer::from(key.serialize_der()).into())
         .map_err(|error| error.to_string())?;
-    // `CertifiedKey::from_der` would refuse the critical extension that contains the digest.
+    // `CertifiedKey::from_der` would reject the critical extension that contains the digest.
     Ok(CertifiedKey::new(vec![certificate.der().clone()], key))
 }
 

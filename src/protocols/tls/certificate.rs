@@ -117,7 +117,7 @@ impl Certificate {
         let public_key = parsed.subject_public_key_info();
         let key = load_key(key, public_key.algorithm.oid == EC_PUBLIC_KEY)
             .map_err(|error| format!("cannot use the private key: {error}"))?;
-        // `CertifiedKey::keys_match` would refuse a certificate of version 1.
+        // `CertifiedKey::keys_match` would reject a certificate of version 1.
         if let Some(own) = key.public_key()
             && public_key.to_der().is_ok_and(|der| *der != *own)
         {

@@ -233,7 +233,7 @@ impl CertificateSet {
         let names = [Some(name), of_wildcard.as_deref()].into_iter().flatten();
         names
             .filter_map(|name| self.names.by_name.get(name))
-            .flat_map(NamedCertificates::of_operator)
+            .flat_map(NamedCertificates::provided)
             .map(|certificate| certificate.not_after)
             .max()
             .unwrap_or_default()
@@ -330,7 +330,7 @@ impl NamedCertificates {
     }
 
     /// Returns the certificates that weir has not ordered.
-    fn of_operator(&self) -> impl Iterator<Item = &Arc<Certificate>> {
+    fn provided(&self) -> impl Iterator<Item = &Arc<Certificate>> {
         let configured = self.chosen.both().chain(self.configured.both());
         configured.chain(self.found.both())
     }

@@ -13,7 +13,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use sha2::{Digest as _, Sha256};
 use weir_config::GroupTls;
 
-use crate::authorities::Authorities;
+use crate::ca_bundles::CaBundle;
 use crate::call::CallTime;
 use crate::certificate::Certificate;
 use crate::server::{PROVIDER, provider, versions};
@@ -59,7 +59,7 @@ impl ClientTls {
     #[must_use]
     pub fn new(
         options: &GroupTls,
-        authorities: Option<&Authorities>,
+        ca_bundles: Option<&CaBundle>,
         certificate: Option<&Certificate>,
     ) -> ClientTls {
         let mut settings = Sha256::new();
@@ -68,14 +68,14 @@ impl ClientTls {
             .with_protocol_versions(versions(options.min_version))
             .expect("each version has cipher suites and groups");
         let roots = match &options.ca {
-            Some(text) => Authorities::from_pem(text.as_bytes()).unwrap_or_default(),
-            None => authorities.cloned().unwrap_or_default(),
+            Some(text) => CaBundle::from_pem(text.as_bytes()).unwrap_or_default(),
+            None => ca_bundles.cloned().unwrap_or_default(),
         };
-        let texts = options
+        let strings = options
             .certificate
             .as_ref()
             .zip(options.private_key.as_ref());
-        let own = texts.and_then(|(chain, key)| {
+        let own = strings.and_then(|(chain, key)| {
             Certificate::from_pem(chain.as_bytes(), key.0.as_bytes()).ok()
         });
         settings.update(roots.digest());

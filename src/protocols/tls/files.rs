@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::acme::Challenges;
-use crate::authorities::{Authorities, Revocations};
+use crate::ca_bundles::{CaBundle, Revocations};
 use crate::certificate::Certificate;
 use crate::certificates::{CertificateSet, CertificateSource};
 use crate::self_signed::SelfSigned;
@@ -19,7 +19,7 @@ pub struct TlsFiles {
     /// The certificates that backends get, keyed by file.
     pub identities: BTreeMap<PathBuf, Arc<Certificate>>,
     /// Keyed by file; those of the system are at `None`.
-    pub authorities: BTreeMap<Option<PathBuf>, Authorities>,
+    pub ca_bundles: BTreeMap<Option<PathBuf>, CaBundle>,
     pub revocations: BTreeMap<PathBuf, Revocations>,
     /// True if the files were read for a configuration that orders certificates. Until then the
     /// operator may have certificates that are not known yet.
@@ -35,7 +35,7 @@ impl TlsFiles {
         TlsFiles {
             certificates: self.certificates.with_sources(sources),
             identities: self.identities.clone(),
-            authorities: self.authorities.clone(),
+            ca_bundles: self.ca_bundles.clone(),
             revocations: self.revocations.clone(),
             may_order: self.may_order,
             challenges: Arc::clone(&self.challenges),

@@ -2,7 +2,7 @@
 #![doc = include_str!("README.md")]
 
 mod acme;
-mod authorities;
+mod ca_bundles;
 mod call;
 mod certificate;
 mod certificates;
@@ -20,7 +20,7 @@ mod tickets;
 mod verifiers;
 
 pub use acme::{Challenge, Challenges, certificate_request, new_private_key};
-pub use authorities::{Authorities, Revocations};
+pub use ca_bundles::{CaBundle, Revocations};
 pub use certificate::{Certificate, KeyKind};
 pub use certificates::{CertificateOrigin, CertificateSet, CertificateSource};
 pub use client::{ClientTls, VerifiedName};
@@ -30,5 +30,5 @@ pub use files::{SharedTls, TlsFiles};
 pub use quic_session::QuicSession;
 pub use self_signed::{SelfSigned, self_signed, self_signed_until};
 pub use server::{ServerTls, Verification};
-pub use session::{HANDSHAKE_BYTES_MAX, Output, PeerMistake, RECORD_BYTES_MAX, Session, TlsError};
+pub use session::{HANDSHAKE_BYTES_MAX, Output, PeerError, RECORD_BYTES_MAX, Session, TlsError};
 pub use tickets::TicketKeys;

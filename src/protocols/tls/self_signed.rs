@@ -179,7 +179,7 @@ fn with_new_key(params: CertificateParams) -> Result<(String, String), String> {
 fn certificate_params(names: &[impl ToString]) -> Result<CertificateParams, String> {
     let names: Vec<String> = names.iter().map(ToString::to_string).collect();
     let mut params = CertificateParams::new(names).map_err(|error| error.to_string())?;
-    // curl refuses certificates without an issuer.
+    // curl rejects certificates without an issuer.
     params.distinguished_name = DistinguishedName::new();
     params
         .distinguished_name

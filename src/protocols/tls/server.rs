@@ -19,7 +19,7 @@ use weir_base::time::ticks::Timeout;
 use weir_config::{ClientAuth, ClientAuthMode, ListenerTls, TlsVersion};
 
 use crate::acme::CHALLENGE_PROTOCOL;
-use crate::authorities::Authorities;
+use crate::ca_bundles::CaBundle;
 use crate::call::{self, CallTime};
 use crate::certificates::Resolver;
 use crate::client_handshake::{ClientHandshake, ClientVerdict};
@@ -163,7 +163,7 @@ impl ServerTls {
     /// # Errors
     /// If clients cannot be authenticated.
     pub fn accept(&self, server_name: Option<&str>) -> Result<Session, TlsError> {
-        let config = self.config.clone().ok_or(TlsError::NoAuthorities)?;
+        let config = self.config.clone().ok_or(TlsError::NoCaBundle)?;
         Session::server(config, ClientHandshake::begin(self, server_name))
     }
 
@@ -177,7 +177,7 @@ impl ServerTls {
         server_name: Option<&str>,
         parameters: Vec<u8>,
     ) -> Result<QuicSession, TlsError> {
-        let shared = self.config.as_deref().ok_or(TlsError::NoAuthorities)?;
+        let shared = self.config.as_deref().ok_or(TlsError::NoCaBundle)?;
         let mut config = shared.clone();
         config.alpn_protocols = vec![b"h3".to_vec()];
         let connection =
@@ -244,15 +244,15 @@ fn verifier(
     auth: &ClientAuth,
     files: &TlsFiles,
 ) -> Option<(Arc<dyn ClientCertVerifier>, Verification)> {
-    let authorities = match &auth.ca {
-        Some(text) => Authorities::from_pem(text.as_bytes()).ok()?,
-        None => files.authorities.get(&Some(auth.ca_file.clone()?))?.clone(),
+    let ca_bundles = match &auth.ca {
+        Some(text) => CaBundle::from_pem(text.as_bytes()).ok()?,
+        None => files.ca_bundles.get(&Some(auth.ca_file.clone()?))?.clone(),
     };
     let mut settings = Sha256::new();
     settings.update(auth.mode.name());
-    settings.update(authorities.digest());
+    settings.update(ca_bundles.digest());
     let provider = Arc::clone(&PROVIDER);
-    let mut builder = WebPkiClientVerifier::builder_with_provider(authorities.store(), provider);
+    let mut builder = WebPkiClientVerifier::builder_with_provider(ca_bundles.store(), provider);
     if let Some(file) = &auth.crl_file {
         let revocations = files.revocations.get(file)?;
         settings.update(revocations.digest());

@@ -52,19 +52,19 @@ pub enum TlsError {
     KeysExhausted,
     /// Clients must be authenticated, but the files for that could not be read.
     #[error("ca_file or crl_file of client_auth is missing")]
-    NoAuthorities,
+    NoCaBundle,
 }
 
 /// An error on the peer's part that a handshake reveals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerMistake {
+pub enum PeerError {
     /// Its certificate has expired or is not valid yet.
     CertificateExpired,
     /// Its certificate is for other names.
     CertificateName,
     /// Its certificate is a CA certificate.
-    CertificateOfAuthority,
-    /// Its certificate is invalid, or of an unknown authority.
+    CaCertificate,
+    /// Its certificate is invalid, or of an unknown CA.
     CertificateUntrusted,
     /// Its certificate has version 1.
     CertificateVersion,
@@ -74,30 +74,28 @@ pub enum PeerMistake {
     NothingInCommon,
 }
 
-impl PeerMistake {
+impl PeerError {
     /// Returns why there is no connection to a backend, and what to do, for the log.
     #[must_use]
     pub fn backend_problem(self) -> &'static str {
         match self {
-            PeerMistake::CertificateExpired => {
-                "its TLS certificate has expired, or is not valid yet"
-            }
-            PeerMistake::CertificateName => {
+            PeerError::CertificateExpired => "its TLS certificate has expired, or is not valid yet",
+            PeerError::CertificateName => {
                 "its TLS certificate is for another name; see tls.server_name of its group"
             }
-            PeerMistake::CertificateOfAuthority => {
+            PeerError::CaCertificate => {
                 "its TLS certificate is a CA certificate; make a self-signed one with \
                  openssl req -x509 -addext basicConstraints=critical,CA:FALSE"
             }
-            PeerMistake::CertificateUntrusted => {
+            PeerError::CertificateUntrusted => {
                 "its TLS certificate is not trusted; see tls.ca_file of its group"
             }
-            PeerMistake::CertificateVersion => {
+            PeerError::CertificateVersion => {
                 "its TLS certificate has version 1, which cannot be verified; issue one of version \
                  3 with openssl x509 -req -extfile"
             }
-            PeerMistake::NotTls => "it does not speak TLS, which tls of its group requires",
-            PeerMistake::NothingInCommon => {
+            PeerError::NotTls => "it does not speak TLS, which tls of its group requires",
+            PeerError::NothingInCommon => {
                 "it has no TLS cipher or curve in common with weir, or requires a client \
                  certificate; weir has TLS 1.3, TLS 1.2 with ECDHE and AEAD only, and X25519, \
                  P-256 and P-384"
@@ -109,7 +107,7 @@ impl PeerMistake {
 impl TlsError {
     /// Returns the peer's error, if that is the cause.
     #[must_use]
-    pub fn peer_mistake(&self) -> Option<PeerMistake> {
+    pub fn peer_error(&self) -> Option<PeerError> {
         let TlsError::Protocol(error) = self else {
             return None;
         };
@@ -118,24 +116,24 @@ impl TlsError {
                 CertificateError::Expired
                 | CertificateError::ExpiredContext { .. }
                 | CertificateError::NotValidYet
-                | CertificateError::NotValidYetContext { .. } => PeerMistake::CertificateExpired,
+                | CertificateError::NotValidYetContext { .. } => PeerError::CertificateExpired,
                 CertificateError::NotValidForName
-                | CertificateError::NotValidForNameContext { .. } => PeerMistake::CertificateName,
+                | CertificateError::NotValidForNameContext { .. } => PeerError::CertificateName,
                 // rustls has no names of its own for these.
                 CertificateError::Other(other) => match &*other.to_string() {
-                    "CaUsedAsEndEntity" => PeerMistake::CertificateOfAuthority,
-                    "UnsupportedCertVersion" => PeerMistake::CertificateVersion,
-                    _ => PeerMistake::CertificateUntrusted,
+                    "CaUsedAsEndEntity" => PeerError::CaCertificate,
+                    "UnsupportedCertVersion" => PeerError::CertificateVersion,
+                    _ => PeerError::CertificateUntrusted,
                 },
-                _ => PeerMistake::CertificateUntrusted,
+                _ => PeerError::CertificateUntrusted,
             },
-            rustls::Error::InvalidMessage(_) => PeerMistake::NotTls,
+            rustls::Error::InvalidMessage(_) => PeerError::NotTls,
             rustls::Error::PeerIncompatible(_)
             | rustls::Error::AlertReceived(
                 AlertDescription::HandshakeFailure
                 | AlertDescription::InsufficientSecurity
                 | AlertDescription::ProtocolVersion,
-            ) => PeerMistake::NothingInCommon,
+            ) => PeerError::NothingInCommon,
             _ => return None,
         })
     }
@@ -152,22 +150,22 @@ impl TlsError {
             TlsError::Protocol(error) => error,
             TlsError::HandshakeTooLong => return "the handshake of the client is too long",
             TlsError::KeysExhausted => return "too many records for one key",
-            TlsError::NoAuthorities => return "ca_file or crl_file of client_auth is missing",
+            TlsError::NoCaBundle => return "ca_file or crl_file of client_auth is missing",
         };
-        match self.peer_mistake() {
-            Some(PeerMistake::CertificateExpired) => {
+        match self.peer_error() {
+            Some(PeerError::CertificateExpired) => {
                 "the certificate of the client has expired, or is not valid yet"
             }
             Some(
-                PeerMistake::CertificateName
-                | PeerMistake::CertificateOfAuthority
-                | PeerMistake::CertificateUntrusted,
+                PeerError::CertificateName
+                | PeerError::CaCertificate
+                | PeerError::CertificateUntrusted,
             ) => "the certificate of the client is not trusted, or revoked",
-            Some(PeerMistake::CertificateVersion) => {
+            Some(PeerError::CertificateVersion) => {
                 "the certificate of the client has version 1, which cannot be verified"
             }
-            Some(PeerMistake::NotTls) => "the client does not speak TLS",
-            Some(PeerMistake::NothingInCommon) | None => describe_error(error),
+            Some(PeerError::NotTls) => "the client does not speak TLS",
+            Some(PeerError::NothingInCommon) | None => describe_error(error),
         }
     }
 }

@@ -12,7 +12,7 @@ use rustls::{DigitallySignedStruct, Error, HandshakeKind, SignatureScheme};
 use weir_base::tls_suite::TlsSuite;
 use weir_config::{ClientAuth, ClientAuthMode, ListenerTls, TlsVersion};
 use weir_fixtures::certificates::{
-    Authority, CertificateParams, Issued, TlsClient, client, date_time_ymd, key,
+    Ca, CertificateParams, Issued, TlsClient, client, date_time_ymd, key,
 };
 
 use super::*;
@@ -47,11 +47,11 @@ fn read(issued: &Issued) -> Arc<Certificate> {
 }
 
 fn server(issued: &[&Issued], options: &ListenerTls) -> ServerTls {
-    ServerTls::new(options, &shared(issued, &Authority::new()))
+    ServerTls::new(options, &shared(issued, &Ca::new()))
 }
 
 /// Returns files with these certificates, and a client CA in "ca.pem".
-fn shared(issued: &[&Issued], clients: &Authority) -> SharedTls {
+fn shared(issued: &[&Issued], clients: &Ca) -> SharedTls {
     let source = |issued: &&Issued| CertificateSource {
         place: "test.pem".into(),
         name: None,
@@ -61,10 +61,10 @@ fn shared(issued: &[&Issued], clients: &Authority) -> SharedTls {
         hosts: Arc::default(),
     };
     let set = CertificateSet::new(issued.iter().map(source).collect());
-    let authorities = Authorities::from_pem(clients.pem.as_bytes()).unwrap();
+    let ca_bundles = CaBundle::from_pem(clients.pem.as_bytes()).unwrap();
     let files = TlsFiles {
         certificates: set,
-        authorities: [(Some("ca.pem".into()), authorities)].into(),
+        ca_bundles: [(Some("ca.pem".into()), ca_bundles)].into(),
         ..TlsFiles::default()
     };
     SharedTls {
@@ -101,14 +101,14 @@ fn send(session: &mut Session, plain: &[u8]) -> Vec<u8> {
 
 #[test]
 fn data_arrives_unchanged_wherever_it_is_cut() {
-    let authority = Authority::new();
-    let server = server(&[&authority.issue(&["a.test"])], &ListenerTls::default());
+    let own_ca = Ca::new();
+    let server = server(&[&own_ca.issue(&["a.test"])], &ListenerTls::default());
     let long: Vec<u8> = (0..100_000_u32)
         .map(|number| (number % 251) as u8)
         .collect();
     for version in [&TLS12, &TLS13] {
         for cut in [1, 2, 7, 1_000, 16_384, usize::MAX] {
-            let mut client = client(authority.clients_of(&[version]), "a.test");
+            let mut client = client(own_ca.clients_of(&[version]), "a.test");
             let mut session = server.accept(None).unwrap();
             settle(&mut client, &mut session, cut).unwrap();
             assert!(session.is_established());
@@ -132,8 +132,8 @@ fn data_arrives_unchanged_wherever_it_is_cut() {
 }
 
 /// Returns the server certificate that a client gets when it asks for `name`.
-fn served(server: &ServerTls, authority: &Authority, name: &str) -> Result<Vec<u8>, String> {
-    let mut client = client(authority.clients(), name);
+fn served(server: &ServerTls, own_ca: &Ca, name: &str) -> Result<Vec<u8>, String> {
+    let mut client = client(own_ca.clients(), name);
     settle(&mut client, &mut server.accept(None).unwrap(), usize::MAX)?;
     let chain = client.connection.peer_certificates().unwrap();
     Ok(chain[0].to_vec())
@@ -146,10 +146,10 @@ fn der(issued: &Issued) -> Vec<u8> {
 
 #[test]
 fn client_gets_the_certificate_for_the_name_it_asks_for() {
-    let authority = Authority::new();
-    let first = authority.issue(&["first.test", "other.test"]);
-    let wildcard = authority.issue(&["*.wild.test"]);
-    let exact = authority.issue(&["a.wild.test"]);
+    let own_ca = Ca::new();
+    let first = own_ca.issue(&["first.test", "other.test"]);
+    let wildcard = own_ca.issue(&["*.wild.test"]);
+    let exact = own_ca.issue(&["a.wild.test"]);
     let all = [&first, &wildcard, &exact];
     let relaxed = server(&all, &ListenerTls::default());
     let strict = ListenerTls {
@@ -165,7 +165,7 @@ fn client_gets_the_certificate_for_the_name_it_asks_for() {
     ] {
         for server in [&relaxed, &strict] {
             assert_eq!(
-                served(server, &authority, name).unwrap(),
+                served(server, &own_ca, name).unwrap(),
                 der(expected),
                 "{name}"
             );
@@ -173,22 +173,25 @@ fn client_gets_the_certificate_for_the_name_it_asks_for() {
     }
     // A wildcard matches only one label.
     for name in ["a.b.wild.test", "wild.test", "unknown.test"] {
-        let refused = served(&relaxed, &authority, name).unwrap_err();
-        assert!(refused.contains("not valid for name"), "{name}: {refused}");
-        let refused = served(&strict, &authority, name).unwrap_err();
+        let rejected = served(&relaxed, &own_ca, name).unwrap_err();
         assert!(
-            refused.contains("no server certificate"),
-            "{name}: {refused}"
+            rejected.contains("not valid for name"),
+            "{name}: {rejected}"
+        );
+        let rejected = served(&strict, &own_ca, name).unwrap_err();
+        assert!(
+            rejected.contains("no server certificate"),
+            "{name}: {rejected}"
         );
     }
 }
 
 #[test]
 fn default_certificate_is_the_configured_one() {
-    let authority = Authority::new();
+    let own_ca = Ca::new();
     let (first, second) = (
-        authority.issue(&["a.test"]),
-        authority.issue(&["b.test", "127.0.0.1"]),
+        own_ca.issue(&["a.test"]),
+        own_ca.issue(&["b.test", "127.0.0.1"]),
     );
     let options = ListenerTls {
         default_certificate: Some("b.test".into()),
@@ -196,26 +199,20 @@ fn default_certificate_is_the_configured_one() {
     };
     let server = server(&[&first, &second], &options);
     // A client that connects to an address sends no name.
-    assert_eq!(
-        served(&server, &authority, "127.0.0.1").unwrap(),
-        der(&second)
-    );
+    assert_eq!(served(&server, &own_ca, "127.0.0.1").unwrap(), der(&second));
 }
 
 #[test]
 fn client_without_ecdsa_gets_the_rsa_certificate_of_the_same_name() {
-    let authority = Authority::new();
-    let (ecdsa, rsa) = (
-        authority.issue(&["a.test"]),
-        authority.issue_rsa(&["a.test"]),
-    );
+    let own_ca = Ca::new();
+    let (ecdsa, rsa) = (own_ca.issue(&["a.test"]), own_ca.issue_rsa(&["a.test"]));
     let server = server(&[&rsa, &ecdsa], &ListenerTls::default());
-    assert_eq!(served(&server, &authority, "a.test").unwrap(), der(&ecdsa));
-    let mut config = authority.clients_of(&[&TLS12]);
+    assert_eq!(served(&server, &own_ca, "a.test").unwrap(), der(&ecdsa));
+    let mut config = own_ca.clients_of(&[&TLS12]);
     let mut provider = (**config.crypto_provider()).clone();
     let is_rsa = |suite: &rustls::SupportedCipherSuite| format!("{suite:?}").contains("ECDHE_RSA");
     provider.cipher_suites.retain(is_rsa);
-    config = authority.clients_over(provider, &[&TLS12]);
+    config = own_ca.clients_over(provider, &[&TLS12]);
     let mut client = client(config, "a.test");
     settle(&mut client, &mut server.accept(None).unwrap(), usize::MAX).unwrap();
     assert_eq!(
@@ -226,29 +223,29 @@ fn client_without_ecdsa_gets_the_rsa_certificate_of_the_same_name() {
 
 #[test]
 fn expired_certificate_is_used_only_if_there_is_no_other() {
-    let authority = Authority::new();
+    let own_ca = Ca::new();
     let expired = |names: &[&str]| {
         let end = |params: &mut CertificateParams| params.not_after = date_time_ymd(2021, 1, 1);
-        authority.issue_for(names, &key(), end)
+        own_ca.issue_for(names, &key(), end)
     };
-    let (ecdsa, rsa) = (expired(&["a.test"]), authority.issue_rsa(&["a.test"]));
-    let (exact, wildcard) = (expired(&["b.wild.test"]), authority.issue(&["*.wild.test"]));
+    let (ecdsa, rsa) = (expired(&["a.test"]), own_ca.issue_rsa(&["a.test"]));
+    let (exact, wildcard) = (expired(&["b.wild.test"]), own_ca.issue(&["*.wild.test"]));
     let server = server(&[&ecdsa, &rsa, &exact, &wildcard], &ListenerTls::default());
     for (name, expected) in [("a.test", &rsa), ("b.wild.test", &wildcard)] {
-        assert_eq!(served(&server, &authority, name).unwrap(), der(expected));
+        assert_eq!(served(&server, &own_ca, name).unwrap(), der(expected));
     }
 }
 
 #[test]
-fn revocation_list_that_cannot_be_applied_is_refused_when_it_is_read() {
+fn revocation_list_that_cannot_be_applied_is_rejected_when_it_is_read() {
     // This list has an unknown critical extension.
     let list = "-----BEGIN X509 CRL-----\n\
                 MIGWMEoCAQEwBQYDK2VwMAwxCjAIBgNVBAMMAWEXDTI2MTIyMjA5Mjg1NFoYDzIx\n\
                 MDkwMjEwMDkyODU0WqAQMA4wDAYDKgMEAQH/BAIFADAFBgMrZXADQQDbCmjGV47l\n\
                 f/ZZ9tfoqBopz/bgFY+FsZRWu/I1MizPWnbd3Sx2xywvep2k9oM36+/cWfaCvv4F\n\
                 bS/Mjs0yJO4J\n-----END X509 CRL-----\n";
-    let refused = Revocations::from_pem(list.as_bytes()).unwrap_err();
-    assert!(refused.contains("Critical"), "{refused}");
+    let rejected = Revocations::from_pem(list.as_bytes()).unwrap_err();
+    assert!(rejected.contains("Critical"), "{rejected}");
     // This one has version 1.
     let list = "-----BEGIN X509 CRL-----\n\
                 MIGUMDswCgYIKoZIzj0EAwIwDTELMAkGA1UEAwwCY2EXDTI2MTIyMzAwMjc0M1oY\n\
@@ -256,33 +253,33 @@ fn revocation_list_that_cannot_be_applied_is_refused_when_it_is_read() {
                 hIyfh8o7HDwlyQOaf8W3XB+Lv7sCIQCwlWh4ATR1lwnh7ox1PZXg6BewGzkZdqJl\n\
                 dH+Hau3N8g==\n\
                 -----END X509 CRL-----\n";
-    let refused = Revocations::from_pem(list.as_bytes()).unwrap_err();
-    assert!(refused.contains("set crlnumber"), "{refused}");
-    Revocations::from_pem(Authority::new().revoke(&[&[7]]).as_bytes()).unwrap();
+    let rejected = Revocations::from_pem(list.as_bytes()).unwrap_err();
+    assert!(rejected.contains("set crlnumber"), "{rejected}");
+    Revocations::from_pem(Ca::new().revoke(&[&[7]]).as_bytes()).unwrap();
 }
 
 #[test]
-fn client_below_the_minimum_version_is_refused() {
-    let authority = Authority::new();
+fn client_below_the_minimum_version_is_rejected() {
+    let own_ca = Ca::new();
     let options = ListenerTls {
         min_version: TlsVersion::Tls13,
         ..ListenerTls::default()
     };
-    let server = server(&[&authority.issue(&["a.test"])], &options);
-    let mut client = client(authority.clients_of(&[&TLS12]), "a.test");
+    let server = server(&[&own_ca.issue(&["a.test"])], &options);
+    let mut client = client(own_ca.clients_of(&[&TLS12]), "a.test");
     let mut session = server.accept(None).unwrap();
     let mut collected = Collected::default();
-    let refused = session.receive(&mut client.output(), NOW, &mut collected);
-    assert!(refused.is_err());
+    let rejected = session.receive(&mut client.output(), NOW, &mut collected);
+    assert!(rejected.is_err());
     let error = client.input(&collected.records).unwrap_err();
     assert!(error.to_string().contains("ProtocolVersion"), "{error}");
 }
 
 #[test]
 fn broken_and_truncated_bytes_end_in_an_error_or_wait() {
-    let authority = Authority::new();
-    let server = server(&[&authority.issue(&["a.test"])], &ListenerTls::default());
-    let hello = client(authority.clients(), "a.test").output();
+    let own_ca = Ca::new();
+    let server = server(&[&own_ca.issue(&["a.test"])], &ListenerTls::default());
+    let hello = client(own_ca.clients(), "a.test").output();
     for at in 0..hello.len() {
         for flipped in [0x01, 0x80, 0xff] {
             let mut broken = hello.clone();
@@ -292,7 +289,7 @@ fn broken_and_truncated_bytes_end_in_an_error_or_wait() {
             assert!(!session.is_established());
         }
     }
-    let mut peer = client(authority.clients(), "a.test");
+    let mut peer = client(own_ca.clients(), "a.test");
     let mut session = server.accept(None).unwrap();
     settle(&mut peer, &mut session, usize::MAX).unwrap();
     peer.write(b"a whole record");
@@ -311,9 +308,9 @@ fn broken_and_truncated_bytes_end_in_an_error_or_wait() {
 }
 
 #[test]
-fn endless_handshake_is_refused() {
-    let authority = Authority::new();
-    let server = server(&[&authority.issue(&["a.test"])], &ListenerTls::default());
+fn endless_handshake_is_rejected() {
+    let own_ca = Ca::new();
+    let server = server(&[&own_ca.issue(&["a.test"])], &ListenerTls::default());
     let mut session = server.accept(None).unwrap();
     // A ClientHello in records of 1,000 bytes. Its declared length exceeds the limit.
     let mut record = vec![22, 3, 1, 3, 232];
@@ -333,11 +330,11 @@ fn endless_handshake_is_refused() {
 
 #[test]
 fn changed_set_finds_what_a_new_one_would_find() {
-    let authority = Authority::new();
+    let own_ca = Ca::new();
     let source = |names: &[&str]| CertificateSource {
         place: names[0].into(),
         name: None,
-        certificate: Some(read(&authority.issue(names))),
+        certificate: Some(read(&own_ca.issue(names))),
         error: None,
         origin: CertificateOrigin::Configured,
         hosts: Arc::default(),
@@ -365,11 +362,11 @@ fn changed_set_finds_what_a_new_one_would_find() {
 
 #[test]
 fn certificates_of_the_operator_come_before_ordered_ones_and_those_of_a_directory() {
-    let authority = Authority::new();
+    let own_ca = Ca::new();
     let source = |names: &[&str], origin| CertificateSource {
         place: names[0].into(),
         name: None,
-        certificate: Some(read(&authority.issue(names))),
+        certificate: Some(read(&own_ca.issue(names))),
         error: None,
         origin,
         hosts: Arc::default(),
@@ -403,16 +400,16 @@ fn certificates_of_the_operator_come_before_ordered_ones_and_those_of_a_director
 
 #[test]
 fn certificates_that_cannot_be_used_are_explained() {
-    let authority = Authority::new();
-    let (one, other) = (authority.issue(&["a.test"]), authority.issue(&["b.test"]));
+    let own_ca = Ca::new();
+    let (one, other) = (own_ca.issue(&["a.test"]), own_ca.issue(&["b.test"]));
     for (chain, key, expected) in [
         (&*one.certificate, &*other.key, "does not belong"),
         (&one.certificate, "", "no private key"),
         ("", &one.key, "no certificate found"),
         (&one.key, &one.key, "no certificate found"),
     ] {
-        let refused = Certificate::from_pem(chain.as_bytes(), key.as_bytes()).unwrap_err();
-        assert!(refused.contains(expected), "{refused}");
+        let rejected = Certificate::from_pem(chain.as_bytes(), key.as_bytes()).unwrap_err();
+        assert!(rejected.contains(expected), "{rejected}");
     }
     let found = read(&one);
     assert_eq!(found.names, ["a.test".into()]);
@@ -460,9 +457,9 @@ impl ServerCertVerifier for Unverified {
 }
 
 #[test]
-fn an_authority_gets_the_certificate_of_its_challenge_and_nothing_else() {
-    let authority = Authority::new();
-    let mut shared = shared(&[&authority.issue(&["a.test"])], &authority);
+fn a_ca_gets_the_certificate_of_its_challenge_and_nothing_else() {
+    let own_ca = Ca::new();
+    let mut shared = shared(&[&own_ca.issue(&["a.test"])], &own_ca);
     let challenge = Challenge {
         name: "b.test".into(),
         token: "token".into(),
@@ -480,7 +477,7 @@ fn an_authority_gets_the_certificate_of_its_challenge_and_nothing_else() {
     let server = ServerTls::new(&options, &shared);
     for version in [&TLS12, &TLS13] {
         let connect = |protocol: &[u8], name: &str| {
-            let mut config = authority.clients_of(&[version]);
+            let mut config = own_ca.clients_of(&[version]);
             config
                 .dangerous()
                 .set_certificate_verifier(Arc::new(Unverified));
@@ -503,9 +500,9 @@ fn an_authority_gets_the_certificate_of_its_challenge_and_nothing_else() {
 
 #[test]
 fn session_is_not_resumed_where_clients_are_authenticated() {
-    let authority = Authority::new();
-    let issued = authority.issue(&["a.test"]);
-    let shared = shared(&[&issued], &authority);
+    let own_ca = Ca::new();
+    let issued = own_ca.issue(&["a.test"]);
+    let shared = shared(&[&issued], &own_ca);
     let options = ListenerTls {
         client_auth: Some(ClientAuth {
             mode: ClientAuthMode::Optional,
@@ -515,7 +512,7 @@ fn session_is_not_resumed_where_clients_are_authenticated() {
         ..ListenerTls::default()
     };
     for version in [&TLS12, &TLS13] {
-        let mut config = authority.clients_of(&[version]);
+        let mut config = own_ca.clients_of(&[version]);
         config.resumption = Resumption::in_memory_sessions(8);
         for _ in 0..2 {
             let mut client = client(config.clone(), "a.test");
@@ -530,10 +527,10 @@ fn session_is_not_resumed_where_clients_are_authenticated() {
 #[test]
 fn certificate_counts_only_for_settings_that_have_verified_it() {
     use ClientVerdict::{Anonymous, Authenticated, Rejected};
-    let authority = Authority::new();
-    let other = Authority::new();
-    let shared = shared(&[&authority.issue(&["a.test"])], &Authority::new());
-    let settings = |mode, issuer: &Authority| {
+    let own_ca = Ca::new();
+    let other = Ca::new();
+    let shared = shared(&[&own_ca.issue(&["a.test"])], &Ca::new());
+    let settings = |mode, issuer: &Ca| {
         let client_auth = Some(ClientAuth {
             mode,
             ca: Some(issuer.pem.as_str().into()),
@@ -546,7 +543,7 @@ fn certificate_counts_only_for_settings_that_have_verified_it() {
         ServerTls::new(&options, &shared)
     };
     let first = settings(ClientAuthMode::Requested, &other);
-    let config = authority.clients_with(&authority.issue(&["client.test"]));
+    let config = own_ca.clients_with(&own_ca.issue(&["client.test"]));
     let mut session = first.accept(None).unwrap();
     assert_eq!(
         session.handshake_mut().unwrap().verify(&first, NOW),
@@ -557,15 +554,9 @@ fn certificate_counts_only_for_settings_that_have_verified_it() {
     assert!(handshake.certificate().is_none());
     for (settings, verdict) in [
         (first, Anonymous),
-        (
-            settings(ClientAuthMode::Requested, &authority),
-            Authenticated,
-        ),
+        (settings(ClientAuthMode::Requested, &own_ca), Authenticated),
         (settings(ClientAuthMode::Optional, &other), Rejected),
-        (
-            settings(ClientAuthMode::Required, &authority),
-            Authenticated,
-        ),
+        (settings(ClientAuthMode::Required, &own_ca), Authenticated),
         (ServerTls::new(&ListenerTls::default(), &shared), Anonymous),
         (settings(ClientAuthMode::Required, &other), Rejected),
     ] {
@@ -578,9 +569,9 @@ fn certificate_counts_only_for_settings_that_have_verified_it() {
 
 #[test]
 fn listeners_with_their_own_certificates_differ_for_the_same_name() {
-    let authority = Authority::new();
-    let issued = [authority.issue(&["a.test"]), authority.issue(&["a.test"])];
-    let all = shared(&[&issued[0], &issued[1]], &authority);
+    let own_ca = Ca::new();
+    let issued = [own_ca.issue(&["a.test"]), own_ca.issue(&["a.test"])];
+    let all = shared(&[&issued[0], &issued[1]], &own_ca);
     let mut sources = all.files.certificates.sources().to_vec();
     (sources[0].name, sources[1].name) = (Some("0".into()), Some("1".into()));
     let files = Arc::new(all.files.with_sources(sources));
@@ -594,16 +585,16 @@ fn listeners_with_their_own_certificates_differ_for_the_same_name() {
             ..ListenerTls::default()
         };
         let server = ServerTls::new(&options, &shared);
-        assert_eq!(served(&server, &authority, "a.test"), Ok(der(expected)));
+        assert_eq!(served(&server, &own_ca, "a.test"), Ok(der(expected)));
     }
 }
 
 #[test]
 fn session_is_resumed_after_a_reload_but_not_under_other_settings() {
-    let authority = Authority::new();
-    let issued = authority.issue(&["a.test"]);
-    let other = shared(&[&authority.issue(&["a.test"])], &authority);
-    let shared = shared(&[&issued], &authority);
+    let own_ca = Ca::new();
+    let issued = own_ca.issue(&["a.test"]);
+    let other = shared(&[&own_ca.issue(&["a.test"])], &own_ca);
+    let shared = shared(&[&issued], &own_ca);
     let other = SharedTls {
         tickets: shared.tickets.clone(),
         ..other
@@ -617,7 +608,7 @@ fn session_is_resumed_after_a_reload_but_not_under_other_settings() {
         ..ListenerTls::default()
     };
     for version in [&TLS12, &TLS13] {
-        let mut config = authority.clients_of(&[version]);
+        let mut config = own_ca.clients_of(&[version]);
         config.resumption = Resumption::in_memory_sessions(8);
         let connect_to = |options: &ListenerTls, shared: &SharedTls| {
             let mut client = client(config.clone(), "a.test");
@@ -631,26 +622,26 @@ fn session_is_resumed_after_a_reload_but_not_under_other_settings() {
         assert_eq!(connect(&relaxed), Ok(HandshakeKind::Resumed), "{version:?}");
         let elsewhere = connect_to(&relaxed, &other);
         assert_eq!(elsewhere, Ok(HandshakeKind::Full), "other certificates");
-        let refused = connect(&strict).unwrap_err();
+        let rejected = connect(&strict).unwrap_err();
         assert!(
-            refused.contains("no certificates"),
-            "{version:?}: {refused}"
+            rejected.contains("no certificates"),
+            "{version:?}: {rejected}"
         );
     }
 }
 
 #[test]
 fn nodes_of_a_cluster_resume_only_sessions_of_tls_1_3() {
-    let authority = Authority::new();
+    let own_ca = Ca::new();
     let shared = SharedTls {
         tickets: TicketKeys::derived_from(vec![[1; 32]]),
-        ..shared(&[&authority.issue(&["a.test"])], &authority)
+        ..shared(&[&own_ca.issue(&["a.test"])], &own_ca)
     };
     for (version, expected) in [
         (&TLS12, HandshakeKind::Full),
         (&TLS13, HandshakeKind::Resumed),
     ] {
-        let mut config = authority.clients_of(&[version]);
+        let mut config = own_ca.clients_of(&[version]);
         config.resumption = Resumption::in_memory_sessions(8);
         for expected in [HandshakeKind::Full, expected] {
             let mut client = client(config.clone(), "a.test");

@@ -30,15 +30,15 @@ const BYTES_PER_STEP: usize = 4;
 /// Number of steps for a new transition of a DFA, apart from those for its states.
 const TRANSITION_STEPS: usize = 16;
 
-/// A text that overflows the cache of a DFA pays this many times for further transitions. Ordinary
-/// texts never do, so the others are stopped early.
+/// A string that overflows the cache of a DFA pays this many times for further transitions.
+/// Ordinary strings never do, so the others are stopped early.
 const EXPLOSION_FACTOR: usize = 16;
 
 /// Far more than the NFA of an expression that the configuration accepts.
 const NFA_BYTES_MAX: usize = 10 << 20;
 
 /// The steps that are left to a phase of a request. A step is one state of an expression at one
-/// byte of a text.
+/// byte of a string.
 #[derive(Debug)]
 pub(crate) struct MatchBudget(Cell<usize>);
 
@@ -71,7 +71,7 @@ impl MatchBudget {
         MatchBudget(Cell::new(MATCH_STEPS_MAX))
     }
 
-    /// Reports whether work was refused. No result since then can be trusted.
+    /// Reports whether work was rejected. No result since then can be trusted.
     #[inline]
     pub(crate) fn is_spent(&self) -> bool {
         self.0.get() == 0
@@ -128,7 +128,7 @@ impl Expression {
         self.regex.as_str()
     }
 
-    /// Returns the steps that a text of this length takes in the worst case.
+    /// Returns the steps that a string of this length takes in the worst case.
     pub(crate) fn steps_max(&self, length: usize) -> usize {
         self.states.saturating_mul(length + 1)
     }
@@ -241,7 +241,7 @@ fn cache_bytes(nfa: &NFA) -> usize {
 mod tests {
     use super::*;
 
-    /// Returns a text of `a` and `b` that does not repeat itself.
+    /// Returns a string of `a` and `b` that does not repeat itself.
     fn noise(length: usize) -> Vec<u8> {
         let mut seed = 1_u32;
         let letters = (0..length).map(|_| {
@@ -255,13 +255,13 @@ mod tests {
     fn metered_search_agrees_with_the_plain_one() {
         let patterns =
             r"^ $ ^$ a ^/a$ (?i)^/A(/|$)(.*) \.php$ \bb\b ^/[^/]+/b ^.{3}$ \xff \u00e9 (?m)^b";
-        let texts = [
+        let strings = [
             "", "/a", "/a/", "/A/b", "/ab", "x.php", ".phps", "a\nb", "\u{e9}",
         ];
         for pattern in patterns.split(' ') {
             let expression = Expression::new(pattern).unwrap();
             let metered = expression.metered.as_ref().unwrap();
-            for text in texts.map(str::as_bytes).into_iter().chain([&b"\xff"[..]]) {
+            for text in strings.map(str::as_bytes).into_iter().chain([&b"\xff"[..]]) {
                 let found = metered.search(text, &MatchBudget::new());
                 assert_eq!(found, Some(expression.regex.is_match(text)), "{pattern}");
             }

@@ -20,7 +20,7 @@ pub struct FailedRequests {
 pub enum FailurePlace {
     /// At a backend of this group, or `None` if no backend was chosen.
     Group(GroupSlot, Option<BackendSlot>),
-    /// At the listener, which has refused the clients.
+    /// At the listener, which has rejected the clients.
     Listener(ListenerSlot),
 }
 

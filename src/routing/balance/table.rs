@@ -215,7 +215,7 @@ impl OwnPaths {
         monitor.is_some_and(|monitor| monitor.as_bytes() == path) || self.response(path).is_some()
     }
 
-    /// Returns the response to the challenge of an ACME authority.
+    /// Returns the response to the challenge of an ACME CA.
     #[must_use]
     pub fn response(&self, path: &[u8]) -> Option<&str> {
         self.challenges.response(path)
@@ -327,7 +327,7 @@ impl Listener {
     /// would make a `..` segment or take too much work.
     #[inline]
     #[must_use]
-    pub fn refuses_new_path(&self, at: RoutePosition, group: &Group, target: &[u8]) -> bool {
+    pub fn rejects_new_path(&self, at: RoutePosition, group: &Group, target: &[u8]) -> bool {
         let site = self.site(at);
         if !unlikely(site.path_guard != PathGuard::Off) {
             return false;
@@ -336,14 +336,14 @@ impl Listener {
         let changes = levels
             .into_iter()
             .filter_map(|rules| rules.as_ref()?.request.path());
-        PathChange::refuse(changes, target)
+        PathChange::reject(changes, target)
     }
 
     /// Returns the access rules for the requests of a route, in their order.
     pub fn access_rules(&self, at: Option<RoutePosition>) -> impl Iterator<Item = &AccessRules> {
-        let of_site = at.and_then(|at| self.site(at).access.as_ref());
-        let of_route = at.and_then(|at| self.route(at).access.as_ref());
-        self.access.iter().chain(of_site).chain(of_route)
+        let for_site = at.and_then(|at| self.site(at).access.as_ref());
+        let for_route = at.and_then(|at| self.route(at).access.as_ref());
+        self.access.iter().chain(for_site).chain(for_route)
     }
 
     /// Checks whether the client of a request may use the listener, the site and this route, and
@@ -545,7 +545,7 @@ impl Group {
 
     /// Returns how long one attempt may wait for its response.
     #[must_use]
-    pub fn answer_timeout(&self) -> Timeout {
+    pub fn attempt_timeout(&self) -> Timeout {
         let whole = self.timeouts.response;
         self.retry
             .per_try_timeout

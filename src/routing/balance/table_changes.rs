@@ -18,9 +18,9 @@ static NO_SITES: ObjectList<Site> = ObjectList::new();
 pub struct ChangedGroup<'t> {
     /// Index in the lists of groups.
     pub index: usize,
-    /// The former group at this position; `None` if there was none.
+    /// The previous group at this position; `None` if there was none.
     pub before: Option<&'t Arc<Group>>,
-    /// The present group at this position; `None` if there is none.
+    /// The current group at this position; `None` if there is none.
     pub after: Option<&'t Arc<Group>>,
 }
 
@@ -52,10 +52,10 @@ impl Table {
         &'t self,
         before: Option<&'t Table>,
     ) -> impl Iterator<Item = ChangedGroup<'t>> + Clone {
-        let former = before.map_or(&NO_GROUPS, |table| &table.groups);
-        self.groups.differences(former).map(|index| ChangedGroup {
+        let previous = before.map_or(&NO_GROUPS, |table| &table.groups);
+        self.groups.differences(previous).map(|index| ChangedGroup {
             index,
-            before: former.get(index),
+            before: previous.get(index),
             after: self.groups.get(index),
         })
     }
@@ -63,10 +63,10 @@ impl Table {
     /// Returns at least the sites that only this table or only the table `before` has.
     pub fn changed_sites<'t>(&'t self, before: &'t Table) -> impl Iterator<Item = &'t Arc<Site>> {
         (0..self.listeners.len().max(before.listeners.len())).flat_map(|at| {
-            let former = before.sites_at(at);
-            let present = self.sites_at(at);
-            let removed = former.objects_not_in(present);
-            removed.chain(present.objects_not_in(former))
+            let previous = before.sites_at(at);
+            let current = self.sites_at(at);
+            let removed = previous.objects_not_in(current);
+            removed.chain(current.objects_not_in(previous))
         })
     }
 

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use weir_balance::admission::authentication::{AuthResult, AuthRules, PasswordAttempt};
 use weir_base::slab::Key;
 
-/// Answers the questions of all workers.
+/// Responds to the questions of all workers.
 pub trait Authenticator: Send + Sync {
     /// Takes a question; returns false if there are too many.
     fn ask(&self, question: AuthQuestion) -> bool;
@@ -23,7 +23,7 @@ pub struct AuthQuestion {
     pub id: AuthId,
 }
 
-/// The data on which the answer to a question depends.
+/// The data on which the response to a question depends.
 pub enum Evidence {
     Password(PasswordAttempt),
     /// The request to the service that decides.

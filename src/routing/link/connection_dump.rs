@@ -39,8 +39,8 @@ pub enum Inquiry {
     Counts(u64, SyncSender<TakenCounts>),
     /// Hand over the counts of shard keys, and go on to count those of these rules with this seed.
     ShardKeys(Vec<ShardRuleId>, u64, SyncSender<TakenKeys>),
-    /// List the last refused messages.
-    Refused(SyncSender<Vec<RejectedMessage>>),
+    /// List the last rejected messages.
+    Rejected(SyncSender<Vec<RejectedMessage>>),
 }
 
 /// Selects requests and connections: those that meet every condition.

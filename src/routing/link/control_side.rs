@@ -12,7 +12,7 @@ use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 
 use crate::parts::{Inbox, LinkParts, Live, Numbered, Outbox, Signal};
-use crate::{DrainLimits, FromWorker, ListenSocket, ToWorker, tables_unanswered_max};
+use crate::{DrainLimits, FromWorker, ListenSocket, ToWorker, unacknowledged_tables_max};
 
 /// The control thread's end of the link to one worker.
 pub struct ControlEnd<P: LinkParts = Live> {
@@ -48,7 +48,7 @@ pub struct WorkerProgress {
 impl WorkerProgress {
     /// Returns the number of tables sent and not yet acknowledged: the epochs beyond the adopted
     /// one.
-    fn unanswered(&self) -> usize {
+    fn unacknowledged(&self) -> usize {
         self.held
             .iter()
             .filter(|epoch| **epoch > self.adopted)
@@ -132,8 +132,8 @@ impl<P: LinkParts> ControlSide<P> {
         // Counting unacknowledged tables is enough for both directions: each takes at most one slot
         // towards the worker, and its acknowledgement one slot back.
         let stuck = self.select(|end, worker| {
-            let unanswered_max = tables_unanswered_max(end.to_worker.capacity());
-            worker.state == WorkerState::Running && worker.unanswered() >= unanswered_max
+            let unacknowledged_max = unacknowledged_tables_max(end.to_worker.capacity());
+            worker.state == WorkerState::Running && worker.unacknowledged() >= unacknowledged_max
         });
         if stuck.is_empty() {
             Ok(())

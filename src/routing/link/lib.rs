@@ -55,7 +55,7 @@ pub struct DrainLimits {
     /// Time after which connections still open are aborted; `None` for never.
     pub within: Option<Duration>,
     /// Time for which idle client connections stay open. A request that is already on its way is
-    /// still answered, with `Connection: close`.
+    /// still served, with `Connection: close`.
     pub drain_idle_timeout: Duration,
 }
 
@@ -102,12 +102,12 @@ pub enum FromWorker<T = Arc<Table>> {
 /// Returns how many tables a worker may leave unacknowledged if the ring towards it has `capacity`
 /// slots. That always leaves room for one drain and one stop message.
 #[must_use]
-pub const fn tables_unanswered_max(capacity: usize) -> usize {
+pub const fn unacknowledged_tables_max(capacity: usize) -> usize {
     capacity - 2
 }
 
 // Leaves room for returned tables beside the acknowledgements and the final message.
-const _: () = assert!(FROM_WORKER_MAX > tables_unanswered_max(TO_WORKER_MAX) + 1);
+const _: () = assert!(FROM_WORKER_MAX > unacknowledged_tables_max(TO_WORKER_MAX) + 1);
 
 /// Creates both ends of a link. `kick_control` is shared by all workers.
 ///

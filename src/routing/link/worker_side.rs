@@ -5,7 +5,7 @@
 //! which frees it.
 //!
 //! Every acknowledgement is guaranteed a slot in the ring to the control thread. At most
-//! [`tables_unanswered_max`] tables are unacknowledged, so that many slots are reserved for
+//! [`unacknowledged_tables_max`] tables are unacknowledged, so that many slots are reserved for
 //! acknowledgements, and one more for the final message. Reports and returned tables use only the
 //! other slots, and wait on this side while those are full. This happens when many long requests
 //! end together, each with a table of its own. Reports are sent before returned tables, so that the
@@ -21,7 +21,7 @@ use weir_balance::backends::attempt::HealthReport;
 use weir_base::epoch::Epoch;
 
 use crate::parts::{Inbox, LinkParts, Live, Numbered, Outbox, Signal};
-use crate::{FromWorker, ToWorker, tables_unanswered_max};
+use crate::{FromWorker, ToWorker, unacknowledged_tables_max};
 
 /// A table in use on this worker.
 pub type Pinned<T> = Rc<T>;
@@ -65,7 +65,7 @@ impl<P: LinkParts> WorkerSide<P> {
     #[must_use]
     pub fn new(end: WorkerEnd<P>) -> Self {
         let final_message = 1;
-        let reserved = tables_unanswered_max(end.from_control.capacity()) + final_message;
+        let reserved = unacknowledged_tables_max(end.from_control.capacity()) + final_message;
         WorkerSide {
             end,
             current: None,

@@ -30,7 +30,7 @@ use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_base::id::ListenerSlot;
 use weir_config::{
-    AddressRefusal, Config, OnMove, OwnInterfaces, RETRIES_MAX, Shortage, SocketFile,
+    AddressRejection, Config, OnMove, OwnInterfaces, RETRIES_MAX, Shortage, SocketFile,
 };
 use weir_trial::LiveTrial;
 
@@ -106,7 +106,7 @@ pub enum PlanWarning {
         kept: usize,
     },
     /// A backend is left out because of its address.
-    BackendRefused(RefusedBackend),
+    BackendRejected(RejectedBackend),
     /// The weights of a group are rounded, because backends would take turns in too long a cycle.
     WeightsScaled { group: Arc<str> },
     /// A group has the policy `prefix`, but the replicas in Kubernetes form no cluster.
@@ -115,27 +115,27 @@ pub enum PlanWarning {
 
 /// A backend that is left out because clients must not reach its address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct RefusedBackend {
+pub struct RejectedBackend {
     pub group: Arc<str>,
     /// The backend as configured.
     pub backend: Arc<str>,
     /// The address at which the backend would be reached or checked.
     pub address: Address,
-    pub refusal: AddressRefusal,
+    pub rejection: AddressRejection,
 }
 
-impl fmt::Display for RefusedBackend {
+impl fmt::Display for RejectedBackend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let RefusedBackend {
+        let RejectedBackend {
             group,
             backend,
             address,
-            refusal,
+            rejection,
         } = self;
-        let fix = refusal.fix();
+        let fix = rejection.fix();
         write!(
             f,
-            "group {group}: backend {backend} at {address} is not used: that {refusal}; {fix}"
+            "group {group}: backend {backend} at {address} is not used: that {rejection}; {fix}"
         )
     }
 }
@@ -177,7 +177,7 @@ impl fmt::Display for PlanWarning {
                     _ => write!(f, "its last {kept} addresses stay in use"),
                 }
             }
-            PlanWarning::BackendRefused(backend) => write!(f, "{backend}"),
+            PlanWarning::BackendRejected(backend) => write!(f, "{backend}"),
             PlanWarning::PrefixesUnshared { group } => write!(
                 f,
                 "group {group}: without [cluster], a replica does not know where the others have \

@@ -18,7 +18,7 @@ use weir_balance::backends::sticky::{affinity, affinity_of_client};
 use weir_balance::route::decision::Decided;
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::body::BodyKey;
-use weir_balance::route::shard::chain::FormerOwner;
+use weir_balance::route::shard::chain::PreviousGroup;
 use weir_balance::route::shard::key::{Extracted, KeyRoom, RequestView, is_twin};
 use weir_balance::route::shard::{Reject, ShardDecision, ShardTarget};
 use weir_balance::route::site::{Route, RoutePosition};
@@ -142,12 +142,12 @@ pub struct Explanation {
     /// The decisions of the shard rules that apply, each of which leads to the next.
     pub rulings: Vec<ShardExplanation>,
     /// The group that is the second choice because of a handover, and the rule that is in handover.
-    pub former: Option<FormerOwner>,
+    pub previous: Option<PreviousGroup>,
     pub outcome: RouteOutcome,
     /// The choice of a backend, if a group was found.
     pub choice: Option<BackendChoice>,
     /// The response, if weir itself sends it: the status, and the URL of a redirect.
-    pub answer: Option<(u16, Option<String>)>,
+    pub response: Option<(u16, Option<String>)>,
     /// The changes made by rules, in the order in which they apply to the request.
     pub changes: Vec<RuleChanges>,
     /// Sentences about the mirror, retries, clients that leave and the age of connections.
@@ -217,7 +217,7 @@ pub struct CandidateBackend {
     pub in_flight: u32,
     /// The estimate of the adaptive policy, if it is in use and has observations.
     pub estimate: Option<Estimate>,
-    /// The rating of the prefix policy, if it is in use and the request has a text.
+    /// The rating of the prefix policy, if it is in use and the request has a string.
     pub prefix: Option<PrefixRating>,
     /// Whether the backend can be chosen, or why not.
     pub can: Eligibility,
@@ -278,7 +278,7 @@ pub fn explain(
     explanation
 }
 
-/// Does the same as [`explain`] up to the group or weir's own answer. It chooses no backend and
+/// Does the same as [`explain`] up to the group or weir's own response. It chooses no backend and
 /// applies no rules, which takes most of the time.
 #[must_use]
 pub fn explain_destination(
@@ -301,10 +301,10 @@ pub fn explain_destination(
         route,
         access: applicable_access(listener, route, sketch),
         rulings,
-        former: matched.former,
+        previous: matched.previous,
         outcome,
         choice: None,
-        answer: None,
+        response: None,
         changes: Vec::new(),
         handling: handling::explain(table, listener, route, outcome, sketch),
     };
@@ -312,7 +312,7 @@ pub fn explain_destination(
         .handling
         .extend(identity::assumption(listener, route));
     if outcome == RouteOutcome::Local {
-        explanation.answer = Some(local_answer(route.map(|at| listener.route(at)), sketch));
+        explanation.response = Some(local_response(route.map(|at| listener.route(at)), sketch));
     }
     explanation
 }
@@ -327,15 +327,15 @@ fn applicable_access(
         return AccessExplanation::default();
     }
     let mut access = access::explain(listener, route, sketch.client);
-    if route.is_some_and(|at| listener.route(at).answers_preflight(sketch)) {
+    if route.is_some_and(|at| listener.route(at).handles_preflight(sketch)) {
         access.authentication = None;
     }
     access
 }
 
-/// Returns the status and the `Location` of weir's own answer.
-fn local_answer(route: Option<&Route>, sketch: &HypotheticalRequest) -> (u16, Option<String>) {
-    if route.is_some_and(|route| route.answers_preflight(sketch)) {
+/// Returns the status and the `Location` of weir's own response.
+fn local_response(route: Option<&Route>, sketch: &HypotheticalRequest) -> (u16, Option<String>) {
+    if route.is_some_and(|route| route.handles_preflight(sketch)) {
         return (cors::PREFLIGHT_STATUS, None);
     }
     let location = route
@@ -362,15 +362,15 @@ fn explain_changes(
         RouteOutcome::Group(group) => Some(table.group(group)),
         _ => None,
     };
-    let of_site = explanation.route.and_then(|at| {
+    let for_site = explanation.route.and_then(|at| {
         let site = listener.site(at);
         Some((format!("site {}", site.name()), site.rules.as_deref()?))
     });
-    let of_route = explanation.route.and_then(|at| {
+    let for_route = explanation.route.and_then(|at| {
         let route = listener.route(at);
         Some((format!("route {}", route.name), route.rules.as_deref()?))
     });
-    let of_group = group.and_then(|group| {
+    let for_group = group.and_then(|group| {
         let rules = group.rules.as_deref()?;
         Some((format!("group {}", group.name), rules))
     });
@@ -394,13 +394,13 @@ fn explain_changes(
         shard: explanation.rulings.last().map_or("", |last| &last.rule),
         backend: backend.unwrap_or(""),
         status: explanation
-            .answer
+            .response
             .as_ref()
             .map_or(200, |(status, _)| *status),
         request: HeadText(&request),
         credentials: Some(HeadText(&sent)),
     };
-    let levels = [of_site, of_route, of_group];
+    let levels = [for_site, for_route, for_group];
     let rules: Vec<_> = levels.iter().flatten().map(|(_, rules)| *rules).collect();
     let site = explanation.route.map(|at| listener.site(at));
     let identity_headers = site.and_then(|site| site.identity_removal.as_ref());

@@ -46,7 +46,7 @@ use super::compile::Compiled;
 /// Maximum number of removed backends that keep their slots because connections still use an old
 /// table. While this maximum is exceeded, no newly discovered addresses are used. Each of these
 /// backends takes a kilobyte for every worker.
-pub(crate) const FORMER_BACKENDS_MAX: usize = 16_384;
+pub(crate) const PREVIOUS_BACKENDS_MAX: usize = 16_384;
 
 /// Number of removed backends that keep their counters although nothing needs them, in case they
 /// return; or as many as there are in the current table, if that is more.
@@ -54,7 +54,7 @@ const REMEMBERED_BACKENDS_MAX: usize = 1024;
 
 /// The same maximum for each backend in the current table; the larger of the two applies. A large
 /// group may be replaced several times in the life of a connection.
-const FORMER_PER_LIVE_MAX: usize = 4;
+const PREVIOUS_PER_LIVE_MAX: usize = 4;
 
 /// The identity of a listener: its address. With port 0 the kernel gives each listener another
 /// port, so the name is part of it.
@@ -378,19 +378,19 @@ impl Registry {
         self.backends.release(oldest, held);
     }
 
-    /// Reports whether the slots of former backends have reached their maximum.
+    /// Reports whether the slots of previous backends have reached their maximum.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        let (live, former) = self.backends.count();
-        former > FORMER_BACKENDS_MAX.max(FORMER_PER_LIVE_MAX * live)
+        let (live, previous) = self.backends.count();
+        previous > PREVIOUS_BACKENDS_MAX.max(PREVIOUS_PER_LIVE_MAX * live)
     }
 
     /// Reports whether enough old backends have accumulated that the unused ones should be
     /// forgotten.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
-        let (live, former) = self.backends.count();
-        former > REMEMBERED_BACKENDS_MAX.max(live)
+        let (live, previous) = self.backends.count();
+        previous > REMEMBERED_BACKENDS_MAX.max(live)
     }
 
     /// Begins a plan. Slots stay live until they are retired.

@@ -30,7 +30,7 @@ pub const REQUESTS_MIN: u64 = 300;
 /// Maximum number of requests of one cell that count towards [`REQUESTS_MIN`].
 const REQUESTS_PER_CELL_MAX: u64 = 50;
 
-/// The rise in the share of errors or refusals that is tolerated: 0.1 percentage points.
+/// The rise in the share of errors or rejections that is tolerated: 0.1 percentage points.
 const SHARE_TOLERANCE: f64 = 0.001;
 
 /// The factor by which latency may rise.
@@ -46,7 +46,7 @@ const SCORE_STEPS: f64 = 1024.0;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
 pub enum TrialMeasure {
     Errors,
-    Refusals,
+    Rejections,
     Latency,
 }
 
@@ -78,7 +78,7 @@ pub struct TrialSample {
 pub(crate) struct CellCounts {
     pub(crate) requests: u64,
     pub(crate) errors: u64,
-    pub(crate) refusals: u64,
+    pub(crate) rejections: u64,
     pub(crate) latency_scores: u64,
 }
 
@@ -91,7 +91,7 @@ pub struct ClientFigures {
     /// From 0 to 1.
     pub errors: f64,
     /// From 0 to 1.
-    pub refusals: f64,
+    pub rejections: f64,
     /// The geometric mean, in microseconds.
     pub latency_micros: f64,
 }
@@ -162,7 +162,7 @@ impl TrialSample {
                 clients: cells.len(),
                 requests: cells.iter().map(|cell| cell.requests).sum(),
                 errors: mean(&TrialMeasure::Errors.values(cells)),
-                refusals: mean(&TrialMeasure::Refusals.values(cells)),
+                rejections: mean(&TrialMeasure::Rejections.values(cells)),
                 latency_micros: (latency.exp() - LATENCY_OFFSET_MICROS).max(0.0),
             }
         })
@@ -184,7 +184,7 @@ impl TrialMeasure {
         let values = cells.iter().map(|cell| {
             let sum = match self {
                 TrialMeasure::Errors => cell.errors as f64,
-                TrialMeasure::Refusals => cell.refusals as f64,
+                TrialMeasure::Rejections => cell.rejections as f64,
                 TrialMeasure::Latency => cell.latency_scores as f64 / SCORE_STEPS,
             };
             sum / cell.requests as f64
@@ -195,7 +195,7 @@ impl TrialMeasure {
     /// Returns the difference between mean values that does not matter, however certain it is.
     fn tolerance(self) -> f64 {
         match self {
-            TrialMeasure::Errors | TrialMeasure::Refusals => SHARE_TOLERANCE,
+            TrialMeasure::Errors | TrialMeasure::Rejections => SHARE_TOLERANCE,
             TrialMeasure::Latency => LATENCY_TOLERANCE.ln(),
         }
     }
@@ -203,7 +203,7 @@ impl TrialMeasure {
     fn text(self, figures: &ClientFigures) -> String {
         match self {
             TrialMeasure::Errors => format!("{:.1} %", 100.0 * figures.errors),
-            TrialMeasure::Refusals => format!("{:.1} %", 100.0 * figures.refusals),
+            TrialMeasure::Rejections => format!("{:.1} %", 100.0 * figures.rejections),
             TrialMeasure::Latency => format!("{:.1} ms", figures.latency_micros / 1000.0),
         }
     }
@@ -213,7 +213,7 @@ impl fmt::Display for TrialMeasure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             TrialMeasure::Errors => "errors",
-            TrialMeasure::Refusals => "rejections",
+            TrialMeasure::Rejections => "rejections",
             TrialMeasure::Latency => "latency",
         })
     }

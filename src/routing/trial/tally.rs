@@ -27,7 +27,7 @@ pub enum RequestResult {
     /// With a status of 500 or above, or with a response that broke off.
     Failed,
     /// With a status from 400 to 498.
-    Refused,
+    Rejected,
     Served,
 }
 
@@ -45,7 +45,7 @@ pub struct TrialTally {
 struct CellCounters {
     requests: AtomicU64,
     errors: AtomicU64,
-    refusals: AtomicU64,
+    rejections: AtomicU64,
     latency_scores: AtomicU64,
 }
 
@@ -61,7 +61,7 @@ impl TrialTally {
         counters.latency_scores.fetch_add(score, Relaxed);
         let harm = match request.result {
             RequestResult::Failed => Some((&counters.errors, TrialMeasure::Errors)),
-            RequestResult::Refused => Some((&counters.refusals, TrialMeasure::Refusals)),
+            RequestResult::Rejected => Some((&counters.rejections, TrialMeasure::Rejections)),
             RequestResult::Served => None,
         };
         if let Some((counter, _)) = harm {
@@ -86,7 +86,7 @@ impl TrialTally {
         }
     }
 
-    /// Returns the last request on trial that failed or was refused, or the slowest one.
+    /// Returns the last request on trial that failed or was rejected, or the slowest one.
     #[must_use]
     pub fn example(&self, measure: TrialMeasure) -> Option<String> {
         self.examples.lock()[measure as usize].clone()
@@ -112,7 +112,7 @@ impl CellCounters {
         (requests > 0).then(|| CellCounts {
             requests,
             errors: self.errors.load(Relaxed),
-            refusals: self.refusals.load(Relaxed),
+            rejections: self.rejections.load(Relaxed),
             latency_scores: self.latency_scores.load(Relaxed),
         })
     }

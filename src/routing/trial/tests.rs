@@ -47,7 +47,7 @@ impl Dice {
 struct SimulatedClient {
     cell: ClientCell,
     errors: f64,
-    refusals: f64,
+    rejections: f64,
     micros: f64,
 }
 
@@ -84,7 +84,7 @@ impl Scenario {
                 .unwrap(),
             errors: 0.006 * dice.roll().powi(2),
             // One client in fifty is a scanner that finds nothing.
-            refusals: if dice.roll() < 0.02 { 1.0 } else { 0.01 },
+            rejections: if dice.roll() < 0.02 { 1.0 } else { 0.01 },
             micros: 20_000.0 * 4_f64.powf(dice.roll()),
         });
         let mut clients: Vec<_> = clients.collect();
@@ -100,8 +100,8 @@ impl Scenario {
             self.harm.1
         } else if chance < client.errors {
             RequestResult::Failed
-        } else if chance > 1.0 - client.refusals {
-            RequestResult::Refused
+        } else if chance > 1.0 - client.rejections {
+            RequestResult::Rejected
         } else {
             RequestResult::Served
         };
@@ -160,12 +160,14 @@ fn change_that_fails_5_percent_is_reverted_within_a_minute() {
 }
 
 #[test]
-fn change_that_refuses_a_fifth_is_reverted() {
+fn change_that_rejects_a_fifth_is_reverted() {
     let scenario = Scenario {
-        harm: (0.2, RequestResult::Refused),
+        harm: (0.2, RequestResult::Rejected),
         ..UNCHANGED
     };
-    let reverted = scenario.count(100, |it| it == TrialFinding::Worse(TrialMeasure::Refusals));
+    let reverted = scenario.count(100, |it| {
+        it == TrialFinding::Worse(TrialMeasure::Rejections)
+    });
     assert!(reverted >= 98, "{reverted}");
 }
 

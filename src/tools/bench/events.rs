@@ -77,7 +77,7 @@ impl<D: Driver> Loader<D> {
         self.counts.bytes.1 += segment.len() as u64;
         if matches!(slot.state, State::Busy | State::Idle) {
             let came = match slot.state {
-                State::Busy => slot.answer.feed(segment.bytes(), self.orders.expected),
+                State::Busy => slot.response.feed(segment.bytes(), self.orders.expected),
                 _ => Came::Bad,
             };
             self.came(index, came);
@@ -127,7 +127,7 @@ impl<D: Driver> Loader<D> {
                 let began = slot.began;
                 slot.state = State::Idle;
                 *self.counts.statuses.entry(status).or_default() += 1;
-                self.count_answer(due, began);
+                self.count_response(due, began);
                 if self.orders.close || !stays {
                     self.shut(index, true);
                 } else {
@@ -141,7 +141,7 @@ impl<D: Driver> Loader<D> {
     fn ended(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         match slot.state {
-            State::Busy => match slot.answer.end() {
+            State::Busy => match slot.response.end() {
                 Came::Done(status, _) => self.came(index, Came::Done(status, false)),
                 _ => self.failed(index, "closed before the response"),
             },
@@ -212,7 +212,7 @@ impl<D: Driver> Loader<D> {
             return;
         }
         slot.state = State::Closed;
-        slot.answer = Default::default();
+        slot.response = Default::default();
         if let Some(fd) = slot.fd.take() {
             self.driver.close(fd);
         }

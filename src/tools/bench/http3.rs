@@ -87,7 +87,7 @@ pub(super) fn generate(args: &BenchHttp3) -> io::Result<()> {
     }
     load.is_running = false;
     let seconds = running.elapsed().as_secs_f64();
-    load.counts.counted = load.counts.answered;
+    load.counts.counted = load.counts.responded;
     let ended = Instant::now();
     while count_open_requests(&connections) > 0 && ended.elapsed() < PATIENCE {
         load.turn(&mut connections)?;
@@ -268,7 +268,7 @@ impl Http3Load<'_> {
             });
         match status {
             Ok(status) => {
-                counts.answered += 1;
+                counts.responded += 1;
                 *counts.statuses.entry(status).or_default() += 1;
                 counts.latency.saturating_record(nanos(time));
                 counts.service.saturating_record(nanos(time));

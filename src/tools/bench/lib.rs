@@ -172,9 +172,14 @@ fn say_and_wait(load: &BenchLoad, word: &str) -> io::Result<()> {
 
 /// Creates the backend that runs in the generator's thread.
 fn backend(listener: Arc<OwnedFd>, echoes: bool) -> io::Result<BackendThread<RingDriver>> {
-    let answer = (!echoes).then(|| serve::answer(BACKEND_BODY));
+    let response = (!echoes).then(|| serve::response(BACKEND_BODY));
     let driver = RingDriver::new(Kick::new()?)?;
-    Ok(BackendThread::new(driver, listener, answer, Arc::default()))
+    Ok(BackendThread::new(
+        driver,
+        listener,
+        response,
+        Arc::default(),
+    ))
 }
 
 fn load_by(mut loader: Loader<RingDriver>, gate: &Gate, done: &Sender<Step>) -> io::Result<Counts> {
@@ -236,14 +241,14 @@ fn serve_until_stopped(serve: &BenchServe) -> io::Result<()> {
         .first()
         .map_or(serve.address.into(), |socket| socket.address.clone());
     let served = Arc::new(Served::default());
-    let answer = (!serve.echo).then(|| serve::answer(serve.body));
+    let response = (!serve.echo).then(|| serve::response(serve.body));
     let mut threads = Vec::new();
     for (index, socket) in sockets.into_iter().enumerate() {
         let served = Arc::clone(&served);
-        let answer = answer.clone();
+        let response = response.clone();
         threads.push(spawn(index, &serve.cpus, move || -> io::Result<()> {
             let driver = RingDriver::new(Kick::new()?)?;
-            BackendThread::new(driver, socket.fd, answer, served).run()
+            BackendThread::new(driver, socket.fd, response, served).run()
         })?);
     }
     output::show(&format!("listening on {address}\n"))?;

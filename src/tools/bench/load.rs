@@ -17,7 +17,7 @@ use weir_runtime::driver::{Completion, Driver, Readiness, Receive};
 use weir_runtime::net;
 
 use crate::report::Counts;
-use crate::response_reader::{Answer, Expected};
+use crate::response_reader::{Expected, ResponseReader};
 use crate::schedule::ArrivalSchedule;
 use crate::serve::BackendThread;
 
@@ -95,7 +95,7 @@ pub(super) struct Slot {
     pub(super) due: Option<u64>,
     /// Time at which the request was sent or the connection attempt started.
     pub(super) began: u64,
-    pub(super) answer: Answer,
+    pub(super) response: ResponseReader,
 }
 
 impl Slot {
@@ -116,7 +116,7 @@ impl Slot {
             returns: false,
             due: None,
             began: 0,
-            answer: Answer::default(),
+            response: ResponseReader::default(),
         }
     }
 
@@ -451,8 +451,8 @@ impl<D: Driver> Loader<D> {
     }
 
     /// Records a response to a request that was due at `due`, if it is in the measured interval.
-    pub(super) fn count_answer(&mut self, due: u64, began: u64) {
-        self.counts.answered += 1;
+    pub(super) fn count_response(&mut self, due: u64, began: u64) {
+        self.counts.responded += 1;
         if due >= self.counting.0 && due < self.counting.1 {
             self.counts.counted += 1;
             self.counts

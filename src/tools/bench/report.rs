@@ -35,7 +35,7 @@ pub(super) struct Counts {
     /// Connections opened after setup.
     pub(super) reconnects: u64,
     pub(super) sent: u64,
-    pub(super) answered: u64,
+    pub(super) responded: u64,
     /// Responses in the measured interval.
     pub(super) counted: u64,
     /// Requests that were due and not sent before the end.
@@ -65,7 +65,7 @@ impl Default for Counts {
             setup_nanos: 0,
             reconnects: 0,
             sent: 0,
-            answered: 0,
+            responded: 0,
             counted: 0,
             unsent: 0,
             unfinished: 0,
@@ -88,7 +88,7 @@ impl Counts {
         self.setup_nanos = self.setup_nanos.max(other.setup_nanos);
         self.reconnects += other.reconnects;
         self.sent += other.sent;
-        self.answered += other.answered;
+        self.responded += other.responded;
         self.counted += other.counted;
         self.unsent += other.unsent;
         self.unfinished += other.unfinished;
@@ -125,7 +125,7 @@ pub(super) struct Report {
 impl Report {
     /// Returns the responses per second in the measured interval.
     #[must_use]
-    pub(super) fn answered_per_second(&self) -> f64 {
+    pub(super) fn responses_per_second(&self) -> f64 {
         if self.seconds > 0.0 {
             self.counts.counted as f64 / self.seconds
         } else {
@@ -167,8 +167,8 @@ impl Report {
             },
             "requests": {
                 "sent": counts.sent,
-                "answered": counts.answered,
-                "answered_per_second": self.answered_per_second(),
+                "answered": counts.responded,
+                "answered_per_second": self.responses_per_second(),
                 "unsent": counts.unsent,
                 "unfinished": counts.unfinished,
                 "statuses": statuses,
@@ -201,8 +201,8 @@ impl Report {
             out,
             "requests     {} sent, {} completed ({:.0}/s), {} unfinished, {} not sent in time",
             counts.sent,
-            counts.answered,
-            self.answered_per_second(),
+            counts.responded,
+            self.responses_per_second(),
             counts.unfinished,
             counts.unsent,
         );
@@ -271,7 +271,7 @@ mod tests {
         let mut counts = Counts {
             established: 10,
             setup_nanos,
-            answered: latencies_micros.len() as u64,
+            responded: latencies_micros.len() as u64,
             counted: latencies_micros.len() as u64,
             ..Counts::default()
         };

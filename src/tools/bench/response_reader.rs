@@ -28,7 +28,7 @@ pub(super) enum Came {
 
 /// A partly read response. An idle reader owns no memory.
 #[derive(Default)]
-pub(super) struct Answer {
+pub(super) struct ResponseReader {
     /// Bytes read so far, if a number of bytes is expected.
     count: usize,
     /// An incomplete response head.
@@ -48,7 +48,7 @@ const LIMITS: HeadLimits = HeadLimits {
     target_bytes: 1,
 };
 
-impl Answer {
+impl ResponseReader {
     pub(super) fn feed(&mut self, bytes: &[u8], expected: Expected) -> Came {
         match expected {
             Expected::Bytes(wanted) => {
@@ -85,7 +85,7 @@ impl Answer {
     fn feed_head(&mut self, bytes: &[u8], method: Method) -> Came {
         let mut storage = FieldStorage::new();
         let (head_len, rest) = match parse_response(bytes, &LIMITS, &mut storage) {
-            Err(NoHead::Refused(_)) => return Came::Bad,
+            Err(NoHead::Rejected(_)) => return Came::Bad,
             Err(NoHead::Partial) => {
                 self.stash = bytes.to_vec();
                 return Came::Part;
@@ -140,7 +140,7 @@ impl Answer {
     }
 
     fn done(&mut self, status: u16, stays: bool) -> Came {
-        *self = Answer::default();
+        *self = ResponseReader::default();
         Came::Done(status, stays)
     }
 }
@@ -153,18 +153,18 @@ mod tests {
 
     /// Returns the final result when `text` is read in pieces of `piece` bytes.
     fn fed(text: &str, piece: usize, expected: Expected) -> Came {
-        let mut answer = Answer::default();
+        let mut response = ResponseReader::default();
         let mut last = Came::Part;
         for bytes in text.as_bytes().chunks(piece) {
             assert_eq!(last, Came::Part, "{text:?} in pieces of {piece}");
-            last = answer.feed(bytes, expected);
+            last = response.feed(bytes, expected);
         }
         last
     }
 
     #[test]
     fn response_is_complete_however_its_bytes_are_split() {
-        let answers = [
+        let responses = [
             (
                 "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello",
                 200,
@@ -187,7 +187,7 @@ mod tests {
                 true,
             ),
         ];
-        for (text, status, stays) in answers {
+        for (text, status, stays) in responses {
             for piece in [1, 2, 7, 1000] {
                 assert_eq!(fed(text, piece, GET), Came::Done(status, stays), "{text:?}");
             }
@@ -208,13 +208,13 @@ mod tests {
 
     #[test]
     fn close_completes_only_a_response_without_a_length() {
-        let mut answer = Answer::default();
-        assert_eq!(answer.end(), Came::Bad);
+        let mut response = ResponseReader::default();
+        assert_eq!(response.end(), Came::Bad);
         let text = b"HTTP/1.0 200 OK\r\n\r\nuntil the end";
-        assert_eq!(answer.feed(text, GET), Came::Part);
-        assert_eq!(answer.end(), Came::Done(200, false));
+        assert_eq!(response.feed(text, GET), Came::Part);
+        assert_eq!(response.end(), Came::Done(200, false));
         let text = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhel";
-        assert_eq!(answer.feed(text, GET), Came::Part);
-        assert_eq!(answer.end(), Came::Bad);
+        assert_eq!(response.feed(text, GET), Came::Part);
+        assert_eq!(response.end(), Came::Bad);
     }
 }

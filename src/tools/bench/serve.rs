@@ -1,4 +1,4 @@
-//! The backend of `weir bench`: answers every request with the same bytes, or echoes its input. It
+//! The backend of `weir bench`: serves every request with the same bytes, or echoes its input. It
 //! counts connections, requests and bytes.
 //!
 //! It only looks for the end of a request head (the empty line), so requests must not have a body.
@@ -42,7 +42,7 @@ struct Guest {
     /// Responses still to be sent.
     owed: u32,
     /// Bytes of the current response that were already sent.
-    answered: usize,
+    responded: usize,
     queue: VecDeque<Segment>,
     receiving: bool,
     sending: bool,
@@ -54,7 +54,7 @@ pub(super) struct BackendThread<D> {
     driver: D,
     guests: Slab<Guest>,
     /// The response; `None` echoes the input.
-    answer: Option<Arc<[u8]>>,
+    response: Option<Arc<[u8]>>,
     listener: Arc<OwnedFd>,
     served: Arc<Served>,
 }
@@ -64,13 +64,13 @@ impl<D: Driver> BackendThread<D> {
     pub(super) fn new(
         driver: D,
         listener: Arc<OwnedFd>,
-        answer: Option<Arc<[u8]>>,
+        response: Option<Arc<[u8]>>,
         served: Arc<Served>,
     ) -> BackendThread<D> {
         let mut server = BackendThread {
             driver,
             guests: Slab::default(),
-            answer,
+            response,
             listener,
             served,
         };
@@ -131,7 +131,7 @@ impl<D: Driver> BackendThread<D> {
             fd,
             matched: 0,
             owed: 0,
-            answered: 0,
+            responded: 0,
             queue: VecDeque::new(),
             receiving: true,
             sending: false,
@@ -176,7 +176,7 @@ impl<D: Driver> BackendThread<D> {
         let Some(guest) = self.guests.find_mut(key).filter(|guest| !guest.closing) else {
             return self.driver.buffers().give(segment);
         };
-        if self.answer.is_some() {
+        if self.response.is_some() {
             let ends = ends_in(segment.bytes(), &mut guest.matched);
             guest.owed += ends;
             self.served
@@ -201,18 +201,18 @@ impl<D: Driver> BackendThread<D> {
         if guest.sending || guest.closing {
             return;
         }
-        let segment = match &self.answer {
+        let segment = match &self.response {
             None => match guest.queue.pop_front() {
                 Some(segment) => segment,
                 None => return,
             },
             Some(_) if guest.owed == 0 => return,
-            Some(answer) => {
+            Some(response) => {
                 let mut segment = self.driver.buffers().empty();
                 while guest.owed > 0 && segment.room() > 0 {
-                    guest.answered += segment.append(&answer[guest.answered..]);
-                    if guest.answered == answer.len() {
-                        guest.answered = 0;
+                    guest.responded += segment.append(&response[guest.responded..]);
+                    if guest.responded == response.len() {
+                        guest.responded = 0;
                         guest.owed -= 1;
                     }
                 }
@@ -273,7 +273,7 @@ impl<D: Driver> BackendThread<D> {
 }
 
 /// Returns the response to every request, with `body` bytes of body.
-pub(super) fn answer(body: usize) -> Arc<[u8]> {
+pub(super) fn response(body: usize) -> Arc<[u8]> {
     let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {body}\r\n\r\n");
     let mut bytes = head.into_bytes();
     bytes.resize(bytes.len() + body, b'x');
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn response_has_a_body_of_the_requested_size() {
-        let text = String::from_utf8(answer(3).to_vec()).unwrap();
+        let text = String::from_utf8(response(3).to_vec()).unwrap();
         assert_eq!(text, "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nxxx");
     }
 }

@@ -8,7 +8,7 @@ use super::{Cli, stderr};
 /// Prints why a command line is invalid, and the command that was probably meant. Also prints help,
 /// which clap returns as an error. Returns the exit code.
 #[must_use]
-pub fn refused(error: &clap::Error) -> u8 {
+pub fn rejected(error: &clap::Error) -> u8 {
     let code = u8::try_from(error.exit_code()).unwrap_or(1);
     let words: Vec<String> = std::env::args_os()
         .skip(1)
@@ -41,7 +41,7 @@ fn meant(words: &[&str]) -> Option<String> {
                 .copied()
                 .filter(|word| !word.starts_with('-'))
                 .collect();
-            of_haproxy(&rest).or_else(|| without_type(&rest))
+            for_haproxy(&rest).or_else(|| without_type(&rest))
         }
         [file, ..] if file.contains(['.', '/']) => Some(format!("weir run {}", words.join(" "))),
         [first, ..] => {
@@ -55,7 +55,7 @@ fn meant(words: &[&str]) -> Option<String> {
 }
 
 /// Translates a command of HAProxy's runtime API.
-fn of_haproxy(words: &[&str]) -> Option<String> {
+fn for_haproxy(words: &[&str]) -> Option<String> {
     Some(match words {
         ["show", "servers" | "backend", ..] => "weir ctl backend list".to_owned(),
         ["show", "errors", ..] => "weir ctl log --status 5xx".to_owned(),

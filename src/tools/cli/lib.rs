@@ -29,7 +29,7 @@ pub use ctl::{
     NodeOptions, RouteCommand, RouteName, SettingArgs, SettingsCommand, ShardCommand, SiteCommand,
     StateScope, StoreCommand, Wait,
 };
-pub use hints::refused;
+pub use hints::rejected;
 pub use import::ImportArgs;
 pub use live::{
     ConnectionCommand, LimitedClientName, LiveCommand, RateLimitCommand, RequestCommand,

@@ -18,7 +18,7 @@ use rustix::fs::{FileType, fstat};
 /// Maximum number of bytes that wait for the thread.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum size of a message in the log, which may have a text from outside.
+/// Maximum size of a message in the log, which may have a string from outside.
 const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 /// Time for the last lines when the process ends.
@@ -50,7 +50,7 @@ pub fn print_line(message: impl Display) {
     print(format_args!("{message}\n"));
 }
 
-/// Prints a text.
+/// Prints a string.
 pub fn print(text: impl Display) {
     put(text.to_string().as_bytes());
 }
@@ -69,8 +69,8 @@ impl Write for LogLines {
     }
 }
 
-/// Returns a message whose lines after the first one are indented, so that a text from outside does
-/// not look like another message. A long message is cut.
+/// Returns a message whose lines after the first one are indented, so that a string from outside
+/// does not look like another message. A long message is cut.
 fn indented(message: &[u8]) -> Vec<u8> {
     let line = message.strip_suffix(b"\n").unwrap_or(message);
     let kept = &line[..line.len().min(MESSAGE_BYTES_MAX)];

@@ -21,9 +21,9 @@ const CONNECT_MAX: Duration = Duration::from_secs(5);
 
 /// Maximum wait for a response. It is longer than the time that a node itself waits for its workers
 /// to apply a change.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ApiRequest {
@@ -126,10 +126,10 @@ async fn exchange(
         let mut connection = HttpConnection::http1(stream).await.map_err(not_admin)?;
         let response = connection.send(request).await.map_err(not_admin)?;
         let status = response.status();
-        let body = read_body(response.into_body(), ANSWER_BYTES_MAX).await;
+        let body = read_body(response.into_body(), RESPONSE_BYTES_MAX).await;
         Ok((status, body))
     };
-    let (status, body) = within(ANSWER_MAX, "request", exchanged).await?;
+    let (status, body) = within(RESPONSE_TIMEOUT, "request", exchanged).await?;
     let bytes = body.map_err(|error| io::Error::other(format!("response truncated: {error}")))?;
     let body = if bytes.is_empty() {
         Value::Null

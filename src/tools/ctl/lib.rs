@@ -32,7 +32,7 @@ use weir_host::config_file;
 use weir_planner::compare::KEYS_DEFAULT;
 
 use self::client::{ApiReply, ApiRequest, ask};
-use self::show::{ResponseFormat, refusal, render};
+use self::show::{ResponseFormat, rejection, render};
 
 /// Maximum size of a file that is sent.
 const FILE_BYTES_MAX: u64 = config_file::CONFIG_BYTES_MAX as u64;
@@ -45,7 +45,7 @@ pub enum CtlExit {
     Done = 0,
     /// The node cannot be reached or rejected the request, or the response cannot be printed; the
     /// reason is on stderr.
-    Refused = 1,
+    Rejected = 1,
     /// The command line is invalid.
     Usage = Exit::Usage as u8,
 }
@@ -113,7 +113,7 @@ fn applied(
     request.target = trial::with_terms(request.target, &ctl.trial);
     let reply = ask(&ctl.node, &request).map_err(|error| failed(&error))?;
     if !reply.done {
-        return Err(refused(&ctl.node, &request, &reply));
+        return Err(rejected(&ctl.node, &request, &reply));
     }
     if !ctl.node.json {
         show(ResponseFormat::Plan { verbose }, &reply.body);
@@ -123,11 +123,11 @@ fn applied(
     }
     if !yes && !io::stdin().is_terminal() {
         stderr::print_line("weir: nothing was changed: there is no terminal to ask, so add --yes");
-        return Err(CtlExit::Refused);
+        return Err(CtlExit::Rejected);
     }
     if !yes && !confirmed() {
         stderr::print_line("weir: nothing was changed");
-        return Err(CtlExit::Refused);
+        return Err(CtlExit::Rejected);
     }
     Ok(operations)
 }
@@ -218,7 +218,7 @@ fn send(asking: &NodeOptions, request: &ApiRequest, shape: ResponseFormat) -> Ct
         Err(error) => return failed(&error),
     };
     if !reply.done {
-        return refused(asking, request, &reply);
+        return rejected(asking, request, &reply);
     }
     let ending = if asking.json {
         printed(&format!("{:#}\n", reply.body))
@@ -254,12 +254,12 @@ fn send(asking: &NodeOptions, request: &ApiRequest, shape: ResponseFormat) -> Ct
     }
     match shape {
         // A script must notice that the edited file is not in effect.
-        ResponseFormat::Reloaded if reply.body["ignored"] == true => CtlExit::Refused,
+        ResponseFormat::Reloaded if reply.body["ignored"] == true => CtlExit::Rejected,
         _ => ending,
     }
 }
 
-fn refused(
+fn rejected(
     asking: &NodeOptions,
     request: &ApiRequest,
     ApiReply { status, body, .. }: &ApiReply,
@@ -267,12 +267,12 @@ fn refused(
     if asking.json {
         printed(&format!("{body:#}\n"));
     }
-    complain(&refusal(*status, body));
+    complain(&rejection(*status, body));
     // A failed precondition is about the epoch if it names one, and otherwise about the object.
     if request.creates && *status == 412 && body.get("epoch").is_none() {
         stderr::print_line("  use --replace to replace it");
     }
-    CtlExit::Refused
+    CtlExit::Rejected
 }
 
 /// Formats and prints a response.
@@ -283,7 +283,7 @@ fn show(shape: ResponseFormat, body: &Value) -> CtlExit {
             complain(&format!(
                 "the node runs another version of weir ({error}); --json prints its response"
             ));
-            CtlExit::Refused
+            CtlExit::Rejected
         }
     }
 }
@@ -294,13 +294,13 @@ fn printed(text: &str) -> CtlExit {
     if print(&harmless(text)) {
         CtlExit::Done
     } else {
-        CtlExit::Refused
+        CtlExit::Rejected
     }
 }
 
 fn failed(error: &io::Error) -> CtlExit {
     complain(&error.to_string());
-    CtlExit::Refused
+    CtlExit::Rejected
 }
 
 /// Prints an error, which may be a response.

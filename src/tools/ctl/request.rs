@@ -59,7 +59,7 @@ pub(super) fn build_request(
         CtlCommand::Shard(verb) => shard(verb)?,
         CtlCommand::Status => read("/v1/status?backends", ResponseFormat::Status),
         CtlCommand::Store(StoreCommand::Restore) => post("/v1/store/restore", "restored"),
-        CtlCommand::Trial(verb) => of_trial(verb),
+        CtlCommand::Trial(verb) => for_trial(verb),
     };
     let changes = method != Method::GET && !matches!(ctl.command, CtlCommand::Live(_));
     let target = if method == Method::GET {
@@ -81,7 +81,7 @@ pub(super) fn build_request(
     Ok(Some((request, shape)))
 }
 
-fn of_trial(verb: &TrialCommand) -> RequestParts {
+fn for_trial(verb: &TrialCommand) -> RequestParts {
     let (method, target) = match verb {
         TrialCommand::Accept => (Method::POST, "/v1/trial/accept"),
         TrialCommand::Revert => (Method::POST, "/v1/trial/revert"),

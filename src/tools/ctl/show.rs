@@ -108,7 +108,7 @@ pub(super) fn render(shape: ResponseFormat, body: &Value) -> Result<String, serd
 }
 
 /// Formats an error response.
-pub(super) fn refusal(status: u16, body: &Value) -> String {
+pub(super) fn rejection(status: u16, body: &Value) -> String {
     let problem = ApiProblem::deserialize(body).unwrap_or_default();
     let title = problem.detail.as_deref().or(problem.title.as_deref());
     let mut out = format!("{status}: {}\n", title.unwrap_or("rejected"));
@@ -270,12 +270,12 @@ fn or_dash(value: Option<impl ToString>) -> String {
 }
 
 /// Formats strings with spaces between them, or `-` if there are none.
-fn joined(texts: &[String]) -> String {
-    if texts.is_empty() {
+fn joined(strings: &[String]) -> String {
+    if strings.is_empty() {
         return "-".to_owned();
     }
-    let texts: Vec<String> = texts.iter().map(|text| in_one_line(text)).collect();
-    texts.join(" ")
+    let strings: Vec<String> = strings.iter().map(|text| in_one_line(text)).collect();
+    strings.join(" ")
 }
 
 #[cfg(test)]

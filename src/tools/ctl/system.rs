@@ -11,15 +11,15 @@ pub(super) fn lines(system: &SystemTraffic) -> [String; 2] {
         nodes => format!("{nodes} nodes"),
     };
     let rate = count(system.requests_per_second);
-    let [p50, p95, p99] = texts(system.latency_ms);
+    let [p50, p95, p99] = strings(system.latency_ms);
     let available = system.availability.map_or("-".to_owned(), percent);
     let first = format!(
         "{nodes}, last {} s: {rate} requests/s   p50 {p50}  p95 {p95}  p99 {p99}   \
          available {available}",
         system.seconds
     );
-    let [request, _, slow_request] = texts(system.added_to_requests_ms);
-    let [response, _, slow_response] = texts(system.added_to_responses_ms);
+    let [request, _, slow_request] = strings(system.added_to_requests_ms);
+    let [response, _, slow_response] = strings(system.added_to_responses_ms);
     let mut second = format!(
         "added by weir: to a request {request} (p99 {slow_request}), to a response {response} \
          (p99 {slow_response})"
@@ -35,7 +35,7 @@ pub(super) fn lines(system: &SystemTraffic) -> [String; 2] {
     [first, second]
 }
 
-fn texts(times: Option<TrafficPercentiles>) -> [String; 3] {
+fn strings(times: Option<TrafficPercentiles>) -> [String; 3] {
     let each = times.map(|times| [times.p50, times.p95, times.p99].map(|millis| millis * 1e3));
     [0, 1, 2].map(|at| micros(each.map(|each| each[at])))
 }

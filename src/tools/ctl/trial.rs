@@ -14,7 +14,7 @@ use super::client::{ApiRequest, ask};
 use super::request::encoded;
 use super::show::ResponseFormat;
 use super::show::trial::headline;
-use super::{CtlExit, failed, printed, refused, show};
+use super::{CtlExit, failed, printed, rejected, show};
 
 /// Interval at which the node is asked whether the trial has ended.
 const ASK_EVERY: Duration = Duration::from_millis(500);
@@ -71,7 +71,7 @@ pub(super) fn wait(node: &NodeOptions) -> CtlExit {
     let trial = loop {
         let trial = match ask(node, &request) {
             Err(error) => return failed(&error),
-            Ok(reply) if !reply.done => return refused(node, &request, &reply),
+            Ok(reply) if !reply.done => return rejected(node, &request, &reply),
             Ok(reply) => reply.body,
         };
         match trial["state"].as_str() {
@@ -88,6 +88,6 @@ pub(super) fn wait(node: &NodeOptions) -> CtlExit {
     };
     match trial["state"].as_str() {
         Some("accepted" | "unsure_kept") => exit,
-        _ => CtlExit::Refused,
+        _ => CtlExit::Rejected,
     }
 }

@@ -142,7 +142,7 @@ pub(crate) fn is_upper_case(name: &str) -> bool {
 }
 
 /// Returns an error if a word belongs to a template language.
-pub(crate) fn refuse_template(file: &str, line: usize, word: &str) -> Result<(), String> {
+pub(crate) fn reject_template(file: &str, line: usize, word: &str) -> Result<(), String> {
     if ["{{", "{%", "<%"]
         .iter()
         .any(|opener| word.starts_with(opener))

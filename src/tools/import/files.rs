@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use weir_tls::{Authorities, Certificate};
+use weir_tls::{CaBundle, Certificate};
 
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
@@ -105,8 +105,8 @@ pub(crate) fn check_certificate(certificate: &Path, key: &Path) -> Result<Vec<Bo
 }
 
 /// Checks a file of CA certificates in the same way as `weir check`.
-pub(crate) fn check_authorities(path: &Path) -> Result<(), String> {
-    let parsed = Authorities::from_pem(read_named(path)?.as_bytes());
+pub(crate) fn check_ca_bundle(path: &Path) -> Result<(), String> {
+    let parsed = CaBundle::from_pem(read_named(path)?.as_bytes());
     parsed
         .map(drop)
         .map_err(|error| format!("{}: {error}", path.display()))

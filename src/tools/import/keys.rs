@@ -40,7 +40,7 @@ impl HeaderChange {
     }
 }
 
-pub(crate) fn answer(status: u16, from: DirectiveId) -> TomlKeys {
+pub(crate) fn fixed_response(status: u16, from: DirectiveId) -> TomlKeys {
     TomlKeys::one(Key::Return, format_args!("{{ status = {status} }}"), from)
 }
 
@@ -231,7 +231,7 @@ pub(crate) fn redirect(
             return None;
         }
         report.carried(from);
-        let mut keys = answer(status, from);
+        let mut keys = fixed_response(status, from);
         let line = quoted(&format!("Location: {location}"));
         keys.put(Key::ResponseSetHeader, "location", line, from);
         return Some(keys);
@@ -325,12 +325,12 @@ pub(crate) fn timeout(
 pub(crate) fn client_auth(
     keys: &mut TomlKeys,
     mode: &str,
-    authorities: &Path,
+    ca_bundles: &Path,
     revocations: Option<&Path>,
     from: DirectiveId,
     report: &ImportReport,
 ) -> bool {
-    let checked = files::check_authorities(authorities)
+    let checked = files::check_ca_bundle(ca_bundles)
         .and_then(|()| revocations.map_or(Ok(()), files::check_revocations));
     if let Err(error) = checked {
         let text = format!("clients cannot be verified, so none is served: {error}");
@@ -340,7 +340,7 @@ pub(crate) fn client_auth(
     keys.set_text(Key::TlsClientAuthMode, mode, from);
     keys.set_text(
         Key::TlsClientAuthCaFile,
-        &authorities.to_string_lossy(),
+        &ca_bundles.to_string_lossy(),
         from,
     );
     if let Some(path) = revocations {
@@ -353,13 +353,13 @@ pub(crate) fn client_auth(
 /// usable CA file, those of the system apply.
 pub(crate) fn backend_tls_files(
     keys: &mut TomlKeys,
-    authorities: Option<&Path>,
+    ca_bundles: Option<&Path>,
     certificate: Option<(&Path, &Path)>,
     from: DirectiveId,
     report: &ImportReport,
 ) {
-    if let Some(path) = authorities {
-        match files::check_authorities(path) {
+    if let Some(path) = ca_bundles {
+        match files::check_ca_bundle(path) {
             Ok(()) => keys.set_text(Key::TlsCaFile, &path.to_string_lossy(), from),
             Err(error) => report.missing(from, format!("{error}; add tls.ca_file to the group")),
         }
@@ -381,7 +381,7 @@ pub(crate) fn expect_proxy_protocol(keys: &mut TomlKeys, from: DirectiveId) {
     keys.push_text(Key::ProxyProtocolFrom, "::/0", from);
 }
 
-/// Returns a text as a header or page of weir has it, where a brace could begin a variable.
+/// Returns a string as a header or page of weir has it, where a brace could begin a variable.
 pub(crate) fn without_variables(text: &str) -> String {
     let mut parts = text.split('{');
     let mut result = parts.next().unwrap_or_default().to_owned();
@@ -393,7 +393,7 @@ pub(crate) fn without_variables(text: &str) -> String {
     result
 }
 
-/// Returns true if all variables in a text are among `names`.
+/// Returns true if all variables in a string are among `names`.
 pub(crate) fn has_only(text: &str, names: &str) -> bool {
     let plain = text.replace("{{", "");
     let mut found = plain
@@ -410,7 +410,7 @@ fn is_variable_name(name: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
-/// Returns true if a text has a group of an expression, such as `$1`.
+/// Returns true if a string has a group of an expression, such as `$1`.
 pub(crate) fn has_group(text: &str) -> bool {
     let mut parts = text.split('$').skip(1);
     parts.any(|part| part.starts_with(|first: char| first.is_ascii_digit()))

@@ -51,15 +51,15 @@ impl Imported {
     /// # Errors
     /// Why a file cannot be read, or a syntax error with its line.
     fn new(paths: &[PathBuf], environment: EnvironmentLookup<'_>) -> Result<Imported, String> {
-        let mut texts = Vec::new();
+        let mut strings = Vec::new();
         for path in paths {
             let text = files::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
-            texts.push((path.clone(), text));
+            strings.push((path.clone(), text));
         }
         let report = ImportReport::default();
-        let mut translation = match &texts[..] {
+        let mut translation = match &strings[..] {
             [(_, text), ..] if is_of_haproxy(text) => {
-                haproxy::translate(&texts, environment, &report)
+                haproxy::translate(&strings, environment, &report)
             }
             [(path, text)] => nginx::translate(path, text, environment, &report),
             _ => Err("name only the main file of nginx, which includes the others".to_owned()),

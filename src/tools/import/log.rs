@@ -122,7 +122,7 @@ impl<'a> LogReader<'a> {
                 .flatten();
             let parsed = object
                 .as_ref()
-                .map_or_else(|| of_text(&line, self.hints), of_json);
+                .map_or_else(|| of_text(&line, self.hints), from_json);
             let Some(mut request) = parsed else {
                 skipped += 1;
                 continue;
@@ -168,7 +168,7 @@ impl<'l> OldRequest<'l> {
         is_method.then_some(request)
     }
 
-    fn of_line(line: &'l str) -> Option<OldRequest<'l>> {
+    fn from_line(line: &'l str) -> Option<OldRequest<'l>> {
         let mut words = line.split(' ');
         OldRequest::new(words.next()?, words.next()?)
     }
@@ -187,7 +187,7 @@ impl<'l> OldRequest<'l> {
 
 fn of_text<'l>(line: &'l str, hints: &'l LogHints) -> Option<OldRequest<'l>> {
     let line = TextLine::parse(line)?;
-    let mut request = OldRequest::of_line(line.request)?;
+    let mut request = OldRequest::from_line(line.request)?;
     request.status = line.status;
     request.client = line.client.parse().ok();
     request.add_header("referer", line.referer);
@@ -220,9 +220,9 @@ fn add_httplog<'l>(request: &mut OldRequest<'l>, fields: HttplogFields<'l>, hint
     }
 }
 
-fn of_json(object: &Value) -> Option<OldRequest<'_>> {
+fn from_json(object: &Value) -> Option<OldRequest<'_>> {
     let mut request = match text(object, &["request", "http_request", "request_line"])
-        .and_then(OldRequest::of_line)
+        .and_then(OldRequest::from_line)
     {
         Some(request) => request,
         None => OldRequest::new(

@@ -355,9 +355,9 @@ impl Predicate {
 
 /// Returns the methods that match, among the usual ones and those that the patterns name.
 fn matching_methods(patterns: &[Pattern]) -> Vec<Pattern> {
-    let texts: Vec<String> = patterns.iter().map(Pattern::text).collect();
+    let strings: Vec<String> = patterns.iter().map(Pattern::text).collect();
     let is_separator = |c: char| !c.is_ascii_uppercase() && c != '-' && c != '_';
-    let words = texts.iter().flat_map(|text| text.split(is_separator));
+    let words = strings.iter().flat_map(|text| text.split(is_separator));
     let mut others: Vec<&str> = words
         .filter(|word| !word.is_empty() && !METHODS.contains(word))
         .collect();

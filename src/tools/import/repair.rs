@@ -11,7 +11,7 @@ use weir_config::{Config, Problem, ProblemKind, RouteConfig, Source};
 use crate::document::{PrintedSections, SectionKind, TomlKey, TomlKeys, TomlSection};
 use crate::files;
 use crate::key::Key;
-use crate::keys::{CLOSED, answer};
+use crate::keys::{CLOSED, fixed_response};
 use crate::report::{DirectiveId, ImportReport};
 
 /// A check reports at most 100 errors, so a large file may need many rounds.
@@ -210,7 +210,7 @@ fn mend(
             let keys = &mut section.keys;
             keys.0
                 .retain(|key| !key.name.is_action() && !key.name.needs_backend());
-            keys.extend(&answer(CLOSED, from));
+            keys.extend(&fixed_response(CLOSED, from));
         }
         (Remedy::Close, _) => {
             close(section, name, from);
@@ -236,7 +236,8 @@ fn mend(
 }
 
 fn remedy(section: &TomlSection, rejected: Option<Key>) -> Remedy {
-    let is_closed = section.keys.find(Key::Return) == answer(CLOSED, section.from).0.first();
+    let is_closed =
+        section.keys.find(Key::Return) == fixed_response(CLOSED, section.from).0.first();
     let last_resort = match section.kind {
         SectionKind::Route => Remedy::Close,
         SectionKind::Placeholder if section.keys.0.len() > 1 => Remedy::Close,
@@ -304,7 +305,7 @@ fn add_placeholder(sections: &mut Vec<TomlSection>, index: usize, rejected: &Tom
     let mut keys = TomlKeys::default();
     let conditions = section.keys.0.iter().filter(|key| key.name.is_condition());
     keys.0.extend(conditions.cloned());
-    keys.extend(&answer(CLOSED, rejected.from));
+    keys.extend(&fixed_response(CLOSED, rejected.from));
     let position = index + usize::from(section.kind == SectionKind::Site);
     let placeholder = TomlSection::new(SectionKind::Placeholder, keys, rejected.from);
     sections.insert(position, placeholder);
@@ -319,7 +320,7 @@ fn close(section: &mut TomlSection, rejected: Option<Key>, from: DirectiveId) {
         });
         is_valid_condition || identifies(key.name) || key.name == Key::Certificate
     });
-    section.keys.extend(&answer(CLOSED, from));
+    section.keys.extend(&fixed_response(CLOSED, from));
     if section.kind == SectionKind::Route {
         section.kind = SectionKind::Placeholder;
     }

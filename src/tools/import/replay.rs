@@ -323,7 +323,7 @@ impl LogReplay<'_> {
 
 /// Returns the status of a request that no backend gets.
 pub(crate) fn local_status(explanation: &Explanation) -> u16 {
-    match (explanation.outcome, &explanation.answer) {
+    match (explanation.outcome, &explanation.response) {
         (_, Some((status, _))) => *status,
         (RouteOutcome::Denied, _) => 403,
         (RouteOutcome::NoRoute, _) => 404,

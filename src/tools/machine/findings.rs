@@ -111,7 +111,7 @@ pub(super) fn io_uring(lacks: &[MissingFeature]) -> Vec<MachineFinding> {
     findings.collect()
 }
 
-/// Returns the finding for a kernel that refuses the program for UDP sockets with this error.
+/// Returns the finding for a kernel that rejects the program for UDP sockets with this error.
 pub(super) fn steering(error: &std::io::Error) -> MachineFinding {
     Level::Advice.finding(
         format!("UDP sockets accept no BPF program (SO_ATTACH_REUSEPORT_CBPF): {error}"),

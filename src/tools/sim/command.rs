@@ -163,8 +163,8 @@ fn entrant(scenario: &Scenario, name: &str) -> Result<Entrant, SimulationFailure
     let known = scenario.entrants.iter().find(|one| one.name == name);
     let found = known
         .cloned()
-        .or_else(|| Entrant::of_rival(name, nodes))
-        .unwrap_or_else(|| Entrant::of_weir(name, name, nodes));
+        .or_else(|| Entrant::rival(name, nodes))
+        .unwrap_or_else(|| Entrant::weir(name, name, nodes));
     match scenario.config_for(&found) {
         Ok(_) => Ok(found),
         Err(errors) => {

@@ -112,7 +112,7 @@ pub struct Outcome {
     /// Requests in the measured interval.
     pub requests: u64,
     /// Successful requests.
-    pub answered: u64,
+    pub responded: u64,
     /// Failed requests, by [`Failed`].
     pub failed: [u64; Failed::VARIANTS.len()],
     /// Attempts beyond the first.
@@ -159,7 +159,7 @@ impl Outcome {
         Outcome {
             seed,
             requests: 0,
-            answered: 0,
+            responded: 0,
             failed: [0; Failed::VARIANTS.len()],
             retries: 0,
             attempts: 0,
@@ -180,7 +180,7 @@ impl Outcome {
     pub(super) fn note(&mut self, took: f64, failed: Option<Failed>) {
         self.requests += 1;
         match failed {
-            None => self.answered += 1,
+            None => self.responded += 1,
             Some(failed) => self.failed[failed as usize] += 1,
         }
         if matches!(failed, None | Some(Failed::TimedOut | Failed::ClientLeft)) {
@@ -239,13 +239,13 @@ impl Outcome {
     /// Returns the share of successful requests.
     #[must_use]
     pub fn availability(&self) -> f64 {
-        self.answered as f64 / self.requests.max(1) as f64
+        self.responded as f64 / self.requests.max(1) as f64
     }
 
     /// Returns the successful requests per second.
     #[must_use]
     pub fn throughput(&self) -> f64 {
-        self.answered as f64 / self.seconds
+        self.responded as f64 / self.seconds
     }
 
     /// Returns the share of the busiest backend, as a multiple of its fair share.

@@ -16,10 +16,10 @@ use strum::{EnumString, VariantNames};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, VariantNames)]
 #[strum(serialize_all = "lowercase")]
 pub enum Discipline {
-    /// Jobs wait until a core is free.
-    Queue,
     /// All jobs run and share the cores.
     Sharing,
+    /// Jobs wait until a core is free.
+    Queue,
 }
 
 /// A job: an attempt of a request.

@@ -259,7 +259,7 @@ fn run_json(outcome: &Outcome) -> Map<String, Value> {
     let mut line = Map::new();
     line.insert("seed".into(), outcome.seed.into());
     line.insert("requests".into(), outcome.requests.into());
-    line.insert("answered".into(), outcome.answered.into());
+    line.insert("answered".into(), outcome.responded.into());
     line.insert("failed".into(), failed.into());
     line.insert("retries".into(), outcome.retries.into());
     line.insert("attempts".into(), outcome.attempts.into());

@@ -37,11 +37,11 @@ fn seen(scenario: &Scenario, entrant: &Entrant, seed: u64) -> (Outcome, Vec<Fini
 }
 
 fn weir(scenario: &Scenario, policy: &str) -> Entrant {
-    Entrant::of_weir(policy, policy, scenario.nodes)
+    Entrant::weir(policy, policy, scenario.nodes)
 }
 
 fn rival(scenario: &Scenario, model: &str) -> Entrant {
-    Entrant::of_rival(model, scenario.nodes).unwrap()
+    Entrant::rival(model, scenario.nodes).unwrap()
 }
 
 /// Returns servers with one core each that serve in order; the mean work is a second.
@@ -98,7 +98,7 @@ fn every_request_is_counted_once_and_the_backends_do_the_work_there_is() {
     let scenario = queues(10, 0.7, 2000);
     let (outcome, requests) = seen(&scenario, &weir(&scenario, "least_request"), 3);
     assert_eq!(outcome.requests, requests.len() as u64);
-    assert_eq!(outcome.requests, outcome.answered);
+    assert_eq!(outcome.requests, outcome.responded);
     assert_eq!(outcome.picks.iter().sum::<u64>(), outcome.requests);
     let used = outcome.utilisation_mean();
     assert!((used - 0.7).abs() < 0.03, "{used}");
@@ -254,7 +254,7 @@ fn a34_retries_keep_to_their_budget_in_an_outage() {
     );
     let outcome = run(&scenario, &weir(&scenario, "round_robin"), 1);
     let most = outcome.requests as f64 * 1.2 + 10.0 * 20.0 + 100.0;
-    assert!(outcome.answered == 0 && outcome.retries > 100);
+    assert!(outcome.responded == 0 && outcome.retries > 100);
     assert!((outcome.attempts as f64) <= most, "{}", outcome.attempts);
 }
 
@@ -314,7 +314,7 @@ fn weights_that_move_keep_slow_backends_from_being_overloaded() {
     moving.group.insert("dynamic_weights".to_owned(), each);
     let run = |entrant: &Entrant| run(&scenario, entrant, 1);
     let (fixed, moving) = (run(&fixed), run(&moving));
-    assert_eq!(moving.answered, moving.requests);
+    assert_eq!(moving.responded, moving.requests);
     let (still, moved) = (fixed.quantile(0.99), moving.quantile(0.99));
     assert!(moved < 0.5 * still, "{moved} {still}");
 }
@@ -352,7 +352,7 @@ fn a_crash_is_not_seen_by_clients() {
          [[failure]]\nkind = \"crash\"\nat = \"3s\"\nlasts = \"4s\"\ncount = 2\n",
     );
     let outcome = run(&scenario, &weir(&scenario, "least_request"), 2);
-    assert_eq!(outcome.answered, outcome.requests);
+    assert_eq!(outcome.responded, outcome.requests);
     assert!(outcome.retries > 0);
 }
 
@@ -374,7 +374,7 @@ fn an_entrant_can_know_the_capacity_of_backends() {
 }
 
 #[test]
-fn scenario_mistakes_are_reported_with_their_line() {
+fn scenario_errors_are_reported_with_their_line() {
     let wrong = "[traffic]\nload = 0.9\nlaod = 1\n[[backends]]\ncount = 0\n\
         [[entrant]]\nname = \"x\"\n[work]\nmean = \"10\"\n";
     let errors = scenario::load(wrong, "x.toml").unwrap_err().to_string();

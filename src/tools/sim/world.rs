@@ -37,7 +37,7 @@ pub(super) const ORIGIN: u64 = 1000;
 /// Events other than arrivals, finished jobs and timeouts.
 enum Event {
     /// A response that needed no work.
-    Answer(Job, u16),
+    Response(Job, u16),
     /// Contention of a backend begins or ends.
     Antagonist(u32),
     /// The controller of `requests_max = "auto"` takes a step.
@@ -218,7 +218,7 @@ impl<'s> World<'s> {
             })
             .collect();
         let group = balancers[0].group();
-        let timeout = group.answer_timeout().duration().as_secs_f64();
+        let timeout = group.attempt_timeout().duration().as_secs_f64();
         let weights = group.backends.iter().map(|one| one.weight).collect();
         let probes = run.config.groups[0].probe.is_some();
         let mut outcome = Outcome::new(seed, scenario.duration, weights);

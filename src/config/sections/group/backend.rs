@@ -10,10 +10,10 @@ use weir_base::time::date::{parse_timestamp, time_text};
 
 use crate::reader::address::{self, BackendAddress, HostAddress};
 use crate::reader::declare::{Field, Lookup, Names, Section as _, Shape, Shown, Table};
-use crate::reader::macros::{choices, section, texts};
+use crate::reader::macros::{choices, section, strings};
 use crate::reader::problem::Reader;
-use crate::reader::text::{is_name, label, name, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::text::{is_name, label, name, reject};
+use crate::reader::units::Complaint;
 use crate::reader::value::{Data, Place, Value};
 
 /// Maximum number of backends in a group. Each takes space in the routing table, and a policy may
@@ -76,7 +76,7 @@ choices! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Time(pub Duration);
 
-texts! {
+strings! {
     Time: |text| time(text, "").map(Time), |time| time_text(time.0), Time(Duration::ZERO);
     DrainEnd:
         |text| match text {
@@ -90,12 +90,12 @@ texts! {
         DrainEnd::Never;
 }
 
-fn time(text: &str, or: &str) -> Result<Duration, Refusal> {
+fn time(text: &str, or: &str) -> Result<Duration, Complaint> {
     match parse_timestamp(text) {
         Some(time) => Ok(time),
         None => {
             let fix = format!("write it in UTC, such as \"2026-01-31T12:00:00Z\"{or}");
-            refuse("is not a time", fix)
+            reject("is not a time", fix)
         }
     }
 }
@@ -130,12 +130,12 @@ fn check(backend: &mut BackendConfig, keys: &Value<'_>, reader: &mut Reader<'_>)
     if let BackendAddress::Service(_) = backend.address {
         let what = "cannot be combined with srv";
         let fix = "remove it; the SRV records contain the weights";
-        backend.refuse("weight", keys, what, fix, reader);
+        backend.reject("weight", keys, what, fix, reader);
     }
     if backend.state != BackendState::Drain {
         let what = "applies only to a draining backend";
         let fix = "remove it, or write state = \"drain\"";
-        backend.refuse(
+        backend.reject(
             "drain_since drain_until drain_close_by",
             keys,
             what,

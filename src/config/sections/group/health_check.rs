@@ -10,8 +10,8 @@ use crate::reader::form::ValueForm;
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
 use crate::reader::regex_text::RegexText;
-use crate::reader::text::{NOT_IN_REQUESTS, checked, refuse, request_path};
-use crate::reader::units::Refusal;
+use crate::reader::text::{NOT_IN_REQUESTS, checked, reject, request_path};
+use crate::reader::units::Complaint;
 use crate::reader::value::{Data, Value};
 use crate::sections::rules::{HeaderLine, TemplatePart, header_line};
 
@@ -218,7 +218,7 @@ impl std::fmt::Display for StatusRange {
     }
 }
 
-fn statuses(text: &str) -> Result<StatusRange, Refusal> {
+fn statuses(text: &str) -> Result<StatusRange, Complaint> {
     if let [class @ b'1'..=b'5', b'x', b'x'] = text.as_bytes() {
         let first = u16::from(class - b'0') * 100;
         return Ok(StatusRange(first, first + 99));
@@ -226,14 +226,14 @@ fn statuses(text: &str) -> Result<StatusRange, Refusal> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (status(first), status(last)) {
         (Some(first), Some(last)) if first <= last => Ok(StatusRange(first, last)),
-        _ => refuse(
+        _ => reject(
             "is neither a status nor a range",
             "write \"200\" or \"200-399\"",
         ),
     }
 }
 
-fn expected_statuses(text: &str) -> Result<StatusRange, Refusal> {
+fn expected_statuses(text: &str) -> Result<StatusRange, Complaint> {
     statuses(text).map_err(|(what, fix)| {
         (
             what,
@@ -247,7 +247,7 @@ fn status(text: &str) -> Option<u16> {
     (100..=599).contains(&status).then_some(status)
 }
 
-fn method(text: &str) -> Result<Arc<str>, Refusal> {
+fn method(text: &str) -> Result<Arc<str>, Complaint> {
     let sound = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_uppercase());
     checked(
         text,
@@ -257,7 +257,7 @@ fn method(text: &str) -> Result<Arc<str>, Refusal> {
     )
 }
 
-fn service(text: &str) -> Result<Arc<str>, Refusal> {
+fn service(text: &str) -> Result<Arc<str>, Complaint> {
     let sound = text.len() <= 256
         && text
             .bytes()
@@ -266,14 +266,14 @@ fn service(text: &str) -> Result<Arc<str>, Refusal> {
     checked(text, sound, "is not the name of a service", fix)
 }
 
-fn user(text: &str) -> Result<Arc<str>, Refusal> {
+fn user(text: &str) -> Result<Arc<str>, Complaint> {
     let sound = (1..=128).contains(&text.len()) && !text.contains(char::is_control);
     let fix = "write a name such as \"weir\"";
     checked(text, sound, "is not a user name", fix)
 }
 
 /// Reads a header for the requests of checks, which must not contain variables.
-fn header(text: &str) -> Result<HeaderLine, Refusal> {
+fn header(text: &str) -> Result<HeaderLine, Complaint> {
     let line = header_line(text)?;
     if line
         .value
@@ -282,14 +282,14 @@ fn header(text: &str) -> Result<HeaderLine, Refusal> {
     {
         Ok(line)
     } else {
-        refuse(
+        reject(
             "has a variable, which checks do not know",
             "write {{ for a brace",
         )
     }
 }
 
-fn host(text: &str) -> Result<Arc<str>, Refusal> {
+fn host(text: &str) -> Result<Arc<str>, Complaint> {
     let sound = !text.is_empty()
         && text
             .bytes()
@@ -313,28 +313,28 @@ fn check(check: &mut Check, keys: &Value<'_>, reader: &mut Reader<'_>) {
         }
     }
     if check.kind != CheckKind::Http {
-        let refused = match check.kind {
+        let rejected = match check.kind {
             CheckKind::Grpc => HTTP.trim_end_matches(" host"),
             _ => HTTP,
         };
         let what = "is supported only by http checks";
         let fix = "remove it, or write kind = \"http\"";
-        check.refuse(refused, keys, what, fix, reader);
+        check.reject(rejected, keys, what, fix, reader);
     }
     if check.kind != CheckKind::Grpc {
         let what = "is supported only by grpc checks";
         let fix = "remove it, or write kind = \"grpc\"";
-        check.refuse("service", keys, what, fix, reader);
+        check.reject("service", keys, what, fix, reader);
     }
     if check.kind != CheckKind::Tcp {
         let what = "is supported only by tcp checks";
         let fix = "remove it, or write kind = \"tcp\"";
-        check.refuse("dialogue", keys, what, fix, reader);
+        check.reject("dialogue", keys, what, fix, reader);
     }
     if !matches!(check.kind, CheckKind::Mysql | CheckKind::Postgresql) {
         let what = "is supported only by mysql and postgresql checks";
         let fix = "remove it, or write kind = \"mysql\" or \"postgresql\"";
-        check.refuse("user", keys, what, fix, reader);
+        check.reject("user", keys, what, fix, reader);
     }
     if let Some(list) = keys.get("expect").filter(|list| list.is_empty_list()) {
         let fix = "write expect = [\"200-399\"]";
@@ -364,12 +364,12 @@ fn check(check: &mut Check, keys: &Value<'_>, reader: &mut Reader<'_>) {
     }
 }
 
-pub(super) fn sent(text: &str) -> Result<Arc<str>, Refusal> {
+pub(super) fn sent(text: &str) -> Result<Arc<str>, Complaint> {
     let what = "is empty or too long";
     let fix = "write 1 to 1024 bytes, or omit the key";
     checked(text, (1..=1024).contains(&text.len()), what, fix)
 }
 
-fn secret(text: &str) -> Result<(), Refusal> {
+fn secret(text: &str) -> Result<(), Complaint> {
     sent(text).map(drop)
 }

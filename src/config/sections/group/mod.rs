@@ -243,22 +243,22 @@ fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_
     if !policies.contains(&PolicyKind::LeastRequest) {
         let what = "applies only to least_request";
         let fix = "remove it, or write policy = \"least_request\"";
-        group.refuse("choices", keys, what, fix, reader);
+        group.reject("choices", keys, what, fix, reader);
     }
     if !policies.contains(&PolicyKind::Adaptive) {
         let what = "applies only to the adaptive policy";
         let fix = "remove it, or write policy = \"adaptive\"";
-        group.refuse("adaptive probe", keys, what, fix, reader);
+        group.reject("adaptive probe", keys, what, fix, reader);
     }
     if !group.uses_prefixes() {
         let what = "applies only to the prefix policy";
         let fix = "remove it, or write policy = \"prefix\"";
-        group.refuse("prefix", keys, what, fix, reader);
+        group.reject("prefix", keys, what, fix, reader);
     }
     if !policies.into_iter().any(PolicyKind::needs_key) {
         let what = "applies only to maglev, ring_hash and rendezvous";
         let fix = "remove it, or write policy = \"rendezvous\"";
-        group.refuse(
+        group.reject(
             "bounded_load bounded_load_floor hash_on",
             keys,
             what,
@@ -269,23 +269,23 @@ fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_
     if !matches!(group.policy, PolicyKind::Random | PolicyKind::RoundRobin) {
         let what = "applies only to round_robin and random";
         let fix = "remove it, or write policy = \"round_robin\"";
-        group.refuse("dynamic_weights", keys, what, fix, reader);
+        group.reject("dynamic_weights", keys, what, fix, reader);
     }
     if group.shadow.is_none() {
         let what = "applies only with shadow";
         let fix = "remove it, or write shadow = \"adaptive\"";
-        group.refuse("shadow_every", keys, what, fix, reader);
+        group.reject("shadow_every", keys, what, fix, reader);
     }
     if group.tls.is_some() {
         let what = "is not available with TLS to the backends";
         let fix = "remove it; the backend can read X-Forwarded-For";
-        group.refuse("proxy_protocol", keys, what, fix, reader);
+        group.reject("proxy_protocol", keys, what, fix, reader);
     }
     tls::check_name_of_checks(group, keys, reader);
     match group.protocol {
         GroupProtocol::Http1 => {
             let fix = "remove it, or write protocol = \"h2\"";
-            group.refuse("http2", keys, "applies only to HTTP/2", fix, reader);
+            group.reject("http2", keys, "applies only to HTTP/2", fix, reader);
             let is_grpc = group.check.kind == CheckKind::Grpc;
             if let Some(check) = keys.get("check")
                 && is_grpc
@@ -296,8 +296,8 @@ fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_
         }
         GroupProtocol::Http2 => {
             let what = "is not available with HTTP/2 to the backends";
-            let refused = "proxy_protocol legacy_responses";
-            group.refuse(refused, keys, what, "remove it", reader);
+            let rejected = "proxy_protocol legacy_responses";
+            group.reject(rejected, keys, what, "remove it", reader);
         }
     }
     let source = group.hash_on.as_ref().map(|key| &key.source);

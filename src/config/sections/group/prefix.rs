@@ -7,8 +7,8 @@ use super::policy::PolicyKind;
 use crate::reader::fields::{Bytes, KIB, MIB};
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
-use crate::reader::text::refuse;
-use crate::reader::units::Refusal;
+use crate::reader::text::reject;
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 use crate::sections::shard::{SEARCHED_BYTES, pointer};
 
@@ -53,9 +53,9 @@ impl GroupConfig {
     }
 }
 
-fn value_pointer(text: &str) -> Result<Arc<str>, Refusal> {
+fn value_pointer(text: &str) -> Result<Arc<str>, Complaint> {
     if text.is_empty() {
-        return refuse("is empty", "write a pointer such as \"/messages\"");
+        return reject("is empty", "write a pointer such as \"/messages\"");
     }
     pointer(text)
 }

@@ -2,10 +2,10 @@
 
 use weir_base::time::ticks::Timeout;
 
-use crate::reader::macros::{section, texts};
+use crate::reader::macros::{section, strings};
 use crate::reader::problem::Reader;
-use crate::reader::text::refuse;
-use crate::reader::units::Refusal;
+use crate::reader::text::reject;
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 
 section! {
@@ -104,7 +104,7 @@ const REASONS: [(&str, RetryOn); 5] = [
     ("5xx", RetryOn::ServerError),
 ];
 
-texts! {
+strings! {
     RetryOn: reason,
         |on| match (on, REASONS.iter().find(|(_, known)| known == on)) {
             (RetryOn::Status(status), _) => status.to_string(),
@@ -113,15 +113,15 @@ texts! {
         RetryOn::ConnectFailure;
 }
 
-fn reason(text: &str) -> Result<RetryOn, Refusal> {
+fn reason(text: &str) -> Result<RetryOn, Complaint> {
     if text == "non_idempotent" {
-        return refuse("is not a retry condition", "write \"non-idempotent\"");
+        return reject("is not a retry condition", "write \"non-idempotent\"");
     }
     let known = REASONS.iter().find(|(word, _)| *word == text);
     match (known, text.parse()) {
         (Some((_, on)), _) => Ok(*on),
         (None, Ok(status @ 400..=599)) => Ok(RetryOn::Status(status)),
-        _ => refuse(
+        _ => reject(
             "is not a retry condition",
             "write \"connect-failure\", \"reset\", \"gateway-error\", \"5xx\", \
              \"non-idempotent\" or a status from 400 to 599, like \"503\"",

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::reader::fields::{DAY, MILLISECOND, SECOND};
-use crate::reader::macros::{section, texts};
+use crate::reader::macros::{section, strings};
 use crate::reader::text::{checked, request_path};
-use crate::reader::units::Refusal;
+use crate::reader::units::Complaint;
 
 section! {
     /// Scrapes backend metrics in the Prometheus text format, for /v1/monitor and the policies. Use
@@ -45,11 +45,11 @@ impl Deref for Metric {
     }
 }
 
-texts! {
+strings! {
     Metric, or "none": metric, |metric| metric.to_string(), Metric::default();
 }
 
-fn metric(text: &str) -> Result<Metric, Refusal> {
+fn metric(text: &str) -> Result<Metric, Complaint> {
     let sound = !text.is_empty()
         && !text.starts_with(|first: char| first.is_ascii_digit())
         && text

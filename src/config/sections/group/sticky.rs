@@ -7,8 +7,8 @@ use crate::reader::declare::Section as _;
 use crate::reader::fields::{DAY, MINUTE, SECOND, Secret};
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
-use crate::reader::text::{checked, host, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::text::{checked, host, reject};
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 
 /// The longest time for which browsers keep a cookie.
@@ -74,7 +74,7 @@ fn check(sticky: &mut StickyConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
         (None, true) => {
             let what = "applies only to cookies";
             let fix = "remove it, or write cookie = \"NAME\" instead of source";
-            sticky.refuse(
+            sticky.reject(
                 "secret ttl path domain secure same_site",
                 keys,
                 what,
@@ -117,7 +117,7 @@ impl StickyConfig {
     }
 }
 
-fn cookie_path(text: &str) -> Result<Arc<str>, Refusal> {
+fn cookie_path(text: &str) -> Result<Arc<str>, Complaint> {
     let sound = text.starts_with('/')
         && text.len() <= 1024
         && text
@@ -128,12 +128,12 @@ fn cookie_path(text: &str) -> Result<Arc<str>, Refusal> {
 }
 
 /// Reads the domain of a cookie. Browsers ignore a leading dot.
-fn cookie_domain(text: &str) -> Result<Arc<str>, Refusal> {
+fn cookie_domain(text: &str) -> Result<Arc<str>, Complaint> {
     host(text.strip_prefix('.').unwrap_or(text))
 }
 
 /// Checks that all browsers and servers accept the name of a cookie.
-fn cookie_name(text: &str) -> Result<Arc<str>, Refusal> {
+fn cookie_name(text: &str) -> Result<Arc<str>, Complaint> {
     let sound = (1..=64).contains(&text.len())
         && text
             .bytes()
@@ -142,10 +142,10 @@ fn cookie_name(text: &str) -> Result<Arc<str>, Refusal> {
     checked(text, sound, "is not a valid cookie name", fix)
 }
 
-fn secret(text: &str) -> Result<(), Refusal> {
+fn secret(text: &str) -> Result<(), Complaint> {
     let fix = "write at least 16 random characters";
     match text.len() {
         16.. => Ok(()),
-        _ => refuse("is too short to prevent forged cookies", fix),
+        _ => reject("is too short to prevent forged cookies", fix),
     }
 }

@@ -8,12 +8,10 @@ use super::health_check::{CheckKind, CheckTls};
 use crate::reader::fields::Secret;
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
-use crate::reader::text::refuse;
-use crate::reader::units::Refusal;
+use crate::reader::text::reject;
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
-use crate::sections::tls::{
-    TlsVersion, pem_authorities, pem_certificate, refuse_both, server_name,
-};
+use crate::sections::tls::{TlsVersion, pem_ca_bundle, pem_certificate, reject_both, server_name};
 
 /// The value of `server_name` with which the name follows the Host of each request.
 const HOST: &str = "{host}";
@@ -33,7 +31,7 @@ section! {
         /// is those that the system trusts.
         ca_file: Option<PathBuf>, like "/etc/weir/ca.pem";
         /// Instead of ca_file: the CA certificates themselves, as PEM.
-        ca: Option<Arc<str>>, as pem_authorities, like "${file:/etc/weir/ca.pem}";
+        ca: Option<Arc<str>>, as pem_ca_bundle, like "${file:/etc/weir/ca.pem}";
         /// PEM file with the certificate that weir sends to backends that ask for one.
         cert_file: Option<PathBuf>, like "/etc/weir/client.pem";
         /// PEM file with the private key, not encrypted. By default, it is read from cert_file.
@@ -65,11 +63,11 @@ impl GroupTls {
     }
 }
 
-fn backend_name(text: &str) -> Result<Arc<str>, Refusal> {
+fn backend_name(text: &str) -> Result<Arc<str>, Complaint> {
     if text == HOST {
         Ok(text.into())
     } else if text.contains(['{', '$', '(']) {
-        refuse(
+        reject(
             "is neither a host name nor {host}",
             "write \"{host}\" or a name",
         )
@@ -102,8 +100,8 @@ pub(super) fn check_name_of_checks(group: &GroupConfig, keys: &Value<'_>, reader
 }
 
 fn check_group(tls: &mut GroupTls, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    refuse_both("ca", "ca_file", keys, reader);
-    refuse_both("certificate", "cert_file", keys, reader);
+    reject_both("ca", "ca_file", keys, reader);
+    reject_both("certificate", "cert_file", keys, reader);
     for (one, other) in [
         ("certificate", "private_key"),
         ("private_key", "certificate"),
@@ -145,11 +143,11 @@ impl GroupConfig {
     /// Returns the TLS settings that the group has for requests and for health checks, with their
     /// keys.
     pub fn all_tls(&self) -> impl Iterator<Item = (&'static str, &GroupTls)> + Clone {
-        let of_checks = match &self.check.tls {
+        let for_checks = match &self.check.tls {
             Some(CheckTls::Own(tls)) => Some(&**tls),
             _ => None,
         };
-        let all = [("tls", self.tls.as_ref()), ("check.tls", of_checks)];
+        let all = [("tls", self.tls.as_ref()), ("check.tls", for_checks)];
         all.into_iter().filter_map(|(key, tls)| Some((key, tls?)))
     }
 }

@@ -287,11 +287,11 @@ fn check(listener: &mut ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_
     if listener.addresses.iter().all(|address| address.port() > 0) {
         let what = "applies only to a unix socket";
         let fix = "remove it, or write an address such as \"unix:/run/web.sock\"";
-        listener.refuse("unix_socket", keys, what, fix, reader);
+        listener.reject("unix_socket", keys, what, fix, reader);
     }
     if listener.trusted_proxies.is_empty() {
         let fix = "write the addresses of the proxies in trusted_proxies";
-        listener.refuse("trusted_hops", keys, "needs trusted_proxies", fix, reader);
+        listener.reject("trusted_hops", keys, "needs trusted_proxies", fix, reader);
     }
     let is_tcp = listener.protocol == Protocol::Tcp;
     let destination = keys.get("group").or_else(|| keys.get("shard"));

@@ -8,7 +8,7 @@ use super::{ListenerConfig, Protocol};
 use crate::reader::fields::SECOND;
 use crate::reader::macros::section;
 use crate::reader::text::checked;
-use crate::reader::units::Refusal;
+use crate::reader::units::Complaint;
 use crate::sections::certificate::certificate_name;
 use crate::sections::tls::{ClientAuth, ClientAuthMode, TlsVersion, server_name};
 
@@ -51,7 +51,7 @@ section! {
 }
 
 /// Checks the name of a protocol (RFC 7301).
-fn protocol_name(text: &str) -> Result<Arc<str>, Refusal> {
+fn protocol_name(text: &str) -> Result<Arc<str>, Complaint> {
     let fix = "write for example \"http/1.1\"";
     checked(
         text,
@@ -74,13 +74,13 @@ pub(super) fn complete(listener: &mut ListenerConfig) {
 impl ListenerConfig {
     /// Reports whether this listener can respond to ACME HTTP challenges without a redirect.
     #[must_use]
-    pub fn answers_http_challenges(&self) -> bool {
+    pub fn serves_http_challenges(&self) -> bool {
         self.protocol == Protocol::Http && self.tls.is_none()
     }
 
     /// Reports whether this listener can respond to ACME challenges over TLS.
     #[must_use]
-    pub fn answers_tls_challenges(&self) -> bool {
+    pub fn serves_tls_challenges(&self) -> bool {
         self.protocol == Protocol::Http
             && self.tls.as_ref().is_some_and(|tls| {
                 let auth = tls.client_auth.as_ref();

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::reader::macros::{section, texts};
-use crate::reader::text::{name, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::macros::{section, strings};
+use crate::reader::text::{name, reject};
+use crate::reader::units::Complaint;
 
 section! {
     /// The file of a unix socket.
@@ -24,15 +24,15 @@ section! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileMode(pub u32);
 
-texts! {
+strings! {
     FileMode: file_mode, |mode| format!("{:03o}", mode.0), FileMode(0o666);
 }
 
-fn file_mode(text: &str) -> Result<FileMode, Refusal> {
+fn file_mode(text: &str) -> Result<FileMode, Complaint> {
     let is_octal = text.bytes().all(|byte| (b'0'..b'8').contains(&byte));
     match u32::from_str_radix(text, 8) {
         Ok(mode) if is_octal && mode <= 0o777 => Ok(FileMode(mode)),
-        _ => refuse(
+        _ => reject(
             "is not a mode",
             "write three digits from 0 to 7, such as \"660\"",
         ),

@@ -8,10 +8,10 @@ use weir_base::log_template::{CAPTURES_MAX, LogPart, LogTemplate, LogValue};
 
 use crate::reader::address::receiver;
 use crate::reader::declare::Section as _;
-use crate::reader::macros::{choices, one_of, section, texts};
+use crate::reader::macros::{choices, one_of, section, strings};
 use crate::reader::problem::{Reader, nearest};
-use crate::reader::text::{self, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::text::{self, reject};
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 use crate::sections::rules::split_template;
 
@@ -64,7 +64,7 @@ pub enum LogReceiver {
     Unix(PathBuf),
 }
 
-texts! {
+strings! {
     LogTemplate: log_template, |template| template.text.to_string(), LogTemplate::default();
     LogReceiver: log_receiver,
         |receiver| match receiver {
@@ -118,12 +118,12 @@ choices! {
 fn check_access_log(log: &mut AccessLog, keys: &Value<'_>, reader: &mut Reader<'_>) {
     if log.template.is_some() {
         let what = "cannot be combined with template";
-        log.refuse("format", keys, what, "remove one of the two", reader);
+        log.reject("format", keys, what, "remove one of the two", reader);
     }
     if !matches!(log.destination, LogDestination::Syslog(_)) {
         let what = "applies only to syslog";
         let fix = "remove it, or write syslog = \"/dev/log\"";
-        log.refuse("facility", keys, what, fix, reader);
+        log.reject("facility", keys, what, fix, reader);
     }
 }
 
@@ -132,7 +132,7 @@ fn variable_header(variable: &str) -> Arc<str> {
     variable.replace('_', "-").into()
 }
 
-fn log_template(text: &str) -> Result<LogTemplate, Refusal> {
+fn log_template(text: &str) -> Result<LogTemplate, Complaint> {
     let parts = split_template(text, LogPart::Text, |name| {
         if let Some(name) = name.strip_prefix("http_") {
             return Ok(LogPart::RequestHeader(variable_header(name)));
@@ -148,12 +148,12 @@ fn log_template(text: &str) -> Result<LogTemplate, Refusal> {
                     Some(known) => format!("write {{{known}}}"),
                     None => format!("write one of {}, or {{{{ for a brace", names.join(", ")),
                 };
-                refuse(format!("has the unknown variable {{{name}}}"), fix)
+                reject(format!("has the unknown variable {{{name}}}"), fix)
             }
         }
     })?;
     if parts.iter().all(|part| matches!(part, LogPart::Text(_))) {
-        return refuse("has no variable in braces", foreign_variables(text));
+        return reject("has no variable in braces", foreign_variables(text));
     }
     let template = LogTemplate {
         parts,
@@ -162,10 +162,10 @@ fn log_template(text: &str) -> Result<LogTemplate, Refusal> {
     let captured = template.captured();
     if captured.request.len() + captured.response.len() > CAPTURES_MAX {
         let fix = format!("write at most {CAPTURES_MAX}");
-        return refuse("has too many headers", fix);
+        return reject("has too many headers", fix);
     }
     if text.contains(char::is_control) {
-        refuse("has a control character", "write one line")
+        reject("has a control character", "write one line")
     } else {
         Ok(template)
     }
@@ -238,13 +238,13 @@ fn foreign_variables(text: &str) -> String {
 }
 
 /// Parses the path of a unix socket, or an address.
-fn log_receiver(text: &str) -> Result<LogReceiver, Refusal> {
+fn log_receiver(text: &str) -> Result<LogReceiver, Complaint> {
     if text.contains('/') {
         text::path(text).map(LogReceiver::Unix)
     } else {
         match receiver(text) {
             Ok(address) => Ok(LogReceiver::Udp(address)),
-            Err((what, _)) => refuse(
+            Err((what, _)) => reject(
                 what,
                 "write the path of a socket (\"/dev/log\") or an address (\"10.0.0.1:514\")",
             ),

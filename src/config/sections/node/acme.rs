@@ -1,4 +1,4 @@
-//! The authority that certificates are ordered from (ACME, RFC 8555).
+//! The CA that certificates are ordered from (ACME, RFC 8555).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::reader::fields::Secret;
 use crate::reader::macros::section;
 use crate::reader::text::checked;
-use crate::reader::units::Refusal;
+use crate::reader::units::Complaint;
 
 section! {
     /// The certificate authority (CA) from which weir orders certificates by ACME: Let's Encrypt by
@@ -32,7 +32,7 @@ section! {
     }
 }
 
-fn email(text: &str) -> Result<Arc<str>, Refusal> {
+fn email(text: &str) -> Result<Arc<str>, Complaint> {
     let is_sound = text.split_once('@').is_some_and(|(name, host)| {
         !name.is_empty()
             && host.contains('.')
@@ -44,7 +44,7 @@ fn email(text: &str) -> Result<Arc<str>, Refusal> {
     checked(text, is_sound, "is not an e-mail address", fix)
 }
 
-fn directory(text: &str) -> Result<Arc<str>, Refusal> {
+fn directory(text: &str) -> Result<Arc<str>, Complaint> {
     let rest = text.strip_prefix("https://").unwrap_or_default();
     let is_sound = !rest.is_empty() && !rest.starts_with('/') && text.bytes().all(is_of_url);
     let fix = "write the https URL of the CA's directory";

@@ -10,8 +10,8 @@ use crate::reader::fields::Secret;
 use crate::reader::form::ValueForm;
 use crate::reader::macros::{choices, one_of, section};
 use crate::reader::problem::Reader;
-use crate::reader::text::{host, refuse, token};
-use crate::reader::units::Refusal;
+use crate::reader::text::{host, reject, token};
+use crate::reader::units::Complaint;
 use crate::reader::value::{Data, Value};
 
 section! {
@@ -89,10 +89,10 @@ impl Field for AdminSocket {
 
 /// Checks a TCP address. A path, which other programs and weir ctl take in its place, has a key of
 /// its own.
-fn tcp_address(text: &str) -> Result<SocketAddr, Refusal> {
+fn tcp_address(text: &str) -> Result<SocketAddr, Complaint> {
     let path = text.strip_prefix("unix:").unwrap_or(text);
     if path.starts_with('/') {
-        refuse("is a unix socket", format!("write unix = {path:?} instead"))
+        reject("is a unix socket", format!("write unix = {path:?} instead"))
     } else {
         listen(text)
     }

@@ -7,8 +7,8 @@ use crate::reader::declare::Section as _;
 use crate::reader::fields::{DAY, MINUTE, SECOND};
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
-use crate::reader::text::refuse;
-use crate::reader::units::Refusal;
+use crate::reader::text::reject;
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 
 section! {
@@ -55,20 +55,20 @@ fn check_dns(dns: &mut Dns, keys: &Value<'_>, reader: &mut Reader<'_>) {
     if dns.resolver == DnsResolver::System {
         let what = "applies only to resolver = \"dns\"";
         let fix = "remove it, or write resolver = \"dns\"";
-        dns.refuse("servers", keys, what, fix, reader);
+        dns.reject("servers", keys, what, fix, reader);
     }
 }
 
 /// Parses the address of a DNS server.
-fn server(text: &str) -> Result<SocketAddr, Refusal> {
+fn server(text: &str) -> Result<SocketAddr, Complaint> {
     let ip = text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, 53));
     match ip.or_else(|_| text.parse::<SocketAddr>()) {
-        Ok(server) if server.port() == 0 || server.ip().is_unspecified() => refuse(
+        Ok(server) if server.port() == 0 || server.ip().is_unspecified() => reject(
             "is not the address of a server",
             "write the address of the server, such as \"127.0.0.1:53\"",
         ),
         Ok(server) => Ok(server),
-        Err(_) => refuse(
+        Err(_) => reject(
             "is not an IP address",
             "write an IP address, with a port unless it is 53: \"127.0.0.1:5353\"",
         ),

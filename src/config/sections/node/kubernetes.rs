@@ -8,10 +8,10 @@ use std::time::Duration;
 use crate::reader::address::Network;
 use crate::reader::declare::Section as _;
 use crate::reader::fields::{DAY, HOUR};
-use crate::reader::macros::{section, texts};
+use crate::reader::macros::{section, strings};
 use crate::reader::problem::Reader;
-use crate::reader::text::{checked, host, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::text::{checked, host, reject};
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 
 /// The beginning of the names of the objects that are made from the resources of Kubernetes.
@@ -83,17 +83,17 @@ section! {
     then check
 }
 
-texts! {
+strings! {
     IpAddr: ip_address, IpAddr::to_string, IpAddr::from([0; 4]);
 }
 
-fn ip_address(text: &str) -> Result<IpAddr, Refusal> {
+fn ip_address(text: &str) -> Result<IpAddr, Complaint> {
     let fix = "write it without a port, such as \"203.0.113.10\"";
     text.parse()
-        .or_else(|_| refuse("is not an IP address", fix))
+        .or_else(|_| reject("is not an IP address", fix))
 }
 
-fn shared_host(text: &str) -> Result<Arc<str>, Refusal> {
+fn shared_host(text: &str) -> Result<Arc<str>, Complaint> {
     match text.strip_prefix("*.") {
         Some(domain) => Ok(format!("*.{}", host(domain)?).into()),
         None if text == "*" => Ok(text.into()),
@@ -101,14 +101,14 @@ fn shared_host(text: &str) -> Result<Arc<str>, Refusal> {
     }
 }
 
-fn controller_name(text: &str) -> Result<Arc<str>, Refusal> {
+fn controller_name(text: &str) -> Result<Arc<str>, Complaint> {
     let parts = text.split_once('/');
     let is_sound = parts.is_some_and(|(domain, path)| host(domain).is_ok() && !path.is_empty());
     let fix = "write a domain and a path, such as \"example.org/weir\"";
     checked(text, is_sound, "is not the name of a controller", fix)
 }
 
-fn secret_name(text: &str) -> Result<Arc<str>, Refusal> {
+fn secret_name(text: &str) -> Result<Arc<str>, Complaint> {
     let is_sound = text.splitn(2, '/').all(|part| host(part).is_ok());
     let fix = "write \"NAME\" or \"NAMESPACE/NAME\"";
     checked(text, is_sound, "is not the name of a Secret", fix)
@@ -120,7 +120,7 @@ fn check(settings: &mut KubernetesConfig, keys: &Value<'_>, reader: &mut Reader<
     }
     if settings.address_pool.is_some() {
         let what = "has no effect with address_pool";
-        settings.refuse("bind addresses", keys, what, "remove it", reader);
+        settings.reject("bind addresses", keys, what, "remove it", reader);
     }
     if settings.ingress_http_port == settings.ingress_https_port {
         let what = "has the same port for Ingresses with and without TLS";

@@ -34,7 +34,7 @@ section! {
         idle_min: Duration = SECOND, in Duration::ZERO..=DAY;
         /// The way in which HTTP listeners reject new connections. From half-way between reject_at
         /// and 100 on, they are always reset, as on TCP listeners.
-        reject_with: RefuseWith = RefuseWith::Unavailable;
+        reject_with: RejectWith = RejectWith::Unavailable;
     }
 }
 
@@ -53,7 +53,7 @@ impl Overload {
 
 choices! {
     /// How an HTTP listener rejects a connection; a TCP listener always resets it.
-    pub enum RefuseWith {
+    pub enum RejectWith {
         /// The first request of the connection gets 503.
         Unavailable = "503",
         /// The connection is reset before a request is read.

@@ -10,7 +10,7 @@ use crate::reader::form::ValueForm;
 use crate::reader::macros::choices;
 use crate::reader::problem::Reader;
 use crate::reader::text::{checked, is_name};
-use crate::reader::units::Refusal;
+use crate::reader::units::Complaint;
 use crate::reader::value::{Data, Value};
 
 /// The highest CPU number that the kernel supports (`CPU_SETSIZE`).
@@ -88,7 +88,7 @@ impl Field for Workers {
 }
 
 /// Checks the name of a user, which may be followed by a colon and a group.
-pub(crate) fn user(text: &str) -> Result<Arc<str>, Refusal> {
+pub(crate) fn user(text: &str) -> Result<Arc<str>, Complaint> {
     let is_valid = text.splitn(2, ':').all(is_name);
     let fix = "write a user, or a user and a group, such as \"weir\" or \"weir:ssl-cert\"";
     checked(text, is_valid, "is not a user", fix)

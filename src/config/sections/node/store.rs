@@ -10,7 +10,7 @@ use crate::reader::fields::{DAY, SECOND, Secret};
 use crate::reader::macros::{one_of, section};
 use crate::reader::problem::Reader;
 use crate::reader::text::checked;
-use crate::reader::units::Refusal;
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 
 section! {
@@ -85,7 +85,7 @@ fn check(store: &mut StoreConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     let Some(members) = keys.get("etcd") else {
         let what = "applies only with etcd";
         let fix = "remove it, or add etcd = [\"http://127.0.0.1:2379\"]";
-        return store.refuse(OF_ETCD, keys, what, fix, reader);
+        return store.reject(OF_ETCD, keys, what, fix, reader);
     };
     if store.etcd.is_empty() && !reader.noted(members.place) {
         reader.error(members.place, "has no members", MEMBERS);
@@ -113,7 +113,7 @@ fn check(store: &mut StoreConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     if first != Some("https") {
         let what = "applies only to members with https";
         let fix = "remove it, or write members as https://host:port";
-        return store.refuse(OF_TLS, keys, what, fix, reader);
+        return store.reject(OF_TLS, keys, what, fix, reader);
     }
     if keys.get("ca_file").is_none() {
         let fix = "add ca_file = \"/etc/weir/etcd-ca.pem\"";
@@ -173,7 +173,7 @@ fn is_here(member: &HostAddress) -> bool {
 }
 
 /// Checks the URL of a member: `http://host:port` without anything after it.
-fn member(text: &str) -> Result<String, Refusal> {
+fn member(text: &str) -> Result<String, Complaint> {
     let rest = text
         .strip_prefix("http://")
         .or_else(|| text.strip_prefix("https://"));
@@ -190,7 +190,7 @@ fn member(text: &str) -> Result<String, Refusal> {
     checked(text, sound, "is not the URL of an etcd member", MEMBERS)
 }
 
-fn prefix(text: &str) -> Result<String, Refusal> {
+fn prefix(text: &str) -> Result<String, Complaint> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_graphic());
     let sound = text.ends_with('/') && text.len() <= 256 && is_plain;
     let fix = "write visible ASCII that ends with a slash: \"/weir/\"";

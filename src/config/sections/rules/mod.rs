@@ -15,12 +15,12 @@ use crate::reader::fields::{HIDDEN, parse};
 use crate::reader::macros::{choices, one_of, section};
 use crate::reader::problem::{Reader, nearest};
 use crate::reader::regex_text::{RegexText, compile_regex};
-use crate::reader::text::{authority, field_name, field_value, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::text::{authority, field_name, field_value, reject};
+use crate::reader::units::Complaint;
 use crate::reader::value::{Place, Value};
 use header_replacement::HeaderReplacement;
 use response::{Replacements, ResponseCondition, ResponseRule};
-use template::{Template, names_in_braces, refuse_foreign_variables};
+use template::{Template, names_in_braces, reject_foreign_variables};
 
 section! {
     /// Changes to requests on their way to the backends. They are made in the order of these keys,
@@ -206,16 +206,16 @@ impl HeaderLine {
     /// Returns the text of a value that contains no variables.
     #[must_use]
     pub fn fixed_value(&self) -> String {
-        let texts = self.value.iter().filter_map(|part| match part {
+        let strings = self.value.iter().filter_map(|part| match part {
             TemplatePart::Text(text) => Some(&**text),
             TemplatePart::Bytes(_) | TemplatePart::Variable(_) | TemplatePart::Header(_) => None,
         });
-        texts.collect()
+        strings.collect()
     }
 }
 
 impl Field for HeaderLine {
-    type Rule = fn(&str) -> Result<HeaderLine, Refusal>;
+    type Rule = fn(&str) -> Result<HeaderLine, Complaint>;
 
     fn read(value: &Value<'_>, rule: Option<&Self::Rule>, reader: &mut Reader<'_>) -> Option<Self> {
         parse(value, *rule.unwrap_or(&(header_line as Self::Rule)), reader)
@@ -259,12 +259,12 @@ pub fn without_credential(line: &str) -> String {
     }
 }
 
-pub(super) fn header_line(text: &str) -> Result<HeaderLine, Refusal> {
+pub(super) fn header_line(text: &str) -> Result<HeaderLine, Complaint> {
     let Some((name, value)) = text.split_once(':') else {
-        return refuse("has no colon", "write it like \"X-Name: value\"");
+        return reject("has no colon", "write it like \"X-Name: value\"");
     };
     if credential(text).is_some_and(|(_, value)| value == HIDDEN) {
-        return refuse(
+        return reject(
             "is hidden: this was exported without secrets",
             "write the value, or use weir export --with-secrets",
         );
@@ -277,21 +277,21 @@ pub(super) fn header_line(text: &str) -> Result<HeaderLine, Refusal> {
     })
 }
 
-pub(super) fn request_header(text: &str) -> Result<HeaderLine, Refusal> {
+pub(super) fn request_header(text: &str) -> Result<HeaderLine, Complaint> {
     let line = header_line(text)?;
-    refuse_response_variables(&line.value)?;
+    reject_response_variables(&line.value)?;
     Ok(line)
 }
 
-pub(super) fn refuse_response_variables(parts: &[TemplatePart]) -> Result<(), Refusal> {
+pub(super) fn reject_response_variables(parts: &[TemplatePart]) -> Result<(), Complaint> {
     let has = |variable| parts.contains(&TemplatePart::Variable(variable));
     if has(Variable::Status) {
-        refuse(
+        reject(
             "has {status}, which is not known yet",
             "write it into a header of the response",
         )
     } else if has(Variable::Backend) {
-        refuse(
+        reject(
             "has {backend}, which may change when a request is sent again",
             "write it into a header of the response",
         )
@@ -300,7 +300,7 @@ pub(super) fn refuse_response_variables(parts: &[TemplatePart]) -> Result<(), Re
     }
 }
 
-pub(super) fn removed_header(text: &str) -> Result<Arc<str>, Refusal> {
+pub(super) fn removed_header(text: &str) -> Result<Arc<str>, Complaint> {
     changeable(&text.to_ascii_lowercase())
 }
 
@@ -324,38 +324,38 @@ const FRAMING: [&str; 15] = [
 ];
 
 /// Checks the name of a header that rules may change.
-pub(crate) fn changeable(name: &str) -> Result<Arc<str>, Refusal> {
+pub(crate) fn changeable(name: &str) -> Result<Arc<str>, Complaint> {
     let plain = name.to_ascii_lowercase().replace('_', "-");
     if !FRAMING.contains(&&*plain) {
         field_name(name)
     } else if plain == "host" {
-        refuse("cannot be changed here", "write host = \"NAME\"")
+        reject("cannot be changed here", "write host = \"NAME\"")
     } else {
-        refuse(
+        reject(
             "cannot be changed: it belongs to one connection",
             "remove it",
         )
     }
 }
 
-pub(super) fn template(text: &str) -> Result<Vec<TemplatePart>, Refusal> {
-    refuse_foreign_variables(text)?;
+pub(super) fn template(text: &str) -> Result<Vec<TemplatePart>, Complaint> {
+    reject_foreign_variables(text)?;
     for (_, name) in names_in_braces(text) {
         let plain = name.to_ascii_lowercase().replace('-', "_");
         if plain != name && plain.starts_with("http_") {
             let what = format!("has {{{name}}}, which is not a variable");
-            return refuse(what, format!("write {{{plain}}}"));
+            return reject(what, format!("write {{{plain}}}"));
         }
     }
     split_template(text, TemplatePart::Text, variable)
 }
 
-/// Splits a text with variables such as `{host}` into its parts.
+/// Splits a string with variables such as `{host}` into its parts.
 pub(super) fn split_template<T>(
     text: &str,
     plain: fn(Box<str>) -> T,
-    variable: impl Fn(&str) -> Result<T, Refusal>,
-) -> Result<Vec<T>, Refusal> {
+    variable: impl Fn(&str) -> Result<T, Complaint>,
+) -> Result<Vec<T>, Complaint> {
     let mut parts = Vec::new();
     let mut literal = String::new();
     let mut rest = text;
@@ -402,7 +402,7 @@ pub(super) fn known_variable(name: &str) -> Option<TemplatePart> {
         .map(TemplatePart::Variable)
 }
 
-fn variable(name: &str) -> Result<TemplatePart, Refusal> {
+fn variable(name: &str) -> Result<TemplatePart, Complaint> {
     if let Some(found) = known_variable(name) {
         return Ok(found);
     }
@@ -415,16 +415,16 @@ fn variable(name: &str) -> Result<TemplatePart, Refusal> {
             format!("write one of {names}, {{http_NAME}} for a header, or {{{{ for a brace")
         }
     };
-    refuse(format!("has the unknown variable {{{name}}}"), fix)
+    reject(format!("has the unknown variable {{{name}}}"), fix)
 }
 
-fn new_path(text: &str) -> Result<String, Refusal> {
+fn new_path(text: &str) -> Result<String, Complaint> {
     let visible = text.bytes().all(|byte| byte.is_ascii_graphic());
     let is_group = matches!(text.as_bytes(), [b'$', b'0'..=b'9', ..]);
     if (text.starts_with('/') || is_group) && visible && !text.contains('#') {
         Ok(text.to_owned())
     } else {
-        refuse("is not a path", "write a path such as \"/v2/\"")
+        reject("is not a path", "write a path such as \"/v2/\"")
     }
 }
 
@@ -437,7 +437,7 @@ fn check_request(rules: &mut RequestRules, keys: &Value<'_>, reader: &mut Reader
     }
     for rule in &rules.replace_header {
         if let Some(written) = keys.get("replace_header")
-            && let Err((what, fix)) = refuse_response_variables(rule.with.parts().unwrap_or(&[]))
+            && let Err((what, fix)) = reject_response_variables(rule.with.parts().unwrap_or(&[]))
         {
             reader.error(written.place, what, fix);
         }

@@ -12,7 +12,7 @@ use crate::reader::macros::{one_of, section};
 use crate::reader::problem::Reader;
 use crate::reader::regex_text::RegexText;
 use crate::reader::text::field_value;
-use crate::reader::units::Refusal;
+use crate::reader::units::Complaint;
 use crate::reader::value::{Data, Value};
 use crate::sections::group::health_check::StatusRange;
 
@@ -62,7 +62,7 @@ section! {
 }
 
 one_of! {
-    /// The part of a text that is replaced.
+    /// The part of a string that is replaced.
     pub enum TextPart {
         /// The beginning of the value, compared byte for byte.
         Prefix(String) = "prefix", as field_value, like "http://localhost:8000/";
@@ -109,7 +109,7 @@ impl Field for Replacements {
     }
 }
 
-pub(super) fn replacement(text: &str) -> Result<Template, Refusal> {
+pub(super) fn replacement(text: &str) -> Result<Template, Complaint> {
     Template::strict(&field_value(text)?)
 }
 
@@ -138,7 +138,7 @@ pub(super) fn check(rules: &mut ResponseRules, keys: &Value<'_>, reader: &mut Re
 /// The fix for a `when` that would also apply to headers configured elsewhere.
 const AS_RULE: &str = "write it with its headers as rule = { when = ..., set_header = ... }";
 
-/// Refuses `when` in the settings for all sites, because sites take over each key by itself.
+/// Rejects `when` in the settings for all sites, because sites take over each key by itself.
 pub(crate) fn check_defaults(defaults: &Value<'_>, reader: &mut Reader<'_>) {
     if let Some(when) = defaults.get("response").and_then(|keys| keys.get("when")) {
         let what = "would apply to the headers that sites set themselves, too";
@@ -146,7 +146,7 @@ pub(crate) fn check_defaults(defaults: &Value<'_>, reader: &mut Reader<'_>) {
     }
 }
 
-/// Refuses the `when` of a site that has taken over headers from the settings for all sites.
+/// Rejects the `when` of a site that has taken over headers from the settings for all sites.
 pub(crate) fn check_inherited(rules: &ResponseRules, site: &Value<'_>, reader: &mut Reader<'_>) {
     let Some(keys) = site.get("response") else {
         return;

@@ -8,13 +8,13 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::{TemplatePart, Variable, known_variable, template};
-use crate::reader::macros::texts;
+use crate::reader::macros::strings;
 use crate::reader::problem::{Reader, nearest};
-use crate::reader::text::refuse;
-use crate::reader::units::Refusal;
+use crate::reader::text::reject;
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 
-/// A text that may contain variables. It dereferences to the text as it is written.
+/// A string that may contain variables. It dereferences to the text as it is written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Template {
     text: Arc<str>,
@@ -22,7 +22,7 @@ pub struct Template {
     parts: Arc<[TemplatePart]>,
 }
 
-texts! {
+strings! {
     Template: Template::strict, |template| template.text.to_string(), Template::default();
 }
 
@@ -35,7 +35,7 @@ impl Deref for Template {
 }
 
 impl Template {
-    /// Reads a text in which only the names of variables are special: `{host}` is a variable,
+    /// Reads a string in which only the names of variables are special: `{host}` is a variable,
     /// `{{host}` stands for `{host}`, and `{other}` for itself.
     #[must_use]
     pub fn new(text: &str) -> Template {
@@ -62,8 +62,8 @@ impl Template {
         }
     }
 
-    /// Reads a text in which every name in braces must be a variable.
-    pub(crate) fn strict(text: &str) -> Result<Template, Refusal> {
+    /// Reads a string in which every name in braces must be a variable.
+    pub(crate) fn strict(text: &str) -> Result<Template, Complaint> {
         template(text)?;
         Ok(Template::new(text))
     }
@@ -85,11 +85,11 @@ impl Template {
         let Some(parts) = self.parts() else {
             return self.text.to_string();
         };
-        let texts = parts.iter().map(|part| match part {
+        let strings = parts.iter().map(|part| match part {
             TemplatePart::Text(text) => text,
             TemplatePart::Bytes(_) | TemplatePart::Variable(_) | TemplatePart::Header(_) => value,
         });
-        texts.collect()
+        strings.collect()
     }
 }
 
@@ -123,8 +123,9 @@ pub(crate) fn check_page(body: &Template, keys: &Value<'_>, reader: &mut Reader<
     }
 }
 
-/// Refuses a text with a variable in the syntax of nginx or HAProxy, which would be sent as it is.
-pub(super) fn refuse_foreign_variables(text: &str) -> Result<(), Refusal> {
+/// Rejects a string with a variable in the syntax of nginx or HAProxy, which would be sent as it
+/// is.
+pub(super) fn reject_foreign_variables(text: &str) -> Result<(), Complaint> {
     const FOREIGN: [(&str, &str); 12] = [
         ("$host", "host"),
         ("$remote_addr", "client_address"),
@@ -156,7 +157,7 @@ pub(super) fn refuse_foreign_variables(text: &str) -> Result<(), Refusal> {
             None => continue,
         };
         let what = format!("has {word}, which is not a variable in weir");
-        return refuse(what, format!("write {{{ours}}}"));
+        return reject(what, format!("write {{{ours}}}"));
     }
     Ok(())
 }
@@ -191,7 +192,7 @@ mod tests {
             "$2y$10$abc",
             "%[\u{e9}",
         ] {
-            assert_eq!(refuse_foreign_variables(text), Ok(()), "{text}");
+            assert_eq!(reject_foreign_variables(text), Ok(()), "{text}");
         }
     }
 }

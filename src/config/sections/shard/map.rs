@@ -45,7 +45,7 @@ impl ShardMap {
     /// have a key twice, or too many entries.
     pub(crate) fn changed(&self, changes: &MapChanges, written: &ShardMap) -> Option<ShardMap> {
         let mut map = self.clone();
-        // All former entries go first, because keys may move from one to another.
+        // All previous entries go first, because keys may move from one to another.
         let replaced = changes.positions.iter().copied();
         for position in replaced.chain(changes.length..self.entries.end()) {
             map.remove(position);

@@ -23,8 +23,8 @@ use crate::reader::form::ValueForm;
 use crate::reader::macros::{choices, one_of, section, words};
 use crate::reader::problem::Reader;
 use crate::reader::references::{GroupRef, ShardRef};
-use crate::reader::text::{field_name, header_name, label, name, parameter_name, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::text::{field_name, header_name, label, name, parameter_name, reject};
+use crate::reader::units::Complaint;
 use crate::reader::value::{Data, Place, Value};
 use map::{ENTRIES_MAX, ShardMap};
 use moved::{MovedKey, ShardRebalance};
@@ -410,14 +410,14 @@ impl ShardConfig {
 
     /// Returns the map of the rule and that of its handover, as far as it has them.
     fn maps(&self) -> impl Iterator<Item = &ShardMap> {
-        let former = self.handover.iter().map(|before| &before.function);
-        former
+        let previous = self.handover.iter().map(|before| &before.function);
+        previous
             .chain([&self.function])
             .filter_map(ShardFunction::map)
     }
 
     fn named_beside_maps(&self) -> BTreeSet<DestinationRef> {
-        let mut destinations = self.present_beside_map();
+        let mut destinations = self.destinations_beside_map();
         if let Some(before) = &self.handover {
             destinations.extend(before.function.listed_destinations());
             destinations.extend(before.default.map(|default| default.0));
@@ -432,7 +432,7 @@ impl ShardConfig {
             .map()
             .into_iter()
             .flat_map(ShardMap::next_rules);
-        let destinations = of_map.chain(self.present_beside_map());
+        let destinations = of_map.chain(self.destinations_beside_map());
         let rules = destinations.filter_map(|to| match to {
             DestinationRef::Group(_) => None,
             DestinationRef::Shard(rule) => Some(rule),
@@ -440,7 +440,7 @@ impl ShardConfig {
         rules.collect()
     }
 
-    fn present_beside_map(&self) -> BTreeSet<DestinationRef> {
+    fn destinations_beside_map(&self) -> BTreeSet<DestinationRef> {
         let mut destinations = self.function.listed_destinations();
         destinations.extend(self.default.map(|default| default.0));
         let outcomes = [
@@ -558,7 +558,7 @@ fn check(shard: &mut ShardConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
 /// Reports keys that can never be the result of joining several values.
 fn check_joined(shard: &ShardConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     if let (ShardFunction::Ranges(ranges), Some(list)) = (&shard.function, keys.get("ranges"))
-        && !ranges.iter().all(KeyRange::is_of_texts)
+        && !ranges.iter().all(KeyRange::has_string_bounds)
     {
         let fix = "write the bounds as strings";
         reader.error(
@@ -581,7 +581,7 @@ fn check_joined(shard: &ShardConfig, keys: &Value<'_>, reader: &mut Reader<'_>) 
     }
 }
 
-/// Reports whether a text can be a key that is joined from this number of values.
+/// Reports whether a string can be a key that is joined from this number of values.
 fn is_joined(text: &str, values: usize) -> bool {
     let parts: Vec<&str> = text.split(char::from(KEY_SEPARATOR)).collect();
     parts.len() == values
@@ -596,7 +596,7 @@ fn check_key(key: &mut ShardKey, keys: &Value<'_>, reader: &mut Reader<'_>) {
     if !key.is_in_body() {
         let what = "applies only to json and form";
         let fix = "remove it, or take the key from json";
-        key.refuse("body_bytes", keys, what, fix, reader);
+        key.reject("body_bytes", keys, what, fix, reader);
     }
 }
 
@@ -691,10 +691,10 @@ fn check_keys(entries: &[Value<'_>], name: &'static str, reader: &mut Reader<'_>
 }
 
 /// Checks a JSON pointer.
-pub(crate) fn pointer(text: &str) -> Result<Arc<str>, Refusal> {
+pub(crate) fn pointer(text: &str) -> Result<Arc<str>, Complaint> {
     const BYTES_MAX: usize = 1024;
     if !text.is_empty() && !text.starts_with('/') {
-        return refuse("does not begin with '/'", format!("write \"/{text}\""));
+        return reject("does not begin with '/'", format!("write \"/{text}\""));
     }
     if text
         .split('~')
@@ -702,11 +702,11 @@ pub(crate) fn pointer(text: &str) -> Result<Arc<str>, Refusal> {
         .any(|rest| !rest.starts_with(['0', '1']))
     {
         let fix = "write ~0 for a tilde and ~1 for a slash inside a name (RFC 6901)";
-        return refuse("has an invalid '~' escape", fix);
+        return reject("has an invalid '~' escape", fix);
     }
     if text.len() > BYTES_MAX || text.matches('/').count() > SHARD_POINTER_TOKENS_MAX {
         let fix = format!("write at most {SHARD_POINTER_TOKENS_MAX} names and {BYTES_MAX} bytes");
-        return refuse("is too long", fix);
+        return reject("is too long", fix);
     }
     Ok(text.into())
 }

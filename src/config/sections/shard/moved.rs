@@ -117,7 +117,7 @@ fn is_standard_credential(source: &ShardKeySource) -> bool {
 pub(super) fn check_rebalance(shard: &ShardConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     if shard.rebalance == ShardRebalance::Off {
         let what = "applies only to rebalance = \"auto\"";
-        return shard.refuse("rebalance_every", keys, what, "remove it", reader);
+        return shard.reject("rebalance_every", keys, what, "remove it", reader);
     }
     if let (Some(written), Some(what)) = (keys.get("rebalance"), shard.rebalancing_obstacle()) {
         let fix = "remove it, or change the rule";

@@ -68,7 +68,7 @@ impl Field for Bound {
 type Position<'r> = (i128, &'r str);
 
 impl KeyRange {
-    pub(super) fn is_of_texts(&self) -> bool {
+    pub(super) fn has_string_bounds(&self) -> bool {
         matches!(
             (&self.from, &self.to),
             (Some(Bound::Text(_)), _) | (_, Some(Bound::Text(_)))
@@ -80,7 +80,7 @@ impl KeyRange {
         let from = match &self.from {
             Some(Bound::Integer(number)) => (i128::from(*number), ""),
             Some(Bound::Text(text)) => (0, &**text),
-            None if self.is_of_texts() => (0, ""),
+            None if self.has_string_bounds() => (0, ""),
             None => (i128::MIN, ""),
         };
         let to = match &self.to {
@@ -94,7 +94,11 @@ impl KeyRange {
     fn text(&self) -> String {
         let from = bound_literal(self.from.as_ref());
         let to = bound_literal(self.to.as_ref());
-        let dots = if self.is_of_texts() { ".." } else { "..=" };
+        let dots = if self.has_string_bounds() {
+            ".."
+        } else {
+            "..="
+        };
         format!("{from}{dots}{to}")
     }
 }
@@ -111,7 +115,7 @@ fn bound_literal(bound: Option<&Bound>) -> String {
 /// Reports each range that differs in type from the first, is empty, or overlaps another range.
 pub(super) fn check(ranges: &[KeyRange], list: &Value<'_>, reader: &mut Reader<'_>) {
     let mut bounds = ranges.iter().flat_map(|range| [&range.from, &range.to]);
-    let of_texts = matches!(bounds.find_map(Option::as_ref), Some(Bound::Text(_)));
+    let from_strings = matches!(bounds.find_map(Option::as_ref), Some(Bound::Text(_)));
     let mut sound: Vec<(&KeyRange, Place)> = Vec::with_capacity(ranges.len());
     for (range, written) in ranges.iter().zip(list.items()) {
         let place = written.place;
@@ -124,7 +128,7 @@ pub(super) fn check(ranges: &[KeyRange], list: &Value<'_>, reader: &mut Reader<'
         } else if bounds.peek().is_none() {
             let fix = "write from, to or both; use default for all other keys";
             reader.error(place, "has no bounds", fix);
-        } else if let Some(other) = bounds.find(|bound| bound.text().is_some() != of_texts) {
+        } else if let Some(other) = bounds.find(|bound| bound.text().is_some() != from_strings) {
             let what = match other.text() {
                 Some(text) => format!("{text:?} is a string among integers"),
                 None => "is an integer among strings".to_owned(),

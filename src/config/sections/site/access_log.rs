@@ -7,8 +7,8 @@ use crate::reader::declare::{Field, Names, Shown, Table};
 use crate::reader::form::ValueForm;
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
-use crate::reader::text::{self, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::text::{self, reject};
+use crate::reader::units::Complaint;
 use crate::reader::value::{Data, Value};
 use crate::sections::node::access_log::AccessLogFormat;
 
@@ -64,7 +64,7 @@ impl Field for SiteAccessLog {
 
 /// Reads the path of a file in `log.site_directory`. Sites can be changed by the API and by other
 /// nodes, which must not choose any file on this machine.
-fn site_log_path(text: &str) -> Result<Arc<str>, Refusal> {
+fn site_log_path(text: &str) -> Result<Arc<str>, Complaint> {
     let path = text::path(text)?;
     let is_inside = path
         .components()
@@ -74,5 +74,5 @@ fn site_log_path(text: &str) -> Result<Arc<str>, Refusal> {
     }
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let fix = format!("write {name:?}, and its directory once as site_directory in [log]");
-    refuse("may lead outside of log.site_directory", fix)
+    reject("may lead outside of log.site_directory", fix)
 }

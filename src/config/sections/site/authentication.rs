@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use crate::reader::address::HttpUrl;
 use crate::reader::fields::{DAY, MINUTE, SECOND, Secret};
-use crate::reader::macros::{choices, one_of, section, texts};
+use crate::reader::macros::{choices, one_of, section, strings};
 use crate::reader::problem::Reader;
-use crate::reader::text::{checked, field_name, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::text::{checked, field_name, reject};
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 use crate::sections::rules::template::Template;
-use crate::sections::rules::{HeaderLine, changeable, refuse_response_variables, request_header};
+use crate::sections::rules::{HeaderLine, changeable, reject_response_variables, request_header};
 
 one_of! {
     /// The authentication of the clients of a route.
@@ -117,7 +117,7 @@ pub enum Login {
     OfService,
 }
 
-texts! {
+strings! {
     CopiedHeader: copied_header, CopiedHeader::to_string, CopiedHeader::default();
     Login: login, Login::to_string, Login::OfService;
 }
@@ -155,7 +155,7 @@ impl Authentication {
     }
 }
 
-fn copied_header(text: &str) -> Result<CopiedHeader, Refusal> {
+fn copied_header(text: &str) -> Result<CopiedHeader, Complaint> {
     let (name, source) = text.split_once(':').unwrap_or((text, text));
     Ok(CopiedHeader {
         name: changeable(name)?,
@@ -163,12 +163,12 @@ fn copied_header(text: &str) -> Result<CopiedHeader, Refusal> {
     })
 }
 
-fn login(text: &str) -> Result<Login, Refusal> {
+fn login(text: &str) -> Result<Login, Complaint> {
     if text == "{location}" {
         return Ok(Login::OfService);
     }
     let url = Template::strict(text)?;
-    refuse_response_variables(url.parts().unwrap_or(&[]))?;
+    reject_response_variables(url.parts().unwrap_or(&[]))?;
     // After a lone slash, a client could make a path look like another host.
     let begins_well = ["/", "http://", "https://", "{scheme}://"]
         .iter()
@@ -178,7 +178,7 @@ fn login(text: &str) -> Result<Login, Refusal> {
         Ok(Login::At(url))
     } else {
         let fix = "write it like \"https://login.example.org/?rd={target}\"";
-        refuse("is not the address of a page", fix)
+        reject("is not the address of a page", fix)
     }
 }
 
@@ -214,20 +214,20 @@ pub fn users_in(text: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Checks lines of users. The messages do not contain the hashes.
-fn users(text: &str) -> Result<(), Refusal> {
+fn users(text: &str) -> Result<(), Complaint> {
     const FIX: &str = "write it with htpasswd -B";
     let mut users = (1..).zip(users_in(text)).peekable();
     if users.peek().is_none() {
-        return refuse("has no users", FIX);
+        return reject("has no users", FIX);
     }
     match users.find(|(_, (name, hash))| name.is_empty() || !is_known_hash(hash)) {
-        Some((_, (name, ""))) if name.starts_with(['/', '.']) => refuse(
+        Some((_, (name, ""))) if name.starts_with(['/', '.']) => reject(
             "is a path, not lines of NAME:HASH",
             "write users = \"${file:PATH}\"",
         ),
         Some((number, _)) => {
             let what = format!("user {number} has no password hashed by bcrypt, SHA-crypt or apr1");
-            refuse(what, FIX)
+            reject(what, FIX)
         }
         None => Ok(()),
     }
@@ -245,7 +245,7 @@ fn is_known_hash(hash: &str) -> bool {
     is_bcrypt && hash.len() == 60 || is_md5 || hash.starts_with("$5$") || hash.starts_with("$6$")
 }
 
-fn realm(text: &str) -> Result<Arc<str>, Refusal> {
+fn realm(text: &str) -> Result<Arc<str>, Complaint> {
     let sound = (1..=256).contains(&text.len())
         && !text.contains(['"', '\\'])
         && !text.contains(char::is_control);

@@ -1,10 +1,10 @@
 //! Certificates of sites.
 //!
 //! **Each host that no `[[certificate]]` has gets one of its own**, as in Caddy, instead of one for
-//! all hosts of a site. An authority accepts or refuses an order as a whole. So one name whose DNS
-//! record is missing or wrong would otherwise keep all others without a certificate, and a further
-//! host would need a new certificate for all. Authorities limit the number of orders by registered
-//! domain, mostly to 50 a week. For more hosts below one domain, use a wildcard.
+//! all hosts of a site. A CA accepts or rejects an order as a whole. So one name whose DNS record
+//! is missing or wrong would otherwise keep all others without a certificate, and a further host
+//! would need a new certificate for all. CAs limit the number of orders by registered domain,
+//! mostly to 50 a week. For more hosts below one domain, use a wildcard.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -182,14 +182,15 @@ impl Config {
     #[must_use]
     pub fn obstacle_to_orders(&self) -> Option<&'static str> {
         let is_shared = self.store.as_ref().is_some_and(StoreConfig::is_shared);
-        let can_answer = self.listeners.iter().any(|listener| {
-            listener.answers_http_challenges() || listener.answers_tls_challenges()
-        });
+        let can_serve = self
+            .listeners
+            .iter()
+            .any(|listener| listener.serves_http_challenges() || listener.serves_tls_challenges());
         if self.cluster.is_some() && !is_shared {
             Some("the nodes of [cluster] have no store in common; add etcd to [store]")
         } else if self.cluster.is_none() && is_shared {
             Some("private keys are stored in etcd only encrypted; add [cluster] with key_file")
-        } else if !can_answer {
+        } else if !can_serve {
             Some("no listener can respond to the CA; add an http listener without tls on port 80")
         } else {
             None

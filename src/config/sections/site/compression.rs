@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::reader::fields::{Bytes, KIB, MIB};
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
-use crate::reader::text::{field_name, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::text::{field_name, reject};
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 
 const USUAL_TYPES: [&str; 7] = [
@@ -50,7 +50,7 @@ fn check(_: &mut Compression, keys: &Value<'_>, reader: &mut Reader<'_>) {
     }
 }
 
-fn type_pattern(text: &str) -> Result<Arc<str>, Refusal> {
+fn type_pattern(text: &str) -> Result<Arc<str>, Complaint> {
     let is_sound = match text.split_once('/') {
         Some(("*", "*")) => true,
         Some((kind, "*")) => is_type_name(kind),
@@ -65,7 +65,7 @@ fn type_pattern(text: &str) -> Result<Arc<str>, Refusal> {
         None if text.contains(' ') => "write a list: [\"text/html\", \"text/css\"]".to_owned(),
         None => "write it like \"text/html\", \"text/*\", \"*+json\" or \"*/*\"".to_owned(),
     };
-    refuse("is not a media type", fix)
+    reject("is not a media type", fix)
 }
 
 /// Reports whether `part` can be the name of a media type or subtype.

@@ -7,11 +7,11 @@ use std::time::Duration;
 use super::SiteConfig;
 use super::route::{HeaderCondition, HeaderTest, HostPattern, RouteConfig, host_pattern};
 use crate::reader::fields::{DAY, MINUTE};
-use crate::reader::macros::{section, texts};
+use crate::reader::macros::{section, strings};
 use crate::reader::problem::Reader;
 use crate::reader::switch::Switch;
-use crate::reader::text::{field_name, method, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::text::{field_name, method, reject};
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 use crate::sections::site::bypassed_routes::covers_paths;
 
@@ -57,7 +57,7 @@ pub enum OriginPattern {
     },
 }
 
-texts! {
+strings! {
     OriginPattern: origin_pattern, OriginPattern::to_string, OriginPattern::Site {
         scheme: Box::default(),
         host: HostPattern::Exact(String::new()),
@@ -111,22 +111,22 @@ fn split_port(authority: &str) -> (&str, &str) {
         .unwrap_or((authority, ""))
 }
 
-fn origin_pattern(text: &str) -> Result<OriginPattern, Refusal> {
+fn origin_pattern(text: &str) -> Result<OriginPattern, Complaint> {
     const FIX: &str = "write it like \"https://app.example.org\" or \"https://*.example.org\"";
     match text {
         "*" => return Ok(OriginPattern::Any),
-        "null" => return refuse("is an origin that every page can take on", "write \"*\""),
+        "null" => return reject("is an origin that every page can take on", "write \"*\""),
         _ => {}
     }
     if text.contains([',', ' ']) {
-        return refuse("is not one origin", "write a list");
+        return reject("is not one origin", "write a list");
     }
     let Some((scheme, rest)) = text.split_once("://") else {
-        return refuse("has no scheme", format!("write \"https://{text}\""));
+        return reject("has no scheme", format!("write \"https://{text}\""));
     };
     if let Some((authority, _)) = rest.split_once('/') {
         let fix = format!("write \"{scheme}://{authority}\"");
-        return refuse("never matches: an origin has no path, not even \"/\"", fix);
+        return reject("never matches: an origin has no path, not even \"/\"", fix);
     }
     let is_scheme = !scheme.is_empty()
         && scheme
@@ -137,7 +137,7 @@ fn origin_pattern(text: &str) -> Result<OriginPattern, Refusal> {
     let is_port =
         matches!(port, "" | "*") || number.is_some_and(|number| number.to_string() == port);
     if !is_scheme || !is_port || host == "*" {
-        return refuse("is not an origin", FIX);
+        return reject("is not an origin", FIX);
     }
     let scheme = scheme.to_ascii_lowercase();
     let is_usual = matches!((&*scheme, port), ("http", "80") | ("https", "443"));

@@ -178,7 +178,7 @@ impl Field for SiteDefaults {
 
 impl KnownDefaults {
     /// Returns the defaults for a change that does not contain them.
-    pub(crate) fn of_unchanged(&self) -> KnownDefaults {
+    pub(crate) fn unchanged(&self) -> KnownDefaults {
         KnownDefaults {
             site: self.site.clone(),
             places: self.places.iter().map(|_| Place::UNCHANGED).collect(),

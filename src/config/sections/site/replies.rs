@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
-use crate::reader::text::{authority, checked, field_value, refuse};
-use crate::reader::units::Refusal;
+use crate::reader::text::{authority, checked, field_value, reject};
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 use crate::sections::rules::template::{self, Template};
 use crate::sections::rules::{PathReplacement, TemplatePart, Variable};
@@ -115,9 +115,9 @@ fn check_redirect(redirect: &mut Redirect, keys: &Value<'_>, reader: &mut Reader
     }
 }
 
-fn redirect_host(text: &str) -> Result<Template, Refusal> {
+fn redirect_host(text: &str) -> Result<Template, Complaint> {
     if let Some(port) = text.strip_prefix(':') {
-        return refuse("has only a port", format!("write \"{{host}}:{port}\""));
+        return reject("has only a port", format!("write \"{{host}}:{port}\""));
     }
     let host = redirect_template(text)?;
     authority(&host.with_sample("a"))?;
@@ -126,14 +126,14 @@ fn redirect_host(text: &str) -> Result<Template, Refusal> {
 
 /// Reads a part of the address of a redirect. It is needed while the route is chosen, when only the
 /// request is known.
-fn redirect_template(text: &str) -> Result<Template, Refusal> {
+fn redirect_template(text: &str) -> Result<Template, Complaint> {
     let template = Template::strict(text)?;
     let other = template.variables().find_map(|part| match part {
         TemplatePart::Variable(variable) if *variable != Variable::Host => Some(variable.name()),
         _ => None,
     });
     match other {
-        Some(name) => refuse(
+        Some(name) => reject(
             format!("has {{{name}}}, which a redirect cannot have"),
             "use {host} or {http_NAME}",
         ),
@@ -152,17 +152,17 @@ fn check_page(page: &mut ErrorPage, keys: &Value<'_>, reader: &mut Reader<'_>) {
     template::check_page(&page.body, keys, reader);
 }
 
-fn page_body(text: &str) -> Result<Template, Refusal> {
+fn page_body(text: &str) -> Result<Template, Complaint> {
     /// Maximum size of a page, because each client that receives it has its own copy in memory.
     const BODY_BYTES_MAX: usize = 64 * 1024;
     if text.len() <= BODY_BYTES_MAX {
         Ok(Template::new(text))
     } else {
-        refuse("is too long", "write at most 64 KiB, and link to images")
+        reject("is too long", "write at most 64 KiB, and link to images")
     }
 }
 
-fn media_type(text: &str) -> Result<Arc<str>, Refusal> {
+fn media_type(text: &str) -> Result<Arc<str>, Complaint> {
     let sound = field_value(text).is_ok() && text.contains('/');
     let fix = "write it like \"text/html; charset=utf-8\"";
     checked(text, sound, "is not a media type", fix)

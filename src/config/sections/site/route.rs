@@ -18,15 +18,15 @@ use super::replies::{ErrorPage, FixedResponse, Redirect};
 use super::{SiteConfig, SiteLimits};
 use crate::reader::address::Network;
 use crate::reader::declare::Section as _;
-use crate::reader::macros::{choices, one_of, section, texts};
+use crate::reader::macros::{choices, one_of, section, strings};
 use crate::reader::problem::Reader;
 use crate::reader::references::{GroupRef, ShardRef, unique};
 use crate::reader::regex_text::RegexText;
 use crate::reader::switch::Switch;
 use crate::reader::text::{
-    field_value, header_name, host_name, label, method, name, parameter_name, refuse,
+    field_value, header_name, host_name, label, method, name, parameter_name, reject,
 };
-use crate::reader::units::Refusal;
+use crate::reader::units::Complaint;
 use crate::reader::value::Value;
 use crate::sections::group::RETRIES_MAX;
 use crate::sections::group::queue::Priority;
@@ -34,7 +34,7 @@ use crate::sections::listener::DestinationRef;
 use crate::sections::node::buffer::BufferLimit;
 use crate::sections::rate_limit::RateLimit;
 use crate::sections::rules::{RequestRules, ResponseRules};
-use crate::sections::site::unreachable_routes::{self, condition_texts};
+use crate::sections::site::unreachable_routes::{self, condition_strings};
 use crate::sections::tls::CertificateField;
 
 /// Maximum length of a path pattern.
@@ -273,7 +273,7 @@ pub enum HostPattern {
     Wildcard(String),
 }
 
-texts! {
+strings! {
     HostPattern: host_pattern, HostPattern::to_string, HostPattern::Exact(String::new());
 }
 
@@ -302,7 +302,7 @@ impl HostPattern {
 }
 
 impl RouteAction {
-    /// Returns the destination of the requests; `None` if weir answers them itself.
+    /// Returns the destination of the requests; `None` if weir responds to them itself.
     #[must_use]
     pub fn destination(&self) -> Option<DestinationRef> {
         match self {
@@ -356,7 +356,7 @@ impl RouteConfig {
             && self.path_prefix.is_empty()
             && self.path_regex.is_empty()
             && self.methods.is_empty()
-            && condition_texts(self).is_empty()
+            && condition_strings(self).is_empty()
     }
 }
 
@@ -374,7 +374,7 @@ fn check(route: &mut RouteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     route.require.sort_unstable();
     mirror::check_group(keys, reader);
     cors::check_route(route, keys, reader);
-    refuse_empty_conditions(keys, reader);
+    reject_empty_conditions(keys, reader);
     authentication::check(
         route.needs_authentication,
         route.authentication.as_ref(),
@@ -388,9 +388,9 @@ fn check(route: &mut RouteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     {
         let what = "cannot be combined with redirect or return";
         let fix = "remove it: no backend gets these requests";
-        let refused = "require retries timeouts request_buffering response_buffering mirror \
+        let rejected = "require retries timeouts request_buffering response_buffering mirror \
                        ignore_client_abort priority";
-        route.refuse(refused, keys, what, fix, reader);
+        route.reject(rejected, keys, what, fix, reader);
     }
     if let (Some(written), Some(_)) = (keys.get("require"), keys.get("shard")) {
         let fix = "move it to the [[shard]] section of the rule";
@@ -398,7 +398,7 @@ fn check(route: &mut RouteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     }
 }
 
-fn refuse_empty_conditions(keys: &Value<'_>, reader: &mut Reader<'_>) {
+fn reject_empty_conditions(keys: &Value<'_>, reader: &mut Reader<'_>) {
     for key in [
         "host",
         "path",
@@ -416,7 +416,7 @@ fn refuse_empty_conditions(keys: &Value<'_>, reader: &mut Reader<'_>) {
 }
 
 fn check_excluded(excluded: &mut ExcludedRequests, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    refuse_empty_conditions(keys, reader);
+    reject_empty_conditions(keys, reader);
     if excluded.as_route().takes_all() && !reader.noted(keys.place) {
         let fix = "write a condition, such as not = { path_prefix = \"/api/\" }";
         reader.error(keys.place, "excludes all requests", fix);
@@ -456,11 +456,11 @@ pub(super) fn check_all(site: &SiteConfig, keys: &Value<'_>, reader: &mut Reader
     unreachable_routes::check(site, written, reader);
 }
 
-pub(super) fn host_pattern(text: &str) -> Result<HostPattern, Refusal> {
+pub(super) fn host_pattern(text: &str) -> Result<HostPattern, Complaint> {
     const FIX: &str = "write it like \"api.example.org\" or \"*.example.org\"";
     if text == "*" {
         let fix = "remove host: a route without it matches every host";
-        return refuse("is not needed", fix);
+        return reject("is not needed", fix);
     }
     let bare = text
         .strip_prefix('[')
@@ -475,17 +475,17 @@ pub(super) fn host_pattern(text: &str) -> Result<HostPattern, Refusal> {
         && port.bytes().all(|byte| byte.is_ascii_digit())
     {
         let fix = format!("write \"{host}\": ports are not compared");
-        return refuse("has a port", fix);
+        return reject("has a port", fix);
     }
     let read = |name: &str| host_name(name).map_err(|what| (what, FIX.to_owned()));
     match text.strip_prefix("*.") {
         Some(rest) => Ok(HostPattern::Wildcard(read(rest)?)),
-        None if text.contains('*') => refuse("has a '*' outside a leading \"*.\"", FIX),
+        None if text.contains('*') => reject("has a '*' outside a leading \"*.\"", FIX),
         None => Ok(HostPattern::Exact(read(text)?)),
     }
 }
 
-pub(crate) fn exact_path(text: &str) -> Result<String, Refusal> {
+pub(crate) fn exact_path(text: &str) -> Result<String, Complaint> {
     if text.ends_with("/.") || text.ends_with("/..") {
         never_in_normal_form()
     } else {
@@ -493,25 +493,25 @@ pub(crate) fn exact_path(text: &str) -> Result<String, Refusal> {
     }
 }
 
-pub(crate) fn plain_path(text: &str) -> Result<String, Refusal> {
+pub(crate) fn plain_path(text: &str) -> Result<String, Complaint> {
     if text.ends_with('*') {
         let fix = format!("write path_prefix = {:?}", text.trim_end_matches('*'));
-        return refuse("has a '*', which is not a wildcard here", fix);
+        return reject("has a '*', which is not a wildcard here", fix);
     }
     if text.starts_with('^') {
         let fix = format!("write path_regex = {text:?}");
-        return refuse("is a regular expression", fix);
+        return reject("is a regular expression", fix);
     }
     if !text.starts_with('/') {
-        return refuse("does not begin with '/'", format!("write \"/{text}\""));
+        return reject("does not begin with '/'", format!("write \"/{text}\""));
     }
     if text.len() > PATTERN_BYTES_MAX {
         let fix = format!("write at most {PATTERN_BYTES_MAX} bytes");
-        return refuse("is too long", fix);
+        return reject("is too long", fix);
     }
     if text.contains(['?', '#']) || text.bytes().any(|byte| byte < b' ' || byte == 0x7f) {
         let fix = "write the path only; a query is not compared";
-        return refuse("has a character that is not part of a path", fix);
+        return reject("has a character that is not part of a path", fix);
     }
     let has_escape = text
         .as_bytes()
@@ -519,7 +519,7 @@ pub(crate) fn plain_path(text: &str) -> Result<String, Refusal> {
         .any(|bytes| bytes[0] == b'%' && bytes[1..].iter().all(u8::is_ascii_hexdigit));
     if has_escape {
         let fix = "write the character itself: paths are decoded before they are compared";
-        return refuse("is percent-encoded", fix);
+        return reject("is percent-encoded", fix);
     }
     if text.contains("//") || text.contains("/./") || text.contains("/../") {
         return never_in_normal_form();
@@ -527,8 +527,8 @@ pub(crate) fn plain_path(text: &str) -> Result<String, Refusal> {
     Ok(text.to_owned())
 }
 
-fn never_in_normal_form<T>() -> Result<T, Refusal> {
-    refuse(
+fn never_in_normal_form<T>() -> Result<T, Complaint> {
+    reject(
         "can never match: empty, '.' and '..' segments are resolved before paths are compared",
         "write the path without them",
     )

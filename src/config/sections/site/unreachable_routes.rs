@@ -143,7 +143,7 @@ impl EarlierMatches {
         is_default: bool,
         reader: &mut Reader<'_>,
     ) -> Option<Taker> {
-        let written = condition_texts(route);
+        let written = condition_strings(route);
         let others = if written.is_empty() {
             vec![]
         } else {
@@ -234,9 +234,9 @@ fn path_patterns(route: &RouteConfig) -> Vec<PathPattern> {
     exact.chain(prefixes).chain(expressions).collect()
 }
 
-/// Returns the conditions of a route besides host, path and method as texts, sorted because their
+/// Returns the conditions of a route besides host, path and method as strings, sorted because their
 /// order in the file does not matter.
-pub(crate) fn condition_texts(route: &RouteConfig) -> Vec<String> {
+pub(crate) fn condition_strings(route: &RouteConfig) -> Vec<String> {
     let RouteConfig {
         headers,
         client_certificate,

@@ -30,7 +30,7 @@ fn stickiness_is_by_cookie_or_by_source() {
 }
 
 #[test]
-fn mistakes_of_stickiness_are_named() {
+fn errors_of_stickiness_are_named() {
     group_error(
         "[group.sticky]\ncookie = \"weir\"\nsecret = \"short\"\n",
         "weir.toml:11:10: group[app].sticky.secret: is too short to prevent forged cookies; fix: \

@@ -75,7 +75,7 @@ fn the_effective_form_is_as_short_as_it_can_be() {
 }
 
 #[test]
-fn all_mistakes_in_backends_are_reported_at_once() {
+fn all_errors_in_backends_are_reported_at_once() {
     let found = group_errors(
         "[[group.backend]]\nid = \"a b\"\naddress = \"127.0.0.1:1\"\nweight = 65536\n\
          [[group.backend]]\nid = \"b\"\naddress = \"127.0.0.1:1\"\nstate = \"down\"\n\
@@ -279,7 +279,7 @@ fn drain_start_and_end_are_read() {
 }
 
 #[test]
-fn mistakes_of_drains_are_named() {
+fn errors_of_drains_are_named() {
     let backend = "[[group.backend]]\naddress = \"127.0.0.1:9001\"\n";
     let lines =
         "state = \"drain\"\ndrain_since = \"soon\"\ndrain_until = \"2026-02-30T00:00:00Z\"\n";
@@ -326,7 +326,7 @@ fn found_backends_get_only_the_room_that_hash_tables_may_take() {
     for group in 0..11 {
         assert_eq!(capacity.take(GroupRef(group), &found), Ok(()));
     }
-    let refused = Err((1, Shortage::HashTables));
-    assert_eq!(capacity.take(GroupRef(11), &found), refused);
+    let rejected = Err((1, Shortage::HashTables));
+    assert_eq!(capacity.take(GroupRef(11), &found), rejected);
     assert_eq!(capacity.take(GroupRef(12), &found[..1]), Ok(()));
 }

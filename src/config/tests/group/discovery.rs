@@ -16,7 +16,7 @@ fn members(text: &str) -> Vec<BackendConfig> {
     load_members(text, "app.json", MembersForm::Json).unwrap_or_else(|found| panic!("{found}"))
 }
 
-fn mistakes(text: &str, form: MembersForm) -> Vec<String> {
+fn member_errors(text: &str, form: MembersForm) -> Vec<String> {
     let found = load_members(text, "app", form).unwrap_err();
     found.errors.iter().map(ToString::to_string).collect()
 }
@@ -24,7 +24,7 @@ fn mistakes(text: &str, form: MembersForm) -> Vec<String> {
 #[test]
 fn deeply_nested_json_is_an_error() {
     let text = "[".repeat(100_000) + &"]".repeat(100_000);
-    assert!(mistakes(&text, MembersForm::Json)[0].contains("invalid JSON"));
+    assert!(member_errors(&text, MembersForm::Json)[0].contains("invalid JSON"));
 }
 
 #[test]
@@ -44,11 +44,11 @@ fn deeply_nested_toml_is_an_error() {
     let broken = |between| format!("x = {}", format!("{{{key}{between}").repeat(60));
     let (lines, commas) = (broken(" =\n"), broken(", = ,"));
     for text in [&nested, &twice, &lines, &commas] {
-        let found = mistakes(text, MembersForm::Toml);
+        let found = member_errors(text, MembersForm::Toml);
         let is_told = found.iter().any(|it| it.contains("inside each other"));
         assert!(is_told, "{found:?}");
     }
-    let found = mistakes(&inner(1), MembersForm::Toml);
+    let found = member_errors(&inner(1), MembersForm::Toml);
     assert!(found[0].contains("unknown key"), "{found:?}");
 }
 
@@ -151,12 +151,12 @@ fn toml_and_json_backends_files_are_equal() {
 }
 
 #[test]
-fn every_mistake_of_a_file_has_its_line_and_key() {
+fn every_error_of_a_file_has_its_line_and_key() {
     let json = "[{\"id\": \"b1\", \"address\": \"127.0.0.1\"},\n\
                 {\"id\": \"b1\", \"adress\": \"x:1\",\n\
                 \"weight\": 1e9, \"labels\": [\"\\u00e4\\/\", \"a b\"]},\n\
                 7]";
-    let found = mistakes(json, MembersForm::Json);
+    let found = member_errors(json, MembersForm::Json);
     let expected = [
         "app:1:26: backend[b1].address: \"127.0.0.1\" has no port",
         "app:2:8: backend[b1].id: a backend named \"b1\" is already on line 1",
@@ -183,11 +183,11 @@ fn every_mistake_of_a_file_has_its_line_and_key() {
             "app:1:14: backend[a].id: duplicate key",
         ),
     ] {
-        let found = mistakes(text, MembersForm::Json);
+        let found = member_errors(text, MembersForm::Json);
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].starts_with(expected), "{found:?}\n{expected}");
     }
-    let found = mistakes("[[backend]]\nid = 1\n[x]\n", MembersForm::Toml);
+    let found = member_errors("[[backend]]\nid = 1\n[x]\n", MembersForm::Toml);
     assert_eq!(found.len(), 3, "{found:#?}");
 }
 
@@ -203,9 +203,9 @@ fn backends_of_a_file_follow_and_never_replace_configured_ones() {
          {\"id\": \"fine\", \"address\": \"127.0.0.1:4\"}]",
     );
     let clashes = config.clashes(Path::new("f"), &found);
-    let mistake: Vec<String> = clashes.iter().map(ToString::to_string).collect();
+    let error: Vec<String> = clashes.iter().map(ToString::to_string).collect();
     assert_eq!(
-        mistake,
+        error,
         [
             "backend own of f and backend own of group app in the configuration have the same id",
             "backend new of f and backend 127.0.0.1:1 of group app in the configuration have the \

@@ -43,7 +43,7 @@ fn times_follow_the_interval() {
 }
 
 #[test]
-fn a_request_and_its_answer_are_described() {
+fn a_request_and_its_response_are_described() {
     let check = check_of("path = \"/up?a=b\"\nexpect = [\"204\", \"300-302\"]\nbody = \"^ok\"\n");
     assert_eq!(check.kind, CheckKind::Http);
     assert_eq!((&*check.method, &*check.path), ("GET", "/up?a=b"));
@@ -97,7 +97,7 @@ fn agents_are_polled_if_a_port_is_configured() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn errors_are_named() {
     check_error(
         "kind = \"tcp\"\npath = \"/up\"\n",
         "11:8: group[app].check.path: is supported only by http checks; fix: remove it, or write \

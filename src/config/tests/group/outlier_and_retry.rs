@@ -47,7 +47,7 @@ fn outliers_are_as_envoy_has_them_but_for_the_share_and_panic_mode() {
 }
 
 #[test]
-fn mistakes_about_outliers_are_named() {
+fn errors_about_outliers_are_named() {
     group_error(
         "[group.outlier]\nmax_ejection_percent = 101\n",
         "weir.toml:10:24: group[app].outlier.max_ejection_percent: 101 is out of range; fix: write \

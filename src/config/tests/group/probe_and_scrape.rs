@@ -39,7 +39,7 @@ fn probes_and_metrics_have_defaults_that_serve() {
 
 #[test]
 fn invalid_probe_and_scrape_settings_are_reported() {
-    for (keys, mistake) in [
+    for (keys, error) in [
         (
             "policy = \"random\"\nprobe = { rate = 1 }\n",
             "group[app].probe: applies only to the adaptive policy",
@@ -63,6 +63,6 @@ fn invalid_probe_and_scrape_settings_are_reported() {
         ),
     ] {
         let errors = errors(&group(keys)).join("\n");
-        assert!(errors.contains(mistake), "{mistake} in: {errors}");
+        assert!(errors.contains(error), "{error} in: {errors}");
     }
 }

@@ -92,13 +92,12 @@ fn a_token_is_a_text_or_a_file() {
 }
 
 #[test]
-fn a_token_that_can_be_guessed_or_not_be_sent_is_refused() {
+fn a_token_that_can_be_guessed_or_not_be_sent_is_rejected() {
     for token in ["short", "", "0123456789 abcdef", "0123456789\u{e4}bcdef"] {
-        let mistake =
-            admin(&format!("address = \"127.0.0.1:1\"\ntoken = \"{token}\"")).unwrap_err();
+        let error = admin(&format!("address = \"127.0.0.1:1\"\ntoken = \"{token}\"")).unwrap_err();
         assert!(
-            mistake[0].contains("admin.token: a token must have"),
-            "{mistake:?}"
+            error[0].contains("admin.token: a token must have"),
+            "{error:?}"
         );
     }
 }
@@ -112,8 +111,8 @@ fn a_store_has_a_path() {
         .unwrap();
     assert_eq!(store.path, Path::new("/var/lib/weir/store.redb"));
     for keys in ["", "path = \"\""] {
-        let mistake = with(keys).unwrap_err().to_string();
-        assert!(mistake.contains("store.path: "), "{mistake}");
+        let error = with(keys).unwrap_err().to_string();
+        assert!(error.contains("store.path: "), "{error}");
     }
 }
 
@@ -132,7 +131,7 @@ fn a_store_in_etcd_is_checked_key_by_key() {
     };
     let etcd = with("etcd = [\"http://10.0.0.1:2379\"]").unwrap();
     assert_eq!((&*etcd.prefix, etcd.timeout.as_secs()), ("/weir/", 1));
-    for (keys, mistake) in [
+    for (keys, problem) in [
         ("etcd = []", "store.etcd: has no members"),
         ("etcd = [\"10.0.0.1:2379\"]", "is not the URL"),
         ("etcd = [\"http://a\"]", "is not the URL"),
@@ -177,7 +176,7 @@ fn a_store_in_etcd_is_checked_key_by_key() {
     ] {
         let errors = with(keys).unwrap_err();
         assert!(
-            errors.iter().any(|error| error.contains(mistake)),
+            errors.iter().any(|error| error.contains(problem)),
             "{keys}: {errors:?}"
         );
     }
@@ -208,10 +207,10 @@ fn etcd_on_another_machine_needs_tls() {
             warnings.len() == 1 && warnings[0].contains("can read and delete"),
             "{warnings:?}"
         );
-        let refused = with(members, password).unwrap_err().to_string();
+        let rejected = with(members, password).unwrap_err().to_string();
         assert!(
-            refused.contains("store.password_file: would be sent to other machines"),
-            "{refused}"
+            rejected.contains("store.password_file: would be sent to other machines"),
+            "{rejected}"
         );
         let secure = members.replace("http:", "https:");
         let secure = with(&secure, &format!("{password}\nca_file = \"/a\"")).unwrap();

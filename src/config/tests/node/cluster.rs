@@ -35,7 +35,7 @@ fn invalid_cluster_settings_are_reported() {
     for expected in expected {
         let expected = format!("weir.toml:{expected}");
         assert!(
-            found.iter().any(|mistake| mistake.starts_with(&expected)),
+            found.iter().any(|error| error.starts_with(&expected)),
             "{found:#?}"
         );
     }

@@ -33,7 +33,7 @@ fn lines_go_to_one_place() {
 }
 
 #[test]
-fn log_mistakes_are_reported_with_a_fix() {
+fn log_errors_are_reported_with_a_fix() {
     for (keys, wanted) in [
         ("", "access_log.path: is missing; fix: add path = "),
         (
@@ -88,15 +88,15 @@ fn log_mistakes_are_reported_with_a_fix() {
             "access_log.facility: unknown value \"local8\"; fix: write \"local0\"",
         ),
     ] {
-        let mistakes = access_log(keys).unwrap_err();
+        let errors = access_log(keys).unwrap_err();
         assert!(
-            mistakes.iter().any(|text| text.contains(wanted)),
-            "{keys}: {mistakes:?}"
+            errors.iter().any(|text| text.contains(wanted)),
+            "{keys}: {errors:?}"
         );
     }
 }
 
-fn mistakes(section: &str) -> Vec<String> {
+fn errors(section: &str) -> Vec<String> {
     let text = format!("{section}\n{LISTENER}{GROUP}");
     let errors = load(&text, "weir.toml").expect_err("it has mistakes");
     errors.errors.iter().map(ToString::to_string).collect()
@@ -118,7 +118,7 @@ fn tracing_has_defaults() {
 }
 
 #[test]
-fn tracing_mistakes_are_reported() {
+fn tracing_errors_are_reported() {
     for (section, wanted) in [
         (
             "[tracing]\nsample = 3",
@@ -138,10 +138,10 @@ fn tracing_mistakes_are_reported() {
             "tracing.sample: 0 is out of range",
         ),
     ] {
-        let mistakes = mistakes(section);
+        let errors = errors(section);
         assert!(
-            mistakes.iter().any(|text| text.contains(wanted)),
-            "{section}: {mistakes:?}"
+            errors.iter().any(|text| text.contains(wanted)),
+            "{section}: {errors:?}"
         );
     }
 }

@@ -15,7 +15,7 @@ fn it_is_on_with_thresholds_that_follow_each_other() {
     assert_eq!(plain.reject_at, Some(95));
     assert_eq!(plain.connections_max, None);
     assert_eq!(plain.memory_max, None);
-    assert_eq!(plain.reject_with, RefuseWith::Unavailable);
+    assert_eq!(plain.reject_with, RejectWith::Unavailable);
 }
 
 #[test]
@@ -38,12 +38,12 @@ fn limits_are_read() {
     assert_eq!(settings.memory_max, Some(Bytes(1 << 30)));
     assert_eq!(settings.memory_pressure_max, Some(30));
     assert_eq!(settings.idle_min, Duration::from_secs(2));
-    assert_eq!(settings.reject_with, RefuseWith::Reset);
+    assert_eq!(settings.reject_with, RejectWith::Reset);
     assert_eq!(settings.hysteresis, 0);
 }
 
 #[test]
-fn mistakes_name_their_key_and_their_fix() {
+fn errors_name_their_key_and_their_fix() {
     for (line, words) in [
         ("reject_at = 5", "10"),
         ("reject_at = \"95\"", "without quotes"),
@@ -63,7 +63,7 @@ fn mistakes_name_their_key_and_their_fix() {
 }
 
 #[test]
-fn addresses_that_connections_come_from_are_read_and_refused() {
+fn addresses_that_connections_come_from_are_read_and_rejected() {
     let group = |source: &str| format!("{LISTENER}{GROUP}source = {source}\n");
     let config = sound(&group("[\"127.0.0.2\", \"10.0.0.0/28\", \"fd00::1/112\"]"));
     let written: Vec<String> = config.groups[0]

@@ -1,9 +1,9 @@
-//! Mistakes in access rules and rate limits.
+//! Errors in access rules and rate limits.
 
 use super::{errors, sound};
 
 #[test]
-fn limits_that_cannot_work_are_refused() {
+fn limits_that_cannot_work_are_rejected() {
     for (lines, wanted) in [
         ("rate_limit = {}", "requests: is missing"),
         ("rate_limit = 5", "expected a list of tables"),

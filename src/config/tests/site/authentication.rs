@@ -24,7 +24,7 @@ fn users_have_lines_as_htpasswd_writes_them() {
 }
 
 #[test]
-fn mistakes_of_authentication_have_a_fix() {
+fn errors_of_authentication_have_a_fix() {
     for (keys, wanted) in [
         ("basic_auth = {}", "basic_auth.users: is missing"),
         (

@@ -195,7 +195,7 @@ fn site_and_route_can_do_without_authentication() {
 }
 
 #[test]
-fn mistake_in_the_defaults_is_reported_once_at_its_place() {
+fn error_in_the_defaults_is_reported_once_at_its_place() {
     let text = with(
         "hosts = [\"x.example\"]\nlimits.body_bytes = 1.5\n",
         "[[site]]\nhosts = [\"b.example\"]\ngroup = \"app\"\n",

@@ -26,7 +26,7 @@ fn routes_have_the_mirror_of_their_site_unless_they_say_otherwise() {
 }
 
 #[test]
-fn first_mistakes_are_named_with_a_fix() {
+fn first_errors_are_named_with_a_fix() {
     for (keys, expected) in [
         (
             "mirror = \"/mirror\"",

@@ -144,7 +144,7 @@ fn route_after_a_redirect_may_get_what_is_already_there() {
 }
 
 #[test]
-fn route_with_an_answer_has_no_backends_to_wait_for() {
+fn route_with_a_response_has_no_backends_to_wait_for() {
     let text = "[[site.route]]\npath = \"/a\"\nreturn = { status = 204 }\nretries = 1\n\
                 timeouts.response = \"5s\"\n";
     let found = errors(&format!("{LISTENER}{text}{GROUP}"));
@@ -207,15 +207,15 @@ fn earlier_route_that_opens_a_restricted_one_causes_a_warning() {
 
 #[test]
 fn replaced_path_that_opens_a_restricted_route_causes_a_warning() {
-    let of_site = |prefix| {
+    let for_site = |prefix| {
         let keys = format!(
             "request.replace_path = {{ prefix = '{prefix}' }}\n\
              route = [{{ path_prefix = '/app/admin', allow = '10.0.0.0/8' }}]"
         );
         route_warnings("", &keys)
     };
-    assert!(of_site("/app").contains(" /appadmin "));
-    assert_eq!(of_site("/app/"), "");
+    assert!(for_site("/app").contains(" /appadmin "));
+    assert_eq!(for_site("/app/"), "");
     let routes = "route = [{ path_prefix = '/admin', return = { status = 403 } }, \
                   { path_prefix = '/v1/', request.replace_path = { prefix = '/v1/' } }]";
     assert!(route_warnings("", routes).contains(" /v1/admin "));

@@ -1,9 +1,9 @@
-//! Mistakes in rules for requests and responses, and in responses of weir itself.
+//! Errors in rules for requests and responses, and in responses of weir itself.
 
 use super::{Source, errors, load_source, sound};
 
 /// Returns the errors in a site with these lines.
-fn mistakes(lines: &str) -> Vec<String> {
+fn site_errors(lines: &str) -> Vec<String> {
     errors(&format!(
         "[[listener]]\nname = \"web\"\naddress = \"[::]:1\"\n[[site]]\ngroup = \"g\"\n{lines}\n\
          [[group]]\nname = \"g\"\nbackends = \"[::1]:2\"\n"
@@ -25,7 +25,7 @@ fn headers_that_frame_messages_cannot_be_changed() {
             format!("request.set_header = \"{name}: 1\""),
             format!("response.add_header = \"{name}: 1\""),
         ] {
-            let found = mistakes(&lines);
+            let found = site_errors(&lines);
             assert!(
                 found.len() == 1 && found[0].contains("cannot be changed"),
                 "{found:?}"
@@ -35,7 +35,7 @@ fn headers_that_frame_messages_cannot_be_changed() {
 }
 
 #[test]
-fn each_mistake_in_a_rule_has_a_fix() {
+fn each_error_in_a_rule_has_a_fix() {
     for (lines, wanted) in [
         (
             "request.set_header = \"X-A\"",
@@ -87,7 +87,7 @@ fn each_mistake_in_a_rule_has_a_fix() {
             "700 is out of range",
         ),
     ] {
-        let found = mistakes(lines);
+        let found = site_errors(lines);
         assert!(
             found.len() == 1 && found[0].contains(wanted),
             "{lines}: {found:#?}"
@@ -108,13 +108,14 @@ fn page_that_is_too_long_is_named_and_not_quoted() {
 
 #[test]
 fn expression_may_ignore_letter_case() {
-    let found = mistakes("[[site.route]]\npath_regex = \"(?i)^/chat$\"\nreturn = { status = 99 }");
+    let found =
+        site_errors("[[site.route]]\npath_regex = \"(?i)^/chat$\"\nreturn = { status = 99 }");
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(found[0].contains("99 is out of range"));
 }
 
 #[test]
-fn first_mistakes_with_compression_and_cors_have_a_fix() {
+fn first_errors_with_compression_and_cors_have_a_fix() {
     check_fixes(&[
         ("gzip = true", "write compression"),
         ("compression = \"gzip\"", "write compression = true"),
@@ -137,7 +138,7 @@ fn first_mistakes_with_compression_and_cors_have_a_fix() {
 }
 
 #[test]
-fn first_mistakes_with_variables_and_conditions_have_a_fix() {
+fn first_errors_with_variables_and_conditions_have_a_fix() {
     check_fixes(&[
         (
             "request.set_header = \"X-A: $http_origin\"",
@@ -192,7 +193,7 @@ fn first_mistakes_with_variables_and_conditions_have_a_fix() {
 /// Checks that each site produces one error whose message contains the given string.
 fn check_fixes(cases: &[(&str, &str)]) {
     for (lines, wanted) in cases {
-        let found = mistakes(lines);
+        let found = site_errors(lines);
         assert!(
             found.len() == 1 && found[0].contains(wanted),
             "{lines}: {found:#?}"
@@ -214,11 +215,11 @@ fn settings_for_responses_that_probably_do_not_work_are_warnings() {
         ),
     ] {
         let config = sound(&format!("[[site]]\nbackends = \"[::1]:2\"\n{lines}"));
-        let mut texts = config
+        let mut strings = config
             .warnings
             .iter()
             .map(|it| format!("{} {}", it.what, it.fix));
-        assert!(texts.any(|text| text.contains(wanted)), "{lines}");
+        assert!(strings.any(|text| text.contains(wanted)), "{lines}");
     }
 }
 
@@ -233,7 +234,7 @@ fn replacement_in_a_header_is_checked_like_other_changes() {
         ("name = 'a', prefix = 'b', with = '{backend}'", "may change"),
         ("name = 'a', prefix = 'b', with = \"c\\r\\nd: e\"", "with"),
     ] {
-        let found = mistakes(&format!("request.replace_header = {{ {keys} }}"));
+        let found = site_errors(&format!("request.replace_header = {{ {keys} }}"));
         assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
     }
 }

@@ -76,8 +76,8 @@ fn group_behind_a_redirect_to_https_is_not_reported_as_unused() {
         let redirect = format!("redirect = {{ scheme = 'https', always = {always} }}");
         let text = with_site(&format!("group = 'app'\n[[site.route]]\n{redirect}"));
         let warnings = sound(&text).warnings;
-        let mut texts = warnings.iter().map(|warning| &warning.what);
-        let found = texts.any(|what| what.starts_with("is never used"));
+        let mut strings = warnings.iter().map(|warning| &warning.what);
+        let found = strings.any(|what| what.starts_with("is never used"));
         assert_eq!(found, is_warned, "always = {always}");
     }
 }

@@ -72,12 +72,12 @@ pub(super) fn find(
     for group in &status.groups {
         limits(list, group);
     }
-    for refused in &status.backends_rejected {
-        let name = format!("{}/{}", refused.group, refused.backend);
-        let text = format!("backend {name} is left out: {}", refused.problem);
+    for rejected in &status.backends_rejected {
+        let name = format!("{}/{}", rejected.group, rejected.backend);
+        let text = format!("backend {name} is left out: {}", rejected.problem);
         list.add(Warning, Kind::BackendRejected, text)
-            .about(AttentionSubject::Group(refused.group.clone()))
-            .advise(format!("give it another address than {}", refused.address));
+            .about(AttentionSubject::Group(rejected.group.clone()))
+            .advise(format!("give it another address than {}", rejected.address));
     }
     for (rule, text) in sources.node.monitor.shard_keys().attention() {
         list.add(Warning, Kind::ShardKey, text)

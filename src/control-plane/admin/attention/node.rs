@@ -24,7 +24,7 @@ pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, status: &Stat
             list.add(Critical, Kind::WorkerSilent, text);
         }
     }
-    if let Some(why) = sources.node.reloads.last_refusal() {
+    if let Some(why) = sources.node.reloads.last_rejection() {
         let text = format!("the last reload of {} failed: {why}", status.node.config);
         list.add(Warning, Kind::ConfigIgnored, text)
             .advise("remove the cause, then run weir ctl reload");

@@ -7,7 +7,7 @@ use weir_telemetry::top::{SketchSummary, TopKind, client_name};
 
 use super::{AttentionList, RankedItem, quoted};
 use crate::ApiContext;
-use crate::clients::{limits_by_id, name_of_client, refused_clients};
+use crate::clients::{limits_by_id, name_of_client, rejected_clients};
 use crate::recent::{RecentResponses, ResponseCounts, listener_responses};
 
 /// The share of 5xx above which a listener or site needs attention, as in the alert `WeirErrors`.
@@ -103,7 +103,7 @@ fn dominant_client(list: &mut AttentionList, clients: &SketchSummary, seconds: u
 }
 
 fn limited_clients(list: &mut AttentionList, table: &Table, limited: &SketchSummary, seconds: u64) {
-    let mut rejected = refused_clients(limited);
+    let mut rejected = rejected_clients(limited);
     rejected.retain(|(_, count)| *count >= REJECTED_MIN);
     if rejected.is_empty() {
         return;

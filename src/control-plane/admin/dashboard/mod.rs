@@ -78,12 +78,12 @@ fn asset(kind: &'static str, text: &'static str, request: &HeaderMap) -> Respons
         .get_all(header::IF_NONE_MATCH)
         .iter()
         .any(|known| known == &*tag);
-    let mut answer = if has {
+    let mut response = if has {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
         text.into_response()
     };
-    let headers = answer.headers_mut();
+    let headers = response.headers_mut();
     let fixed = [
         (header::CONTENT_TYPE, HeaderValue::from_static(kind)),
         // The browser asks each time whether a file has changed, so that it never uses the script
@@ -110,7 +110,7 @@ fn asset(kind: &'static str, text: &'static str, request: &HeaderMap) -> Respons
     if let Ok(tag) = HeaderValue::from_str(&tag) {
         headers.insert(header::ETAG, tag);
     }
-    answer
+    response
 }
 
 #[cfg(test)]
@@ -156,8 +156,8 @@ mod tests {
     #[test]
     fn an_asset_has_one_type() {
         for (_, kind, text) in ASSETS {
-            let answer = asset(kind, text, &HeaderMap::new());
-            let types = answer.headers().get_all(header::CONTENT_TYPE);
+            let response = asset(kind, text, &HeaderMap::new());
+            let types = response.headers().get_all(header::CONTENT_TYPE);
             assert!(types.iter().eq([*kind]), "{types:?}");
         }
     }

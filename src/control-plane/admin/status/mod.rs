@@ -17,8 +17,8 @@ pub(super) use listeners::listener_counters;
 pub(super) use shards::Shares;
 pub(super) use trial::trial;
 use weir_balance::table::Group;
-use weir_config::{AddressRefusal, PolicyKind};
-use weir_planner::compile::RefusedBackend;
+use weir_config::{AddressRejection, PolicyKind};
+use weir_planner::compile::RejectedBackend;
 use weir_state as state;
 use weir_telemetry::quantiles::{Buckets, Quantiles};
 use weir_telemetry::totals::overload_totals;
@@ -97,7 +97,7 @@ pub(super) async fn status(
         sites_found,
         events: health.events(EVENTS_MAX),
         backends_rejected: view
-            .map(|view| view.refused.iter().map(refused_backend).collect())
+            .map(|view| view.rejected.iter().map(rejected_backend).collect())
             .unwrap_or_default(),
         trial: snapshot
             .document
@@ -144,16 +144,16 @@ fn access_log(log: &AccessLogOutput, sources: &ApiContext) -> state::AccessLog {
     }
 }
 
-fn refused_backend(refused: &RefusedBackend) -> state::RefusedBackend {
-    state::RefusedBackend {
-        group: refused.group.to_string(),
-        backend: refused.backend.to_string(),
-        address: refused.address.to_string(),
-        interface: match refused.refusal {
-            AddressRefusal::Own(interface) => Some(interface.to_string()),
-            AddressRefusal::ForeignSocket => None,
+fn rejected_backend(rejected: &RejectedBackend) -> state::RejectedBackend {
+    state::RejectedBackend {
+        group: rejected.group.to_string(),
+        backend: rejected.backend.to_string(),
+        address: rejected.address.to_string(),
+        interface: match rejected.rejection {
+            AddressRejection::Own(interface) => Some(interface.to_string()),
+            AddressRejection::ForeignSocket => None,
         },
-        problem: format!("{}; {}", refused.refusal, refused.refusal.fix()),
+        problem: format!("{}; {}", rejected.rejection, rejected.rejection.fix()),
     }
 }
 

@@ -75,7 +75,7 @@ fn figures(figures: ClientFigures) -> state::TrialFigures {
         clients: figures.clients,
         requests: figures.requests,
         errors: figures.errors,
-        rejections: figures.refusals,
+        rejections: figures.rejections,
         latency_micros: figures.latency_micros,
     }
 }

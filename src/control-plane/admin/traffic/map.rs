@@ -376,12 +376,12 @@ mod tests {
     #[test]
     fn focus_shows_only_its_own_paths_even_without_traffic() {
         let sites = MeasuredSites::new(3);
-        let of_site = sites.map(Some("s0"));
-        assert_eq!(names(&of_site), ["s0", "", "g0", "g0/b"]);
-        assert_eq!(of_site.links.len(), 3);
-        let of_group = sites.map(Some("g2"));
-        assert_eq!(names(&of_group), ["s2", "g2", "g2/b"]);
-        let links = of_group.links.iter().map(|link| link.requests);
+        let for_site = sites.map(Some("s0"));
+        assert_eq!(names(&for_site), ["s0", "", "g0", "g0/b"]);
+        assert_eq!(for_site.links.len(), 3);
+        let for_group = sites.map(Some("g2"));
+        assert_eq!(names(&for_group), ["s2", "g2", "g2/b"]);
+        let links = for_group.links.iter().map(|link| link.requests);
         assert_eq!(links.collect::<Vec<_>>(), [2.0, 2.0]);
     }
 

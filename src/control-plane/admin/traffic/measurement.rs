@@ -129,7 +129,7 @@ impl CounterReading {
             }
             for worker in entry.stats.iter() {
                 let visit = |route, counts| add((graph.origin(route), Some(position)), counts);
-                worker.answered.visit(visit);
+                worker.responded.visit(visit);
             }
         }
         for (position, account) in yielding(graph.accounts()) {

@@ -21,7 +21,7 @@ use super::objects::tagged;
 use super::openapi::Component;
 use super::pages;
 use super::rpc::read;
-use crate::problem::{bad_request, problem, problem_with, refused};
+use crate::problem::{bad_request, problem, problem_with, rejected};
 use crate::site_selection::SiteFilter;
 use crate::status::{BackendFilter, backends};
 use crate::{ApiContext, ClientAddress};
@@ -138,7 +138,7 @@ pub(super) async fn list(
         .as_deref()
         .map(|name| ObjectPath::Group(name.into()));
     if let Some(path) = path.filter(|path| !snapshot.document.contains(path)) {
-        return refused(&ChangeError::Absent(path), &[]);
+        return rejected(&ChangeError::Absent(path), &[]);
     }
     pages::json(&Backends {
         at_ms: u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX),
@@ -193,15 +193,15 @@ pub(super) async fn heartbeat(
                 .and_then(|JsonObject(body)| read::<Heartbeat>(body));
             (claim, Some(signed))
         }
-        Err(refusal) => (Err(Box::new(refusal)), None),
+        Err(cause) => (Err(Box::new(cause)), None),
     };
     let claim = match claim {
         Ok(claim) => claim,
-        Err(refusal) => {
+        Err(cause) => {
             health
                 .heartbeats()
                 .count_rejection(HeartbeatRejection::Malformed);
-            return *refusal;
+            return *cause;
         }
     };
     let authentic = signed.map_or(Ok(()), |signed| {

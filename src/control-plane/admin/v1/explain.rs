@@ -30,7 +30,7 @@ use super::extract::JsonObject;
 use super::pages;
 use super::rpc::read;
 use crate::ApiContext;
-use crate::problem::{invalid, problem, refused};
+use crate::problem::{invalid, problem, rejected};
 use crate::status::state_name;
 
 #[derive(Deserialize, JsonSchema)]
@@ -54,7 +54,7 @@ pub(super) struct Asks {
     #[schemars(extend("default" = "/"))]
     path: Option<String>,
     #[serde(default)]
-    headers: BTreeMap<String, Texts>,
+    headers: BTreeMap<String, Strings>,
     #[serde(default)]
     cookies: BTreeMap<String, String>,
     /// Client address.
@@ -93,7 +93,7 @@ impl Asks {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(untagged)]
-enum Texts {
+enum Strings {
     Many(Vec<String>),
     One(String),
 }
@@ -104,9 +104,9 @@ pub(super) async fn run(
 ) -> Response {
     let asks: Asks = match read(body) {
         Ok(asks) => asks,
-        Err(refusal) => return *refusal,
+        Err(rejection) => return *rejection,
     };
-    // The present table may serve a later epoch than that for which it was made.
+    // The current table may serve a later epoch than that for which it was made.
     let epoch = sources.node.handle.snapshot().epoch;
     let Some(view) = sources.node.view.load_full() else {
         return problem(StatusCode::SERVICE_UNAVAILABLE, "no table published yet");
@@ -114,10 +114,10 @@ pub(super) async fn run(
     let table = &*view.table;
     let listener = match select_listener(table, &asks) {
         Ok(listener) => listener,
-        Err(ChangeError::Invalid(mistakes)) => {
-            return invalid(StatusCode::UNPROCESSABLE_ENTITY, &mistakes);
+        Err(ChangeError::Invalid(errors)) => {
+            return invalid(StatusCode::UNPROCESSABLE_ENTITY, &errors);
         }
-        Err(refusal) => return refused(&refusal, &[]),
+        Err(rejection) => return rejected(&rejection, &[]),
     };
     let unix = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -170,12 +170,12 @@ fn hypothetical_request(asks: Asks, is_secure: bool, now_micros: u64) -> Hypothe
     for (name, values) in asks.headers {
         match values {
             // As with curl, a Host header replaces the host of the URL.
-            Texts::Many(mut values) if name.eq_ignore_ascii_case("host") => host = values.pop(),
-            Texts::One(value) if name.eq_ignore_ascii_case("host") => host = Some(value),
-            Texts::Many(values) => {
+            Strings::Many(mut values) if name.eq_ignore_ascii_case("host") => host = values.pop(),
+            Strings::One(value) if name.eq_ignore_ascii_case("host") => host = Some(value),
+            Strings::Many(values) => {
                 fields.extend(values.into_iter().map(|value| (name.clone(), value)));
             }
-            Texts::One(value) => fields.push((name, value)),
+            Strings::One(value) => fields.push((name, value)),
         }
     }
     if !asks.cookies.is_empty() {
@@ -214,7 +214,7 @@ fn shown(
     let site = explanation.route.map(|at| listener.site(at).name());
     let route = explanation.route.map(|at| &listener.route(at).name);
     let access = &explanation.access;
-    let former = explanation.former.as_ref();
+    let old = explanation.previous.as_ref();
     let changes = explanation.changes.iter();
     state::Explanation {
         epoch: epoch.revision(),
@@ -246,14 +246,14 @@ fn shown(
             RouteOutcome::NoRoute => "no_route".into(),
             RouteOutcome::Rejected(_) => "rejected".into(),
         },
-        previous: former.map(|former| state::FormerOwner {
-            group: table.group(former.group).name.to_string(),
-            shard: table.shard(former.rule).name.to_string(),
+        previous: old.map(|old| state::PreviousGroup {
+            group: table.group(old.group).name.to_string(),
+            shard: table.shard(old.rule).name.to_string(),
         }),
         response: explanation
-            .answer
+            .response
             .as_ref()
-            .map(|(status, location)| state::Answer {
+            .map(|(status, location)| state::LocalResponse {
                 status: *status,
                 location: location.clone(),
             }),

@@ -28,7 +28,7 @@ use super::trial;
 use super::waiting::{self, Made};
 use crate::ApiContext;
 use crate::connection_limit::{PeerWait, WAIT_SECONDS_MAX};
-use crate::problem::{bad_request, problem, refused};
+use crate::problem::{bad_request, problem, rejected};
 
 /// Default timeout of `?wait=node` and `?wait=cluster`.
 pub(super) const WAIT_DEFAULT: Duration = Duration::from_secs(30);
@@ -260,7 +260,7 @@ impl ChangeParams {
         };
         match &self.matching {
             Matching::Unconditional => {}
-            Matching::MustExist => conditions.present = paths.to_vec(),
+            Matching::MustExist => conditions.current = paths.to_vec(),
             Matching::Epochs(epochs, creates) => {
                 conditions.epochs = Some(epochs.clone());
                 if *creates {
@@ -299,15 +299,15 @@ impl ChangeParams {
         Ok(Made { set_keys, ..made })
     }
 
-    /// Returns the response to a change that was refused. It would have removed these objects.
-    pub(super) fn refused(&self, refusal: &ChangeError, removed: &[ObjectPath]) -> Response {
-        match (refusal, &self.matching) {
+    /// Returns the response to a change that was rejected. It would have removed these objects.
+    pub(super) fn rejected(&self, rejection: &ChangeError, removed: &[ObjectPath]) -> Response {
+        match (rejection, &self.matching) {
             // With `If-Match: *`, a missing object is a failed precondition.
             (ChangeError::Absent(path), Matching::MustExist) => problem(
                 StatusCode::PRECONDITION_FAILED,
                 &format!("{path} does not exist"),
             ),
-            _ => refused(refusal, removed),
+            _ => rejected(rejection, removed),
         }
     }
 
@@ -319,7 +319,7 @@ impl ChangeParams {
         done: Result<AppliedChange, ChangeError>,
         removed: &[ObjectPath],
     ) -> Result<Made, Response> {
-        let done = done.map_err(|refusal| self.refused(&refusal, removed))?;
+        let done = done.map_err(|rejection| self.rejected(&rejection, removed))?;
         let not_waited_for = match self.wait {
             Some((whom, within)) => {
                 let everywhere = whom == WaitFor::Cluster;

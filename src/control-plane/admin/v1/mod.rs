@@ -1,11 +1,11 @@
 //! Version 1 of the API: shows the configuration in effect, and changes it.
 //!
-//! Every object of the configuration has a path (`sites/shop/routes/api`); the same few
-//! handlers serve them all. A change is answered when it is stored and published, with its epoch
-//! (in the body, and as `ETag`). `?wait=node` waits until every worker serves it, `?wait=cluster`
-//! until every worker of every node does. `If-Match` with an epoch applies a change only if nothing
-//! else has changed since. The table of endpoints below makes both the router and the description
-//! of the API (`/v1/openapi.json`).
+//! Every object of the configuration has a path (`sites/shop/routes/api`); the same few handlers
+//! serve them all. A change gets its response when it is stored and published, with its epoch (in
+//! the body, and as `ETag`). `?wait=node` waits until every worker serves it, `?wait=cluster` until
+//! every worker of every node does. `If-Match` with an epoch applies a change only if nothing else
+//! has changed since. The table of endpoints below makes both the router and the description of the
+//! API (`/v1/openapi.json`).
 
 mod backends;
 mod certificates;
@@ -124,7 +124,7 @@ endpoints! {
         /// List the last invalid requests of each listener and responses of each group, with
         /// secrets masked
         get "/v1/errors" => requests::errors as errors,
-            query::<requests::RefusalParams>(),
+            query::<requests::RejectionParams>(),
             returns::<state::RejectedMessages>("The messages, the newest first.");
         /// List the busiest clients, paths, hosts and backends of this node
         get "/v1/top" => top::show as top,

@@ -17,8 +17,8 @@ use weir_runtime::cpu::yield_cpu::YieldingWriter;
 
 use super::extract::{ChangeParams, CollectionPathParam, JsonObject, ObjectPathParam};
 use super::waiting::Made;
-use crate::problem::{problem, refused};
-use crate::{ApiContext, answer};
+use crate::problem::{problem, rejected};
+use crate::{ApiContext, respond};
 
 pub(super) async fn list(
     State(sources): State<Arc<ApiContext>>,
@@ -28,7 +28,7 @@ pub(super) async fn list(
     let snapshot = sources.node.handle.snapshot();
     let parent = family.parent();
     if let Some(parent) = parent.filter(|parent| !snapshot.document.contains(parent)) {
-        return refused(&ChangeError::Absent(parent), &[]);
+        return rejected(&ChangeError::Absent(parent), &[]);
     }
     if let Some(same) = not_modified(&headers, snapshot.epoch) {
         return same;
@@ -45,7 +45,7 @@ pub(super) async fn read(
 ) -> Response {
     let snapshot = sources.node.handle.snapshot();
     if !snapshot.document.contains(&path) {
-        return refused(&ChangeError::Absent(path), &[]);
+        return rejected(&ChangeError::Absent(path), &[]);
     }
     if let Some(same) = not_modified(&headers, snapshot.epoch) {
         return same;
@@ -89,13 +89,13 @@ pub(super) async fn remove(
     let conditions = asked.conditions(std::slice::from_ref(&path));
     let op = Operation::Delete { path: path.clone() };
     match asked.change(&sources, vec![op], conditions).await {
-        Ok(made) => made.answer(
+        Ok(made) => made.respond(
             StatusCode::OK,
             &PathBody {
                 path: path.to_string(),
             },
         ),
-        Err(refusal) => refusal,
+        Err(rejection) => rejection,
     }
 }
 
@@ -116,7 +116,7 @@ pub(super) async fn changed(
             };
             with_new_value(sources, &made, status, &path)
         }
-        Err(refusal) => refusal,
+        Err(rejection) => rejection,
     }
 }
 
@@ -134,7 +134,7 @@ pub(super) fn with_new_value(
         node_state: node_state(sources, path),
         ..shown(&made.done.after, path)
     };
-    made.answer(status, &shown)
+    made.respond(status, &shown)
 }
 
 /// An object as the API returns it.
@@ -220,9 +220,9 @@ pub(super) fn tagged(status: StatusCode, epoch: Epoch, body: &impl Serialize) ->
         let detail = format!("cannot encode the response: {error}");
         return problem(StatusCode::INTERNAL_SERVER_ERROR, &detail);
     }
-    let mut answer = answer(status, "application/json", text.into_text());
-    answer.headers_mut().insert(header::ETAG, tag(epoch));
-    answer
+    let mut respond = respond(status, "application/json", text.into_text());
+    respond.headers_mut().insert(header::ETAG, tag(epoch));
+    respond
 }
 
 pub(super) fn tag(epoch: Epoch) -> HeaderValue {

@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use weir_base::epoch::Epoch;
-use weir_control::interfaces::export::of_document;
+use weir_control::interfaces::export::from_document;
 
 use super::backends::BackendParams;
 use super::objects::tag;
 use crate::access::FullAccess;
 use crate::problem::problem;
-use crate::{ApiContext, answer, status};
+use crate::{ApiContext, respond, status};
 
 /// Held while an export is rendered.
 static EXPORTING: Mutex<()> = Mutex::const_new(());
@@ -68,17 +68,17 @@ pub(super) async fn export(
     let turn = EXPORTING.lock().await;
     let rendering = spawn_blocking(move || {
         let _turn = turn;
-        of_document(&snapshot.process, &snapshot.document, wanted.secrets)
+        from_document(&snapshot.process, &snapshot.document, wanted.secrets)
     });
     match rendering.await {
-        Ok(text) => answer(StatusCode::OK, "application/toml", text),
+        Ok(text) => respond(StatusCode::OK, "application/toml", text),
         Err(_) => problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"),
     }
 }
 
 pub(super) async fn openapi() -> Response {
     static TEXT: LazyLock<String> = LazyLock::new(|| super::description().to_string());
-    answer(StatusCode::OK, "application/json", TEXT.clone())
+    respond(StatusCode::OK, "application/json", TEXT.clone())
 }
 
 /// Returns a response with a body that was made from the configuration of an epoch.
@@ -91,5 +91,5 @@ pub(super) fn json_with_etag(epoch: Epoch, body: &impl Serialize) -> Response {
 /// Returns a response with a body that is no object of the configuration.
 pub(super) fn json(body: &impl Serialize) -> Response {
     let text = serde_json::to_string(body).unwrap_or_default();
-    answer(StatusCode::OK, "application/json", text + "\n")
+    respond(StatusCode::OK, "application/json", text + "\n")
 }

@@ -32,7 +32,7 @@ use super::extract::{ChangeParams, JsonObject, removed_by};
 use super::{forecast, pages, transaction, trial};
 use crate::ApiContext;
 use crate::change_log::object_change;
-use crate::problem::{invalid, problem, refused};
+use crate::problem::{invalid, problem, rejected};
 use crate::v1::shards::handover::handover_window;
 
 /// Maximum number of keys that can be requested.
@@ -55,7 +55,7 @@ pub(super) async fn run(
     });
     let (keys, prunes, mut ops) = match read {
         Ok(read) => read,
-        Err(mistake) => return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]),
+        Err(error) => return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[error]),
     };
     for op in &mut ops {
         if let Operation::Merge { prune, .. } = op {
@@ -77,17 +77,17 @@ pub(super) async fn run(
     };
     let document = match changed(&snapshot, &ops, reloaded, &conditions) {
         Ok(document) => document,
-        Err(refusal) => return refused(&refusal, &removed),
+        Err(rejection) => return rejected(&rejection, &removed),
     };
     let store = &sources.node.store;
     let unknown = store.unknown_to_others(&snapshot.document, &document).await;
     if !unknown.is_empty() {
-        return refused(&ChangeError::Invalid(unknown), &removed);
+        return rejected(&ChangeError::Invalid(unknown), &removed);
     }
     let epoch = snapshot.epoch;
     let begins_trial = conditions.trial.is_some();
-    if begins_trial && let Err(refusal) = trial::check_file(&sources, &ops).await {
-        return refusal;
+    if begins_trial && let Err(rejection) = trial::check_file(&sources, &ops).await {
+        return rejection;
     }
     let on_trial = if begins_trial {
         document.on_trial()
@@ -111,7 +111,7 @@ pub(super) async fn run(
             };
             pages::json_with_etag(epoch, &plan)
         }
-        Ok(Err(mistakes)) => refused(&ChangeError::Invalid(mistakes), &removed),
+        Ok(Err(errors)) => rejected(&ChangeError::Invalid(errors), &removed),
         Err(_) => problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"),
     }
 }
@@ -146,14 +146,14 @@ fn changed(
     reloaded: Option<Document>,
     conditions: &ChangeConditions,
 ) -> Result<Document, ChangeError> {
-    let present = &snapshot.document;
-    conditions.check(snapshot, present)?;
+    let current = &snapshot.document;
+    conditions.check(snapshot, current)?;
     let changed = match reloaded {
-        Some(document) => document.preserve_trial(present)?,
-        None => present.changed(ops, unix_time())?,
+        Some(document) => document.preserve_trial(current)?,
+        None => current.changed(ops, unix_time())?,
     };
     Ok(match conditions.trial {
-        Some(terms) => present.with_trial(&changed, terms, unix_time())?,
+        Some(terms) => current.with_trial(&changed, terms, unix_time())?,
         None => changed,
     })
 }
@@ -282,7 +282,7 @@ fn target(target: &RouteTarget) -> Target {
     match target {
         RouteTarget::Group { name, required } => Target::Group {
             group: name.to_string(),
-            require: texts(required),
+            require: strings(required),
         },
         RouteTarget::Local => Target::Local { local: true },
         RouteTarget::Shard(name) => Target::Shard {
@@ -291,7 +291,7 @@ fn target(target: &RouteTarget) -> Target {
     }
 }
 
-fn texts(names: &[Arc<str>]) -> Vec<String> {
+fn strings(names: &[Arc<str>]) -> Vec<String> {
     names.iter().map(ToString::to_string).collect()
 }
 
@@ -319,7 +319,7 @@ fn shard(change: &RuleChange, after: &Document) -> ShardPlan {
 fn group(change: &GroupChange) -> GroupPlan {
     GroupPlan {
         name: change.name.to_string(),
-        require: texts(&change.required),
+        require: strings(&change.required),
         policy: sides(change.policy_before, change.policy_after),
         moved: change.moved.map(rounded),
         backends: change.backends.iter().map(share).collect(),
@@ -352,7 +352,7 @@ pub(super) fn share(share: &compare::Share) -> Share {
 fn unserved_group(unserved: &compare::Unserved) -> Unserved {
     Unserved {
         group: unserved.group.to_string(),
-        require: texts(&unserved.required),
+        require: strings(&unserved.required),
         reached_by: unserved.reached_by.clone(),
         new: unserved.is_new,
     }

@@ -1,8 +1,9 @@
 //! `/v1/rate_limits`: shows, clears and sets the rate limits of one client on this node.
 //!
-//! The table of rates has only hashes, so clients cannot be listed from it. Those that were refused
-//! lately are known from the counts of the workers, each with the counter that was used up. So a
-//! client that is limited by a secret key is found by its address, and the key is kept nowhere.
+//! The table of rates has only hashes, so clients cannot be listed from it. Those that were
+//! rejected lately are known from the counts of the workers, each with the counter that was used
+//! up. So a client that is limited by a secret key is found by its address, and the key is kept
+//! nowhere.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ use super::extract::{JsonObject, QueryParams};
 use super::pages::json;
 use super::rpc::read;
 use super::trial::NoTrial;
-use crate::clients::{limits_by_id, refused_clients};
+use crate::clients::{limits_by_id, rejected_clients};
 use crate::problem::{bad_request, problem};
 use crate::{ApiContext, recent};
 
@@ -68,7 +69,7 @@ struct FoundCounter<'t> {
     rate: &'t ClientRate,
     counter: RateCounter,
     client: Option<IpAddr>,
-    refused: u64,
+    rejected: u64,
 }
 
 impl FoundCounter<'_> {
@@ -88,7 +89,7 @@ struct ClientCounters<'t> {
 
 impl<'t> ClientCounters<'t> {
     /// Finds the counters of a client at all limits. Without a client, finds those that have
-    /// refused requests lately or have a rate of their own.
+    /// rejected requests lately or have a rate of their own.
     fn look_up(
         table: &'t Table,
         limited: &SketchSummary,
@@ -108,12 +109,12 @@ impl<'t> ClientCounters<'t> {
         }
         let now_micros = u64::try_from(unix_time().as_micros()).unwrap_or(0);
         let mut known: Vec<(RateCounter, Option<IpAddr>, u64)> = Vec::new();
-        for (refused, count) in refused_clients(limited) {
+        for (rejected, count) in rejected_clients(limited) {
             let counter = RateCounter {
-                limit: refused.limit,
-                hash: refused.counter,
+                limit: rejected.limit,
+                hash: rejected.counter,
             };
-            known.push((counter, Some(refused.client), count));
+            known.push((counter, Some(rejected.client), count));
         }
         let own = table
             .client_limits
@@ -138,15 +139,15 @@ impl<'t> ClientCounters<'t> {
             (None, None) => {}
         }
         let mut found = BTreeMap::new();
-        for (counter, client, refused) in known {
+        for (counter, client, rejected) in known {
             if let Some(rate) = limits.get(&counter.limit) {
                 let first = FoundCounter {
                     rate,
                     counter,
                     client,
-                    refused: 0,
+                    rejected: 0,
                 };
-                found.entry(counter).or_insert(first).refused += refused;
+                found.entry(counter).or_insert(first).rejected += rejected;
             }
         }
         let found = found.into_values().collect();
@@ -157,7 +158,7 @@ impl<'t> ClientCounters<'t> {
         })
     }
 
-    /// Returns the state of the counters: first those that have refused most, then those that are
+    /// Returns the state of the counters: first those that have rejected most, then those that are
     /// used up most.
     fn show(&self) -> Response {
         let own = self
@@ -183,7 +184,7 @@ impl<'t> ClientCounters<'t> {
                 own_until_ms: own.map(|own| own.until_micros / 1000),
                 remaining,
                 wait_ms: u64::try_from(wait.as_micros().div_ceil(1000)).unwrap_or(u64::MAX),
-                rejected: found.refused,
+                rejected: found.rejected,
             }
         });
         let mut items: Vec<ClientRateState> = states.collect();

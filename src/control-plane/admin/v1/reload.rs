@@ -29,7 +29,7 @@ pub(super) async fn run(State(sources): State<Arc<ApiContext>>, _: NoTrial) -> R
     let certificates = sources.node.certificates.clone();
     let mut warnings = match spawn_blocking(move || file_warnings(&path, certificates)).await {
         Ok(Ok(warnings)) => warnings,
-        Ok(Err(errors)) => return mistakes(&errors),
+        Ok(Err(errors)) => return config_problems(&errors),
         Err(_) => Vec::new(),
     };
     match timeout(WAIT_DEFAULT, sources.node.reloads.request()).await {
@@ -47,7 +47,7 @@ pub(super) async fn run(State(sources): State<Arc<ApiContext>>, _: NoTrial) -> R
     }
 }
 
-fn mistakes(errors: &ConfigErrors) -> Response {
+fn config_problems(errors: &ConfigErrors) -> Response {
     let each: Vec<FieldError> = errors
         .errors
         .iter()
@@ -86,17 +86,18 @@ fn file_warnings(
     let mut warnings: Vec<String> = config.warnings.iter().map(ToString::to_string).collect();
     // A file that was damaged after weir read it does not prevent a reload, but would prevent the
     // next start.
-    let mut mistakes = certificates.present_mistakes(&config);
+    let mut config_problems = certificates.current_errors(&config);
     let others = within(READ_WITHIN, move || {
-        let mut warnings = certificates.present_mistakes_in_directory(&config);
+        let mut warnings = certificates.current_errors_in_directory(&config);
         warnings.extend(directory_warnings(&config));
-        (named_files::mistakes_of_others(&config), warnings)
+        (named_files::errors_in_other_objects(&config), warnings)
     });
     let (others, in_directory) =
         others.unwrap_or_else(|error| (vec![error.to_string()], Vec::new()));
-    mistakes.extend(others);
-    let mistakes = mistakes.iter();
-    warnings.extend(mistakes.map(|mistake| format!("{mistake}; weir could not start with it")));
+    config_problems.extend(others);
+    let config_problems = config_problems.iter();
+    warnings
+        .extend(config_problems.map(|problem| format!("{problem}; weir could not start with it")));
     warnings.extend(in_directory);
     Ok(warnings)
 }

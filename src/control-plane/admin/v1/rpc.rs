@@ -78,16 +78,16 @@ pub(super) async fn add_server(
         weight,
     } = match read(body) {
         Ok(added) => added,
-        Err(refusal) => return *refusal,
+        Err(rejection) => return *rejection,
     };
     let handle = &sources.node.handle;
     let path = match handle.server_path(group.as_deref(), &server_id).await {
         Ok(path) => path,
-        Err(refusal) => return respond(&sources, &params, None, Err(refusal)).await,
+        Err(rejection) => return respond(&sources, &params, None, Err(rejection)).await,
     };
     let put = [server_put(&path, &address, weight)];
-    if let Err(refusal) = params.check_trial(&sources, &put).await {
-        return refusal;
+    if let Err(rejection) = params.check_trial(&sources, &put).await {
+        return rejection;
     }
     let conditions = params.conditions(std::slice::from_ref(&path));
     let added = handle
@@ -107,11 +107,11 @@ pub(super) async fn remove_server(
 ) -> Response {
     let path = match named_server(&sources, &params, body).await {
         Ok(path) => path,
-        Err(refusal) => return refusal,
+        Err(rejection) => return rejection,
     };
     let delete = [Operation::Delete { path: path.clone() }];
-    if let Err(refusal) = params.check_trial(&sources, &delete).await {
-        return refusal;
+    if let Err(rejection) = params.check_trial(&sources, &delete).await {
+        return rejection;
     }
     let conditions = params.conditions(std::slice::from_ref(&path));
     let handle = &sources.node.handle;
@@ -145,7 +145,7 @@ async fn verdict(
 ) -> Response {
     let path = match named_server(sources, params, body).await {
         Ok(path) => path,
-        Err(refusal) => return refusal,
+        Err(rejection) => return rejection,
     };
     let conditions = params.conditions(std::slice::from_ref(&path));
     let handle = &sources.node.handle;
@@ -154,9 +154,9 @@ async fn verdict(
         Ok(mut made) => {
             // Nodes without a common store send these results to each other.
             made.this_node_only = false;
-            made.answer(StatusCode::OK, &shown(&made.done.after, &path))
+            made.respond(StatusCode::OK, &shown(&made.done.after, &path))
         }
-        Err(refusal) => refusal,
+        Err(rejection) => rejection,
     }
 }
 
@@ -166,10 +166,10 @@ async fn named_server(
     params: &ChangeParams,
     body: Section,
 ) -> Result<ObjectPath, Response> {
-    let Named { group, server_id } = read(body).map_err(|refusal| *refusal)?;
+    let Named { group, server_id } = read(body).map_err(|rejection| *rejection)?;
     let handle = &sources.node.handle;
     let path = handle.find_server(group.as_deref(), &server_id).await;
-    path.map_err(|refusal| params.refused(&refusal, &[]))
+    path.map_err(|rejection| params.rejected(&rejection, &[]))
 }
 
 /// Responds to GET, which has the arguments in the query.
@@ -190,7 +190,7 @@ pub(super) async fn next_server(
 ) -> Response {
     match read(body) {
         Ok(next) => chosen(&sources, &next),
-        Err(refusal) => *refusal,
+        Err(rejection) => *rejection,
     }
 }
 
@@ -213,7 +213,7 @@ fn chosen(sources: &ApiContext, next: &Next) -> Response {
             let detail = format!("no server of group {group} is available");
             problem(StatusCode::CONFLICT, &detail)
         }
-        Err(NoServer::Refused(refusal)) => crate::problem::refused(&refusal, &[]),
+        Err(NoServer::Rejected(rejection)) => crate::problem::rejected(&rejection, &[]),
     }
 }
 
@@ -226,14 +226,14 @@ pub(super) fn read<T: DeserializeOwned>(body: Section) -> Result<T, Box<Response
         } else {
             String::new()
         };
-        let mistake = ObjectError {
+        let flaw = ObjectError {
             object: None,
             field,
             problem: text,
             fix: "see /v1/openapi.json".to_owned(),
             missing: None,
         };
-        Box::new(invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]))
+        Box::new(invalid(StatusCode::UNPROCESSABLE_ENTITY, &[flaw]))
     })
 }
 
@@ -245,19 +245,19 @@ async fn respond(
 ) -> Response {
     // A removal that makes other objects invalid conflicts with the existing configuration.
     let done = match done {
-        Err(ChangeError::Invalid(mistakes)) if path.is_none() && in_objects(&mistakes) => {
-            return invalid(StatusCode::CONFLICT, &mistakes);
+        Err(ChangeError::Invalid(errors)) if path.is_none() && in_objects(&errors) => {
+            return invalid(StatusCode::CONFLICT, &errors);
         }
         done => done,
     };
     match (params.made(sources, done, &[]).await, path) {
         (Ok(made), Some(path)) => with_new_value(sources, &made, StatusCode::OK, path),
-        (Ok(made), None) => made.answer(StatusCode::OK, &()),
-        (Err(refusal), _) => refusal,
+        (Ok(made), None) => made.respond(StatusCode::OK, &()),
+        (Err(rejection), _) => rejection,
     }
 }
 
 /// Reports whether the errors are in objects rather than in the request.
-fn in_objects(mistakes: &[ObjectError]) -> bool {
-    mistakes.iter().all(|mistake| mistake.object.is_some())
+fn in_objects(errors: &[ObjectError]) -> bool {
+    errors.iter().all(|error| error.object.is_some())
 }

@@ -22,7 +22,7 @@ use super::extract::{ChangeParams, JsonObject, ObjectPathParam, OptionalJsonObje
 use super::objects::{changed, tagged};
 use super::trial::NoTrial;
 use crate::ApiContext;
-use crate::problem::{invalid, problem, refused};
+use crate::problem::{invalid, problem, rejected};
 
 /// Longest time for sticky clients to leave, as in the configuration file, and for connections to
 /// be closed.
@@ -60,7 +60,7 @@ pub(super) async fn drain(
     match parse_drain(&body) {
         Ok(value) => patch(&sources, &params, path, value).await,
         Err((field, problem)) => {
-            let mistake = ObjectError {
+            let error = ObjectError {
                 object: Some(path),
                 field,
                 problem,
@@ -69,7 +69,7 @@ pub(super) async fn drain(
                     .to_owned(),
                 missing: None,
             };
-            invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake])
+            invalid(StatusCode::UNPROCESSABLE_ENTITY, &[error])
         }
     }
 }
@@ -174,17 +174,17 @@ pub(super) async fn node_state(
     let named = value.get("state").and_then(Value::as_str);
     let state = named.and_then(|name| name.parse::<OperatorState>().ok());
     let (Some(state), 1) = (state, value.len()) else {
-        let mistake = ObjectError {
+        let error = ObjectError {
             object: Some(path),
             field: "state".to_owned(),
             problem: "is missing, unknown, or not the only key".to_owned(),
             fix: "write \"drain\", \"maint\" or \"ready\", and no other key".to_owned(),
             missing: None,
         };
-        return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]);
+        return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[error]);
     };
     if sources.node.handle.health().is_handed_over() {
-        return refused(&ChangeError::HandingOver, &[]);
+        return rejected(&ChangeError::HandingOver, &[]);
     }
     let configured = match &path {
         ObjectPath::Backend { group, id } => {
@@ -194,7 +194,7 @@ pub(super) async fn node_state(
         _ => None,
     };
     match configured {
-        None => refused(&ChangeError::Absent(path), &[]),
+        None => rejected(&ChangeError::Absent(path), &[]),
         Some(other) if state == OperatorState::Ready && other != OperatorState::Ready => {
             let detail = format!(
                 "what was set for this node only is removed, but the configuration still has \
@@ -227,7 +227,7 @@ async fn one_key(
     let set = value.get(key).is_some_and(|value| !value.is_null());
     if !set || value.len() > 1 {
         let other = value.keys().find(|found| *found != key);
-        let mistake = ObjectError {
+        let error = ObjectError {
             object: Some(path),
             field: other.map_or(key, |other| other).to_owned(),
             problem: if set {
@@ -239,7 +239,7 @@ async fn one_key(
             fix: format!("write {key} and no other key"),
             missing: None,
         };
-        return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]);
+        return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[error]);
     }
     patch(sources, params, path, value).await
 }

@@ -71,16 +71,16 @@ pub(super) async fn run(
 ) -> Response {
     let ops = match read(body) {
         Ok(ops) => ops,
-        Err(mistake) => return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[mistake]),
+        Err(field_error) => return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[field_error]),
     };
     let paths = paths(&ops);
     let conditions = params.conditions(&paths);
     match params.change(&sources, ops, conditions).await {
         Ok(made) => {
             let paths = paths.iter().map(ToString::to_string).collect();
-            made.answer(StatusCode::OK, &CommittedPaths { paths })
+            made.respond(StatusCode::OK, &CommittedPaths { paths })
         }
-        Err(refusal) => refusal,
+        Err(rejection) => rejection,
     }
 }
 
@@ -91,9 +91,9 @@ pub(super) fn paths(ops: &[Operation]) -> Vec<ObjectPath> {
 
 pub(super) fn read(body: Section) -> Result<Vec<Operation>, ObjectError> {
     let transaction: Transaction = serde_json::from_value(Value::Object(body))
-        .map_err(|error| mistake("operations", error.to_string()))?;
+        .map_err(|error| field_error("operations", error.to_string()))?;
     if transaction.operations.is_empty() {
-        return Err(mistake("operations", "is empty".to_owned()));
+        return Err(field_error("operations", "is empty".to_owned()));
     }
     let operations = transaction.operations.into_iter().zip(1..);
     operations
@@ -130,7 +130,7 @@ fn read_operation(operation: OperationBody, number: usize) -> Result<Operation, 
         },
         OperationBody::Merge { value, prune } => Operation::Merge {
             file: split_json(&value)
-                .map_err(|problem| mistake(&format!("{field}.value"), problem))?,
+                .map_err(|problem| field_error(&format!("{field}.value"), problem))?,
             prune,
         },
         OperationBody::Patch { path, value } => Operation::Patch {
@@ -148,7 +148,7 @@ fn read_operation(operation: OperationBody, number: usize) -> Result<Operation, 
             place: match (before, after) {
                 (Some(_), Some(_)) => {
                     let problem = "cannot be combined with after".to_owned();
-                    return Err(mistake(&format!("{field}.before"), problem));
+                    return Err(field_error(&format!("{field}.before"), problem));
                 }
                 (Some(name), None) => Some(SiblingPosition::Before(name.into())),
                 (None, Some(name)) => Some(SiblingPosition::After(name.into())),
@@ -160,10 +160,10 @@ fn read_operation(operation: OperationBody, number: usize) -> Result<Operation, 
 
 fn read_path(path: &str, operation: &str) -> Result<ObjectPath, ObjectError> {
     path.parse()
-        .map_err(|error| mistake(&format!("{operation}.path"), format!("{path:?} is {error}")))
+        .map_err(|error| field_error(&format!("{operation}.path"), format!("{path:?} is {error}")))
 }
 
-fn mistake(field: &str, problem: String) -> ObjectError {
+fn field_error(field: &str, problem: String) -> ObjectError {
     ObjectError {
         object: None,
         field: field.to_owned(),

@@ -21,7 +21,7 @@ use crate::{ApiContext, status};
 /// The share of the clients that get a change on trial, unless the request says otherwise.
 const PERCENT_DEFAULT: u8 = 10;
 
-/// Refuses `?trial` at an endpoint that would otherwise ignore it and act for all clients.
+/// Rejects `?trial` at an endpoint that would otherwise ignore it and act for all clients.
 pub(crate) struct NoTrial;
 
 impl<S: Send + Sync> FromRequestParts<S> for NoTrial {
@@ -93,8 +93,8 @@ pub(super) async fn check_file(sources: &ApiContext, ops: &[Operation]) -> Resul
         }
         // A node cannot start from an invalid file.
         let (file, _) = config_file::read(&path).ok()?;
-        let present = &snapshot.document;
-        present.also_edited_in(&changed, &snapshot.file, &file)
+        let current = &snapshot.document;
+        current.also_edited_in(&changed, &snapshot.file, &file)
     });
     let Ok(Some(object)) = edited.await else {
         return Ok(());
@@ -151,17 +151,17 @@ async fn end(sources: &Arc<ApiContext>, params: &ChangeParams, result: TrialResu
             // A revert leaves no change that could be lost.
             made.saved |= !result.is_kept();
             let ended = made.done.after.document.last_trial().unwrap_or(&trial);
-            made.answer(StatusCode::OK, &status::trial(sources, ended))
+            made.respond(StatusCode::OK, &status::trial(sources, ended))
         }
-        Err(refusal) => {
+        Err(rejection) => {
             // A full disk must not keep clients on a bad change. The node stores the end later.
             if !result.is_kept()
-                && refusal.status() == StatusCode::SERVICE_UNAVAILABLE
+                && rejection.status() == StatusCode::SERVICE_UNAVAILABLE
                 && let Some(live) = handle.live_trial(trial.id)
             {
                 live.stop(reason);
             }
-            refusal
+            rejection
         }
     }
 }

@@ -54,7 +54,7 @@ struct Waited<'b, B> {
 
 impl Made {
     /// Responds with the epoch of the change.
-    pub(super) fn answer(&self, status: StatusCode, body: &impl Serialize) -> Response {
+    pub(super) fn respond(&self, status: StatusCode, body: &impl Serialize) -> Response {
         let after = &self.done.after;
         let file_differs = if self.saved {
             Vec::new()

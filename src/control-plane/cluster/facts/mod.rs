@@ -37,9 +37,9 @@ const PUSH_EVERY: Duration = Duration::from_millis(50);
 /// Longest wait for the rest of another node's facts before it is requested again.
 const PULL_AGAIN: Duration = Duration::from_millis(250);
 
-/// Minimum interval between two answers to one node's requests. An answer may have thousands of
+/// Minimum interval between two responses to one node's requests. A response may have thousands of
 /// times as many bytes as the request, so frequent requests would cause much traffic.
-const ANSWER_EVERY: Duration = PULL_AGAIN.checked_div(2).expect("not by zero");
+const REPLY_EVERY: Duration = PULL_AGAIN.checked_div(2).expect("not by zero");
 
 /// Interval between two removals of old entries.
 const FORGET_EVERY: Duration = Duration::from_secs(1);
@@ -78,7 +78,7 @@ pub type FactChange<F> = (u64, Option<F>);
 
 /// Another node that is present.
 #[derive(Clone, Copy, Debug)]
-pub struct PresentNode<'a> {
+pub struct ActiveNode<'a> {
     pub member: &'a NodeIdentity,
     /// Time of the last datagram received from it.
     pub heard: Option<Moment>,
@@ -126,7 +126,7 @@ impl<F: Fact> FactTable<F> {
     }
 
     /// Returns the facts of all nodes under a key, first that of this node.
-    pub(crate) fn of_all(&self, key: u64) -> impl Iterator<Item = &F> {
+    pub(crate) fn all_nodes(&self, key: u64) -> impl Iterator<Item = &F> {
         let peers = self
             .peers
             .values()
@@ -151,14 +151,14 @@ impl<F: Fact> FactTable<F> {
     }
 
     /// Sets which other nodes are present. Returns the facts that have ended with a generation.
-    pub fn look_around(&mut self, there: &[PresentNode<'_>]) -> Vec<FactChange<F>> {
+    pub fn look_around(&mut self, there: &[ActiveNode<'_>]) -> Vec<FactChange<F>> {
         let mut ended = Vec::new();
-        for present in there {
-            let peer = peer_entry(&mut self.peers, present.member, &mut ended);
-            peer.newest = peer.newest.max(present.version);
+        for active in there {
+            let peer = peer_entry(&mut self.peers, active.member, &mut ended);
+            peer.newest = peer.newest.max(active.version);
         }
         self.peers
-            .retain(|name, _| there.iter().any(|present| present.member.name == *name));
+            .retain(|name, _| there.iter().any(|active| active.member.name == *name));
         ended
     }
 
@@ -178,10 +178,10 @@ impl<F: Fact> FactTable<F> {
             return changes;
         }
         match message {
-            FactMessage::Pull { .. } if peer.answered.is_some_and(|at| now < at + ANSWER_EVERY) => {
+            FactMessage::Pull { .. } if peer.responded.is_some_and(|at| now < at + REPLY_EVERY) => {
             }
             FactMessage::Pull { version } => {
-                peer.answered = Some(now);
+                peer.responded = Some(now);
                 for page in self.own.pages_after(version) {
                     self.output
                         .push_back((Some(Arc::clone(&from.name)), page.bytes()));
@@ -235,7 +235,7 @@ impl<F: Fact> FactTable<F> {
     }
 }
 
-/// Returns the facts of a node. If this is a new generation of it, the former ones are added to
+/// Returns the facts of a node. If this is a new generation of it, the previous ones are added to
 /// `ended`.
 fn peer_entry<'p, F>(
     peers: &'p mut BTreeMap<Arc<str>, PeerFacts<F>>,

@@ -16,8 +16,8 @@ pub(super) struct PeerFacts<F> {
     pub(super) newest: u64,
     /// Time at which the missing facts were requested from the other node.
     pub(super) requested: Option<Moment>,
-    /// Time at which the other node's last request was answered.
-    pub(super) answered: Option<Moment>,
+    /// Time at which the other node's last request got a reply.
+    pub(super) responded: Option<Moment>,
     /// The version after which facts were skipped.
     pub(super) skipped_after: Option<u64>,
     pub(super) facts: BTreeMap<u64, F>,
@@ -30,7 +30,7 @@ impl<F> PeerFacts<F> {
             have: 0,
             newest: 0,
             requested: None,
-            answered: None,
+            responded: None,
             skipped_after: None,
             facts: BTreeMap::new(),
         }

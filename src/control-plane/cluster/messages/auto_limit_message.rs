@@ -59,7 +59,7 @@ impl AutoLimitMessage {
                     to.extend_from_slice(&key.to_be_bytes());
                     to.extend_from_slice(&usage.in_flight.to_be_bytes());
                     to.extend_from_slice(&usage.waiting.to_be_bytes());
-                    to.extend_from_slice(&usage.answered.to_bits().to_be_bytes());
+                    to.extend_from_slice(&usage.responded.to_bits().to_be_bytes());
                     to.extend_from_slice(&usage.abandoned.to_bits().to_be_bytes());
                 }
             }
@@ -98,7 +98,7 @@ fn read_report(from: &mut WireReader<'_>) -> Result<LimitReport, MalformedValue>
         usage: LimitUsage {
             in_flight: from.u32()?,
             waiting: from.u32()?,
-            answered: TimeSamples::from_bits(from.u64()?),
+            responded: TimeSamples::from_bits(from.u64()?),
             abandoned: TimeSamples::from_bits(from.u64()?),
         },
     })
@@ -136,8 +136,8 @@ mod tests {
             usage: LimitUsage {
                 in_flight: 1,
                 waiting: 2,
-                answered: TimeSamples::of_micros(30_000),
-                abandoned: TimeSamples::of_micros(400_000),
+                responded: TimeSamples::from_micros(30_000),
+                abandoned: TimeSamples::from_micros(400_000),
             },
         };
         for message in [

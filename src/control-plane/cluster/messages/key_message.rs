@@ -6,7 +6,7 @@ use std::sync::Arc;
 use weir_base::key_load::{GroupKeys, KeyUsage, REPORTED_KEYS_MAX, WHOLE_KEY_BYTES_MAX};
 
 use crate::wire::{MalformedValue, WireReader, put_text, put_varint};
-use crate::{FACT_BYTES_MAX, hash_texts};
+use crate::{FACT_BYTES_MAX, hash_strings};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShardKeyMessage {
@@ -34,7 +34,7 @@ impl ShardKeyMessage {
     pub(crate) fn key(&self) -> u64 {
         match self {
             ShardKeyMessage::Watch(rule) => *rule,
-            ShardKeyMessage::Report(report) => report.rule ^ hash_texts(&[&report.group]),
+            ShardKeyMessage::Report(report) => report.rule ^ hash_strings(&[&report.group]),
         }
     }
 

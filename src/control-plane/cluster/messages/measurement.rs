@@ -36,7 +36,7 @@ pub struct NodeStats {
     /// Maximum number of client connections that the node accepts.
     pub capacity: u32,
     /// Responses in the last second.
-    pub answers: u32,
+    pub responses: u32,
     /// Mean response time in the last second, in microseconds; 0 without responses.
     pub latency_micros: u32,
 }
@@ -64,7 +64,7 @@ pub struct SharedBackendStats {
     /// Requests from this node to the backend that are in flight.
     pub in_flight: u16,
     /// Responses in the last second.
-    pub answers: u16,
+    pub responses: u16,
     /// Mean response time in the last second, in microseconds; 0 without responses.
     pub latency_micros: u32,
     /// Figures the backend reported to this node.
@@ -99,7 +99,10 @@ impl Fact for Measurement {
                     to.extend_from_slice(&share.unwrap_or(UNKNOWN).to_be_bytes());
                 }
                 let load = [node.connections, node.in_flight, node.capacity];
-                for number in load.into_iter().chain([node.answers, node.latency_micros]) {
+                for number in load
+                    .into_iter()
+                    .chain([node.responses, node.latency_micros])
+                {
                     to.extend_from_slice(&number.to_be_bytes());
                 }
             }
@@ -118,7 +121,7 @@ impl Fact for Measurement {
             }
             Measurement::Backend(backend) => {
                 to.push(4 + u8::from(backend.claimed.is_some()));
-                for number in [backend.in_flight, backend.answers] {
+                for number in [backend.in_flight, backend.responses] {
                     to.extend_from_slice(&number.to_be_bytes());
                 }
                 to.extend_from_slice(&backend.latency_micros.to_be_bytes());
@@ -143,7 +146,7 @@ impl Fact for Measurement {
                 connections: from.u32()?,
                 in_flight: from.u32()?,
                 capacity: from.u32()?,
-                answers: from.u32()?,
+                responses: from.u32()?,
                 latency_micros: from.u32()?,
             }),
             2 => Measurement::Traffic(Box::new(TrafficMessage::read(from)?)),
@@ -156,7 +159,7 @@ impl Fact for Measurement {
             4 | 5 => Measurement::Backend(SharedBackendStats {
                 key,
                 in_flight: from.u16()?,
-                answers: from.u16()?,
+                responses: from.u16()?,
                 latency_micros: from.u32()?,
                 claimed: (kind == 5).then(|| read_claimed(from)).transpose()?,
             }),
@@ -192,7 +195,7 @@ mod tests {
 
     prop_compose! {
         fn any_backend()(
-            key: u64, in_flight: u16, answers: u16, latency_micros: u32,
+            key: u64, in_flight: u16, responses: u16, latency_micros: u32,
             claims: bool, active in 0..UNKNOWN, cpu in 0..u8::MAX, some: bool,
         ) -> SharedBackendStats {
             let claimed = ReportedStats {
@@ -203,7 +206,7 @@ mod tests {
                 memory_mib: some.then_some(active),
             };
             SharedBackendStats {
-                key, in_flight, answers, latency_micros,
+                key, in_flight, responses, latency_micros,
                 claimed: claims.then_some(claimed),
             }
         }

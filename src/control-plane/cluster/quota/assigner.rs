@@ -2,7 +2,7 @@
 //!
 //! Slots are conserved: a node gets only what another has given back. New slots are created only by
 //! a *round*. A round begins whenever a node comes or goes, and regularly. It ends when every node
-//! that may hold slots has answered, and still follows this node. All slots that no node holds are
+//! that may hold slots has responded, and still follows this node. All slots that no node holds are
 //! then free. So the slots of a dead node return when it is neither present nor registered in the
 //! store any more.
 //!
@@ -269,11 +269,11 @@ impl SlotAssigner {
     }
 
     /// Returns the slots that may be assigned now.
-    fn supply(&self, present: usize, now: Moment) -> Supply {
-        let is_missing_some = self.is_open && present < self.expected.len();
+    fn supply(&self, active: usize, now: Moment) -> Supply {
+        let is_missing_some = self.is_open && active < self.expected.len();
         if is_missing_some && now >= self.open_at + RAISE_AFTER {
             Supply::Part {
-                present: present as u32,
+                active: active as u32,
                 all: self.expected.len() as u32,
                 is_most: now >= self.round_at + LOWER_AFTER,
             }

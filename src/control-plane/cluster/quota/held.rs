@@ -16,18 +16,18 @@ const TELL_EVERY: Duration = Duration::from_secs(1);
 /// Interval at which a limit is reported although nothing has changed, in case a report was lost.
 const REPEAT_EVERY: Duration = Duration::from_secs(5);
 
-/// Time without an answer after which the assigning node counts as silent.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+/// Time without a response after which the assigning node counts as silent.
+const RESPONSES_WITHIN: Duration = Duration::from_secs(2);
 
-/// The same for an assigning node that has not answered yet.
-const FIRST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+/// The same for an assigning node that has not responded yet.
+const FIRST_RESPONSES_WITHIN: Duration = Duration::from_secs(1);
 
 /// The slots of one node, for all limits.
 #[derive(Default)]
 pub(super) struct HeldSlots {
     /// The node that assigns the slots.
     assigner: Option<NodeKey>,
-    /// When that node last answered, or when this node turned to it.
+    /// When that node last responded, or when this node turned to it.
     heard_at: Moment,
     session: u64,
     sequence: u64,
@@ -117,16 +117,16 @@ impl HeldSlots {
         self.assigner.as_ref()
     }
 
-    /// Returns when the assigning node last answered, if that is too long ago.
+    /// Returns when the assigning node last responded, if that is too long ago.
     pub(super) fn silent_since(&self, now: Moment) -> Option<Moment> {
         let patience = match self.round.number {
-            0 => FIRST_ANSWERS_WITHIN,
-            _ => ANSWERS_WITHIN,
+            0 => FIRST_RESPONSES_WITHIN,
+            _ => RESPONSES_WITHIN,
         };
         (now >= self.heard_at + patience).then_some(self.heard_at)
     }
 
-    /// Returns a report without content, to which an assigning node answers.
+    /// Returns a report without content, to which an assigning node responds.
     pub(super) fn probe(&self) -> QuotaMessage {
         QuotaMessage::Report {
             session: self.session,

@@ -19,8 +19,8 @@
 //! still runs, the limit can be exceeded. This is accepted, because the others cannot know whether
 //! it runs, and their clients need the backends.
 //!
-//! A node that gets no answer from the assigning node, because the network is cut or their versions
-//! or settings differ, assigns slots to itself by the same rule until it gets an answer.
+//! A node that gets no response from the assigning node, because the network is cut or their
+//! versions or settings differ, assigns slots to itself by the same rule until it gets a response.
 
 mod assigner;
 mod division;
@@ -57,7 +57,7 @@ const ASK_OLDEST_EVERY: Duration = Duration::from_secs(1);
 /// nodes from the store, and to hear from them.
 const KNOWS_OTHERS_AFTER: Duration = Duration::from_secs(5);
 
-/// Maximum number of times that the assigning node answers its own reports in one step.
+/// Maximum number of times that the assigning node responds to its own reports in one step.
 const OWN_EXCHANGES_MAX: usize = 8;
 
 /// The name and the generation of a node.
@@ -93,7 +93,7 @@ pub trait LimitedSlots {
 #[derive(Clone, Copy, Debug)]
 pub struct OtherNodes<'a> {
     /// Those that are present.
-    pub present: &'a [&'a NodeIdentity],
+    pub active: &'a [&'a NodeIdentity],
     /// The names of those that are registered in the shared store.
     pub registered: &'a [Arc<str>],
     /// The time at which the registered nodes were last read, if ever.
@@ -115,9 +115,9 @@ pub struct Quotas {
     held: HeldSlots,
     /// Present if this node assigns the slots.
     assigner: Option<SlotAssigner>,
-    /// The node that has run longest. It assigns the slots if it answers.
+    /// The node that has run longest. It assigns the slots if it responds.
     oldest: Option<NodeKey>,
-    /// When the oldest node is asked again, if it does not answer.
+    /// When the oldest node is asked again, if it does not respond.
     ask_oldest_at: Moment,
     /// The time at which this node first looked for other nodes.
     begun: Option<Moment>,
@@ -139,8 +139,8 @@ impl Quotas {
     /// Sets the nodes of the cluster, and determines which one assigns the slots.
     pub fn look_around(&mut self, me: &NodeIdentity, others: OtherNodes<'_>, now: Moment) {
         self.store_read_at = others.read_at;
-        let present = others.present.iter().copied().chain([me]);
-        let oldest = NodeIdentity::oldest(me, others.present.iter().copied());
+        let active = others.active.iter().copied().chain([me]);
+        let oldest = NodeIdentity::oldest(me, others.active.iter().copied());
         self.held.begin_sessions(me.generation);
         let me = node_key(me);
         let oldest = node_key(oldest);
@@ -162,7 +162,7 @@ impl Quotas {
         self.seen
             .retain(|_, seen_at| others.read_at.is_some_and(|read| read <= *seen_at));
         self.seen
-            .extend(present.map(|node| (Arc::clone(&node.name), now)));
+            .extend(active.map(|node| (Arc::clone(&node.name), now)));
         let expected: BTreeSet<_> = self.seen.keys().chain(others.registered).cloned().collect();
         let begun = *self.begun.get_or_insert(now);
         if now >= begun + KNOWS_OTHERS_AFTER {
@@ -183,7 +183,7 @@ impl Quotas {
         }
     }
 
-    /// Processes a message of another node; [`Quotas::step`] answers it.
+    /// Processes a message of another node; [`Quotas::step`] responds to it.
     pub fn handle(
         &mut self,
         from: &NodeIdentity,

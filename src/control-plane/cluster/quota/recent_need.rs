@@ -8,7 +8,7 @@ use super::super::Moment;
 /// were shorter, slots would be lost in each pause of the traffic.
 const INTERVAL: Duration = Duration::from_millis(300);
 
-/// The most slots that were needed in the previous interval and in the present one.
+/// The most slots that were needed in the previous interval and in the current one.
 #[derive(Default)]
 pub(super) struct RecentNeed {
     intervals: [u32; 2],

@@ -18,7 +18,8 @@ const TURN_MILLIS: u128 = 500;
 const REPEATS_WITHIN: Duration = Duration::from_secs(15);
 
 /// Minimum time from an assignment to one that says that the rest of the limit is in use. Each
-/// assignment is answered by a report, so nodes whose use fluctuates could keep each other busy.
+/// assignment is acknowledged by a report, so nodes whose use fluctuates could keep each other
+/// busy.
 const REST_USED_AFTER: Duration = Duration::from_millis(50);
 
 pub(super) struct SharedLimit {
@@ -78,10 +79,10 @@ pub(super) enum Supply {
     /// The share of the nodes that are present, because others are missing.
     Part {
         /// The number of nodes that are present.
-        present: u32,
+        active: u32,
         /// The number of all nodes.
         all: u32,
-        /// True if the present nodes get no more than this share; otherwise they get at least this
+        /// True if the current nodes get no more than this share; otherwise they get at least this
         /// share.
         is_most: bool,
     },
@@ -173,13 +174,13 @@ impl SharedLimit {
         let held = sum(quotas.iter().map(|(_, quota)| quota.bound()));
         let mut total = held.saturating_add(self.free).min(max);
         if let Supply::Part {
-            present,
+            active,
             all,
             is_most,
         } = supply
             && is_known_to_all
         {
-            let part = u32::try_from(u64::from(max) * u64::from(present) / u64::from(all.max(1)))
+            let part = u32::try_from(u64::from(max) * u64::from(active) / u64::from(all.max(1)))
                 .unwrap_or(u32::MAX)
                 .max(1)
                 .min(max);

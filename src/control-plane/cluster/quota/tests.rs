@@ -129,7 +129,7 @@ struct World {
     start_ms_max: u64,
     /// Bit set of the nodes that are present but that others consider gone.
     missed: u64,
-    refused: u64,
+    rejected: u64,
     /// The time until which requests may exceed `max`, because nodes were missing.
     excess_until: Moment,
     /// The number of moments at which the maximum might be exceeded, and of all moments.
@@ -148,7 +148,7 @@ impl World {
             network: SimulatedNetwork::new(count, CALM),
             start_ms_max: 0,
             missed: 0,
-            refused: 0,
+            rejected: 0,
             excess_until: Moment::ZERO,
             excess: [0; 2],
         };
@@ -239,7 +239,7 @@ impl World {
         let short = Duration::from_millis(20 + self.draw(200));
         let (request_to_old, is_late) = (self.draw(4) == 0, self.draw(3) == 0);
         let ends = self.draw(50) == 0;
-        let present = self.seen_by(index);
+        let active = self.seen_by(index);
         let registered = self.names.iter().zip(&self.leases);
         let registered = registered.filter(|(_, until)| now < **until);
         let registered: Vec<Arc<str>> = registered.map(|(name, _)| Arc::clone(name)).collect();
@@ -258,7 +258,7 @@ impl World {
         node.backend.under_way.retain(|end| *end > now);
         for request in 0..node.demand {
             let time = if request % 4 == 0 { lasts } else { short };
-            self.refused += u64::from(!node.backend.begin(now + time));
+            self.rejected += u64::from(!node.backend.begin(now + time));
         }
         if let Some(old) = &mut node.old {
             old.live(now, request_to_old);
@@ -269,7 +269,7 @@ impl World {
             }
         }
         let others = OtherNodes {
-            present: &present
+            active: &active
                 .iter()
                 .filter(|_| now >= meets_at)
                 .collect::<Vec<_>>(),
@@ -483,10 +483,10 @@ impl LoneNode {
         self.quotas.adopt(&limits, &mut self.backend);
     }
 
-    /// Advances the time while these nodes are present or registered, but never answer.
-    fn run(&mut self, time: Duration, present: &[&NodeIdentity], registered: &[Arc<str>]) {
+    /// Advances the time while these nodes are present or registered, but never respond.
+    fn run(&mut self, time: Duration, active: &[&NodeIdentity], registered: &[Arc<str>]) {
         let others = OtherNodes {
-            present,
+            active,
             registered,
             read_at: Some(Moment::ZERO),
         };
@@ -525,17 +525,17 @@ fn node_begins_with_its_part_although_a_dead_one_is_still_registered() {
 }
 
 #[test]
-fn node_begins_with_its_part_although_the_oldest_never_answers() {
+fn node_begins_with_its_part_although_the_oldest_never_responses() {
     let mut node = LoneNode::new();
     let oldest = identity("old", 1);
     node.run(BEGINS_WITHIN, &[&oldest], &[]);
     assert_eq!(node.backend.limit, 30);
     node.run(100 * BEGINS_WITHIN, &[&oldest], &[]);
     assert_eq!(node.backend.limit, 30);
-    // The node still asks the oldest node, and follows it as soon as it answers.
+    // The node still asks the oldest node, and follows it as soon as it responds.
     let requests = std::iter::from_fn(|| node.quotas.poll_output());
     assert!(requests.count() > 50);
-    let answer = QuotaMessage::Assign {
+    let response = QuotaMessage::Assign {
         session: 0,
         round: Round {
             follower: 1,
@@ -549,7 +549,7 @@ fn node_begins_with_its_part_although_the_oldest_never_answers() {
         now,
     } = &mut node;
     assert!(quotas.assigner.is_some());
-    quotas.handle(&oldest, answer, *now, backend);
+    quotas.handle(&oldest, response, *now, backend);
     assert!(quotas.assigner.is_none());
     assert_eq!(backend.limit, 30);
 }
@@ -673,7 +673,7 @@ fn storm(seed: u64, splits: bool) -> World {
         let part = world.max.div_ceil(count as u32);
         moved += world.limits().iter().filter(|limit| **limit > part).count();
     }
-    assert!(world.refused > 0, "demand exceeds the maximum");
+    assert!(world.rejected > 0, "demand exceeds the maximum");
     assert!(moved > 5, "slots have moved {moved} times");
     world.network.heal();
     (world.network.weather, world.missed) = (CALM, 0);

@@ -1,35 +1,35 @@
-//! The answers of a backend's agent, topic by topic (such as its state or its weight), and which of
-//! two answers is newer.
+//! The replies of a backend's agent, topic by topic (such as its state or its weight), and which of
+//! two replies is newer.
 //!
 //! **Each topic has a counter.** A node that receives a new text from the agent raises the counter
 //! of that topic by one, and the text with the higher counter wins. So all nodes converge, whatever
 //! the order and number of messages, and without comparing clocks. A node that cannot reach the
-//! agent raises no counter and does not delay the others. Two nodes that receive different answers
+//! agent raises no counter and does not delay the others. Two nodes that receive different replies
 //! at the same time have the same counter. Then the alphabetically first text wins (`drain` before
-//! `ready`, `down` before `up`), and the agent's next answer corrects it if that was wrong.
+//! `ready`, `down` before `up`), and the agent's next reply corrects it if that was wrong.
 //!
-//! A node may learn of a higher counter while its own request to the agent is in flight. The answer
+//! A node may learn of a higher counter while its own request to the agent is in flight. The reply
 //! to that request may be older than the text with the higher counter, so it is ignored for that
-//! topic; the next answer counts.
+//! topic; the next reply counts.
 //!
 //! The counters that are accepted from other nodes have a limit, which rises faster than agents
-//! answer. So the agent's next answer also replaces one that a compromised node has forged.
+//! reply. So the agent's next reply also replaces one that a compromised node has forged.
 
 use std::sync::Arc;
 
 use super::super::wire::{MalformedValue, WireReader, put_text};
 
-/// Number of topics: an agent's answer sets each independently.
+/// Number of topics: an agent's reply sets each independently.
 pub const TOPICS: usize = 4;
 
 /// Maximum length of the text on a topic, in bytes; the rest is cut.
 const TEXT_BYTES_MAX: usize = 128;
 
-/// The current answers of an agent on all topics.
+/// The current replies of an agent on all topics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AgentTopics([AgentTopic; TOPICS]);
 
-/// The answer on one topic; `count` is 0 if there is none yet.
+/// The reply on one topic; `count` is 0 if there is none yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct AgentTopic {
     count: u64,
@@ -37,7 +37,7 @@ struct AgentTopic {
 }
 
 impl AgentTopics {
-    /// Restores answers from what [`AgentTopics::topics`] returned.
+    /// Restores replies from what [`AgentTopics::topics`] returned.
     #[must_use]
     pub fn from_topics<'a>(topics: impl IntoIterator<Item = (u64, &'a str)>) -> AgentTopics {
         let mut word = AgentTopics::default();
@@ -53,17 +53,17 @@ impl AgentTopics {
     }
 
     /// Returns the text of each topic that has one.
-    pub fn texts(&self) -> impl Iterator<Item = &str> {
+    pub fn strings(&self) -> impl Iterator<Item = &str> {
         let given = self.topics().filter(|(count, _)| *count > 0);
         given.map(|(_, text)| text)
     }
 
-    /// Returns these answers, updated with the `texts` of a new response. `then` are the
-    /// answers that this node knew when it sent the request.
+    /// Returns these replies, updated with the `strings` of a new reply. `then` are the replies
+    /// that this node knew when it sent the request.
     #[must_use]
-    pub fn after(&self, then: &AgentTopics, texts: &[Option<String>; TOPICS]) -> AgentTopics {
+    pub fn after(&self, then: &AgentTopics, strings: &[Option<String>; TOPICS]) -> AgentTopics {
         let mut word = self.clone();
-        for ((topic, then), text) in word.0.iter_mut().zip(&then.0).zip(texts) {
+        for ((topic, then), text) in word.0.iter_mut().zip(&then.0).zip(strings) {
             let Some(text) = text.as_deref().map(cut) else {
                 continue;
             };
@@ -77,7 +77,7 @@ impl AgentTopics {
         word
     }
 
-    /// Returns the newer answer on each topic.
+    /// Returns the newer reply on each topic.
     #[must_use]
     pub fn joined(&self, other: &AgentTopics) -> AgentTopics {
         let mut word = self.clone();
@@ -113,7 +113,7 @@ impl AgentTopics {
     }
 }
 
-/// Cuts a text to the maximum length.
+/// Cuts a string to the maximum length.
 fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
 }
@@ -127,9 +127,9 @@ pub(super) mod tests {
     pub(in super::super) fn word() -> impl Strategy<Value = AgentTopics> {
         let topic = (0_u64..5, "[a-d]{0,3}");
         prop::collection::vec(topic, TOPICS).prop_map(|topics| {
-            let texts = topics.iter();
+            let strings = topics.iter();
             AgentTopics::from_topics(
-                texts.map(|(count, text)| (*count, if *count > 0 { text } else { "" })),
+                strings.map(|(count, text)| (*count, if *count > 0 { text } else { "" })),
             )
         })
     }
@@ -143,7 +143,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn changed_answer_raises_the_counter_of_its_topic() {
+    fn changed_response_raises_the_counter_of_its_topic() {
         let nothing = AgentTopics::default();
         let one = nothing.after(&nothing, &says("ready"));
         assert_eq!(first(&one), (1, "ready"));
@@ -153,20 +153,20 @@ pub(super) mod tests {
         assert_eq!(one.joined(&two), two);
         assert_eq!(two.joined(&one), two);
         let other = two.after(&two, &[None, Some("up".into()), None, None]);
-        assert_eq!(other.texts().collect::<Vec<_>>(), ["drain", "up"]);
+        assert_eq!(other.strings().collect::<Vec<_>>(), ["drain", "up"]);
     }
 
     #[test]
-    fn answer_that_may_be_older_than_the_known_one_is_ignored() {
+    fn response_that_may_be_older_than_the_known_one_is_ignored() {
         let old = AgentTopics::from_topics([(3, "ready")]);
-        // Another node received `drain` after the request was sent; now the answer arrives.
+        // Another node received `drain` after the request was sent; now the reply arrives.
         let new = AgentTopics::from_topics([(4, "drain")]);
         assert_eq!(new.after(&old, &says("ready")), new);
         assert_eq!(first(&new.after(&new, &says("ready"))), (5, "ready"));
     }
 
     #[test]
-    fn concurrent_answers_converge_and_the_next_answer_wins() {
+    fn concurrent_responses_converge_and_the_next_response_wins() {
         let known = AgentTopics::from_topics([(7, "maint")]);
         let one = known.after(&known, &says("ready"));
         let other = known.after(&known, &says("drain"));
@@ -187,7 +187,7 @@ pub(super) mod tests {
 
     proptest! {
         #[test]
-        fn joining_answers_does_not_depend_on_order_or_repetition(
+        fn joining_responses_does_not_depend_on_order_or_repetition(
             one in word(), other in word(), third in word(),
         ) {
             prop_assert_eq!(one.joined(&other), other.joined(&one));

@@ -14,7 +14,7 @@ const REASON_BYTES_MAX: usize = 64;
 /// The subject of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {
-    /// The agent of a backend. Nodes poll it, and its newest answer counts.
+    /// The agent of a backend. Nodes poll it, and its newest reply counts.
     Agent,
     /// A backend that nodes check. The duration is the time in which its checks detect a change.
     Backend(Duration),
@@ -27,7 +27,7 @@ pub enum Subject {
 pub enum Finding {
     /// It does not serve, for this reason.
     Down(Arc<str>),
-    /// Its agent has answered this.
+    /// Its agent has responded to this.
     Said(Arc<AgentTopics>),
     #[default]
     Unknown,
@@ -41,7 +41,7 @@ impl Finding {
         matches!(self, Finding::Down(_))
     }
 
-    /// Returns the answers of an agent.
+    /// Returns the replies of an agent.
     #[must_use]
     pub const fn word(&self) -> Option<&Arc<AgentTopics>> {
         match self {
@@ -106,7 +106,7 @@ fn cut(reason: &str) -> &str {
     &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)]
 }
 
-/// Returns the newest answers of an agent among these findings, topic by topic.
+/// Returns the newest replies of an agent among these findings, topic by topic.
 pub(super) fn newest<'a>(findings: impl Iterator<Item = &'a Finding>) -> Finding {
     let words = findings.filter_map(Finding::word);
     let all = words.fold(None, |all: Option<Arc<AgentTopics>>, word| match all {

@@ -18,10 +18,10 @@
 //! the verdict for longer than the checks of that backend take to detect a change. Its findings
 //! still count.
 //!
-//! **Agents have observers too.** They poll the backend's agent, and its answers (`agent_topics`)
-//! are shared like findings. There is no vote: the newest answer counts, whichever node received
-//! it. Every observer repeats the newest answer it knows, so that the answer outlives the node
-//! that received it and reaches nodes that join.
+//! **Agents have observers too.** They poll the backend's agent, and its replies (`agent_topics`)
+//! are shared like findings. There is no vote: the newest reply counts, whichever node received it.
+//! Every observer repeats the newest response it knows, so that the response outlives the node that
+//! received it and reaches nodes that join.
 //!
 //! **Ejections have no observers.** Each node ejects backends because of its own traffic, and
 //! reports its ejections as findings. There is no vote: for each node, the verdict is an ejection
@@ -43,7 +43,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Moment;
-pub use super::facts::PresentNode;
+pub use super::facts::ActiveNode;
 use super::facts::{FactMessage, FactTable, UNKNOWN_MAX};
 use super::member::NodeIdentity;
 pub use agent_topics::{AgentTopics, TOPICS};
@@ -191,18 +191,18 @@ impl SharedChecks {
     }
 
     /// Sets which other nodes are present, and whether this node serves.
-    pub fn look_around(&mut self, there: &[PresentNode<'_>], serves: bool, now: Moment) {
+    pub fn look_around(&mut self, there: &[ActiveNode<'_>], serves: bool, now: Moment) {
         if now > self.looked + STOPPED_AFTER {
             self.lenient_until = now + SILENT_AFTER;
         }
         self.looked = now;
         let mut bidders = Bidders::new();
-        for present in there {
-            let name = &present.member.name;
+        for active in there {
+            let name = &active.member.name;
             let was_there = self.bidders.contains_key(name);
-            let silent = present.heard.is_none_or(|at| now > at + SILENT_AFTER);
+            let silent = active.heard.is_none_or(|at| now > at + SILENT_AFTER);
             let forgiven = was_there && now < self.lenient_until;
-            if present.serves && (!silent || forgiven) {
+            if active.serves && (!silent || forgiven) {
                 bidders.insert(Arc::clone(name), bidder(name));
             }
         }
@@ -404,14 +404,14 @@ impl SharedChecks {
         self.backends.insert(key, backend);
     }
 
-    /// Returns the common verdict. For an agent that is the newest answer that any node has
+    /// Returns the common verdict. For an agent that is the newest reply that any node has
     /// received.
     fn verdict(&self, key: u64, backend: &CheckedBackend) -> Finding {
         match backend.subject {
             Subject::Agent => newest(
                 [&backend.verdict]
                     .into_iter()
-                    .chain(self.findings.of_all(key)),
+                    .chain(self.findings.all_nodes(key)),
             ),
             Subject::Ejection => self.ejection_elsewhere(key),
             Subject::Backend(_) => {

@@ -35,8 +35,8 @@ struct Node {
     /// True if the checks of this node report the opposite of the truth.
     lies: bool,
     checks: u64,
-    /// Answers of agents that have not arrived yet.
-    answers: Vec<agents::Answer>,
+    /// Replies of agents that have not arrived yet.
+    replies: Vec<agents::ReplyInFlight>,
     /// True if this node cannot reach any agent.
     is_cut: bool,
     questions: u64,
@@ -53,7 +53,7 @@ struct World {
     nodes: Vec<Option<Node>>,
     /// The true state of each backend.
     up: Vec<bool>,
-    /// The answer of each agent.
+    /// The reply of each agent.
     says: Vec<&'static str>,
     now: Moment,
     ticks: u64,
@@ -113,7 +113,7 @@ impl World {
             heard: BTreeMap::new(),
             lies: false,
             checks: 0,
-            answers: Vec::new(),
+            replies: Vec::new(),
             is_cut: false,
             questions: 0,
         });
@@ -186,15 +186,12 @@ impl World {
         let Some(node) = &mut self.nodes[index] else {
             return;
         };
-        let there = node
-            .heard
-            .values()
-            .map(|(at, version, member)| PresentNode {
-                member,
-                heard: Some(*at),
-                serves: true,
-                version: *version,
-            });
+        let there = node.heard.values().map(|(at, version, member)| ActiveNode {
+            member,
+            heard: Some(*at),
+            serves: true,
+            version: *version,
+        });
         node.observers
             .look_around(&there.collect::<Vec<_>>(), true, now);
         while node.observers.poll_change().is_some() {}
@@ -473,13 +470,13 @@ fn node_that_was_stopped_does_not_take_all_seats_at_once() {
     let there = stopped
         .heard
         .values()
-        .map(|(at, version, member)| PresentNode {
+        .map(|(at, version, member)| ActiveNode {
             member,
             heard: Some(*at),
             serves: true,
             version: *version,
         });
-    let there: Vec<PresentNode<'_>> = there.collect();
+    let there: Vec<ActiveNode<'_>> = there.collect();
     let held = stopped.observers.sums(world.now).held;
     stopped.observers.look_around(&there, true, world.now);
     assert_eq!(stopped.observers.sums(world.now).held, held);

@@ -172,7 +172,7 @@ impl Fleet {
             observers,
             mine,
         } = &mut self.nodes[number];
-        let mut there = circle.present(Topic::Findings);
+        let mut there = circle.active(Topic::Findings);
         there.iter_mut().for_each(|node| node.serves = true);
         observers.look_around(&there, true, now);
         while let Some((backend, case)) = observers.poll_change() {

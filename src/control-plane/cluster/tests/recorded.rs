@@ -195,7 +195,7 @@ fn fact_samples() -> [Sample; 4] {
     ];
     let mut results = ExternalResults::default();
     results.report(("app".into(), "b1".into()), true, 7);
-    let key = hash_texts(&["app", "b1"]);
+    let key = hash_strings(&["app", "b1"]);
     let results = vec![(key, results.table.own(key).cloned())];
     let measurements = measurements().map(|measurement| (measurement.key(), Some(measurement)));
     let pull = FactMessage::Pull { version: 6 };
@@ -245,7 +245,7 @@ fn measurements() -> [Measurement; 6] {
             connections: 3,
             in_flight: 4,
             capacity: 5,
-            answers: 6,
+            responses: 6,
             latency_micros: 7,
         }),
         Measurement::Traffic(Box::new(TrafficMessage {
@@ -271,7 +271,7 @@ fn measurements() -> [Measurement; 6] {
         Measurement::Backend(SharedBackendStats {
             key: 11,
             in_flight: 2,
-            answers: 3,
+            responses: 3,
             latency_micros: 4,
             claimed: Some(ReportedStats {
                 active: Some(5),
@@ -303,8 +303,8 @@ fn auto_limits() -> [(&'static str, AutoLimitMessage); 2] {
         usage: LimitUsage {
             in_flight: 2,
             waiting: 3,
-            answered: TimeSamples::of_micros(40_000),
-            abandoned: TimeSamples::of_micros(500_000),
+            responded: TimeSamples::from_micros(40_000),
+            abandoned: TimeSamples::from_micros(500_000),
         },
     };
     [

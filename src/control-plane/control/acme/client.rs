@@ -132,11 +132,11 @@ mod tests {
     use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 
     use super::*;
-    use weir_fixtures::certificates::Authority;
+    use weir_fixtures::certificates::Ca;
 
     #[tokio::test]
     async fn a_refusal_is_understood_although_the_connection_ends_with_it() {
-        let authority = Authority::new();
+        let authority = Ca::new();
         let issued = authority.issue(&["localhost"]);
         let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
         let clients = authority.clients();
@@ -161,8 +161,8 @@ mod tests {
         let client = HttpsClient::new(Arc::new(clients));
         let request = Request::get(format!("https://localhost:{port}/"));
         let request = request.body(BodyWrapper::from(Vec::new())).unwrap();
-        let refused = client.request(request).await.err().unwrap().to_string();
-        assert!(refused.contains("responded with 503"), "{refused}");
+        let rejected = client.request(request).await.err().unwrap().to_string();
+        assert!(rejected.contains("responded with 503"), "{rejected}");
         assert_eq!(client.retry_after(), Some(Duration::from_secs(3600)));
     }
 }

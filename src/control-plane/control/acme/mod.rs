@@ -1,7 +1,7 @@
-//! Orders certificates from an ACME authority (RFC 8555), and renews them.
+//! Orders certificates from an ACME CA (RFC 8555), and renews them.
 //!
 //! The state of an order is kept in the configuration, as a secret of its certificate. So the order
-//! continues after a restart or on another node, and every node can answer the challenges. Only one
+//! continues after a restart or on another node, and every node can serve the challenges. Only one
 //! of the nodes registered in the store places orders: the first by name, and after two failures
 //! the next node. A dead node soon loses its registration. If two nodes begin an order at once, the
 //! store accepts only one of the orders.
@@ -67,7 +67,7 @@ struct OrderSettings {
     hosts: OrdSet<(Duration, Arc<str>)>,
     /// Certificates of hosts that need none any more, each with the time of its removal.
     obsolete: OrdMap<Arc<str>, Duration>,
-    /// The kinds of challenges that listeners can answer, the most likely to succeed first.
+    /// The kinds of challenges that listeners can serve, the most likely to succeed first.
     kinds: Vec<ChallengeType>,
 }
 
@@ -98,9 +98,9 @@ impl CertificateOrders {
             ..OrderSettings::default()
         };
         next.add(config, config.automatic_hosts(), |_| true);
-        self.orders.send_if_modified(|present| {
-            let before = std::mem::replace(present, next);
-            !(before.is_idle() && present.is_idle())
+        self.orders.send_if_modified(|current| {
+            let before = std::mem::replace(current, next);
+            !(before.is_idle() && current.is_idle())
         });
     }
 
@@ -114,12 +114,12 @@ impl CertificateOrders {
                     .flat_map(|site| one.orderable_site_hosts(site))
             })
             .collect();
-        self.orders.send_if_modified(|present| {
+        self.orders.send_if_modified(|current| {
             for host in &hosts {
-                present.hosts.remove(&present.expiry_key(host));
+                current.hosts.remove(&current.expiry_key(host));
             }
             if !hosts.is_empty() {
-                present.add(config, config.automatic_among(&hosts), |name| {
+                current.add(config, config.automatic_among(&hosts), |name| {
                     hosts.contains(name)
                 });
             }
@@ -155,13 +155,13 @@ impl OrderSettings {
                 .get(position)
                 .filter(|source| *source.place == certificate_path(certificate));
             match source.map(|source| source.certificate.clone()) {
-                Some(present) if certificate.automatic && !is_needed => {
+                Some(current) if certificate.automatic && !is_needed => {
                     let until =
-                        present.map_or(Duration::ZERO, |issued| state::renewal_time(&issued));
+                        current.map_or(Duration::ZERO, |issued| state::renewal_time(&issued));
                     self.obsolete.insert(name.into(), until);
                 }
-                Some(present) if !certificate.names.is_empty() => {
-                    let wanted = Wanted::new(certificate, &self.settings.directory, present);
+                Some(current) if !certificate.names.is_empty() => {
+                    let wanted = Wanted::new(certificate, &self.settings.directory, current);
                     self.wanted.insert(position, Arc::new(wanted));
                 }
                 _ => {}
@@ -184,19 +184,19 @@ impl OrderSettings {
 
     /// Returns the certificate that is due first.
     fn next(&self, now: Duration) -> Option<Wanted> {
-        let of_host = self.hosts.get_min().map(|host| self.for_host(host));
+        let for_host = self.hosts.get_min().map(|host| self.for_host(host));
         let configured = self.wanted.values().map(Arc::as_ref);
-        let all = configured.chain(&of_host);
+        let all = configured.chain(&for_host);
         all.min_by_key(|wanted| wanted.due(now)).cloned()
     }
 
     /// Returns `wanted` with the current state of its order, or `None` if it is no longer ordered.
     fn latest(&self, wanted: &Wanted) -> Option<Wanted> {
         let host = Some(self.expiry_key(&wanted.name)).filter(|host| self.hosts.contains(host));
-        let of_host = host.map(|host| self.for_host(&host));
+        let for_host = host.map(|host| self.for_host(&host));
         let configured = self.wanted.values().map(Arc::as_ref);
-        let mut all = configured.chain(&of_host);
-        all.find(|present| present.is_same(wanted)).cloned()
+        let mut all = configured.chain(&for_host);
+        all.find(|current| current.is_same(wanted)).cloned()
     }
 
     fn for_host(&self, key: &(Duration, Arc<str>)) -> Wanted {
@@ -211,7 +211,7 @@ pub(super) fn certificate_path(certificate: &CertificateConfig) -> String {
     Family::Certificates.member(name).to_string()
 }
 
-/// Returns the challenges that all nodes must answer.
+/// Returns the challenges that all nodes must serve.
 pub(super) fn pending_challenges(config: &Config) -> Vec<Challenge> {
     let ordered = config
         .certificates
@@ -231,21 +231,21 @@ pub(super) fn reason_for_lack(certificate: &CertificateConfig) -> String {
 /// Returns the challenge types that the listeners can respond to. Types with a listener on the port
 /// that CAs connect to come first. Other ports work if traffic is forwarded to them.
 fn challenge_types(listeners: &[Arc<ListenerConfig>]) -> Vec<ChallengeType> {
-    type Answers = fn(&ListenerConfig) -> bool;
+    type Serves = fn(&ListenerConfig) -> bool;
     let http = (
         ChallengeType::Http01,
         80,
-        ListenerConfig::answers_http_challenges as Answers,
+        ListenerConfig::serves_http_challenges as Serves,
     );
     let tls = (
         ChallengeType::TlsAlpn01,
         443,
-        ListenerConfig::answers_tls_challenges as Answers,
+        ListenerConfig::serves_tls_challenges as Serves,
     );
     let mut kinds = Vec::new();
     for is_usual in [true, false] {
-        for (kind, port, answers) in [&http, &tls] {
-            let mut able = listeners.iter().filter(|listener| answers(listener));
+        for (kind, port, serves) in [&http, &tls] {
+            let mut able = listeners.iter().filter(|listener| serves(listener));
             let found = able.any(|listener| {
                 !is_usual
                     || listener
@@ -272,22 +272,22 @@ async fn run(mut orders: watch::Receiver<OrderSettings>, records: Records) {
     }
     let mut futile = 0;
     loop {
-        let present = orders.borrow_and_update().clone();
+        let current = orders.borrow_and_update().clone();
         let now = unix_time();
-        let obsolete = present.obsolete.iter().filter(|(_, until)| **until <= now);
+        let obsolete = current.obsolete.iter().filter(|(_, until)| **until <= now);
         let obsolete: Vec<&str> = obsolete.map(|(name, _)| &**name).collect();
         if !obsolete.is_empty() && records.is_next_node(0) {
             records.remove(&obsolete).await;
             sleep(PAUSE).await;
             continue;
         }
-        let pause = match &present.next(now) {
+        let pause = match &current.next(now) {
             None => SLEEP_MAX,
             Some(next) => match next.due(now).checked_sub(now) {
                 Some(pause) if !pause.is_zero() => pause.min(SLEEP_MAX),
                 _ if !records.is_next_node(next.state.failures) => PAUSE,
                 _ => {
-                    let outcome = attempt(&present, next, &records).await;
+                    let outcome = attempt(&current, next, &records).await;
                     // A received certificate that is not in use yet is still due, and so is an
                     // order whose state was not stored. Without a pause, either would be ordered
                     // again at once. `now` is from before the attempt, however long that took.
@@ -328,7 +328,7 @@ impl AttemptOutcome {
             (None, _) => Duration::ZERO,
         };
         AttemptOutcome {
-            is_order_closed: matches!(error, OrderError::Refused(_)),
+            is_order_closed: matches!(error, OrderError::Rejected(_)),
             outage,
         }
     }
@@ -407,7 +407,7 @@ mod tests {
     #[test]
     fn unreachable_ca_pauses_orders_for_seconds_even_if_one_is_due_again() {
         let unreachable = AttemptOutcome::failed(&OrderError::Failed("refused".into()), None);
-        let rejected = AttemptOutcome::failed(&OrderError::Refused("no".into()), None);
+        let rejected = AttemptOutcome::failed(&OrderError::Rejected("no".into()), None);
         for chance in [0, 255] {
             assert_eq!(unreachable.pause(0, chance), PAUSE);
             assert!((PAUSE..2 * PAUSE).contains(&unreachable.pause(1, chance)));
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_ordered_before_the_present_certificates_were_read() {
+    fn nothing_is_ordered_before_the_current_certificates_were_read() {
         let file = "[[site]]\ngroup = \"app\"\n[[listener]]\nname = \"web\"\n\
             address = \"127.0.0.1:80\"\n\
                     [[group]]\nname = \"app\"\nbackends = [\"127.0.0.1:1\"]\n\

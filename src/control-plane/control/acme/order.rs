@@ -1,5 +1,5 @@
-//! Obtains one certificate from an ACME authority: registers an account if there is none, answers
-//! the challenges for the names, and fetches the certificate.
+//! Obtains one certificate from an ACME CA: registers an account if there is none, completes the
+//! challenges for the names, and fetches the certificate.
 
 use std::time::Duration;
 
@@ -37,20 +37,20 @@ pub(super) enum OrderError {
     /// Another node has changed the order.
     #[error("another node orders it")]
     Elsewhere,
-    /// The authority did not respond, or the state of the order could not be stored. The order can
-    /// be continued.
+    /// The CA did not respond, or the state of the order could not be stored. The order can be
+    /// continued.
     #[error("{0:.REASON_MAX$}")]
     Failed(String),
-    /// The authority has refused the order.
+    /// The CA has rejected the order.
     #[error("{0:.REASON_MAX$}")]
-    Refused(String),
+    Rejected(String),
 }
 
 impl From<Error> for OrderError {
     fn from(error: Error) -> OrderError {
         match error {
             Error::Api(problem) if is_outage(&problem) => OrderError::Failed(explained(&problem)),
-            Error::Api(problem) => OrderError::Refused(explained(&problem)),
+            Error::Api(problem) => OrderError::Rejected(explained(&problem)),
             error => OrderError::Failed(error.to_string()),
         }
     }
@@ -89,8 +89,8 @@ pub(super) struct OrderAttempt<'a> {
 
 impl<'a> OrderAttempt<'a> {
     pub(super) fn new(orders: &'a OrderSettings, records: &'a Records) -> OrderAttempt<'a> {
-        let authorities = orders.files.authorities.get(&orders.settings.ca_file);
-        let tls = ClientTls::new(&GroupTls::default(), authorities, None);
+        let ca_bundles = orders.files.ca_bundles.get(&orders.settings.ca_file);
+        let tls = ClientTls::new(&GroupTls::default(), ca_bundles, None);
         OrderAttempt {
             orders,
             records,
@@ -136,7 +136,7 @@ impl<'a> OrderAttempt<'a> {
         self.accept(wanted, &chain, &private_key)
     }
 
-    /// Checks that a new certificate is usable before it replaces the present one.
+    /// Checks that a new certificate is usable before it replaces the current one.
     fn accept(&self, wanted: &Wanted, chain: &str, key: &str) -> Result<Section, OrderError> {
         let problem = match Certificate::from_pem(chain.as_bytes(), key.as_bytes()) {
             Err(error) => format!("cannot be used: {error}"),
@@ -156,7 +156,7 @@ impl<'a> OrderAttempt<'a> {
                 ]));
             }
         };
-        Err(OrderError::Refused(format!(
+        Err(OrderError::Rejected(format!(
             "the CA has issued a certificate that {problem}"
         )))
     }
@@ -224,11 +224,11 @@ impl<'a> OrderAttempt<'a> {
             let challenge = kind.clone().and_then(|kind| authorization.challenge(kind));
             let Some((challenge, kind)) = challenge.zip(kind) else {
                 let why = format!("the CA offers no challenge for {name} that weir supports");
-                return Err(OrderError::Refused(why));
+                return Err(OrderError::Rejected(why));
             };
             if name.len().max(challenge.token.len()) > CHALLENGE_BYTES_MAX {
                 let why = format!("the CA's challenge is too long, for {name}");
-                return Err(OrderError::Refused(why));
+                return Err(OrderError::Rejected(why));
             }
             let response = challenge.key_authorization().as_str().to_owned();
             challenges.push([name, challenge.token.clone(), response]);
@@ -305,7 +305,7 @@ fn bounded_authorizations(
     let count = order.state().authorizations.len();
     if count > names {
         let why = format!("the CA demands {count} authorizations for {names} names");
-        return Err(OrderError::Refused(why));
+        return Err(OrderError::Rejected(why));
     }
     Ok(order.authorizations())
 }
@@ -325,10 +325,10 @@ async fn explain_failure(order: &mut Order, wanted: &Wanted) -> OrderError {
                 .find_map(|challenge| challenge.error.as_ref())
         {
             let why = format!("the CA cannot verify {name}: {}", explained(problem));
-            return OrderError::Refused(why);
+            return OrderError::Rejected(why);
         }
     }
-    OrderError::Refused("the CA could not verify the names".to_owned())
+    OrderError::Rejected("the CA could not verify the names".to_owned())
 }
 
 #[cfg(test)]
@@ -339,7 +339,7 @@ mod tests {
 
     use super::*;
 
-    /// An authority that responds with the same object to every request.
+    /// A CA that responds with the same object to every request.
     struct Fixed(Value);
 
     impl HttpClient for Fixed {
@@ -356,9 +356,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_order_with_more_authorizations_than_names_is_refused() {
+    async fn an_order_with_more_authorizations_than_names_is_rejected() {
         let url = "https://a.test/";
-        let authority = Fixed(json!({
+        let ca = Fixed(json!({
             "newNonce": url, "newAccount": url, "newOrder": url, "finalize": url,
             "status": "pending", "authorizations": [url, url],
         }));
@@ -367,11 +367,11 @@ mod tests {
             terms_of_service_agreed: true,
             only_return_existing: false,
         };
-        let account = Account::builder_with_http(Box::new(authority));
+        let account = Account::builder_with_http(Box::new(ca));
         let (account, _) = account.create(&asked, url.to_owned(), None).await.unwrap();
         let mut order = account.new_order(&NewOrder::new(&[])).await.unwrap();
         assert!(bounded_authorizations(&mut order, 2).is_ok());
-        let refused = bounded_authorizations(&mut order, 1).err().unwrap();
-        assert!(matches!(refused, OrderError::Refused(_)), "{refused}");
+        let rejected = bounded_authorizations(&mut order, 1).err().unwrap();
+        assert!(matches!(rejected, OrderError::Rejected(_)), "{rejected}");
     }
 }

@@ -30,7 +30,7 @@ const STORAGE_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of attempts to write if something else changes the configuration.
 const TRIES_MAX: usize = 8;
 
-/// Longest wait until the workers, and then the other nodes, can answer the challenges of an order.
+/// Longest wait until the workers, and then the other nodes, can serve the challenges of an order.
 const ADOPTED_WITHIN: Duration = Duration::from_secs(60);
 
 /// The storage for the state of orders.
@@ -72,10 +72,10 @@ impl Records {
 
     /// Removes certificates that no site needs any more.
     pub(super) async fn remove(&self, names: &[&str]) {
-        let present = self.handle.snapshot();
+        let current = self.handle.snapshot();
         let paths = names.iter().map(|name| Family::Certificates.member(name));
         let ops: Vec<Operation> = paths
-            .filter(|path| present.document.contains(path))
+            .filter(|path| current.document.contains(path))
             .map(|path| Operation::Delete { path })
             .collect();
         if ops.is_empty() {
@@ -83,7 +83,7 @@ impl Records {
         }
         // An operator may begin to use one of them.
         let conditions = ChangeConditions {
-            epochs: Some(vec![present.epoch]),
+            epochs: Some(vec![current.epoch]),
             ..ChangeConditions::by(AUTHOR)
         };
         let removed = match self.handle.change(ops, conditions).await {
@@ -118,7 +118,7 @@ impl Records {
         self.save(&made.after).await
     }
 
-    /// Writes the state of an order, and waits until every node can answer its challenges.
+    /// Writes the state of an order, and waits until every node can serve its challenges.
     pub(super) async fn publish(
         &self,
         wanted: &Wanted,
@@ -150,8 +150,8 @@ impl Records {
     async fn claim(&self, wanted: &Wanted, keys: Section) -> Result<Arc<Snapshot>, OrderError> {
         let path = Family::Certificates.member(&wanted.name);
         for _ in 0..TRIES_MAX {
-            let present = self.handle.snapshot();
-            let written = present
+            let current = self.handle.snapshot();
+            let written = current
                 .document
                 .value(&path)
                 .and_then(|value| value.get("order"));
@@ -159,10 +159,10 @@ impl Records {
                 return Err(OrderError::Elsewhere);
             }
             let conditions = ChangeConditions {
-                epochs: Some(vec![present.epoch]),
+                epochs: Some(vec![current.epoch]),
                 ..ChangeConditions::by(AUTHOR)
             };
-            let ops = vec![writing(wanted, keys.clone(), &present.document)];
+            let ops = vec![writing(wanted, keys.clone(), &current.document)];
             match self.handle.change(ops, conditions).await {
                 Ok(made) => {
                     self.save(&made.after).await?;
@@ -205,9 +205,9 @@ fn next_node<'n>(nodes: impl Iterator<Item = &'n str>, failures: u32) -> Option<
 
 /// Returns the operation that writes keys of an ordered certificate. That of a site's host gets its
 /// object with the first of them.
-fn writing(wanted: &Wanted, keys: Section, present: &Document) -> Operation {
+fn writing(wanted: &Wanted, keys: Section, current: &Document) -> Operation {
     let path = Family::Certificates.member(&wanted.name);
-    if !wanted.is_automatic || present.contains(&path) {
+    if !wanted.is_automatic || current.contains(&path) {
         return Operation::Patch { path, value: keys };
     }
     let mut value = automatic_certificate(&wanted.name);

@@ -14,7 +14,7 @@ use super::order::OrderError;
 
 /// The initial and maximum delay between attempts after the CA has rejected the order. Let's
 /// Encrypt allows five failures an hour for each name.
-const REFUSED_PAUSES: [Duration; 2] = [Duration::from_secs(300), Duration::from_secs(12 * 3600)];
+const REJECTED_PAUSES: [Duration; 2] = [Duration::from_secs(300), Duration::from_secs(12 * 3600)];
 
 /// The initial and maximum delay after other failures, such as an unresponsive CA.
 const FAILED_PAUSES: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(600)];
@@ -100,7 +100,7 @@ impl Wanted {
     pub(super) fn new(
         config: &CertificateConfig,
         directory: &str,
-        present: Option<Arc<Certificate>>,
+        current: Option<Arc<Certificate>>,
     ) -> Wanted {
         let mut state = OrderState::from_certificate(config);
         if state.directory != directory {
@@ -119,9 +119,9 @@ impl Wanted {
             renewal: Duration::ZERO,
         };
         let is_from_there = config.directory.as_deref() == Some(directory);
-        let present =
-            present.filter(|certificate| is_from_there && wanted.is_complete(certificate));
-        wanted.renewal = present.map_or(Duration::ZERO, |present| renewal_time(&present));
+        let current =
+            current.filter(|certificate| is_from_there && wanted.is_complete(certificate));
+        wanted.renewal = current.map_or(Duration::ZERO, |current| renewal_time(&current));
         wanted
     }
 
@@ -177,7 +177,11 @@ impl Wanted {
         chance: [u8; 1],
     ) -> OrderState {
         let failures = self.state.failures.saturating_add(1);
-        let pause = pause(matches!(error, OrderError::Refused(_)), failures, chance[0]);
+        let pause = pause(
+            matches!(error, OrderError::Rejected(_)),
+            failures,
+            chance[0],
+        );
         let demanded = retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
         let mut state = OrderState {
             failures,
@@ -185,7 +189,7 @@ impl Wanted {
             error: Some(error.to_string()),
             ..self.state.clone()
         };
-        if matches!(error, OrderError::Refused(_)) {
+        if matches!(error, OrderError::Rejected(_)) {
             state.url = None;
             state.private_key = None;
             state.challenges.clear();
@@ -202,9 +206,9 @@ pub(super) fn renewal_time(certificate: &Certificate) -> Duration {
 
 /// Returns the pause after a failure. It doubles with each failure in a row, up to a maximum, and
 /// varies by up to a quarter with `chance`.
-pub(super) fn pause(is_refused: bool, failures: u32, chance: u8) -> Duration {
-    let [first, max] = if is_refused {
-        REFUSED_PAUSES
+pub(super) fn pause(is_rejected: bool, failures: u32, chance: u8) -> Duration {
+    let [first, max] = if is_rejected {
+        REJECTED_PAUSES
     } else {
         FAILED_PAUSES
     };
@@ -231,14 +235,14 @@ mod tests {
     }
 
     #[test]
-    fn failures_back_off_up_to_a_maximum_and_wait_as_long_as_the_authority_demands() {
-        for (is_refused, [first, max]) in [(true, REFUSED_PAUSES), (false, FAILED_PAUSES)] {
-            assert!(pause(is_refused, 1, 0) >= first * 3 / 4);
-            assert!(pause(is_refused, 1, 255) < first * 5 / 4);
-            assert!(pause(is_refused, 2, 128) == 2 * pause(is_refused, 1, 128));
-            assert_eq!(pause(is_refused, u32::MAX, 128), max);
+    fn failures_back_off_up_to_a_maximum_and_wait_as_long_as_the_ca_demands() {
+        for (is_rejected, [first, max]) in [(true, REJECTED_PAUSES), (false, FAILED_PAUSES)] {
+            assert!(pause(is_rejected, 1, 0) >= first * 3 / 4);
+            assert!(pause(is_rejected, 1, 255) < first * 5 / 4);
+            assert!(pause(is_rejected, 2, 128) == 2 * pause(is_rejected, 1, 128));
+            assert_eq!(pause(is_rejected, u32::MAX, 128), max);
         }
-        let (error, now) = (OrderError::Refused("no".into()), 100 * DAY);
+        let (error, now) = (OrderError::Rejected("no".into()), 100 * DAY);
         let demanding = |wait| {
             let state = wanted(None).after_failure(&error, Some(wait), now, [0]);
             Duration::from_secs(state.again) - now
@@ -250,7 +254,7 @@ mod tests {
     #[test]
     fn a_failure_delays_the_next_order_until_the_names_change() {
         let state =
-            wanted(None).after_failure(&OrderError::Refused("no".into()), None, 100 * DAY, [0]);
+            wanted(None).after_failure(&OrderError::Rejected("no".into()), None, 100 * DAY, [0]);
         let text = state.to_keys()["order"].as_str().unwrap().to_owned();
         let again = wanted(Some(&text));
         assert_eq!(again.state.failures, 1);
@@ -264,11 +268,11 @@ mod tests {
     }
 
     #[test]
-    fn an_order_goes_on_after_a_failure_unless_it_was_refused() {
+    fn an_order_goes_on_after_a_failure_unless_it_was_rejected() {
         let mut wanted = wanted(None);
         wanted.state.url = Some("https://a.test/order/1".to_owned());
         let after = |error| wanted.after_failure(&error, None, DAY, [0]).url;
         assert_eq!(after(OrderError::Failed("late".into())), wanted.state.url);
-        assert_eq!(after(OrderError::Refused("no".into())), None);
+        assert_eq!(after(OrderError::Rejected("no".into())), None);
     }
 }

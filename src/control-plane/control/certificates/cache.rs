@@ -88,14 +88,14 @@ impl<T: Clone + Send + Sync> Cache<T> {
 
     /// Reads the `wanted` files that are not in use, and returns their errors. With `of_all`,
     /// returns the errors of all `wanted` files, but adopts no content.
-    pub(super) fn mistakes<'w>(
+    pub(super) fn errors<'w>(
         &mut self,
         wanted: impl Iterator<Item = &'w Paths>,
         of_all: bool,
         read: impl Fn(&Paths) -> Result<T, String> + Sync,
     ) -> Vec<String> {
         if of_all {
-            return self.present_mistakes(wanted.collect(), read);
+            return self.current_errors(wanted.collect(), read);
         }
         let new: Vec<&Paths> = wanted
             .filter(|paths| self.0.get(*paths).is_none_or(|file| !file.is_used))
@@ -106,7 +106,7 @@ impl<T: Clone + Send + Sync> Cache<T> {
             .collect()
     }
 
-    fn present_mistakes(
+    fn current_errors(
         &self,
         wanted: Vec<&Paths>,
         read: impl Fn(&Paths) -> Result<T, String> + Sync,
@@ -241,10 +241,10 @@ mod tests {
         fs::write(&paths[0][0], "good").unwrap();
         let mut cache = Cache::default();
         cache.read(paths.iter(), &None, read);
-        assert!(cache.mistakes(paths.iter(), true, read).is_empty());
+        assert!(cache.errors(paths.iter(), true, read).is_empty());
         fs::write(&paths[0][0], "bad").unwrap();
-        assert!(cache.mistakes(paths.iter(), false, read).is_empty());
-        let found = cache.mistakes(paths.iter(), true, read);
+        assert!(cache.errors(paths.iter(), false, read).is_empty());
+        let found = cache.errors(paths.iter(), true, read);
         assert!(
             found.len() == 1 && found[0].ends_with("a: is damaged"),
             "{found:?}"

@@ -44,12 +44,12 @@ impl ExpiryWarnings {
     /// Logs warnings about what expires soon, up to a maximum number. They are repeated once a day,
     /// and whenever another certificate or list is about to expire.
     pub(super) fn update(&mut self, files: &TlsFiles, now: Duration) {
-        for text in self.texts(files, now) {
+        for text in self.strings(files, now) {
             tracing::warn!("{text}");
         }
     }
 
-    fn texts(&mut self, files: &TlsFiles, now: Duration) -> Vec<String> {
+    fn strings(&mut self, files: &TlsFiles, now: Duration) -> Vec<String> {
         let before = std::mem::replace(&mut self.soon, expiring(files, now));
         let is_known = self.soon.keys().all(|place| before.contains_key(place));
         if is_known && now < self.logged + WARN_EVERY {
@@ -84,18 +84,18 @@ pub fn expiry_warnings(files: &TlsFiles, now: Duration) -> Vec<ExpiryWarning> {
 fn format_warnings(soon: &BTreeMap<Arc<str>, Expiring>, now: Duration) -> Vec<String> {
     let mut soon: Vec<_> = soon.iter().map(|(place, it)| (it, place)).collect();
     soon.sort();
-    let mut texts: Vec<String> = soon
+    let mut strings: Vec<String> = soon
         .iter()
         .take(WARNINGS_MAX)
         .map(|(it, place)| it.warning(place, now))
         .collect();
     if soon.len() > WARNINGS_MAX {
         let more = soon.len() - WARNINGS_MAX;
-        texts.push(format!(
+        strings.push(format!(
             "{more} more certificates expire soon: see weir ctl certificate list"
         ));
     }
-    texts
+    strings
 }
 
 impl Expiring {
@@ -148,13 +148,13 @@ mod tests {
     use std::path::PathBuf;
 
     use super::*;
-    use weir_fixtures::certificates::Authority;
+    use weir_fixtures::certificates::Ca;
     use weir_tls::Revocations;
 
     #[test]
     fn warnings_begin_before_a_revocation_list_expires_and_are_repeated_daily() {
         // From 2020 to 2024.
-        let list = Authority::new().revoke_until(2024, &[]);
+        let list = Ca::new().revoke_until(2024, &[]);
         let list = Revocations::from_pem(list.as_bytes()).unwrap();
         let files = TlsFiles {
             revocations: [(PathBuf::from("/crl"), list)].into(),
@@ -162,7 +162,7 @@ mod tests {
         };
         let year = |year: u64| Duration::from_secs((year - 1970) * 31_556_952);
         let mut warnings = ExpiryWarnings::default();
-        let mut first = |now| warnings.texts(&files, now).first().cloned();
+        let mut first = |now| warnings.strings(&files, now).first().cloned();
         assert_eq!(first(year(2022)), None);
         let soon = first(year(2023) + 9 * WARN_EVERY).unwrap();
         assert!(soon.contains("/crl expires in 35"), "{soon}");

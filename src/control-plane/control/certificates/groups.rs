@@ -21,7 +21,7 @@ pub(super) fn client_identities(config: &Config) -> BTreeSet<Paths> {
 }
 
 /// Returns the `issuers` together with the CAs that are used to verify backends.
-pub(super) fn all_authorities(
+pub(super) fn ca_paths(
     config: &Config,
     issuers: &BTreeSet<Option<PathBuf>>,
 ) -> BTreeSet<Option<PathBuf>> {

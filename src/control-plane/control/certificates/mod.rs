@@ -34,7 +34,7 @@ pub use watch::CertificateWatch;
 use weir_config::{CertificateConfig, Config};
 use weir_runtime::fs::watch::ChangedNames;
 use weir_tls::{
-    Authorities, Certificate, CertificateOrigin, CertificateSource, Challenge, Challenges,
+    CaBundle, Certificate, CertificateOrigin, CertificateSource, Challenge, Challenges,
     Revocations, TlsFiles,
 };
 
@@ -53,7 +53,7 @@ const DIRECTORY_MAX: usize = 100_000;
 const LOOKUPS_MAX: usize = 100;
 
 /// The files in which Linux distributions keep their trusted CA certificates.
-const SYSTEM_AUTHORITIES: [&str; 4] = [
+const SYSTEM_CA_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/cert.pem",
@@ -103,7 +103,7 @@ pub struct CertificatePlaces {
     /// The CAs for verifying clients, and those for verifying the ACME server.
     issuers: BTreeSet<Option<PathBuf>>,
     /// All CAs: the issuers, and the CAs for verifying backends.
-    authorities: BTreeSet<Option<PathBuf>>,
+    ca_bundles: BTreeSet<Option<PathBuf>>,
     revocations: BTreeSet<PathBuf>,
 }
 
@@ -131,7 +131,7 @@ impl CertificatePlaces {
             challenges: acme::pending_challenges(config),
             directory: config.tls.certificate_directory.clone(),
             identities: groups::client_identities(config),
-            authorities: groups::all_authorities(config, &issuers),
+            ca_bundles: groups::ca_paths(config, &issuers),
             issuers,
             revocations: config
                 .client_auths()
@@ -169,8 +169,8 @@ impl CertificatePlaces {
     }
 
     /// Returns the CA files, each with the path under which [`TlsFiles`] looks it up.
-    fn authority_files(&self) -> Vec<(&Option<PathBuf>, Paths)> {
-        let files = self.authorities.iter();
+    fn ca_files(&self) -> Vec<(&Option<PathBuf>, Paths)> {
+        let files = self.ca_bundles.iter();
         files
             .map(|file| (file, vec![ca_file_or_default(file)]))
             .collect()
@@ -277,7 +277,7 @@ struct Memory {
     certificates: Cache<Arc<Certificate>>,
     stored: StoredCache,
     identities: Cache<Arc<Certificate>>,
-    authorities: Cache<Authorities>,
+    ca_bundles: Cache<CaBundle>,
     revocations: Cache<Revocations>,
 }
 
@@ -292,28 +292,28 @@ impl CertificateReader {
     /// Reads the TLS files that a configuration adds, except those in a directory, and returns what
     /// is wrong with them. Blocks until all are read, or the file system stops responding.
     #[must_use]
-    pub fn mistakes(&self, config: &Config) -> Vec<String> {
+    pub fn errors(&self, config: &Config) -> Vec<String> {
         let places = CertificatePlaces::from_config(config);
-        self.mistakes_at(places, false)
+        self.errors_at(places, false)
     }
 
     /// Reads the certificates in a directory and returns their errors. A node starts despite such
     /// errors, but does not take over from another process.
     #[must_use]
-    pub fn mistakes_in_directory(&self, config: &Config) -> Vec<String> {
-        self.mistakes_at(CertificatePlaces::directory_only(config), false)
+    pub fn errors_in_directory(&self, config: &Config) -> Vec<String> {
+        self.errors_at(CertificatePlaces::directory_only(config), false)
     }
 
-    /// Same as [`CertificateReader::mistakes_in_directory`], but for all certificates there,
+    /// Same as [`CertificateReader::errors_in_directory`], but for all certificates there,
     /// including those in use.
-    pub fn present_mistakes_in_directory(&self, config: &Config) -> Vec<String> {
-        self.mistakes_at(CertificatePlaces::directory_only(config), true)
+    pub fn current_errors_in_directory(&self, config: &Config) -> Vec<String> {
+        self.errors_at(CertificatePlaces::directory_only(config), true)
     }
 
-    /// Same as [`CertificateReader::mistakes`], but for all TLS files, including those in use.
+    /// Same as [`CertificateReader::errors`], but for all TLS files, including those in use.
     /// Parses only files that have changed.
-    pub fn present_mistakes(&self, config: &Config) -> Vec<String> {
-        self.mistakes_at(CertificatePlaces::from_config(config), true)
+    pub fn current_errors(&self, config: &Config) -> Vec<String> {
+        self.errors_at(CertificatePlaces::from_config(config), true)
     }
 
     /// Reads the TLS files of a configuration. Blocks until all are read, or the file system stops
@@ -327,9 +327,9 @@ impl CertificateReader {
         read.ok().flatten().unwrap_or_default()
     }
 
-    fn mistakes_at(&self, places: CertificatePlaces, of_all: bool) -> Vec<String> {
+    fn errors_at(&self, places: CertificatePlaces, of_all: bool) -> Vec<String> {
         let found =
-            self.use_memory(move |memory, progress| memory.mistakes(&places, of_all, progress));
+            self.use_memory(move |memory, progress| memory.errors(&places, of_all, progress));
         found.unwrap_or_else(|error| vec![format!("cannot read the certificates: {error}")])
     }
 
@@ -343,16 +343,16 @@ impl CertificateReader {
         }
         let memory = Arc::clone(&self.memory);
         let checking = tokio::task::spawn_blocking(move || {
-            let (usable, mistakes) = check_certificates(written);
+            let (usable, errors) = check_certificates(written);
             // Usable certificates are not parsed again when the change takes effect.
             if let Some(mut memory) = memory.try_lock() {
                 memory.stored.extend(usable);
             }
-            mistakes
+            errors
         });
         match checking.await {
-            Ok(mistakes) if mistakes.is_empty() => Ok(()),
-            Ok(mistakes) => Err(ChangeError::Invalid(mistakes)),
+            Ok(errors) if errors.is_empty() => Ok(()),
+            Ok(errors) => Err(ChangeError::Invalid(errors)),
             Err(error) => Err(ChangeError::Machine(error.to_string())),
         }
     }
@@ -427,7 +427,7 @@ impl Memory {
         }
         self.read_directory(&places);
         let inside = std::mem::take(&mut self.inside);
-        let authorities = places.authority_files();
+        let ca_bundles = places.ca_files();
         let revocations = places.revocation_files();
         let batch = self.batch(progress);
         let mut is_new = !Arc::ptr_eq(&self.places, &places) && self.places != places;
@@ -441,8 +441,8 @@ impl Memory {
             .identities
             .read(identities, changed, |paths| batch.read(paths));
         batch.finish();
-        let paths = authorities.iter().map(|(_, paths)| paths);
-        is_new |= self.authorities.read(paths, changed, read_authorities);
+        let paths = ca_bundles.iter().map(|(_, paths)| paths);
+        is_new |= self.ca_bundles.read(paths, changed, read_ca_bundle);
         is_new |= self
             .revocations
             .read(revocations.iter(), changed, read_revocations);
@@ -457,9 +457,9 @@ impl Memory {
                 .iter()
                 .filter_map(|paths| Some((paths[0].clone(), self.identities.value(paths)?)))
                 .collect(),
-            authorities: authorities
+            ca_bundles: ca_bundles
                 .iter()
-                .filter_map(|(key, paths)| Some(((*key).clone(), self.authorities.value(paths)?)))
+                .filter_map(|(key, paths)| Some(((*key).clone(), self.ca_bundles.value(paths)?)))
                 .collect(),
             revocations: revocations
                 .iter()
@@ -472,33 +472,32 @@ impl Memory {
     }
 
     /// Returns what is wrong with the files not in use yet, or with all files if `of_all` is set.
-    fn mistakes(
+    fn errors(
         &mut self,
         places: &CertificatePlaces,
         of_all: bool,
         progress: &ReportProgress,
     ) -> Vec<String> {
         let batch = self.batch(progress);
-        let authority_files = places.authority_files();
+        let ca_files = places.ca_files();
         // weir can start without the system's CA bundle.
-        let authorities = authority_files
+        let ca_bundles = ca_files
             .iter()
             .filter(|(file, _)| file.is_some())
             .map(|(_, paths)| paths);
         let revocations = places.revocation_files();
         let identities = places.identities.iter();
-        let mistakes = [
+        let errors = [
             self.certificates
-                .mistakes(places.files(), of_all, |paths| batch.read(paths)),
+                .errors(places.files(), of_all, |paths| batch.read(paths)),
             self.identities
-                .mistakes(identities, of_all, |paths| batch.read(paths)),
-            self.authorities
-                .mistakes(authorities, of_all, read_authorities),
+                .errors(identities, of_all, |paths| batch.read(paths)),
+            self.ca_bundles.errors(ca_bundles, of_all, read_ca_bundle),
             self.revocations
-                .mistakes(revocations.iter(), of_all, read_revocations),
+                .errors(revocations.iter(), of_all, read_revocations),
         ];
         batch.finish();
-        mistakes.concat()
+        errors.concat()
     }
 
     fn batch<'p>(&self, progress: &'p ReportProgress) -> CertificateBatch<'p> {
@@ -563,7 +562,7 @@ impl Memory {
         names: &BTreeSet<OsString>,
     ) -> Option<Vec<Paths>> {
         let mut others = places
-            .authorities
+            .ca_bundles
             .iter()
             .flatten()
             .chain(&places.revocations)
@@ -641,14 +640,14 @@ impl Memory {
     fn log_errors(&mut self) {
         self.certificates.log_errors();
         self.identities.log_errors();
-        self.authorities.log_errors();
+        self.ca_bundles.log_errors();
         self.revocations.log_errors();
     }
 
     fn has_new_errors(&self) -> bool {
         self.certificates.has_new_errors()
             || self.identities.has_new_errors()
-            || self.authorities.has_new_errors()
+            || self.ca_bundles.has_new_errors()
             || self.revocations.has_new_errors()
     }
 
@@ -709,8 +708,8 @@ pub fn directory_warnings(config: &Config) -> Vec<String> {
 /// Returns the given CA file, or the system's CA bundle if none is given.
 fn ca_file_or_default(file: &Option<PathBuf>) -> PathBuf {
     file.clone().unwrap_or_else(|| {
-        let mut known = SYSTEM_AUTHORITIES.iter().map(PathBuf::from);
-        let first = PathBuf::from(SYSTEM_AUTHORITIES[0]);
+        let mut known = SYSTEM_CA_BUNDLES.iter().map(PathBuf::from);
+        let first = PathBuf::from(SYSTEM_CA_BUNDLES[0]);
         known.find(|path| path.exists()).unwrap_or(first)
     })
 }
@@ -726,14 +725,14 @@ fn certificate_source(file: &KnownFile<Arc<Certificate>>) -> CertificateSource {
     }
 }
 
-fn read_authorities(paths: &Paths) -> Result<Authorities, String> {
+fn read_ca_bundle(paths: &Paths) -> Result<CaBundle, String> {
     let path = &paths[0];
-    if path == Path::new(SYSTEM_AUTHORITIES[0]) && !path.exists() {
+    if path == Path::new(SYSTEM_CA_BUNDLES[0]) && !path.exists() {
         let error = "this system has no CA certificates, so weir can neither order certificates \
                      nor verify backends; install ca-certificates, or set ca_file";
         return Err(error.to_owned());
     }
-    Authorities::from_pem(&read(path)?)
+    CaBundle::from_pem(&read(path)?)
 }
 
 fn read_revocations(paths: &Paths) -> Result<Revocations, String> {
@@ -797,7 +796,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ordered_certificate_serves_no_name_that_its_authority_has_added() {
+    async fn ordered_certificate_serves_no_name_that_its_ca_has_added() {
         let (certificate, key) = self_signed(&["www.test", "bank.test"]).unwrap();
         let text = format!(
             "[[listener]]\nname = \"web\"\naddress = \"127.0.0.1:1\"\n\

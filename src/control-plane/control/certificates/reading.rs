@@ -99,7 +99,7 @@ mod tests {
     use weir_tls::self_signed;
 
     #[test]
-    fn certificates_of_more_than_a_gibibyte_are_refused() {
+    fn certificates_of_more_than_a_gibibyte_are_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.pem");
         let issued = self_signed(&["a.test"]).unwrap();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use weir_config::{ClientAuth, Config, GroupTls, SiteCertificate, SiteConfig};
 
 use super::CertificatePlaces;
-use super::groups::{all_authorities, client_identities};
+use super::groups::{ca_paths, client_identities};
 
 impl CertificatePlaces {
     /// Returns the places for a configuration that follows `before`, whose places are `known`.
@@ -34,7 +34,7 @@ impl CertificatePlaces {
 
     fn cover_groups(&self, config: &Config) -> bool {
         self.identities == client_identities(config)
-            && self.authorities == all_authorities(config, &self.issuers)
+            && self.ca_bundles == ca_paths(config, &self.issuers)
     }
 
     /// Reports whether the sites that differ name no new file for the certificates of clients, and
@@ -84,10 +84,10 @@ fn added_group_tls<'c>(config: &'c Config, other: &'c Config) -> Vec<&'c GroupTl
 
 /// Reports whether the sites that differ name the same certificates for the same hosts.
 fn has_same_sites(before: &Config, after: &Config) -> bool {
-    let former = with_places(before, after);
-    let present = with_places(after, before);
-    former.len() == present.len()
-        && former.into_iter().zip(present).all(|(one, other)| {
+    let previous = with_places(before, after);
+    let current = with_places(after, before);
+    previous.len() == current.len()
+        && previous.into_iter().zip(current).all(|(one, other)| {
             (&one.hosts, &one.certificate) == (&other.hosts, &other.certificate)
         })
 }
@@ -195,19 +195,19 @@ mod tests {
                     }
                 }
                 let mut next = config(&sites, &groups);
-                for (site, former) in next.sites.iter_mut().zip(&before.sites) {
-                    if site == former {
-                        *site = Arc::clone(former);
+                for (site, previous) in next.sites.iter_mut().zip(&before.sites) {
+                    if site == previous {
+                        *site = Arc::clone(previous);
                     }
                 }
-                let former = Arc::clone(&places);
-                places = CertificatePlaces::after(&before, Arc::clone(&former), &next);
-                kept += usize::from(Arc::ptr_eq(&former, &places));
+                let previous = Arc::clone(&places);
+                places = CertificatePlaces::after(&before, Arc::clone(&previous), &next);
+                kept += usize::from(Arc::ptr_eq(&previous, &places));
                 let mut expected = CertificatePlaces::from_config(&next);
-                if places.orders && Arc::ptr_eq(&former, &places) {
+                if places.orders && Arc::ptr_eq(&previous, &places) {
                     expected.orders = true;
                     expected.issuers.insert(None);
-                    expected.authorities.insert(None);
+                    expected.ca_bundles.insert(None);
                 }
                 assert_eq!(*places, expected);
                 before = next;

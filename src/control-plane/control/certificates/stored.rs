@@ -83,8 +83,8 @@ impl StoredCache {
     }
 }
 
-/// Parses a certificate. An authority may have added names to those that were ordered. They are
-/// left out, because the certificate would be used for other sites.
+/// Parses a certificate. A CA may have added names to those that were ordered. They are left out,
+/// because the certificate would be used for other sites.
 fn parse(stored: &StoredCertificate) -> ParseOutcome {
     let text = &stored.certificate;
     let private_key = &stored.private_key.0;
@@ -119,11 +119,11 @@ pub(super) fn check_certificates(
 ) -> (Vec<(StoredCertificate, Arc<Certificate>)>, Vec<ObjectError>) {
     let parsed = parallel::map(&written, parse);
     let mut usable = Vec::new();
-    let mut mistakes = Vec::new();
+    let mut errors = Vec::new();
     for (stored, parsed) in written.into_iter().zip(parsed) {
         match parsed {
             Ok(found) => usable.push((stored, found)),
-            Err(error) => mistakes.push(ObjectError {
+            Err(error) => errors.push(ObjectError {
                 object: stored.place.parse().ok(),
                 field: "certificate".to_owned(),
                 problem: error.to_string(),
@@ -132,5 +132,5 @@ pub(super) fn check_certificates(
             }),
         }
     }
-    (usable, mistakes)
+    (usable, errors)
 }

@@ -91,12 +91,12 @@ impl CertificateWatch {
             self.orders.follow_sites(&self.config, config);
         }
         self.config.clone_from(config);
-        self.followed.send_if_modified(|present| {
-            let has_moved = !Arc::ptr_eq(&present.places, &places) && present.places != places;
+        self.followed.send_if_modified(|current| {
+            let has_moved = !Arc::ptr_eq(&current.places, &places) && current.places != places;
             if has_moved {
-                present.places = places;
+                current.places = places;
             }
-            present.files = Arc::clone(in_use);
+            current.files = Arc::clone(in_use);
             // A DNS lookup that began earlier may have brought older files back.
             has_moved || !Arc::ptr_eq(&*self.reader.latest.load(), in_use)
         });
@@ -164,7 +164,7 @@ async fn run(
 fn watched(places: &CertificatePlaces) -> Vec<PathBuf> {
     let files = places.files().flatten();
     let others = places
-        .authorities
+        .ca_bundles
         .iter()
         .flatten()
         .chain(&places.revocations)

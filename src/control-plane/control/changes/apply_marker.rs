@@ -79,7 +79,7 @@ impl ApplyMarker {
         }
     }
 
-    /// Records that the revision was applied or refused.
+    /// Records that the revision was applied or rejected.
     pub(crate) fn end(&mut self) {
         if self.applying.take().is_some() {
             self.write(None);

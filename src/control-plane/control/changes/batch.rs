@@ -1,9 +1,9 @@
 //! Requests that wait together are made together: one document, one table, one commit, one epoch.
 //!
 //! Each request is evaluated against the configuration after those before it, and has a result of
-//! its own. All results are sent after the commit, because a refusal may be due to a request before
-//! it. If a lookup, a listener or the store prevents a batch, its requests are repeated in halves,
-//! until the one that is the reason is alone. So it delays the others only by a few tables.
+//! its own. All results are sent after the commit, because a rejection may be due to a request
+//! before it. If a lookup, a listener or the store prevents a batch, its requests are repeated in
+//! halves, until the one that is the reason is alone. So it delays the others only by a few tables.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const EVALUATION_MAX: Duration = Duration::from_millis(100);
 /// Requests of the API that are made together.
 pub(super) struct ChangeBatch {
     requests: Vec<Change>,
-    /// For each request, the objects before it or the reason why it is refused.
+    /// For each request, the objects before it or the reason why it is rejected.
     results: Vec<Result<Document, ChangeError>>,
 }
 
@@ -54,11 +54,11 @@ impl ChangeBatch {
         self.requests
     }
 
-    /// Returns the configuration after all requests that are not refused; `None` if nothing would
+    /// Returns the configuration after all requests that are not rejected; `None` if nothing would
     /// differ. Requests that must wait for the next batch return to the `queue`.
     pub(super) fn evaluate(
         &mut self,
-        present: &ValidConfig,
+        current: &ValidConfig,
         snapshot: &Snapshot,
         queue: &mut ChangeQueue,
     ) -> Option<ValidConfig> {
@@ -71,7 +71,7 @@ impl ChangeBatch {
             if needs_epoch || !self.results.is_empty() && begun.elapsed() >= EVALUATION_MAX {
                 break;
             }
-            let before: &ValidConfig = next.as_ref().unwrap_or(present);
+            let before: &ValidConfig = next.as_ref().unwrap_or(current);
             let document = before.document.clone();
             self.results
                 .push(evaluate(request, before, snapshot).map(|after| {
@@ -83,9 +83,9 @@ impl ChangeBatch {
         next
     }
 
-    /// Makes `refusal` the result of every request.
-    pub(super) fn refuse_all(&mut self, refusal: &ChangeError) {
-        self.results = vec![Err(refusal.clone()); self.len()];
+    /// Makes `rejection` the result of every request.
+    pub(super) fn reject_all(&mut self, rejection: &ChangeError) {
+        self.results = vec![Err(rejection.clone()); self.len()];
     }
 
     /// Sends the results of a batch that is stored and published.
@@ -101,14 +101,14 @@ impl ChangeBatch {
     /// depends on the configuration, unless that `is_current` for them.
     pub(super) fn reply_unchanged(
         self,
-        present: &Arc<Snapshot>,
+        current: &Arc<Snapshot>,
         is_current: impl Fn(&Change) -> bool,
     ) -> Vec<Change> {
         let mut unsure = Vec::new();
         for (request, result) in self.requests.into_iter().zip(self.results) {
-            let is_final = matches!(&result, Err(refusal) if !refusal.depends_on_content());
+            let is_final = matches!(&result, Err(rejection) if !rejection.depends_on_content());
             if is_final || is_current(&request) {
-                reply(request, result, present);
+                reply(request, result, current);
             } else {
                 unsure.push(request);
             }

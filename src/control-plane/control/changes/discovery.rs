@@ -16,7 +16,7 @@ use weir_telemetry::stats::ControlStats;
 use weir_tls::{SelfSigned, TlsFiles};
 
 use crate::certificates::{CertificatePlaces, CertificateWatch};
-use crate::discovery::files::{BackendsFile, FileVersion, WatchedFiles, summarize_mistakes};
+use crate::discovery::files::{BackendsFile, FileVersion, WatchedFiles, summarize_errors};
 use crate::discovery::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
 use crate::discovery::resolver::{self, Asker, Follower, ROUND_TIMEOUT, Resolutions};
 use crate::health::HealthHandle;
@@ -139,10 +139,10 @@ impl Discovery {
         awaited > 0
     }
 
-    /// Returns the lookup for the configuration that follows the `present` one.
+    /// Returns the lookup for the configuration that follows the `current` one.
     pub(super) fn lookup(
         &self,
-        present: &Config,
+        current: &Config,
         next: &Config,
         names: LookedUpNames,
     ) -> ConfigLookup {
@@ -153,7 +153,7 @@ impl Discovery {
         }
         ConfigLookup {
             config: next.clone(),
-            places: CertificatePlaces::after(present, self.certificates.places(), next),
+            places: CertificatePlaces::after(current, self.certificates.places(), next),
             members,
             resolved: self.resolved.clone(),
             certificates: self.certificates.reader(),
@@ -162,8 +162,8 @@ impl Discovery {
     }
 
     /// Returns a resolver with the DNS settings of the `next` configuration.
-    pub(super) fn asker(&self, present: &Config, next: &Config) -> Asker {
-        if next.dns == present.dns {
+    pub(super) fn asker(&self, current: &Config, next: &Config) -> Asker {
+        if next.dns == current.dns {
             self.follower.asker()
         } else {
             Asker::new(&next.dns)
@@ -171,20 +171,20 @@ impl Discovery {
     }
 
     /// Logs what went wrong in the lookup for the `next` configuration.
-    pub(super) fn log_lookup(&mut self, found: &ResolvedConfig, present: &Config, next: &Config) {
+    pub(super) fn log_lookup(&mut self, found: &ResolvedConfig, current: &Config, next: &Config) {
         self.log_failures(&found.round);
         for reading in &found.readings {
             self.note_reading(reading, next);
         }
-        if self.members.is_empty() || present == next {
+        if self.members.is_empty() || current == next {
             return;
         }
         // Files that were read before may conflict with the new configuration.
         for (path, members) in &self.members {
-            let before: HashSet<Clash> = present.clashes(path, members).into_iter().collect();
+            let before: HashSet<Clash> = current.clashes(path, members).into_iter().collect();
             let mut clashes = next.clashes(path, members);
             clashes.retain(|clash| !before.contains(clash));
-            self.log_mistakes(&summarize_mistakes(&clashes, 0));
+            self.log_errors(&summarize_errors(&clashes, 0));
         }
     }
 
@@ -202,7 +202,7 @@ impl Discovery {
         resolved
     }
 
-    /// Makes the configuration of a lookup the present one.
+    /// Makes the configuration of a lookup the current one.
     pub(super) fn adopt(&mut self, found: ResolvedConfig, resolved: Resolved) {
         let config = &found.merged;
         if config.dns != self.merged.dns || !config.has_same_backend_names(&self.merged) {
@@ -273,7 +273,7 @@ impl Discovery {
     }
 
     /// Reports whether an event changes the CAs or their revocation lists.
-    pub(super) fn has_other_authorities(&self, event: &DiscoveryEvent) -> bool {
+    pub(super) fn has_other_cas(&self, event: &DiscoveryEvent) -> bool {
         matches!(event, DiscoveryEvent::Certificates(files)
             if files.with_sources(Vec::new()) != self.resolved.tls.files.with_sources(Vec::new()))
     }
@@ -386,21 +386,18 @@ impl Discovery {
         self.stamps.insert(reading.path.clone(), reading.stamp);
         match &reading.result {
             Ok(found) => {
-                self.log_mistakes(&summarize_mistakes(
-                    &config.clashes(&reading.path, found),
-                    0,
-                ));
+                self.log_errors(&summarize_errors(&config.clashes(&reading.path, found), 0));
             }
-            Err(mistakes) => self.log_mistakes(mistakes),
+            Err(errors) => self.log_errors(errors),
         }
     }
 
-    fn log_mistakes(&self, mistakes: &[String]) {
-        for mistake in mistakes {
-            tracing::error!("backends_file ignored: {mistake}");
+    fn log_errors(&self, errors: &[String]) {
+        for error in errors {
+            tracing::error!("backends_file ignored: {error}");
         }
         // Counted after logging, so that the reason is in the log once the counter rises.
-        if !mistakes.is_empty() {
+        if !errors.is_empty() {
             self.stats.file_failures.inc();
         }
     }

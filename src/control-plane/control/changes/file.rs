@@ -40,8 +40,8 @@ impl ReloadedFile {
     }
 
     /// Reads the file again, and returns it if it must be applied. With a persistent store it is
-    /// not, but its differences from the `present` objects cause warnings.
-    pub(super) fn read(&mut self, present: &Document) -> Option<Split> {
+    /// not, but its differences from the `current` objects cause warnings.
+    pub(super) fn read(&mut self, current: &Document) -> Option<Split> {
         let Some((split, config)) = reload::read(&self.path) else {
             self.reload_failed(&"the file has errors, which are in the log");
             return None;
@@ -50,14 +50,14 @@ impl ReloadedFile {
             return Some(split);
         }
         self.split = split;
-        self.warn_if_ignored(present);
+        self.warn_if_ignored(current);
         let logs = self.change_logs(&config);
         let token = self.change_token(&config);
         self.report([
             token,
             logs,
             self.restart_warning(&config),
-            self.surplus_warning(present),
+            self.surplus_warning(current),
         ]);
         None
     }
@@ -66,15 +66,15 @@ impl ReloadedFile {
         self.split = split;
     }
 
-    /// Reports a reload that has replaced the configuration `before` by the `present` one.
-    pub(super) fn reloaded(&mut self, before: &Snapshot, present: &ValidConfig) {
-        let logs = self.change_logs(&present.config);
-        let token = self.change_token(&present.config);
+    /// Reports a reload that has replaced the configuration `before` by the `current` one.
+    pub(super) fn reloaded(&mut self, before: &Snapshot, current: &ValidConfig) {
+        let logs = self.change_logs(&current.config);
+        let token = self.change_token(&current.config);
         self.report([
             token,
             logs,
-            undone_warning(&before.document, &present.document, &before.file),
-            self.restart_warning(&present.config),
+            undone_warning(&before.document, &current.document, &before.file),
+            self.restart_warning(&current.config),
         ]);
     }
 
@@ -120,8 +120,8 @@ impl ReloadedFile {
 
     /// Warns if the file was changed since it was applied. An operator who has done that may expect
     /// the changes to be in effect.
-    pub(super) fn warn_if_ignored(&self, present: &Document) {
-        if self.is_ignored(present) {
+    pub(super) fn warn_if_ignored(&self, current: &Document) {
+        if self.is_ignored(current) {
             let path = self.path.display();
             tracing::warn!(
                 "{path} has changed but is ignored, because [store] is in use; to apply the file, \
@@ -131,15 +131,15 @@ impl ReloadedFile {
     }
 
     /// Notices when a file that was ignored has been applied.
-    pub(super) fn follow(&self, present: &Document) {
+    pub(super) fn follow(&self, current: &Document) {
         if self.stats.file_ignored.read() > 0 {
-            self.is_ignored(present);
+            self.is_ignored(current);
         }
     }
 
     /// Reports whether the store lacks something that the file has, and shows that as a metric.
-    fn is_ignored(&self, present: &Document) -> bool {
-        let is_ignored = self.is_overridden && present.lacks(&self.split);
+    fn is_ignored(&self, current: &Document) -> bool {
+        let is_ignored = self.is_overridden && current.lacks(&self.split);
         self.stats.file_ignored.set(is_ignored.into());
         is_ignored
     }
@@ -155,12 +155,12 @@ impl ReloadedFile {
 
     /// Returns a warning if the store has objects that the file lacks. An operator who has removed
     /// them from the file may expect them to be gone.
-    fn surplus_warning(&self, present: &Document) -> Option<String> {
+    fn surplus_warning(&self, current: &Document) -> Option<String> {
         if self.document().members(&Family::Listeners).is_empty() {
             // The file leaves all objects to the store.
             return None;
         }
-        let names = listed(present.missing_in(self.document()))?;
+        let names = listed(current.missing_in(self.document()))?;
         let path = self.path.display();
         Some(format!(
             "[store] is in use and keeps what {path} does not have: {names}; to remove it, run \

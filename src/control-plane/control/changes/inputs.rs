@@ -38,10 +38,13 @@ impl Changes {
         }
     }
 
-    /// Refuses every change that waits, and closes the queue, because no more changes are made.
+    /// Rejects every change that waits, and closes the queue, because no more changes are made.
     pub(crate) fn close(mut self) {
-        let refusal = self.supervisor.mode().refusal();
-        Change::refuse_all(self.queue.close(), &refusal.unwrap_or(ChangeError::Ending));
+        let rejection = self.supervisor.mode().rejection();
+        Change::reject_all(
+            self.queue.close(),
+            &rejection.unwrap_or(ChangeError::Ending),
+        );
     }
 
     /// Waits for one input and handles it.
@@ -71,7 +74,7 @@ impl Changes {
             }
             (origin, earlier) = self.lookups.next(self.revision, has_repeated) => match earlier {
                 Ok(earlier) => self.process(origin, earlier).await,
-                Err(refusal) => self.refuse(origin, refusal).await,
+                Err(rejection) => self.reject(origin, rejection).await,
             },
             event = self.discovery.next(is_current), if mode.discovers() => self.found(event),
         }
@@ -94,7 +97,7 @@ impl Changes {
     }
 
     async fn reload(&mut self) {
-        if let Some(split) = self.file.read(&self.present.document) {
+        if let Some(split) = self.file.read(&self.current.document) {
             // A newer file replaces an older one that is still being resolved.
             self.lookups.cancel_reload();
             self.begin(ChangeOrigin::Reload(split)).await;
@@ -104,12 +107,12 @@ impl Changes {
     /// Publishes the current configuration with the discovery results, if they have changed.
     pub(super) fn found(&mut self, event: DiscoveryEvent) {
         let mode = self.supervisor.mode();
-        if mode == ChangeMode::Following && self.discovery.has_other_authorities(&event) {
+        if mode == ChangeMode::Following && self.discovery.has_other_cas(&event) {
             // Tunnels of a process that was replaced have no listener that would verify them again.
             let why = "CA certificates or revocation lists have changed".to_owned();
             self.supervisor.report_failure(why);
         }
-        if mode.is_closed() || !self.discovery.apply(event, self.present.served()) {
+        if mode.is_closed() || !self.discovery.apply(event, self.current.served()) {
             return;
         }
         if !self.tables.borrow_mut().has_room() {
@@ -119,8 +122,8 @@ impl Changes {
         let epoch = next.max(self.revision.epoch());
         let (config, resolved) = self.discovery.config();
         let prepared = self.tables.borrow_mut().prepare(config, resolved, epoch);
-        if let Err(refused) = prepared.and_then(|table| self.publish_table(table)) {
-            tracing::error!(%refused, "cannot publish discovered backends");
+        if let Err(rejected) = prepared.and_then(|table| self.publish_table(table)) {
+            tracing::error!(%rejected, "cannot publish discovered backends");
             self.discovery.publish_later();
         }
     }
@@ -135,9 +138,9 @@ impl Changes {
     ) -> io::Result<()> {
         let is_takeover = self.supervisor.mode() == ChangeMode::TakingOver;
         if let Some(gossip) = gossip && !is_takeover
-            && let Some(newer) = self.store.catch_up(gossip, &self.present.config).await
+            && let Some(newer) = self.store.catch_up(gossip, &self.current.config).await
             // If this node cannot serve the state, that is reported once it runs.
-            && let Some((document, config)) = self.store.read("etcd", &self.present, &newer)
+            && let Some((document, config)) = self.store.read("etcd", &self.current, &newer)
         {
             self.tables.borrow_mut().marker.begin(newer.revision);
             self.start_with(newer.revision, document, config, before);
@@ -145,14 +148,14 @@ impl Changes {
         }
         let mut states = states.into_iter();
         let mut state = states.next();
-        while let Err(refused) = self.publish_first(before, is_takeover).await {
-            state = Some(self.go_back(&mut states, before, &refused)?);
+        while let Err(rejected) = self.publish_first(before, is_takeover).await {
+            state = Some(self.go_back(&mut states, before, &rejected)?);
         }
         if let Some(newest) = self.store.started_with(state, self.revision) {
             // The revision is retried soon, and then the actual reason replaces this one.
             self.not_served(newest, "it could not be served at startup".to_owned());
         }
-        self.file.warn_if_ignored(&self.present.document);
+        self.file.warn_if_ignored(&self.current.document);
         Ok(())
     }
 
@@ -161,7 +164,7 @@ impl Changes {
         before: &HandedState,
         is_takeover: bool,
     ) -> Result<(), PlanError> {
-        let discovering = self.discovery.start(&self.present.config, is_takeover);
+        let discovering = self.discovery.start(&self.current.config, is_takeover);
         discovering.await;
         let epoch = self.handle.snapshot().epoch;
         let (config, resolved) = self.discovery.config();
@@ -173,7 +176,7 @@ impl Changes {
         }
         // The health state from another process must be in place before a worker chooses a backend.
         let health = self.handle.health();
-        health.adopt(&prepared.table, &self.present.document);
+        health.adopt(&prepared.table, &self.current.document);
         health.restore(&before.known);
         self.publish_table(prepared)
     }
@@ -184,23 +187,23 @@ impl Changes {
         &mut self,
         states: &mut impl Iterator<Item = Content>,
         before: &HandedState,
-        refused: &PlanError,
+        rejected: &PlanError,
     ) -> io::Result<Content> {
         let usable =
-            states.find_map(|state| Some((self.store.read("copy", &self.present, &state)?, state)));
+            states.find_map(|state| Some((self.store.read("copy", &self.current, &state)?, state)));
         // The old process of an upgrade would be the better one to serve.
         let usable = usable.filter(|(_, state)| state.revision.0 >= before.epoch.revision());
         let Some(((document, config), state)) = usable else {
-            let hint = match refused {
+            let hint = match rejected {
                 PlanError::Listen(_) if self.file.is_overridden => {
                     "; listeners come from [store]; to give this node other addresses, set \
                      `listen` in the file"
                 }
                 _ => "",
             };
-            return Err(io::Error::other(format!("{refused}{hint}")));
+            return Err(io::Error::other(format!("{rejected}{hint}")));
         };
-        tracing::error!(revision = %self.revision, error = %refused, serves = %state.revision,
+        tracing::error!(revision = %self.revision, error = %rejected, serves = %state.revision,
             "cannot serve this revision of the store, serving an earlier one");
         self.start_with(state.revision, document, config, before);
         Ok(state)
@@ -214,9 +217,9 @@ impl Changes {
         config: Config,
         before: &HandedState,
     ) {
-        let first = Snapshot::after(before, revision, &self.present.process, &document);
+        let first = Snapshot::after(before, revision, &self.current.process, &document);
         self.handle.replace(first);
         self.revision = revision;
-        (self.present.document, self.present.config) = (document, config);
+        (self.current.document, self.current.config) = (document, config);
     }
 }

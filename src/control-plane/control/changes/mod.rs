@@ -56,7 +56,7 @@ use supervision::SupervisorLink;
 
 /// Owns the configuration and its revision, and everything that changes them.
 pub(crate) struct Changes {
-    pub(crate) present: ValidConfig,
+    pub(crate) current: ValidConfig,
     pub(crate) revision: Revision,
     pub(crate) queue: ChangeQueue,
     pub(crate) lookups: Lookups,
@@ -101,7 +101,7 @@ enum ChangeOutcome {
     NeedsLookup(Box<(ValidConfig, ConfigLookup)>),
     /// It is in effect; this was the configuration before it.
     Published(Arc<Snapshot>),
-    /// Nothing would differ, or every request of the batch is refused.
+    /// Nothing would differ, or every request of the batch is rejected.
     Unchanged,
 }
 
@@ -109,7 +109,7 @@ enum ChangeOutcome {
 #[expect(clippy::large_enum_variant, reason = "a node has one of them")]
 enum PreparedChange {
     /// Only the states of these backends differ, which workers read beside the table. Setting them
-    /// before the commit was rejected: a `ready` that is refused would send requests to a backend
+    /// before the commit was rejected: a `ready` that is rejected would send requests to a backend
     /// in maintenance, and taking back a `maint` would begin a slow start.
     States(Vec<ObjectPath>),
     /// By a table that is ready to be published, and is based on these addresses and files.
@@ -128,16 +128,16 @@ impl Changes {
             return Ok(ChangeOutcome::Unchanged);
         };
         if !origin.is_stored() {
-            let present = &self.present.document;
-            self.store.check_readers(present, &next.document).await?;
+            let current = &self.current.document;
+            self.store.check_readers(current, &next.document).await?;
         }
         let epoch = self.next_epoch(origin)?;
         let prepared = if let Some(backends) = self.changed_states(origin, &next) {
             PreparedChange::States(backends)
         } else {
             let mut lookup = self.lookup(origin, &next);
-            let (present, _) = self.discovery.config();
-            let Some(resolved) = lookup.at_once(earlier.found, present) else {
+            let (current, _) = self.discovery.config();
+            let Some(resolved) = lookup.at_once(earlier.found, current) else {
                 return Ok(ChangeOutcome::NeedsLookup(Box::new((next, lookup))));
             };
             self.bind(origin, &next, resolved, epoch)?
@@ -162,31 +162,31 @@ impl Changes {
         yield_to_workers();
         match origin {
             ChangeOrigin::Api(batch) => {
-                if let Some(refusal) = self.no_change_now() {
-                    return Err(refusal);
+                if let Some(rejection) = self.no_change_now() {
+                    return Err(rejection);
                 }
                 let snapshot = self.handle.snapshot();
-                Ok(batch.evaluate(&self.present, &snapshot, &mut self.queue))
+                Ok(batch.evaluate(&self.current, &snapshot, &mut self.queue))
             }
             ChangeOrigin::Reload(split) => {
-                let document = self.present.document.reloaded(self.file.document(), split);
-                let document = document.preserve_trial(&self.present.document)?;
-                let next = self.present.followed_by(split.process.clone(), document);
+                let document = self.current.document.reloaded(self.file.document(), split);
+                let document = document.preserve_trial(&self.current.document)?;
+                let next = self.current.followed_by(split.process.clone(), document);
                 next.map(Some).map_err(ChangeError::Invalid)
             }
             ChangeOrigin::Store(content) => {
-                let next = self.store.validate(content, &self.present).await;
+                let next = self.store.validate(content, &self.current).await;
                 next.map(Some).map_err(ChangeError::Store)
             }
             ChangeOrigin::Successor(next) => {
-                if !next.is_whole && next.writes.is_empty() && next.process == self.present.process
+                if !next.is_whole && next.writes.is_empty() && next.process == self.current.process
                 {
                     // Only addresses of backends have changed, which this process finds by itself.
                     return Ok(None);
                 }
                 let next = Arc::clone(next);
-                let present = self.present.clone();
-                let validating = spawn_blocking(move || present.followed_by_successor(&next));
+                let current = self.current.clone();
+                let validating = spawn_blocking(move || current.followed_by_successor(&next));
                 let validated = validating.await.map_err(|error| error.to_string());
                 validated.flatten().map(Some).map_err(ChangeError::Store)
             }
@@ -211,10 +211,10 @@ impl Changes {
     /// Returns the backends whose states differ in the next configuration, if nothing else does.
     fn changed_states(&self, origin: &ChangeOrigin, next: &ValidConfig) -> Option<Vec<ObjectPath>> {
         // A reload looks up every name again.
-        if origin.is_reload() || next.process != self.present.process {
+        if origin.is_reload() || next.process != self.current.process {
             return None;
         }
-        next.document.changed_states(&self.present.document)
+        next.document.changed_states(&self.current.document)
     }
 
     /// Returns the lookup of files and names: a reload looks up every name again, any other change
@@ -226,7 +226,7 @@ impl Changes {
             LookedUpNames::Unknown
         };
         self.discovery
-            .lookup(self.present.served(), next.served(), names)
+            .lookup(self.current.served(), next.served(), names)
     }
 
     /// Starts a lookup, after which the change is made again. Meanwhile other changes go on.
@@ -238,13 +238,13 @@ impl Changes {
             }
             origin => origin,
         };
-        let asker = self.discovery.asker(&self.present.config, &next.config);
+        let asker = self.discovery.asker(&self.current.config, &next.config);
         // With a shared store, other nodes may have the files that are missing here. Then missing
         // files are only logged.
         let (needs_files, written) = match origin {
             ChangeOrigin::Api(_) => (
                 !self.store.is_shared(),
-                written_certificates(&self.present.document, &next.document),
+                written_certificates(&self.current.document, &next.document),
             ),
             _ => (origin.is_reload(), Vec::new()),
         };
@@ -267,7 +267,7 @@ impl Changes {
     ) -> Result<PreparedChange, ChangeError> {
         yield_to_workers();
         self.discovery
-            .log_lookup(&found, self.present.served(), next.served());
+            .log_lookup(&found, self.current.served(), next.served());
         let resolved = self.discovery.resolved_after(&found);
         let mut tables = self.tables.borrow_mut();
         let table = tables.prepare(&found.merged, &resolved, epoch)?;
@@ -275,16 +275,16 @@ impl Changes {
             // Other backends with a forbidden address are only left out: a symbolic link may have
             // been replaced in the meantime, which is not an error in this change.
             let is_changed =
-                |path: &ObjectPath| next.document.value(path) != self.present.document.value(path);
-            let mut refused = tables.planner.newly_refused(&table);
-            refused.retain(|refused| {
-                let group = Arc::clone(&refused.group);
-                let backend = Family::Backends(Arc::clone(&group)).member(&refused.backend);
+                |path: &ObjectPath| next.document.value(path) != self.current.document.value(path);
+            let mut rejected = tables.planner.newly_rejected(&table);
+            rejected.retain(|rejected| {
+                let group = Arc::clone(&rejected.group);
+                let backend = Family::Backends(Arc::clone(&group)).member(&rejected.backend);
                 is_changed(&backend) || is_changed(&ObjectPath::Group(group))
             });
-            if !refused.is_empty() {
-                let mistakes = refused.iter().map(ObjectError::from);
-                return Err(ChangeError::Invalid(mistakes.collect()));
+            if !rejected.is_empty() {
+                let errors = rejected.iter().map(ObjectError::from);
+                return Err(ChangeError::Invalid(errors.collect()));
             }
         }
         yield_to_workers();
@@ -301,12 +301,12 @@ impl Changes {
         if origin.is_stored() {
             return Ok(Revision(epoch.revision()));
         }
-        let present = &self.present.document;
-        let commit = self.store.commit(self.revision, present, &next.document);
+        let current = &self.current.document;
+        let commit = self.store.commit(self.revision, current, &next.document);
         commit.await
     }
 
-    /// Lets a stored configuration take effect. It is the present one from here on, even if its
+    /// Lets a stored configuration take effect. It is the current one from here on, even if its
     /// table cannot be published.
     fn publish(
         &mut self,
@@ -317,18 +317,18 @@ impl Changes {
         epoch: Epoch,
     ) -> Result<ChangeOutcome, ChangeError> {
         match origin {
-            ChangeOrigin::Api(_) => log_new_warnings(&self.present.config, &next.config),
+            ChangeOrigin::Api(_) => log_new_warnings(&self.current.config, &next.config),
             ChangeOrigin::Reload(split) => self.file.set_applied(split.clone()),
             ChangeOrigin::Store(_) | ChangeOrigin::Successor(_) => {}
         }
         let before = self.handle.snapshot();
-        (self.present, self.revision) = (next, revision);
-        self.file.follow(&self.present.document);
+        (self.current, self.revision) = (next, revision);
+        self.file.follow(&self.current.document);
         yield_to_workers();
         match prepared {
             PreparedChange::States(backends) => {
-                self.tables.borrow().set_states(&self.present, &backends);
-                self.discovery.follow_states(self.present.served());
+                self.tables.borrow().set_states(&self.current, &backends);
+                self.discovery.follow_states(self.current.served());
                 self.tables.borrow_mut().extend_to(epoch);
                 self.announce(epoch);
             }
@@ -345,7 +345,7 @@ impl Changes {
     }
 
     fn publish_table(&mut self, table: PreparedTable) -> Result<(), PlanError> {
-        let document = &self.present.document;
+        let document = &self.current.document;
         let epoch = self.tables.borrow_mut().publish(table, document)?;
         self.discovery.published();
         self.announce(epoch);
@@ -357,18 +357,18 @@ impl Changes {
         self.handle.replace(Snapshot {
             revision: self.revision,
             epoch,
-            process: self.present.process.clone(),
+            process: self.current.process.clone(),
             store_path: self.file.store_path(),
-            document: self.present.document.clone(),
+            document: self.current.document.clone(),
             file: self.file.document().clone(),
             facts: self.discovery.facts(),
-            hash: self.handle.snapshot().hash_for(&self.present.document),
+            hash: self.handle.snapshot().hash_for(&self.current.document),
         });
-        self.supervisor.report_config(&self.present.config);
+        self.supervisor.report_config(&self.current.config);
         yield_to_workers();
     }
 
-    /// Answers and logs a change that is in effect.
+    /// Acknowledges and logs a change that is in effect.
     fn conclude(&mut self, origin: ChangeOrigin, before: &Snapshot) {
         let after = self.handle.snapshot();
         let epoch = after.epoch;
@@ -389,7 +389,7 @@ impl Changes {
                 batch.reply(&after, &self.tables.borrow().stats);
             }
             ChangeOrigin::Reload(_) => {
-                self.file.reloaded(before, &self.present);
+                self.file.reloaded(before, &self.current);
                 let changes = changes.unwrap_or_else(|| "nothing has changed".to_owned());
                 tracing::info!(%epoch, "configuration reloaded: {changes}");
             }
@@ -408,29 +408,31 @@ impl Changes {
 
     /// Handles a change that cannot be made. A batch is repeated in halves if one of its requests
     /// may be the reason.
-    async fn refuse(&mut self, origin: ChangeOrigin, refusal: ChangeError) {
+    async fn reject(&mut self, origin: ChangeOrigin, rejection: ChangeError) {
         match origin {
             ChangeOrigin::Api(mut batch) => {
-                let is_for_one = match &refusal {
+                let is_for_one = match &rejection {
                     // If the store does not respond, it would not respond to the halves either.
                     ChangeError::Store(_) => self.no_change_now().is_none(),
-                    refusal => refusal.depends_on_content(),
+                    rejection => rejection.depends_on_content(),
                 };
                 if is_for_one && batch.len() > 1 {
                     return self.queue.repeat_in_halves(batch.into_requests());
                 }
-                batch.refuse_all(&refusal);
+                batch.reject_all(&rejection);
                 self.reply_unchanged(batch).await;
             }
-            ChangeOrigin::Reload(_) => self.file.reload_failed(&refusal),
-            ChangeOrigin::Store(content) => self.not_served(content.revision, refusal.to_string()),
-            ChangeOrigin::Successor(_) => self.supervisor.report_failure(refusal.to_string()),
+            ChangeOrigin::Reload(_) => self.file.reload_failed(&rejection),
+            ChangeOrigin::Store(content) => {
+                self.not_served(content.revision, rejection.to_string())
+            }
+            ChangeOrigin::Successor(_) => self.supervisor.report_failure(rejection.to_string()),
         }
     }
 
-    /// Answers requests that have changed nothing. If an answer depends on the content of a store
-    /// that other nodes write too, the request is first evaluated against a revision that was the
-    /// newest after it was received.
+    /// Responds to requests that have changed nothing. If a response depends on the content of a
+    /// store that other nodes write too, the request is first evaluated against a revision that was
+    /// the newest after it was received.
     async fn reply_unchanged(&mut self, batch: ChangeBatch) {
         let unsure = batch.reply_unchanged(&self.handle.snapshot(), |change| {
             !self.store.is_shared() || change.newest.is_some_and(|newest| newest <= self.revision)
@@ -444,11 +446,11 @@ impl Changes {
                 self.queue
                     .repeat_at(unsure, newest, &ChangeError::Store(why));
             }
-            Err(error) => Change::refuse_all(unsure, &ChangeError::Store(error.to_string())),
+            Err(error) => Change::reject_all(unsure, &ChangeError::Store(error.to_string())),
         }
     }
 
-    /// Takes a change from its origin to its answer.
+    /// Takes a change from its origin to its response.
     async fn process(&mut self, mut origin: ChangeOrigin, earlier: EarlierLookup) {
         match (self.make(&mut origin, earlier).await, origin) {
             (Ok(ChangeOutcome::Published(before)), origin) => self.conclude(origin, &before),
@@ -468,17 +470,17 @@ impl Changes {
                     ChangeOrigin::Api(batch) if self.store.is_shared() => {
                         self.queue.repeat_at(batch.into_requests(), now, &conflict);
                     }
-                    origin => self.refuse(origin, conflict).await,
+                    origin => self.reject(origin, conflict).await,
                 }
             }
-            (Err(refusal), origin) => self.refuse(origin, refusal).await,
+            (Err(rejection), origin) => self.reject(origin, rejection).await,
         }
     }
 
     /// Returns the reason why the API can change nothing now.
     fn no_change_now(&self) -> Option<ChangeError> {
-        let refusal = self.supervisor.mode().refusal();
-        refusal.or_else(|| self.store.refusal())
+        let rejection = self.supervisor.mode().rejection();
+        rejection.or_else(|| self.store.rejection())
     }
 
     /// Records that a revision of another node is not served here, and schedules a retry.
@@ -521,7 +523,7 @@ impl ValidConfig {
             .with_records(writes.map(|(key, it)| (&**key, it.as_ref().map(String::as_bytes))))
             .map_err(|error| error.to_string())?;
         self.followed_by(next.process.clone(), document)
-            .map_err(|mistakes| joined(&mistakes))
+            .map_err(|errors| joined(&errors))
     }
 }
 
@@ -582,9 +584,9 @@ pub(crate) fn listed(objects: impl IntoIterator<Item = impl Display>) -> Option<
     (!names.is_empty()).then(|| names.join(", "))
 }
 
-fn joined(mistakes: &[ObjectError]) -> String {
-    let texts: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
-    texts.join("; ")
+fn joined(errors: &[ObjectError]) -> String {
+    let strings: Vec<String> = errors.iter().map(ToString::to_string).collect();
+    strings.join("; ")
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ pub struct Change {
     /// Conditions that must hold.
     pub conditions: ChangeConditions,
     /// Receives the result.
-    pub answer: oneshot::Sender<Result<AppliedChange, ChangeError>>,
+    pub reply: oneshot::Sender<Result<AppliedChange, ChangeError>>,
     /// Number of times that the change had to wait until this node serves the newest revision.
     pub waits: u32,
     /// The newest revision of the store when it was last requested for this change.
@@ -46,17 +46,17 @@ impl Change {
         ops: Vec<Operation>,
         conditions: ChangeConditions,
     ) -> Result<AppliedChange, ChangeError> {
-        let (answer, answered) = oneshot::channel();
+        let (reply, replied) = oneshot::channel();
         let change = Change {
             ops,
             conditions,
-            answer,
+            reply,
             waits: 0,
             newest: None,
             asked: Instant::now(),
         };
         match queue.try_send(change) {
-            Ok(()) => answered.await.unwrap_or(Err(ChangeError::Ending)),
+            Ok(()) => replied.await.unwrap_or(Err(ChangeError::Ending)),
             Err(mpsc::error::TrySendError::Full(_)) => Err(ChangeError::Busy),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(ChangeError::Ending),
         }
@@ -64,13 +64,13 @@ impl Change {
 
     /// Sends the result; the client may have disconnected.
     pub fn reply(self, result: Result<AppliedChange, ChangeError>) {
-        let result = result.map_err(|refusal| refusal.with_way_out(&self.ops));
-        let _ = self.answer.send(result);
+        let result = result.map_err(|rejection| rejection.with_way_out(&self.ops));
+        let _ = self.reply.send(result);
     }
 
-    pub(crate) fn refuse_all(changes: impl IntoIterator<Item = Change>, refusal: &ChangeError) {
+    pub(crate) fn reject_all(changes: impl IntoIterator<Item = Change>, rejection: &ChangeError) {
         for change in changes {
-            change.reply(Err(refusal.clone()));
+            change.reply(Err(rejection.clone()));
         }
     }
 }
@@ -115,16 +115,16 @@ impl ChangeQueue {
     }
 
     /// Evaluates changes again once this node serves the `newest` revision of a shared store.
-    /// Refuses those that were evaluated too often.
+    /// Rejects those that were evaluated too often.
     pub(crate) fn repeat_at(
         &mut self,
         mut changes: Vec<Change>,
         newest: Revision,
-        refusal: &ChangeError,
+        rejection: &ChangeError,
     ) {
-        Change::refuse_all(
+        Change::reject_all(
             changes.extract_if(.., |change| change.waits >= WAITS_MAX),
-            refusal,
+            rejection,
         );
         for change in &mut changes {
             change.waits += 1;
@@ -158,7 +158,7 @@ pub struct ChangeConditions {
     /// Objects that must not exist.
     pub absent: Vec<ObjectPath>,
     /// Objects that must exist.
-    pub present: Vec<ObjectPath>,
+    pub current: Vec<ObjectPath>,
     /// The trial that the change must pass before it applies to all clients.
     pub trial: Option<TrialTerms>,
     /// The part of the node that asks for the change, for the log; `None` for the API.
@@ -291,8 +291,8 @@ impl From<OperationError> for ChangeError {
             OperationError::Absent(path) => ChangeError::Absent(path),
             OperationError::NoHandover(path) => ChangeError::NoHandover(path),
             OperationError::NoMapEntry(path, key) => ChangeError::NoMapEntry(path, key),
-            OperationError::Shape(mistake) => ChangeError::Invalid(vec![mistake]),
-            OperationError::NotForTrial(mistakes) => ChangeError::Invalid(mistakes),
+            OperationError::Shape(problem) => ChangeError::Invalid(vec![problem]),
+            OperationError::NotForTrial(errors) => ChangeError::Invalid(errors),
             OperationError::Trial(why) => ChangeError::Trial(why),
         }
     }
@@ -392,7 +392,7 @@ impl ChangeConditions {
         if let Some(path) = self.absent.iter().find(|path| document.contains(path)) {
             return Err(ChangeError::Exists(path.clone()));
         }
-        match self.present.iter().find(|path| !document.contains(path)) {
+        match self.current.iter().find(|path| !document.contains(path)) {
             Some(path) => Err(ChangeError::Absent(path.clone())),
             None => Ok(()),
         }

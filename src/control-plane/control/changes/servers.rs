@@ -47,7 +47,7 @@ pub enum NoServer {
     /// No server of this group takes traffic.
     Nobody(Arc<str>),
     /// The group does not exist.
-    Refused(ChangeError),
+    Rejected(ChangeError),
 }
 
 /// Returns the operation that adds a server.
@@ -74,12 +74,12 @@ impl Handle {
         group: Option<&str>,
         key: Option<&[u8]>,
     ) -> Result<Server, NoServer> {
-        let name = group_name(&self.snapshot(), group).map_err(NoServer::Refused)?;
+        let name = group_name(&self.snapshot(), group).map_err(NoServer::Rejected)?;
         let view = self.view.load_full();
         let table = view.as_ref().map(|view| &view.table);
         let group = table.and_then(|table| Some((table.epoch, table.group_named(&name)?)));
         let Some((epoch, group)) = group else {
-            return Err(NoServer::Refused(ChangeError::Absent(ObjectPath::Group(
+            return Err(NoServer::Rejected(ChangeError::Absent(ObjectPath::Group(
                 name,
             ))));
         };
@@ -218,7 +218,7 @@ impl Handle {
     ) -> Result<ObjectPath, ChangeError> {
         if !is_name(server_id) {
             let fix = "write 1 to 64 letters, digits, '-', '_' or '.'";
-            return Err(mistake("server_id", "is not a valid id".into(), fix));
+            return Err(field_error("server_id", "is not a valid id".into(), fix));
         }
         let name = match group_name(&self.snapshot(), group) {
             Ok(name) => name,
@@ -256,7 +256,7 @@ fn only_server(snapshot: &Snapshot, id: &str) -> Result<ObjectPath, ChangeError>
             let count = having.len();
             let problem =
                 format!("{count} groups have a server {id}, such as {first} and {second}");
-            Err(mistake("group", problem, "name one of them"))
+            Err(field_error("group", problem, "name one of them"))
         }
     }
 }
@@ -269,7 +269,7 @@ fn group_name(snapshot: &Snapshot, group: Option<&str>) -> Result<Arc<str>, Chan
             [ObjectPath::Group(only)] => Ok(Arc::clone(only)),
             _ => {
                 let problem = format!("there are {} groups", groups.len());
-                Err(mistake("group", problem, "name one of them"))
+                Err(field_error("group", problem, "name one of them"))
             }
         };
     };
@@ -293,7 +293,7 @@ fn pick_backend(group: &Group, state: &mut PickState, key: Option<&[u8]>) -> Opt
     pick(group, state, &ask).ok()
 }
 
-fn mistake(field: &str, problem: String, fix: &str) -> ChangeError {
+fn field_error(field: &str, problem: String, fix: &str) -> ChangeError {
     ChangeError::Invalid(vec![ObjectError {
         object: None,
         field: field.to_owned(),

@@ -7,7 +7,7 @@
 //! it could not show their effect. While the store is unavailable, the node rejects changes
 //! immediately and keeps the current table.
 //!
-//! This node may be behind the store. So before it refuses a change because of the present
+//! This node may be behind the store. So before it rejects a change because of the current
 //! configuration, or replies that nothing would differ, it evaluates the change against a revision
 //! that was the newest after the change was received.
 
@@ -120,7 +120,7 @@ impl StoreSync {
     }
 
     /// Returns the reason why nothing can be stored now.
-    pub(super) fn refusal(&self) -> Option<ChangeError> {
+    pub(super) fn rejection(&self) -> Option<ChangeError> {
         if !self.is_open() {
             return Some(ChangeError::HandingOver);
         }
@@ -228,16 +228,16 @@ impl StoreSync {
     pub(super) async fn validate(
         &mut self,
         content: &Arc<Content>,
-        present: &ValidConfig,
+        current: &ValidConfig,
     ) -> Result<ValidConfig, String> {
         let before = self.decoded.clone();
         let content = Arc::clone(content);
         let vault = self.vault.clone();
-        let present = present.clone();
+        let current = current.clone();
         let validating = spawn_blocking(move || {
             let decoded = before.followed_by(content, &vault)?;
-            let next = present.followed_by(present.process.clone(), decoded.document.clone());
-            Ok((decoded, next.map_err(|mistakes| joined(&mistakes))?))
+            let next = current.followed_by(current.process.clone(), decoded.document.clone());
+            Ok((decoded, next.map_err(|errors| joined(&errors))?))
         });
         let (decoded, next) = validating
             .await
@@ -326,14 +326,14 @@ impl StoreSync {
         }
     }
 
-    /// Validates a state to start with instead of the `present` one. `source` names where it is.
+    /// Validates a state to start with instead of the `current` one. `source` names where it is.
     pub(super) fn read(
         &self,
         source: &str,
-        present: &ValidConfig,
+        current: &ValidConfig,
         state: &Content,
     ) -> Option<(Document, Config)> {
-        bootstrap::read(source, &present.process, &self.vault, state).ok()
+        bootstrap::read(source, &current.process, &self.vault, state).ok()
     }
 
     /// Records the state of the first table, and returns the newest revision if that is another.
@@ -366,7 +366,7 @@ impl StoreSync {
         let _ = spawn_blocking(move || drop(store)).await;
     }
 
-    /// Begins to open a closed file again; until then changes are refused.
+    /// Begins to open a closed file again; until then changes are rejected.
     pub(super) fn reopen_file(&mut self, expected: Revision) {
         if let (StoreAccess::Closed, Some(path)) = (&self.access, &self.path) {
             self.access = StoreAccess::Reopening(tokio::spawn(reopen(path.clone(), expected)));
@@ -437,7 +437,7 @@ async fn reopen(path: PathBuf, expected: Revision) -> Arc<dyn Store> {
         sleep(REOPEN_AGAIN).await;
     };
     if revision != expected {
-        // Changes are refused as conflicts, so that nothing is overwritten.
+        // Changes are rejected as conflicts, so that nothing is overwritten.
         tracing::error!(%revision, %expected, "the store was changed by another process");
     }
     tracing::info!(%revision, "store reopened");

@@ -48,8 +48,8 @@ impl ChangeMode {
         matches!(self, ChangeMode::Open | ChangeMode::Following)
     }
 
-    /// Returns the answer to requests of the API, unless they are made.
-    pub(crate) fn refusal(self) -> Option<ChangeError> {
+    /// Returns the response to requests of the API, unless they are made.
+    pub(crate) fn rejection(self) -> Option<ChangeError> {
         match self {
             ChangeMode::Open => None,
             ChangeMode::Closed { is_replaced: false } => Some(ChangeError::Ending),

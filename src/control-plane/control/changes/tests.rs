@@ -1,4 +1,4 @@
-//! Tests of changes in progress: which wait, which are refused, and what happens when the store
+//! Tests of changes in progress: which wait, which are rejected, and what happens when the store
 //! fails.
 
 mod differential;
@@ -186,8 +186,8 @@ async fn change_that_cannot_be_stored_is_not_published() {
     let mut node = start(|initial| behind(initial, &store)).await;
     let control = &mut node.control;
     *store.fails.lock().unwrap() = true;
-    let refused = retries(control, 7).await.unwrap_err();
-    assert_eq!(refused, ChangeError::Store("no space left".into()));
+    let rejected = retries(control, 7).await.unwrap_err();
+    assert_eq!(rejected, ChangeError::Store("no space left".into()));
     assert_eq!(
         (published(control), control.config().groups[0].retries),
         (Epoch::from_revision(1), 2)
@@ -207,8 +207,8 @@ async fn change_to_a_store_that_has_changed_meanwhile_is_a_conflict() {
     store.inner.commit(Revision(0), Vec::new()).await.unwrap();
     let mut node = start(|initial| behind(initial, &store)).await;
     store.inner.commit(Revision(1), Vec::new()).await.unwrap();
-    let refused = retries(&mut node.control, 7).await.unwrap_err();
-    assert!(matches!(refused, ChangeError::Conflict(_)), "{refused:?}");
+    let rejected = retries(&mut node.control, 7).await.unwrap_err();
+    assert!(matches!(rejected, ChangeError::Conflict(_)), "{rejected:?}");
     assert_eq!(published(&node.control), Epoch::from_revision(1));
 }
 
@@ -284,9 +284,9 @@ async fn signal_to_drain_does_not_wait_for_the_store() {
     let draining = crate::tables::publisher::LifecyclePhase::Draining;
     run_until(control, |it| it.handle.progress.borrow().phase == draining).await;
     drop(disk);
-    let refused = beside(control, waiting).await.unwrap().unwrap_err();
+    let rejected = beside(control, waiting).await.unwrap().unwrap_err();
     assert_eq!(
-        (refused, published(control)),
+        (rejected, published(control)),
         (ChangeError::Ending, Epoch::from_revision(1))
     );
 }
@@ -301,14 +301,14 @@ async fn new_dns_addresses_make_an_epoch_and_failed_lookups_do_not() {
     let node = start_with(
         |initial| initial,
         |changes| {
-            for (answer, epoch) in [
+            for (reply, epoch) in [
                 (Err("no answer".to_owned()), "1"),
                 (Ok(found()), "1.1"),
                 (Ok(found()), "1.1"),
                 (Err("no answer".to_owned()), "1.1"),
             ] {
                 let localhost = resolver::Question::Host("localhost".into(), 9);
-                let round = resolver::Resolutions::from_answers(vec![(localhost, answer)]);
+                let round = resolver::Resolutions::from_answers(vec![(localhost, reply)]);
                 changes.found(DiscoveryEvent::Names(round));
                 assert_eq!(
                     changes.handle.progress.borrow().published.to_string(),
@@ -360,7 +360,7 @@ async fn library_can_make_all_five_server_calls() {
 }
 
 #[tokio::test]
-async fn changes_beyond_the_queue_are_refused_at_once() {
+async fn changes_beyond_the_queue_are_rejected_at_once() {
     let mut node = start(|initial| initial).await;
     let control = &mut node.control;
     let handle = control.handle.clone();
@@ -377,10 +377,10 @@ async fn changes_beyond_the_queue_are_refused_at_once() {
     let mut done = 0;
     while busy + done < CHANGES_MAX + 3 {
         tokio::select! {
-            Some(answer) = waiting.join_next() => match answer.unwrap() {
+            Some(reply) = waiting.join_next() => match reply.unwrap() {
                 Ok(_) => done += 1,
-                Err(refusal) => {
-                    assert_eq!(refusal, ChangeError::Busy);
+                Err(rejection) => {
+                    assert_eq!(rejection, ChangeError::Busy);
                     busy += 1;
                 }
             },

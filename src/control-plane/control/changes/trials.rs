@@ -142,7 +142,7 @@ impl TrialJudge {
         Ok(self.end(result, reason))
     }
 
-    /// Compares each site and group. Returns a text for each one with too little traffic.
+    /// Compares each site and group. Returns a string for each one with too little traffic.
     async fn look(
         &self,
         look: TrialLook,
@@ -285,8 +285,8 @@ impl TrialJudge {
             .cluster
             .as_ref()
             .map(|cluster| Arc::clone(&cluster.roll.borrow()));
-        let present = view.iter().flat_map(|view| view.there());
-        present.map(|peer| Arc::clone(&peer.member.name)).collect()
+        let active = view.iter().flat_map(|view| view.there());
+        active.map(|peer| Arc::clone(&peer.member.name)).collect()
     }
 
     fn revert(&self, reason: String) -> EarlyEnd {

@@ -132,8 +132,8 @@ impl AutoLimitHandle {
 
 /// Returns the other nodes that are present.
 fn others(members: &Membership) -> impl Iterator<Item = &NodeIdentity> {
-    let present = members.peers().filter(|peer| peer.standing.is_there());
-    present.map(|peer| &peer.member)
+    let active = members.peers().filter(|peer| peer.standing.is_there());
+    active.map(|peer| &peer.member)
 }
 
 fn oldest(members: &Membership) -> &NodeIdentity {

@@ -77,7 +77,7 @@ impl CheckSharing {
 
     /// Updates which nodes are present, and whether this node serves.
     pub(super) fn look_around(&self, circle: &Membership, now: Moment) {
-        let there = circle.present(Topic::Findings);
+        let there = circle.active(Topic::Findings);
         let serves = circle.state().phase == NodePhase::Serving;
         self.lock().look_around(&there, serves, now);
     }
@@ -109,7 +109,7 @@ impl CheckSharing {
     #[cfg(test)]
     pub(crate) fn hear_in_test(&self, nodes: &[NodeIdentity], words: &[FindingsMessage]) {
         let now = self.now();
-        let there = nodes.iter().map(|member| weir_cluster::facts::PresentNode {
+        let there = nodes.iter().map(|member| weir_cluster::facts::ActiveNode {
             member,
             heard: Some(now),
             serves: true,

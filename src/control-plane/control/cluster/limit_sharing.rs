@@ -178,9 +178,9 @@ impl LimitSharing {
             shared.table.replace(Arc::clone(table))
         };
         let changes = table.changed_groups(before.as_deref());
-        let former = node_limits(changes.clone().filter_map(|change| change.before));
+        let previous = node_limits(changes.clone().filter_map(|change| change.before));
         let new = node_limits(changes.filter_map(|change| change.after));
-        self.lock().adopt(&former, new, before.is_none());
+        self.lock().adopt(&previous, new, before.is_none());
     }
 
     /// Waits until this node has its part of each limit: before, other nodes may use all of it. A
@@ -197,14 +197,14 @@ impl LimitSharing {
         shared.quotas.as_ref().is_none_or(Quotas::are_assigned)
     }
 
-    /// Handles a message of another node; [`LimitSharing::answer`] answers it.
+    /// Handles a message of another node; [`LimitSharing::respond`] responds to it.
     pub(super) fn handle(&self, from: &NodeIdentity, message: QuotaMessage, now: Moment) {
         let mut shared = self.lock();
         shared.with_quotas(|quotas, slots| quotas.handle(from, message, now, slots));
     }
 
-    /// Answers all messages of other nodes at once, because each call examines every limit.
-    pub(super) fn answer(&self, now: Moment) {
+    /// Responds to all messages of other nodes at once, because each call examines every limit.
+    pub(super) fn respond(&self, now: Moment) {
         let mut shared = self.lock();
         shared.with_quotas(|quotas, slots| quotas.step(now, slots));
     }
@@ -251,15 +251,15 @@ impl LimitSharing {
 }
 
 impl Shared {
-    /// Replaces the `former` limits by the `new` ones. Most backends have none, so that nothing has
-    /// to be divided again.
+    /// Replaces the `previous` limits by the `new` ones. Most backends have none, so that nothing
+    /// has to be divided again.
     fn adopt(
         &mut self,
-        former: &BTreeMap<u64, NodeLimit>,
+        previous: &BTreeMap<u64, NodeLimit>,
         mut new: BTreeMap<u64, NodeLimit>,
         is_first: bool,
     ) {
-        let mut divides = is_first || former.keys().any(|key| self.maxima.contains_key(key));
+        let mut divides = is_first || previous.keys().any(|key| self.maxima.contains_key(key));
         for known in new.values() {
             if known.limit(&self.capacities).is_some() {
                 divides = true;
@@ -267,7 +267,7 @@ impl Shared {
                 known.counter.set_part(known.what, u32::MAX);
             }
         }
-        for key in former.keys() {
+        for key in previous.keys() {
             if let (Some(before), Some(after)) = (self.limits.0.remove(key), new.get_mut(key)) {
                 after.shortage = before.shortage;
             }
@@ -336,10 +336,10 @@ impl Shared {
             return;
         }
         if is_missing_nodes {
-            let present = others.present.iter().map(|node| &node.name);
+            let active = others.active.iter().map(|node| &node.name);
             let registered = others.registered.iter();
-            let silent = registered.filter(|name| !present.clone().any(|node| node == *name));
-            let there = 1 + others.present.len();
+            let silent = registered.filter(|name| !active.clone().any(|node| node == *name));
+            let there = 1 + others.active.len();
             let silent = silent.count();
             tracing::warn!(
                 "limits are divided among {} nodes, of which {silent} do not respond: until \
@@ -389,7 +389,7 @@ fn limits_of_group(group: &Group) -> impl Iterator<Item = (u64, NodeLimit)> {
             waits: what == Limited::Connections,
             shortage: None,
         };
-        (weir_cluster::hash_texts(&[kind, &group.name]), limit)
+        (weir_cluster::hash_strings(&[kind, &group.name]), limit)
     })
 }
 
@@ -410,7 +410,7 @@ fn limits_of_backend(group: &Group, backend: &Backend) -> [(u64, NodeLimit); 2] 
             shortage: None,
         };
         (
-            weir_cluster::hash_texts(&[kind, &group.name, &backend.id, &address]),
+            weir_cluster::hash_strings(&[kind, &group.name, &backend.id, &address]),
             limit,
         )
     })
@@ -418,5 +418,5 @@ fn limits_of_backend(group: &Group, backend: &Backend) -> [(u64, NodeLimit); 2] 
 
 /// Returns the key that identifies a backend on every node.
 pub(crate) fn backend_key(group: &Group, backend: &Backend) -> u64 {
-    weir_cluster::hash_texts(&[&group.name, &backend.id, &backend.address.to_string()])
+    weir_cluster::hash_strings(&[&group.name, &backend.id, &backend.address.to_string()])
 }

@@ -1,7 +1,7 @@
 //! Shares the results of external health checks among nodes without a common store.
 //!
 //! A node applies a result of another node as if it had been reported here: as a change of its own
-//! configuration. It reviews all results again and again, so a change that was refused is made
+//! configuration. It reviews all results again and again, so a change that was rejected is made
 //! later. Results for backends that this node does not have are not applied.
 
 use std::sync::Arc;
@@ -63,7 +63,7 @@ impl ResultSharing {
             let snapshot = handle.snapshot();
             results
                 .table
-                .look_around(&membership.present(Topic::ExternalResults));
+                .look_around(&membership.active(Topic::ExternalResults));
             apply(
                 handle,
                 results.step(&|backend| has_failed(&snapshot, backend), now),

@@ -278,7 +278,7 @@ fn read_key_file<T>(
     let text = read_text(&settings.key_file, SECRET_BYTES_MAX).map_err(|error| {
         io::Error::new(error.kind(), format!("cluster.key_file {name}: {error}"))
     })?;
-    parse(&text).map_err(|mistake| io::Error::other(format!("cluster.key_file {name}: {mistake}")))
+    parse(&text).map_err(|problem| io::Error::other(format!("cluster.key_file {name}: {problem}")))
 }
 
 /// Returns the name of the node: the configured one, or the name of the machine.

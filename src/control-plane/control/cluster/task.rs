@@ -157,7 +157,7 @@ impl ClusterTask {
 
     /// Handles the datagrams that have arrived. Returns whether there may be more.
     fn receive(&mut self) -> bool {
-        // One byte more than the maximum. A longer datagram is cut off, and then refused.
+        // One byte more than the maximum. A longer datagram is cut off, and then rejected.
         let mut room = [0; DATAGRAM_BYTES_MAX + 1];
         for _ in 0..TURN_MAX {
             let Ok((length, from)) = self.socket.try_recv_from(&mut room) else {
@@ -186,7 +186,7 @@ impl ClusterTask {
         };
         sharing.automatic().step(&mut self.circle);
         let there = self.circle.peers().filter(|peer| peer.standing.is_there());
-        let present: Vec<&NodeIdentity> = there.map(|peer| &peer.member).collect();
+        let active: Vec<&NodeIdentity> = there.map(|peer| &peer.member).collect();
         let registered = self
             .registered
             .as_ref()
@@ -195,7 +195,7 @@ impl ClusterTask {
         let names = registered.nodes.into_iter().map(|other| other.node);
         let read_at = registered.read_at;
         let others = OtherNodes {
-            present: &present,
+            active: &active,
             registered: &names.collect::<Vec<_>>(),
             read_at: read_at.map(|at| at.saturating_duration_since(self.origin)),
         };
@@ -244,7 +244,7 @@ impl ClusterTask {
         }
         if let Some(sharing) = &self.sharing {
             if has_quotas {
-                sharing.answer(now);
+                sharing.respond(now);
             }
             for (to, message) in sharing.messages() {
                 self.circle.say_slots(&to, &message);
@@ -260,7 +260,7 @@ impl ClusterTask {
         let now = self.now();
         handle.shared_results.step(&mut self.circle, handle, now);
         self.measurements
-            .look_around(&self.circle.present(Topic::Measurements));
+            .look_around(&self.circle.active(Topic::Measurements));
         for measurement in self.monitor.measurements() {
             self.measurements.set(measurement.key(), Some(measurement));
         }

@@ -233,7 +233,7 @@ mod tests {
         assert_eq!(&*roll(&pair[0]).given_up().next().unwrap().member.name, "b");
         let still_registered = registered(roll(&pair[0]), "b", 1);
         assert_eq!(still_registered.missing(7, 1), [], "it has left");
-        // A new run is waited for, whatever the former one has served.
+        // A new run is waited for, whatever the previous one has served.
         let again = registered(roll(&pair[0]), "b", 2);
         assert_eq!(again.missing(1, 1).len(), 1);
         assert!(again.given_up().next().is_none());

@@ -60,12 +60,12 @@ impl ResolvedConfig {
 
 impl ConfigLookup {
     /// Returns the result without any lookup, if everything is known already: from before, or
-    /// because it was `found` by an earlier lookup for the same change. `present` is the merged
+    /// because it was `found` by an earlier lookup for the same change. `current` is the merged
     /// configuration in use, whose names are followed anyway.
     pub(crate) fn at_once(
         &mut self,
         found: Option<ResolvedConfig>,
-        present: &Config,
+        current: &Config,
     ) -> Option<ResolvedConfig> {
         let places = Arc::clone(&self.places);
         let (mut readings, mut round, mut certificates) = Default::default();
@@ -85,7 +85,7 @@ impl ConfigLookup {
         let certificates = certificates.or_else(|| self.certificates.latest_files(&places))?;
         self.forget();
         let merged = self.config.with_members(&self.members);
-        let complete = merged.has_same_backend_names(present)
+        let complete = merged.has_same_backend_names(current)
             || resolver::unknown(&merged, &self.resolved).is_empty();
         complete.then(|| ResolvedConfig {
             places,
@@ -104,14 +104,14 @@ impl ConfigLookup {
     pub(crate) async fn check_certificates(&self) -> Result<(), ChangeError> {
         let reader = self.certificates.clone();
         let config = self.config.clone();
-        let reading = tokio::task::spawn_blocking(move || reader.mistakes(&config));
-        let mistakes = reading
+        let reading = tokio::task::spawn_blocking(move || reader.errors(&config));
+        let errors = reading
             .await
             .unwrap_or_else(|error| vec![error.to_string()]);
-        if mistakes.is_empty() {
+        if errors.is_empty() {
             Ok(())
         } else {
-            Err(ChangeError::Machine(mistakes.join("; ")))
+            Err(ChangeError::Machine(errors.join("; ")))
         }
     }
 

@@ -16,8 +16,8 @@ use crate::health::fetch::open;
 
 /// Polls the agent at `address`.
 pub(super) async fn ask(address: &Address, send: Option<&str>, within: Duration) -> AgentReply {
-    let answer = timeout(within, converse(address, send)).await;
-    answer.unwrap_or_else(|_| Err("timed out".into()))
+    let response = timeout(within, converse(address, send)).await;
+    response.unwrap_or_else(|_| Err("timed out".into()))
 }
 
 async fn converse(address: &Address, send: Option<&str>) -> AgentReply {
@@ -25,14 +25,15 @@ async fn converse(address: &Address, send: Option<&str>) -> AgentReply {
     if let Some(send) = send {
         stream.write_all(send.as_bytes()).await.map_err(broken)?;
     }
-    let mut answer = Vec::with_capacity(LINE_BYTES_MAX);
-    while answer.len() < LINE_BYTES_MAX && !answer.iter().any(|byte| matches!(byte, b'\r' | b'\n'))
+    let mut response = Vec::with_capacity(LINE_BYTES_MAX);
+    while response.len() < LINE_BYTES_MAX
+        && !response.iter().any(|byte| matches!(byte, b'\r' | b'\n'))
     {
-        if stream.read_buf(&mut answer).await.map_err(broken)? == 0 {
+        if stream.read_buf(&mut response).await.map_err(broken)? == 0 {
             break;
         }
     }
-    Ok(answer)
+    Ok(response)
 }
 
 fn broken(error: std::io::Error) -> HealthReason {

@@ -36,7 +36,8 @@ pub(super) struct HealthCheck {
     /// The expression that the body of a response must match.
     regex: Option<Regex>,
     protocol: GroupProtocol,
-    /// The steps of the dialogue: the text to send, and the expression that the answer must match.
+    /// The steps of the dialogue: the text to send, and the expression that the response must
+    /// match.
     dialogue: Vec<(String, Option<Regex>)>,
     /// Whether checks use TLS. `None` means only on the port that gets the traffic.
     uses_tls: Option<bool>,
@@ -299,8 +300,8 @@ async fn look_for(regex: &Regex, mut body: Incoming) -> Result<(), HealthReason>
 fn not_secured(error: &std::io::Error) -> HealthReason {
     let inner = error.get_ref().and_then(|cause| cause.downcast_ref());
     let cause = inner.map(|cause: &rustls::Error| TlsError::from(cause.clone()));
-    match cause.and_then(|cause| cause.peer_mistake()) {
-        Some(mistake) => mistake.backend_problem().into(),
+    match cause.and_then(|cause| cause.peer_error()) {
+        Some(problem) => problem.backend_problem().into(),
         None => format!("TLS: {error}").into(),
     }
 }

@@ -7,8 +7,8 @@
 //! therefore write at most eight times a second, however many nodes and results there are. Changes
 //! by operators, and results with conditions, are not batched.
 //!
-//! If a batch is refused because of one result (such as that of a backend that has just been
-//! removed), its results are written one by one, so that the others are not refused with it.
+//! If a batch is rejected because of one result (such as that of a backend that has just been
+//! removed), its results are written one by one, so that the others are not rejected with it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -30,7 +30,7 @@ const WAITING_MAX: usize = 4096;
 /// Maximum number of results in one change.
 const BATCH_MAX: usize = 512;
 
-type Answer = oneshot::Sender<Result<AppliedChange, ChangeError>>;
+type ReplySender = oneshot::Sender<Result<AppliedChange, ChangeError>>;
 
 /// A queue of health check results; clones share it.
 #[derive(Clone)]
@@ -45,7 +45,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Queue {
-    waiting: Vec<(Operation, Answer)>,
+    waiting: Vec<(Operation, ReplySender)>,
     /// Time of the last change.
     last: Option<Instant>,
     /// True while a task is writing the queued results to the store.
@@ -84,13 +84,13 @@ impl ExternalHealthBatch {
         &self,
         op: Operation,
     ) -> Result<oneshot::Receiver<Result<AppliedChange, ChangeError>>, ChangeError> {
-        let (answer, made) = oneshot::channel();
+        let (reply, made) = oneshot::channel();
         let begins = {
             let mut queue = self.queue();
             if queue.waiting.len() == WAITING_MAX {
                 return Err(ChangeError::Busy);
             }
-            queue.waiting.push((op, answer));
+            queue.waiting.push((op, reply));
             !std::mem::replace(&mut queue.busy, true)
         };
         if begins {
@@ -126,7 +126,7 @@ impl ExternalHealthBatch {
         Some(self.queue().last? + self.0.every * nodes)
     }
 
-    async fn make(&self, batch: Vec<(Operation, Answer)>) {
+    async fn make(&self, batch: Vec<(Operation, ReplySender)>) {
         let ops: Vec<Operation> = batch.iter().map(|(op, _)| op.clone()).collect();
         let alone = ops.len() == 1;
         let made = self.change(ops).await;
@@ -134,14 +134,14 @@ impl ExternalHealthBatch {
             made,
             Err(ChangeError::Absent(_) | ChangeError::Invalid(_) | ChangeError::NoHandover(_))
         );
-        for (op, answer) in batch {
+        for (op, reply) in batch {
             let told = if is_of_one && !alone {
                 self.change(vec![op]).await
             } else {
                 made.clone()
             };
             // The receiver is gone if the request was cancelled.
-            let _ = answer.send(told);
+            let _ = reply.send(told);
         }
     }
 
@@ -169,7 +169,7 @@ mod tests {
         }
     }
 
-    /// Simulates a node that counts its changes, and refuses those that contain backend 13.
+    /// Simulates a node that counts its changes, and rejects those that contain backend 13.
     fn node(writes: &Arc<AtomicU64>, every: Duration) -> ExternalHealthBatch {
         let (changes, mut queue) = mpsc::channel::<Change>(64);
         let writes = Arc::clone(writes);
@@ -186,14 +186,14 @@ mod tests {
                         })
                     }
                 };
-                let _ = change.answer.send(made);
+                let _ = change.reply.send(made);
             }
         });
         ExternalHealthBatch::at_pace(changes, every)
     }
 
     #[tokio::test]
-    async fn queued_results_are_one_change_and_are_refused_separately() {
+    async fn queued_results_are_one_change_and_are_rejected_separately() {
         let writes = Arc::new(AtomicU64::new(0));
         let node = node(&writes, Duration::from_millis(50));
         assert!(node.add(verdict(0)).await.is_ok(), "at once");

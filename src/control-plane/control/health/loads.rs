@@ -109,10 +109,10 @@ impl LoadProber {
         let mut asked = self.state();
         let before = asked.table.replace(Arc::clone(table));
         let changes = table.changed_groups(before.as_deref());
-        let former = changes.clone().filter_map(|change| change.before);
+        let previous = changes.clone().filter_map(|change| change.before);
         let mut known = BTreeMap::new();
         let mut connections = BTreeMap::new();
-        for group in former.filter(|group| group.config.probe.is_some()) {
+        for group in previous.filter(|group| group.config.probe.is_some()) {
             known.extend(asked.groups.remove_entry(&group.slot));
             for backend in &group.backends {
                 connections.extend(asked.connections.remove_entry(&backend.slot));
@@ -177,7 +177,7 @@ impl LoadProber {
         let mut all = Vec::new();
         for probed in groups.values_mut() {
             let group = &table.groups[probed.index];
-            let due = probed.asking.due(group.norm.answers(), now);
+            let due = probed.asking.due(group.norm.responses(), now);
             let count = group.backends.len();
             for _ in 0..(due as usize).min(count).min(PROBES_MAX - *running) {
                 let Some(at) = probed.asking.next(count, || chance.next_u64()) else {
@@ -214,9 +214,9 @@ impl LoadProber {
 
     async fn ask(self, mut due: Due) {
         let began = Instant::now();
-        let answer = timeout(due.probe.timeout, converse(&mut due)).await;
+        let response = timeout(due.probe.timeout, converse(&mut due)).await;
         let took = began.elapsed();
-        let result = match answer {
+        let result = match response {
             Ok(Ok(text)) => match parse(&text) {
                 Ok(report) => {
                     self.record_report(&due, report, took);

@@ -148,7 +148,7 @@ pub(super) fn pollers(tracker: &HealthTracker, agent: &PolledAgent) -> Option<Po
         .map(|(poller, _)| state::AgentQuery {
             node: poller.node.to_string(),
             heard: match poller.finding.word() {
-                Some(word) => word.texts().map(str::to_owned).collect(),
+                Some(word) => word.strings().map(str::to_owned).collect(),
                 None => Vec::new(),
             },
         });

@@ -109,11 +109,11 @@ impl CheckRunner {
         } = due;
         match due.what {
             CheckRequest::Agent(send) => {
-                let answer = agents::ask(&asked, send.as_deref(), timeout).await;
+                let response = agents::ask(&asked, send.as_deref(), timeout).await;
                 let now = self.tracker.now();
                 self.tracker
                     .lock()
-                    .answered(slot, address, asked.port(), answer, now);
+                    .responded(slot, address, asked.port(), response, now);
             }
             CheckRequest::Check(group) => {
                 let check = self.checks.lock().get(&group).map(Arc::clone);

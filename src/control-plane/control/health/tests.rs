@@ -122,10 +122,10 @@ impl World {
                 if let CheckRequest::Agent(_) = due.what {
                     self.questions += 1;
                     let (address, port) = (due.address, due.asked.port());
-                    let answer = self.agents.map(|line| line.as_bytes().to_vec());
-                    let answer = answer.ok_or_else(|| "timed out".into());
+                    let response = self.agents.map(|line| line.as_bytes().to_vec());
+                    let response = response.ok_or_else(|| "timed out".into());
                     self.tracker
-                        .answered(due.slot, address, port, answer, self.now);
+                        .responded(due.slot, address, port, response, self.now);
                     continue;
                 }
                 checks += 1;

@@ -168,8 +168,8 @@ mod tests {
             signed(&without_time, "app/b1"),
             good.replace("\"active\": 3", "\"active\": 4"),
         ] {
-            let refused = read(&bad, text);
-            assert_eq!(refused, Err(HeartbeatRejection::Unauthorized), "{bad}");
+            let rejected = read(&bad, text);
+            assert_eq!(rejected, Err(HeartbeatRejection::Unauthorized), "{bad}");
         }
         // A copy that is sent to a node to which the backend does not report.
         let elsewhere = [
@@ -177,8 +177,8 @@ mod tests {
             format!("{CLAIM}, \"sent_ms\": 1}}"),
         ];
         for text in elsewhere.iter().map(|text| signed(text, "app/b1")) {
-            let refused = read(&text, Some("0123456789abcdef"));
-            assert_eq!(refused, Err(HeartbeatRejection::Misdirected), "{text}");
+            let rejected = read(&text, Some("0123456789abcdef"));
+            assert_eq!(rejected, Err(HeartbeatRejection::Misdirected), "{text}");
         }
     }
 

@@ -31,7 +31,7 @@ use crate::tables::metadata::TableMetadata;
 use crate::tables::publisher::PublishProgress;
 
 /// Opens the sockets of the admin interface, reusing those that were handed over. No request is
-/// answered yet. An error names the address, socket or token that is not available.
+/// served yet. An error names the address, socket or token that is not available.
 pub type OpenAdmin =
     Box<dyn FnOnce(&Config, ControlState, AdminSockets) -> io::Result<Box<dyn AdminInterface>>>;
 
@@ -49,8 +49,8 @@ pub trait AdminInterface {
     /// If no file descriptors are left.
     fn duplicates(&self) -> io::Result<AdminSockets>;
 
-    /// Starts answering requests, in tasks.
-    fn answer(&mut self);
+    /// Starts serving requests, in tasks.
+    fn respond(&mut self);
 
     /// Closes the sockets. An open connection gets one more response and is then closed, so that
     /// its client reconnects to the process that has the sockets now.

@@ -29,7 +29,7 @@ const RESPONSE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 ///
 /// # Errors
 /// If the store cannot be read, or has secrets that are requested and cannot be decrypted.
-pub fn of_file(file: Split, config: &Config, with_secrets: bool) -> io::Result<String> {
+pub fn from_file(file: Split, config: &Config, with_secrets: bool) -> io::Result<String> {
     let Split { process, document } = file;
     let stored = match &config.store {
         Some(store) if store.path.exists() => Some(stored(&store.path)?),
@@ -39,16 +39,16 @@ pub fn of_file(file: Split, config: &Config, with_secrets: bool) -> io::Result<S
         .filter(|stored| !stored.is_empty())
         .unwrap_or(document);
     if !with_secrets {
-        return Ok(of_document(&process, &document, false));
+        return Ok(from_document(&process, &document, false));
     }
     let vault = cluster::load_vault(config.cluster.as_ref())?;
     let document = document.opened(&vault).map_err(io::Error::other)?;
-    Ok(of_document(&process, &document, true))
+    Ok(from_document(&process, &document, true))
 }
 
 /// Exports a configuration whose relative paths start at the working directory.
 #[must_use]
-pub fn of_document(process: &Section, document: &Document, with_secrets: bool) -> String {
+pub fn from_document(process: &Section, document: &Document, with_secrets: bool) -> String {
     let directory = env::current_dir().unwrap_or_default();
     let document = document.for_export(unix_time());
     if with_secrets {
@@ -64,7 +64,7 @@ pub fn of_document(process: &Section, document: &Document, with_secrets: bool) -
 /// # Errors
 /// If the store cannot be read, or if secrets are requested and are encrypted: only the node's
 /// configuration file names the keys.
-pub fn of_store(path: &Path, with_secrets: bool) -> io::Result<String> {
+pub fn from_store(path: &Path, with_secrets: bool) -> io::Result<String> {
     // Fails if the store does not exist, because opening it would create it.
     fs::metadata(path).map_err(|error| error_at(path, &error))?;
     let document = if with_secrets {
@@ -100,8 +100,8 @@ fn error_at(path: &Path, error: &dyn std::fmt::Display) -> io::Error {
 /// `None`, the environment variable of `weir ctl` applies.
 ///
 /// # Errors
-/// If the node cannot be reached or refuses.
-pub fn of_node(
+/// If the node cannot be reached or rejects.
+pub fn from_node(
     admin: Option<&str>,
     token_file: Option<&Path>,
     with_secrets: bool,

@@ -82,7 +82,7 @@ impl KnownBackend {
 pub(super) struct Sampler {
     workers: Vec<Arc<WorkerStats>>,
     pub(super) backends: BTreeMap<u64, CountedBackend>,
-    /// Backends by slot. Keeps their keys, because computing a key formats and hashes a text.
+    /// Backends by slot. Keeps their keys, because computing a key formats and hashes a string.
     known: Vec<Option<KnownBackend>>,
     pub(super) table: Option<Arc<Table>>,
     listeners: BTreeMap<ListenerSlot, PerWorker<ListenerStats>>,
@@ -132,8 +132,8 @@ impl Sampler {
             }
         }
         let changes = table.changed_groups(before.as_deref());
-        let former = changes.filter_map(|change| change.before);
-        for backend in former.flat_map(|group| &group.backends) {
+        let previous = changes.filter_map(|change| change.before);
+        for backend in previous.flat_map(|group| &group.backends) {
             if !stays[backend.slot.index()] {
                 self.forget(backend.slot, &mut changed);
             }
@@ -279,7 +279,7 @@ impl Sampler {
         claims: &BTreeMap<BackendSlot, ReportedStats>,
         passed: Duration,
     ) -> NodeStats {
-        let mut answers = 0_u64;
+        let mut responses = 0_u64;
         let mut micros = 0.0;
         let mut in_flight = 0_u32;
         // Both are sorted by key, which saves a search for each backend.
@@ -290,23 +290,23 @@ impl Sampler {
             if before.is_outdated(&counted.stats) {
                 counted.totals = BackendTotals::from_stats(&counted.stats);
             }
-            let (more, took) = counted.totals.answered_since(before);
-            answers += more;
+            let (more, took) = counted.totals.responses_since(before);
+            responses += more;
             micros += took;
             let under_way = counted.load.in_flight();
             in_flight = in_flight.saturating_add(under_way);
             if let Some((_, backend)) = known.next_if(|(other, _)| *other == key) {
                 let own = &mut backend.own;
                 own.in_flight = u16::try_from(under_way).unwrap_or(u16::MAX);
-                own.answers = u16::try_from(rate(more, passed)).unwrap_or(u16::MAX);
+                own.responses = u16::try_from(rate(more, passed)).unwrap_or(u16::MAX);
                 own.latency_micros = mean(more, took);
                 own.claimed = claims.get(&counted.slot).copied();
             }
         }
         NodeStats {
             in_flight,
-            answers: u32::try_from(rate(answers, passed)).unwrap_or(u32::MAX),
-            latency_micros: mean(answers, micros),
+            responses: u32::try_from(rate(responses, passed)).unwrap_or(u32::MAX),
+            latency_micros: mean(responses, micros),
             ..NodeStats::default()
         }
     }
@@ -333,14 +333,14 @@ fn permille(share: u64) -> u16 {
 }
 
 /// Returns responses per second. On a busy machine, measurements are more than a second apart.
-fn rate(answers: u64, passed: Duration) -> u64 {
-    (answers as f64 / passed.as_secs_f64().max(1.0)).ceil() as u64
+fn rate(responses: u64, passed: Duration) -> u64 {
+    (responses as f64 / passed.as_secs_f64().max(1.0)).ceil() as u64
 }
 
-fn mean(answers: u64, micros: f64) -> u32 {
-    match answers {
+fn mean(responses: u64, micros: f64) -> u32 {
+    match responses {
         0 => 0,
-        _ => (micros / answers as f64) as u32,
+        _ => (micros / responses as f64) as u32,
     }
 }
 

@@ -148,7 +148,7 @@ pub(super) fn remote_stats(
     measuring: &Sampler,
     now: Moment,
 ) -> (BTreeMap<BackendSlot, RemoteStats>, RemoteStats) {
-    let others = book.nodes_present(now).saturating_sub(1);
+    let others = book.active_nodes(now).saturating_sub(1);
     if others == 0 {
         return Default::default();
     }

@@ -32,7 +32,7 @@ pub(crate) struct MonitorSample {
     /// Requests in flight from all nodes.
     pub(crate) in_flight: u32,
     /// Responses per second.
-    pub(crate) answers: u32,
+    pub(crate) responses: u32,
     /// Mean response time in microseconds; 0 without responses.
     pub(crate) latency_micros: u32,
     /// The figures that the backend last reported about itself, to any node.
@@ -101,20 +101,20 @@ impl BackendStatistics {
     /// Returns the number of responses that the other nodes received from this backend in the last
     /// second, and their mean time in microseconds.
     pub(super) fn latency_elsewhere(&self, now: Moment) -> Option<(u32, f64)> {
-        let (answers, micros) = response_sums(self.reported(now));
-        (answers > 0).then(|| (answers, micros / f64::from(answers)))
+        let (responses, micros) = response_sums(self.reported(now));
+        (responses > 0).then(|| (responses, micros / f64::from(responses)))
     }
 
     /// Returns the current statistics over all nodes.
     pub(super) fn sample(&self, now: Moment) -> MonitorSample {
-        let (answers, micros) = response_sums([&self.own].into_iter().chain(self.reported(now)));
+        let (responses, micros) = response_sums([&self.own].into_iter().chain(self.reported(now)));
         let mut claims = self.reported(now).filter_map(|figures| figures.claimed);
         MonitorSample {
             in_flight: u32::from(self.own.in_flight) + self.others(now).unwrap_or(0),
-            answers,
-            latency_micros: match answers {
+            responses,
+            latency_micros: match responses {
                 0 => 0,
-                _ => (micros / f64::from(answers)) as u32,
+                _ => (micros / f64::from(responses)) as u32,
             },
             claimed: self
                 .own
@@ -133,9 +133,9 @@ impl BackendStatistics {
 
 /// Returns the number of responses, and the sum of their times in microseconds.
 fn response_sums<'f>(all: impl Iterator<Item = &'f SharedBackendStats>) -> (u32, f64) {
-    all.fold((0, 0.0), |(answers, micros), figures| {
-        let more = f64::from(figures.answers) * f64::from(figures.latency_micros);
-        (answers + u32::from(figures.answers), micros + more)
+    all.fold((0, 0.0), |(responses, micros), figures| {
+        let more = f64::from(figures.responses) * f64::from(figures.latency_micros);
+        (responses + u32::from(figures.responses), micros + more)
     })
 }
 
@@ -171,10 +171,10 @@ impl MonitorHistory {
     }
 
     /// Returns the number of nodes, this one included, that have reported lately.
-    pub(super) fn nodes_present(&self, now: Moment) -> usize {
+    pub(super) fn active_nodes(&self, now: Moment) -> usize {
         let nodes = self.nodes.values();
-        let present = nodes.filter(|node| now.saturating_sub(node.heard) <= BELIEVED_FOR);
-        present.count()
+        let active = nodes.filter(|node| now.saturating_sub(node.heard) <= BELIEVED_FOR);
+        active.count()
     }
 
     /// Stores the measurements of a node.
@@ -233,11 +233,11 @@ mod tests {
         book
     }
 
-    fn said(key: u64, in_flight: u16, answers: u16, latency_micros: u32) -> SharedBackendStats {
+    fn said(key: u64, in_flight: u16, responses: u16, latency_micros: u32) -> SharedBackendStats {
         SharedBackendStats {
             key,
             in_flight,
-            answers,
+            responses,
             latency_micros,
             claimed: None,
         }
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn history_is_kept_for_present_backends_and_recent_nodes() {
+    fn history_is_kept_for_current_backends_and_recent_nodes() {
         let mut book = book(&["a", "b"]);
         let one: Arc<str> = "one".into();
         for second in 1..=4 {
@@ -292,22 +292,22 @@ mod tests {
             book.see(
                 &one,
                 NodeStats {
-                    answers: second,
+                    responses: second,
                     ..NodeStats::default()
                 },
                 now,
             );
-            book.backends.get_mut(&0).unwrap().own.answers = second as u16;
+            book.backends.get_mut(&0).unwrap().own.responses = second as u16;
             book.keep(u64::from(second), now);
         }
-        let answers = |book: &MonitorHistory| -> Vec<u32> {
+        let responses = |book: &MonitorHistory| -> Vec<u32> {
             let samples = book.backends[&0].series.after(1);
-            samples.map(|(_, sample)| sample.answers).collect()
+            samples.map(|(_, sample)| sample.responses).collect()
         };
-        assert_eq!(answers(&book), [2, 3, 4]);
+        assert_eq!(responses(&book), [2, 3, 4]);
         let place = book.backends[&0].place.clone();
         book.add(0, &place);
-        assert_eq!((answers(&book), book.backends.len()), (vec![2, 3, 4], 2));
+        assert_eq!((responses(&book), book.backends.len()), (vec![2, 3, 4], 2));
         assert_eq!(book.nodes[&one].series.after(0).count(), 4);
         // A node that has left adds nothing to its history, which is deleted after an hour.
         book.keep(20, 20 * SECOND);

@@ -170,7 +170,7 @@ impl Monitor {
         if is_kept {
             book.keep(unix.as_secs(), now);
         }
-        let is_alone = book.nodes_present(now) <= 1;
+        let is_alone = book.active_nodes(now) <= 1;
         if std::mem::replace(was_alone, is_alone) && is_alone {
             return;
         }

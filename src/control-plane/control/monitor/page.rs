@@ -128,7 +128,7 @@ fn node_sample(figures: NodeStats) -> NodeSample {
         connections: figures.connections,
         capacity: figures.capacity,
         in_flight: figures.in_flight,
-        responses_per_second: figures.answers,
+        responses_per_second: figures.responses,
         latency_ms: milliseconds(figures.latency_micros),
     }
 }
@@ -136,7 +136,7 @@ fn node_sample(figures: NodeStats) -> NodeSample {
 fn backend_sample(sample: MonitorSample) -> BackendSample {
     BackendSample {
         in_flight: sample.in_flight,
-        responses_per_second: sample.answers,
+        responses_per_second: sample.responses,
         latency_ms: milliseconds(sample.latency_micros),
         active: sample.claimed.active,
         capacity: sample.claimed.capacity,

@@ -55,9 +55,9 @@ impl ScrapePlan {
         changes: impl Iterator<Item = ChangedGroup<'t>> + Clone,
         now: Moment,
     ) {
-        let former = changes.clone().filter_map(|change| change.before);
+        let previous = changes.clone().filter_map(|change| change.before);
         let mut before = BTreeMap::new();
-        for backend in former.flat_map(|group| &group.backends) {
+        for backend in previous.flat_map(|group| &group.backends) {
             if let Some(target) = self.targets.remove(&backend.slot) {
                 self.due.remove(&(target.due, backend.slot));
                 before.insert(backend.slot, target);

@@ -64,16 +64,16 @@ async fn idle_node_measures_its_backends_again_after_a_connection() {
     let table = plan(&config, &Resolved::default(), Epoch(1), &mut registry).table;
     let monitor = new_monitor();
     monitor.adopt(&table);
-    let answers = || {
+    let responses = || {
         monitor.measure();
-        monitor.state().telling.node.unwrap().answers
+        monitor.state().telling.node.unwrap().responses
     };
-    assert_eq!([answers(), answers()], [0, 0]);
+    assert_eq!([responses(), responses()], [0, 0]);
 
     let listener = table.listeners.iter().flatten().next().unwrap();
     listener.stats.for_worker(WorkerId(0)).connections.inc();
     let backend = table.groups[0].backends[0].stats.for_worker(WorkerId(0));
     backend.requests.inc(200);
     backend.latency.record_micros(500);
-    assert_eq!([answers(), answers()], [1, 0]);
+    assert_eq!([responses(), responses()], [1, 0]);
 }

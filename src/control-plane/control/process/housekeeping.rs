@@ -50,7 +50,7 @@ impl Housekeeping {
     }
 
     /// Reads the addresses of the machine and of its neighbours if that is due. Returns whether the
-    /// present table lacks one of them.
+    /// current table lacks one of them.
     pub(crate) fn notice_new_address(&mut self, plans: &mut TablePlanner, now: Instant) -> bool {
         if now < self.addresses_at {
             return false;

@@ -73,7 +73,7 @@ pub enum InitialConfigError {
          weir:{}",
         .0.iter().map(|error| format!("\n{error}")).collect::<String>()
     )]
-    Mistakes(Vec<ObjectError>),
+    Errors(Vec<ObjectError>),
     /// The tokio runtime that loads the configuration does not start.
     #[error("{0}")]
     Runtime(String),
@@ -230,7 +230,7 @@ async fn settle(
         } else {
             first_document::for_memory(&file, config, before)?
         };
-        validate(&process, &filed).map_err(InitialConfigError::Mistakes)?;
+        validate(&process, &filed).map_err(InitialConfigError::Errors)?;
         let nothing = Document::default();
         let writes = filed.sealed_records_since(&nothing, &vault, cluster::random_bytes);
         match store.commit(newest.revision, writes).await {
@@ -313,7 +313,7 @@ fn first_usable(
     states: &mut Vec<Content>,
     before: &HandedState,
 ) -> Result<(Revision, Document, Config), InitialConfigError> {
-    let mut refused = None;
+    let mut rejected = None;
     while let Some(content) = states.first() {
         let revision = content.revision;
         match read(place, process, vault, content) {
@@ -321,12 +321,12 @@ fn first_usable(
             Err(error) if before.is_takeover() => return Err(error),
             Err(error) => {
                 tracing::error!(%revision, %error, "cannot serve this revision of the store");
-                refused.get_or_insert(error);
+                rejected.get_or_insert(error);
                 states.remove(0);
             }
         }
     }
-    Err(refused.unwrap_or_else(|| {
+    Err(rejected.unwrap_or_else(|| {
         InitialConfigError::Unusable(place.to_owned(), StoreError::Failed("it is empty".into()))
     }))
 }
@@ -349,7 +349,7 @@ pub(crate) fn read(
         .map_err(|error| InitialConfigError::Strange(place.to_owned(), error))?
         .opened(vault)
         .map_err(|error| InitialConfigError::Sealed(place.to_owned(), error))?;
-    let config = validate(process, &document).map_err(InitialConfigError::Mistakes)?;
+    let config = validate(process, &document).map_err(InitialConfigError::Errors)?;
     Ok((document, config))
 }
 

@@ -160,7 +160,7 @@ fn with_states(
         .any(|path| matches!(path, ObjectPath::Shard(_)))
     {
         tracing::error!("the file does not fit the shard keys that were moved in the old process");
-        return Err(InitialConfigError::Mistakes(errors));
+        return Err(InitialConfigError::Errors(errors));
     }
     for error in errors {
         tracing::error!("states of backends are not taken over: {error}");
@@ -182,10 +182,10 @@ fn with_ordered_certificates(process: &Section, document: &Document, config: &Co
 
 /// Rejects unusable certificates: in the store only the API could correct them.
 fn check_certificates(config: &Config) -> Result<(), InitialConfigError> {
-    let mistakes = CertificateReader::default().mistakes(config);
-    if mistakes.is_empty() {
+    let errors = CertificateReader::default().errors(config);
+    if errors.is_empty() {
         Ok(())
     } else {
-        Err(InitialConfigError::Certificates(mistakes.join("\n")))
+        Err(InitialConfigError::Certificates(errors.join("\n")))
     }
 }

@@ -8,14 +8,14 @@ use weir_cluster::ClusterKeys;
 use weir_config::{Config, LogDestination, Password, SiteAccessLog, TokenSource};
 use weir_runtime::clock::unix_time;
 use weir_runtime::fs::files::{READ_WITHIN, SECRET_BYTES_MAX, is_exposed, read_now, within};
-use weir_tls::{Authorities, Certificate, Revocations};
+use weir_tls::{CaBundle, Certificate, Revocations};
 
 use crate::certificates::days_left;
 
 /// Returns the problems of the files, each with the configuration key that names the file. Files of
 /// backends are checked elsewhere, because they contain settings themselves.
 #[must_use]
-pub fn mistakes(config: &Config) -> Vec<String> {
+pub fn errors(config: &Config) -> Vec<String> {
     let mut files = NamedFiles::default();
     for certificate in &config.certificates {
         if let Some(path) = &certificate.cert_file {
@@ -24,14 +24,14 @@ pub fn mistakes(config: &Config) -> Vec<String> {
         }
     }
     if let Some(path) = &config.acme.ca_file {
-        files.authorities("acme.ca_file", path);
+        files.ca_bundles("acme.ca_file", path);
     }
     for (owner, auth) in config.client_auths() {
         let place = format!("{owner}: tls.client_auth");
         if let Some(path) = &auth.ca_file {
-            files.authorities(&format!("{place}.ca_file"), path);
+            files.ca_bundles(&format!("{place}.ca_file"), path);
         }
-        files.written_authorities(&place, auth.ca.as_deref());
+        files.inline_ca_bundle(&place, auth.ca.as_deref());
         if let Some(path) = &auth.crl_file {
             files.parse(&format!("{place}.crl_file"), path, |text| {
                 Revocations::from_pem(text.as_bytes()).map(drop)
@@ -42,9 +42,9 @@ pub fn mistakes(config: &Config) -> Vec<String> {
         for (key, tls) in group.all_tls() {
             let place = format!("group {}: {key}", group.name);
             if let Some(path) = &tls.ca_file {
-                files.authorities(&format!("{place}.ca_file"), path);
+                files.ca_bundles(&format!("{place}.ca_file"), path);
             }
-            files.written_authorities(&place, tls.ca.as_deref());
+            files.inline_ca_bundle(&place, tls.ca.as_deref());
             if let (Some(chain), Some(key)) = (&tls.certificate, &tls.private_key)
                 && let Err(why) = Certificate::from_pem(chain.as_bytes(), key.0.as_bytes())
             {
@@ -62,13 +62,13 @@ pub fn mistakes(config: &Config) -> Vec<String> {
 /// Returns the problems of the files of the cluster, the admin interface, the store and the logs,
 /// and of the directory of certificates.
 #[must_use]
-pub fn mistakes_of_others(config: &Config) -> Vec<String> {
+pub fn errors_in_other_objects(config: &Config) -> Vec<String> {
     let mut files = NamedFiles::default();
     files.others(config);
     files.0
 }
 
-/// Returns a warning for each expired certificate. [`mistakes`] reports those that are unusable.
+/// Returns a warning for each expired certificate. [`errors`] reports those that are unusable.
 #[must_use]
 pub fn expired(config: &Config) -> Vec<String> {
     let files = config.certificates.iter().filter_map(|certificate| {
@@ -81,13 +81,13 @@ pub fn expired(config: &Config) -> Vec<String> {
         let certificate = read_certificate(path, *key);
         certificate.is_ok_and(|certificate| days_left(&certificate, unix_time()) < 0)
     });
-    let texts = expired.map(|(path, _)| {
+    let strings = expired.map(|(path, _)| {
         format!(
             "certificate.cert_file {}: has expired: clients reject it",
             path.display()
         )
     });
-    texts.collect()
+    strings.collect()
 }
 
 /// Returns a warning for each file with a secret of the process that every user of this machine can
@@ -169,7 +169,7 @@ impl NamedFiles {
         if let Some(cluster) = &config.cluster {
             self.parse("cluster.key_file", &cluster.key_file, |text| {
                 let keys = ClusterKeys::parse(text, &cluster.name);
-                keys.map(drop).map_err(|mistake| mistake.to_string())
+                keys.map(drop).map_err(|problem| problem.to_string())
             });
         }
         let token = config.admin.as_ref().and_then(|admin| admin.token.as_ref());
@@ -182,7 +182,7 @@ impl NamedFiles {
                 self.open("store.password_file", path);
             }
             if let Some(path) = &store.ca_file {
-                self.authorities("store.ca_file", path);
+                self.ca_bundles("store.ca_file", path);
             }
             if let Some(path) = &store.cert_file {
                 self.certificate("store.cert_file", path, store.key_file.as_deref());
@@ -205,14 +205,14 @@ impl NamedFiles {
         self.parse(key, path, |_| Ok(()));
     }
 
-    fn authorities(&mut self, key: &str, path: &Path) {
+    fn ca_bundles(&mut self, key: &str, path: &Path) {
         self.parse(key, path, |text| {
-            Authorities::from_pem(text.as_bytes()).map(drop)
+            CaBundle::from_pem(text.as_bytes()).map(drop)
         });
     }
 
-    fn written_authorities(&mut self, place: &str, text: Option<&str>) {
-        if let Some(Err(why)) = text.map(|text| Authorities::from_pem(text.as_bytes())) {
+    fn inline_ca_bundle(&mut self, place: &str, text: Option<&str>) {
+        if let Some(Err(why)) = text.map(|text| CaBundle::from_pem(text.as_bytes())) {
             self.0.push(format!("{place}.ca: {why}"));
         }
     }

@@ -107,7 +107,7 @@ pub(crate) async fn start(
             reloads: Arc::clone(parts.signals.reloads()),
             stats,
         },
-        present: ValidConfig {
+        current: ValidConfig {
             process: initial.process,
             document: initial.document,
             config: initial.config,
@@ -133,7 +133,7 @@ pub(crate) async fn start(
         serves: false,
         ending: None,
     };
-    // During a takeover the old process still answers on these sockets.
+    // During a takeover the old process still responds on these sockets.
     if !is_takeover {
         supervisor.services.listen(&supervisor.handle);
     }
@@ -349,7 +349,7 @@ async fn create_planner(
     let (tell, mut store) = watch::channel(Vec::new());
     tokio::spawn(cluster::follow_addresses(members.collect(), None, tell));
     // The planner must know the addresses of the store, because backends that lead to the store are
-    // refused. If DNS does not respond, the start continues without them: backends that are given
+    // rejected. If DNS does not respond, the start continues without them: backends that are given
     // by name have no addresses then either, and later a new table is planned.
     let _ = timeout(STORE_LOOKUP_TIMEOUT, store.changed()).await;
     // Clients look for a node at the default socket paths, even if this node's admin interface has

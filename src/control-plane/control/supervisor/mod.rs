@@ -50,7 +50,7 @@ const GRACE: Duration = Duration::from_secs(2);
 /// Time the admin interface has to finish its requests once another process has taken over.
 /// Responses take no time, but on a busy machine a client that has just connected may take a while
 /// to send its request.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Time the other workers have to drain after a worker died.
 const DRAIN_AFTER_DEATH: Duration = Duration::from_secs(5);
@@ -150,7 +150,7 @@ impl Supervisor {
         ending.is_some_and(|ending| !ending.is_replaced)
     }
 
-    /// Returns the present `[shutdown]` settings.
+    /// Returns the current `[shutdown]` settings.
     fn shutdown(&self) -> Shutdown {
         self.changes.status.borrow().config.shutdown.clone()
     }
@@ -332,7 +332,7 @@ impl Supervisor {
     /// Finishes the work of the control side after the workers have ended.
     pub(crate) async fn end(mut self, outcome: ExitOutcome) -> ExitOutcome {
         if self.upgrade.is_over() {
-            self.services.admin.finish(ANSWER_WITHIN).await;
+            self.services.admin.finish(RESPONSE_WITHIN).await;
         }
         self.services.leave_cluster().await;
         let log = self.tables.borrow_mut().log.take();

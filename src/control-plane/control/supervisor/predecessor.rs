@@ -33,13 +33,13 @@ impl Predecessor {
     pub(crate) fn new(
         outbox: UpgradeOutbox,
         pid: u32,
-        present: Arc<Snapshot>,
+        current: Arc<Snapshot>,
         hash: u64,
     ) -> Predecessor {
         Predecessor {
             outbox,
             pid,
-            sent: Some(present).filter(|present| present.content_hash() == hash),
+            sent: Some(current).filter(|current| current.content_hash() == hash),
             due: None,
         }
     }
@@ -54,7 +54,7 @@ impl Predecessor {
     }
 
     /// Sends a configuration, unless the process has not served the one before yet.
-    pub(crate) fn lead(&mut self, present: Arc<Snapshot>, within: Duration) {
+    pub(crate) fn lead(&mut self, current: Arc<Snapshot>, within: Duration) {
         let now = Instant::now();
         match (self.due, &self.sent) {
             (Some(due), _) if now < due => {}
@@ -67,16 +67,16 @@ impl Predecessor {
                 self.outbox.close();
                 self.due = None;
             }
-            (None, Some(sent)) if sent.epoch == present.epoch => {}
+            (None, Some(sent)) if sent.epoch == current.epoch => {}
             (None, sent) => {
                 let before = sent
                     .as_ref()
                     .map(|sent| sent.document.clone())
                     .unwrap_or_default();
-                let writes = present.document.records_since(&before).into_iter();
+                let writes = current.document.records_since(&before).into_iter();
                 self.outbox.config(FollowedConfig {
-                    epoch: present.epoch.0,
-                    process: present.process.clone(),
+                    epoch: current.epoch.0,
+                    process: current.process.clone(),
                     is_whole: sent.is_none(),
                     writes: writes
                         .map(|(key, it)| {
@@ -87,7 +87,7 @@ impl Predecessor {
                         })
                         .collect(),
                 });
-                self.sent = Some(present);
+                self.sent = Some(current);
                 self.due = Some(now + within);
             }
         }
@@ -101,9 +101,9 @@ impl Predecessor {
 
 /// Returns the hash of the content by which all connections of this process and those before it are
 /// served; 0 if some still have an older one, so that the next process sends its own to all.
-pub(crate) fn adopted_hash(present: &Snapshot, progress: &PublishProgress) -> u64 {
-    if progress.is_adopted(present.epoch) {
-        present.content_hash()
+pub(crate) fn adopted_hash(current: &Snapshot, progress: &PublishProgress) -> u64 {
+    if progress.is_adopted(current.epoch) {
+        current.content_hash()
     } else {
         0
     }

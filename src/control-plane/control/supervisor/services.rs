@@ -50,7 +50,7 @@ pub(crate) struct ControlServices {
 impl ControlServices {
     /// Starts to serve the admin interface, heartbeats and the cluster socket.
     pub(crate) fn listen(&mut self, handle: &Handle) {
-        self.admin.answer();
+        self.admin.respond();
         if let Some(socket) = &mut self.heartbeats {
             socket.listen(handle.health());
         }

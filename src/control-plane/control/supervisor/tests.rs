@@ -41,7 +41,7 @@ struct Node {
     workers: Vec<Thread<()>>,
 }
 
-/// An admin interface that holds its address and answers nothing.
+/// An admin interface that holds its address and never responds.
 struct SilentAdmin(Blocker);
 
 impl AdminInterface for SilentAdmin {
@@ -57,7 +57,7 @@ impl AdminInterface for SilentAdmin {
         Ok(AdminSockets::default())
     }
 
-    fn answer(&mut self) {}
+    fn respond(&mut self) {}
 
     fn close(&mut self) {}
 
@@ -282,7 +282,7 @@ fn reload_opens_and_closes_listeners() {
 }
 
 #[test]
-fn refused_reload_changes_nothing_and_the_next_one_works() {
+fn rejected_reload_changes_nothing_and_the_next_one_works() {
     let (admin, one, two) = (free_address(), free_address(), free_address());
     let node = start(WorkerBehaviour::Good, &text(admin, &[("one", one)], ""));
     node.until_adopted(1);
@@ -381,8 +381,8 @@ async fn by_steps(dir: &Path, text: &str) -> (Supervisor, Changes, Vec<WorkerEnd
 
 /// Begins a handover, and returns what the new process would get.
 async fn freeze(supervisor: &mut Supervisor, changes: &mut Changes) -> Handoff {
-    let (answer, handoff) = tokio::sync::oneshot::channel();
-    supervisor.step_upgrade(UpgradeStep::Freeze(answer));
+    let (respond, handoff) = tokio::sync::oneshot::channel();
+    supervisor.step_upgrade(UpgradeStep::Freeze(respond));
     assert!(!supervisor.handle.health().is_handed_over());
     tokio::select! {
         handoff = handoff => handoff.unwrap(),
@@ -406,18 +406,18 @@ async fn flood_of_datagrams_leaves_time_for_other_tasks() {
     for _ in 0..DATAGRAMS {
         socket.send_to(b"nonsense", bind).unwrap();
     }
-    let refused = || stats.rejected.iter().map(|(_, count)| count).sum::<u64>();
+    let rejected = || stats.rejected.iter().map(|(_, count)| count).sum::<u64>();
     let (begun, mut is_seen_between) = (std::time::Instant::now(), false);
-    while refused() < DATAGRAMS {
-        assert!(begun.elapsed() < Duration::from_secs(10), "{}", refused());
-        is_seen_between |= refused() > 0;
+    while rejected() < DATAGRAMS {
+        assert!(begun.elapsed() < Duration::from_secs(10), "{}", rejected());
+        is_seen_between |= rejected() > 0;
         tokio::task::yield_now().await;
     }
     assert!(is_seen_between, "all datagrams were handled in one turn");
 }
 
 #[tokio::test]
-async fn change_that_waits_at_a_takeover_is_refused() {
+async fn change_that_waits_at_a_takeover_is_rejected() {
     let (admin, web) = (free_address(), free_address());
     let dir = tempfile::tempdir().unwrap();
     let text = text(admin, &[("web", web)], "");
@@ -476,7 +476,7 @@ async fn drain_signal_to_both_processes_of_an_upgrade_aborts_no_connections() {
 
 /// The process from two upgrades ago may be slow.
 #[tokio::test]
-async fn new_process_learns_whether_those_before_it_serve_the_present_configuration() {
+async fn new_process_learns_whether_those_before_it_serve_the_current_configuration() {
     let (admin, web) = (free_address(), free_address());
     let dir = tempfile::tempdir().unwrap();
     let text = text(admin, &[("web", web)], "");
@@ -486,8 +486,8 @@ async fn new_process_learns_whether_those_before_it_serve_the_present_configurat
         supervisor.step().await.unwrap();
     }
     let (outbox, mut configs) = UpgradeOutbox::unsent();
-    let present = supervisor.handle.snapshot();
-    let predecessor = Predecessor::new(outbox, 1, Arc::clone(&present), 0);
+    let current = supervisor.handle.snapshot();
+    let predecessor = Predecessor::new(outbox, 1, Arc::clone(&current), 0);
     supervisor.upgrade.predecessor = Some(predecessor);
     supervisor.step_upgrade(UpgradeStep::PredecessorServes(Epoch(0)));
     supervisor.step_upgrade(UpgradeStep::Concluded(Ok(false)));
@@ -496,10 +496,10 @@ async fn new_process_learns_whether_those_before_it_serve_the_present_configurat
             .await
             .state
             .content_hash;
-        assert_eq!(handed == present.content_hash(), is_served);
+        assert_eq!(handed == current.content_hash(), is_served);
         // The process before this one is led during the handover, too.
         assert_eq!(configs.next().is_some(), !is_served);
-        supervisor.step_upgrade(UpgradeStep::PredecessorServes(present.epoch));
+        supervisor.step_upgrade(UpgradeStep::PredecessorServes(current.epoch));
         supervisor.step_upgrade(UpgradeStep::Given(Err("it has ended".to_owned())));
     }
 }

@@ -2,7 +2,7 @@
 //! protocol itself is in `upgrade`.
 //!
 //! During a handover nothing is changed that the other process would not know of: changes are
-//! refused with 503, a reload waits, and discovered addresses make no epoch. Health checks
+//! rejected with 503, a reload waits, and discovered addresses make no epoch. Health checks
 //! continue, because they change no table. What happens after it is in `predecessor`.
 
 use std::io;
@@ -225,21 +225,21 @@ impl Supervisor {
     pub(super) fn step_upgrade(&mut self, step: UpgradeStep) {
         match step {
             UpgradeStep::Knocked(line) => self.knocked(line),
-            UpgradeStep::Freeze(answer) if self.ending.is_none() => {
+            UpgradeStep::Freeze(reply) if self.ending.is_none() => {
                 self.upgrade.mode = ChangeMode::HandingOver;
                 self.changes.pause();
-                self.upgrade.freezing = Some(answer);
+                self.upgrade.freezing = Some(reply);
             }
-            UpgradeStep::Yield { pid, answer } if self.ending.is_none() => {
+            UpgradeStep::Yield { pid, reply } if self.ending.is_none() => {
                 self.upgrade.named = true;
                 // This comes before the other process reports that it is ready, because
                 // systemd may accept notifications from the main process only.
                 self.notifier.main_pid(pid);
                 let view = self.handle.view.load_full();
                 let limits = view.map(|view| self.tables.borrow().limits.hand_over(&view.table));
-                let _ = answer.send((self.changes.is_reloading(), limits.unwrap_or_default()));
+                let _ = reply.send((self.changes.is_reloading(), limits.unwrap_or_default()));
             }
-            // Dropping the sender refuses the request.
+            // Dropping the sender rejects the request.
             UpgradeStep::Freeze(_) | UpgradeStep::Yield { .. } => {}
             UpgradeStep::Given(Ok((pid, outbox))) => self.given(pid, outbox),
             UpgradeStep::Given(Err(why)) => self.not_given(&why),
@@ -276,7 +276,7 @@ impl Supervisor {
 
     fn knocked(&mut self, line: UpgradeChannel) {
         if self.is_busy() {
-            line.refuse("it is already starting, stopping or being upgraded");
+            line.reject("it is already starting, stopping or being upgraded");
             return;
         }
         self.hand_over_to(line, None);
@@ -292,10 +292,10 @@ impl Supervisor {
         if let Some(predecessor) = self.upgrade.predecessor() {
             predecessor.lead(self.handle.snapshot(), within);
         }
-        if let Some(answer) = self.upgrade.freezing.take_if(|_| self.changes.is_paused()) {
+        if let Some(reply) = self.upgrade.freezing.take_if(|_| self.changes.is_paused()) {
             match self.handoff() {
-                Ok(handoff) => drop(answer.send(handoff)),
-                // Dropping the sender refuses the request.
+                Ok(handoff) => drop(reply.send(handoff)),
+                // Dropping the sender rejects the request.
                 Err(error) => tracing::error!(%error, "cannot duplicate the listening sockets"),
             }
         }
@@ -509,7 +509,7 @@ impl Supervisor {
         if let Some(line) = self.upgrade.giving.take()
             && !self.upgrade.named
         {
-            line.refuse("it is shutting down");
+            line.reject("it is shutting down");
         }
     }
 }

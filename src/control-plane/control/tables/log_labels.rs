@@ -39,8 +39,8 @@ impl LogLabels {
     fn update(&mut self, table: &Arc<Table>) -> Arc<Table> {
         let before = std::mem::replace(&mut self.gauges.table, Arc::clone(table));
         for listener in table.listeners.iter().flatten() {
-            let former = before.listener(listener.slot);
-            if !former.is_some_and(|former| Arc::ptr_eq(former, listener)) {
+            let previous = before.listener(listener.slot);
+            if !previous.is_some_and(|previous| Arc::ptr_eq(previous, listener)) {
                 self.names
                     .set_listener(listener.slot, &listener.config.name);
                 let stats = Some(listener.stats.clone());
@@ -96,15 +96,15 @@ impl SlotGauges {
         let listener = self.listeners.get(listener.index());
         let mut figures = InFlight {
             connections: all.map(connections).sum(),
-            of_listener: listener.and_then(Option::as_ref).map_or(0, connections),
+            for_listener: listener.and_then(Option::as_ref).map_or(0, connections),
             ..InFlight::default()
         };
         let found = backend.and_then(|slot| self.backends.get(slot.index())?.as_ref());
         if let Some((load, group)) = found {
-            figures.of_backend = u64::from(load.in_flight());
+            figures.for_backend = u64::from(load.in_flight());
             let group: Option<&Arc<Group>> =
                 group.and_then(|position| self.table.groups.get(position));
-            figures.of_group = group.map_or(0, |group| u64::from(group.load.in_flight()));
+            figures.for_group = group.map_or(0, |group| u64::from(group.load.in_flight()));
             figures.waiting = group.map_or(0, |group| u64::from(group.queue.waiting()));
         }
         figures

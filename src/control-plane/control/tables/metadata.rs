@@ -7,7 +7,7 @@
 use std::sync::{Arc, OnceLock};
 
 use weir_balance::table::{Group, Table};
-use weir_planner::compile::RefusedBackend;
+use weir_planner::compile::RejectedBackend;
 use weir_planner::registry::{BackendEntry, ListenerEntry, Registry, RouteEntry};
 use weir_runtime::cpu::yield_cpu::yielding;
 use xxhash_rust::xxh3::Xxh3;
@@ -17,7 +17,7 @@ pub struct TableMetadata {
     /// The published table.
     pub table: Arc<Table>,
     /// Backends that the table leaves out because of their addresses.
-    pub refused: Vec<RefusedBackend>,
+    pub rejected: Vec<RejectedBackend>,
     /// A hash that two tables share only if they have the same backends. The hash of the
     /// configuration is not enough for this, because it does not include discovered backends.
     pub backends_hash: u64,
@@ -28,13 +28,13 @@ pub struct TableMetadata {
 }
 
 impl TableMetadata {
-    /// Creates the metadata of `table`, planned with `registry` and without the `refused` backends.
-    /// `before` is that of the last table.
+    /// Creates the metadata of `table`, planned with `registry` and without the `rejected`
+    /// backends. `before` is that of the last table.
     #[must_use]
     pub fn new(
         table: Arc<Table>,
         registry: Registry,
-        refused: Vec<RefusedBackend>,
+        rejected: Vec<RejectedBackend>,
         before: Option<&TableMetadata>,
     ) -> Self {
         let mut backends_hash = before.map_or(0, |before| before.backends_hash);
@@ -45,7 +45,7 @@ impl TableMetadata {
         }
         TableMetadata {
             table,
-            refused,
+            rejected,
             registry,
             backends_hash,
             listeners: OnceLock::new(),

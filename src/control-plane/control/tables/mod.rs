@@ -1,6 +1,6 @@
 //! The routing tables of a node, from planning until every worker serves them.
 //!
-//! `Changes` prepares and publishes tables, and the `Supervisor` receives the answers of the
+//! `Changes` prepares and publishes tables, and the `Supervisor` receives the responses of the
 //! workers. They share this type on one thread; none of its methods waits.
 
 pub(crate) mod log_labels;
@@ -92,7 +92,7 @@ impl NodeTables {
         prepared: PreparedTable,
         document: &Document,
     ) -> Result<Epoch, PlanError> {
-        let refused = self.planner.newly_refused(&prepared);
+        let rejected = self.planner.newly_rejected(&prepared);
         self.publisher.check_room().map_err(PlanError::Publish)?;
         self.limits.adopt(&prepared.table);
         // Set the health state of a backend before a worker can choose it. This is safe here: the
@@ -106,7 +106,7 @@ impl NodeTables {
             self.monitor.adopt(&view.table);
             yield_to_workers();
         }
-        self.stats.refused_backends.add(refused.len() as u64);
+        self.stats.rejected_backends.add(rejected.len() as u64);
         self.count_epoch();
         let published = Instant::now();
         self.awaited = Some(PendingEpoch {

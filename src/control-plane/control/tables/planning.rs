@@ -27,7 +27,7 @@ use weir_host::listen::{self, ListenError, ReplacementFile};
 use weir_link::ListenSocket;
 use weir_link::control_side::PublishError;
 use weir_planner::compile::{
-    OpenListener, Plan, PlanWarning, RefusedBackend, Resolved, plan_with_pauses,
+    OpenListener, Plan, PlanWarning, RejectedBackend, Resolved, plan_with_pauses,
 };
 use weir_planner::registry::Registry;
 use weir_runtime::cpu::yield_cpu::yield_to_workers;
@@ -40,8 +40,8 @@ use crate::tables::log_labels::LogLabels;
 use crate::tables::metadata::TableMetadata;
 use crate::tables::publisher::Publisher;
 
-/// Maximum number of backends per table that are logged because their addresses are refused.
-const REFUSED_LOGGED_MAX: usize = 20;
+/// Maximum number of backends per table that are logged because their addresses are rejected.
+const REJECTED_LOGGED_MAX: usize = 20;
 
 /// Number of epochs for which an object that left the configuration keeps its counters. A limit is
 /// needed because a name can resolve to new addresses for ever.
@@ -227,7 +227,7 @@ impl TablePlanner {
     }
 
     /// Returns the addresses of this machine, the store and the other nodes, where backends may be
-    /// refused.
+    /// rejected.
     fn guarded_addresses(&self, machine: &[IpAddr]) -> Vec<IpAddr> {
         let nodes = self.cluster.as_ref().map(ClusterHandle::addresses);
         let mut addresses = nodes.unwrap_or_default().others;
@@ -282,8 +282,8 @@ impl TablePlanner {
             open.clear();
         }
         yield_to_workers();
-        let refused = log_warnings(warnings, epoch);
-        refuse_paths(&table, &open, &own, config)?;
+        let rejected = log_warnings(warnings, epoch);
+        reject_paths(&table, &open, &own, config)?;
         let mut handed = std::mem::take(&mut self.handed);
         for OpenListener { address, .. } in &open {
             // A path has only one socket, which the workers may still have from a removed listener.
@@ -309,7 +309,7 @@ impl TablePlanner {
             sockets,
             files,
             registry,
-            refused,
+            rejected,
             guarded,
         })
     }
@@ -343,15 +343,15 @@ impl TablePlanner {
     }
 
     /// Returns the backends that the prepared table leaves out because of their addresses, but the
-    /// present one does not.
+    /// current one does not.
     #[must_use]
-    pub(crate) fn newly_refused(&self, prepared: &PreparedTable) -> Vec<RefusedBackend> {
+    pub(crate) fn newly_rejected(&self, prepared: &PreparedTable) -> Vec<RejectedBackend> {
         let view = self.view.load();
-        let present: HashSet<&RefusedBackend> =
-            view.iter().flat_map(|view| &view.refused).collect();
-        let refused = prepared.refused.iter();
-        refused
-            .filter(|backend| !present.contains(backend))
+        let current: HashSet<&RejectedBackend> =
+            view.iter().flat_map(|view| &view.rejected).collect();
+        let rejected = prepared.rejected.iter();
+        rejected
+            .filter(|backend| !current.contains(backend))
             .cloned()
             .collect()
     }
@@ -371,7 +371,7 @@ impl TablePlanner {
             sockets,
             files,
             registry,
-            refused,
+            rejected,
             guarded,
             quic,
         } = prepared;
@@ -382,7 +382,7 @@ impl TablePlanner {
         let view = TableMetadata::new(
             Arc::clone(&table),
             registry.clone(),
-            refused,
+            rejected,
             before.as_deref(),
         );
         if let Some(log) = log {
@@ -419,21 +419,22 @@ impl TablePlanner {
 }
 
 /// Logs the warnings of a plan, and returns the backends that it leaves out.
-fn log_warnings(warnings: Vec<PlanWarning>, epoch: Epoch) -> Vec<RefusedBackend> {
-    let mut refused = Vec::new();
+fn log_warnings(warnings: Vec<PlanWarning>, epoch: Epoch) -> Vec<RejectedBackend> {
+    let mut rejected = Vec::new();
     for warning in warnings {
-        if refused.len() < REFUSED_LOGGED_MAX || !matches!(warning, PlanWarning::BackendRefused(_))
+        if rejected.len() < REJECTED_LOGGED_MAX
+            || !matches!(warning, PlanWarning::BackendRejected(_))
         {
             tracing::warn!(%epoch, "{warning}");
         }
-        if let PlanWarning::BackendRefused(backend) = warning {
-            refused.push(backend);
+        if let PlanWarning::BackendRejected(backend) = warning {
+            rejected.push(backend);
         }
     }
-    if let more @ 1.. = refused.len().saturating_sub(REFUSED_LOGGED_MAX) {
+    if let more @ 1.. = rejected.len().saturating_sub(REJECTED_LOGGED_MAX) {
         tracing::warn!(%epoch, "{more} more backends are not used because of their addresses");
     }
-    refused
+    rejected
 }
 
 /// Identifies the file to which a path leads by its device and inode number.
@@ -463,29 +464,29 @@ pub(crate) struct PreparedTable {
     /// The files of sockets that replace those of other processes.
     files: Vec<ReplacementFile>,
     registry: Registry,
-    refused: Vec<RefusedBackend>,
+    rejected: Vec<RejectedBackend>,
     guarded: Vec<IpAddr>,
     /// `None` if another process accepts new connections.
     quic: Option<QuicPorts>,
 }
 
-/// Refuses listeners at the path of a unix socket of weir's own interfaces, or at a path that only
+/// Rejects listeners at the path of a unix socket of weir's own interfaces, or at a path that only
 /// the node's own file may name.
-fn refuse_paths(
+fn reject_paths(
     table: &Table,
     open: &[OpenListener],
     own: &OwnInterfaces,
     config: &Config,
 ) -> Result<(), PlanError> {
     let taken = open.iter().filter_map(|listener| {
-        let refusal = match listener.address {
-            Address::Unix(_) => own.refuses_listener(&listener.address, config)?,
+        let rejection = match listener.address {
+            Address::Unix(_) => own.rejects_listener(&listener.address, config)?,
             Address::Ip(_) => return None,
         };
         Some(ListenError {
             listener: table.listener(listener.slot)?.config.name.to_string(),
             address: listener.address.clone(),
-            source: io::Error::other(format!("this {refusal}")),
+            source: io::Error::other(format!("this {rejection}")),
         })
     });
     match taken.collect::<Vec<_>>() {
@@ -496,7 +497,7 @@ fn refuse_paths(
 
 /// Opens the sockets of each worker, or returns every error. Uses sockets that were handed over. A
 /// listener may share the ports that weir itself has open: one that moves from an address to a
-/// wildcard overlaps with its former sockets until the table is published.
+/// wildcard overlaps with its previous sockets until the table is published.
 fn open_all(
     table: &Table,
     open: Vec<OpenListener>,

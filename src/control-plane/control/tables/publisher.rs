@@ -281,7 +281,7 @@ mod tests {
     use crate::tests::fake_worker::{self, WorkerBehaviour};
     use weir_base::limits::TO_WORKER_MAX;
     use weir_link::worker_side::{WorkerEnd, WorkerSide};
-    use weir_link::{ToWorker, link, tables_unanswered_max};
+    use weir_link::{ToWorker, link, unacknowledged_tables_max};
     use weir_runtime::kick::Kick;
     use weir_runtime::kick_waiter::KickWaiter;
 
@@ -401,7 +401,7 @@ mod tests {
                 assert_eq!(missing, Err(vec![WorkerId(1)]));
             }
         }
-        let last = tables_unanswered_max(TO_WORKER_MAX) as u64;
+        let last = unacknowledged_tables_max(TO_WORKER_MAX) as u64;
         for epoch in 2..=last {
             publisher.publish(table(epoch), none(2)).unwrap();
             publisher.receive();
@@ -431,8 +431,8 @@ mod tests {
         drop(workers.pop());
         let _threads = fake_worker::start(workers, WorkerBehaviour::Good);
         until(&mut publisher, &waiter, |now| now.died() == [WorkerId(1)]).await;
-        let refused = Err(PublishError::Ended(vec![WorkerId(1)]));
-        assert_eq!(publisher.publish(table(1), none(2)), refused);
+        let rejected = Err(PublishError::Ended(vec![WorkerId(1)]));
+        assert_eq!(publisher.publish(table(1), none(2)), rejected);
         publisher.stop();
         until(&mut publisher, &waiter, |now| now.running().is_empty()).await;
         assert_eq!(publisher.watch().borrow().died(), [WorkerId(1)]);

@@ -105,9 +105,9 @@ impl ChangingConfig {
 /// are there.
 pub(crate) fn share_unchanged(table: &mut Arc<Table>, before: &Table) {
     let table = Arc::get_mut(table).expect("the table is new");
-    for (group, former) in table.groups.iter_mut().zip(&before.groups) {
-        if (group.slot, &group.config) == (former.slot, &former.config) {
-            *group = Arc::clone(former);
+    for (group, previous) in table.groups.iter_mut().zip(&before.groups) {
+        if (group.slot, &group.config) == (previous.slot, &previous.config) {
+            *group = Arc::clone(previous);
         }
     }
 }

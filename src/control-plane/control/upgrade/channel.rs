@@ -24,9 +24,9 @@ pub(super) const DESCRIPTORS_MAX: usize = 128;
 /// Maximum size of a message: 16,384 groups with the health state of each backend stay below it.
 const WORD_BYTES_MAX: usize = 256 << 20;
 
-/// Time limit for sending a refusal. If it fails, the other process notices that the channel
+/// Time limit for sending a rejection. If it fails, the other process notices that the channel
 /// closes.
-const REFUSE_WITHIN: Duration = Duration::from_millis(100);
+const REJECT_WITHIN: Duration = Duration::from_millis(100);
 
 /// One end of the channel between two processes.
 #[derive(Debug)]
@@ -54,9 +54,9 @@ impl UpgradeChannel {
     }
 
     /// Notifies the other process that the old one continues, and closes the channel.
-    pub(crate) fn refuse(&self, why: &str) {
+    pub(crate) fn reject(&self, why: &str) {
         let word = UpgradeMessage::Keep { why: why.into() };
-        if self.wait_at_most(Some(REFUSE_WITHIN)).is_ok() {
+        if self.wait_at_most(Some(REJECT_WITHIN)).is_ok() {
             let _ = self.send(&word, &[]);
         }
         self.close();

@@ -11,7 +11,7 @@
 //! decision anyway.
 //!
 //! 1. The new process reads its configuration, probes the machine and sends `Ask`.
-//! 2. The old one finishes the change in progress, refuses further ones with 503, closes the store,
+//! 2. The old one finishes the change in progress, rejects further ones with 503, closes the store,
 //!    and sends `Sockets`, as often as needed, and `State`.
 //! 3. The new one opens the store, plans a table, has all workers adopt it, and sends `Serving`:
 //!    both serve.

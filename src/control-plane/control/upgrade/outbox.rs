@@ -33,8 +33,8 @@ pub struct UpgradeOutbox {
 #[derive(Clone)]
 pub(super) struct LimitReports {
     pub(super) limits: LimitSharing,
-    /// True if the last report was answered.
-    pub(super) is_answered: Arc<AtomicBool>,
+    /// True if the last report was acknowledged.
+    pub(super) has_replied: Arc<AtomicBool>,
 }
 
 impl UpgradeOutbox {
@@ -114,7 +114,7 @@ fn send_with_reports(
     messages: &Receiver<UpgradeMessage>,
     LimitReports {
         limits,
-        is_answered,
+        has_replied,
     }: &LimitReports,
 ) -> io::Result<()> {
     let mut has_slots = true;
@@ -122,11 +122,11 @@ fn send_with_reports(
         match messages.recv_timeout(REPORT_EVERY) {
             Ok(message) => channel.send(&message, &[])?,
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
-            Err(RecvTimeoutError::Timeout) if is_answered.load(Ordering::Acquire) => {
+            Err(RecvTimeoutError::Timeout) if has_replied.load(Ordering::Acquire) => {
                 let uses = limits.uses();
                 if has_slots || !uses.is_empty() {
                     has_slots = !uses.is_empty();
-                    is_answered.store(false, Ordering::Release);
+                    has_replied.store(false, Ordering::Release);
                     channel.send(&UpgradeMessage::Uses(uses), &[])?;
                 }
             }

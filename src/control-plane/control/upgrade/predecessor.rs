@@ -36,7 +36,7 @@ pub enum UpgradeStep {
         /// The id of the new process.
         pid: u32,
         /// Receives whether the new process must read its configuration again, and the limits.
-        answer: oneshot::Sender<(bool, HandedLimits)>,
+        reply: oneshot::Sender<(bool, HandedLimits)>,
     },
     /// The handover has ended, with the id of the new process and the channel to it, or the reason
     /// why it failed.
@@ -94,13 +94,13 @@ pub fn give(
     let reports = LimitReports {
         limits,
         // The first report is sent after the takeover.
-        is_answered: Arc::new(AtomicBool::new(false)),
+        has_replied: Arc::new(AtomicBool::new(false)),
     };
     let outbox = UpgradeOutbox::open(&channel, Some(reports.clone()))?;
     thread.spawn(move || {
         match converse(&channel, deadline, &steps) {
             Ok(pid) => {
-                reports.is_answered.store(true, Ordering::Release);
+                reports.has_replied.store(true, Ordering::Release);
                 let given = UpgradeStep::Given(Ok((pid, outbox)));
                 follow(&channel, &reports, given, &steps);
             }
@@ -142,7 +142,7 @@ fn follow(
                 Ok(Some((UpgradeMessage::Signal(signal), _))) => break UpgradeStep::Signal(signal),
                 Ok(Some((UpgradeMessage::Granted(granted), _))) => {
                     reports.limits.granted(&granted);
-                    reports.is_answered.store(true, Ordering::Release);
+                    reports.has_replied.store(true, Ordering::Release);
                 }
                 Ok(Some(_)) => {}
                 Ok(None) | Err(_) => {
@@ -187,7 +187,7 @@ fn converse(
         }
         other => return Err(format!("the new process sent {other:?} instead of serving")),
     }
-    let (reload, limits) = ask(steps, |answer| UpgradeStep::Yield { pid, answer })?;
+    let (reload, limits) = ask(steps, |reply| UpgradeStep::Yield { pid, reply })?;
     channel
         .send(&UpgradeMessage::Yours { limits, reload }, &[])
         .map_err(|error| format!("the new process exited at the last moment: {error}"))?;
@@ -209,14 +209,14 @@ fn hear(channel: &UpgradeChannel, deadline: Instant) -> Result<UpgradeMessage, S
     }
 }
 
-/// Sends a request to the control loop, which replies, or refuses by dropping the sender.
+/// Sends a request to the control loop, which replies, or rejects by dropping the sender.
 fn ask<T>(
     steps: &mpsc::Sender<UpgradeStep>,
     step: impl FnOnce(oneshot::Sender<T>) -> UpgradeStep,
 ) -> Result<T, String> {
-    let (answer, answered) = oneshot::channel();
-    let sent = steps.blocking_send(step(answer)).is_ok();
-    sent.then(|| answered.blocking_recv().ok())
+    let (reply, replied) = oneshot::channel();
+    let sent = steps.blocking_send(step(reply)).is_ok();
+    sent.then(|| replied.blocking_recv().ok())
         .flatten()
         .ok_or_else(|| "the old process is shutting down or cannot release its store".to_owned())
 }

@@ -35,7 +35,7 @@ pub(super) enum UpgradeMessage {
         version: String,
     },
     /// A configuration that the old process is to serve as well, after [`UpgradeMessage::Yours`].
-    /// The next one is sent when it has answered with [`UpgradeMessage::Serves`].
+    /// The next one is sent when it has responded with [`UpgradeMessage::Serves`].
     Config(Box<FollowedConfig>),
     /// The slots of each limit that the old process may use, in reply to [`UpgradeMessage::Uses`].
     Granted(BTreeMap<u64, SlotGrant>),
@@ -70,7 +70,7 @@ pub struct FollowedConfig {
     pub epoch: u64,
     /// The settings of the process.
     pub process: Section,
-    /// True if the old process must ignore its present objects; false if `writes` change them.
+    /// True if the old process must ignore its current objects; false if `writes` change them.
     pub is_whole: bool,
     /// Keys and records; `None` removes the object.
     pub writes: Vec<(String, Option<String>)>,

@@ -34,7 +34,7 @@ pub enum TakeoverError {
     /// The old process continues.
     #[error("the running weir continues: {0}")]
     Kept(String),
-    /// Nothing answers at the upgrade socket, but a process listens on an address of the
+    /// Nothing responds at the upgrade socket, but a process listens on an address of the
     /// configuration.
     #[error(
         "no weir responds at {0} (upgrade.socket), but a process listens on {1}; was the running \
@@ -158,7 +158,7 @@ impl TakeoverClaim {
 
     /// Tells the old process why this one does not take over.
     pub fn give_up(self, why: &str) {
-        self.channel.refuse(why);
+        self.channel.reject(why);
     }
 
     /// Takes the sockets and state out of the claim.

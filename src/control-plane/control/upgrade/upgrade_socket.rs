@@ -76,7 +76,7 @@ impl UpgradeSocket {
             _ => private_socket::open(path, "upgrade")?,
         };
         let duplicate = listener.as_fd().try_clone_to_owned()?;
-        let knocks = tokio::spawn(async move { answer(&listener, &steps).await });
+        let knocks = tokio::spawn(async move { serve(&listener, &steps).await });
         Ok(UpgradeSocket {
             path: path.to_owned(),
             duplicate,
@@ -110,7 +110,7 @@ pub(super) fn check_peer(stream: &UnixStream) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::PermissionDenied, what))
 }
 
-async fn answer(listener: &UnixListener, steps: &mpsc::Sender<UpgradeStep>) {
+async fn serve(listener: &UnixListener, steps: &mpsc::Sender<UpgradeStep>) {
     loop {
         let channel = match listener.accept().await {
             Ok((stream, _)) if private_socket::comes_from_here(&stream) => Err(io::Error::other(
@@ -173,7 +173,7 @@ mod tests {
                       print(len(s.accept()[0].recv(100)))";
         let child = as_other_user(script, &path);
         let limit = Duration::from_secs(5);
-        let refused = (0..1000).find_map(|_| match claim(Some(&path), true, limit) {
+        let rejected = (0..1000).find_map(|_| match claim(Some(&path), true, limit) {
             Err(TakeoverError::Nobody(..)) => {
                 std::thread::sleep(Duration::from_millis(10));
                 None
@@ -181,15 +181,15 @@ mod tests {
             other => Some(other),
         });
         assert!(
-            matches!(refused, Some(Err(TakeoverError::Foreign(..)))),
-            "{refused:?}"
+            matches!(rejected, Some(Err(TakeoverError::Foreign(..)))),
+            "{rejected:?}"
         );
         assert_eq!(child.wait_with_output().unwrap().stdout, b"0\n");
     }
 
     #[test]
     #[ignore = "needs root and python3"]
-    fn a_client_of_another_user_is_refused() {
+    fn a_client_of_another_user_is_rejected() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         assert!(check_peer(&ours).is_ok() && check_peer(&theirs).is_ok());
         let folder = shared_folder();

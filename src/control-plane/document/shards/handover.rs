@@ -372,12 +372,12 @@ mod tests {
         };
         let one = moved(&start, "x", 60);
         assert_eq!(moved(&one, "x", 61).value(&path()), one.value(&path()));
-        for (second, former_of_x) in [(659, "a"), (660, "b")] {
+        for (second, previous_of_x) in [(659, "a"), (660, "b")] {
             let both = moved(&one, "y", second);
-            let former = &json!(both.whole(&path()))["handover"]["map"];
+            let previous = &json!(both.whole(&path()))["handover"]["map"];
             assert_eq!(
-                [&former[0]["group"], &former[1]["group"]],
-                [former_of_x, "a"]
+                [&previous[0]["group"], &previous[1]["group"]],
+                [previous_of_x, "a"]
             );
         }
     }

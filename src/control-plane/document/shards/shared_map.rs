@@ -68,7 +68,7 @@ impl SharedMap {
             .filter(|(at, _, text)| self.entries.get(*at).is_none_or(|old| **old != *text))
             .collect();
         let mut map = self.clone();
-        // All former entries go first, because keys may move from one to another.
+        // All previous entries go first, because keys may move from one to another.
         let replaced = written.iter().map(|(position, ..)| *position);
         for position in replaced.chain(length..self.len()) {
             map.remove(position);

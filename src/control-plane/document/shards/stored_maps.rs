@@ -3,7 +3,7 @@
 //! A map may have a million entries. Its record would be larger than etcd accepts, and each change
 //! of one entry would write all of it. So a long map is stored apart from its rule, in blocks of
 //! [`BLOCK_ENTRIES`] entries. The map before a handover is stored as its differences from the
-//! present one, which are few as a rule.
+//! current one, which are few as a rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::{CorruptRecord, Document, Entry, HANDOVER_KEY, ObjectPath, Section};
 /// Number of entries in a block; shorter maps stay in the record of their rule.
 const BLOCK_ENTRIES: usize = 256;
 
-/// The key in a record for the differences between the map before a handover and the present one.
+/// The key in a record for the differences between the map before a handover and the current one.
 const DIFFERENCES_KEY: &str = "map_differences";
 
 /// The beginning of the paths of shard rules.
@@ -35,10 +35,10 @@ pub(crate) fn writes(
 ) -> Vec<(String, Option<Vec<u8>>)> {
     let key = path.to_string();
     let empty = SharedMap::default();
-    let former = before.and_then(long_map).unwrap_or(&empty);
+    let previous = before.and_then(long_map).unwrap_or(&empty);
     let map = now.and_then(long_map).unwrap_or(&empty);
     let record = now.map(own_record);
-    if former.len().max(map.len()) == 0 {
+    if previous.len().max(map.len()) == 0 {
         return vec![(key, record)];
     }
     let mut writes = Vec::new();
@@ -46,7 +46,7 @@ pub(crate) fn writes(
         writes.push((key.clone(), record));
     }
     let changed = map
-        .differences(former)
+        .differences(previous)
         .map(|position| position / BLOCK_ENTRIES);
     for number in changed.collect::<BTreeSet<_>>() {
         let positions = number * BLOCK_ENTRIES..map.len().min((number + 1) * BLOCK_ENTRIES);
@@ -76,15 +76,15 @@ fn without_blocks(entry: &Entry) -> Entry {
     };
     let mut value = entry.value.clone();
     value.remove(MAP_KEY);
-    if let Some(former) = entry.handover_map()
+    if let Some(previous) = entry.handover_map()
         && let Some(Value::Object(handover)) = value.get_mut(HANDOVER_KEY)
     {
-        let changed: Section = former
+        let changed: Section = previous
             .differences(map)
-            .take_while(|position| *position < former.len())
-            .map(|position| (position.to_string(), former.entry(position)))
+            .take_while(|position| *position < previous.len())
+            .map(|position| (position.to_string(), previous.entry(position)))
             .collect();
-        let differences = json!({"length": former.len(), "changed": changed});
+        let differences = json!({"length": previous.len(), "changed": changed});
         handover.remove(MAP_KEY);
         handover.insert(DIFFERENCES_KEY.to_owned(), differences);
     }
@@ -129,9 +129,9 @@ impl ReadRule {
             if let Some(Value::Object(handover)) = value.get_mut(HANDOVER_KEY)
                 && let Some(differences) = handover.remove(DIFFERENCES_KEY)
             {
-                let former = restored(&differences, &map)?;
-                handover.insert(MAP_KEY.to_owned(), former.fingerprint());
-                maps.push(former);
+                let previous = restored(&differences, &map)?;
+                handover.insert(MAP_KEY.to_owned(), previous.fingerprint());
+                maps.push(previous);
             }
             maps.push(map);
         }
@@ -157,7 +157,7 @@ impl ReadRule {
 }
 
 /// Reconstructs the map as it was before a handover, given its differences from the current map.
-fn restored(differences: &Value, present: &SharedMap) -> Option<SharedMap> {
+fn restored(differences: &Value, current: &SharedMap) -> Option<SharedMap> {
     let length = usize::try_from(differences["length"].as_u64()?).ok()?;
     let changed: BTreeMap<usize, &Value> = differences["changed"]
         .as_object()?
@@ -165,8 +165,8 @@ fn restored(differences: &Value, present: &SharedMap) -> Option<SharedMap> {
         .map(|(position, entry)| Some((position.parse().ok().filter(|at| *at < length)?, entry)))
         .collect::<Option<_>>()?;
     // Each entry is in one of the two, so the length is not just a claim.
-    let beyond = changed.range(present.len()..).count();
-    (length.saturating_sub(present.len()) == beyond).then(|| present.changed(length, changed))
+    let beyond = changed.range(current.len()..).count();
+    (length.saturating_sub(current.len()) == beyond).then(|| current.changed(length, changed))
 }
 
 /// The shard rules whose records have changed in a store.
@@ -235,7 +235,7 @@ mod tests {
 
     use super::*;
 
-    fn entry(map: &[u16], former: Option<&[u16]>) -> Entry {
+    fn entry(map: &[u16], previous: Option<&[u16]>) -> Entry {
         let list = |groups: &[u16]| -> Value {
             let entries = groups.iter().enumerate();
             entries
@@ -243,8 +243,8 @@ mod tests {
                 .collect()
         };
         let mut value = json!({"key": {"host": true}, "map": list(map)});
-        if let Some(former) = former {
-            value["handover"] = json!({"window": "10m", "map": list(former)});
+        if let Some(previous) = previous {
+            value["handover"] = json!({"window": "10m", "map": list(previous)});
         }
         let value = value.as_object().unwrap().clone();
         Entry::at(&"shards/s".parse().unwrap(), 3, value, [])
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_blocks_are_refused() {
+    fn missing_blocks_are_rejected() {
         let whole = document(Some(entry(&[1; 1000], None)));
         for missing in 0..4 {
             let mut records = written(&Document::default(), &whole);
@@ -314,7 +314,7 @@ mod tests {
         #[test]
         fn writes_lead_from_any_map_to_any_other(before in maps(), now in maps()) {
             let document = |maps: &Option<(Vec<u16>, Option<Vec<u16>>)>| {
-                let entry = maps.as_ref().map(|(map, former)| entry(map, former.as_deref()));
+                let entry = maps.as_ref().map(|(map, previous)| entry(map, previous.as_deref()));
                 document(entry)
             };
             let (before, now) = (document(&before), document(&now));

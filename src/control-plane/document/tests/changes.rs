@@ -621,9 +621,9 @@ fn simulated_entries_of_a_long_map_are_stored_validated_and_routed_like_the_whol
                     owner.as_ref().map(|text| &text[..2]),
                     model.get(&key).copied()
                 );
-                let [former, expected] = [&table, &fresh]
+                let [previous, expected] = [&table, &fresh]
                     .map(|table| place(table, &table.shards[1].handover.as_ref()?.before, &key));
-                assert_eq!(former, expected);
+                assert_eq!(previous, expected);
             }
             (document, config) = (next, found);
         }

@@ -20,7 +20,7 @@ fn any_value() -> impl Strategy<Value = Value> {
         Just(json!(1e300)),
         any::<u32>().prop_map(Value::from),
     ];
-    let texts = prop_oneof![
+    let strings = prop_oneof![
         "\\PC{0,8}".prop_map(Value::from),
         Just(json!("18446744073709551615s")),
         Just(json!("[::]:0")),
@@ -31,7 +31,7 @@ fn any_value() -> impl Strategy<Value = Value> {
     let deep = (0..100).fold(json!([]), |inner, _| json!([inner]));
     prop_oneof![
         numbers,
-        texts,
+        strings,
         Just(Value::Null),
         Just(json!({})),
         Just(json!([1, "a", {}])),
@@ -58,7 +58,7 @@ fn replace(inside: &mut Value, number: &mut usize, by: &Value) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
     #[test]
-    fn mutated_records_are_refused_or_planned(
+    fn mutated_records_are_rejected_or_planned(
         file in any_file(),
         changes in prop::collection::vec(
             (any::<prop::sample::Index>(), 0_usize..12, any_value()), 1..4),

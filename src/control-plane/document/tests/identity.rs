@@ -63,7 +63,7 @@ fn node_keeps_its_own_address_through_renames_of_a_listener() {
         let added = put(&format!("listeners/{name}"), keys);
         let removed = delete(&format!("listeners/{old}"));
         document = changed(&document, &[removed, added.clone()]);
-        // A client that writes the listener again does not know of its former names.
+        // A client that writes the listener again does not know of its previous names.
         document = changed(&document, &[added]);
         let config = validate(&process, &document).unwrap();
         assert_eq!(config.listeners[0].addresses[0].to_string(), "127.0.0.2:80");
@@ -75,7 +75,7 @@ fn node_keeps_its_own_address_through_renames_of_a_listener() {
 }
 
 #[test]
-fn new_listener_cannot_take_the_address_that_nodes_keep_under_a_former_name() {
+fn new_listener_cannot_take_the_address_that_nodes_keep_under_a_previous_name() {
     let listener = |path, address: &str| put(path, json!({"address": address}));
     let www = listener("listeners/www", "127.0.0.1:8080");
     let renamed = changed(&file().document, &[delete("listeners/web"), www]);

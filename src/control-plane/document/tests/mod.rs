@@ -87,7 +87,7 @@ fn names(document: &Document, family: &Family) -> Vec<String> {
         .collect()
 }
 
-fn mistakes(document: &Document) -> Vec<String> {
+fn errors(document: &Document) -> Vec<String> {
     let errors = validate(&file().process, document).unwrap_err();
     errors.iter().map(ToString::to_string).collect()
 }
@@ -149,7 +149,7 @@ fn objects_that_no_file_can_express_are_rejected() {
         "listeners/web",
         json!({"protocol": "tcp", "group": "app", "timeouts": null}),
     );
-    let told = mistakes(&document.apply(&[relay]).unwrap());
+    let told = errors(&document.apply(&[relay]).unwrap());
     assert!(told[0].contains("there is no http listener"), "{told:?}");
     let defaults = patch("settings", json!({"site_defaults": {"deny": "10.0.0.1"}}));
     assert!(document.apply(&[defaults]).is_err());
@@ -264,36 +264,42 @@ fn maintenance_page_may_cover_the_routes_after_it() {
         .document
         .apply(&[before(json!({"group": "app"}))])
         .unwrap();
-    assert_eq!(mistakes(&covered).len(), 2);
+    assert_eq!(errors(&covered).len(), 2);
 }
 
 #[test]
-fn shapes_that_are_no_section_are_refused_with_their_field() {
+fn shapes_that_are_no_section_are_rejected_with_their_field() {
     let before = file().document;
-    let refused = |op: Operation| match before.apply(&[op]) {
-        Err(OperationError::Shape(mistake)) => mistake.field,
+    let rejected = |op: Operation| match before.apply(&[op]) {
+        Err(OperationError::Shape(error)) => error.field,
         other => panic!("{other:?}"),
     };
-    assert_eq!(refused(put("groups/app", json!({"name": "other"}))), "name");
     assert_eq!(
-        refused(put("groups/app", json!({"backends": ["a:1", 3]}))),
+        rejected(put("groups/app", json!({"name": "other"}))),
+        "name"
+    );
+    assert_eq!(
+        rejected(put("groups/app", json!({"backends": ["a:1", 3]}))),
         "backends[#2]"
     );
     assert_eq!(
-        refused(put("groups/app", json!({"backend": {"address": "a:1"}}))),
+        rejected(put("groups/app", json!({"backend": {"address": "a:1"}}))),
         "backend"
     );
     assert_eq!(
-        refused(put("groups/app", json!({"backend": [{}]}))),
+        rejected(put("groups/app", json!({"backend": [{}]}))),
         "backend[#1]"
     );
     assert_eq!(
-        refused(put("groups/app", json!({"backends": ["a:1", "a:1"]}))),
+        rejected(put("groups/app", json!({"backends": ["a:1", "a:1"]}))),
         "backend[#2]"
     );
-    assert_eq!(refused(patch("settings", json!({"workers": 3}))), "workers");
     assert_eq!(
-        refused(patch("settings", json!({"listener": []}))),
+        rejected(patch("settings", json!({"workers": 3}))),
+        "workers"
+    );
+    assert_eq!(
+        rejected(patch("settings", json!({"listener": []}))),
         "listener"
     );
 }
@@ -306,7 +312,7 @@ fn backend_with_a_url_is_reported_as_invalid_and_not_as_missing() {
 }
 
 #[test]
-fn mistake_names_the_missing_object() {
+fn error_names_the_missing_object() {
     let Split { process, document } = file();
     for (value, missing) in [
         (json!({"group": "nowhere"}), Some("groups/nowhere")),
@@ -329,7 +335,7 @@ fn mistake_names_the_missing_object() {
 }
 
 #[test]
-fn mistakes_name_object_and_field_and_no_line() {
+fn errors_name_object_and_field_and_no_line() {
     let before = file().document;
     let after = before
         .apply(&[
@@ -351,7 +357,7 @@ fn mistakes_name_object_and_field_and_no_line() {
             ),
         ])
         .unwrap();
-    let told = mistakes(&after);
+    let told = errors(&after);
     for beginning in [
         "groups/app/backends/nonsense: address: \"nonsense\" has no port; fix: ",
         "groups/api: polcy: unknown key; fix: write policy",
@@ -374,19 +380,19 @@ fn mistakes_name_object_and_field_and_no_line() {
 fn the_file_that_weir_writes_cannot_be_chosen_by_the_api() {
     let document = file().document;
     let change = |value| document.apply(&[patch("settings", value)]);
-    let refused = change(json!({"acme": {"storage": "/etc/passwd"}})).unwrap_err();
-    assert!(refused.to_string().contains("acme.storage"), "{refused}");
+    let rejected = change(json!({"acme": {"storage": "/etc/passwd"}})).unwrap_err();
+    assert!(rejected.to_string().contains("acme.storage"), "{rejected}");
     assert!(change(json!({"acme": {"email": "a@example.org"}})).is_ok());
 }
 
 #[test]
-fn ten_thousand_mistakes_are_cut_to_a_hundred_quickly() {
+fn ten_thousand_errors_are_cut_to_a_hundred_quickly() {
     let before = file().document;
     let addresses: Vec<String> = (0..10_000).map(|index| format!("wrong-{index}")).collect();
     let after = before
         .apply(&[put("groups/app", json!({"backends": addresses}))])
         .unwrap();
-    let told = mistakes(&after);
+    let told = errors(&after);
     assert_eq!(told.len(), 101);
     assert!(
         told[0].starts_with("groups/app/backends/wrong-0: address: "),
@@ -397,7 +403,7 @@ fn ten_thousand_mistakes_are_cut_to_a_hundred_quickly() {
 }
 
 #[test]
-fn records_bring_the_document_back_and_strange_ones_are_refused() {
+fn records_bring_the_document_back_and_strange_ones_are_rejected() {
     let document = file().document;
     let records = document.records_since(&Document::default());
     let read = |records: &[(String, Option<Vec<u8>>)]| {
@@ -461,10 +467,10 @@ proptest! {
 
     #[test]
     fn any_value_is_written_as_toml_that_reads_the_same(
-        texts in proptest::collection::vec(any::<String>(), 1..5),
+        strings in proptest::collection::vec(any::<String>(), 1..5),
         number in any::<i64>(),
     ) {
-        let value = json!({"a": texts, "b": {"c \u{1}": number, "d": [{"e": texts[0]}]}});
+        let value = json!({"a": strings, "b": {"c \u{1}": number, "d": [{"e": strings[0]}]}});
         let top = section(json!({"x": value}));
         let text = to_toml(&top, &Document::default());
         let read: Section = toml::from_str(&text.replace("$${", "${")).unwrap();
@@ -549,11 +555,11 @@ fn defaults_of_sites_are_an_object_that_exists_without_being_created() {
         value: section(json!({"limits": {"body_bytes": 1.5}})),
     };
     let wrong = document.apply(&[limits]).unwrap();
-    let mistakes = validate(&process, &wrong).unwrap_err();
-    let mistakes: Vec<String> = mistakes.iter().map(ToString::to_string).collect();
-    assert_eq!(mistakes.len(), 1);
+    let errors = validate(&process, &wrong).unwrap_err();
+    let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
+    assert_eq!(errors.len(), 1);
     assert!(
-        mistakes[0].starts_with("sites/site_defaults: limits.body_bytes: expected"),
-        "{mistakes:?}"
+        errors[0].starts_with("sites/site_defaults: limits.body_bytes: expected"),
+        "{errors:?}"
     );
 }

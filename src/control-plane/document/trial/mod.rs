@@ -23,7 +23,7 @@ use super::{
     changed_keys, validate_change,
 };
 
-/// Maximum number of objects that the record of a trial, or a refusal, names.
+/// Maximum number of objects that the record of a trial, or a rejection, names.
 const NAMED_MAX: usize = 10;
 
 /// The settings of a trial.
@@ -91,7 +91,7 @@ impl Trial {
         Duration::from_millis(self.id).saturating_add(self.terms.duration)
     }
 
-    /// Returns the refusal of a change that must wait for the end of this trial.
+    /// Returns the rejection of a change that must wait for the end of this trial.
     fn prevents(&self, what: &str) -> OperationError {
         OperationError::Trial(format!(
             "{what} on trial until {}; wait, or end the trial with `weir ctl trial accept` or \
@@ -166,9 +166,9 @@ impl Document {
             return Err(running.prevents("another change is"));
         }
         let uncovered = changed.changed_paths(self).filter_map(not_for_trial);
-        let refused: Vec<ObjectError> = uncovered.take(NAMED_MAX).collect();
-        if !refused.is_empty() {
-            return Err(OperationError::NotForTrial(refused));
+        let rejected: Vec<ObjectError> = uncovered.take(NAMED_MAX).collect();
+        if !rejected.is_empty() {
+            return Err(OperationError::NotForTrial(rejected));
         }
         if changed == self {
             return Ok(changed.clone());
@@ -319,10 +319,10 @@ pub fn validate_trial(
     let (Some(trial), Some(changed)) = (document.running_trial(), document.on_trial()) else {
         return Ok(None);
     };
-    let changed = validate_change(process, document, config, &changed).map_err(|mistakes| {
-        let marked = mistakes.into_iter().map(|mistake| ObjectError {
-            problem: format!("on trial: {}", mistake.problem),
-            ..mistake
+    let changed = validate_change(process, document, config, &changed).map_err(|errors| {
+        let marked = errors.into_iter().map(|error| ObjectError {
+            problem: format!("on trial: {}", error.problem),
+            ..error
         });
         marked.collect::<Vec<_>>()
     })?;

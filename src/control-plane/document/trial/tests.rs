@@ -1,4 +1,4 @@
-//! Tests of trials in a document: their records, other changes meanwhile, and what is refused.
+//! Tests of trials in a document: their records, other changes meanwhile, and what is rejected.
 
 use serde_json::{Value, json};
 
@@ -52,7 +52,7 @@ const TERMS: TrialTerms = TrialTerms {
     keeps_if_unsure: false,
 };
 
-fn present() -> Document {
+fn current() -> Document {
     split(FILE).unwrap().document
 }
 
@@ -68,8 +68,8 @@ fn change(document: &Document, path: &str, value: Value) -> Result<Document, Ope
 }
 
 fn tried(path: &str, value: Value) -> Document {
-    let changed = change(&present(), path, value).unwrap();
-    present().with_trial(&changed, TERMS, NOW).unwrap()
+    let changed = change(&current(), path, value).unwrap();
+    current().with_trial(&changed, TERMS, NOW).unwrap()
 }
 
 fn ended(document: &Document, result: TrialResult) -> Document {
@@ -99,15 +99,15 @@ fn value(document: &Document, path: &str) -> Value {
 #[test]
 fn objects_change_only_if_the_trial_ends_with_keeping_them() {
     let green = json!({"group": "green"});
-    let changed = change(&present(), "sites/shop", green.clone()).unwrap();
+    let changed = change(&current(), "sites/shop", green.clone()).unwrap();
     let running = tried("sites/shop", green);
-    assert_eq!(running, present());
+    assert_eq!(running, current());
     assert_eq!(running.on_trial().unwrap(), changed);
     for (result, expected) in [
         (TrialResult::Accepted, &changed),
         (TrialResult::UnsureKept, &changed),
-        (TrialResult::Reverted, &present()),
-        (TrialResult::UnsureReverted, &present()),
+        (TrialResult::Reverted, &current()),
+        (TrialResult::UnsureReverted, &current()),
     ] {
         let ended = ended(&running, result);
         assert_eq!(ended, *expected);
@@ -120,10 +120,10 @@ fn objects_change_only_if_the_trial_ends_with_keeping_them() {
 #[test]
 fn store_carries_a_trial_with_its_secrets_sealed() {
     let secret = json!({"request": {"set_header": "Authorization: Bearer very-secret"}});
-    let changed = change(&present(), "groups/blue", secret).unwrap();
+    let changed = change(&current(), "groups/blue", secret).unwrap();
     let changed = change(&changed, "groups/blue/backends/b2", Value::Null).unwrap();
-    let running = present().with_trial(&changed, TERMS, NOW).unwrap();
-    let (vault, mut before) = (Vault::new(&[[7; 32]]), present());
+    let running = current().with_trial(&changed, TERMS, NOW).unwrap();
+    let (vault, mut before) = (Vault::new(&[[7; 32]]), current());
     let mut hash = before.content_hash();
     for next in [running.clone(), ended(&running, TrialResult::Accepted)] {
         let writes = next.sealed_records_since(&before, &vault, || [1; 24]);
@@ -156,7 +156,7 @@ fn records_that_no_node_would_write_are_corrupt() {
         ("trial/listeners/web", entry),
         ("trial/sites/shop", "1"),
     ] {
-        let read = present().with_records([(key, Some(record.as_bytes()))]);
+        let read = current().with_records([(key, Some(record.as_bytes()))]);
         assert_eq!(read.unwrap_err().key, key);
     }
 }
@@ -179,20 +179,20 @@ fn other_changes_apply_to_both_versions() {
 
 #[test]
 fn backend_added_to_a_group_that_the_trial_removes_goes_with_it() {
-    let changed = change(&present(), "sites/shop", json!({"group": "green"})).unwrap();
+    let changed = change(&current(), "sites/shop", json!({"group": "green"})).unwrap();
     let changed = change(&changed, "groups/blue", Value::Null).unwrap();
-    let running = present().with_trial(&changed, TERMS, NOW).unwrap();
+    let running = current().with_trial(&changed, TERMS, NOW).unwrap();
     let b3 = json!({"address": "127.0.0.1:9"});
     let running = change(&running, "groups/blue/backends/b3", b3).unwrap();
     assert_eq!(ended(&running, TrialResult::Accepted), changed);
 }
 
 #[test]
-fn changes_of_objects_on_trial_are_refused_with_its_end() {
+fn changes_of_objects_on_trial_are_rejected_with_its_end() {
     let running = tried("sites/shop/routes/api", json!({"group": "blue"}));
     for path in ["sites/shop/routes/api", "sites/shop/routes/new"] {
-        let refusal = change(&running, path, json!({"path": "/a"})).unwrap_err();
-        let text = refusal.to_string();
+        let rejection = change(&running, path, json!({"path": "/a"})).unwrap_err();
+        let text = rejection.to_string();
         assert!(
             text.contains("on trial until 1970-01-01T00:21:40Z"),
             "{text}"
@@ -211,29 +211,29 @@ fn edit_of_the_file_is_found_if_it_concerns_the_trial_and_is_not_in_effect() {
     let edited = split(&FILE.replace("group = \"blue\"", "group = \"green\"")).unwrap();
     let found = |now: &Document, path: &str, value: Value, file: &Split| {
         let changed = change(now, path, value).unwrap();
-        let object = now.also_edited_in(&changed, &present(), file);
+        let object = now.also_edited_in(&changed, &current(), file);
         object.map(|path| path.to_string())
     };
     let to = |group: &str| json!({"group": group});
-    let object = found(&present(), "sites/shop", to("green"), &edited);
+    let object = found(&current(), "sites/shop", to("green"), &edited);
     assert_eq!(object.as_deref(), Some("sites/shop"));
-    assert_eq!(found(&present(), "sites/blog", to("blue"), &edited), None);
+    assert_eq!(found(&current(), "sites/blog", to("blue"), &edited), None);
     // An earlier trial was accepted, and may have been copied into the file since.
-    let accepted = change(&present(), "sites/shop", to("green")).unwrap();
+    let accepted = change(&current(), "sites/shop", to("green")).unwrap();
     for file in [edited, split(FILE).unwrap()] {
         assert_eq!(found(&accepted, "sites/shop", to("blue"), &file), None);
     }
 }
 
 #[test]
-fn change_that_would_break_the_version_on_trial_is_a_mistake() {
+fn change_that_would_break_the_version_on_trial_is_an_error() {
     let spare = json!({"backends": ["127.0.0.1:9"]});
-    let present = change(&present(), "groups/spare", spare).unwrap();
-    let changed = change(&present, "sites/shop", json!({"group": "spare"})).unwrap();
-    let running = present.with_trial(&changed, TERMS, NOW).unwrap();
-    let mistakes = joined(&change(&running, "groups/spare", Value::Null).unwrap()).unwrap_err();
+    let current = change(&current(), "groups/spare", spare).unwrap();
+    let changed = change(&current, "sites/shop", json!({"group": "spare"})).unwrap();
+    let running = current.with_trial(&changed, TERMS, NOW).unwrap();
+    let errors = joined(&change(&running, "groups/spare", Value::Null).unwrap()).unwrap_err();
     assert!(
-        mistakes[0]
+        errors[0]
             .to_string()
             .starts_with("sites/shop: group: on trial: ")
     );
@@ -252,15 +252,15 @@ fn changed_group_puts_every_site_that_uses_it_on_trial() {
         Some(weir_config::RouteAction::Group(group)) => &*config.group(*group).name,
         _ => "",
     };
-    let (present, on_trial) = (&config.sites[0], &config.sites[3]);
+    let (current, on_trial) = (&config.sites[0], &config.sites[3]);
     assert_eq!(&*on_trial.name, "shop@trial");
-    assert_eq!(group_of(&present.routes[0].action), "green");
+    assert_eq!(group_of(&current.routes[0].action), "green");
     assert_eq!(group_of(&on_trial.routes[0].action), "green@trial");
     assert_eq!(group_of(&on_trial.action), "blue");
 }
 
 #[test]
-fn what_a_trial_does_not_cover_is_refused_with_the_reason() {
+fn what_a_trial_does_not_cover_is_rejected_with_the_reason() {
     let new_site = json!({"hosts": ["new.test"], "group": "blue"});
     for (path, value, reason) in [
         ("listeners/web", json!({"backlog": 5}), "same for all"),
@@ -281,12 +281,12 @@ fn what_a_trial_does_not_cover_is_refused_with_the_reason() {
             "affects no site",
         ),
     ] {
-        let changed = change(&present(), path, value).unwrap();
-        let mistakes = match present().with_trial(&changed, TERMS, NOW) {
+        let changed = change(&current(), path, value).unwrap();
+        let errors = match current().with_trial(&changed, TERMS, NOW) {
             Ok(running) => joined(&running).unwrap_err(),
-            Err(OperationError::NotForTrial(mistakes)) => mistakes,
+            Err(OperationError::NotForTrial(errors)) => errors,
             Err(other) => panic!("{other}"),
         };
-        assert!(mistakes[0].problem.contains(reason), "{mistakes:?}");
+        assert!(errors[0].problem.contains(reason), "{errors:?}");
     }
 }

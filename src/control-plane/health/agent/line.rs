@@ -37,7 +37,7 @@ pub enum AgentWeight {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnknownAgentLine;
 
-/// Parses an agent's answer, up to the end of its first line.
+/// Parses an agent's reply, up to the end of its first line.
 ///
 /// # Errors
 /// Returns an error if the line is not text or has no known word.

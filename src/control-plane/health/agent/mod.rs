@@ -2,7 +2,7 @@
 //!
 //! An agent sets two things: what the backend should get (`ready`, `drain`, `maint`, a share, a
 //! number of requests) and whether it serves (`up`, `down`). A setting that a line does not mention
-//! stays as it was, and only the agent can undo it. If the agent cannot be reached, its last answer
+//! stays as it was, and only the agent can undo it. If the agent cannot be reached, its last reply
 //! stays in force; that does not count as a failure of the backend, because finding failures is up
 //! to the checks.
 
@@ -108,8 +108,8 @@ impl AgentState {
 /// The result of one poll.
 #[derive(Clone, Debug)]
 pub enum AgentPoll {
-    Answered,
-    /// There was no answer that could be parsed, for this reason.
+    Responded,
+    /// There was no reply that could be parsed, for this reason.
     Failed(HealthReason),
 }
 
@@ -154,7 +154,7 @@ impl Agent {
         &self.state
     }
 
-    /// Returns when the agent last answered.
+    /// Returns when the agent last responded.
     #[must_use]
     pub fn replied_at(&self) -> Option<Moment> {
         self.replied
@@ -170,7 +170,7 @@ impl Agent {
         self.polls += 1;
         self.due = now + self.wavering(interval);
         match poll {
-            AgentPoll::Answered => {
+            AgentPoll::Responded => {
                 self.replied = Some(now);
                 self.trouble = None;
             }
@@ -178,7 +178,7 @@ impl Agent {
         }
     }
 
-    /// Applies an answer directly. This is for agents that only this node polls.
+    /// Applies a reply directly. This is for agents that only this node polls.
     pub fn apply(&mut self, line: &AgentLine) {
         self.state.apply(line);
     }
@@ -216,7 +216,7 @@ mod tests {
         let mut agent = Agent::new(7, INTERVAL, Moment::ZERO);
         for line in lines {
             let line = parse(line.as_bytes()).unwrap();
-            agent.record(AgentPoll::Answered, INTERVAL, Moment::ZERO);
+            agent.record(AgentPoll::Responded, INTERVAL, Moment::ZERO);
             agent.apply(&line);
         }
         let state = agent.state().clone();
@@ -268,7 +268,7 @@ mod tests {
     fn unreachable_agent_changes_nothing() {
         let mut agent = Agent::new(1, INTERVAL, Moment::ZERO);
         let down = parse(b"down\n").unwrap();
-        agent.record(AgentPoll::Answered, INTERVAL, INTERVAL);
+        agent.record(AgentPoll::Responded, INTERVAL, INTERVAL);
         agent.apply(&down);
         let state = agent.state().clone();
         let refused = AgentPoll::Failed("connection refused".into());
@@ -281,7 +281,7 @@ mod tests {
             agent.trouble().map(|why| &**why),
             Some("connection refused")
         );
-        agent.record(AgentPoll::Answered, INTERVAL, 3 * INTERVAL);
+        agent.record(AgentPoll::Responded, INTERVAL, 3 * INTERVAL);
         assert_eq!(agent.trouble(), None);
     }
 

@@ -54,7 +54,7 @@ fn reports_are_believed_in_their_order_only() {
 }
 
 #[test]
-fn what_cannot_be_true_is_refused_and_no_sign_of_life() {
+fn what_cannot_be_true_is_rejected_and_no_sign_of_life() {
     type Change = fn(&mut LoadReport);
     let changes: [Change; 8] = [
         |load| load.active = Some(f64::NAN),
@@ -85,7 +85,7 @@ fn what_cannot_be_true_is_refused_and_no_sign_of_life() {
 }
 
 #[test]
-fn the_future_and_the_far_past_are_refused() {
+fn the_future_and_the_far_past_are_rejected() {
     let sent = |ago: i64| {
         let mut report = report(1, 1);
         let unix = UNIX.as_secs().cast_signed() + 100 - ago;

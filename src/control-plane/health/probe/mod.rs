@@ -97,7 +97,7 @@ impl Probe {
     /// Does the same as [`Probe::new`] for a backend that an earlier process found down. The
     /// backend returns only after `rise` consecutive passes, not after the first.
     #[must_use]
-    pub fn of_one_down(identity: u64, pace: &CheckInterval, now: Moment) -> Probe {
+    pub fn already_down(identity: u64, pace: &CheckInterval, now: Moment) -> Probe {
         Probe {
             opinion: CheckState::Down,
             agreeing: 1,

@@ -40,14 +40,14 @@ impl TrackedTable {
             indexes.extend(restated.map(|(index, _)| index));
         }
         for index in indexes {
-            let former = before.and_then(|table| table.groups.get(index));
+            let previous = before.and_then(|table| table.groups.get(index));
             let group = table.groups.get(index);
-            if let (Some(one), Some(other)) = (former, group)
+            if let (Some(one), Some(other)) = (previous, group)
                 && Arc::ptr_eq(one, other)
             {
                 changes.push(ChangedGroup {
                     index,
-                    before: former,
+                    before: previous,
                     after: group,
                 });
             }
@@ -65,17 +65,17 @@ impl TrackedTable {
         now: Moment,
         pause: &mut dyn FnMut(),
     ) -> bool {
-        let mut former = BTreeMap::new();
+        let mut previous = BTreeMap::new();
         let mut count = self.backends.len();
         for change in changes {
-            former.extend(
+            previous.extend(
                 change
                     .before
                     .and_then(|before| self.groups.remove_entry(&before.slot)),
             );
             count += change.after.map_or(0, |group| group.backends.len());
         }
-        count -= former
+        count -= previous
             .values()
             .map(|group| group.compiled.backends.len())
             .sum::<usize>();
@@ -88,7 +88,7 @@ impl TrackedTable {
         }
         // The backends of the previous groups that have not yet appeared in the new ones, by slot.
         let mut left = Vec::new();
-        for backend in former.values().flat_map(|group| &group.compiled.backends) {
+        for backend in previous.values().flat_map(|group| &group.compiled.backends) {
             left.resize(left.len().max(backend.slot.index() + 1), None);
             left[backend.slot.index()] = Some(backend);
         }
@@ -96,7 +96,7 @@ impl TrackedTable {
             let Some(compiled) = change.after else {
                 continue;
             };
-            let old = former.get(&compiled.slot);
+            let old = previous.get(&compiled.slot);
             let speaks_http = self.http_uses.speaks_http(compiled.slot);
             let group = TrackedGroup::new(compiled, old, speaks_http, salt, count, now);
             let has_same_rules = old.is_some_and(|old| group.has_same_rules(old));

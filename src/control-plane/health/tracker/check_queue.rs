@@ -96,12 +96,13 @@ impl CheckQueue {
         group_of: impl Fn(CheckTarget) -> Option<GroupSlot>,
     ) -> Option<(CheckTarget, CheckPlace)> {
         let mut waiting = self.waiting.iter();
-        let ready = waiting.find(|(group, of_group)| !of_group.is_empty() && self.admits(**group));
+        let ready =
+            waiting.find(|(group, for_group)| !for_group.is_empty() && self.admits(**group));
         if let Some((group, _)) = ready {
             let group = *group;
-            let of_group = self.waiting.get_mut(&group)?;
-            let (_, target) = of_group.pop_first()?;
-            if of_group.is_empty() {
+            let for_group = self.waiting.get_mut(&group)?;
+            let (_, target) = for_group.pop_first()?;
+            if for_group.is_empty() {
                 self.waiting.remove(&group);
             }
             return Some((target, self.place(group)));

@@ -1,4 +1,4 @@
-//! The log of failed requests and refused clients.
+//! The log of failed requests and rejected clients.
 //!
 //! Every kind of failure of a group or listener is a warning: the first one at once, and then one a
 //! minute with the number of failures since. Failures that a warning about a backend's health or a
@@ -18,11 +18,11 @@ use crate::tracker::table::TrackedTable;
 /// Maximum number of kinds of failures that are logged within a minute.
 const KINDS_MAX: usize = 100;
 
-/// Refused clients have a log of their own, so that they cannot fill that of the groups.
+/// Rejected clients have a log of their own, so that they cannot fill that of the groups.
 #[derive(Default)]
 pub(crate) struct FailureLogs {
     failures: FailureLog,
-    refused: FailureLog,
+    rejected: FailureLog,
 }
 
 /// The kinds of failures that were logged lately.
@@ -89,7 +89,7 @@ impl FailureLogs {
     /// says more than that.
     pub(crate) fn add(&mut self, failed: FailedRequests, table: &TrackedTable, now: Moment) {
         let FailurePlace::Group(_, slot) = failed.place else {
-            return self.refused.add(failed, now);
+            return self.rejected.add(failed, now);
         };
         let backend = slot.and_then(|slot| table.backends.get(&slot));
         let is_down = backend.is_some_and(|backend| backend.status() == HealthStatus::Down);
@@ -101,7 +101,7 @@ impl FailureLogs {
     /// Logs the failed requests that are due.
     pub(crate) fn log_due(&mut self, table: &TrackedTable, now: Moment) {
         let due = self.failures.due(now).into_iter();
-        for (failed, age) in due.chain(self.refused.due(now)) {
+        for (failed, age) in due.chain(self.rejected.due(now)) {
             match warning(&failed, age, table) {
                 Some(text) if failed.reason.is_harmless => tracing::info!("{text}"),
                 Some(text) => tracing::warn!("{text}"),
@@ -111,7 +111,7 @@ impl FailureLogs {
         if self.failures.has_more(now) {
             tracing::warn!("requests fail in more ways than are logged; see weir ctl status");
         }
-        if self.refused.has_more(now) {
+        if self.rejected.has_more(now) {
             tracing::warn!("listeners reject clients for more reasons than are logged");
         }
     }

@@ -36,7 +36,7 @@ pub struct TrackedGroup {
     pub(crate) checks_on_demand: bool,
     /// Spreads the checks of several nodes over time.
     pub(crate) salt: u64,
-    /// The present intervals between checks, and those while a backend of the group is healthy.
+    /// The current intervals between checks, and those while a backend of the group is healthy.
     pub(crate) pace: CheckInterval,
     usual_pace: CheckInterval,
     /// Whether the backends are compared to find outliers: a rule requires it, and there are enough

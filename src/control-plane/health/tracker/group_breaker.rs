@@ -3,7 +3,7 @@
 //! It opens when most attempts get no response and no backend responds. Responses with a status of
 //! 500 and above do not count: clients choose which URLs they ask for, and one of them may always
 //! fail. After a while the breaker is half-open. It then lets a few requests a second through,
-//! until one of them is answered, whatever that answer is. Rejected: opening again when one of them
+//! until one of them is served, whatever that response is. Rejected: opening again when one of them
 //! fails. Whoever sends most requests would decide when the group returns.
 
 use std::time::Duration;
@@ -74,7 +74,7 @@ impl GroupBreaker {
         let new = results.since(std::mem::replace(&mut self.counted, results));
         let attempts = new.well.saturating_add(new.failed);
         self.circuit
-            .count(attempts.into(), new.unanswered.into(), now);
+            .count(attempts.into(), new.no_response.into(), now);
         let is_failing = self
             .circuit
             .should_open(self.rate(self.limits.group_error_percent));
@@ -83,7 +83,7 @@ impl GroupBreaker {
                 self.circuit.open(&self.times, now)
             }
             CircuitState::Closed => CircuitEvent::Nothing,
-            CircuitState::HalfOpen { .. } if is_answered(results.since(self.tried)) => {
+            CircuitState::HalfOpen { .. } if has_response(results.since(self.tried)) => {
                 self.circuit.close(now);
                 CircuitEvent::Close
             }
@@ -135,6 +135,6 @@ fn responds(group: &Group) -> bool {
 }
 
 /// Returns whether there was a response among these results.
-fn is_answered(results: Results) -> bool {
-    results.well > 0 || results.failed > results.unanswered
+fn has_response(results: Results) -> bool {
+    results.well > 0 || results.failed > results.no_response
 }

@@ -18,7 +18,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use weir_base::address::Address;
 use weir_base::id::BackendSlot;
-use weir_cluster::hash_texts;
+use weir_cluster::hash_strings;
 
 use crate::tracker::HealthTracker;
 use crate::tracker::backend::{HeartbeatOrigin, TrackedBackend};
@@ -119,7 +119,7 @@ impl RelayedHeartbeat {
     /// Returns the key under which nodes share the newest heartbeat of the backend.
     #[must_use]
     pub fn key(&self) -> u64 {
-        hash_texts(&[
+        hash_strings(&[
             "heartbeat",
             &self.group,
             &self.id,
@@ -261,7 +261,7 @@ impl HealthTracker {
         };
         let mut backends = 0;
         let mut discounted = false;
-        let mut refused = HeartbeatRejection::Unknown;
+        let mut rejected = HeartbeatRejection::Unknown;
         for slot in self.claimed_backends(claim)? {
             match self.table.update(slot, now, |backend, context| {
                 backend.accept_heartbeat(&report, origin, context)
@@ -273,7 +273,7 @@ impl HealthTracker {
                     backends += 1;
                     discounted |= accepted.discounted;
                 }
-                Some(Err(rejection)) => refused = rejection,
+                Some(Err(rejection)) => rejected = rejection,
                 None => {}
             }
         }
@@ -283,7 +283,7 @@ impl HealthTracker {
                 backends,
                 discounted,
             })
-            .ok_or(refused)
+            .ok_or(rejected)
     }
 
     /// Returns heartbeats to pass on to the other nodes.

@@ -109,11 +109,11 @@ impl HealthTracker {
         let before = self.table.routing.replace(Arc::clone(routing));
         self.table.follow_uses(before.as_deref(), routing);
         let changes = self.table.changes(before.as_deref(), routing);
-        let former = backend_slots(changes.iter().filter_map(|change| change.before));
+        let previous = backend_slots(changes.iter().filter_map(|change| change.before));
         let targets = self
             .shared
             .as_mut()
-            .map(|shared| shared.take(&self.table, former));
+            .map(|shared| shared.take(&self.table, previous));
         let salt = self.exchange().map_or(0, |exchange| exchange.salt());
         let has_new_intervals = self.table.adopt(&changes, configured, salt, now, pause);
         pause();
@@ -263,7 +263,7 @@ impl HealthTracker {
 
     /// Records the result of an agent poll, unless the slot has been reassigned since, or the agent
     /// has another port.
-    pub fn answered(
+    pub fn responded(
         &mut self,
         slot: BackendSlot,
         address: Address,
@@ -457,7 +457,7 @@ impl HealthTracker {
     }
 
     /// Lets the backends of these groups on trial begin with the state that they have in the
-    /// present groups. Otherwise clients on trial would be sent to backends that are down.
+    /// current groups. Otherwise clients on trial would be sent to backends that are down.
     pub fn begin_trial(&mut self, groups: &[Arc<str>], now: Moment) {
         let mut known = self.known();
         for backend in &mut known {

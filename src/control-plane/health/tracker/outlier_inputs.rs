@@ -29,9 +29,9 @@ impl EjectionReason {
     pub fn by(cause: EjectionCause) -> EjectionReason {
         match cause {
             EjectionCause::ConnectFailures => EjectionReason::Connects,
-            EjectionCause::BrokenAnswers
+            EjectionCause::BrokenResponses
             | EjectionCause::GatewayFailures
-            | EjectionCause::NoAnswers
+            | EjectionCause::NoResponses
             | EjectionCause::ServerFailures => EjectionReason::Traffic,
         }
     }
@@ -114,7 +114,7 @@ pub(crate) fn has_responsive_backend(group: &Group, limits: &ConsecutiveLimits) 
 pub struct BackendTotals {
     requests: u64,
     failures: u64,
-    answers: u64,
+    responses: u64,
     micros: u64,
 }
 
@@ -131,7 +131,7 @@ impl BackendTotals {
         let mut discounted = 0_u64;
         for worker in stats.iter() {
             discounted = discounted.wrapping_add(worker.discounted.read());
-            totals.answers += worker.requests.total();
+            totals.responses += worker.requests.total();
             totals.failures += worker.requests.failed();
             let broken = faults
                 .map(|fault| worker.faults[fault as usize].read())
@@ -142,7 +142,7 @@ impl BackendTotals {
             totals.requests += broken;
             totals.micros += worker.latency.sum_micros();
         }
-        totals.requests = (totals.requests + totals.answers).saturating_sub(discounted);
+        totals.requests = (totals.requests + totals.responses).saturating_sub(discounted);
         totals.failures = totals.failures.saturating_sub(discounted);
         totals
     }
@@ -157,20 +157,23 @@ impl BackendTotals {
 
     /// Returns the responses since `before`, and the sum of their latencies in microseconds.
     #[must_use]
-    pub fn answered_since(self, before: BackendTotals) -> (u64, f64) {
+    pub fn responses_since(self, before: BackendTotals) -> (u64, f64) {
         let micros = self.micros.saturating_sub(before.micros);
-        (self.answers.saturating_sub(before.answers), micros as f64)
+        (
+            self.responses.saturating_sub(before.responses),
+            micros as f64,
+        )
     }
 
     /// Reads the counters again, and returns the traffic since they were last read.
     pub(crate) fn advance(&mut self, stats: &PerWorker<BackendStats>) -> BackendSample {
         let before = std::mem::replace(self, BackendTotals::from_stats(stats));
-        let answers = self.answers.saturating_sub(before.answers);
+        let responses = self.responses.saturating_sub(before.responses);
         let micros = self.micros.saturating_sub(before.micros);
         BackendSample {
             requests: self.requests.saturating_sub(before.requests),
             failures: self.failures.saturating_sub(before.failures),
-            latency_micros: (answers > 0).then(|| micros as f64 / answers as f64),
+            latency_micros: (responses > 0).then(|| micros as f64 / responses as f64),
         }
     }
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 use crate::Moment;
 use crate::status::Opinion;
 use weir_base::id::GroupSlot;
-use weir_cluster::hash_texts;
+use weir_cluster::hash_strings;
 use weir_cluster::shared_checks::Finding;
 
 use crate::tracker::group::TrackedGroup;
@@ -57,7 +57,7 @@ pub(crate) struct NodeReadiness {
 /// Returns the key under which each node reports that it is impaired.
 #[must_use]
 pub fn readiness_key() -> u64 {
-    hash_texts(&["readiness"])
+    hash_strings(&["readiness"])
 }
 
 impl NodeReadiness {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::Moment;
 use crate::status::HealthSource;
 use weir_base::id::BackendSlot;
-use weir_cluster::hash_texts;
+use weir_cluster::hash_strings;
 use weir_cluster::shared_checks::{AgentTopics, Finding, Observer, SharedCheckState, Subject};
 
 use crate::tracker::backend::{StepContext, TrackedBackend};
@@ -107,20 +107,20 @@ impl CheckSubscriptions {
             .collect()
     }
 
-    /// Shares the checks of these backends with the other nodes. `former` are the targets that they
-    /// and removed backends had.
+    /// Shares the checks of these backends with the other nodes. `previous` are the targets that
+    /// they and removed backends had.
     pub(crate) fn subscribe(
         &mut self,
         table: &mut TrackedTable,
         slots: Vec<BackendSlot>,
-        mut former: SharedTargets,
+        mut previous: SharedTargets,
         now: Moment,
     ) {
         let mut new = Vec::new();
         let mut changed = BTreeMap::from([(readiness_key(), Some(Subject::Ejection))]);
         for slot in slots {
             for (key, subject, is_new) in table.update(slot, now, assign).into_iter().flatten() {
-                let before = former
+                let before = previous
                     .remove(&key)
                     .or(self.targets.insert(key, (slot, subject)));
                 if before != Some((slot, subject)) {
@@ -129,7 +129,7 @@ impl CheckSubscriptions {
                 new.extend(is_new.then_some((key, slot, subject)));
             }
         }
-        changed.extend(former.into_keys().map(|key| (key, None)));
+        changed.extend(previous.into_keys().map(|key| (key, None)));
         self.exchange.adopt(&changed);
         for (key, slot, subject) in new {
             let backend = table.backends.get(&slot);
@@ -248,7 +248,7 @@ fn assign(backend: &mut TrackedBackend, context: StepContext<'_>) -> Vec<(u64, S
         let assigned = assignment.get_or_insert_with(|| {
             let address = entry.address.to_string();
             let number = format!("{definition:016x}");
-            let key = hash_texts(&[&entry.group_name, &entry.id, &address, &number]);
+            let key = hash_strings(&[&entry.group_name, &entry.id, &address, &number]);
             CheckAssignment {
                 key,
                 definition,

@@ -60,7 +60,7 @@ pub(crate) fn adjust(table: &mut TrackedTable, now: Moment) {
             let entry = &backend.entry;
             let before = weight.counted;
             let own = weight.counted.advance(&entry.stats).latency_micros;
-            let (responses, _) = weight.counted.answered_since(before);
+            let (responses, _) = weight.counted.responses_since(before);
             let took = backend
                 .reports
                 .remote

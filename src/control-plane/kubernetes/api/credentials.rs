@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio_rustls::rustls::ClientConfig;
 use weir_config::{GroupTls, Secret};
 use weir_runtime::fs::files::{SECRET_BYTES_MAX, read_text};
-use weir_tls::{Authorities, Certificate, ClientTls, VerifiedName};
+use weir_tls::{CaBundle, Certificate, ClientTls, VerifiedName};
 
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
@@ -95,7 +95,7 @@ impl ApiServer {
                 .ca
                 .as_ref()
                 .ok_or("the cluster has no certificate-authority")?;
-            Authorities::from_pem(ca.as_bytes())?;
+            CaBundle::from_pem(ca.as_bytes())?;
         }
         if let Some(chain) = &tls.certificate {
             let key = tls.private_key.as_ref().map_or("", |key| &key.0);

@@ -75,11 +75,11 @@ impl HostRecord {
 
     async fn read(&mut self, events: &mpsc::Sender<ClusterEvent>) -> Result<(), ApiError> {
         let path = self.path();
-        let present = match self.connection.call(Method::GET, &path, None).await {
+        let current = match self.connection.call(Method::GET, &path, None).await {
             Err(error) if error.is(StatusCode::NOT_FOUND) => Value::Null,
             other => other?,
         };
-        self.report(string_or_empty(&present["data"]["owners"]), events)
+        self.report(string_or_empty(&current["data"]["owners"]), events)
             .await;
         Ok(())
     }

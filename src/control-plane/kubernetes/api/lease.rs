@@ -71,7 +71,7 @@ impl LeaseCandidate {
         while !events.is_closed() {
             match timeout(RENEW_WITHIN / 2, self.renew()).await {
                 Ok(Ok(holds)) => (renewed, has_warned) = (holds.then(Instant::now), false),
-                Ok(Err(error @ ApiError::Refused(..)))
+                Ok(Err(error @ ApiError::Rejected(..)))
                     if !has_warned && !error.is(StatusCode::CONFLICT) =>
                 {
                     has_warned = true;
@@ -91,10 +91,10 @@ impl LeaseCandidate {
 
     async fn release(&mut self) -> Result<(), ApiError> {
         let path = format!("{}/{}", self.collection, self.name);
-        let present = self.connection.call(Method::GET, &path, None).await?;
-        if present["spec"]["holderIdentity"] == self.identity {
+        let current = self.connection.call(Method::GET, &path, None).await?;
+        if current["spec"]["holderIdentity"] == self.identity {
             let released = json!({
-                "metadata": {"resourceVersion": present["metadata"]["resourceVersion"]},
+                "metadata": {"resourceVersion": current["metadata"]["resourceVersion"]},
                 "spec": {"holderIdentity": ""},
             });
             self.connection
@@ -117,7 +117,7 @@ impl LeaseCandidate {
                 "renewTime": time_text(now).replace('Z', &fraction),
             },
         });
-        let present = match self.connection.call(Method::GET, &path, None).await {
+        let current = match self.connection.call(Method::GET, &path, None).await {
             Err(error) if error.is(StatusCode::NOT_FOUND) => {
                 let created = self
                     .connection
@@ -126,11 +126,11 @@ impl LeaseCandidate {
             }
             other => other?,
         };
-        let version = &present["metadata"]["resourceVersion"];
+        let version = &current["metadata"]["resourceVersion"];
         if self.seen.0 != *version {
             self.seen = (version.clone(), Instant::now());
         }
-        let holder = present["spec"]["holderIdentity"].as_str().unwrap_or("");
+        let holder = current["spec"]["holderIdentity"].as_str().unwrap_or("");
         if !holder.is_empty() && holder != self.identity && self.seen.1.elapsed() < DURATION {
             return Ok(false);
         }

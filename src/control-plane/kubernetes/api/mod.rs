@@ -57,7 +57,7 @@ pub(crate) struct ApiConnection {
 pub(crate) enum ApiError {
     /// The API server has responded with this status and message.
     #[error("{0}: {1}")]
-    Refused(StatusCode, String),
+    Rejected(StatusCode, String),
     /// There is no usable response.
     #[error("{0}")]
     Failed(String),
@@ -67,7 +67,7 @@ pub(crate) enum ApiError {
 
 impl ApiError {
     pub(crate) fn is(&self, status: StatusCode) -> bool {
-        matches!(self, ApiError::Refused(own, _) if *own == status)
+        matches!(self, ApiError::Rejected(own, _) if *own == status)
     }
 
     fn from_display(error: impl fmt::Display) -> ApiError {
@@ -145,13 +145,13 @@ impl ApiConnection {
         if status.is_success() {
             return Ok(body);
         }
-        let answer = self
+        let reply = self
             .read(body, RESPONSE_BYTES_MAX)
             .await
             .unwrap_or_default();
-        let answer = json::parse(&answer).unwrap_or_default();
-        let message = answer["message"].as_str().unwrap_or("no message");
-        Err(ApiError::Refused(status, message.to_owned()))
+        let reply = json::parse(&reply).unwrap_or_default();
+        let message = reply["message"].as_str().unwrap_or("no message");
+        Err(ApiError::Rejected(status, message.to_owned()))
     }
 
     async fn take_connection(&mut self) -> Result<HttpConnection, ApiError> {

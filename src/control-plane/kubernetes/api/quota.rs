@@ -124,12 +124,12 @@ impl ResourceSizes {
 /// Returns the bytes that a resource counts beyond its text. Short values take much more memory
 /// than text. Translations visit all Gateways and policies, so there must be fewer of those.
 fn memory_overhead(kind: ResourceKind, text: &str) -> usize {
-    let (least, of_value) = match kind {
+    let (least, measure) = match kind {
         ResourceKind::BackendTlsPolicy | ResourceKind::TrafficPolicy => (16 << 10, 4 * VALUE_BYTES),
         ResourceKind::Gateway | ResourceKind::ListenerSet => (32 << 10, VALUE_BYTES),
         _ => (1 << 10, VALUE_BYTES),
     };
-    (count_values(text.as_bytes()) * of_value).max(least)
+    (count_values(text.as_bytes()) * measure).max(least)
 }
 
 #[cfg(test)]

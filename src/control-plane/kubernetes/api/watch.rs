@@ -56,7 +56,7 @@ pub(crate) enum ClusterEvent {
     Deleted(ResourceId),
     /// These Secrets or ConfigMaps were sent, if they exist.
     Fetched(Vec<ResourceId>),
-    /// A scope cannot be watched at present.
+    /// A scope cannot be watched at the moment.
     Interrupted(WatchScope, ApiError),
     /// Whether this node holds the lease.
     Leading(bool),
@@ -327,7 +327,7 @@ impl ScopeWatch {
         if event["type"] == "ERROR" {
             let message = string_or_empty(&resource["message"]);
             return Err(match resource["code"].as_u64() {
-                Some(410) => ApiError::Refused(StatusCode::GONE, message),
+                Some(410) => ApiError::Rejected(StatusCode::GONE, message),
                 _ => ApiError::Failed(message),
             });
         }

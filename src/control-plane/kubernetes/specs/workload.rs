@@ -71,7 +71,7 @@ specs! {
         data: LabelMap,
         /// The certificates in `ca.crt`, once something has referred to them.
         #[serde(skip)]
-        authorities: OnceCell<Result<Arc<str>, String>>,
+        ca_bundles: OnceCell<Result<Arc<str>, String>>,
     }
 
     struct IngressSpec {

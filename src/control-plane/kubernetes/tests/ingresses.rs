@@ -128,7 +128,7 @@ fn ingress_whose_protection_weir_lacks_reaches_no_backend() {
 }
 
 #[test]
-fn ingress_with_a_mistake_is_not_served_by_a_wider_one() {
+fn ingress_with_an_error_is_not_served_by_a_wider_one() {
     let mut cluster = TestCluster::new("");
     let admin = ingress("admin", "/admin", &["allowlist-source-range: office"], "");
     cluster.apply(&(ingress("open", "/", &[], "") + &admin));

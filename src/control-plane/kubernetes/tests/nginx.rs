@@ -173,7 +173,7 @@ fn nginx_server(host: &str, ingresses: &[RandomIngress], directory: &str) -> Str
 }
 
 fn ingress_manifests(host: &str, ingresses: &[RandomIngress]) -> String {
-    let texts = ingresses.iter().enumerate().map(|(number, random)| {
+    let strings = ingresses.iter().enumerate().map(|(number, random)| {
         let mut ingress = TestIngress::new(&format!("a/{host}-{number}"), host);
         for (kind, path, service) in &random.paths {
             ingress = ingress.path(kind, path, service);
@@ -193,7 +193,7 @@ fn ingress_manifests(host: &str, ingresses: &[RandomIngress]) -> String {
         }
         ingress.text()
     });
-    texts.collect()
+    strings.collect()
 }
 
 struct RunningNginx(Child);

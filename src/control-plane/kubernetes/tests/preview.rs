@@ -13,9 +13,9 @@ fn ingress(name: &str, annotations: &str) -> String {
     )
 }
 
-fn report(texts: &[String]) -> (bool, String) {
+fn report(strings: &[String]) -> (bool, String) {
     let mut manifests = Manifests::default();
-    manifests.read(&texts.concat()).unwrap();
+    manifests.read(&strings.concat()).unwrap();
     let preview = manifests.preview().unwrap();
     (preview.changes_nothing(), preview.to_string())
 }

@@ -61,7 +61,7 @@ impl Probe {
                 None => "500".to_owned(),
             },
             RouteOutcome::Local => {
-                let (status, location) = explanation.answer.unwrap();
+                let (status, location) = explanation.response.unwrap();
                 let set = lines.find_map(|line| line.strip_prefix("+ Location: "));
                 let location = location.as_deref().or(set).unwrap_or_default();
                 format!("{status} {location}").trim_end().to_owned()

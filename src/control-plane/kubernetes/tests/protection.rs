@@ -28,7 +28,7 @@ fn opaque(name: &str, key: &str, text: &str) -> String {
     )
 }
 
-fn authority() -> String {
+fn ca_certificate() -> String {
     weir_tls::self_signed(&["ca.test"]).unwrap().0
 }
 
@@ -222,7 +222,7 @@ fn service_of_an_auth_url_gets_no_description_of_a_certificate_from_the_client()
             .with("auth-tls-secret", "a/ca")
             .with("auth-tls-verify-client", mode);
         let mut cluster = cluster_with(&[ingress]);
-        cluster.apply(&opaque("a/ca", "ca.crt", &authority()));
+        cluster.apply(&opaque("a/ca", "ca.crt", &ca_certificate()));
         let site = cluster.site(443, "a.test");
         let lines = site["route"][0]["forward_auth"]["send_header"].as_array();
         for line in [
@@ -266,7 +266,7 @@ fn client_certificates_are_demanded_for_the_whole_host_and_no_other() {
         other.tls("b.test", ""),
     ];
     let mut cluster = cluster_with(&ingresses);
-    cluster.apply(&opaque("a/ca", "ca.crt", &authority()));
+    cluster.apply(&opaque("a/ca", "ca.crt", &ca_certificate()));
     assert_eq!(
         cluster.site(443, "a.test")["tls"]["client_auth"]["mode"],
         "required"
@@ -283,7 +283,7 @@ fn client_certificates_are_demanded_for_the_whole_host_and_no_other() {
 fn gateway_that_verifies_clients_leaves_ingresses_their_tls() {
     for hostname in ["partner.test", ""] {
         let mut cluster = TestCluster::new("");
-        let ca = json!({"data": {"ca.crt": authority()}});
+        let ca = json!({"data": {"ca.crt": ca_certificate()}});
         cluster.apply(&format!(
             "{}ConfigMap a/ca: {ca}\n{}Gateway a/web: {{spec: {{gatewayClassName: weir, \
              tls: {{frontend: {{default: {{validation: \
@@ -293,15 +293,15 @@ fn gateway_that_verifies_clients_leaves_ingresses_their_tls() {
             secret("a/cert", "partner.test"),
             route("r", "partner.test", &rule("PathPrefix", "/", "two")),
         ));
-        let of_port = |cluster: &TestCluster| {
+        let for_port = |cluster: &TestCluster| {
             let listeners = cluster.all(&Family::Listeners);
             listeners
                 .iter()
                 .any(|own| own["tls"]["client_auth"].is_object())
         };
-        assert!(of_port(&cluster));
+        assert!(for_port(&cluster));
         root().tls("a.test", "").apply(&mut cluster);
-        assert!(!of_port(&cluster));
+        assert!(!for_port(&cluster));
         assert!(cluster.site(443, "partner.test")["tls"]["client_auth"].is_object());
         assert!(cluster.site(443, "a.test")["tls"].is_null());
         Probe::check(

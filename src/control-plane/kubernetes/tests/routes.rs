@@ -23,7 +23,7 @@ fn routes_follow_the_precedence_of_the_gateway_api_and_go_on_to_wider_hosts() {
 }
 
 #[test]
-fn route_that_the_node_refuses_is_reported_and_harms_no_other() {
+fn route_that_the_node_rejects_is_reported_and_harms_no_other() {
     let mut cluster = TestCluster::with_gateway();
     let bad = route("bad", "a.test", &rule("RegularExpression", "/(", "two"));
     cluster.apply(&(bad + &route("good", "a.test", &rule("PathPrefix", "/", "one"))));

@@ -75,7 +75,7 @@ pub(crate) struct Translator {
     is_outdated: bool,
 }
 
-/// The parts that the node has refused, with the reasons. They are left out of the next
+/// The parts that the node has rejected, with the reasons. They are left out of the next
 /// translation.
 #[derive(Default)]
 struct Rejections {
@@ -332,7 +332,7 @@ impl Translator {
                         .any(|secret| secret.namespace == id.namespace);
                     namespaces.insert(&*id.namespace);
                 }
-                ResourceKind::ConfigMap if !resources.is_authority_of_backends(id) => {}
+                ResourceKind::ConfigMap if !resources.is_backend_ca(id) => {}
                 ResourceKind::BackendTlsPolicy
                 | ResourceKind::ConfigMap
                 | ResourceKind::TrafficPolicy => {
@@ -365,17 +365,17 @@ impl Translator {
     }
 
     /// Excludes whatever caused these errors in `objects`. Returns false if the causes are unknown.
-    pub(crate) fn reject(&mut self, mistakes: &[ObjectError], objects: &PlannedObjects) -> bool {
+    pub(crate) fn reject(&mut self, errors: &[ObjectError], objects: &PlannedObjects) -> bool {
         let mut is_narrowed = false;
         let mut owners = BTreeSet::new();
-        for mistake in mistakes {
-            let why = error_reason(mistake);
-            if let Some(ObjectPath::Listener(name)) = &mistake.object {
+        for error in errors {
+            let why = error_reason(error);
+            if let Some(ObjectPath::Listener(name)) = &error.object {
                 tracing::warn!("listener {name} is not served: {why}");
                 is_narrowed |= self.reject_listener(name, why);
                 continue;
             }
-            let owner = mistake
+            let owner = error
                 .object
                 .as_ref()
                 .and_then(|path| find_owner(path, objects));
@@ -383,7 +383,7 @@ impl Translator {
                 continue;
             };
             is_narrowed |= if owner.kind.is_route() {
-                self.admission.refuse(owner, why)
+                self.admission.reject(owner, why)
             } else {
                 self.changed.insert(owner.clone());
                 self.rejections.parents.insert(owner.clone(), why).is_none()

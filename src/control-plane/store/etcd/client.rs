@@ -31,7 +31,7 @@ pub(super) struct Options {
     pub(super) user: Option<(String, String)>,
     /// Needed for `https://`.
     pub(super) tls: Option<ClientTlsConfig>,
-    /// The interval between probes on a connection, and the time limit for each answer.
+    /// The interval between probes on a connection, and the time limit for each response.
     pub(super) keep_alive: Duration,
 }
 
@@ -62,8 +62,8 @@ impl EtcdClient {
         if let Some((name, password)) = options.user {
             let request = AuthenticateRequest { name, password };
             let path = "/etcdserverpb.Auth/Authenticate";
-            let answer: AuthenticateResponse = client.call(path, request).await?;
-            client.token = answer.token.parse().ok();
+            let response: AuthenticateResponse = client.call(path, request).await?;
+            client.token = response.token.parse().ok();
         }
         Ok(client)
     }
@@ -115,17 +115,17 @@ impl EtcdClient {
     pub(super) async fn grant_lease(&mut self, ttl: i64) -> Result<i64, Error> {
         let request = LeaseGrantRequest { ttl };
         let path = "/etcdserverpb.Lease/LeaseGrant";
-        let answer: LeaseResponse = self.call(path, request).await?;
-        Ok(answer.id)
+        let response: LeaseResponse = self.call(path, request).await?;
+        Ok(response.id)
     }
 
     /// Renews a lease; returns false if it had ended.
     pub(super) async fn renew_lease(&mut self, id: i64) -> Result<bool, Error> {
         let requests = tokio_stream::once(LeaseRequest { id });
         let path = "/etcdserverpb.Lease/LeaseKeepAlive";
-        let mut answers: Streaming<LeaseResponse> = self.stream(path, requests).await?;
-        match answers.message().await? {
-            Some(answer) => Ok(answer.ttl > 0),
+        let mut responses: Streaming<LeaseResponse> = self.stream(path, requests).await?;
+        match responses.message().await? {
+            Some(response) => Ok(response.ttl > 0),
             None => Err(Error::closed()),
         }
     }
@@ -146,7 +146,7 @@ impl EtcdClient {
             Some(WatchResponse {
                 canceled: true,
                 cancel_reason,
-            }) => Err(Error::Answer(printable(&cancel_reason))),
+            }) => Err(Error::Response(printable(&cancel_reason))),
             Some(_) => Ok(events),
             None => Err(Error::closed()),
         }
@@ -158,12 +158,12 @@ impl EtcdClient {
         Q: Message + 'static,
         A: EtcdResponse,
     {
-        let mut answers = self.stream(path, tokio_stream::once(request)).await?;
-        let answer = answers.message().await?.ok_or_else(Error::closed)?;
+        let mut responses = self.stream(path, tokio_stream::once(request)).await?;
+        let response = responses.message().await?.ok_or_else(Error::closed)?;
         // An error may follow, but no other message: these could go on for ever.
-        match answers.message().await? {
-            None => Ok(answer),
-            Some(_) => Err(Error::Answer("more than one response".to_owned())),
+        match responses.message().await? {
+            None => Ok(response),
+            Some(_) => Err(Error::Response("more than one response".to_owned())),
         }
     }
 
@@ -181,14 +181,14 @@ impl EtcdClient {
         let mut grpc = self.grpc.clone().max_decoding_message_size(A::BYTES_MAX);
         grpc.ready().await?;
         let path = PathAndQuery::from_static(path);
-        let answers = grpc.streaming(requests, path, EtcdCodec::default());
-        Ok(answers.await?.into_inner())
+        let responses = grpc.streaming(requests, path, EtcdCodec::default());
+        Ok(responses.await?.into_inner())
     }
 
     fn prepare<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let metadata = request.metadata_mut();
-        // This makes a member that is cut off from the others refuse the request instead of waiting
+        // This makes a member that is cut off from the others reject the request instead of waiting
         // for them.
         metadata.insert("hasleader", AsciiMetadataValue::from_static("true"));
         if let Some(token) = &self.token {
@@ -204,9 +204,9 @@ pub(super) enum Error {
     /// The member cannot be reached, or the connection broke.
     #[error("{0}")]
     Connection(String),
-    /// The member has answered with an error.
+    /// The member has responded with an error.
     #[error("{0}")]
-    Answer(String),
+    Response(String),
 }
 
 impl Error {
@@ -228,14 +228,14 @@ impl From<tonic::Status> for Error {
         if std::error::Error::source(&status).is_some() {
             return Error::Connection(cause(&status));
         }
-        Error::Answer(match status.message() {
+        Error::Response(match status.message() {
             "" => status.code().to_string(),
             message => printable(message),
         })
     }
 }
 
-/// Returns the beginning of a text from outside, in which nothing ends a line of the log or
+/// Returns the beginning of a string from outside, in which nothing ends a line of the log or
 /// controls a terminal.
 fn printable(text: &str) -> String {
     let mut letters = text.chars();

@@ -34,10 +34,10 @@ impl ContentDigest {
     pub(super) fn after(mut self, content: &Arc<Content>) -> ContentDigest {
         let mut changed = BTreeSet::new();
         for (key, record) in yielding(content.writes_since(&self.content).into_iter()) {
-            if let Some(former) = self.content.records.get(&key) {
-                let hash = hash_of_record(&key, former);
+            if let Some(previous) = self.content.records.get(&key) {
+                let hash = hash_of_record(&key, previous);
                 self.records.remove(&hash);
-                self.bytes -= key.len() + former.len();
+                self.bytes -= key.len() + previous.len();
                 changed.insert(hash[0]);
             }
             if let Some(record) = record {

@@ -1,7 +1,7 @@
-//! Observes the member of etcd in use: the size of its database, whether it refuses changes, and
+//! Observes the member of etcd in use: the size of its database, whether it rejects changes, and
 //! how far it lags behind the others.
 //!
-//! etcd keeps every version of every key until it is compacted, and refuses all writes once its
+//! etcd keeps every version of every key until it is compacted, and rejects all writes once its
 //! database has reached its quota. It compacts by itself only if that is configured. The API does
 //! not show this setting, but if the first revision can still be read, etcd was never compacted.
 
@@ -38,7 +38,8 @@ pub(super) async fn run(shared: Weak<Shared>) {
 /// Reads the state of the member, and checks once whether etcd was ever compacted.
 async fn look(shared: &Shared, is_checked: &mut bool) -> Result<(), EtcdError> {
     let members = &shared.members;
-    // A refusal is no reason to leave the member: some versions of etcd answer only the user root.
+    // A rejection is no reason to leave the member: some versions of etcd respond only to the user
+    // root.
     let status = members
         .ask(async |mut client| Ok(client.status().await))
         .await?;

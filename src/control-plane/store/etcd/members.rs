@@ -20,7 +20,7 @@ use super::client::{Error, EtcdClient, Options};
 
 /// Time limit for trying a request at several members, in tenths of `store.timeout`, the limit for
 /// one member. This leaves time for a second member, and with the default timeout a node that has
-/// lost etcd refuses a change within 2 s.
+/// lost etcd rejects a change within 2 s.
 const TIMEOUTS_MAX_TENTHS: u32 = 18;
 
 /// The error of an etcd whose database is full, with the remedy.
@@ -32,16 +32,16 @@ pub(super) const FULL: &str = "the database of etcd has reached its quota: compa
 pub(super) enum EtcdError {
     /// Another member or a later attempt may succeed.
     Away(String),
-    /// The database is full, so every member refuses all changes.
+    /// The database is full, so every member rejects all changes.
     Full(String),
     /// No member will accept the request.
-    Refused(String),
+    Rejected(String),
 }
 
 impl EtcdError {
     pub(super) fn text(self) -> String {
         match self {
-            EtcdError::Away(why) | EtcdError::Full(why) | EtcdError::Refused(why) => why,
+            EtcdError::Away(why) | EtcdError::Full(why) | EtcdError::Rejected(why) => why,
         }
     }
 }
@@ -128,9 +128,9 @@ impl EtcdMembers {
                 break;
             }
             match self.ask_until(deadline, &request).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(away @ EtcdError::Away(_)) => last = away,
-                Err(refused) => return Err(refused),
+                Err(rejected) => return Err(rejected),
             }
         }
         Err(last)
@@ -146,7 +146,7 @@ impl EtcdMembers {
         if let Some(known) = known {
             return Ok(known);
         }
-        let options = self.options().await.map_err(EtcdError::Refused)?;
+        let options = self.options().await.map_err(EtcdError::Rejected)?;
         let member = self.chosen();
         let connecting = EtcdClient::connect(self.name(member), options);
         let client = self.within_timeout(member, deadline, connecting).await?;
@@ -162,18 +162,18 @@ impl EtcdMembers {
         &self,
         member: usize,
         deadline: Instant,
-        answer: impl Future<Output = Result<T, Error>>,
+        response: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, EtcdError> {
         let left = deadline.saturating_duration_since(Instant::now());
         let limit = self.settings.timeout.min(left);
         let name = self.name(member);
-        let error = match timeout(limit, answer).await {
-            Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(Error::Answer(why))) if why.contains("database space exceeded") => {
+        let error = match timeout(limit, response).await {
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(Error::Response(why))) if why.contains("database space exceeded") => {
                 EtcdError::Full(format!("{name}: {FULL}"))
             }
-            Ok(Err(Error::Answer(why))) if is_final(&why) => {
-                EtcdError::Refused(format!("{name}: {}", plain(&why)))
+            Ok(Err(Error::Response(why))) if is_final(&why) => {
+                EtcdError::Rejected(format!("{name}: {}", plain(&why)))
             }
             Ok(Err(error)) => {
                 let why = error.to_string();

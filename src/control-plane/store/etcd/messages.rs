@@ -8,7 +8,7 @@ use super::layout::PART_BYTES;
 /// Maximum number of keys that one request reads: several times what nodes write to one range.
 const KEYS_MAX: i64 = 1024;
 
-/// A response of etcd. It is refused before it is decoded if it exceeds these limits, because a
+/// A response of etcd. It is rejected before it is decoded if it exceeds these limits, because a
 /// list of empty messages takes 32 times as much memory as its bytes.
 pub(super) trait EtcdResponse: prost::Message + Default + 'static {
     /// Maximum size.
@@ -56,7 +56,7 @@ pub(super) struct KeyValue {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ResponseHeader {
-    /// The revision of etcd when it answered.
+    /// The revision of etcd when it responded.
     #[prost(int64, tag = "3")]
     pub(super) revision: i64,
 }

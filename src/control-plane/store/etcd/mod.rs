@@ -453,13 +453,13 @@ impl Shared {
         let _ = put.await;
     }
 
-    /// Commits the revision after `known`, or finds out which commit came first. With `is_anew` it
-    /// writes a new base, which supersedes the previous content of the store.
+    /// Commits the revision after `known`, or finds out which commit came first. With `is_rewrite`
+    /// it writes a new base, which supersedes the previous content of the store.
     async fn send(
         &self,
         known: &SeenState,
         writes: &[Write],
-        is_anew: bool,
+        is_rewrite: bool,
     ) -> Result<Revision, StoreError> {
         if known.is_signed && self.signing.is_empty() {
             // The nodes with a key would reject the revision, and all changes after it.
@@ -469,7 +469,7 @@ impl Shared {
                     .to_owned(),
             ));
         }
-        let made = self.make(known, writes, is_anew).await?;
+        let made = self.make(known, writes, is_rewrite).await?;
         let txn = made.txn(self, known.head_at.unwrap_or_default())?;
         let mut last = String::new();
         let deadline = self.members.deadline();
@@ -482,20 +482,20 @@ impl Shared {
                 .members
                 .ask_until(deadline, async |mut client| client.txn(txn).await);
             match asked.await {
-                Ok(answer) if answer.succeeded => {
+                Ok(response) if response.succeeded => {
                     self.note_full(false);
-                    let waiting = transaction::waiting_nodes(&answer);
+                    let waiting = transaction::waiting_nodes(&response);
                     self.turns()
                         .committed(made.digest.content.revision, &waiting, Instant::now());
-                    let at = answer.header.map(|header| header.revision);
+                    let at = response.header.map(|header| header.revision);
                     return Ok(self.adopt_committed(&made, at).await);
                 }
-                Ok(answer) => return self.lost(&made, &answer).await,
+                Ok(response) => return self.lost(&made, &response).await,
                 Err(EtcdError::Full(why)) => {
                     self.note_full(true);
                     return Err(StoreError::Failed(why));
                 }
-                Err(EtcdError::Refused(why)) => return Err(StoreError::Failed(why)),
+                Err(EtcdError::Rejected(why)) => return Err(StoreError::Failed(why)),
                 Err(EtcdError::Away(why)) => last = why,
             }
         }
@@ -505,7 +505,7 @@ impl Shared {
         )))
     }
 
-    /// Records whether etcd refuses all changes because its database has reached its quota.
+    /// Records whether etcd rejects all changes because its database has reached its quota.
     fn note_full(&self, is_full: bool) {
         let before = &self.faults.full;
         if is_full == before.load().is_some() {
@@ -541,9 +541,9 @@ impl Shared {
     async fn lost(
         &self,
         made: &PreparedCommit,
-        answer: &TxnResponse,
+        reply: &TxnResponse,
     ) -> Result<Revision, StoreError> {
-        let changes = answer.responses.iter().flat_map(|response| &response.get);
+        let changes = reply.responses.iter().flat_map(|response| &response.get);
         let ours = changes.flat_map(|get| &get.kvs).any(|change| {
             let change = ChangeRecord::read(&change.value, &self.signing);
             change.is_ok_and(|change| change.token == made.change.token)
@@ -563,32 +563,32 @@ impl Shared {
         &self,
         known: &SeenState,
         writes: &[Write],
-        is_anew: bool,
+        is_rewrite: bool,
     ) -> Result<PreparedCommit, StoreError> {
         let format = self.versions.format(self, STORE_FORMATS).await?;
         let token = RandomState::new().hash_one(0);
         let expected = known.content.revision;
         let revision = Revision::read(expected.0 + 1)?;
         let place = format!("{:020}-{token:016x}", expected.0);
-        let texts = layout::texts(writes)?;
-        let encoded = layout::encoded(&texts)?;
+        let strings = layout::strings(writes)?;
+        let encoded = layout::encoded(&strings)?;
         let mut content = Arc::clone(&known.content);
-        layout::apply(&mut content, revision, texts.clone());
+        layout::apply(&mut content, revision, strings.clone());
         let digest = known.digest.follow(&content).await?;
         let added = ChangeBacklog::new(&self.keys, &known.content, writes, encoded.len());
         let writes = if encoded.len() <= CHANGE_BYTES {
-            Writes::Writes(texts)
+            Writes::Writes(strings)
         } else {
             Writes::Parts(self.put_parts(format!("{place}-change"), &encoded).await?)
         };
         let mut base = known.base.clone();
         let based_on = base.as_ref().map_or(0, |base| base.revision);
         let changes = expected.0.saturating_sub(based_on);
-        let is_due = is_anew || is_base_due(known.backlog, changes, known.digest.bytes());
+        let is_due = is_rewrite || is_base_due(known.backlog, changes, known.digest.bytes());
         let mut backlog = known.backlog.map(|backlog| backlog.plus(added));
         if is_due {
             backlog = Some(added);
-            let all = layout::encoded(&layout::texts(&layout::everything(&known.content))?)?;
+            let all = layout::encoded(&layout::strings(&layout::everything(&known.content))?)?;
             base = Some(Base {
                 revision: expected.0,
                 parts: self.put_parts(format!("{place}-base"), &all).await?,
@@ -610,7 +610,7 @@ impl Shared {
             },
             digest,
             cleans: is_due.then(|| format!("{place}-")),
-            is_anew,
+            is_rewrite,
         })
     }
 

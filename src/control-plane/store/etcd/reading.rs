@@ -62,7 +62,7 @@ pub(super) struct SeenState {
 pub(super) enum ReadError {
     /// The store is empty, but this node knows its content at this revision.
     Emptied(Revision),
-    /// etcd did not respond, or refused the request.
+    /// etcd did not respond, or rejected the request.
     Failed(EtcdError),
     /// The content was rejected.
     Untrusted(StoreError),
@@ -114,7 +114,7 @@ pub(super) struct KnownRevisions {
 }
 
 /// The head with etcd's revision of it, and the changes since some revision.
-struct Answer {
+struct HeadAndChanges {
     head: Option<(Head, i64)>,
     changes: Vec<KeyValue>,
     evidence: KnownRevisions,
@@ -126,7 +126,7 @@ struct Answer {
 /// If etcd does not respond, or its state is older than `known` or contradicts it.
 pub(super) async fn newest(etcd: &Shared, known: &SeenState) -> Result<SeenState, ReadError> {
     let have = known.content.revision.0;
-    let Answer {
+    let HeadAndChanges {
         head,
         changes,
         evidence,
@@ -229,7 +229,7 @@ async fn whole(etcd: &Shared, known: &SeenState) -> Result<SeenState, ReadError>
                 })
             }
         };
-        let Answer {
+        let HeadAndChanges {
             head: now,
             changes,
             evidence,
@@ -298,7 +298,7 @@ async fn parts(etcd: &Shared, place: &ContentParts) -> Result<Option<TextRecords
     // One by one, because together they may exceed the maximum size of a response.
     for number in 0..place.bytes.div_ceil(PART_BYTES) {
         let key = etcd.keys.part(&place.id, number);
-        let answer = etcd
+        let response = etcd
             .members
             .ask_all(|mut kv| {
                 let key = key.clone();
@@ -306,7 +306,7 @@ async fn parts(etcd: &Shared, place: &ContentParts) -> Result<Option<TextRecords
             })
             .await?;
         let size = PART_BYTES.min(place.bytes - pieces.len());
-        match answer.kvs.into_iter().next() {
+        match response.kvs.into_iter().next() {
             Some(piece) if piece.value.len() == size => pieces.extend(piece.value),
             _ => return Ok(None),
         }
@@ -320,13 +320,13 @@ async fn read_changes(
     etcd: &Shared,
     revision: u64,
     known: &SeenState,
-) -> Result<Answer, ReadError> {
+) -> Result<HeadAndChanges, ReadError> {
     let have = known.content.revision.0;
     let reading = etcd
         .members
         .ask_all(|kv| read(kv, &etcd.keys, revision, have));
-    let answer = reading.await?;
-    let ranges = answer.responses.into_iter().flat_map(|part| part.get);
+    let response = reading.await?;
+    let ranges = response.responses.into_iter().flat_map(|part| part.get);
     let mut lists = ranges.map(|range| range.kvs);
     let [head, changes, hash, marks] = std::array::from_fn(|_| lists.next().unwrap_or_default());
     let head = match head.first() {
@@ -339,7 +339,7 @@ async fn read_changes(
         hash: hash.and_then(|hash| String::from_utf8(hash.value).ok()),
         marks: marks.filter_map(|mark| etcd.keys.mark(&mark.key)).collect(),
     };
-    Ok(Answer {
+    Ok(HeadAndChanges {
         head,
         changes,
         evidence,
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forged_revision_leaves_room_for_changes_and_is_refused_by_a_new_node_too() {
+    fn a_forged_revision_leaves_room_for_changes_and_is_rejected_by_a_new_node_too() {
         let judged = |revision: u64, known: &SeenState, seconds: u64| {
             let head = Head::new(7, Revision(revision), String::new(), None);
             let now = Duration::from_secs(seconds);

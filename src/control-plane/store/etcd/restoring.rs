@@ -137,7 +137,7 @@ impl Shared {
         let newest = revision.0.max(written.max(marked).unwrap_or_default());
         let before = Revision::read(newest + REVISIONS_SKIPPED)?;
         let mut content = Arc::default();
-        layout::apply(&mut content, before, layout::texts(records)?);
+        layout::apply(&mut content, before, layout::strings(records)?);
         let replaced = SeenState {
             content,
             head_at: Some(head_at),

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wait_begins_anew_after_a_failure_or_a_loss_and_ends_with_a_commit_of_another_node() {
+    fn wait_begins_again_after_a_failure_or_a_loss_and_ends_with_a_commit_of_another_node() {
         let step = SETTLED_AFTER / 4;
         let (mut settling, mut now) = (Settling::default(), Instant::now());
         for (outcome, steps_left) in [

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::digest::hash_content;
-use super::layout::{Head, Mark, apply, texts};
+use super::layout::{Head, Mark, apply, strings};
 use super::reading::{KnownRevisions, ReadError, SeenState, trusted};
 use super::restoring::{MARK_SECONDS, REVISIONS_SKIPPED};
 use crate::{Content, Revision, StoreError, Write};
@@ -18,7 +18,7 @@ use crate::{Content, Revision, StoreError, Write};
 /// The id of the store.
 const STORE: u64 = 77;
 
-/// A store with all of its former states.
+/// A store with all of its previous states.
 pub struct Quorum {
     states: Vec<(String, Arc<Content>)>,
     /// States that a backup has undone.
@@ -80,7 +80,7 @@ impl Quorum {
         }
         let mut content = Arc::clone(self.newest());
         let next = Revision(newest.0 + 1);
-        apply(&mut content, next, texts(writes)?);
+        apply(&mut content, next, strings(writes)?);
         self.push(content);
         Ok(next)
     }

@@ -20,8 +20,8 @@ pub(super) struct PreparedCommit {
     /// The prefix of the commit's parts, if it writes a new base. The commit then deletes all other
     /// parts and all earlier changes.
     pub(super) cleans: Option<String>,
-    /// Whether this revision does not continue the former ones, whose hashes are then deleted.
-    pub(super) is_anew: bool,
+    /// Whether this revision does not continue the previous ones, whose hashes are then deleted.
+    pub(super) is_rewrite: bool,
 }
 
 impl PreparedCommit {
@@ -42,7 +42,7 @@ impl PreparedCommit {
         if let Some(own) = &self.cleans {
             let (start, end) = keys.all_parts();
             let own = format!("{start}{own}");
-            let last_hash = if self.is_anew {
+            let last_hash = if self.is_rewrite {
                 hash
             } else {
                 keys.hash(revision.saturating_sub(HASHES_KEPT).max(1))
@@ -90,8 +90,8 @@ impl PreparedCommit {
 }
 
 /// Returns the `waiting` keys in the response to a successful commit.
-pub(super) fn waiting_nodes(answer: &TxnResponse) -> Vec<WaitingKey> {
-    let ranges = answer.responses.iter().flat_map(|response| &response.get);
+pub(super) fn waiting_nodes(reply: &TxnResponse) -> Vec<WaitingKey> {
+    let ranges = reply.responses.iter().flat_map(|response| &response.get);
     let keys = ranges.flat_map(|range| &range.kvs);
     keys.map(|key| WaitingKey {
         first_loss: key.create_revision,

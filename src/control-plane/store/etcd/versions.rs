@@ -37,9 +37,9 @@ const RENEW_EVERY: Duration = Duration::from_secs(10);
 /// Delay before the next attempt if etcd did not respond.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// Delay before the next attempt if etcd has refused the report, for example because the user may
+/// Delay before the next attempt if etcd has rejected the report, for example because the user may
 /// only read. Each failure costs a new connection and a login.
-const REFUSED_AGAIN_AFTER: Duration = Duration::from_secs(60);
+const RETRY_REJECTED_AFTER: Duration = Duration::from_secs(60);
 
 /// Time for which reports may permit a change without being read again.
 const FRESH_FOR: Duration = Duration::from_secs(1);
@@ -269,7 +269,7 @@ impl VersionReports {
                         tracing::debug!(error, "version not reported");
                         AGAIN_AFTER
                     }
-                    Err(EtcdError::Full(error) | EtcdError::Refused(error)) => {
+                    Err(EtcdError::Full(error) | EtcdError::Rejected(error)) => {
                         if !std::mem::replace(&mut has_warned, true) {
                             tracing::warn!(
                                 error,
@@ -277,7 +277,7 @@ impl VersionReports {
                                  store keys that it does not know"
                             );
                         }
-                        REFUSED_AGAIN_AFTER
+                        RETRY_REJECTED_AFTER
                     }
                 };
                 tokio::time::sleep(pause).await;

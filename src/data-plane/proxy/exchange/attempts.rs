@@ -146,7 +146,7 @@ impl ExchangeAttempts {
     pub(super) fn time_left(&self, now_micros: u64) -> u64 {
         let timeout = self
             .placement
-            .answer_timeout()
+            .attempt_timeout()
             .map_or(Duration::ZERO, Timeout::duration);
         let sent = self
             .placement

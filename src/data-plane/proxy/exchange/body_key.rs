@@ -18,7 +18,7 @@ use weir_balance::route::site::RoutePosition;
 use weir_balance::table::Listener;
 use weir_base::fault::Fault;
 use weir_base::time::ticks::Timeout;
-use weir_http::{Body, BodyFraming, BodyLimits, Framing, Refusal, RequestHead};
+use weir_http::{Body, BodyFraming, BodyLimits, Framing, Rejection, RequestHead};
 
 use crate::exchange::{is_trickling, request_limits};
 use crate::transport::HELD_MAX;
@@ -65,7 +65,7 @@ struct BodySearch {
     /// True if a shard rule has asked for its key.
     chooses_group: bool,
     /// Set if the framing is invalid.
-    refusal: Option<Refusal>,
+    rejection: Option<Rejection>,
 }
 
 enum SearchTarget {
@@ -140,8 +140,8 @@ impl BodyKeyScan {
     }
 
     /// Returns the framing error in the body, if one was found.
-    pub(crate) fn refusal(&self) -> Option<Refusal> {
-        self.searches.borrow().last()?.refusal
+    pub(crate) fn rejection(&self) -> Option<Rejection> {
+        self.searches.borrow().last()?.rejection
     }
 }
 
@@ -227,7 +227,7 @@ impl ArrivedBody<'_> {
                 scanned: 0,
                 is_cut: false,
                 chooses_group: false,
-                refusal: None,
+                rejection: None,
             });
             searches.len() - 1
         });
@@ -243,18 +243,18 @@ impl BodySearch {
     /// Scans the new part of the body. Returns whether more of it is needed.
     fn advance(&mut self, body: &[u8]) -> bool {
         if self.needs_more()
-            && let Err(refusal) = self.scan(body)
+            && let Err(rejection) = self.scan(body)
         {
-            self.refusal = Some(refusal);
+            self.rejection = Some(rejection);
         }
         self.needs_more()
     }
 
     fn needs_more(&self) -> bool {
-        self.refusal.is_none() && !self.target.is_done() && self.unfinished() == Extracted::Unread
+        self.rejection.is_none() && !self.target.is_done() && self.unfinished() == Extracted::Unread
     }
 
-    fn scan(&mut self, body: &[u8]) -> Result<(), Refusal> {
+    fn scan(&mut self, body: &[u8]) -> Result<(), Rejection> {
         let rest = self.scanned_max - self.scanned;
         let piece = body.get(self.read..).unwrap_or_default();
         let mut decoded = Vec::new();

@@ -5,7 +5,7 @@ use weir_balance::rules::compression::DIGESTS;
 use weir_balance::rules::head::add_field;
 use weir_base::limits::COMPRESSION_TURN_BYTES;
 use weir_config::ContentCoding;
-use weir_http::{Body, Refusal, write_chunk};
+use weir_http::{Body, Rejection, write_chunk};
 use weir_telemetry::stats::CompressionStats;
 
 use super::encoders::{Encoder, Encoders};
@@ -60,7 +60,7 @@ impl CompressedBody {
         source: &mut Body,
         input: &[u8],
         find_stop: impl FnMut(&[u8]) -> Option<usize>,
-    ) -> Result<usize, Refusal> {
+    ) -> Result<usize, Rejection> {
         if let CompressionStage::Head { head: kept, .. } = &mut self.stage
             && kept.is_empty()
         {

@@ -28,10 +28,10 @@ use weir_balance::table::Group;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, WorkerId};
-use weir_http::RefusalReason;
+use weir_http::RejectionReason;
 
 use super::detached::outlives_client;
-use super::outcome::RefusalCause;
+use super::outcome::RejectionCause;
 use super::{Exchange, Phase};
 use crate::upstreams::FailedAttempt;
 use crate::upstreams::failures::{NO_HTTP1, NO_RESPONSE, classify_error, is_of_backend};
@@ -39,7 +39,7 @@ use crate::upstreams::sent_attempt::SentAttempt;
 
 /// Maximum number of times that a request is sent to the same backend again, because its connection
 /// was dead or the backend did not process it. With `keepalive_requests 20` and 200 requests in
-/// flight, nginx refuses one request of 10,000 more than 20 times.
+/// flight, nginx rejects one request of 10,000 more than 20 times.
 pub(super) const RECONNECTS_MAX: u8 = 50;
 
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +53,7 @@ pub(crate) enum Event {
     TimedOut(Silence),
     /// The connection of the selected attempt has failed, and its last completion has arrived.
     AttemptFailed(FailedAttempt),
-    Answered {
+    Responded {
         status: u16,
     },
     /// The backend has sent something that is no valid response.
@@ -62,9 +62,9 @@ pub(crate) enum Event {
     BrokeOff(Fault),
     /// The deadline that the client has set for its gRPC call has passed.
     Expired,
-    /// It is time for the hedge; `answering` is true if a part of a response has arrived.
+    /// It is time for the hedge; `responding` is true if a part of a response has arrived.
     HedgeDue {
-        answering: bool,
+        responding: bool,
     },
 }
 
@@ -78,7 +78,7 @@ impl Event {
             Event::ClientEnded { .. } | Event::ClientFailed => Fault::ClientAborted,
             Event::Expired => Fault::DeadlineExceeded,
             Event::HedgeDue { .. } | Event::TimedOut(_) => Fault::UpstreamTimeout,
-            Event::Answered { .. } => Fault::UpstreamAborted,
+            Event::Responded { .. } => Fault::UpstreamAborted,
         }
     }
 
@@ -105,7 +105,7 @@ impl Event {
         match self {
             Event::AttemptFailed(failed) if failed.counted => {}
             Event::AttemptFailed(failed) if !failed.established => stats.connect_failures.inc(),
-            Event::Answered { status } => {
+            Event::Responded { status } => {
                 stats.requests.inc(status);
                 let latency = now_micros.saturating_sub(attempt.sent_micros);
                 stats.latency.record_micros(latency);
@@ -125,7 +125,7 @@ pub(crate) struct Silence {
     /// True if the connection to the backend is still being established.
     pub(crate) connecting: bool,
     /// True if a part of a response head has arrived.
-    pub(crate) answering: bool,
+    pub(crate) responding: bool,
 }
 
 /// The next step for an exchange.
@@ -143,7 +143,7 @@ pub(crate) enum Action {
     DropAttempt(Option<ExchangeResult>),
     /// Treat the connection of the selected attempt as failed: it takes too long to establish.
     FailConnection,
-    /// End the selected attempt with this result, and answer with the response for the fault.
+    /// End the selected attempt with this result, and send the response for the fault.
     Respond(Fault, Option<ExchangeResult>),
     /// Close the client's connection: no response is possible, or it cannot be completed.
     Abort(Fault, Option<ExchangeResult>),
@@ -178,7 +178,7 @@ pub(crate) enum DispatchReason {
     NewRequest,
     /// The last attempt failed with this fault.
     AttemptFailed(Fault),
-    /// Another backend may do better than the present one.
+    /// Another backend may do better than the current one.
     BetterBackend,
 }
 
@@ -212,7 +212,7 @@ impl Exchange {
             }
             Event::TimedOut(silence) => self.on_timeout(silence),
             Event::AttemptFailed(failed) => self.on_failure(failed),
-            Event::Answered { status } => self.on_status(status),
+            Event::Responded { status } => self.on_status(status),
             // It counts like a 5xx: a client can make a backend repeat a long URL in the head.
             Event::BadResponse => {
                 let result = Some(ExchangeResult::ServerFailed);
@@ -226,10 +226,10 @@ impl Exchange {
                 Action::Abort(fault, result)
             }
             Event::Expired => self.give_up(Fault::DeadlineExceeded, None),
-            Event::HedgeDue { answering } => {
+            Event::HedgeDue { responding } => {
                 let group = self.placement().group();
                 if self.is_replayable()
-                    && !answering
+                    && !responding
                     && group.is_some_and(|group| group.standing.breaker() == BreakerState::Closed)
                 {
                     Action::Hedge
@@ -254,7 +254,7 @@ impl Exchange {
         if silence.client_busy || waits_for_client {
             return self.give_up(Fault::ClientTimeout, None);
         }
-        let no_answer = ExchangeResult::NoAnswer;
+        let no_response = ExchangeResult::NoResponse;
         if let Some(other) = &self.attempts.other {
             // The first attempt has timed out, and not the hedge. It is selected in order to be
             // dropped.
@@ -263,7 +263,7 @@ impl Exchange {
             {
                 self.attempts.select(upstream);
             }
-            return Action::DropAttempt(Some(no_answer));
+            return Action::DropAttempt(Some(no_response));
         }
         let retry = self.placement().group().map(|group| &group.retry);
         if let Some(retry) = retry
@@ -273,8 +273,8 @@ impl Exchange {
             if silence.connecting {
                 return Action::FailConnection;
             }
-            if retry.retries_after_reset() && self.is_replayable() && !silence.answering {
-                return Action::Replace(no_answer);
+            if retry.retries_after_reset() && self.is_replayable() && !silence.responding {
+                return Action::Replace(no_response);
             }
         }
         self.give_up_late_backend()
@@ -284,7 +284,7 @@ impl Exchange {
     /// takes over.
     pub(crate) fn give_up_late_backend(&self) -> Action {
         let is_waiting = self.attempts.placement.upstream().is_some() && self.is_awaiting();
-        let result = is_waiting.then_some(ExchangeResult::NoAnswer);
+        let result = is_waiting.then_some(ExchangeResult::NoResponse);
         self.give_up(Fault::UpstreamTimeout, result)
     }
 
@@ -316,7 +316,7 @@ impl Exchange {
 
     /// Returns where the request of a failed attempt may be sent now.
     fn next_attempt(&self, failed: FailedAttempt) -> Option<NextAttempt> {
-        if !self.is_awaiting() || failed.answering || self.response.has_interims() {
+        if !self.is_awaiting() || failed.responding || self.response.has_interims() {
             return None;
         }
         let may_repeat = self.may_repeat();
@@ -352,8 +352,8 @@ impl Exchange {
         }
     }
 
-    /// Answers with the response for `fault`, or closes the client's connection if a response has
-    /// already begun, so that the client cannot take it for complete.
+    /// Sends the response for `fault`, or closes the client's connection if a response has already
+    /// begun, so that the client cannot take it for complete.
     pub(crate) fn give_up(&self, fault: Fault, result: Option<ExchangeResult>) -> Action {
         match self.phase {
             Phase::Buffering | Phase::Queued(_) | Phase::Awaiting => Action::Respond(fault, result),
@@ -361,16 +361,16 @@ impl Exchange {
         }
     }
 
-    /// Decides what follows if no backend takes the request, because of `refusal`. `queue_full` is
-    /// true if it found no place in the queue of its group either.
+    /// Decides what follows if no backend takes the request, because of `rejection`. `queue_full`
+    /// is true if it found no place in the queue of its group either.
     pub(crate) fn choose_fallback(
         &mut self,
         reason: DispatchReason,
-        refusal: Fault,
+        rejection: Fault,
         queue_full: bool,
         worker: WorkerId,
     ) -> Fallback {
-        let may_wait = refusal == Fault::GroupFull && !queue_full;
+        let may_wait = rejection == Fault::GroupFull && !queue_full;
         match reason {
             DispatchReason::NewRequest if may_wait => Fallback::Wait,
             DispatchReason::NewRequest | DispatchReason::AttemptFailed(_)
@@ -392,7 +392,7 @@ impl Exchange {
                 Fallback::Wait
             }
             DispatchReason::AttemptFailed(fault) => Fallback::None(fault),
-            DispatchReason::NewRequest | DispatchReason::BetterBackend => Fallback::None(refusal),
+            DispatchReason::NewRequest | DispatchReason::BetterBackend => Fallback::None(rejection),
         }
     }
 
@@ -440,7 +440,7 @@ impl Exchange {
     /// Reports whether the fault of the exchange reflects on the health of its backend. A backend
     /// that never sends close_notify is as healthy as any other.
     pub(crate) fn blames_backend(&self) -> bool {
-        self.outcome.refusal != Some(RefusalCause::Response(RefusalReason::NoCloseNotify))
+        self.outcome.rejection != Some(RejectionCause::Response(RejectionReason::NoCloseNotify))
     }
 }
 
@@ -450,11 +450,11 @@ fn result_before_response(failed: FailedAttempt) -> Option<ExchangeResult> {
         None
     } else if !failed.established {
         Some(ExchangeResult::ConnectFailed)
-    } else if failed.reused && !failed.answering {
+    } else if failed.reused && !failed.responding {
         // The pooled connection may have been closed while it was idle.
         None
     } else {
-        Some(ExchangeResult::NoAnswer)
+        Some(ExchangeResult::NoResponse)
     }
 }
 
@@ -479,7 +479,7 @@ pub(crate) fn describe_failure(
             classify_error(failed.error, failed.established)
         }
         Event::BadResponse | Event::BrokeOff(Fault::UpstreamBadResponse) => {
-            let Some(RefusalCause::Response(reason)) = exchange.outcome.refusal else {
+            let Some(RejectionCause::Response(reason)) = exchange.outcome.rejection else {
                 return None;
             };
             let fix = fix_of_response(reason, exchange.placement().group());
@@ -493,10 +493,10 @@ pub(crate) fn describe_failure(
     is_of_backend(fault).then_some((fault, reason))
 }
 
-/// Returns what an operator can do about responses of a group that are refused for this reason.
-fn fix_of_response(reason: RefusalReason, group: Option<&Group>) -> &'static str {
+/// Returns what an operator can do about responses of a group that are rejected for this reason.
+fn fix_of_response(reason: RejectionReason, group: Option<&Group>) -> &'static str {
     let accepts_legacy = group.is_some_and(|group| group.legacy_responses);
-    if reason == RefusalReason::HeadTooLarge {
+    if reason == RejectionReason::HeadTooLarge {
         "raise limits.head_bytes of its group"
     } else if reason.is_accepted_as_legacy() && !accepts_legacy {
         "legacy_responses = true in its group accepts what old servers send"

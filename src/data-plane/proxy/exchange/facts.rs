@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use weir_balance::admission::authentication::{AuthGrant, AuthRefusal, AuthResult};
+use weir_balance::admission::authentication::{AuthGrant, AuthRejection, AuthResult};
 
 /// The properties of a request that rules may refer to.
 pub(crate) struct RequestFacts {
@@ -46,9 +46,9 @@ impl RequestFacts {
     }
 
     /// Returns the response to a client that is not authenticated.
-    pub(crate) fn refusal(&self) -> Option<&AuthRefusal> {
+    pub(crate) fn rejection(&self) -> Option<&AuthRejection> {
         match &self.authentication {
-            Some(AuthResult::Refused(refusal)) => Some(refusal),
+            Some(AuthResult::Rejected(rejection)) => Some(rejection),
             _ => None,
         }
     }

@@ -93,9 +93,9 @@ pub(crate) enum TimeoutKind {
     /// The end of `queue.timeout`, or the next try whether the backends accept connections again.
     Probe,
     /// The head of the response (`per_try_timeout`, or else `timeouts.response`).
-    Answer,
+    ResponseHead,
     /// The same, counted from when the remaining attempt was sent.
-    RestOfAnswer,
+    RestOfResponseHead,
     /// More of the response (`timeouts.response`).
     Response,
     /// The client, which has to read the rest of the response (`timeouts.body`).
@@ -184,7 +184,7 @@ fn splices(source: LinkState, target: LinkState, is_permitted: bool) -> bool {
 }
 
 /// Whether `source` has to wait for `target`. Once it is paused, it waits until all that is queued
-/// has been sent. So it is not resumed for every block, and a request that is refused by one
+/// has been sent. So it is not resumed for every block, and a request that is rejected by one
 /// backend after the other does not grow with each attempt.
 #[inline]
 fn is_behind(target: LinkState, source: LinkState) -> bool {
@@ -213,8 +213,8 @@ fn deadline(exchange: &Exchange, links: &Links, progress: Progress) -> Deadline 
         (Phase::Queued(_), _) if exchange.attempts.pause().is_some() => TimeoutKind::Probe,
         (Phase::Queued(_), _) => TimeoutKind::Queue,
         (Phase::Awaiting, _) if is_uploading => TimeoutKind::Body,
-        (Phase::Awaiting, Progress::AttemptDropped) => TimeoutKind::RestOfAnswer,
-        (Phase::Awaiting, _) => TimeoutKind::Answer,
+        (Phase::Awaiting, Progress::AttemptDropped) => TimeoutKind::RestOfResponseHead,
+        (Phase::Awaiting, _) => TimeoutKind::ResponseHead,
         // While both bodies are in flight, the side that was active last is expected to continue.
         (Phase::Relaying, Progress::Request) if is_uploading => TimeoutKind::Body,
         (Phase::Relaying, _) if exchange.upstream().is_some() => TimeoutKind::Response,
@@ -254,7 +254,7 @@ pub(crate) fn time_for_slow_peer<D: Driver>(
         let kind = match exchange.phase {
             // A hedge began later than the attempt whose time is up.
             Phase::Awaiting if exchange.attempts.is_hedged() => return None,
-            Phase::Awaiting if exchange.has_request() => TimeoutKind::Answer,
+            Phase::Awaiting if exchange.has_request() => TimeoutKind::ResponseHead,
             Phase::Awaiting => TimeoutKind::Body,
             _ => TimeoutKind::Response,
         };
@@ -284,8 +284,8 @@ impl TimeoutKind {
                 .waiting()
                 .map_or(0, |waiting| waiting.end.first_check(now_micros)),
             TimeoutKind::Probe => ticks(exchange.pause_left(now_micros).min(PROBE_INTERVAL)),
-            TimeoutKind::Answer => placement.answer_timeout().map_or(0, Timeout::ticks),
-            TimeoutKind::RestOfAnswer => exchange.attempts.time_left(now_micros),
+            TimeoutKind::ResponseHead => placement.attempt_timeout().map_or(0, Timeout::ticks),
+            TimeoutKind::RestOfResponseHead => exchange.attempts.time_left(now_micros),
             TimeoutKind::Response => placement.response_timeout().map_or(0, Timeout::ticks),
         }
     }

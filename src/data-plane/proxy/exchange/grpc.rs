@@ -1,7 +1,7 @@
 //! gRPC calls, which are requests over HTTP/2.
 //!
 //! They are routed and balanced like all other requests, each by itself, and their messages pass as
-//! a body. Three things are different: weir answers with a `grpc-status`, the client says how long
+//! a body. Three things are different: weir responds with a `grpc-status`, the client says how long
 //! it waits, and the trailers at the end of a response show whether the backend has failed.
 
 use std::time::Duration;

@@ -19,13 +19,13 @@ pub(crate) struct RequestLog {
     /// The id of the request; 0 if it needs none.
     pub(crate) number: u64,
     pub(crate) readers: Readers,
-    /// Its access log record; the texts are filled in once the head was parsed.
+    /// Its access log record; the strings are filled in once the head was parsed.
     pub(crate) record: RecordBuilder,
     pub(crate) label: RequestLabel,
 }
 
 impl RequestLog {
-    /// Returns an empty record with the memory of the present one, unless that is large.
+    /// Returns an empty record with the memory of the current one, unless that is large.
     #[inline(always)]
     pub(super) fn recycle_record(&mut self) -> RecordBuilder {
         if self.record.memory_bytes() > RECORD_BYTES_MAX {
@@ -71,7 +71,7 @@ impl RequestLabel {
         self.ends = [method as u8, host as u8, target as u8];
     }
 
-    /// Copies a text, and returns its end.
+    /// Copies a string, and returns its end.
     #[inline(always)]
     fn put(&mut self, at: usize, text: &[u8], bytes_max: usize) -> usize {
         let length = text.len().min(bytes_max);
@@ -79,7 +79,7 @@ impl RequestLabel {
         at + length
     }
 
-    /// Whether the head is invalid, or was not complete in time. The texts are empty then.
+    /// Whether the head is invalid, or was not complete in time. The strings are empty then.
     #[inline]
     pub(crate) fn is_unreadable(&self) -> bool {
         self.ends[0] == 0
@@ -87,7 +87,7 @@ impl RequestLabel {
 
     /// Returns method, host and target.
     #[inline]
-    pub(crate) fn texts(&self) -> [&[u8]; 3] {
+    pub(crate) fn strings(&self) -> [&[u8]; 3] {
         let [method, host, target] = self.ends.map(usize::from);
         let text = &self.text;
         [&text[..method], &text[method..host], &text[host..target]]

@@ -53,7 +53,7 @@ use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::slab::Key;
 use weir_config::Priority;
 use weir_http::{
-    Body, BodyFraming, Framing, MessageStream, Method, Refusal, RequestHead, ResponseHead,
+    Body, BodyFraming, Framing, MessageStream, Method, Rejection, RequestHead, ResponseHead,
 };
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
@@ -86,7 +86,7 @@ pub(super) use limits::{
 };
 pub(super) use log::{RequestLabel, RequestLog};
 pub(super) use original::OriginalRequest;
-pub(super) use outcome::{Outcome, RefusalCause};
+pub(super) use outcome::{Outcome, RejectionCause};
 pub(super) use persistence::Persistence;
 pub(super) use request_body::{MirrorCopy, RequestBody};
 pub(super) use response_body::{BodyFilter, ResponseBody, ResponseEnd};
@@ -514,14 +514,15 @@ impl Exchange {
         if unlikely(matches!(framing, Framing::Chunked | Framing::UntilClose)) {
             self.response.follow(match self.info.grpc {
                 Some(_) => Some(MessageStream::GRPC),
-                // Only `EventSource` reconnects and resumes, and it uses GET. The answer to a POST,
-                // such as that of a language model, must not look complete when it was cut off.
-                None if self.info.method == Method::Get => MessageStream::of_events(head),
+                // Only `EventSource` reconnects and resumes, and it uses GET. The response to a
+                // POST, such as that of a language model, must not look complete when it was cut
+                // off.
+                None if self.info.method == Method::Get => MessageStream::for_events(head),
                 None => None,
             });
         }
         self.phase = Phase::Relaying;
-        self.outcome.times.answered = now_micros;
+        self.outcome.times.responded = now_micros;
         self.outcome.status = head.status();
         if delivery.until_close {
             self.persistence = Persistence::UntilClose;
@@ -577,8 +578,8 @@ impl Exchange {
         self.outcome.fault = Some(fault);
     }
 
-    pub(super) fn set_refusal(&mut self, cause: RefusalCause) {
-        self.outcome.refusal = Some(cause);
+    pub(super) fn set_rejection(&mut self, cause: RejectionCause) {
+        self.outcome.rejection = Some(cause);
     }
 
     pub(super) fn set_call_status(&mut self, status: Option<u16>) {
@@ -597,7 +598,7 @@ impl Exchange {
         head: Vec<u8>,
         input: Input,
         used: usize,
-    ) -> Result<ReadBuffer, Refusal> {
+    ) -> Result<ReadBuffer, Rejection> {
         let upstream = if self.request.is_discarded() {
             None
         } else {
@@ -617,7 +618,7 @@ impl Exchange {
             // The response has been sent. The rest of the request is read only so that the client
             // can receive the response.
             Err(_) if matches!(self.phase, Phase::Done) => Ok(ReadBuffer::default()),
-            Err(refusal) => Err(refusal),
+            Err(rejection) => Err(rejection),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The result of an exchange, as it is counted and logged.
 
 use weir_base::fault::Fault;
-use weir_http::RefusalReason;
+use weir_http::RejectionReason;
 
 /// The result of an exchange so far.
 #[derive(Default)]
@@ -11,8 +11,8 @@ pub(crate) struct Outcome {
     /// The result of a gRPC call as an HTTP status, once that was recorded for its backend.
     pub(crate) call_status: Option<u16>,
     pub(crate) fault: Option<Fault>,
-    /// Why the request, or the last response to it, was refused.
-    pub(crate) refusal: Option<RefusalCause>,
+    /// Why the request, or the last response to it, was rejected.
+    pub(crate) rejection: Option<RejectionCause>,
     pub(crate) times: Times,
     pub(crate) bytes_received: u64,
     /// Number of bytes that were queued for the client.
@@ -31,31 +31,31 @@ pub(crate) struct Times {
     /// The arrival time of the latest part of the body; 0 if the whole body came with the head.
     pub(crate) uploaded: u64,
     /// The arrival time of the response head; 0 until it has arrived.
-    pub(crate) answered: u64,
+    pub(crate) responded: u64,
 }
 
-/// Why a request, or the response to it, was refused.
+/// Why a request, or the response to it, was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RefusalCause {
+pub(crate) enum RejectionCause {
     /// The request is invalid or exceeds a limit.
-    Request(RefusalReason),
+    Request(RejectionReason),
     /// The response is invalid, exceeds a limit or was not asked for.
-    Response(RefusalReason),
+    Response(RejectionReason),
     /// Another reason, in words.
     Other(&'static str),
 }
 
-impl RefusalCause {
+impl RejectionCause {
     /// Returns the text for the log, which names the limit that a request exceeds.
     pub(crate) fn text(self) -> &'static str {
         match self {
-            Self::Request(RefusalReason::BodyTooLarge) => "body-too-large: limits.body_bytes",
-            Self::Request(RefusalReason::HeadTooLarge) => "head-too-large: limits.head_bytes",
-            Self::Request(RefusalReason::Loop) => {
+            Self::Request(RejectionReason::BodyTooLarge) => "body-too-large: limits.body_bytes",
+            Self::Request(RejectionReason::HeadTooLarge) => "head-too-large: limits.head_bytes",
+            Self::Request(RejectionReason::Loop) => {
                 "loop: a backend sends the request back to a listener of weir"
             }
-            Self::Request(RefusalReason::TargetTooLong) => "target-too-long: limits.target_bytes",
-            Self::Request(RefusalReason::TooManyFields) => "too-many-fields: limits.fields",
+            Self::Request(RejectionReason::TargetTooLong) => "target-too-long: limits.target_bytes",
+            Self::Request(RejectionReason::TooManyFields) => "too-many-fields: limits.fields",
             Self::Request(reason) | Self::Response(reason) => reason.name(),
             Self::Other(text) => text,
         }

@@ -6,7 +6,7 @@
 use weir_balance::route::shard::json::guard::KeyGuard;
 use weir_base::cold::unlikely;
 use weir_base::slab::Key;
-use weir_http::{Body, BodyFraming, Framing, Refusal, RefusalReason};
+use weir_http::{Body, BodyFraming, Framing, Rejection, RejectionReason};
 use weir_runtime::driver::Driver;
 
 use super::buffered_request::BufferedRequest;
@@ -17,9 +17,9 @@ use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{Connections, SendQueue, is_worth_splicing};
 use crate::upstreams::placement::Placement;
 
-const KEY_REPEATED: Refusal = Refusal {
+const KEY_REPEATED: Rejection = Rejection {
     status: 400,
-    reason: RefusalReason::ShardKeyRepeated,
+    reason: RejectionReason::ShardKeyRepeated,
 };
 
 /// The body of a request, and the request data kept for uses other than the current attempt.
@@ -152,7 +152,7 @@ impl RequestBody {
         head: Vec<u8>,
         input: Input,
         used: usize,
-    ) -> Result<ReadBuffer, Refusal> {
+    ) -> Result<ReadBuffer, Rejection> {
         let passes = self.body.is_verbatim() && !matches!(target, BodyTarget::Queue(_));
         let mut segment = match input {
             Input::Received(segment) if passes => segment,
@@ -191,12 +191,12 @@ impl RequestBody {
         mut out: Vec<u8>,
         input: Input,
         used: usize,
-    ) -> Result<ReadBuffer, Refusal> {
+    ) -> Result<ReadBuffer, Rejection> {
         let taken = match self.transcode(&input.bytes()[used..], &mut out) {
             Ok(taken) => taken,
-            Err(refusal) => {
+            Err(rejection) => {
                 input.give_back(conns);
-                return Err(refusal);
+                return Err(rejection);
             }
         };
         match (self.buffered_mut(), target) {
@@ -209,7 +209,7 @@ impl RequestBody {
     }
 
     /// Appends the body in `input` to `out`. If a guard objects, the body never becomes complete.
-    fn transcode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, Refusal> {
+    fn transcode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, Rejection> {
         let mut is_admitted = true;
         let taken = self.body.transcode_until(input, out, |content| {
             is_admitted = all_admit(&mut self.guards, content);

@@ -4,7 +4,7 @@
 //! [`BodyFilter`] may change its content on the way.
 
 use weir_base::fault::Fault;
-use weir_http::{Body, MessageStream, Refusal};
+use weir_http::{Body, MessageStream, Rejection};
 use weir_runtime::buffers::Segment;
 use weir_telemetry::stats::CompressionStats;
 
@@ -189,7 +189,11 @@ impl ResponseBody {
     ///
     /// # Errors
     /// If the body is invalid.
-    pub(crate) fn push(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<ResponseEnd, Refusal> {
+    pub(crate) fn push(
+        &mut self,
+        input: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<ResponseEnd, Rejection> {
         let find_stop = |content: &[u8]| {
             let messages = self.messages.as_mut()?;
             if self.ends_for.is_some() {
@@ -217,7 +221,7 @@ impl ResponseBody {
     ///
     /// # Errors
     /// If the body is incomplete.
-    pub(crate) fn end(&mut self, out: &mut Vec<u8>) -> Result<(), Refusal> {
+    pub(crate) fn end(&mut self, out: &mut Vec<u8>) -> Result<(), Rejection> {
         self.body.finish_at_eof(out)
     }
 

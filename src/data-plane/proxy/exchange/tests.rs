@@ -9,12 +9,12 @@ use rustix::io::Errno;
 use weir_balance::backends::attempt::{Affinity, Attempt, AttemptGuard, BackendPermits};
 use weir_balance::backends::availability::ExchangeResult;
 use weir_balance::backends::queue::Wakeups;
-use weir_balance::route::shard::chain::FormerOwner;
+use weir_balance::route::shard::chain::PreviousGroup;
 use weir_base::decision::SelectionReason;
 use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, GroupIndex, ShardIndex};
 use weir_base::time::ticks::ticks;
-use weir_http::RefusalReason;
+use weir_http::RejectionReason;
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
 use weir_runtime::buffers::BufPool;
@@ -131,11 +131,11 @@ const RESET: FailedAttempt = FailedAttempt {
     untouched: false,
     refused: false,
     established: true,
-    answering: false,
+    responding: false,
     counted: false,
 };
 
-const REFUSED: FailedAttempt = FailedAttempt {
+const REJECTED: FailedAttempt = FailedAttempt {
     fault: Fault::ConnectFailed,
     error: Errno::CONNREFUSED,
     untouched: true,
@@ -146,7 +146,7 @@ const REFUSED: FailedAttempt = FailedAttempt {
 /// A group that retries only what was not sent.
 const PLAIN: &str = "[group.retry]\non = [\"connect-failure\"]\n";
 const RETRY_RESET: &str = "[group.retry]\non = [\"reset\"]\n";
-const NO_ANSWER: Option<ExchangeResult> = Some(ExchangeResult::NoAnswer);
+const NO_RESPONSE: Option<ExchangeResult> = Some(ExchangeResult::NoResponse);
 const ELSEWHERE: NextAttempt = NextAttempt::OtherBackend(BackendIndex(0));
 
 #[track_caller]
@@ -159,7 +159,7 @@ fn refused_connection_is_retried_elsewhere_whatever_the_method() {
     let mut post = sent(PLAIN);
     post.info.method = Method::Post;
     let failed = Some(ExchangeResult::ConnectFailed);
-    let event = Event::AttemptFailed(REFUSED);
+    let event = Event::AttemptFailed(REJECTED);
     check(post, event, Action::Retry(ELSEWHERE, failed));
 }
 
@@ -169,18 +169,18 @@ fn reset_before_the_first_byte_was_taken_is_retried_elsewhere() {
         untouched: true,
         ..RESET
     });
-    check(sent(PLAIN), event, Action::Retry(ELSEWHERE, NO_ANSWER));
+    check(sent(PLAIN), event, Action::Retry(ELSEWHERE, NO_RESPONSE));
 }
 
 #[test]
 fn reset_after_the_request_is_retried_only_if_the_group_says_so_and_a_copy_exists() {
     let event = Event::AttemptFailed(RESET);
-    let given_up = Action::Respond(Fault::UpstreamAborted, NO_ANSWER);
+    let given_up = Action::Respond(Fault::UpstreamAborted, NO_RESPONSE);
     check(copied(sent(PLAIN)), event, given_up);
     check(sent(RETRY_RESET), event, given_up);
     let partial = copied_in_parts(sent(RETRY_RESET));
     check(partial, event, given_up);
-    let retried = Action::Retry(ELSEWHERE, NO_ANSWER);
+    let retried = Action::Retry(ELSEWHERE, NO_RESPONSE);
     check(copied(sent(RETRY_RESET)), event, retried);
 }
 
@@ -209,35 +209,35 @@ fn request_that_its_backend_did_not_process_is_sent_again_whatever_the_method() 
         post.info.method = Method::Post;
         post
     };
-    let given_up = Action::Respond(Fault::UpstreamAborted, NO_ANSWER);
+    let given_up = Action::Respond(Fault::UpstreamAborted, NO_RESPONSE);
     check(post(), Event::AttemptFailed(RESET), given_up);
-    let mut refused = FailedAttempt {
+    let mut rejected = FailedAttempt {
         refused: true,
         ..RESET
     };
-    let elsewhere = Action::Retry(ELSEWHERE, NO_ANSWER);
-    check(post(), Event::AttemptFailed(refused), elsewhere);
-    check(sent(PLAIN), Event::AttemptFailed(refused), given_up);
+    let elsewhere = Action::Retry(ELSEWHERE, NO_RESPONSE);
+    check(post(), Event::AttemptFailed(rejected), elsewhere);
+    check(sent(PLAIN), Event::AttemptFailed(rejected), given_up);
     let partial = copied_in_parts(post());
-    check(partial, Event::AttemptFailed(refused), elsewhere);
-    refused.reused = true;
+    check(partial, Event::AttemptFailed(rejected), elsewhere);
+    rejected.reused = true;
     let again = Action::Retry(NextAttempt::Reconnect(BackendIndex(0)), None);
     let mut unlucky = post();
     for _ in 0..RECONNECTS_MAX {
-        assert_eq!(unlucky.on_event(Event::AttemptFailed(refused)), again);
+        assert_eq!(unlucky.on_event(Event::AttemptFailed(rejected)), again);
     }
     let elsewhere = Action::Retry(ELSEWHERE, None);
-    check(unlucky, Event::AttemptFailed(refused), elsewhere);
+    check(unlucky, Event::AttemptFailed(rejected), elsewhere);
 }
 
 #[test]
 fn nothing_is_sent_again_after_a_part_of_a_response() {
     let begun = FailedAttempt {
-        answering: true,
+        responding: true,
         reused: true,
         ..RESET
     };
-    let given_up = Action::Respond(Fault::UpstreamAborted, NO_ANSWER);
+    let given_up = Action::Respond(Fault::UpstreamAborted, NO_RESPONSE);
     check(
         copied(sent(RETRY_RESET)),
         Event::AttemptFailed(begun),
@@ -259,8 +259,8 @@ fn response_that_breaks_off_is_never_completed() {
     let aborted = Action::Abort(Fault::UpstreamBadResponse, broken);
     check(relaying(sent(PLAIN)), event, aborted);
     let mut without_close_notify = relaying(sent(PLAIN));
-    without_close_notify.outcome.refusal =
-        Some(RefusalCause::Response(RefusalReason::NoCloseNotify));
+    without_close_notify.outcome.rejection =
+        Some(RejectionCause::Response(RejectionReason::NoCloseNotify));
     let unblamed = Action::Abort(Fault::UpstreamBadResponse, None);
     check(without_close_notify, event, unblamed);
 }
@@ -268,12 +268,12 @@ fn response_that_breaks_off_is_never_completed() {
 #[test]
 fn status_to_retry_replaces_the_backend_only_with_a_copy() {
     let lines = "[group.retry]\non = [\"503\"]\n";
-    let event = Event::Answered { status: 503 };
+    let event = Event::Responded { status: 503 };
     let replaced = Action::Replace(ExchangeResult::GatewayFailed);
     check(copied(sent(lines)), event, replaced);
     check(sent(lines), event, Action::Continue);
     check(copied(sent(PLAIN)), event, Action::Continue);
-    let other = Event::Answered { status: 500 };
+    let other = Event::Responded { status: 500 };
     check(copied(sent(lines)), other, Action::Continue);
 }
 
@@ -298,7 +298,7 @@ fn client_that_closes_while_a_backend_works_for_it_has_left() {
 fn whoever_does_not_move_is_late() {
     let timed_out = |silence| Event::TimedOut(silence);
     let client = Action::Respond(Fault::ClientTimeout, None);
-    let backend = Action::Respond(Fault::UpstreamTimeout, NO_ANSWER);
+    let backend = Action::Respond(Fault::UpstreamTimeout, NO_RESPONSE);
     let silence = Silence::default();
     check(sent(PLAIN), timed_out(silence), backend);
     check(uploading(sent(PLAIN)), timed_out(silence), client);
@@ -322,15 +322,15 @@ fn timeout_of_one_attempt_leads_to_another_backend() {
     let lines = "[group.retry]\non = [\"reset\"]\nper_try_timeout = \"50ms\"\n";
     let silence = Silence::default();
     let event = Event::TimedOut(silence);
-    let replaced = Action::Replace(ExchangeResult::NoAnswer);
+    let replaced = Action::Replace(ExchangeResult::NoResponse);
     check(copied(sent(lines)), event, replaced);
-    let given_up = Action::Respond(Fault::UpstreamTimeout, NO_ANSWER);
+    let given_up = Action::Respond(Fault::UpstreamTimeout, NO_RESPONSE);
     check(sent(lines), event, given_up);
-    let answering = Event::TimedOut(Silence {
-        answering: true,
+    let responding = Event::TimedOut(Silence {
+        responding: true,
         ..silence
     });
-    check(copied(sent(lines)), answering, given_up);
+    check(copied(sent(lines)), responding, given_up);
     let connecting = Event::TimedOut(Silence {
         connecting: true,
         ..silence
@@ -341,7 +341,7 @@ fn timeout_of_one_attempt_leads_to_another_backend() {
 
 #[test]
 fn second_attempt_is_sent_once_and_only_while_nothing_has_arrived() {
-    let due = |answering| Event::HedgeDue { answering };
+    let due = |responding| Event::HedgeDue { responding };
     check(copied(sent(PLAIN)), due(false), Action::Hedge);
     check(copied(sent(PLAIN)), due(true), Action::Continue);
     check(sent(PLAIN), due(false), Action::Continue);
@@ -362,11 +362,11 @@ fn second_attempt_is_sent_once_and_only_while_nothing_has_arrived() {
 #[test]
 fn failure_of_one_of_two_attempts_only_drops_it() {
     let events = [
-        (Event::AttemptFailed(RESET), NO_ANSWER),
+        (Event::AttemptFailed(RESET), NO_RESPONSE),
         (Event::BadResponse, Some(ExchangeResult::ServerFailed)),
-        (Event::TimedOut(Silence::default()), NO_ANSWER),
+        (Event::TimedOut(Silence::default()), NO_RESPONSE),
         (
-            Event::Answered { status: 500 },
+            Event::Responded { status: 500 },
             Some(ExchangeResult::ServerFailed),
         ),
     ];
@@ -400,7 +400,7 @@ fn event_of_the_other_attempt_selects_it() {
     exchange.attempts.select(second());
     assert_eq!(exchange.attempts.placement.upstream(), Some(second()));
     let event = Event::TimedOut(Silence::default());
-    assert_eq!(exchange.on_event(event), Action::DropAttempt(NO_ANSWER));
+    assert_eq!(exchange.on_event(event), Action::DropAttempt(NO_RESPONSE));
     let selected = exchange.attempts.placement.upstream();
     assert_eq!(selected, Some(first()), "the first attempt is the late one");
 }
@@ -547,7 +547,7 @@ fn previous_owner_is_the_second_choice_once() {
         .set_previous_owner(PreviousOwner {
             text: None,
             needs: None,
-            owner: FormerOwner {
+            owner: PreviousGroup {
                 group: GroupIndex(0),
                 rule: ShardIndex(0),
             },

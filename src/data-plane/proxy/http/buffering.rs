@@ -32,10 +32,10 @@ use crate::transport::spool::BodyGrowth;
 #[cold]
 pub(super) fn request_buffer_limit(exchange: &Exchange, received: usize) -> Option<u64> {
     let group = exchange.placement().group()?;
-    let of_route = exchange
+    let for_route = exchange
         .matched_route()
         .and_then(|route| route.request_buffering);
-    let limit = of_route.or(group.config.request_buffering)?;
+    let limit = for_route.or(group.config.request_buffering)?;
     let length = exchange.request().body().remaining();
     let total = length.map(|length| length.saturating_add(exchange.outcome().bytes_received));
     let is_here = received <= BUFFER_BYTES && total.is_some_and(|total| total <= received as u64);

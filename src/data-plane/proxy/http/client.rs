@@ -33,14 +33,14 @@ use crate::transport::{ExchangeId, LINGER, Role, Roles};
 pub(super) const HTTP2_START: &[u8] = b"PRI * HTTP/2.0\r";
 
 /// Time for the request of a client that will get 503 because of overload.
-const REFUSED_WAIT: Duration = Duration::from_secs(1);
+const REJECTED_WAIT: Duration = Duration::from_secs(1);
 
 /// An HTTP client's connection.
 pub(crate) struct Client {
     pub(crate) listener: ListenerSlot,
     pub(crate) requests: u32,
-    /// True if it was accepted during overload: its first request is answered with 503.
-    pub(crate) refused: bool,
+    /// True if it was accepted during overload: its first request is rejected with 503.
+    pub(crate) rejected: bool,
     /// True if its connection is a stream of HTTP/2 or HTTP/3, which carries only one request.
     pub(crate) is_stream: bool,
     /// True if the last response was sent, and the worker only waits for the client to close.
@@ -67,11 +67,11 @@ pub(crate) enum ClientState {
 }
 
 impl Client {
-    pub(crate) fn new(listener: ListenerSlot, refused: bool) -> Client {
+    pub(crate) fn new(listener: ListenerSlot, rejected: bool) -> Client {
         Client {
             listener,
             requests: 0,
-            refused,
+            rejected,
             is_stream: false,
             lingering: false,
             began_micros: None,
@@ -83,10 +83,10 @@ impl Client {
     }
 
     /// Creates the client of a stream.
-    pub(crate) fn of_stream(listener: ListenerSlot, refused: bool) -> Client {
+    pub(crate) fn for_stream(listener: ListenerSlot, rejected: bool) -> Client {
         Client {
             is_stream: true,
-            ..Client::new(listener, refused)
+            ..Client::new(listener, rejected)
         }
     }
 
@@ -120,11 +120,11 @@ impl Client {
     /// may have sent another request before it received `Connection: close`. And if the request was
     /// rejected, its end is unknown.
     pub(super) fn has_unread_input(&self, exchange: &Exchange) -> bool {
-        let is_refused = matches!(
+        let is_rejected = matches!(
             exchange.outcome().fault,
             Some(Fault::ClientBadRequest | Fault::ClientTimeout)
         );
-        let is_unread = is_refused || !self.stash.is_empty() || !exchange.has_request();
+        let is_unread = is_rejected || !self.stash.is_empty() || !exchange.has_request();
         match exchange.persistence() {
             Persistence::KeepAlive | Persistence::WeirCloses => true,
             Persistence::ClientCloses => is_unread,
@@ -350,7 +350,7 @@ pub(super) fn begin_http2<D: Driver>(cx: &mut WorkerContext<D>, key: Key, bytes:
     };
     let is_first = client.requests == 0 && !client.is_stream;
     let slot = client.listener;
-    let refused = client.refused;
+    let rejected = client.rejected;
     let Some(listener) = cx.listeners.listener(slot) else {
         return false;
     };
@@ -367,7 +367,7 @@ pub(super) fn begin_http2<D: Driver>(cx: &mut WorkerContext<D>, key: Key, bytes:
     let options = Http2Options {
         peer: Http2Peer::Client(Http2Client {
             listener: slot,
-            refused,
+            rejected,
             requests_max: config.limits.requests_max(),
         }),
         head: config.timeouts.head,
@@ -381,7 +381,7 @@ pub(super) fn begin_http2<D: Driver>(cx: &mut WorkerContext<D>, key: Key, bytes:
     };
     let step = cx.conns.serve_http2(key, settings, options, bytes);
     cx.http2_step(key, step);
-    if refused {
+    if rejected {
         cx.conns.go_away(key);
     }
     true
@@ -398,8 +398,8 @@ pub(crate) fn accept_client<D: Driver>(
     arrival: Arrival,
     admission: Admission,
 ) {
-    let refused = admission != Admission::Admitted;
-    let mut client = Client::new(listener.slot, refused);
+    let rejected = admission != Admission::Admitted;
+    let mut client = Client::new(listener.slot, rejected);
     let tls = listener.tls.as_ref();
     client.began_micros = tls.and(NonZeroU64::new(cx.conns.clock.now.micros));
     let key = cx
@@ -411,8 +411,8 @@ pub(crate) fn accept_client<D: Driver>(
     let mut timeout = timeouts.head.min(timeouts.idle);
     if let Some(tls) = tls {
         timeout = tls.handshake_timeout;
-    } else if refused {
-        timeout = timeout.min(REFUSED_WAIT.into());
+    } else if rejected {
+        timeout = timeout.min(REJECTED_WAIT.into());
     }
     cx.conns.set_deadline(key, timeout.ticks());
 }

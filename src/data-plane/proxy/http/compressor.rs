@@ -44,7 +44,7 @@ impl Compressor {
         self.backlog >= COMPRESSION_BACKLOG_BYTES
     }
 
-    /// Gives a body a turn, unless it waits for one already, and counts its present content.
+    /// Gives a body a turn, unless it waits for one already, and counts its current content.
     pub(crate) fn enqueue(&mut self, id: ExchangeId, body: &mut CompressedBody) {
         let turn = body.turn().unwrap_or_else(|| {
             self.queue.push_back((id, 0));

@@ -55,13 +55,13 @@ pub(super) fn write_failure(out: &mut Vec<u8>, fault: Fault) {
     write_end(out, reply_status(&Reply::from(fault)), fault.name());
 }
 
-/// Returns the result of a call that weir answers itself. UNAVAILABLE permits the client to try
+/// Returns the result of a call that weir responds to itself. UNAVAILABLE permits the client to try
 /// again, so it is not used when the backend may have processed the call.
 pub(crate) fn reply_status(reply: &Reply) -> GrpcStatus {
     match reply.fault {
         Fault::DeadlineExceeded | Fault::UpstreamTimeout => GrpcStatus::DeadlineExceeded,
         // A gRPC client cannot follow a redirect to a login page.
         Fault::Unauthorized if reply.status < 400 => GrpcStatus::Unauthenticated,
-        _ => GrpcStatus::of_http(reply.status),
+        _ => GrpcStatus::from_http(reply.status),
     }
 }

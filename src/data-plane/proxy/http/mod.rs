@@ -30,7 +30,7 @@ use rustix::io::Errno;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
-use weir_http::{FieldStorage, MaskedHead, NoHead, Refusal};
+use weir_http::{FieldStorage, MaskedHead, NoHead, Rejection};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
@@ -84,7 +84,7 @@ enum HeadOutcome {
     },
     /// weir responds itself. What follows the head is a pipelined request, if the connection stays
     /// open.
-    Answered {
+    Responded {
         id: ExchangeId,
         step: Step,
         received: usize,
@@ -92,7 +92,7 @@ enum HeadOutcome {
     /// More bytes are needed.
     Partial,
     /// The head is invalid.
-    Refused(Refusal),
+    Rejected(Rejection),
 }
 
 impl Http {
@@ -356,12 +356,12 @@ impl Http {
                     request::forward(cx, &mut self.dispatcher, exchange, head, input, received);
                 self.conclude(cx, id, step);
             }
-            Some(HeadOutcome::Answered { id, step, received }) => {
+            Some(HeadOutcome::Responded { id, step, received }) => {
                 keep_rest(cx, key, input, received);
                 self.conclude(cx, id, step);
             }
             Some(HeadOutcome::Partial) => keep_partial(cx, key, input),
-            Some(HeadOutcome::Refused(refusal)) => self.refuse_head(cx, key, input, refusal),
+            Some(HeadOutcome::Rejected(rejection)) => self.reject_head(cx, key, input, rejection),
             None => input.give_back(&mut cx.conns),
         }
     }
@@ -380,7 +380,7 @@ impl Http {
         let first_routed = unlikely(client.scan.as_ref()).map(|scan| scan.routed_micros);
         let Some((table, listener)) = cx.listeners.current_http(accepted_by) else {
             cx.conns.go_away(key);
-            self.refuse(cx, key, bytes, NO_LONGER_SERVED);
+            self.reject(cx, key, bytes, NO_LONGER_SERVED);
             return None;
         };
         let slot = listener.slot;
@@ -390,7 +390,7 @@ impl Http {
         let mut storage = FieldStorage::new();
         match &parse_head(bytes, &listener.config.limits, stream, &mut storage) {
             Err(NoHead::Partial) => Some(HeadOutcome::Partial),
-            Err(NoHead::Refused(refusal)) => Some(HeadOutcome::Refused(*refusal)),
+            Err(NoHead::Rejected(rejection)) => Some(HeadOutcome::Rejected(*rejection)),
             Ok(head) => {
                 let request = IncomingRequest {
                     client: key,
@@ -462,7 +462,7 @@ impl Http {
             bytes.len(),
         ) {
             Continue(head) => head,
-            Break(step) => return Some(HeadOutcome::Answered { id, step, received }),
+            Break(step) => return Some(HeadOutcome::Responded { id, step, received }),
         };
         let mirrors = matched
             .route
@@ -491,12 +491,12 @@ impl Http {
     /// Responds to an invalid head. A later minor version alone is no error: the request is
     /// processed as HTTP/1.1 (RFC 9110 section 2.5).
     #[cold]
-    fn refuse_head<D: Driver>(
+    fn reject_head<D: Driver>(
         &mut self,
         cx: &mut WorkerContext<D>,
         key: Key,
         mut input: Input,
-        refusal: Refusal,
+        rejection: Rejection,
     ) {
         if input.lower_version(0) {
             return self.read_head(cx, key, input);
@@ -504,15 +504,15 @@ impl Http {
         if begin_http2(cx, key, input.bytes()) {
             return input.give_back(&mut cx.conns);
         }
-        let reply = Reply::to_unreadable(refusal, input.bytes());
-        self.refuse(cx, key, input.bytes(), reply);
+        let reply = Reply::to_unreadable(rejection, input.bytes());
+        self.reject(cx, key, input.bytes(), reply);
         input.give_back(&mut cx.conns);
     }
 
     /// Responds to a request that is rejected before its head was parsed; `bytes` is the part
     /// received.
     #[cold]
-    fn refuse<D: Driver>(
+    fn reject<D: Driver>(
         &mut self,
         cx: &mut WorkerContext<D>,
         key: Key,
@@ -534,13 +534,13 @@ impl Http {
             exchange.describe_unreadable(bytes);
             cx.journal.begin_unreadable(exchange.log_mut(), bytes);
             exchange.log_mut().label.client = cx.conns.address(key);
-            let refused = &mut cx.journal.refused;
+            let rejected = &mut cx.journal.rejected;
             let now = cx.conns.clock.now;
-            if let Some((cause, listener)) = reply.refusal.zip(exchange.listener())
-                && !refused.is_flooded(&listener.config.name, now)
+            if let Some((cause, listener)) = reply.rejection.zip(exchange.listener())
+                && !rejected.is_flooded(&listener.config.name, now)
             {
-                let head = MaskedHead::of_request(bytes, &head_limits(&listener.config.limits));
-                refused.add(exchange, cause, head, now);
+                let head = MaskedHead::for_request(bytes, &head_limits(&listener.config.limits));
+                rejected.add(exchange, cause, head, now);
             }
         }
         self.conclude(cx, id, Step::respond(reply));
@@ -610,7 +610,7 @@ impl Http {
             None => {
                 client.scan = None;
                 let stash = client.stash.take();
-                self.refuse(cx, key, stash.bytes(), Reply::from(Fault::ClientTimeout));
+                self.reject(cx, key, stash.bytes(), Reply::from(Fault::ClientTimeout));
             }
         }
     }

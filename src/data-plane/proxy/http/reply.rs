@@ -12,7 +12,7 @@ use weir_base::fault::Fault;
 use weir_config::Template;
 use weir_http::h2::head_end;
 use weir_http::proxy_protocol::begins_proxy_header;
-use weir_http::{self as http, LocalReply, Method, Refusal, RefusalReason};
+use weir_http::{self as http, LocalReply, Method, Rejection, RejectionReason};
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::Readers;
 use weir_telemetry::overload::Shed;
@@ -27,7 +27,7 @@ use super::rules::{edit_response, resolve_request_id, with_variables};
 use super::step::Step;
 use crate::context::WorkerContext;
 use crate::exchange::flow::Progress;
-use crate::exchange::{BodyFilter, ClientBytes, Exchange, RefusalCause};
+use crate::exchange::{BodyFilter, ClientBytes, Exchange, RejectionCause};
 use crate::transport::UNEXPECTED_PROXY_HEADER;
 use crate::upstreams::placement::PinnedTable;
 
@@ -38,20 +38,20 @@ pub(crate) struct Reply {
     /// The reason given in its body.
     pub(crate) detail: Cow<'static, str>,
     pub(crate) fault: Fault,
-    pub(crate) refusal: Option<RefusalCause>,
+    pub(crate) rejection: Option<RejectionCause>,
     /// Seconds for `Retry-After`; `None` for the usual value.
     pub(crate) retry_after: Option<u32>,
     /// True if the connection ends with it.
     pub(crate) close: bool,
 }
 
-impl From<Refusal> for Reply {
-    fn from(refusal: Refusal) -> Reply {
+impl From<Rejection> for Reply {
+    fn from(rejection: Rejection) -> Reply {
         Reply {
-            status: refusal.status,
-            detail: refusal.reason.name().into(),
+            status: rejection.status,
+            detail: rejection.reason.name().into(),
             fault: Fault::ClientBadRequest,
-            refusal: Some(RefusalCause::Request(refusal.reason)),
+            rejection: Some(RejectionCause::Request(rejection.reason)),
             retry_after: None,
             close: true,
         }
@@ -64,7 +64,7 @@ impl From<Fault> for Reply {
             status: fault.status(),
             detail: fault.name().into(),
             fault,
-            refusal: None,
+            rejection: None,
             retry_after: None,
             close: matches!(fault, Fault::ClientTimeout | Fault::ClientBadRequest),
         }
@@ -77,26 +77,26 @@ impl Reply {
             status: 400,
             detail: Cow::Borrowed(reason),
             fault: Fault::ClientBadRequest,
-            refusal: Some(RefusalCause::Other(reason)),
+            rejection: Some(RejectionCause::Other(reason)),
             retry_after: None,
             close: false,
         }
     }
 
-    /// Returns the response to a request whose head was refused.
+    /// Returns the response to a request whose head was rejected.
     #[cold]
-    pub(super) fn to_unreadable(refusal: Refusal, head: &[u8]) -> Reply {
+    pub(super) fn to_unreadable(rejection: Rejection, head: &[u8]) -> Reply {
         let unexpected = if begins_proxy_header(head) {
             UNEXPECTED_PROXY_HEADER
         } else if head.starts_with(HTTP2_START) {
             "the client speaks HTTP/2: set http2 = {}"
         } else {
-            return Reply::from(refusal);
+            return Reply::from(rejection);
         };
         Reply {
             detail: unexpected.into(),
-            refusal: Some(RefusalCause::Other(unexpected)),
-            ..Reply::from(refusal)
+            rejection: Some(RejectionCause::Other(unexpected)),
+            ..Reply::from(rejection)
         }
     }
 
@@ -108,7 +108,7 @@ impl Reply {
                 close: true,
                 ..Reply::from(Fault::Overload)
             },
-            RouteDecision::Rejected(RouteRejection::Broken(refusal)) => Reply::from(refusal),
+            RouteDecision::Rejected(RouteRejection::Broken(rejection)) => Reply::from(rejection),
             RouteDecision::Ambiguous => AMBIGUOUS_PATH,
             RouteDecision::Misspelled => MISSPELLED,
             RouteDecision::Misdirected => MISDIRECTED,
@@ -147,7 +147,7 @@ impl Reply {
             status,
             detail: format!("shard rule {}: {reason}", rule.name).into(),
             fault,
-            refusal: Some(RefusalCause::Other(reason)),
+            rejection: Some(RejectionCause::Other(reason)),
             retry_after: None,
             close: false,
         }
@@ -159,7 +159,7 @@ pub(super) const TOO_LARGE: Reply = Reply {
     status: 413,
     detail: Cow::Borrowed("request body too large"),
     fault: Fault::ClientBadRequest,
-    refusal: Some(RefusalCause::Request(RefusalReason::BodyTooLarge)),
+    rejection: Some(RejectionCause::Request(RejectionReason::BodyTooLarge)),
     retry_after: None,
     close: true,
 };
@@ -175,7 +175,7 @@ const MISDIRECTED: Reply = Reply {
     status: 421,
     detail: Cow::Borrowed("this site needs a TLS connection of its own"),
     fault: Fault::ClientBadRequest,
-    refusal: None,
+    rejection: None,
     retry_after: None,
     close: false,
 };
@@ -185,7 +185,7 @@ pub(super) const NO_LONGER_SERVED: Reply = Reply {
     status: 503,
     detail: Cow::Borrowed("this site is no longer served here"),
     fault: Fault::NoRoute,
-    refusal: None,
+    rejection: None,
     retry_after: None,
     close: true,
 };
@@ -219,8 +219,8 @@ pub(super) fn respond<D: Driver>(
     {
         reply.status = group.config.empty_status.unwrap_or(reply.status);
     }
-    if let Some(cause) = reply.refusal {
-        exchange.set_refusal(cause);
+    if let Some(cause) = reply.rejection {
+        exchange.set_rejection(cause);
     }
     if !exchange.is_awaiting() || exchange.is_detached() {
         return Step::Abort(reply.fault);
@@ -233,8 +233,8 @@ pub(super) fn respond<D: Driver>(
     if reply.close || is_last_request(cx, client) {
         exchange.end_keep_alive();
     }
-    // Jitter for `Retry-After`. The client's index makes it differ between clients that are
-    // answered in the same iteration, for which `now` is the same.
+    // Jitter for `Retry-After`. The client's index makes it differ between clients that are served
+    // in the same iteration, for which `now` is the same.
     let chance = (now.micros ^ u64::from(client.index())).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let date = cx.conns.clock.date();
     let written = write_reply(exchange, &reply, now.unix_micros(), chance, &date);
@@ -252,7 +252,7 @@ pub(super) fn respond_locally<D: Driver>(
     let view = HeadView::new(request, &cx.conns);
     let mut reply = match ConfiguredReply::for_request(request.listener, exchange, &view) {
         Ok(reply) => reply,
-        Err(refusal) => return Step::respond(refusal),
+        Err(rejection) => return Step::respond(rejection),
     };
     let client = exchange.client();
     let has_route = exchange.info().route.is_some();
@@ -281,7 +281,7 @@ pub(super) fn replace_failed_response<D: Driver>(
     exchange: &mut Exchange,
 ) -> Vec<u8> {
     exchange.replace_status(500);
-    exchange.set_refusal(RefusalCause::Other(RESPONSE_RULE_FAILED));
+    exchange.set_rejection(RejectionCause::Other(RESPONSE_RULE_FAILED));
     let reply = LocalReply::new(500, RESPONSE_RULE_FAILED);
     let response = write_without_rules(exchange, reply, &cx.conns.clock.date());
     replace_body(exchange, &response);
@@ -317,7 +317,7 @@ pub(crate) struct ConfiguredReply<'l> {
 
 impl ConfiguredReply<'_> {
     /// Returns the response to the request of `exchange`. Without a route, the request is from a
-    /// monitor or an ACME authority.
+    /// monitor or an ACME CA.
     ///
     /// # Errors
     /// If the request has no URL that could be redirected.
@@ -328,7 +328,7 @@ impl ConfiguredReply<'_> {
         request: &impl RequestView,
     ) -> Result<ConfiguredReply<'l>, Reply> {
         let route = exchange.info().route.map(|at| listener.route(at));
-        if route.is_some_and(|route| route.answers_preflight(request)) {
+        if route.is_some_and(|route| route.handles_preflight(request)) {
             return Ok(ConfiguredReply {
                 status: cors::PREFLIGHT_STATUS,
                 page: None,
@@ -387,17 +387,17 @@ pub(super) fn write_reply(
         let (kind, text) = page.page();
         (kind, render(exchange, reply.status, kind, text))
     });
-    let refusal = exchange.facts().and_then(|facts| facts.refusal());
-    let page_of_refusal = refusal.and_then(|refusal| refusal.page.as_ref());
-    let login = refusal.and_then(|refusal| refusal.login.as_ref());
+    let rejection = exchange.facts().and_then(|facts| facts.rejection());
+    let rejection_page = rejection.and_then(|rejection| rejection.page.as_ref());
+    let login = rejection.and_then(|rejection| rejection.login.as_ref());
     let login = login.map(|url| with_variables(exchange, |values| page::login_url(url, values)));
     let reply = LocalReply {
         location: login.as_deref(),
-        page: page_of_refusal
+        page: rejection_page
             .map(|(kind, text)| (&**kind, &**text))
             .or(page.as_ref().map(|(kind, text)| (*kind, &**text))),
         grpc_status: exchange.info().grpc.map(|_| grpc::reply_status(reply)),
-        is_about_proxy: matches!(reply.refusal, Some(RefusalCause::Request(_))),
+        is_about_proxy: matches!(reply.rejection, Some(RejectionCause::Request(_))),
         retry_after: reply.retry_after.or_else(|| {
             (reply.status == 503)
                 .then(|| retry_after_seconds(exchange, reply.fault, unix_micros / 1000, chance))
@@ -442,7 +442,7 @@ fn write_without_rules(exchange: &Exchange, reply: LocalReply<'_>, date: &[u8; 2
         (wants_id && exchange.log().number != 0).then(|| resolve_request_id(exchange, &mut digits));
     let mut marks = DecisionHeaders::for_response(exchange, false);
     let mut room = None;
-    let answer = LocalReply {
+    let response = LocalReply {
         close: exchange.persistence().is_over(),
         head_only: exchange.info().method == Method::Head,
         request_id: id,
@@ -451,7 +451,7 @@ fn write_without_rules(exchange: &Exchange, reply: LocalReply<'_>, date: &[u8; 2
         ..reply
     };
     let mut written = Vec::new();
-    http::write_local_reply(&mut written, &answer, date);
+    http::write_local_reply(&mut written, &response, date);
     written
 }
 
@@ -472,7 +472,7 @@ fn retry_after_seconds(exchange: &Exchange, fault: Fault, unix_millis: u64, chan
 /// Returns the response to a request that is not sent to a backend because of this decision, or
 /// because its body is too long.
 #[cold]
-pub(super) fn early_refusal<D: Driver>(
+pub(super) fn early_rejection<D: Driver>(
     cx: &mut WorkerContext<D>,
     exchange: &Exchange,
     table: &PinnedTable,
@@ -480,12 +480,12 @@ pub(super) fn early_refusal<D: Driver>(
 ) -> Reply {
     let reply = Reply::to_unrouted(decision, table);
     match decision {
-        RouteDecision::Rejected(RouteRejection::Shed) => cx.pressure.count_shed(Shed::Answered),
+        RouteDecision::Rejected(RouteRejection::Shed) => cx.pressure.count_shed(Shed::Responded),
         RouteDecision::Rejected(RouteRejection::Denied(_)) => {}
         RouteDecision::Rejected(RouteRejection::Unauthenticated(_)) => {
-            let refusal = exchange.facts().and_then(|facts| facts.refusal());
+            let rejection = exchange.facts().and_then(|facts| facts.rejection());
             return Reply {
-                status: refusal.map_or(reply.status, |refusal| refusal.status),
+                status: rejection.map_or(reply.status, |rejection| rejection.status),
                 ..reply
             };
         }

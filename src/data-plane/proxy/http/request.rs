@@ -30,7 +30,7 @@ use super::buffering;
 use super::client::{announce_end_if_due, keep_pipelined, note_handshake};
 use super::connection_age::retire_if_old;
 use super::dispatch::Dispatcher;
-use super::reply::{REQUEST_RULE_FAILED, early_refusal, respond_locally};
+use super::reply::{REQUEST_RULE_FAILED, early_rejection, respond_locally};
 use super::route::incoming_request::IncomingRequest;
 use super::route::{RouteDecision, Routed, assign, keep_shard_key, prepare_for_moves};
 use super::rules::{collect_facts, edit_request, keeps_facts, resolve_request_id};
@@ -114,7 +114,7 @@ pub(super) fn apply_route<D: Driver>(
         note_handshake(cx, exchange, listener);
     }
     if let RouteDecision::Group(group) = decision {
-        assign(cx, exchange, request, group, matched.former);
+        assign(cx, exchange, request, group, matched.previous);
         if let Some(rule) = matched.shard {
             keep_shard_key(cx, exchange, request, rule);
         }
@@ -175,7 +175,7 @@ pub(super) fn start<D: Driver>(
     }
     let has_group = matches!(decision, RouteDecision::Group(_));
     if unlikely(!has_group || exchange.request().body().is_oversized()) {
-        return Break(Step::respond(early_refusal(
+        return Break(Step::respond(early_rejection(
             cx,
             exchange,
             request.table,
@@ -356,7 +356,7 @@ pub(super) fn forward<D: Driver>(
     };
     match exchange.forward_request(&mut cx.conns, head, input, used) {
         Ok(rest) => keep_pipelined(cx, exchange.client(), rest),
-        Err(refusal) => return Step::respond(refusal),
+        Err(rejection) => return Step::respond(rejection),
     }
     if unlikely(exchange.is_buffering()) {
         return buffering::advance(cx, dispatcher, exchange);

@@ -42,7 +42,7 @@ pub(super) fn collect_facts<D: Driver>(
     let needs_head = route.is_none_or(|route| route.responses.needs_request)
         || authentication
             .as_ref()
-            .is_some_and(|begun| begun.is_refused())
+            .is_some_and(|begun| begun.is_rejected())
         || rule_levels(exchange)
             .iter()
             .flatten()
@@ -50,7 +50,7 @@ pub(super) fn collect_facts<D: Driver>(
     let view = HeadView::new(request, &cx.conns);
     Box::new(RequestFacts {
         head: needs_head.then(|| request.copy_head()),
-        is_preflight: route.is_some_and(|route| route.answers_preflight(&view)),
+        is_preflight: route.is_some_and(|route| route.handles_preflight(&view)),
         client: source.client.or(peer),
         host: head.host().into(),
         scheme: source.scheme(head),
@@ -173,17 +173,17 @@ pub(super) fn edit_response(
         );
     }
     let [listener, route, group] = rule_levels(exchange);
-    // If weir refuses a request, the response may also be a redirect to a login.
-    let is_refused = exchange.outcome().fault.is_some();
-    let is_error = is_refused || exchange.outcome().status >= 400;
+    // If weir rejects a request, the response may also be a redirect to a login.
+    let is_rejected = exchange.outcome().fault.is_some();
+    let is_error = is_rejected || exchange.outcome().status >= 400;
     // The rules of a route are meant for its own `return`, whatever the status.
-    let is_return = !is_refused && exchange.placement().group().is_none();
+    let is_return = !is_rejected && exchange.placement().group().is_none();
     let levels = [
         (group, is_error),
         (route, is_error && !is_return),
         (listener, is_error),
     ];
-    let of_authentication = facts.refusal().map(|refusal| &refusal.fields);
+    let of_authentication = facts.rejection().map(|rejection| &rejection.fields);
     // Renewed cookies come last, so that no rule lets shared caches store them.
     let cookies = facts.grant().and_then(|grant| grant.response.as_ref());
     let levels = levels

@@ -217,7 +217,7 @@ impl Http {
     /// Continues with the requests whose authentication has got a result.
     #[cold]
     fn take_authentications<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {
-        while let Some(client) = self.authentications.next_answered(&mut cx.conns) {
+        while let Some(client) = self.authentications.next_completed(&mut cx.conns) {
             self.authenticated(cx, client);
         }
     }

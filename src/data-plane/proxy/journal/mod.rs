@@ -1,6 +1,6 @@
 //! The records of finished requests and connections: counters, log, traces.
 
-pub(super) mod refusals;
+pub(super) mod rejections;
 pub(super) mod shard_keys;
 pub(super) mod trace;
 pub(super) mod trials;
@@ -20,7 +20,7 @@ use weir_base::tls_suite::TlsSuite;
 use weir_config::CertificateField;
 use weir_http::{RequestHead, ResponseHead, UnreadableRequest, Version};
 use weir_state::RequestSums;
-use weir_telemetry::access_log::frame::RecordTexts;
+use weir_telemetry::access_log::frame::RecordStrings;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_telemetry::access_log::{
     AccessLogSender, AccessRecord, Reached, Readers, SiteLog, Stickiness,
@@ -30,7 +30,7 @@ use weir_telemetry::top::shard_keys::ShardKeyCounts;
 use weir_telemetry::top::{LimitedClient, TopCounts};
 use weir_tls::ClientCertificate;
 
-use self::refusals::RecentRefusals;
+use self::rejections::RecentRejections;
 use self::trace::{Trace, Traces};
 use self::trials::TrialRequests;
 use crate::exchange::{Exchange, RequestFacts, RequestLog};
@@ -59,7 +59,7 @@ pub(super) struct Journal {
     stats: Arc<WorkerStats>,
     pub(super) top: TopCounts,
     pub(super) shard_keys: ShardKeyCounts,
-    pub(super) refused: RecentRefusals,
+    pub(super) rejected: RecentRejections,
 }
 
 impl Journal {
@@ -85,7 +85,7 @@ impl Journal {
             stats,
             top: TopCounts::new(seed),
             shard_keys: ShardKeyCounts::default(),
-            refused: RecentRefusals::default(),
+            rejected: RecentRejections::default(),
         }
     }
 
@@ -111,8 +111,8 @@ impl Journal {
         self.log.as_ref().is_some_and(|log| log.may_log(readers))
     }
 
-    /// Begins the record of a request: its number, its trace, and the texts of its head.
-    /// `shard` is the rule that routed it.
+    /// Begins the record of a request: its number, its trace, and the strings of its head. `shard`
+    /// is the rule that routed it.
     #[inline(always)]
     pub(super) fn begin(
         &mut self,
@@ -136,7 +136,7 @@ impl Journal {
             ..Readers::default()
         };
         let is_reportable = self.is_reportable(readers);
-        // A log that is started later does not get this request, whose texts are not copied.
+        // A log that is started later does not get this request, whose strings are not copied.
         log.readers = if is_reportable {
             readers
         } else {
@@ -150,7 +150,7 @@ impl Journal {
             let facts = info.facts.as_deref();
             let route = info.route.map(|at| &*listener.route(at).name);
             let record = &mut log.record;
-            write_texts(record, head, route, shard, client, facts, sampled);
+            write_strings(record, head, route, shard, client, facts, sampled);
             for name in self
                 .log
                 .iter()
@@ -169,11 +169,11 @@ impl Journal {
         let seen = UnreadableRequest::new(head);
 
         log.number = self.next_number();
-        log.record.write(&RecordTexts {
+        log.record.write(&RecordStrings {
             method: seen.method,
             target: seen.target,
             host: seen.host,
-            ..RecordTexts::default()
+            ..RecordStrings::default()
         });
     }
 
@@ -226,8 +226,8 @@ impl Journal {
             let account = listener.account(exchange.info().route);
             match exchange.placement().backend() {
                 Some(backend) => {
-                    let answered = &backend.stats.for_worker(self.worker).answered;
-                    answered.inc(account.serial, exchange.outcome().status);
+                    let responded = &backend.stats.for_worker(self.worker).responded;
+                    responded.inc(account.serial, exchange.outcome().status);
                 }
                 None => account
                     .unplaced
@@ -239,7 +239,7 @@ impl Journal {
                 if exchange.outcome().status < 500 && fault.status() >= 500 && fault.is_error() {
                     stats.broken.inc();
                 }
-                if exchange.outcome().times.answered == 0 {
+                if exchange.outcome().times.responded == 0 {
                     let placement = exchange.placement();
                     placement.report_unserved(fault, exchange.priority(), now.unix_micros());
                 }
@@ -277,13 +277,13 @@ impl Journal {
             ),
             bytes: exchange.outcome().bytes_received + exchange.outcome().bytes_sent,
             micros: match exchange.outcome().status {
-                101 => times.answered.saturating_sub(times.started),
+                101 => times.responded.saturating_sub(times.started),
                 _ => duration_micros,
             },
         };
         self.count_ends(exchange.log().label.client, exchange.placement(), sums);
         if !exchange.log().label.is_unreadable() {
-            let [_, host, target] = exchange.log().label.texts();
+            let [_, host, target] = exchange.log().label.strings();
             self.top.count_url(host, target, sums);
         }
     }
@@ -315,21 +315,21 @@ impl Journal {
         }
     }
 
-    /// Logs a client that was refused before its first request; `name` is the server name that it
+    /// Logs a client that was rejected before its first request; `name` is the server name that it
     /// wanted.
-    pub(super) fn record_refused(&mut self, record: &AccessRecord, reason: &str, name: &str) {
-        let mut texts = RecordBuilder::default();
-        texts.write(&RecordTexts {
+    pub(super) fn record_rejected(&mut self, record: &AccessRecord, reason: &str, name: &str) {
+        let mut strings = RecordBuilder::default();
+        strings.write(&RecordStrings {
             host: name.as_bytes(),
-            ..RecordTexts::default()
+            ..RecordStrings::default()
         });
-        texts.refuse(reason);
-        self.push(record, &mut texts);
+        strings.reject(reason);
+        self.push(record, &mut strings);
     }
 
-    pub(super) fn push(&mut self, record: &AccessRecord, texts: &mut RecordBuilder) {
+    pub(super) fn push(&mut self, record: &AccessRecord, strings: &mut RecordBuilder) {
         let Some(log) = self.log.as_mut() else { return };
-        if !log.push(record, texts) {
+        if !log.push(record, strings) {
             self.stats.log_dropped.inc();
         }
     }
@@ -363,10 +363,10 @@ fn record_of_exchange(
         bytes_sent: exchange.outcome().bytes_sent,
         body_bytes_sent: exchange.response().bytes_sent(),
         duration_micros,
-        upstream_micros: match exchange.outcome().times.answered {
+        upstream_micros: match exchange.outcome().times.responded {
             // The backend has not responded.
             0 if attempt.is_some() => now.micros.saturating_sub(sent),
-            answered => answered.saturating_sub(sent),
+            responded => responded.saturating_sub(sent),
         },
         head_micros: exchange.outcome().times.head,
         queue_micros: exchange.outcome().times.queue,
@@ -390,7 +390,7 @@ fn reached(exchange: &Exchange) -> Reached {
         (Some(_), None) if exchange.log().label.is_unreadable() => Reached::Head,
         (Some(_), None) => Reached::Route,
         (Some(_), Some(_)) if connect_micros(exchange).is_none() => Reached::Connect,
-        (Some(_), Some(_)) if exchange.outcome().times.answered == 0 => Reached::Answer,
+        (Some(_), Some(_)) if exchange.outcome().times.responded == 0 => Reached::Response,
         (Some(_), Some(_)) => Reached::Body,
     }
 }
@@ -443,7 +443,7 @@ pub(super) fn record_of_connection(
     }
 }
 
-fn write_texts(
+fn write_strings(
     record: &mut RecordBuilder,
     head: &RequestHead<'_, '_>,
     route: Option<&str>,
@@ -456,7 +456,7 @@ fn write_texts(
 
     let id = facts.and_then(|facts| facts.request_id.as_deref());
     let grant = facts.and_then(RequestFacts::grant);
-    record.write(&RecordTexts {
+    record.write(&RecordStrings {
         method: head.method_text(),
         target: head.target(),
         host: head.host(),
@@ -470,7 +470,7 @@ fn write_texts(
         user: grant.map_or(b"", |grant| grant.user.as_bytes()),
         request_id: id.unwrap_or_default(),
         captured: b"",
-        refusal: b"",
+        rejection: b"",
     });
 }
 

@@ -44,12 +44,12 @@ pub(super) fn count_exchange(counts: &mut ShardKeyCounts, exchange: &Exchange, n
     };
     let outcome = exchange.outcome();
     let times = outcome.times;
-    let is_answered = times.answered != 0;
-    let was_waiting = !is_answered && exchange.has_request();
+    let has_response = times.responded != 0;
+    let was_waiting = !has_response && exchange.has_request();
     let micros = match placement.attempt() {
-        Some(attempt) if outcome.status != 101 && (is_answered || was_waiting) => {
-            let end = if is_answered {
-                times.answered
+        Some(attempt) if outcome.status != 101 && (has_response || was_waiting) => {
+            let end = if has_response {
+                times.responded
             } else {
                 now_micros
             };

@@ -39,7 +39,7 @@ impl TrialRequests {
         else {
             return;
         };
-        let (Some(of_site), Some(cell)) = (
+        let (Some(for_site), Some(cell)) = (
             trial.sites.get(original_name(site.name())),
             trial.split.client_cell(client.ip()),
         ) else {
@@ -52,8 +52,8 @@ impl TrialRequests {
         }
         let request = judged(exchange, now_micros);
         let group = exchange.placement().group();
-        let of_group = group.and_then(|group| trial.groups.get(original_name(&group.name)));
-        for tally in [of_site].into_iter().chain(of_group) {
+        let for_group = group.and_then(|group| trial.groups.get(original_name(&group.name)));
+        for tally in [for_site].into_iter().chain(for_group) {
             tally.count(cell, request, || self.describe(exchange, request));
         }
     }
@@ -94,9 +94,9 @@ impl TrialRequests {
 /// response, because the time of a download or a tunnel says nothing about a change.
 fn judged(exchange: &Exchange, now_micros: u64) -> JudgedRequest {
     let times = exchange.outcome().times;
-    let answered = match times.answered {
+    let responded = match times.responded {
         0 => now_micros,
-        answered => answered,
+        responded => responded,
     };
     let has_broken = exchange
         .outcome()
@@ -107,11 +107,11 @@ fn judged(exchange: &Exchange, now_micros: u64) -> JudgedRequest {
         result: if has_broken || status >= 500 {
             RequestResult::Failed
         } else if status >= 400 && status != Fault::ClientAborted.status() {
-            RequestResult::Refused
+            RequestResult::Rejected
         } else {
             RequestResult::Served
         },
-        micros: answered.saturating_sub(times.started + times.head),
+        micros: responded.saturating_sub(times.started + times.head),
     }
 }
 

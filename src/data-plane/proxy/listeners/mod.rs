@@ -103,8 +103,8 @@ pub(super) struct Listeners {
     /// The tick until which accepting pauses after a failure.
     paused_until: Option<u64>,
     draining: Option<Draining>,
-    /// Clients that were refused since the last report.
-    pub(super) refused: FailureCounts,
+    /// Clients that were rejected since the last report.
+    pub(super) rejected: FailureCounts,
 }
 
 impl Listeners {
@@ -116,7 +116,7 @@ impl Listeners {
             sockets: Vec::new(),
             paused_until: None,
             draining: None,
-            refused: FailureCounts::default(),
+            rejected: FailureCounts::default(),
         }
     }
 
@@ -191,7 +191,7 @@ impl Listeners {
         self.states.get(slot.index())?.as_ref()
     }
 
-    /// Whether connections of a listener end with their present request.
+    /// Whether connections of a listener end with their current request.
     #[inline]
     pub(super) fn ends_after_request(&self, slot: ListenerSlot) -> bool {
         self.draining.is_some() || self.state(slot).is_none_or(|state| state.removed)
@@ -222,7 +222,7 @@ impl Listeners {
     }
 
     /// Returns the listener of the socket at `at`.
-    pub(super) fn of_socket(&self, at: usize) -> Option<ListenerSlot> {
+    pub(super) fn for_socket(&self, at: usize) -> Option<ListenerSlot> {
         self.sockets.get(at).map(|socket| socket.listener)
     }
 

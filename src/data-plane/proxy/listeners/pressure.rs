@@ -58,7 +58,7 @@ const OWED: usize = 64;
 pub(crate) struct Pressure {
     worker: WorkerId,
     stats: Arc<WorkerStats>,
-    /// The present routing table, which has the limits.
+    /// The current routing table, which has the limits.
     table: Option<PinnedTable>,
     overload: OverloadState,
     usage: ResourceUsage,

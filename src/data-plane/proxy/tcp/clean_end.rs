@@ -31,8 +31,8 @@ pub(super) struct WebSocket {
 impl WebSocket {
     pub(super) fn new() -> WebSocket {
         WebSocket {
-            client: Frames::of_client(),
-            backend: Frames::of_server(),
+            client: Frames::for_client(),
+            backend: Frames::for_server(),
         }
     }
 

@@ -700,12 +700,12 @@ impl Relay {
         from_client: bool,
         count: u64,
     ) {
-        let of_listener = self
+        let for_listener = self
             .placement
             .table()
             .listener(self.listener)
             .map(|listener| listener.stats.for_worker(cx.worker));
-        let of_backend = self
+        let for_backend = self
             .placement
             .backend()
             .map(|backend| backend.stats.for_worker(cx.worker));
@@ -718,11 +718,11 @@ impl Relay {
             side.bytes += count;
         }
         if from_client {
-            of_listener.inspect(|stats| stats.bytes_received.add(count));
-            of_backend.inspect(|stats| stats.bytes_sent.add(count));
+            for_listener.inspect(|stats| stats.bytes_received.add(count));
+            for_backend.inspect(|stats| stats.bytes_sent.add(count));
         } else {
-            of_listener.inspect(|stats| stats.bytes_sent.add(count));
-            of_backend.inspect(|stats| stats.bytes_received.add(count));
+            for_listener.inspect(|stats| stats.bytes_sent.add(count));
+            for_backend.inspect(|stats| stats.bytes_received.add(count));
         }
         if !matches!(self.origin, Origin::Queued(_)) {
             cx.conns.set_deadline(self.client, self.idle());

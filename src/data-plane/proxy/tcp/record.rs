@@ -11,7 +11,7 @@ use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 use weir_state::RequestSums;
-use weir_telemetry::access_log::frame::RecordTexts;
+use weir_telemetry::access_log::frame::RecordStrings;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_telemetry::access_log::{AccessRecord, Reached};
 
@@ -107,20 +107,20 @@ fn record_connection<D: Driver>(
         fault,
         ..record_of_connection(relay.listener, client, relay.started_micros, now)
     };
-    let mut texts = RecordBuilder::default();
+    let mut strings = RecordBuilder::default();
     let name = match &relay.origin {
         Origin::Tcp(Some(name)) => &name.text[..],
         _ => b"",
     };
     let shard = shard_name(placement.table(), relay.listener, relay.site());
     if shard.is_some() || !name.is_empty() {
-        texts.write(&RecordTexts {
+        strings.write(&RecordStrings {
             host: name,
             shard: shard.map_or(b"", |shard| shard.as_bytes()),
-            ..RecordTexts::default()
+            ..RecordStrings::default()
         });
     }
-    cx.journal.push(&record, &mut texts);
+    cx.journal.push(&record, &mut strings);
 }
 
 /// Returns the name of the shard rule that routes the relayed connections of a site, or those of a
@@ -155,8 +155,8 @@ pub(crate) fn note_unannounced_end<D: Driver>(
     };
     if side.is_client {
         let client = cx.conns.address(key);
-        let refused = &mut cx.listeners.refused;
-        refused.add_client(
+        let rejected = &mut cx.listeners.rejected;
+        rejected.add_client(
             relay.listener,
             Fault::ClientAborted,
             NO_CLOSE_NOTIFY,

@@ -6,7 +6,7 @@
 //! [`HELLO_BYTES_MAX`] bytes, and is passed on to the backend. A client that waits for the server
 //! to speak first sends no ClientHello, so after that time it counts as one without a name. Only a
 //! shard rule by name never takes it, because it may be a tenant whose ClientHello is late. A
-//! connection that a rule rejects is reset, because there is no protocol to answer in.
+//! connection that a rule rejects is reset, because there is no protocol to respond in.
 //!
 //! A connection for which no backend has capacity waits in the queue of its group, as requests do.
 //! Meanwhile weir reads from it at most once. Until a backend has taken one of its bytes, it is
@@ -97,7 +97,7 @@ pub(crate) struct QueuedRelay {
 enum RelayTarget {
     Group(GroupIndex),
     /// It is reset, for this reason.
-    Refused(Fault),
+    Rejected(Fault),
     /// The TLS hello must be read first.
     Unread,
 }
@@ -156,12 +156,12 @@ impl Relays {
         }
         let group = match relay.choose_target(cx, bytes, routing) {
             RelayTarget::Group(group) => group,
-            RelayTarget::Unread | RelayTarget::Refused(Fault::NoRoute)
+            RelayTarget::Unread | RelayTarget::Rejected(Fault::NoRoute)
                 if routing == Routing::Silent =>
             {
                 return self.close(cx, id, Fault::ClientTimeout);
             }
-            RelayTarget::Refused(fault) => return self.reset(cx, id, fault),
+            RelayTarget::Rejected(fault) => return self.reset(cx, id, fault),
             RelayTarget::Unread => {
                 relay.origin = Origin::Unrouted(ReadBuffer::copy_from(bytes));
                 let timeouts = cx.listeners.timeouts(relay.listener);
@@ -562,7 +562,7 @@ impl Relay {
                 self.idle = previous_idle;
                 Ok(QueuePlace::Kept)
             }
-            RelayTarget::Refused(fault) => {
+            RelayTarget::Rejected(fault) => {
                 self.replace_name(name);
                 Err(fault)
             }
@@ -601,7 +601,7 @@ impl Relay {
     ) -> RelayTarget {
         let table = PinnedTable::clone(self.placement.table());
         let Some(listener) = table.listener(self.listener) else {
-            return RelayTarget::Refused(Fault::NoRoute);
+            return RelayTarget::Rejected(Fault::NoRoute);
         };
         let now = cx.conns.clock.now.unix_time();
         let Some(handshake) = cx.conns.handshake_mut(self.client) else {
@@ -617,7 +617,7 @@ impl Relay {
         let is_terminated = listener.config.protocol == Protocol::Tcp
             && listener.handshake_for(name) != SiteHandshake::Passthrough;
         if !is_accepted || !is_terminated {
-            return RelayTarget::Refused(Fault::Denied);
+            return RelayTarget::Rejected(Fault::Denied);
         }
         let hello = name.map_or(Extracted::Missing, |name| Extracted::Key(name.as_bytes()));
         self.choose_by_name(cx, listener, hello, routing)
@@ -645,7 +645,7 @@ impl Relay {
             Some(_) => listener.handshake_for(name) == SiteHandshake::Passthrough,
         };
         if !is_relayed {
-            return RelayTarget::Refused(Fault::Denied);
+            return RelayTarget::Rejected(Fault::Denied);
         }
         self.choose_by_name(cx, listener, hello, routing)
     }
@@ -680,7 +680,7 @@ impl Relay {
         if listener.has_access_rules
             && let Err(fault) = self.check_access(cx, listener, site, routing)
         {
-            return RelayTarget::Refused(fault);
+            return RelayTarget::Rejected(fault);
         }
         if is_unread {
             return RelayTarget::Unread;
@@ -689,7 +689,7 @@ impl Relay {
             Some(Destination::Group(group)) => RelayTarget::Group(group),
             Some(Destination::Shard(shard)) => self.choose_owner(cx, shard, hello),
             // Only HTTP requests can get a local response.
-            Some(Destination::Local) | None => RelayTarget::Refused(Fault::NoRoute),
+            Some(Destination::Local) | None => RelayTarget::Rejected(Fault::NoRoute),
         }
     }
 
@@ -734,7 +734,7 @@ impl Relay {
         let Ok(found) = table.follow(first, &view, now) else {
             return RelayTarget::Unread;
         };
-        if let (Ok(group), Some(owner)) = (found.group, found.former)
+        if let (Ok(group), Some(owner)) = (found.group, found.previous)
             && table.group(group).proxy_protocol == table.group(owner.group).proxy_protocol
         {
             table.shard(owner.rule).count_moved(cx.worker);
@@ -750,8 +750,8 @@ impl Relay {
         }
         match found.group {
             Ok(group) => RelayTarget::Group(group),
-            Err(Reject::Unplaced) => RelayTarget::Refused(Fault::NoRoute),
-            Err(_) => RelayTarget::Refused(Fault::ClientBadRequest),
+            Err(Reject::Unplaced) => RelayTarget::Rejected(Fault::NoRoute),
+            Err(_) => RelayTarget::Rejected(Fault::ClientBadRequest),
         }
     }
 

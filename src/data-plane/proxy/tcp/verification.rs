@@ -68,8 +68,8 @@ pub(super) fn is_accepted<D: Driver>(relay: &Relay, cx: &mut WorkerContext<D>) -
 
 /// Reports whether a change of the table may give [`is_accepted`] another result.
 pub(super) fn may_have_changed(before: &Table, after: &Table) -> bool {
-    let mut former_listeners = before.listeners.iter().flatten();
-    if former_listeners.any(|former| after.listener(former.slot).is_none()) {
+    let mut previous_listeners = before.listeners.iter().flatten();
+    if previous_listeners.any(|previous| after.listener(previous.slot).is_none()) {
         return true;
     }
     let mut listeners = after.listeners.iter().flatten();
@@ -79,8 +79,8 @@ pub(super) fn may_have_changed(before: &Table, after: &Table) -> bool {
         .any(|listener| listener.asks_for_certificates());
     is_anybody_verified
         && listeners.any(|listener| {
-            before.listener(listener.slot).is_none_or(|former| {
-                !Arc::ptr_eq(former, listener) && !listener.verifies_like(former)
+            before.listener(listener.slot).is_none_or(|previous| {
+                !Arc::ptr_eq(previous, listener) && !listener.verifies_like(previous)
             })
         })
 }

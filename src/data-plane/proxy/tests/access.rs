@@ -11,7 +11,7 @@ fn from(client: &str) -> String {
 }
 
 #[test]
-fn clients_are_refused_by_the_address_that_a_trusted_proxy_names() {
+fn clients_are_rejected_by_the_address_that_a_trusted_proxy_names() {
     let rules = "allow = \"192.0.2.0/24\"\ndeny = \"192.0.2.9\"\nmonitor_path = \"/up\"\n\
                  [[site.route]]\npath = \"/admin\"\nallow = \"192.0.2.1\"\ngroup = \"app\"\n";
     let mut world = World::site(1, &format!("{TRUSTED}{rules}"), "");
@@ -159,8 +159,8 @@ fn dots_do_not_lead_out_of_the_directory_of_a_replacement() {
 #[test]
 fn request_whose_new_path_would_have_a_parent_segment_is_rejected() {
     let replacement = "request.replace_path = { regex = '^/(.*)[.]html$', with = '/jail/$1' }";
-    for (of_site, of_group) in [(replacement, ""), ("", replacement)] {
-        let mut world = World::site(1, of_site, of_group);
+    for (for_site, for_group) in [(replacement, ""), ("", replacement)] {
+        let mut world = World::site(1, for_site, for_group);
         assert_eq!(world.get("/a.html"), (200, "1 /jail/a".to_owned()));
         assert_eq!(world.get("/admin/...html").0, 400);
     }
@@ -193,9 +193,9 @@ fn client_beyond_its_rate_gets_429_until_it_has_waited() {
     for _ in 0..2 {
         assert_eq!(ask(&mut world, &from("192.0.2.1")).status(), 200);
     }
-    let refused = ask(&mut world, &from("192.0.2.1"));
+    let rejected = ask(&mut world, &from("192.0.2.1"));
     assert_eq!(
-        (refused.status(), refused.field("retry-after")),
+        (rejected.status(), rejected.field("retry-after")),
         (429, Some("2"))
     );
     assert_eq!(ask(&mut world, &from("192.0.2.2")).status(), 200);
@@ -213,7 +213,7 @@ fn client_beyond_its_rate_gets_429_until_it_has_waited() {
 }
 
 #[test]
-fn refused_client_of_a_tcp_listener_is_reset() {
+fn rejected_client_of_a_tcp_listener_is_reset() {
     let mut world = World::site(1, "protocol = \"tcp\"\ndeny = \"198.51.100.0/24\"", "");
     let client = world.client(WEB, Vec::new());
     world.run_for(millis(10));

@@ -11,8 +11,8 @@ use crate::tests::streams::{Browser, HTTP2};
 use crate::tests::world::World;
 
 /// Decides at once. Each user's password is the user's name. As a service it admits requests with
-/// the cookie `good`, renews the cookie `old`, has no room for `/busy`, and never answers `/lost`.
-/// It exchanges the token `outer` for `inner`, and repeats that one.
+/// the cookie `good`, renews the cookie `old`, has no room for `/busy`, and never responds to
+/// `/lost`. It exchanges the token `outer` for `inner`, and repeats that one.
 pub(super) struct Judge;
 
 impl Authenticator for Judge {
@@ -53,9 +53,9 @@ impl Authenticator for Judge {
                     rules.admit(user, Vec::new())
                 } else if request.contains("X-Original: PUT http://h:81/a?b=1&c\r\n") {
                     assert!(!request.contains("forged"));
-                    rules.refuse(401, None, vec![HeaderLine::new("Location", "/own")])
+                    rules.reject(401, None, vec![HeaderLine::new("Location", "/own")])
                 } else {
-                    rules.refuse(302, None, vec![HeaderLine::new("Location", "/in")])
+                    rules.reject(302, None, vec![HeaderLine::new("Location", "/in")])
                 }
             }
         };
@@ -81,10 +81,10 @@ fn with(field: &str) -> String {
 fn client_needs_a_name_and_its_password() {
     let mut world = World::site(1, BASIC, "");
     let client = world.connect();
-    let refused = world.ask(&client, &with("X-User: root")).unwrap();
+    let rejected = world.ask(&client, &with("X-User: root")).unwrap();
     let challenge = "Basic realm=\"site\", charset=\"UTF-8\"";
     assert_eq!(
-        (refused.status(), refused.field("www-authenticate")),
+        (rejected.status(), rejected.field("www-authenticate")),
         (401, Some(challenge))
     );
     // bob:bab
@@ -135,12 +135,12 @@ fn locked_out_client_gets_the_same_response_to_the_right_password() {
 fn service_decides_and_names_the_user() {
     let mut world = World::site(1, FORWARD, "");
     let client = world.connect();
-    let refused = world.ask(&client, &with("Remote-User: root")).unwrap();
+    let rejected = world.ask(&client, &with("Remote-User: root")).unwrap();
     assert_eq!(
-        (refused.status(), refused.field("location")),
+        (rejected.status(), rejected.field("location")),
         (302, Some("/in"))
     );
-    assert_eq!(refused.field("cache-control"), None);
+    assert_eq!(rejected.field("cache-control"), None);
     let forged = "Cookie: good\r\nremote_user: root\r\nRemote-Groups: admin\r\n\
                   Connection: remote-user";
     assert_eq!(world.ask(&client, &with(forged)).unwrap().status(), 200);

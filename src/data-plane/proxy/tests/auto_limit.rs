@@ -40,8 +40,8 @@ fn requests_wait_until_the_limit_rises_or_ends() {
         assert_eq!(world.wait_for(client, 0).unwrap().status(), 200);
     }
     let usage = limit.take_usage();
-    assert_eq!((usage.in_flight, usage.answered.count()), (0, 5));
-    let time = usage.answered.typical().unwrap();
+    assert_eq!((usage.in_flight, usage.responded.count()), (0, 5));
+    let time = usage.responded.typical().unwrap();
     assert!((millis(99)..millis(103)).contains(&time), "{time:?}");
 }
 
@@ -93,7 +93,7 @@ fn client_that_leaves_and_timeout_count_as_abandoned() {
     assert_eq!(world.wait_for(&patient, 0).unwrap().status(), 504);
     let usage = limit.take_usage();
     assert_eq!((usage.in_flight, usage.abandoned.count()), (0, 2));
-    assert_eq!(usage.answered.count(), 0);
+    assert_eq!(usage.responded.count(), 0);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn retry_gets_the_place_of_a_failure_whose_time_does_not_count() {
     }
     assert!(!world.seen_by(1).is_empty());
     let usage = limit.take_usage();
-    assert_eq!((usage.in_flight, usage.answered.count()), (0, 2));
+    assert_eq!((usage.in_flight, usage.responded.count()), (0, 2));
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn time_of_an_upload_counts_neither_for_the_limit_nor_for_the_policy() {
     let slow = begin(&mut world, start);
     world.go_on(&slow, vec![Act::Wait(500_000), send("b")]);
     assert_eq!(world.wait_for(&slow, 0).unwrap().status(), 200);
-    let time = limit.take_usage().answered.typical().unwrap();
+    let time = limit.take_usage().responded.typical().unwrap();
     assert!((millis(19)..millis(23)).contains(&time), "{time:?}");
     let usual = world.tables[0].1.groups[0].norm.usual_micros().unwrap();
     assert!(usual < 23_000.0, "{usual}");

@@ -91,7 +91,7 @@ fn slow_reader_gets_everything_and_holds_few_buffers() {
 }
 
 #[test]
-fn expectation_is_answered_by_the_backend() {
+fn expectation_is_served_by_the_backend() {
     let mut world = World::site(1, "", "");
     let go_on = "HTTP/1.1 100 Continue\r\n\r\n";
     let respond = Box::new(move |_: &mut _, _: &_, number| {

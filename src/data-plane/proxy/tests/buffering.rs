@@ -141,7 +141,7 @@ fn chunked_body_gets_a_length_unless_it_exceeds_the_limit() {
 }
 
 #[test]
-fn expectation_is_answered_by_weir_and_not_forwarded() {
+fn expectation_is_served_by_weir_and_not_forwarded() {
     let mut world = world(1, "limits.body_bytes = 10", BUFFERED, "");
     let head = |length| {
         let fields = format!("Expect: 100-continue\r\nContent-Length: {length}");
@@ -218,14 +218,14 @@ fn buffered_request_is_hedged() {
 }
 
 #[test]
-fn upload_that_an_http2_backend_refuses_is_sent_again() {
+fn upload_that_an_http2_backend_rejects_is_sent_again() {
     // Without buffering, a request is kept as far as the usual first window of a backend reaches.
-    refuse_uploads(BUFFERED, 200_000);
-    refuse_uploads("", 40_000);
-    refuse_uploads("", 200_000);
+    reject_uploads(BUFFERED, 200_000);
+    reject_uploads("", 40_000);
+    reject_uploads("", 200_000);
 }
 
-fn refuse_uploads(group: &str, length: usize) {
+fn reject_uploads(group: &str, length: usize) {
     let mut world = world(1, "", &format!("{group}\nprotocol = \"h2\""), "");
     world.network().http2_backends = Some(Http2Backends {
         settings: Http2Settings {

@@ -77,7 +77,7 @@ impl Caller {
 pub(super) enum Failures {
     None,
     /// No request fails, but the last ones of a connection may get no response.
-    Unanswered,
+    NoResponse,
     /// Backends close idle connections, which may hit a request that cannot be repeated.
     Unrepeatable,
     Any,
@@ -127,7 +127,7 @@ pub(super) fn check_responses(caller: &Caller, may_fail: Failures) {
         check_response(request, response);
         let is_ok = [101, 200].contains(&response.status()) && response.is_whole;
         let permitted = match may_fail {
-            Failures::None | Failures::Unanswered => false,
+            Failures::None | Failures::NoResponse => false,
             Failures::Unrepeatable => !request.is_repeatable(),
             Failures::Any => true,
         };
@@ -139,7 +139,7 @@ pub(super) fn check_responses(caller: &Caller, may_fail: Failures) {
     }
     let lacks = responses.len() < caller.requests.len();
     assert!(
-        !lacks || caller.is_impatient || may_fail >= Failures::Unanswered,
+        !lacks || caller.is_impatient || may_fail >= Failures::NoResponse,
         "only {} of these requests got a response: {:?}",
         responses.len(),
         caller.requests

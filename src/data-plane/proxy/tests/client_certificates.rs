@@ -1,6 +1,6 @@
 //! Clients whose connections outlast the TLS settings that have verified them.
 
-use weir_fixtures::certificates::Authority;
+use weir_fixtures::certificates::Ca;
 
 use crate::tests::peers::{Act, Ending, Service};
 use crate::tests::rule::Rule;
@@ -9,15 +9,15 @@ use crate::tests::site::{Caller, WEB, ending, millis, reply, send, text};
 use crate::tests::world::{World, load};
 
 /// Returns the key that verifies clients with this CA.
-pub(super) fn client_auth(mode: &str, authority: &Authority) -> String {
-    let pem = &authority.pem;
+pub(super) fn client_auth(mode: &str, ca: &Ca) -> String {
+    let pem = &ca.pem;
     format!("tls.client_auth = {{ mode = '{mode}', ca = {pem:?} }}")
 }
 
 /// Returns the settings of clients with a certificate of this CA.
-pub(super) fn certified_clients(authority: &Authority) -> SecureClients {
+pub(super) fn certified_clients(ca: &Ca) -> SecureClients {
     let mut config = SITE.1.0.clone();
-    let with_certificate = authority.clients_with(&authority.issue(&["client.test"]));
+    let with_certificate = ca.clients_with(&ca.issue(&["client.test"]));
     config.client_auth_cert_resolver = with_certificate.client_auth_cert_resolver;
     SecureClients(config)
 }
@@ -42,8 +42,8 @@ const GET: &str = "GET / HTTP/1.1\r\nHost: a.test\r\n\r\n";
 
 #[test]
 fn request_is_served_only_if_the_current_settings_accept_its_client() {
-    let issuer = Authority::new();
-    let other = Authority::new();
+    let issuer = Ca::new();
+    let other = Ca::new();
     let site = |tls: &str| format!("[[site]]\nhosts = 'a.test'\ngroup = 'app'\n{tls}\n");
     for (after, status, body) in [
         (client_auth("required", &other), 421, None),
@@ -84,11 +84,11 @@ fn connection_without_tls_is_not_served_after_its_listener_has_got_tls() {
 
 #[test]
 fn tunnel_is_verified_again_by_the_settings_of_its_own_site() {
-    let issuer = Authority::new();
-    let other = Authority::new();
+    let issuer = Ca::new();
+    let other = Ca::new();
     let sites = |of_a, of_b| {
-        let site = |host, authority| {
-            let tls = client_auth("requested", authority);
+        let site = |host, ca| {
+            let tls = client_auth("requested", ca);
             format!("[[site]]\nhosts = '{host}'\ngroup = 'app'\n{tls}\n")
         };
         site("a.test", of_a) + &site("b.test", of_b)
@@ -110,14 +110,14 @@ fn tunnel_is_verified_again_by_the_settings_of_its_own_site() {
 
 #[test]
 fn relay_whose_handshake_began_with_previous_settings_sends_nothing() {
-    let issuer = Authority::new();
-    let listener = |authority| {
+    let issuer = Ca::new();
+    let listener = |ca| {
         format!(
             "protocol = 'tcp'\ngroup = 'app'\n{}",
-            client_auth("required", authority)
+            client_auth("required", ca)
         )
     };
-    let other = Authority::new();
+    let other = Ca::new();
     // The change comes at each moment of the handshake in turn.
     for micros in (0..1500).step_by(50) {
         let mut world = World::new(1, Rule::FAIR);
@@ -151,36 +151,28 @@ fn passed_through_connection_outlasts_a_new_ca_of_its_listener() {
     let mut world = World::new(1, Rule::FAIR);
     let silent = Box::new(|_: &mut _, _: &_, _| Vec::new());
     world.serve("10.0.0.1:80", Service::Plain, silent);
-    publish(
-        &mut world,
-        &client_auth("required", &Authority::new()),
-        sites,
-    );
+    publish(&mut world, &client_auth("required", &Ca::new()), sites);
     world.network().secure_clients = None;
     let client = world.client(WEB, vec![Act::Send(SITE.1.hello("b.test"))]);
     world.run_for(millis(20));
-    publish(
-        &mut world,
-        &client_auth("required", &Authority::new()),
-        sites,
-    );
+    publish(&mut world, &client_auth("required", &Ca::new()), sites);
     world.run_for(millis(20));
     assert_eq!((world.backend_connections(1), ending(&client)), (1, None));
 }
 
 /// Publishes a tcp listener with this name and port, which requires certificates of this CA.
-fn publish_tcp(world: &mut World, name: &str, port: u16, authority: &Authority) {
+fn publish_tcp(world: &mut World, name: &str, port: u16, ca: &Ca) {
     world.publish(&load(&format!(
         "[[certificate]]\ncert_file = 'a.pem'\n\
          [[group]]\nname = 'app'\nbackends = '10.0.0.1:80'\n\
          [[listener]]\nname = '{name}'\naddress = '192.0.2.1:{port}'\n\
          protocol = 'tcp'\ngroup = 'app'\n{}",
-        client_auth("required", authority)
+        client_auth("required", ca)
     )));
     world.run_for(millis(20));
 }
 
-fn relay_world(issuer: &Authority) -> (World, Caller) {
+fn relay_world(issuer: &Ca) -> (World, Caller) {
     let mut world = World::new(1, Rule::FAIR);
     let silent = Box::new(|_: &mut _, _: &_, _| Vec::new());
     world.serve("10.0.0.1:80", Service::Plain, silent);
@@ -192,13 +184,13 @@ fn relay_world(issuer: &Authority) -> (World, Caller) {
 
 #[test]
 fn relay_follows_its_listener_when_that_is_renamed_or_moved() {
-    let issuer = Authority::new();
+    let issuer = Ca::new();
     for (name, port) in [("sql", 80), ("db", 81)] {
         let (mut world, client) = relay_world(&issuer);
         publish_tcp(&mut world, name, port, &issuer);
         world.run_for(millis(1500));
         assert_eq!(ending(&client), None, "{name} on {port}");
-        publish_tcp(&mut world, name, port, &Authority::new());
+        publish_tcp(&mut world, name, port, &Ca::new());
         assert_eq!(ending(&client), Some(Ending::Reset));
         world.run_for(millis(2500));
         assert_eq!(world.tables_held(), 1);
@@ -207,7 +199,7 @@ fn relay_follows_its_listener_when_that_is_renamed_or_moved() {
 
 #[test]
 fn relay_with_a_certificate_ends_when_its_listener_is_removed() {
-    let issuer = Authority::new();
+    let issuer = Ca::new();
     let (mut world, client) = relay_world(&issuer);
     publish_tcp(&mut world, "other", 81, &issuer);
     assert_eq!(ending(&client), Some(Ending::Reset));
@@ -215,9 +207,9 @@ fn relay_with_a_certificate_ends_when_its_listener_is_removed() {
 
 #[test]
 fn tunnel_ends_when_its_site_needs_a_certificate_wherever_it_has_moved() {
-    let required = client_auth("required", &Authority::new());
+    let required = client_auth("required", &Ca::new());
     let old_listener = format!("[[listener]]\nname = 'web'\naddress = '{WEB}'\n");
-    for (of_listener, of_site, kept) in [
+    for (for_listener, for_site, kept) in [
         ("tls = {}", &*required, ""),
         (&required, "", ""),
         (&required, "", &old_listener),
@@ -227,30 +219,34 @@ fn tunnel_ends_when_its_site_needs_a_certificate_wherever_it_has_moved() {
         publish(&mut world, "", site);
         let client = world.connect();
         open_tunnel(&mut world, &client, "a.test");
-        for (of_listener, of_site, expected) in [
+        for (for_listener, for_site, expected) in [
             ("tls = {}", "", None),
-            (of_listener, of_site, Some(Ending::Reset)),
+            (for_listener, for_site, Some(Ending::Reset)),
         ] {
             world.publish(&load(&format!(
                 "[[certificate]]\ncert_file = 'a.pem'\n\
                  [[group]]\nname = 'app'\nbackends = '10.0.0.1:80'\n{kept}\
-                 [[listener]]\nname = 'secure'\naddress = '192.0.2.1:443'\n{of_listener}\n\
-                 {site}\nlisteners = 'secure'\n{of_site}"
+                 [[listener]]\nname = 'secure'\naddress = '192.0.2.1:443'\n{for_listener}\n\
+                 {site}\nlisteners = 'secure'\n{for_site}"
             )));
             world.run_for(millis(20));
-            assert_eq!(ending(&client), expected, "{of_listener} {of_site} {kept}");
+            assert_eq!(
+                ending(&client),
+                expected,
+                "{for_listener} {for_site} {kept}"
+            );
         }
     }
 }
 
 #[test]
 fn tunnel_is_verified_by_its_site_after_its_host_has_passed_to_another() {
-    let issuer = Authority::new();
+    let issuer = Ca::new();
     let site = |name: &str, host: &str, tls: &str| {
         format!("[[site]]\nname = '{name}'\nhosts = '{host}'\ngroup = 'app'\n{tls}\n")
     };
     let own = client_auth("required", &issuer);
-    let other = client_auth("required", &Authority::new());
+    let other = client_auth("required", &Ca::new());
     let stub = site("stub", "a.test", "");
     for (after, expected) in [
         (site("a", "b.test", &own), None),
@@ -271,7 +267,7 @@ fn tunnel_is_verified_by_its_site_after_its_host_has_passed_to_another() {
 
 #[test]
 fn tunnel_ends_when_two_sites_without_hosts_exchange_their_listeners() {
-    let required = client_auth("required", &Authority::new());
+    let required = client_auth("required", &Ca::new());
     let sites = |of_a: &str, of_b: &str| {
         format!(
             "[[listener]]\nname = 'secure'\naddress = '192.0.2.1:443'\n{required}\n\

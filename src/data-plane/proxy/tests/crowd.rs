@@ -22,7 +22,7 @@ pub(super) enum Wish {
     Download,
     Events,
     Nothing,
-    /// Events in answer to a POST.
+    /// Events in response to a POST.
     PostedEvents,
     /// A tunnel, or a relay on a tcp listener.
     Tunnel,

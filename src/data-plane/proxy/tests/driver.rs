@@ -267,8 +267,8 @@ impl Driver for SimulatedDriver {
     fn send(&mut self, key: Key, fd: RawFd, segment: Segment, told: Completion) {
         let bytes = Text(segment.bytes().to_vec());
         self.submitted.push(Operation::Send(key, fd, bytes, told));
-        let former = self.sends.insert(key, segment);
-        assert!(former.is_none(), "two sends on a connection");
+        let previous = self.sends.insert(key, segment);
+        assert!(previous.is_none(), "two sends on a connection");
     }
 
     fn expedite_completions(&mut self) {

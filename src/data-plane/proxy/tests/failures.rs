@@ -59,7 +59,7 @@ fn each_kind_of_failure_has_its_reason() {
 }
 
 #[test]
-fn refused_response_has_advice_only_if_that_helps() {
+fn rejected_response_has_advice_only_if_that_helps() {
     let long = format!("HTTP/1.1 200 OK\r\nX: {}\r\n\r\n", "x".repeat(20_000));
     let legacy = "legacy_responses = true in its group accepts what old servers send";
     for (response, fix) in [
@@ -81,7 +81,7 @@ fn connection_failure_is_reported_even_if_a_retry_succeeds() {
     for (fate, expected) in [
         (Fate::Refused, ("connect_failed", "connection refused", 1)),
         (
-            Fate::Unanswered,
+            Fate::NoResponse,
             ("connect_timeout", "no connection in time", 1),
         ),
     ] {
@@ -108,7 +108,7 @@ fn group_without_a_place_for_a_request_is_reported_without_a_backend() {
 }
 
 #[test]
-fn refused_client_is_reported_with_the_reason_and_what_it_has_sent() {
+fn rejected_client_is_reported_with_the_reason_and_what_it_has_sent() {
     let listener = "limits.body_bytes = 10";
     let long = format!("GET /{} HTTP/1.1\r\n\r\n", "x".repeat(5_000));
     let cut = format!("(GET /{})", "x".repeat(95));

@@ -129,7 +129,7 @@ fn low_priority_is_served_last_and_displaced_first() {
     let (_, table) = world.tables.last().expect("a table");
     let queue = &table.group_named("app").expect("a group").queue.waiting;
     assert_eq!(
-        [Priority::Normal, Priority::Low].map(|priority| queue.refused(priority)),
+        [Priority::Normal, Priority::Low].map(|priority| queue.rejected(priority)),
         [0, 1]
     );
 }

@@ -10,7 +10,7 @@ const CHUNKED_POST: &str = "POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chu
 #[test]
 fn client_is_seen_to_leave_while_its_complete_request_waits_to_be_sent() {
     let mut world = World::site(1, "", "");
-    world.decide(1, Fate::Unanswered);
+    world.decide(1, Fate::NoResponse);
     let body = "x".repeat(70_000);
     let request = format!("{CHUNKED_POST}{:x}\r\n{body}\r\n0\r\n\r\n", body.len());
     world.client(WEB, vec![send(&request), Act::Wait(20_000), Act::Close]);

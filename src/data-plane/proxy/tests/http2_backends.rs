@@ -67,7 +67,7 @@ fn limit_of_the_backend_is_respected() {
 }
 
 #[test]
-fn refused_requests_are_sent_again_until_their_backend_has_room() {
+fn rejected_requests_are_sent_again_until_their_backend_has_room() {
     let mut world = world(1, "", "retries = 0");
     world.network().http2_backends = Some(Http2Backends {
         settings: Http2Settings {
@@ -120,7 +120,7 @@ fn failed_connection_counts_once_for_all_its_requests() {
 #[test]
 fn backend_that_never_sends_its_settings_counts_as_unreachable() {
     let mut world = world(1, "", "timeouts = { connect = \"1s\" }\nretries = 0");
-    world.decide(1, Fate::Unanswered);
+    world.decide(1, Fate::NoResponse);
     assert_eq!(world.get("/").0, 504);
     // A backend without HTTP/2 gets no request that it could misunderstand.
     let mut world = World::site(1, "", "protocol = \"h2\"\nretries = 0");

@@ -107,7 +107,7 @@ fn connection_without_the_required_proxy_header_is_closed() {
 }
 
 #[test]
-fn proxy_header_from_elsewhere_is_refused() {
+fn proxy_header_from_elsewhere_is_rejected() {
     let mut world = echoing("proxy_protocol_from = \"10.0.0.0/8\"", &["x-forwarded-for"]);
     assert_eq!(ask_with(&mut world, ""), "198.51.100.7");
     let (status, body) = world.fetch(&format!("{LINE}GET / HTTP/1.1\r\nHost: h\r\n\r\n"));

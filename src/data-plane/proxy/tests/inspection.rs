@@ -1,10 +1,10 @@
-//! What a worker shows of its requests, counts and refused messages, and what it closes.
+//! What a worker shows of its requests, counts and rejected messages, and what it closes.
 
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
-use weir_base::limits::{REFUSED_KEPT_MAX, WALKED_MAX};
+use weir_base::limits::{REJECTED_KEPT_MAX, WALKED_MAX};
 use weir_link::connection_dump::{Inquiry, RequestDump, RequestFilter};
 use weir_state::{RankBy, RequestPhase};
 use weir_telemetry::top::{TopHistory, TopKind};
@@ -182,7 +182,7 @@ fn requests_are_counted_by_path_without_ids_and_without_an_access_log() {
 }
 
 #[test]
-fn flood_of_invalid_requests_does_not_displace_a_refused_response() {
+fn flood_of_invalid_requests_does_not_displace_a_rejected_response() {
     let mut world = World::site(1, "", "");
     world.backend(1, |_, _| {
         vec![send("HTTP/1.1 200 OK\r\nSet-Cookie: a\0b\r\n\r\n")]
@@ -191,10 +191,10 @@ fn flood_of_invalid_requests_does_not_displace_a_refused_response() {
     for _ in 0..10 {
         assert_eq!(world.fetch("GET / HTTP/1.1\r\nHost: \x01\r\n\r\n").0, 400);
     }
-    let refused = inquire(&mut world, Inquiry::Refused);
-    assert_eq!(refused.len(), REFUSED_KEPT_MAX + 1);
-    assert_eq!(refused[0].head, ["GET / HTTP/1.1", "Host: \\x01"]);
-    let response = &refused[REFUSED_KEPT_MAX];
+    let rejected = inquire(&mut world, Inquiry::Rejected);
+    assert_eq!(rejected.len(), REJECTED_KEPT_MAX + 1);
+    assert_eq!(rejected[0].head, ["GET / HTTP/1.1", "Host: \\x01"]);
+    let response = &rejected[REJECTED_KEPT_MAX];
     assert_eq!(response.head[1], "Set-Cookie: <1 byte>\\x00");
     assert!(response.backend.is_some());
     assert_eq!(response.request.as_deref(), Some("GET h/page?<6 bytes>"));
@@ -203,13 +203,13 @@ fn flood_of_invalid_requests_does_not_displace_a_refused_response() {
 #[test]
 fn flood_of_invalid_requests_is_sampled() {
     let mut world = World::site(1, "", "");
-    let early = ["/early"; REFUSED_KEPT_MAX];
+    let early = ["/early"; REJECTED_KEPT_MAX];
     for path in early.into_iter().chain(["/flood"]) {
         world.fetch(&format!("GET {path} HTTP/1.1\r\nHost: \x01\r\n\r\n"));
     }
     world.run_for(millis(100));
     world.fetch("GET /late HTTP/1.1\r\nHost: \x01\r\n\r\n");
-    let refused = inquire(&mut world, Inquiry::Refused);
-    assert_eq!(refused[0].head[0], "GET /late HTTP/1.1");
-    assert_eq!(refused[1].head[0], "GET /early HTTP/1.1");
+    let rejected = inquire(&mut world, Inquiry::Rejected);
+    assert_eq!(rejected[0].head[0], "GET /late HTTP/1.1");
+    assert_eq!(rejected[1].head[0], "GET /early HTTP/1.1");
 }

@@ -35,8 +35,8 @@ fn legacy_response_is_accepted_on_request_and_ends_its_connection() {
         }
         let mut strict = site("", response, piece);
         let client = strict.connect();
-        let refused = strict.ask(&client, &request("GET", "/"));
-        assert!(refused.is_none_or(|it| it.status() == 502), "{response:?}");
+        let rejected = strict.ask(&client, &request("GET", "/"));
+        assert!(rejected.is_none_or(|it| it.status() == 502), "{response:?}");
     }
 }
 

@@ -80,7 +80,7 @@ pub(super) struct Reader {
     pub(super) messages: Vec<Message>,
     /// The statuses of the interim responses.
     pub(super) interims: Vec<u16>,
-    /// For responses: the methods of the requests that are not answered yet.
+    /// For responses: the methods of the requests that are not served yet.
     pub(super) asked: VecDeque<String>,
     rest: Vec<u8>,
     framing: Option<Framing>,

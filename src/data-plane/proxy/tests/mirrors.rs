@@ -220,7 +220,7 @@ fn client_whose_copies_hang_loses_a_permit_to_another_client() {
 }
 
 #[test]
-fn copy_neither_waits_for_a_full_mirror_nor_for_one_that_refuses() {
+fn copy_neither_waits_for_a_full_mirror_nor_for_one_that_rejects() {
     let full = "[[group]]\nname = \"copy\"\n\
                 backend = [{ address = \"10.0.0.9:80\", requests_max = 1 }]";
     let mut world = World::site(1, &format!("{ALL}\n{full}"), "");
@@ -265,7 +265,7 @@ fn copies_follow_their_group_when_it_changes_or_moves() {
 }
 
 #[test]
-fn request_that_a_new_table_refuses_is_not_copied() {
+fn request_that_a_new_table_rejects_is_not_copied() {
     let (mut world, mirror) = mirrored(ALL, "request_buffering = '1MiB'", "");
     let upload = request_with("POST", "/", "secret");
     let (first, rest) = upload.split_at(upload.len() - 3);

@@ -10,7 +10,6 @@
 
 mod abandoned;
 mod access;
-mod answers;
 mod authentication;
 mod auto_limit;
 mod bodies;
@@ -29,6 +28,7 @@ mod disk;
 mod driver;
 mod failures;
 mod fairness;
+mod responses;
 
 mod ambiguity;
 mod flow;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weir_fixtures::certificates::Authority;
+use weir_fixtures::certificates::Ca;
 
 use crate::tests::client_certificates::client_auth;
 use crate::tests::message::Message;
@@ -178,27 +178,27 @@ fn padded(hello: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn handshake_that_weir_cannot_read_is_not_answered() {
+fn handshake_that_weir_cannot_read_is_not_served() {
     const WARNING_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 1, 90];
     let hello = SITE.1.hello("a.test");
     for tls in ["", "tls.min_version = '1.3'"] {
         let site = format!("[[site]]\nhosts = 'a.test'\ngroup = 'g1'\n{tls}\n");
         let mut world = relaying(&(config("tls = {}", &site) + CERTIFICATE));
-        for (bytes, is_answered) in [
+        for (bytes, has_response) in [
             (hello.clone(), true),
             (padded(&hello), false),
             ([&WARNING_ALERT[..], &hello].concat(), false),
         ] {
             let client = connect(&mut world, &bytes, 10_000);
-            assert_eq!(!received(&client).is_empty(), is_answered, "{tls}");
-            assert_eq!(ending(&client).is_none(), is_answered, "{tls}");
+            assert_eq!(!received(&client).is_empty(), has_response, "{tls}");
+            assert_eq!(ending(&client).is_none(), has_response, "{tls}");
         }
     }
 }
 
 #[test]
 fn host_of_a_protected_site_reaches_no_backend_through_another_site() {
-    let client_auth = client_auth("required", &Authority::new());
+    let client_auth = client_auth("required", &Ca::new());
     let secure = "[[listener]]\nname = 'secure'\naddress = '192.0.2.1:443'\ntls = {}\n";
     for (protection, hosts) in [
         (&*client_auth, ""),

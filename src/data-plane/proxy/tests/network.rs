@@ -316,7 +316,7 @@ impl Network {
         self.links.push(link);
         let fd = self.descriptor(Descriptor::Link(id));
         self.links[id].socket.open(&fd, self.current);
-        if fate != Fate::Unanswered {
+        if fate != Fate::NoResponse {
             self.after_delay(Step::Connect(id));
         }
         Ok(fd)
@@ -328,9 +328,9 @@ impl Network {
             Descriptor::Link(id) if self.is_crowded => net::unopened(id as u32),
             _ => net::spare().expect("a descriptor"),
         };
-        let former = self.descriptors.insert(fd.as_raw_fd(), meaning);
-        let was_pipe = |former| matches!(former, Descriptor::Pipe(_));
-        assert!(former.is_none_or(was_pipe), "closed behind the driver");
+        let previous = self.descriptors.insert(fd.as_raw_fd(), meaning);
+        let was_pipe = |previous| matches!(previous, Descriptor::Pipe(_));
+        assert!(previous.is_none_or(was_pipe), "closed behind the driver");
         fd
     }
 
@@ -565,7 +565,7 @@ impl Network {
         }
     }
 
-    /// Completes a handshake, or refuses it.
+    /// Completes a handshake, or rejects it.
     fn establish(&mut self, id: LinkId) {
         let link = &mut self.links[id];
         let listener = link.socket.listener;

@@ -203,16 +203,16 @@ impl Network {
                 let socket = &mut self.links[id].socket;
                 socket.sends_first = socket.sending.is_some();
                 let receiving = Receiving { how, bytes: 0 };
-                let former = socket.receiving.replace(receiving);
-                assert!(former.is_none(), "two receives");
+                let previous = socket.receiving.replace(receiving);
+                assert!(previous.is_none(), "two receives");
                 self.progress(id);
             }
             Operation::Send(key, fd, Text(bytes), told) => {
                 let id = self.bound(fd, key);
                 let sent = 0;
                 let sending = Sending { bytes, sent, told };
-                let former = self.links[id].socket.sending.replace(sending);
-                assert!(former.is_none(), "two sends");
+                let previous = self.links[id].socket.sending.replace(sending);
+                assert!(previous.is_none(), "two sends");
                 self.progress(id);
                 if told == Completion::Deferred {
                     self.end_send(id, Errno::AGAIN);

@@ -91,8 +91,8 @@ fn own_pages_have_variables_which_clients_cannot_use_for_markup() {
                     return = { status = 201, body = \"{status} {client_address} {http_x_a}\" }";
     let mut world = World::site(1, settings, "");
     let head = "HTTP/1.1\r\nHost: h\r\nX-A: <b>\r\n";
-    let refused = world.fetch(&format!("PUT / {head}Content-Length: 1\r\n\r\na"));
-    assert_eq!(refused.1, "<p>413 h &#60;b&#62;");
+    let rejected = world.fetch(&format!("PUT / {head}Content-Length: 1\r\n\r\na"));
+    assert_eq!(rejected.1, "<p>413 h &#60;b&#62;");
     let returned = world.fetch(&format!("GET /me {head}\r\n"));
     assert_eq!(returned.1, "201 198.51.100.7 <b>");
 }

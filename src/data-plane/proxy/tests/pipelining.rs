@@ -14,7 +14,7 @@ fn bodies(client: &Caller) -> Vec<String> {
 }
 
 #[test]
-fn pipelined_requests_are_answered_in_order() {
+fn pipelined_requests_are_served_in_order() {
     let mut world = World::site(1, "", "");
     world.backend(1, |request, _| {
         let slow = Act::Wait(if request.target() == "/0" { 9_000 } else { 0 });

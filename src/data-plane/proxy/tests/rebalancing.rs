@@ -119,7 +119,7 @@ fn connections_that_are_older_than_the_key_are_rebalanced() {
 }
 
 #[test]
-fn events_in_answer_to_a_post_are_left_to_the_policy() {
+fn events_in_response_to_a_post_are_left_to_the_policy() {
     for (wish, expected) in [(Wish::Events, 4), (Wish::PostedEvents, 0)] {
         let mut stadium = Stadium::new(1, &config(1, ""));
         let crowd = stadium.admit(WEB, wish, 4, 1);

@@ -27,7 +27,7 @@ const WAITS: [Wait; 4] = [
     Wait::ForConnection,
 ];
 
-/// A request whose only backend has not answered its connection gets no second attempt there.
+/// A request whose only backend has not accepted its connection gets no second attempt there.
 const IN_SAME_GROUP: &[Wait] = WAITS.split_at(3).0;
 
 /// The head of the waiting request, with the right password of the user bob.
@@ -81,7 +81,7 @@ fn wait_through(wait: Wait, before: &str, after: &str) -> (Message, Option<(u8, 
         }
         Wait::ForItsBody => {}
         Wait::ForRestart => world.refuse(1),
-        Wait::ForConnection => world.decide(1, Fate::Unanswered),
+        Wait::ForConnection => world.decide(1, Fate::NoResponse),
     }
     world.run_for(millis(10));
     let rest = if wait == Wait::ForItsBody {

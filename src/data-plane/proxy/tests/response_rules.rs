@@ -99,9 +99,9 @@ fn preflight_needs_no_password_and_reaches_no_backend() {
     assert_eq!(ask(&mut world, "OPTIONS /closed", fields).status(), 403);
     // Scripts can read weir's own errors, and only preflights pass without a password.
     for (line, fields) in [("PUT /", fields), ("OPTIONS /", "Origin: https://a.test")] {
-        let refused = ask(&mut world, line, fields);
-        assert_eq!(refused.status(), 401);
-        assert!(refused.field("access-control-allow-origin").is_some());
+        let rejected = ask(&mut world, line, fields);
+        assert_eq!(rejected.status(), 401);
+        assert!(rejected.field("access-control-allow-origin").is_some());
     }
     assert_eq!(ask(&mut world, "OPTIONS /own", fields).status(), 200);
     assert_eq!(world.seen_by(1), ["OPTIONS /own"]);

@@ -36,7 +36,7 @@ fn assert_pause(world: &mut World, count: u8, returning: &[u8]) {
         })
         .collect();
     let refused: usize = (1..=count).map(|number| world.attempts_at(number)).sum();
-    assert!(refused < 100, "{refused} connections were refused");
+    assert!(refused < 100, "{rejected} connections were refused");
     for number in returning {
         world.decide(*number, Fate::Fine);
     }
@@ -173,7 +173,7 @@ fn waiting_request_goes_to_the_backend_that_replaces_the_stopped_one() {
 
 #[test]
 fn request_whose_backends_were_all_replaced_while_it_connected_goes_to_a_new_one() {
-    let mut world = stopped(1, 3, "", Fate::Unanswered);
+    let mut world = stopped(1, 3, "", Fate::NoResponse);
     let client = post(&world, "");
     world.run_for(millis(500));
     world.backend(4, |_, _| vec![reply("new")]);

@@ -144,9 +144,9 @@ fn silent_backend_is_left_after_the_timeout_of_an_attempt() {
 }
 
 #[test]
-fn unanswered_handshake_ends_with_the_connect_timeout() {
+fn pending_handshake_ends_with_the_connect_timeout() {
     let mut world = World::site(2, "", "timeouts = { connect = \"100ms\" }");
-    world.decide(1, Fate::Unanswered);
+    world.decide(1, Fate::NoResponse);
     let began = world.micros();
     assert_eq!(two(&mut world, &request_with("POST", "/", "x")), [200; 2]);
     assert!(world.micros() - began < 200_000);

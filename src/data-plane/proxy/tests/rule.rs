@@ -74,7 +74,7 @@ impl Rule {
         };
         match rng.below(6) {
             0 => Fate::Refused,
-            1 => Fate::Unanswered,
+            1 => Fate::NoResponse,
             2 => Fate::Impossible(match rng.below(3) {
                 0 => Errno::ADDRNOTAVAIL,
                 1 => Errno::HOSTUNREACH,
@@ -101,7 +101,7 @@ pub(super) enum Fate {
     /// Both ends get a reset after this many bytes.
     ResetAfter(u64),
     /// The handshake gets no reply.
-    Unanswered,
+    NoResponse,
     /// No host has the address.
     Unreachable,
 }

@@ -28,7 +28,7 @@ fn name() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Generates the rules of one level as TOML. Many are refused by the configuration.
+/// Generates the rules of one level as TOML. Many are rejected by the configuration.
 fn rules() -> impl Strategy<Value = String> {
     let value = "(\\{[a-z_]{1,15}\\}|\\{host\\}|\\{request_id\\}|[ -~]|\r\n| ){0,4}";
     let line = || (name(), value).prop_map(|(name, value)| format!("{name}: {value}"));

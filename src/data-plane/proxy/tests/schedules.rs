@@ -210,7 +210,7 @@ fn run_http(seed: u64, rule: Rule, may_fail: Failures, configs: &[Config]) {
         world.run_for(Duration::from_micros(rng.below(30_000)));
         world.publish(&configs[rng.below(tables) as usize]);
     }
-    if may_fail == Failures::Unanswered {
+    if may_fail == Failures::NoResponse {
         world.run_for(Duration::from_micros(rng.below(30_000)));
         world.drain(LONG, Duration::from_millis(rng.below(50)));
     }
@@ -268,7 +268,7 @@ fn run_plain(seed: u64, rule: Rule, configs: &[Config]) {
 }
 
 #[test]
-fn simulated_http_without_faults_answers_everything() {
+fn simulated_http_without_faults_responses_everything() {
     for_seeds("simulated_http_without_faults", 200, |seed| {
         run_http(seed, Rule::ROUGH, Failures::None, &CONFIGS);
     });
@@ -302,7 +302,7 @@ fn simulated_compression_changes_no_content_and_no_promise() {
         (Rule::ROUGH, Failures::None, 0),
         (Rule::FAIR, Failures::None, 0),
         (Rule::ROUGH, Failures::Unrepeatable, 0),
-        (Rule::ROUGH, Failures::Unanswered, 0),
+        (Rule::ROUGH, Failures::NoResponse, 0),
         (Rule::FOUL, Failures::Any, 0),
         (Rule::ROUGH, Failures::None, 1),
         (Rule::FOUL, Failures::Any, 1),
@@ -317,7 +317,7 @@ fn simulated_compression_changes_no_content_and_no_promise() {
 #[test]
 fn simulated_drain_aborts_nothing() {
     for_seeds("simulated_drain", 100, |seed| {
-        run_http(seed, Rule::ROUGH, Failures::Unanswered, &CONFIGS);
+        run_http(seed, Rule::ROUGH, Failures::NoResponse, &CONFIGS);
     });
 }
 
@@ -336,7 +336,7 @@ fn simulated_relay_with_faults_never_takes_a_part_for_the_whole() {
 }
 
 #[test]
-fn simulated_https_answers_everything() {
+fn simulated_https_responses_everything() {
     for_seeds("simulated_https_answers", 50, |seed| {
         run_http(seed, Rule::ROUGH, Failures::None, &SECURE);
     });
@@ -350,7 +350,7 @@ fn simulated_https_with_faults_mixes_and_repeats_nothing() {
 }
 
 #[test]
-fn simulated_http2_backends_answer_everything() {
+fn simulated_http2_backends_response_everything() {
     for_seeds("simulated_http2_backends_answer", 200, |seed| {
         run_http(seed, Rule::ROUGH, Failures::None, &HTTP2);
     });
@@ -378,10 +378,10 @@ fn simulated_http2_backends_with_faults_mix_and_repeat_nothing() {
 }
 
 #[test]
-fn simulated_buffering_answers_everything() {
+fn simulated_buffering_responses_everything() {
     for_seeds("simulated_buffering_answers", 90, |seed| {
         let configs = with_buffering(seed, [&CONFIGS, &SECURE, &HTTP2][seed as usize % 3]);
-        let may_fail = [Failures::None, Failures::Unanswered][seed as usize % 2];
+        let may_fail = [Failures::None, Failures::NoResponse][seed as usize % 2];
         run_http(seed, Rule::ROUGH, may_fail, &configs);
     });
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use weir_fixtures::certificates::{Authority, TlsClient, client, rustls};
+use weir_fixtures::certificates::{Ca, TlsClient, client, rustls};
 use weir_tls::{
     Certificate, CertificateOrigin, CertificateSet, CertificateSource, SharedTls, TlsFiles,
 };
@@ -11,8 +11,8 @@ use crate::tests::network::Notice;
 
 /// The certificate of all simulated listeners, and clients that trust it.
 pub(super) static SITE: LazyLock<(SharedTls, SecureClients)> = LazyLock::new(|| {
-    let authority = Authority::new();
-    let issued = authority.issue_ed25519(&["a.test"]);
+    let ca = Ca::new();
+    let issued = ca.issue_ed25519(&["a.test"]);
     let read = Certificate::from_pem(issued.certificate.as_bytes(), issued.key.as_bytes());
     let certificates = CertificateSet::new(vec![CertificateSource {
         place: "a.pem".into(),
@@ -30,7 +30,7 @@ pub(super) static SITE: LazyLock<(SharedTls, SecureClients)> = LazyLock::new(|| 
         files: Arc::new(files),
         ..SharedTls::default()
     };
-    (shared, SecureClients(authority.clients()))
+    (shared, SecureClients(ca.clients()))
 });
 
 /// The settings of clients that speak TLS.

@@ -53,11 +53,11 @@ pub(super) fn site(count: u8, settings: &str, group: &str) -> String {
         sections
     };
     let (keys, sections) = settings.split_at(sections);
-    let (of_site, of_listener): (Vec<&str>, Vec<&str>) = keys
+    let (for_site, for_listener): (Vec<&str>, Vec<&str>) = keys
         .lines()
         .partition(|line| OF_SITE.iter().any(|key| line.starts_with(key)));
-    let (of_site, of_listener) = (of_site.join("\n"), of_listener.join("\n"));
-    let is_tcp = of_listener.contains("protocol = \"tcp\"");
+    let (for_site, for_listener) = (for_site.join("\n"), for_listener.join("\n"));
+    let is_tcp = for_listener.contains("protocol = \"tcp\"");
     let site = if is_tcp { "" } else { "[[site]]\n" };
     // Most tests expect each backend in turn, however fast it responds.
     let policy = if group.contains("policy = ") {
@@ -66,8 +66,8 @@ pub(super) fn site(count: u8, settings: &str, group: &str) -> String {
         "policy = \"round_robin\"\n"
     };
     let mut text = format!(
-        "[[listener]]\nname = \"web\"\naddress = \"{WEB}\"\n{of_listener}\n\
-         {site}group = \"app\"\n{of_site}\n{sections}\n\
+        "[[listener]]\nname = \"web\"\naddress = \"{WEB}\"\n{for_listener}\n\
+         {site}group = \"app\"\n{for_site}\n{sections}\n\
          [[group]]\nname = \"app\"\n{policy}{group}\n"
     );
     for number in 1..=count {

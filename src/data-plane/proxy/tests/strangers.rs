@@ -72,7 +72,7 @@ fn cookies(world: &mut World) -> Vec<String> {
 }
 
 #[test]
-fn refused_responses_to_one_client_eject_no_backend() {
+fn rejected_responses_to_one_client_eject_no_backend() {
     let mut world = application("");
     for number in 0..40 {
         let target = if number == 20 { "/" } else { "/long" };

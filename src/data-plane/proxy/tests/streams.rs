@@ -225,8 +225,8 @@ fn cancelled_requests_end_no_other_one() {
     browser.run(&mut world, 3000, true);
     assert_eq!(browser.response(slow), (200, "late"));
     assert_eq!(ending(&browser.client), Some(Ending::Finished));
-    let refused = world.failed_requests();
-    let why = refused.iter().map(|it| (it.reason.text, it.count));
+    let rejected = world.failed_requests();
+    let why = rejected.iter().map(|it| (it.reason.text, it.count));
     let text = "too many cancelled requests or useless frames on an HTTP/2 connection";
     assert_eq!(why.collect::<Vec<_>>(), [(text, 1)]);
 }
@@ -250,10 +250,10 @@ fn errors_of_weir_are_responses_on_their_stream() {
     let mut world = World::site(1, HTTP2, NO_QUEUE);
     world.refuse(1);
     let mut browser = Browser::connect(&mut world, Http2Settings::default());
-    let refused = browser.ask(&world, &request("GET", "/"));
+    let rejected = browser.ask(&world, &request("GET", "/"));
     let invalid = browser.ask(&world, "GET / HTTP/1.1\r\nHost: a,b\r\n\r\n");
     browser.run(&mut world, 20, true);
-    assert!(matches!(browser.response(refused).0, 502 | 503));
+    assert!(matches!(browser.response(rejected).0, 502 | 503));
     assert_eq!(browser.response(invalid).0, 400);
     assert!(browser.resets.is_empty() && !browser.has_go_away);
 }
@@ -436,7 +436,7 @@ fn client_that_goes_on_after_an_error_is_cut_off() {
 }
 
 #[test]
-fn http2_without_its_section_is_refused() {
+fn http2_without_its_section_is_rejected() {
     let mut world = World::site(1, "", "");
     let client = world.connect();
     let response = world.ask(&client, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");

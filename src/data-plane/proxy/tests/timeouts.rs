@@ -43,7 +43,7 @@ fn idle_client_is_closed_after_the_idle_timeout() {
 }
 
 #[test]
-fn each_request_begins_the_idle_timeout_anew() {
+fn each_request_begins_the_idle_timeout_again() {
     let mut world = World::site(1, "timeouts = { idle = \"1s\" }", "");
     let client = world.connect();
     for _ in 0..5 {

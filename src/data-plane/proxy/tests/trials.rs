@@ -14,8 +14,8 @@ const BEHIND_PROXY: &str = "trusted_proxies = [\"0.0.0.0/0\"]";
 
 /// Publishes a site with backend 1, and on trial the configuration `changed`.
 fn publish(world: &mut World, changed: &str) -> Arc<LiveTrial> {
-    let present = load(&site(1, BEHIND_PROXY, ""));
-    world.publish(&present.with_trial(&load(changed), 7, 50).unwrap());
+    let current = load(&site(1, BEHIND_PROXY, ""));
+    world.publish(&current.with_trial(&load(changed), 7, 50).unwrap());
     world.run_for(millis(1));
     world.tables.last().unwrap().1.trial.clone().unwrap()
 }
@@ -79,18 +79,18 @@ fn failures_on_trial_are_counted_with_an_example_that_has_no_query() {
 }
 
 #[test]
-fn access_rules_on_trial_hold_for_its_clients_alone_and_count_as_refusals() {
+fn access_rules_on_trial_hold_for_its_clients_alone_and_count_as_rejections() {
     let mut world = World::site(1, BEHIND_PROXY, "");
     let closed = format!("{BEHIND_PROXY}\nroute = [{{ path = \"/a\", allow = [\"10.0.0.0/8\"] }}]");
     let trial = publish(&mut world, &site(1, &closed, ""));
     trial.open();
     assert_eq!(requests(&trial).map(|it| world.fetch(&it).0), [403, 200]);
     let figures = trial.sites["default"].sample().figures();
-    assert_eq!(figures.map(|it| it.refusals), [1.0, 0.0]);
+    assert_eq!(figures.map(|it| it.rejections), [1.0, 0.0]);
 }
 
 #[test]
-fn request_in_progress_outlasts_the_revert_and_the_next_one_gets_the_former_site() {
+fn request_in_progress_outlasts_the_revert_and_the_next_one_gets_the_previous_site() {
     let mut world = World::site(1, BEHIND_PROXY, "");
     world.backend(2, |_, _| vec![Act::Wait(3_000_000), reply("late")]);
     let trial = publish(&mut world, &with_backend_2());

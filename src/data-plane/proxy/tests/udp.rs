@@ -71,7 +71,7 @@ pub(super) struct UdpNetwork {
     pub(super) peers: Vec<PeerPlace>,
     /// The mark on the sockets.
     pub(super) reader: u32,
-    /// True if the kernel has refused the program, and chooses sockets by the client's port alone.
+    /// True if the kernel has rejected the program, and chooses sockets by the client's port alone.
     pub(super) lacks_program: bool,
     sockets: Vec<WorkerSocket>,
     listener: Option<ListenerSlot>,

@@ -308,16 +308,16 @@ pub(super) fn load(text: &str) -> Config {
 /// there.
 fn share_unchanged(table: &mut Arc<Table>, before: &Table) {
     let table = Arc::get_mut(table).expect("the table is new");
-    for (group, former) in table.groups.iter_mut().zip(&before.groups) {
+    for (group, previous) in table.groups.iter_mut().zip(&before.groups) {
         let backends = |group: &Group| -> Vec<_> {
             let backends = group.backends.iter();
             let each = backends.map(|it| (it.slot, it.tls.clone(), it.shared_by.len()));
             each.collect()
         };
-        if (group.slot, &group.config) == (former.slot, &former.config)
-            && backends(group) == backends(former)
+        if (group.slot, &group.config) == (previous.slot, &previous.config)
+            && backends(group) == backends(previous)
         {
-            *group = Arc::clone(former);
+            *group = Arc::clone(previous);
         }
     }
 }

@@ -89,8 +89,8 @@ pub(crate) enum Http2Peer {
 #[derive(Clone, Copy)]
 pub(crate) struct Http2Client {
     pub(crate) listener: ListenerSlot,
-    /// True if its requests are answered with 503, because the node is overloaded.
-    pub(crate) refused: bool,
+    /// True if its requests are rejected with 503, because the node is overloaded.
+    pub(crate) rejected: bool,
     /// Number of requests after which the client is asked to use another connection.
     pub(crate) requests_max: u32,
 }
@@ -601,7 +601,7 @@ impl<D: Driver> Connections<D> {
                     };
                     if code == ErrorCode::RefusedStream {
                         let is_serving = session.refused();
-                        self.stream_refused(stream, is_serving);
+                        self.stream_rejected(stream, is_serving);
                     } else if let Some(mut stream) = self.stream_conn(stream) {
                         stream.reset();
                     }
@@ -716,7 +716,7 @@ impl<D: Driver> Connections<D> {
 
     /// Adds the connection of a client's new stream.
     fn accept_stream(&mut self, parent: Key, id: StreamId, client: Http2Client) -> Key {
-        let role = Role::client_stream(client.listener, client.refused);
+        let role = Role::client_stream(client.listener, client.rejected);
         let key = self.add_stream(parent, StreamNumber::Http2(id), role);
         if let Some(session) = self.http2_session(parent) {
             session.streams.push((id, key));
@@ -748,12 +748,12 @@ impl<D: Driver> Connections<D> {
             .collect();
         let is_serving = last.is_stream() && session.requests > 0;
         for stream in unprocessed {
-            self.stream_refused(stream, is_serving);
+            self.stream_rejected(stream, is_serving);
         }
         self.go_away(key);
     }
 
-    fn stream_refused(&mut self, key: Key, is_serving: bool) {
+    fn stream_rejected(&mut self, key: Key, is_serving: bool) {
         if let Some(mut stream) = self.stream_conn(key) {
             stream.refused(is_serving);
         }
@@ -789,7 +789,7 @@ impl<D: Driver> Connections<D> {
             StreamNumber::Unopened(head) => {
                 let Some((id, used)) = session.begin(key, head, bytes) else {
                     let has_others = !session.streams.is_empty();
-                    return self.stream_refused(key, has_others);
+                    return self.stream_rejected(key, has_others);
                 };
                 if let Some(id) = id {
                     *number = StreamNumber::Http2(id);

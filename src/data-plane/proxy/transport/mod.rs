@@ -82,7 +82,7 @@ pub(super) const HELD_MAX: usize = 4 * BUFFER_BYTES;
 /// that response (RFC 9112 section 9.6).
 pub(crate) const LINGER: Duration = Duration::from_secs(2);
 
-/// Why a client is refused that sends a PROXY header without being asked for one.
+/// Why a client is rejected that sends a PROXY header without being asked for one.
 pub(crate) const UNEXPECTED_PROXY_HEADER: &str =
     "PROXY header from an address that is not in proxy_protocol_from";
 
@@ -512,7 +512,7 @@ impl<D: Driver> Connections<D> {
         conn.is_some_and(|conn| conn.ops.sending || conn.ops.polling_out)
     }
 
-    /// Whether another request can be sent after the present one.
+    /// Whether another request can be sent after the current one.
     #[inline]
     pub(super) fn is_reusable(&self, key: Key) -> bool {
         self.conns.at(key).is_some_and(Conn::is_reusable)

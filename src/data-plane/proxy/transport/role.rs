@@ -34,8 +34,8 @@ pub(crate) enum Role {
 
 impl Role {
     /// Returns the role of a stream that a client has opened.
-    pub(super) fn client_stream(listener: ListenerSlot, refused: bool) -> Role {
-        Role::Client(Client::of_stream(listener, refused))
+    pub(super) fn client_stream(listener: ListenerSlot, rejected: bool) -> Role {
+        Role::Client(Client::for_stream(listener, rejected))
     }
 
     /// Reports whether the other end is a client with HTTP/1 or a relay.
@@ -62,7 +62,7 @@ impl Role {
         }
     }
 
-    /// Returns the number of bytes that a client has sent behind its present request.
+    /// Returns the number of bytes that a client has sent behind its current request.
     #[inline]
     pub(super) fn pipelined_bytes(&self) -> usize {
         match self {

@@ -14,13 +14,13 @@ use weir_base::time::ticks::TICK_MILLIS;
 use weir_config::TcpKeepalive;
 use weir_http::proxy_protocol::{Endpoints, ProxyVersion, write_proxy_header};
 use weir_runtime::driver::SystemCalls;
-use weir_tls::PeerMistake;
+use weir_tls::PeerError;
 
 use crate::transport::ExchangeId;
 use crate::transport::pooling::{HeldPermits, PoolGeneration};
 use crate::transport::read_buffer::ReadBuffer;
 use crate::transport::streams::REFUSED;
-use crate::transport::tls::peer_mistake;
+use crate::transport::tls::peer_error;
 
 const NOT_ANNOUNCED: u16 = u16::MAX;
 
@@ -105,7 +105,7 @@ impl Upstream {
             untouched: self.untouched,
             refused: established && error == REFUSED,
             established,
-            answering: !self.stash.is_empty(),
+            responding: !self.stash.is_empty(),
             counted: self.is_counted,
         }
     }
@@ -123,7 +123,7 @@ pub(crate) struct FailedAttempt {
     pub(crate) refused: bool,
     pub(crate) established: bool,
     /// True if a part of a response head had arrived.
-    pub(crate) answering: bool,
+    pub(crate) responding: bool,
     /// True if this failure was already counted for another request on the same connection.
     pub(crate) counted: bool,
 }
@@ -131,14 +131,14 @@ pub(crate) struct FailedAttempt {
 impl FailedAttempt {
     /// Reports whether the backend had accepted the TCP connection.
     pub(crate) fn was_reached(self) -> bool {
-        self.established || self.may_reject_protocol() || peer_mistake(self.error).is_some()
+        self.established || self.may_reject_protocol() || peer_error(self.error).is_some()
     }
 
     /// Reports whether the backend has ended the connection in a way in which servers reject a name
     /// or a protocol: by an alert, or by closing it.
     pub(crate) fn may_reject_protocol(self) -> bool {
         matches!(self.error, Errno::PROTO | Errno::PIPE | Errno::CONNRESET)
-            || peer_mistake(self.error) == Some(PeerMistake::NothingInCommon)
+            || peer_error(self.error) == Some(PeerError::NothingInCommon)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Failed requests, counted by group, backend and reason; and refused clients, counted by listener
+//! Failed requests, counted by group, backend and reason; and rejected clients, counted by listener
 //! and reason.
 //!
 //! Once a second the counts go to the control thread, which logs them. The worker itself logs none:
@@ -12,7 +12,7 @@ use weir_balance::table::Group;
 use weir_base::address::{UNIX, UNIX_CLIENT};
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, ListenerSlot};
-use weir_tls::PeerMistake;
+use weir_tls::PeerError;
 
 use super::placement::Placement;
 use crate::transport::streams::{NOT_HTTP2, REFUSED};
@@ -56,7 +56,7 @@ impl FailureCounts {
         });
     }
 
-    /// Counts a client that a listener has refused; `request` shows what the client wanted, in
+    /// Counts a client that a listener has rejected; `request` shows what the client wanted, in
     /// printable ASCII.
     #[cold]
     pub(crate) fn add_client(
@@ -167,7 +167,7 @@ pub(crate) fn classify_error(error: Errno, is_established: bool) -> FailureReaso
     let specific = match error {
         NOT_HTTP2 => "it does not speak HTTP/2, which protocol = \"h2\" of its group requires",
         Errno::PROTO => "the TLS handshake failed",
-        _ => tls::peer_mistake(error).map_or("", PeerMistake::backend_problem),
+        _ => tls::peer_error(error).map_or("", PeerError::backend_problem),
     };
     if !specific.is_empty() {
         return FailureReason::specific(specific, "");

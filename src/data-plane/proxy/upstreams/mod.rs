@@ -84,7 +84,7 @@ pub(super) struct Upstreams {
     shared: Arc<SharedPool>,
     /// The number of times workers had asked for idle connections when this one last gave some
     /// away.
-    requests_answered: usize,
+    requests_completed: usize,
     /// Changes of health that the control thread must learn of.
     reports: Vec<HealthReport>,
     pub(super) failures: FailureCounts,
@@ -109,7 +109,7 @@ impl Upstreams {
     ) -> Upstreams {
         Upstreams {
             wakeups,
-            requests_answered: shared.requests(),
+            requests_completed: shared.requests(),
             shared,
             worker,
             seed,
@@ -134,7 +134,7 @@ impl Upstreams {
     /// connection to it from the pool or opens one. Only HTTP uses `pooled` connections.
     ///
     /// # Errors
-    /// The fault to answer with if no attempt is possible.
+    /// The fault to report if no attempt is possible.
     #[inline(always)]
     pub(super) fn choose_backend<D: Driver>(
         &mut self,
@@ -600,10 +600,10 @@ impl Upstreams {
         }
     }
 
-    /// Whether another worker has asked for idle connections since the last answer.
+    /// Whether another worker has asked for idle connections since the last response.
     #[inline]
     pub(super) fn has_requests(&self) -> bool {
-        self.shared.requests() != self.requests_answered
+        self.shared.requests() != self.requests_completed
     }
 
     /// Closes a connection to a backend, pooled or not. If connections are limited, the connection
@@ -679,7 +679,7 @@ impl Upstreams {
         table: &Table,
         conns: &mut Connections<D>,
     ) {
-        self.requests_answered = self.shared.requests();
+        self.requests_completed = self.shared.requests();
         for at in 0..self.limited.len() {
             let (group, backend) = self.limited[at];
             let group = table.group(group);

@@ -15,7 +15,7 @@ use weir_balance::backends::prefix::text::MarkedText;
 use weir_balance::backends::queue::claim::Claim;
 use weir_balance::backends::queue::{SubqueueId, Ticket, TicketRequest, Waiter, Wakeups};
 use weir_balance::backends::shared_limits::{self, SLOTS_MOVE_WITHIN};
-use weir_balance::route::shard::chain::FormerOwner;
+use weir_balance::route::shard::chain::PreviousGroup;
 use weir_balance::route::shard::kept::KeptKeys;
 use weir_balance::route::shard::key::RequestView;
 use weir_balance::route::site::RouteLimits;
@@ -43,7 +43,7 @@ pub(crate) type PinnedTable = worker_side::Pinned<Arc<Table>>;
 /// The previous owner of a shard key, during a handover.
 #[derive(Debug)]
 pub(crate) struct PreviousOwner {
-    pub(crate) owner: FormerOwner,
+    pub(crate) owner: PreviousGroup,
     pub(crate) affinity: Affinity,
     pub(crate) text: Option<Arc<MarkedText>>,
     pub(crate) needs: Option<Box<ConnectionNeeds>>,
@@ -54,7 +54,7 @@ pub(crate) struct PreviousOwner {
 struct RarePlacement {
     needs: Option<Box<ConnectionNeeds>>,
     /// The previous owner of the shard key, during a handover.
-    former: Option<PreviousOwner>,
+    previous: Option<PreviousOwner>,
     /// `None` if it is not expected to wait.
     claim: Option<HeldClaim>,
     /// The key by which a shard rule has chosen the group, if it may be counted.
@@ -224,13 +224,13 @@ impl Placement {
         }
     }
 
-    pub(crate) fn set_previous_owner(&mut self, former: PreviousOwner) {
-        self.rare.get_or_insert_default().former = Some(former);
+    pub(crate) fn set_previous_owner(&mut self, previous: PreviousOwner) {
+        self.rare.get_or_insert_default().previous = Some(previous);
     }
 
     #[inline]
     pub(crate) fn take_previous_owner(&mut self) -> Option<PreviousOwner> {
-        unlikely(self.rare.as_mut())?.former.take()
+        unlikely(self.rare.as_mut())?.previous.take()
     }
 
     pub(crate) fn kept_keys(&self) -> Option<&KeptKeys> {
@@ -274,9 +274,9 @@ impl Placement {
 
     /// Returns how long one attempt may wait for its response.
     #[inline]
-    pub(crate) fn answer_timeout(&self) -> Option<Timeout> {
+    pub(crate) fn attempt_timeout(&self) -> Option<Timeout> {
         self.own_timeout()
-            .or_else(|| self.group().map(Group::answer_timeout))
+            .or_else(|| self.group().map(Group::attempt_timeout))
     }
 
     /// Returns the longest pause within a response.
@@ -410,7 +410,13 @@ impl Placement {
     /// Records that the response to the attempt has begun. The time until `uploaded` is not
     /// measured, because the client has spent it.
     #[inline(always)]
-    pub(crate) fn answered(&mut self, status: u16, worker: WorkerId, uploaded: u64, now: LoopTime) {
+    pub(crate) fn responded(
+        &mut self,
+        status: u16,
+        worker: WorkerId,
+        uploaded: u64,
+        now: LoopTime,
+    ) {
         let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) else {
             return;
         };
@@ -526,7 +532,7 @@ impl Placement {
                 let claim = self.claim().unwrap_or(Claim::anonymous(priority));
                 queue.client_left(&claim, now_micros);
             }
-            Fault::GroupFull => queue.count_refused(priority),
+            Fault::GroupFull => queue.count_rejected(priority),
             _ => {}
         }
     }
@@ -714,12 +720,12 @@ impl Placement {
     /// Switches to the group that owned the key before, which is possible once. Returns false if
     /// there is no such group.
     pub(crate) fn turn_to_previous_owner(&mut self, worker: WorkerId) -> bool {
-        let Some(former) = self.take_previous_owner() else {
+        let Some(previous) = self.take_previous_owner() else {
             return false;
         };
-        self.table.shard(former.owner.rule).count_former(worker);
-        self.group = Some(former.owner.group);
-        self.affinity = former.affinity;
+        self.table.shard(previous.owner.rule).count_previous(worker);
+        self.group = Some(previous.owner.group);
+        self.affinity = previous.affinity;
         let rare = self.rare.take().unwrap_or_default();
         if let Some(key) = rare.shard_key {
             self.set_shard_key(key);
@@ -728,8 +734,8 @@ impl Placement {
             keys.fall_back();
             self.rare.get_or_insert_default().keys = Some(keys);
         }
-        self.set_needs(former.needs);
-        self.set_text(former.text);
+        self.set_needs(previous.needs);
+        self.set_text(previous.text);
         self.attempts = Attempts::default();
         self.attempt = None;
         true

@@ -30,7 +30,7 @@ impl<D: Driver> DataPlane<D> {
     /// of its listener permits that.
     pub(super) fn accepted(&mut self, at: usize, socket: OwnedFd) {
         let cx = &mut self.cx;
-        let Some(slot) = cx.listeners.of_socket(at) else {
+        let Some(slot) = cx.listeners.for_socket(at) else {
             return cx.conns.driver.close(socket);
         };
         let wakeups = &cx.upstreams.wakeups;
@@ -66,7 +66,7 @@ impl<D: Driver> DataPlane<D> {
         let admission = self.cx.pressure.admission();
         let is_rejected = match admission {
             Admission::Admitted => false,
-            Admission::Answered => is_relay || listener.tls.is_some(),
+            Admission::Responded => is_relay || listener.tls.is_some(),
             Admission::Reset => true,
         };
         let tls = listener.tls.as_ref();
@@ -181,7 +181,7 @@ impl<D: Driver> DataPlane<D> {
 
     /// Resets connections in a listener's backlog for which there are no descriptors.
     fn reset_backlog(&mut self, at: usize) {
-        let Some(slot) = self.cx.listeners.of_socket(at) else {
+        let Some(slot) = self.cx.listeners.for_socket(at) else {
             return;
         };
         let table = self.cx.pressure.table();

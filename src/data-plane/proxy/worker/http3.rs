@@ -212,9 +212,9 @@ fn handle_event<D: Driver>(cx: &mut WorkerContext<D>, key: Key, event: QuicEvent
             let listener = find_listener(cx, key)?;
             let fault = Fault::TlsFailed;
             let reason = FailureReason::specific(reason, "");
-            let refused = &mut cx.listeners.refused;
+            let rejected = &mut cx.listeners.rejected;
             let printable = name.escape_default().to_string();
-            refused.add_client(listener, fault, reason, Some(client), &printable);
+            rejected.add_client(listener, fault, reason, Some(client), &printable);
         }
         QuicEvent::Moved(connection, address) => {
             let session = find_session(cx, connection)?;
@@ -241,8 +241,8 @@ fn handle_event<D: Driver>(cx: &mut WorkerContext<D>, key: Key, event: QuicEvent
             let session = find_session(cx, connection)?;
             let listener = cx.conns.quic_session(session)?.listener();
             let client = cx.conns.address(session);
-            let refused = &mut cx.listeners.refused;
-            refused.add_client(listener, Fault::ClientBadRequest, EXCEEDED, client, "");
+            let rejected = &mut cx.listeners.rejected;
+            rejected.add_client(listener, Fault::ClientBadRequest, EXCEEDED, client, "");
             cx.conns.go_away(session);
         }
         QuicEvent::WindowExhausted(connection) => {
@@ -283,13 +283,16 @@ fn admit_clients<D: Driver>(cx: &mut WorkerContext<D>, key: Key) -> bool {
             let (_, client_permit) = take_permits(listener.ok_or(Fault::Overload)?, client)?;
             Ok(client_permit)
         });
+        if !was_waiting {
+            return true;
+        }
         let is_flooded = socket.with_endpoint(|endpoint| endpoint.is_flooded()) == Some(true);
         let time = if is_flooded {
             FLOOD_TIME
         } else {
             HANDSHAKES_TIME
         };
-        if !was_waiting || driver.now() - began >= time {
+        if driver.now() - began >= time {
             return true;
         }
     }
@@ -326,8 +329,8 @@ fn connected<D: Driver>(cx: &mut WorkerContext<D>, key: Key, connection: Key, cl
     }
 }
 
-/// Ends the connections of an endpoint that has panicked, and begins with a new one. It answers
-/// their clients with stateless resets.
+/// Ends the connections of an endpoint that has panicked, and begins with a new one. It sends their
+/// clients stateless resets.
 #[cold]
 fn replace_endpoint<D: Driver>(cx: &mut WorkerContext<D>, key: Key) {
     let sessions = socket_sessions(cx, key);

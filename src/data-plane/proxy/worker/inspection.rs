@@ -1,4 +1,4 @@
-//! Answers what operators ask a worker: its requests in progress, its counts, its refused
+//! Responds to what operators ask a worker: its requests in progress, its counts, its rejected
 //! messages; and closes the connections that they select.
 //!
 //! To find the oldest requests, all connections must be looked at. That is done by a
@@ -109,7 +109,7 @@ impl Inspector {
         }
     }
 
-    /// Answers the next inquiry, or returns the scan that it needs.
+    /// Responds to the next inquiry, or returns the scan that it needs.
     fn begin<D: Driver>(&mut self, plane: &mut DataPlane<D>) -> Option<ConnectionScan> {
         let cx = &mut plane.cx;
         let scan = |filter, purpose| {
@@ -144,7 +144,7 @@ impl Inspector {
                 let open = ShardKeyCounts::new(&rules, seed);
                 return scan(Arc::default(), ScanPurpose::ShardKeys(ended, open, reply));
             }
-            Inquiry::Refused(reply) => send(&reply, cx.journal.refused.to_vec()),
+            Inquiry::Rejected(reply) => send(&reply, cx.journal.rejected.to_vec()),
         }
         None
     }

@@ -154,13 +154,13 @@ impl<D: Driver> Worker<D> {
         }
     }
 
-    /// Sends the counts of failed requests and refused clients to the control thread, unless
+    /// Sends the counts of failed requests and rejected clients to the control thread, unless
     /// earlier reports still wait to be sent.
     fn report_failures(&mut self) {
         if !self.link.has_waiting_reports() {
             let cx = &mut self.data_plane.cx;
             let failed = cx.upstreams.failures.take().into_iter();
-            for failed in failed.chain(cx.listeners.refused.take()) {
+            for failed in failed.chain(cx.listeners.rejected.take()) {
                 self.link.report(HealthReport::Failed(failed));
             }
         }

@@ -1,4 +1,4 @@
-//! Moves long connections from replaced tables to the present one.
+//! Moves long connections from replaced tables to the current one.
 //!
 //! A request or a relayed connection is routed and retried by the table it began with. A download
 //! or a session may last for days, though, and discovery may replace the table every second, so the
@@ -36,7 +36,7 @@ pub(super) struct OldTables {
 }
 
 impl OldTables {
-    /// Moves the next connections to the present `table` where that is possible.
+    /// Moves the next connections to the current `table` where that is possible.
     pub(super) fn leave<D: Driver>(
         &mut self,
         table: &PinnedTable,
@@ -45,7 +45,7 @@ impl OldTables {
         relays: &mut Relays,
     ) {
         let conns = &cx.conns;
-        let mut present = Present::new(table, cx.worker);
+        let mut current = Present::new(table, cx.worker);
         let mut visited = 0;
         let mut buffering = Vec::new();
         for key in conns.keys_from(self.next).take(ROUND_MAX) {
@@ -58,12 +58,12 @@ impl OldTables {
                     if exchange.is_buffering() {
                         buffering.push(exchange.id());
                     } else if needs_no_other(exchange, conns) {
-                        move_exchange(exchange, &mut present);
+                        move_exchange(exchange, &mut current);
                     }
                 }
                 Some(Role::Relay(side)) if side.is_client => {
                     if let Some(relay) = relays.find_mut(side.relay) {
-                        move_relay(relay, &mut present, conns);
+                        move_relay(relay, &mut current, conns);
                     }
                 }
                 _ => {}
@@ -99,23 +99,23 @@ fn has_taken<D: Driver>(upstream: Key, conns: &Connections<D>) -> bool {
     conns.is_established(upstream) && !is_untouched
 }
 
-fn move_exchange(exchange: &mut Exchange, present: &mut Present<'_>) {
-    if PinnedTable::ptr_eq(exchange.placement().table(), present.table) {
+fn move_exchange(exchange: &mut Exchange, current: &mut Present<'_>) {
+    if PinnedTable::ptr_eq(exchange.placement().table(), current.table) {
         return;
     }
-    let Some(listener) = present.table.listener(exchange.info().listener) else {
+    let Some(listener) = current.table.listener(exchange.info().listener) else {
         return;
     };
     let before = exchange.listener().zip(exchange.info().route);
     let route = before.and_then(|(before, at)| same_route(before, at, listener));
-    if route.is_some() == exchange.info().route.is_some() && present.take(exchange.placement_mut())
+    if route.is_some() == exchange.info().route.is_some() && current.take(exchange.placement_mut())
     {
         exchange.set_route(route);
     }
 }
 
-fn move_relay<D: Driver>(relay: &mut Relay, present: &mut Present<'_>, conns: &Connections<D>) {
-    let is_old = !PinnedTable::ptr_eq(relay.placement.table(), present.table);
+fn move_relay<D: Driver>(relay: &mut Relay, current: &mut Present<'_>, conns: &Connections<D>) {
+    let is_old = !PinnedTable::ptr_eq(relay.placement.table(), current.table);
     let upstream = relay.placement.upstream();
     if !is_old || !upstream.is_some_and(|upstream| has_taken(upstream, conns)) {
         return;
@@ -125,25 +125,25 @@ fn move_relay<D: Driver>(relay: &mut Relay, present: &mut Present<'_>, conns: &C
             let exchange = &mut upgraded.exchange;
             // The placement of a tunnel is with the relay, its route is with the exchange.
             std::mem::swap(exchange.placement_mut(), &mut relay.placement);
-            move_exchange(exchange, present);
+            move_exchange(exchange, current);
             relay.placement = exchange.placement_mut().take();
         }
         Origin::Tcp(name) => {
-            let Some(listener) = present.table.listener(relay.listener) else {
+            let Some(listener) = current.table.listener(relay.listener) else {
                 return;
             };
             let before = relay.placement.table().listener(relay.listener);
-            let former = name.as_ref().and_then(|name| name.site);
+            let previous = name.as_ref().and_then(|name| name.site);
             let site = before
-                .zip(former)
+                .zip(previous)
                 .and_then(|(before, at)| same_route(before, at, listener));
             let names = [
-                shard_name(relay.placement.table(), relay.listener, former),
-                shard_name(present.table, relay.listener, site),
+                shard_name(relay.placement.table(), relay.listener, previous),
+                shard_name(current.table, relay.listener, site),
             ];
-            if site.is_some() == former.is_some()
+            if site.is_some() == previous.is_some()
                 && names[0] == names[1]
-                && present.take(&mut relay.placement)
+                && current.take(&mut relay.placement)
                 && let Some(name) = name
             {
                 name.site = site;
@@ -158,7 +158,7 @@ fn same_route(before: &Listener, at: RoutePosition, now: &Listener) -> Option<Ro
     SiteSuccessors::on(now, before.site(at)).route(now, before.route(at))
 }
 
-/// The present table, with the positions of its groups and of the backends looked up so far.
+/// The current table, with the positions of its groups and of the backends looked up so far.
 struct Present<'t> {
     table: &'t PinnedTable,
     worker: WorkerId,
@@ -177,14 +177,14 @@ impl<'t> Present<'t> {
         }
     }
 
-    /// Returns the current position of a group that was at `former`.
-    fn position(&mut self, slot: GroupSlot, former: GroupIndex) -> Option<GroupIndex> {
+    /// Returns the current position of a group that was at `previous`.
+    fn position(&mut self, slot: GroupSlot, previous: GroupIndex) -> Option<GroupIndex> {
         let groups = &self.table.groups;
         if groups
-            .get(former.index())
+            .get(previous.index())
             .is_some_and(|group| group.slot == slot)
         {
-            return Some(former);
+            return Some(previous);
         }
         if self.groups.is_empty() {
             self.groups = groups

@@ -82,7 +82,7 @@ pub(super) fn header_bytes<D: Driver>(
             let fault = Fault::ClientBadRequest;
             let reason = FailureReason::specific(problem, fix);
             let now = cx.conns.clock.now.micros;
-            cx.refuse_connection(key, slot, now, fault, reason, "");
+            cx.reject_connection(key, slot, now, fault, reason, "");
             close(cx, key, Some(fault));
             None
         }

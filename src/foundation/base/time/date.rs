@@ -20,7 +20,8 @@ pub fn time_text(since_1970: Duration) -> String {
     format!("{}T{hour:02}:{minute:02}:{second:02}Z", time.date())
 }
 
-/// Parses a text in the format of [`time_text`] into the time since 1970; accepts no other format.
+/// Parses a string in the format of [`time_text`] into the time since 1970; accepts no other
+/// format.
 #[must_use]
 pub fn parse_timestamp(text: &str) -> Option<Duration> {
     const SHAPE: &[u8] = b"dddd-dd-ddTdd:dd:ddZ";

@@ -15,7 +15,7 @@ static UNPINNED: OnceLock<CpuSet> = OnceLock::new();
 /// Pins the calling thread to a CPU below [`CpuSet::MAX_CPU`].
 ///
 /// # Errors
-/// If the kernel refuses.
+/// If the kernel rejects.
 pub fn pin(cpu: usize) -> io::Result<()> {
     let before = sched_getaffinity(None)?;
     UNPINNED.get_or_init(|| before);
@@ -27,7 +27,7 @@ pub fn pin(cpu: usize) -> io::Result<()> {
 /// Calls `start` with all CPUs that the process had at its start.
 ///
 /// # Errors
-/// Those of `start`, or if the kernel refuses these CPUs.
+/// Those of `start`, or if the kernel rejects these CPUs.
 pub fn unpinned<T>(start: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let Some(all) = UNPINNED.get() else {
         return start();

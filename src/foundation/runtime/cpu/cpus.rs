@@ -308,7 +308,7 @@ fn ranges(cpus: &[usize]) -> String {
             _ => runs.push((cpu, cpu)),
         }
     }
-    let texts: Vec<String> = runs
+    let strings: Vec<String> = runs
         .iter()
         .map(|(first, last)| {
             if first == last {
@@ -318,7 +318,7 @@ fn ranges(cpus: &[usize]) -> String {
             }
         })
         .collect();
-    texts.join(",")
+    strings.join(",")
 }
 
 #[cfg(test)]

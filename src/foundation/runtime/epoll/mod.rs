@@ -406,7 +406,7 @@ impl Driver for EpollDriver {
 
     /// The data plane has used the socket directly before it waits here, so the remembered
     /// readiness may be outdated. Modifying the registration makes epoll check and report the
-    /// present state.
+    /// current state.
     fn poll(&mut self, key: Key, fd: RawFd, readiness: Readiness) {
         let owner = Owner::Socket(key);
         let modified = match self.socket(key, fd) {

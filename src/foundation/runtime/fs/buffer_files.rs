@@ -223,9 +223,9 @@ mod tests {
     use super::*;
     use crate::buffers::BufPool;
 
-    fn job(operation: FileOperation, offset: u64, texts: &[&str]) -> FileJob {
+    fn job(operation: FileOperation, offset: u64, strings: &[&str]) -> FileJob {
         let mut pool = BufPool::default();
-        let blocks = texts.iter().map(|text| {
+        let blocks = strings.iter().map(|text| {
             let mut block = pool.empty();
             block.append(text.as_bytes());
             block

@@ -103,10 +103,10 @@ pub fn replace_secret(path: &Path, text: String) -> io::Result<()> {
 pub fn open_log(path: &Path) -> io::Result<File> {
     let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE;
     let (file, folder) = open(path, flags, Mode::from_raw_mode(0o640))?;
-    refuse_foreign(&file, &folder)?;
+    reject_foreign(&file, &folder)?;
     let kind = file.metadata()?.file_type();
     if !kind.is_file() && !kind.is_fifo() && !kind.is_char_device() {
-        return Err(refused("not a regular file, FIFO or terminal"));
+        return Err(rejected("not a regular file, FIFO or terminal"));
     }
     // Let writes block from now on: the log thread may wait for a slow reader.
     fcntl_setfl(&file, fcntl_getfl(&file)? - OFlags::NONBLOCK)?;
@@ -119,7 +119,7 @@ pub fn open_log(path: &Path) -> io::Result<File> {
 /// When it cannot be opened, is not a regular file, or may have been placed there by another user.
 pub fn open_own(path: &Path, flags: OFlags) -> io::Result<File> {
     let (file, folder) = open_regular(path, flags)?;
-    refuse_foreign(&file, &folder)?;
+    reject_foreign(&file, &folder)?;
     Ok(file)
 }
 
@@ -129,17 +129,17 @@ fn open_regular(path: &Path, flags: OFlags) -> io::Result<(File, OwnedFd)> {
     if file.metadata()?.is_file() {
         Ok((file, folder))
     } else {
-        Err(refused("not a regular file"))
+        Err(rejected("not a regular file"))
     }
 }
 
-/// Refuses a file that another user may have placed there: a file of that user, or a hard link to a
+/// Rejects a file that another user may have placed there: a file of that user, or a hard link to a
 /// file of the user who runs weir.
-fn refuse_foreign(file: &File, folder: &OwnedFd) -> io::Result<()> {
+fn reject_foreign(file: &File, folder: &OwnedFd) -> io::Result<()> {
     let found = file.metadata()?;
     let what = "a file of another user in a directory that other users can write to";
     if (!links::is_own(found.uid()) || found.nlink() > 1) && links::can_others_write(folder)? {
-        Err(refused(what))
+        Err(rejected(what))
     } else {
         Ok(())
     }
@@ -219,12 +219,12 @@ fn open(path: &Path, flags: OFlags, mode: Mode) -> io::Result<(File, OwnedFd)> {
     };
     let folder =
         links::locate_directory(path.parent().unwrap_or(path)).map_err(|error| match error {
-            Errno::LOOP => refused(UNSAFE_LINK),
+            Errno::LOOP => rejected(UNSAFE_LINK),
             other => permission.explain(other.into()),
         })?;
     let flags = flags | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let opened = match openat(&folder, name, flags | OFlags::NOFOLLOW, mode) {
-        Err(Errno::LOOP) if links::can_others_write(&folder)? => return Err(refused(UNSAFE_LINK)),
+        Err(Errno::LOOP) if links::can_others_write(&folder)? => return Err(rejected(UNSAFE_LINK)),
         Err(Errno::LOOP) => openat(&folder, name, flags, mode),
         opened => opened,
     };
@@ -232,7 +232,7 @@ fn open(path: &Path, flags: OFlags, mode: Mode) -> io::Result<(File, OwnedFd)> {
     Ok((file.into(), folder))
 }
 
-fn refused(what: &str) -> io::Error {
+fn rejected(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, what)
 }
 
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn fifo_is_refused_except_for_a_log_with_a_reader() {
+    fn fifo_is_rejected_except_for_a_log_with_a_reader() {
         let folder = tempfile::tempdir().unwrap();
         let path = fifo(folder.path());
         let error = read_text(&path, 100).unwrap_err();
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn symlink_in_a_directory_that_others_can_write_to_is_refused() {
+    fn symlink_in_a_directory_that_others_can_write_to_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let (target, link) = (folder.path().join("target"), folder.path().join("link"));
         fs::write(&target, "text").unwrap();
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn log_of_another_user_is_refused_where_that_user_could_have_made_it() {
+    fn log_of_another_user_is_rejected_where_that_user_could_have_made_it() {
         let folder = tempfile::tempdir().unwrap();
         let log = folder.path().join("access.log");
         fs::write(&log, "").unwrap();

@@ -43,8 +43,8 @@ pub struct MachineFacts {
 /// The result of creating and using a ring.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RingFacts {
-    /// The first step the kernel refused, with its error number.
-    pub refused: Option<(RingStep, i32)>,
+    /// The first step the kernel rejected, with its error number.
+    pub rejected: Option<(RingStep, i32)>,
     /// Operations and features that the kernel reports as missing.
     pub missing: Vec<&'static str>,
 }
@@ -83,7 +83,7 @@ impl RingStep {
 pub enum MissingFeature {
     /// A sysctl disables io_uring, for all (2) or for the unprivileged (1).
     DisabledBySysctl(u32),
-    /// The system call is refused before it reaches io_uring.
+    /// The system call is rejected before it reaches io_uring.
     Forbidden {
         /// True if a seccomp filter is in force, which then is the cause.
         filtered: bool,
@@ -200,10 +200,10 @@ pub fn diagnose(facts: &MachineFacts) -> Vec<MissingFeature> {
     let mut lacks = Vec::new();
     let ring = &facts.ring;
     let mut missing = ring.missing.clone();
-    match ring.refused {
+    match ring.rejected {
         None => {}
         Some((RingStep::Setup, errno @ (EPERM | EACCES | ENOSYS))) => {
-            lacks.push(refused_at_once(facts, errno));
+            lacks.push(rejected_at_once(facts, errno));
         }
         Some((step, errno @ (ENOMEM | EMFILE | ENFILE))) => {
             lacks.push(MissingFeature::Resources { step, errno });
@@ -235,7 +235,7 @@ pub fn diagnose(facts: &MachineFacts) -> Vec<MissingFeature> {
 /// Returns the reason why not even a plain ring can be created. The sysctl is checked first,
 /// because it is a certain cause. ENOSYS proves that io_uring is missing only if there is no
 /// seccomp filter, which may return it as well.
-fn refused_at_once(facts: &MachineFacts, errno: i32) -> MissingFeature {
+fn rejected_at_once(facts: &MachineFacts, errno: i32) -> MissingFeature {
     if facts.disabled > 0 && errno == EPERM {
         return MissingFeature::DisabledBySysctl(facts.disabled);
     }
@@ -300,9 +300,9 @@ mod tests {
         }
     }
 
-    fn refused(step: RingStep, errno: i32) -> RingFacts {
+    fn rejected(step: RingStep, errno: i32) -> RingFacts {
         RingFacts {
-            refused: Some((step, errno)),
+            rejected: Some((step, errno)),
             missing: Vec::new(),
         }
     }
@@ -323,7 +323,7 @@ mod tests {
         for level in [1, 2] {
             let facts = MachineFacts {
                 disabled: level,
-                ring: refused(RingStep::Setup, EPERM),
+                ring: rejected(RingStep::Setup, EPERM),
                 ..sound()
             };
             let lack = only(&facts);
@@ -351,7 +351,7 @@ mod tests {
         for errno in [EPERM, ENOSYS, EACCES] {
             let facts = MachineFacts {
                 filtered: true,
-                ring: refused(RingStep::Setup, errno),
+                ring: rejected(RingStep::Setup, errno),
                 ..sound()
             };
             let text = only(&facts).to_string();
@@ -363,9 +363,9 @@ mod tests {
     #[test]
     fn without_seccomp_eperm_means_selinux_and_enosys_no_io_uring() {
         let mut facts = sound();
-        facts.ring = refused(RingStep::Setup, EPERM);
+        facts.ring = rejected(RingStep::Setup, EPERM);
         assert!(only(&facts).to_string().contains("SELinux"));
-        facts.ring = refused(RingStep::Setup, ENOSYS);
+        facts.ring = rejected(RingStep::Setup, ENOSYS);
         assert_eq!(only(&facts), MissingFeature::NotBuilt);
     }
 
@@ -373,7 +373,7 @@ mod tests {
     fn old_kernel_is_reported_with_its_missing_features() {
         let facts = MachineFacts {
             release: "6.1.0-28-amd64".to_owned(),
-            ring: refused(RingStep::SetupFlags, 22),
+            ring: rejected(RingStep::SetupFlags, 22),
             ..sound()
         };
         let text = only(&facts).to_string();
@@ -395,7 +395,7 @@ mod tests {
         let facts = MachineFacts {
             memlock: Some(64 * 1024),
             disabled: 2,
-            ring: refused(RingStep::Setup, EPERM),
+            ring: rejected(RingStep::Setup, EPERM),
             ..sound()
         };
         let lacks = diagnose(&facts);
@@ -414,7 +414,7 @@ mod tests {
     #[test]
     fn lack_of_memory_for_a_ring_is_not_blamed_on_the_kernel() {
         let facts = MachineFacts {
-            ring: refused(RingStep::BufferRing, ENOMEM),
+            ring: rejected(RingStep::BufferRing, ENOMEM),
             ..sound()
         };
         let lack = only(&facts);

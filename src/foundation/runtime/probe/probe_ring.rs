@@ -1,6 +1,6 @@
 //! Tests a ring by using it: setup with the workers' flags, the operations they use, a buffer ring,
 //! one multishot receive. Feature bits alone are not trusted, because filters and emulated kernels
-//! refuse what the bits promise.
+//! reject what the bits promise.
 //!
 //! `unsafe` is needed for two calls of the `io-uring` crate that hand memory to the kernel. That
 //! memory is leaked on purpose, once per process, because the kernel may still use it for a while
@@ -44,18 +44,18 @@ struct Provided {
     buffer: [u8; 64],
 }
 
-type Refused = (RingStep, io::Error);
+type Rejected = (RingStep, io::Error);
 
-/// Runs the steps until the kernel refuses one.
+/// Runs the steps until the kernel rejects one.
 pub(crate) fn try_ring() -> RingFacts {
     let mut facts = RingFacts::default();
     if let Err((step, error)) = steps(&mut facts.missing) {
-        facts.refused = Some((step, error.raw_os_error().unwrap_or(0)));
+        facts.rejected = Some((step, error.raw_os_error().unwrap_or(0)));
     }
     facts
 }
 
-fn steps(missing: &mut Vec<&'static str>) -> Result<(), Refused> {
+fn steps(missing: &mut Vec<&'static str>) -> Result<(), Rejected> {
     drop(IoUring::new(ENTRIES).map_err(|error| (RingStep::Setup, error))?);
     let mut ring = flagged_ring().map_err(|error| (RingStep::SetupFlags, error))?;
     features(&ring, missing);

@@ -2,7 +2,7 @@
 //!
 //! The first two are raised at start as far as the kernel allows, because the defaults (1,024
 //! descriptors in many shells) are for programs that do not hold a descriptor per client. A pure
-//! function decides what to request; the kernel may refuse it, so the limits in force are read
+//! function decides what to request; the kernel may reject it, so the limits in force are read
 //! back.
 
 use std::fs;

@@ -90,7 +90,7 @@ impl RingDriver {
     /// Creates a ring that listens for kicks, for the calling thread.
     ///
     /// # Errors
-    /// When the kernel refuses the ring or the registration of its buffers.
+    /// When the kernel rejects the ring or the registration of its buffers.
     pub fn new(kick: Kick) -> io::Result<RingDriver> {
         let mut ring = IoUring::builder()
             .setup_single_issuer()
@@ -297,11 +297,11 @@ impl Driver for RingDriver {
                 .build()
                 .flags(squeue::Flags::BUFFER_SELECT),
         };
-        self.push(entry, of_key(OP_RECEIVE, key));
+        self.push(entry, user_data_for(OP_RECEIVE, key));
     }
 
     fn cancel_receive(&mut self, key: Key) {
-        self.cancel(of_key(OP_RECEIVE, key));
+        self.cancel(user_data_for(OP_RECEIVE, key));
     }
 
     #[inline(always)]
@@ -318,7 +318,7 @@ impl Driver for RingDriver {
             .flags(flags)
             .build();
         self.sends.put(key.index(), segment);
-        self.push(entry, of_key(OP_SEND, key));
+        self.push(entry, user_data_for(OP_SEND, key));
     }
 
     fn expedite_completions(&mut self) {
@@ -326,7 +326,7 @@ impl Driver for RingDriver {
     }
 
     fn cancel_send(&mut self, key: Key) {
-        self.cancel(of_key(OP_SEND, key));
+        self.cancel(user_data_for(OP_SEND, key));
     }
 
     fn poll(&mut self, key: Key, fd: RawFd, readiness: Readiness) {
@@ -335,7 +335,7 @@ impl Driver for RingDriver {
             Readiness::Writable => (libc::POLLOUT, OP_POLL_OUT),
         };
         let entry = opcode::PollAdd::new(Fd(fd), mask as u32).build();
-        self.push(entry, of_key(operation, key));
+        self.push(entry, user_data_for(operation, key));
     }
 
     fn cancel_poll(&mut self, key: Key, readiness: Readiness) {
@@ -343,7 +343,7 @@ impl Driver for RingDriver {
             Readiness::Readable => OP_POLL_IN,
             Readiness::Writable => OP_POLL_OUT,
         };
-        self.cancel(of_key(operation, key));
+        self.cancel(user_data_for(operation, key));
     }
 
     fn close(&mut self, fd: OwnedFd) {
@@ -435,7 +435,7 @@ fn user_data(operation: u8, number: u64) -> u64 {
     u64::from(operation) << 56 | number
 }
 
-fn of_key(operation: u8, key: Key) -> u64 {
+fn user_data_for(operation: u8, key: Key) -> u64 {
     user_data(operation, key.bits())
 }
 

@@ -15,13 +15,13 @@ use weir_base::epoch::Epoch;
 use weir_base::log_template::LogTemplate;
 
 use crate::access_log::batch::Batch;
-use crate::access_log::frame::RecordTexts;
+use crate::access_log::frame::RecordStrings;
 use crate::access_log::line_buffer::{LineBuffer, Put, put_client, put_ip};
 use crate::access_log::names::LogNames;
 use crate::access_log::timestamp::Timestamp;
 use crate::access_log::{AccessRecord, escape, httplog, template};
 
-/// Maximum length of a line without names and texts: keys, numbers, times, and an address.
+/// Maximum length of a line without names and strings: keys, numbers, times, and an address.
 const FIXED_BYTES_MAX: usize = 800;
 
 #[derive(Clone, Debug, PartialEq, Eq, IntoStaticStr)]
@@ -69,20 +69,20 @@ impl LineWriter {
         out: &mut Batch,
         names: &LogNames,
         record: &AccessRecord,
-        texts: &RecordTexts<'_>,
+        strings: &RecordStrings<'_>,
     ) {
         if let LineFormat::Template(template) = &self.format {
             self.line.clear();
             let line = &mut self.line;
             let stamp = &mut self.stamp;
-            template::write(line, template, stamp, names, record, texts);
+            template::write(line, template, stamp, names, record, strings);
             return out.add(self.line.len(), |out| out.put(&self.line));
         }
-        let most = line_bytes_max(names, record, texts);
+        let most = line_bytes_max(names, record, strings);
         out.add(most, |out| match self.format {
-            LineFormat::Combined => self.combined(out, record, texts),
-            LineFormat::Httplog => httplog::write(out, &mut self.stamp, names, record, texts),
-            LineFormat::Json | LineFormat::Template(_) => self.json(out, names, record, texts),
+            LineFormat::Combined => self.combined(out, record, strings),
+            LineFormat::Httplog => httplog::write(out, &mut self.stamp, names, record, strings),
+            LineFormat::Json | LineFormat::Template(_) => self.json(out, names, record, strings),
         });
     }
 
@@ -90,17 +90,17 @@ impl LineWriter {
         &mut self,
         out: &mut LineBuffer<'_>,
         record: &AccessRecord,
-        texts: &RecordTexts<'_>,
+        strings: &RecordStrings<'_>,
     ) {
         put_client(out, record.client.ip());
-        if texts.user.is_empty() {
+        if strings.user.is_empty() {
             out.put(b" - - [");
         } else {
-            combined_user(out, texts.user);
+            combined_user(out, strings.user);
         }
         out.put(self.stamp.combined(record.ended_unix_micros));
         out.put(b"] \"");
-        request_line(out, record, texts, b"-");
+        request_line(out, record, strings, b"-");
         out.put(b"\" ");
         if record.status == 0 {
             out.put(b"-");
@@ -109,8 +109,8 @@ impl LineWriter {
         }
         out.put(b" ");
         number(out, record.body_bytes_sent);
-        combined_quoted(out, texts.referer);
-        combined_quoted(out, texts.user_agent);
+        combined_quoted(out, strings.referer);
+        combined_quoted(out, strings.user_agent);
         out.put(b"\n");
     }
 
@@ -119,7 +119,7 @@ impl LineWriter {
         out: &mut LineBuffer<'_>,
         names: &LogNames,
         record: &AccessRecord,
-        texts: &RecordTexts<'_>,
+        strings: &RecordStrings<'_>,
     ) {
         let mut digits = [0; 16];
         out.put(b"{\"time\":\"");
@@ -128,14 +128,14 @@ impl LineWriter {
         padded(out, record.ended_unix_micros % 1_000_000 / 1000);
         out.put(b"Z\"");
         out.put(names.listener_json(record.listener));
-        json_text(out, b",\"route\":\"", texts.route);
-        json_text(out, b",\"shard\":\"", texts.shard);
+        json_text(out, b",\"route\":\"", strings.route);
+        json_text(out, b",\"shard\":\"", strings.shard);
         out.put(b",\"client\":\"");
         address(out, record.client);
         out.put(b"\"");
-        json_text(out, b",\"method\":\"", texts.method);
-        json_text(out, b",\"target\":\"", texts.target);
-        json_text(out, b",\"host\":\"", texts.host);
+        json_text(out, b",\"method\":\"", strings.method);
+        json_text(out, b",\"target\":\"", strings.target);
+        json_text(out, b",\"host\":\"", strings.host);
         json_text(out, b",\"protocol\":\"", record.protocol().as_bytes());
         if let Some(suite) = record.tls {
             json_text(out, b",\"tls_version\":\"", suite.version().as_bytes());
@@ -168,14 +168,18 @@ impl LineWriter {
         if let Some(fault) = record.fault {
             json_text(out, b",\"fault\":\"", fault.name().as_bytes());
         }
-        json_text(out, b",\"rejection\":\"", texts.refusal);
-        let id = record.request_id(texts, &mut digits);
+        json_text(out, b",\"rejection\":\"", strings.rejection);
+        let id = record.request_id(strings, &mut digits);
         json_text(out, b",\"request_id\":\"", id);
-        json_text(out, b",\"user\":\"", texts.user);
-        json_text(out, b",\"user_agent\":\"", texts.user_agent);
-        json_text(out, b",\"referer\":\"", texts.referer);
-        json_text(out, b",\"client_subject\":\"", texts.client_subject);
-        json_text(out, b",\"client_fingerprint\":\"", texts.client_fingerprint);
+        json_text(out, b",\"user\":\"", strings.user);
+        json_text(out, b",\"user_agent\":\"", strings.user_agent);
+        json_text(out, b",\"referer\":\"", strings.referer);
+        json_text(out, b",\"client_subject\":\"", strings.client_subject);
+        json_text(
+            out,
+            b",\"client_fingerprint\":\"",
+            strings.client_fingerprint,
+        );
         out.put(b"}\n");
     }
 }
@@ -184,14 +188,14 @@ impl LineWriter {
 pub(super) fn request_line(
     out: &mut LineBuffer<'_>,
     record: &AccessRecord,
-    texts: &RecordTexts<'_>,
+    strings: &RecordStrings<'_>,
     absent: &[u8],
 ) {
-    if texts.method.is_empty() {
+    if strings.method.is_empty() {
         return out.put(absent);
     }
-    escape::combined(out, texts.method);
-    for part in [texts.target, record.protocol().as_bytes()] {
+    escape::combined(out, strings.method);
+    for part in [strings.target, record.protocol().as_bytes()] {
         if !part.is_empty() {
             out.put(b" ");
             escape::combined(out, part);
@@ -226,13 +230,13 @@ fn combined_quoted(out: &mut LineBuffer<'_>, text: &[u8]) {
 /// Returns the maximum length of a line in any format: JSON has the longest escapes, and `httplog`
 /// may contain the name of the listener twice.
 #[inline]
-fn line_bytes_max(names: &LogNames, record: &AccessRecord, texts: &RecordTexts<'_>) -> usize {
+fn line_bytes_max(names: &LogNames, record: &AccessRecord, strings: &RecordStrings<'_>) -> usize {
     let backend = record
         .backend
         .map_or(&b""[..], |slot| names.backend_json(slot));
     let names = 2 * names.listener_json(record.listener).len() + backend.len();
-    let length: usize = texts.all().iter().map(|text| text.len()).sum();
-    let length = length + texts.refusal.len();
+    let length: usize = strings.all().iter().map(|text| text.len()).sum();
+    let length = length + strings.rejection.len();
     FIXED_BYTES_MAX + names + escape::JSON_BYTES_PER_BYTE_MAX * length
 }
 

@@ -1,4 +1,4 @@
-//! The binary form of a record in its ring: a header of fixed size, then the texts.
+//! The binary form of a record in its ring: a header of fixed size, then the strings.
 //!
 //! It never leaves the process, so it has no version and no checksum; it is little-endian only so
 //! that the same bytes mean the same in every test. The first four bytes are the length of the
@@ -38,12 +38,12 @@ const FLAGS_HTTP3: u8 = FLAG_HTTP10 | FLAG_HTTP2;
 const READS_LINE: u8 = 1;
 const READS_SPANS: u8 = 2;
 
-/// Number of texts in a record.
-pub(super) const TEXTS: usize = 13;
+/// Number of strings in a record.
+pub(super) const STRINGS: usize = 13;
 
-/// The texts of a record; empty where the request had none.
+/// The strings of a record; empty where the request had none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RecordTexts<'a> {
+pub struct RecordStrings<'a> {
     /// Request method; empty for TCP.
     pub method: &'a [u8],
     /// Request target as received.
@@ -73,20 +73,20 @@ pub struct RecordTexts<'a> {
     pub captured: &'a [u8],
     /// Why the request, the response or the connection was refused. Records of successful requests
     /// have no room for it.
-    pub refusal: &'a [u8],
+    pub rejection: &'a [u8],
 }
 
-impl<'a> RecordTexts<'a> {
-    /// Returns all texts but `refusal`, in the order in which a record has them.
+impl<'a> RecordStrings<'a> {
+    /// Returns all strings but `rejection`, in the order in which a record has them.
     #[inline]
-    pub(super) fn all(mut self) -> [&'a [u8]; TEXTS] {
+    pub(super) fn all(mut self) -> [&'a [u8]; STRINGS] {
         self.all_mut().map(|text| *text)
     }
 
-    /// Returns references to all texts but `refusal`, in the order in which a record has them.
+    /// Returns references to all strings but `rejection`, in the order in which a record has them.
     #[inline]
-    fn all_mut(&mut self) -> [&mut &'a [u8]; TEXTS] {
-        let RecordTexts {
+    fn all_mut(&mut self) -> [&mut &'a [u8]; STRINGS] {
+        let RecordStrings {
             method,
             target,
             host,
@@ -100,7 +100,7 @@ impl<'a> RecordTexts<'a> {
             user,
             request_id,
             captured,
-            refusal: _,
+            rejection: _,
         } = self;
         [
             method,
@@ -195,8 +195,8 @@ fn encode_flags(record: &AccessRecord) -> u8 {
 
 /// Decodes `bytes`, which must be exactly one record; returns `None` if they are not valid.
 #[must_use]
-fn decode(bytes: &[u8]) -> Option<(AccessRecord, RecordTexts<'_>)> {
-    let (h, texts) = bytes.split_first_chunk::<HEADER_BYTES>()?;
+fn decode(bytes: &[u8]) -> Option<(AccessRecord, RecordStrings<'_>)> {
+    let (h, strings) = bytes.split_first_chunk::<HEADER_BYTES>()?;
     let bits = u128::from_le_bytes(array(h, 24));
     let ip = if h[16] & FLAG_IPV6 == 0 {
         IpAddr::V4(Ipv4Addr::from_bits(u32::try_from(bits).ok()?))
@@ -247,22 +247,22 @@ fn decode(bytes: &[u8]) -> Option<(AccessRecord, RecordTexts<'_>)> {
             moved: h[16] & FLAG_MOVED != 0,
         },
     };
-    Some((record, decode_texts(texts)?))
+    Some((record, decode_strings(strings)?))
 }
 
-/// Decodes the texts of a record, with their lengths before them.
-pub(super) fn decode_texts(bytes: &[u8]) -> Option<RecordTexts<'_>> {
-    let mut texts = RecordTexts::default();
+/// Decodes the strings of a record, with their lengths before them.
+pub(super) fn decode_strings(bytes: &[u8]) -> Option<RecordStrings<'_>> {
+    let mut strings = RecordStrings::default();
     if bytes.is_empty() {
-        return Some(texts);
+        return Some(strings);
     }
-    let (lengths, mut rest) = bytes.split_first_chunk::<{ 2 * TEXTS }>()?;
-    for (text, length) in texts.all_mut().into_iter().zip(lengths.as_chunks().0) {
+    let (lengths, mut rest) = bytes.split_first_chunk::<{ 2 * STRINGS }>()?;
+    for (text, length) in strings.all_mut().into_iter().zip(lengths.as_chunks().0) {
         let length = usize::from(u16::from_le_bytes(*length));
         (*text, rest) = rest.split_at_checked(length)?;
     }
-    texts.refusal = rest;
-    Some(texts)
+    strings.rejection = rest;
+    Some(strings)
 }
 
 fn array<const N: usize>(header: &[u8; HEADER_BYTES], from: usize) -> [u8; N] {
@@ -298,7 +298,7 @@ impl RecordReader {
     /// bug.
     pub fn drain(
         &mut self,
-        mut each: impl FnMut(&AccessRecord, &RecordTexts<'_>) -> bool,
+        mut each: impl FnMut(&AccessRecord, &RecordStrings<'_>) -> bool,
     ) -> usize {
         let mut unreadable = 0;
         let Ok(chunk) = self.ring.read_chunk(self.ring.slots()) else {
@@ -326,8 +326,8 @@ impl RecordReader {
             let record = decode(part(first, second, taken, length, &mut self.joined));
             taken += length;
             match record {
-                Some((record, texts)) => {
-                    if !each(&record, &texts) {
+                Some((record, strings)) => {
+                    if !each(&record, &strings) {
                         break;
                     }
                 }

@@ -11,7 +11,7 @@
 use weir_base::fault::Fault;
 
 use crate::access_log::format::{address, number, padded, request_line};
-use crate::access_log::frame::RecordTexts;
+use crate::access_log::frame::RecordStrings;
 use crate::access_log::line_buffer::{LineBuffer, Put};
 use crate::access_log::names::LogNames;
 use crate::access_log::termination::letters;
@@ -23,7 +23,7 @@ pub(super) fn write(
     stamp: &mut Timestamp,
     names: &LogNames,
     record: &AccessRecord,
-    texts: &RecordTexts<'_>,
+    strings: &RecordStrings<'_>,
 ) {
     let is_http = record.status != 0;
     address(out, record.client);
@@ -40,7 +40,7 @@ pub(super) fn write(
     out.put(listener);
     if record.fault == Some(Fault::TlsFailed) {
         out.put(b"/1: SSL handshake failure (");
-        escape::combined(out, texts.refusal);
+        escape::combined(out, strings.rejection);
         return out.put(b")\n");
     }
     out.put(b" ");
@@ -69,7 +69,7 @@ pub(super) fn write(
     }
     counters(out, names, record);
     if is_http {
-        request(out, record, texts);
+        request(out, record, strings);
     }
     out.put(b"\n");
 }
@@ -107,9 +107,9 @@ fn counters(out: &mut LineBuffer<'_>, names: &LogNames, record: &AccessRecord) {
     let before = [b" ", b"/", b"/", b"/"];
     let values = [
         figures.connections,
-        figures.of_listener,
-        figures.of_group,
-        figures.of_backend,
+        figures.for_listener,
+        figures.for_group,
+        figures.for_backend,
     ];
     for (separator, value) in before.into_iter().zip(values) {
         out.put(separator);
@@ -126,11 +126,11 @@ fn counters(out: &mut LineBuffer<'_>, names: &LogNames, record: &AccessRecord) {
     number(out, figures.waiting);
 }
 
-fn request(out: &mut LineBuffer<'_>, record: &AccessRecord, texts: &RecordTexts<'_>) {
+fn request(out: &mut LineBuffer<'_>, record: &AccessRecord, strings: &RecordStrings<'_>) {
     out.put(b" \"");
     match record.reached {
         Reached::Head => out.put(b"<BADREQ>"),
-        _ => request_line(out, record, texts, b"<BADREQ>"),
+        _ => request_line(out, record, strings, b"<BADREQ>"),
     }
     out.put(b"\"");
 }

@@ -1,11 +1,11 @@
 //! The access log: a worker writes compact records into its own ring, a log thread formats them.
 //! Trace spans are made from the same records.
 //!
-//! The worker copies little: the texts when the head is parsed, then the whole record into the ring
-//! when the request ends. Listeners and backends are recorded as slots, whose names the log thread
-//! looks up; routes and shard rules have no slots and are recorded by name. A record that does not
-//! fit is dropped whole and counted: serving has priority over logging. Records of one worker stay
-//! in order; records of different workers may be slightly out of order.
+//! The worker copies little: the strings when the head is parsed, then the whole record into the
+//! ring when the request ends. Listeners and backends are recorded as slots, whose names the log
+//! thread looks up; routes and shard rules have no slots and are recorded by name. A record that
+//! does not fit is dropped whole and counted: serving has priority over logging. Records of one
+//! worker stay in order; records of different workers may be slightly out of order.
 
 pub mod batch;
 pub mod escape;
@@ -35,7 +35,7 @@ use weir_base::id::{BackendSlot, ListenerSlot, RouteSerial};
 use weir_base::log_template::CapturedHeaders;
 use weir_base::tls_suite::TlsSuite;
 
-use crate::access_log::frame::{RecordTexts, encode_header};
+use crate::access_log::frame::{RecordStrings, encode_header};
 use crate::access_log::record_builder::RecordBuilder;
 
 /// The numbers of one finished exchange (or one finished TCP connection: status 0).
@@ -97,10 +97,10 @@ impl AccessRecord {
     #[inline]
     pub(crate) fn request_id<'a>(
         &self,
-        texts: &RecordTexts<'a>,
+        strings: &RecordStrings<'a>,
         digits: &'a mut [u8; 16],
     ) -> &'a [u8] {
-        match (texts.request_id, self.request_number) {
+        match (strings.request_id, self.request_number) {
             (b"", 0) => b"",
             (b"", number) => {
                 *digits = hex::digits(number);
@@ -138,7 +138,7 @@ pub enum Reached {
     /// Connecting to the selected backend.
     Connect,
     /// Waiting for the backend's response.
-    Answer,
+    Response,
     /// Sending the response.
     Body,
     /// The response was sent completely, whether it came from a backend or from weir itself.
@@ -150,7 +150,7 @@ pub enum Reached {
 pub struct Readers {
     /// The access log.
     pub line: bool,
-    /// The trace collector: the trace context is among the texts.
+    /// The trace collector: the trace context is among the strings.
     pub spans: bool,
     /// The access log that gets the line.
     pub log: SiteLog,
@@ -299,9 +299,9 @@ impl AccessLogSender {
         }
     }
 
-    /// Queues one record, with the texts in `draft`, for the logs that receive it. Does not use
-    /// `line` of `record.readers`, but decides about it itself. If the ring is full, returns
-    /// false and queues nothing; the caller counts the loss.
+    /// Queues one record, with the strings in `draft`, for the logs that receive it. Does not use
+    /// `line` of `record.readers`, but decides about it itself. If the ring is full, returns false
+    /// and queues nothing; the caller counts the loss.
     #[must_use]
     #[inline]
     pub fn push(&mut self, record: &AccessRecord, draft: &mut RecordBuilder) -> bool {

@@ -14,11 +14,11 @@ pub struct InFlight {
     /// Client connections to all listeners.
     pub connections: u64,
     /// Client connections to this listener.
-    pub of_listener: u64,
+    pub for_listener: u64,
     /// Requests in flight in the group.
-    pub of_group: u64,
+    pub for_group: u64,
     /// Requests in flight at the backend.
-    pub of_backend: u64,
+    pub for_backend: u64,
     /// Requests in the group's queue.
     pub waiting: u64,
 }
@@ -134,7 +134,7 @@ fn set(names: &mut Vector<Arc<LoggedName>>, index: usize, name: LoggedName) {
     names.set(index, Arc::new(name));
 }
 
-/// Formats texts as members of a JSON object; leaves out empty ones.
+/// Formats strings as members of a JSON object; leaves out empty ones.
 fn json_members(members: &[(&str, &str)]) -> Box<[u8]> {
     let mut out = Vec::new();
     for (key, text) in members.iter().filter(|(_, text)| !text.is_empty()) {
@@ -145,7 +145,7 @@ fn json_members(members: &[(&str, &str)]) -> Box<[u8]> {
     out.into()
 }
 
-/// Joins texts with slashes.
+/// Joins strings with slashes.
 fn join_with_slashes(parts: &[&str]) -> Box<[u8]> {
     let mut out = Vec::new();
     for (place, part) in parts.iter().enumerate() {

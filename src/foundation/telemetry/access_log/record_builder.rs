@@ -1,18 +1,18 @@
-//! The log record of a request in progress: space for its numbers, followed by its texts.
+//! The log record of a request in progress: space for its numbers, followed by its strings.
 //!
-//! The bytes of a request are gone when its response ends, so its texts are copied when its head is
-//! parsed, and the numbers are added at the end. Both are then contiguous, and are copied into the
-//! ring together. A builder is reused for one request after the other.
+//! The bytes of a request are gone when its response ends, so its strings are copied when its head
+//! is parsed, and the numbers are added at the end. Both are then contiguous, and are copied into
+//! the ring together. A builder is reused for one request after the other.
 
 use weir_base::limits::LOG_TEXT_BYTES_MAX;
 use weir_base::log_template::CAPTURED_BYTES_MAX;
 
-use crate::access_log::frame::{HEADER_BYTES, RecordTexts, TEXTS, decode_texts};
+use crate::access_log::frame::{HEADER_BYTES, RecordStrings, STRINGS, decode_strings};
 
-/// Offset of the texts: after the numbers and the length of each text.
-const TEXTS_BEGIN: usize = HEADER_BYTES + 2 * TEXTS;
+/// Offset of the strings: after the numbers and the length of each text.
+const STRINGS_BEGIN: usize = HEADER_BYTES + 2 * STRINGS;
 
-/// Numbers and texts of one record, as [`super::frame::decode`] reads them.
+/// Numbers and strings of one record, as [`super::frame::decode`] reads them.
 #[derive(Debug, Default)]
 pub struct RecordBuilder {
     /// Never shortened, so that reused bytes need not be cleared.
@@ -21,17 +21,17 @@ pub struct RecordBuilder {
 }
 
 impl RecordBuilder {
-    /// Replaces the texts with those of a request, each cut at [`LOG_TEXT_BYTES_MAX`]. Its refusal
-    /// comes later, if at all.
+    /// Replaces the strings with those of a request, each cut at [`LOG_TEXT_BYTES_MAX`]. Its
+    /// rejection comes later, if at all.
     #[inline]
-    pub fn write(&mut self, texts: &RecordTexts<'_>) {
-        let texts = texts.all();
-        let most: usize = texts.iter().map(|text| text.len()).sum();
-        self.make_room(TEXTS_BEGIN + most.min(TEXTS * LOG_TEXT_BYTES_MAX));
-        let (head, room) = self.bytes.split_at_mut(TEXTS_BEGIN);
+    pub fn write(&mut self, strings: &RecordStrings<'_>) {
+        let strings = strings.all();
+        let most: usize = strings.iter().map(|text| text.len()).sum();
+        self.make_room(STRINGS_BEGIN + most.min(STRINGS * LOG_TEXT_BYTES_MAX));
+        let (head, room) = self.bytes.split_at_mut(STRINGS_BEGIN);
         let (lengths, _) = head[HEADER_BYTES..].as_chunks_mut();
         let mut used = 0;
-        for (place, text) in lengths.iter_mut().zip(texts) {
+        for (place, text) in lengths.iter_mut().zip(strings) {
             let length = text.len().min(LOG_TEXT_BYTES_MAX);
             // The length is at most LOG_TEXT_BYTES_MAX, which fits (asserted in frame.rs).
             *place = (length as u16).to_le_bytes();
@@ -40,13 +40,13 @@ impl RecordBuilder {
                 used += length;
             }
         }
-        self.used = TEXTS_BEGIN + used;
+        self.used = STRINGS_BEGIN + used;
     }
 
     /// Appends the value of a captured header to the last text, which contains all of them.
     pub fn capture(&mut self, value: &[u8]) {
-        const LENGTH_AT: usize = HEADER_BYTES + 2 * (TEXTS - 1);
-        if self.used < TEXTS_BEGIN {
+        const LENGTH_AT: usize = HEADER_BYTES + 2 * (STRINGS - 1);
+        if self.used < STRINGS_BEGIN {
             return;
         }
         let value = &value[..value.len().min(CAPTURED_BYTES_MAX)];
@@ -64,9 +64,9 @@ impl RecordBuilder {
     /// Appends why the request, the response or the connection was refused. No header can be
     /// captured after that.
     #[cold]
-    pub fn refuse(&mut self, why: &str) {
-        if self.used < TEXTS_BEGIN {
-            self.write(&RecordTexts::default());
+    pub fn reject(&mut self, why: &str) {
+        if self.used < STRINGS_BEGIN {
+            self.write(&RecordStrings::default());
         }
         let end = self.used + why.len();
         self.make_room(end);
@@ -74,14 +74,14 @@ impl RecordBuilder {
         self.used = end;
     }
 
-    /// Returns the texts so far.
+    /// Returns the strings so far.
     #[must_use]
-    pub fn texts(&self) -> RecordTexts<'_> {
-        let texts = self.bytes.get(HEADER_BYTES..self.used);
-        texts.and_then(decode_texts).unwrap_or_default()
+    pub fn strings(&self) -> RecordStrings<'_> {
+        let strings = self.bytes.get(HEADER_BYTES..self.used);
+        strings.and_then(decode_strings).unwrap_or_default()
     }
 
-    /// Removes the texts, and keeps the memory.
+    /// Removes the strings, and keeps the memory.
     pub fn clear(&mut self) {
         self.used = 0;
     }

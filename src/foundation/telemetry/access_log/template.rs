@@ -1,10 +1,10 @@
 //! Writes lines of a template. Values are escaped, so that no client can forge a line, or end a
-//! text that the template has in quotes. A value that a request does not have is written as `-`; in
-//! JSON as nothing within quotes, and as `null` elsewhere.
+//! string that the template has in quotes. A value that a request does not have is written as `-`;
+//! in JSON as nothing within quotes, and as `null` elsewhere.
 
 use weir_base::log_template::{LogPart, LogTemplate, LogValue};
 
-use crate::access_log::frame::RecordTexts;
+use crate::access_log::frame::RecordStrings;
 use crate::access_log::line_buffer::{Put, put_client};
 use crate::access_log::names::LogNames;
 use crate::access_log::termination::letters;
@@ -18,12 +18,12 @@ pub(super) fn write(
     stamp: &mut Timestamp,
     names: &LogNames,
     record: &AccessRecord,
-    texts: &RecordTexts<'_>,
+    strings: &RecordStrings<'_>,
 ) {
     let is_json = template.is_json();
     let captured = template.captured();
-    let mut request_headers = Values(texts.captured);
-    let mut response_headers = Values(texts.captured);
+    let mut request_headers = Values(strings.captured);
+    let mut response_headers = Values(strings.captured);
     for _ in &captured.request {
         response_headers.next();
     }
@@ -51,7 +51,7 @@ pub(super) fn write(
             }
             LogPart::Value(value) => match number(*value, record) {
                 Some(number) => out.put_number(number),
-                None => match text_value(*value, names, record, texts) {
+                None => match text_value(*value, names, record, strings) {
                     value if value.is_empty() && is_json && !is_quoted => out.put(b"null"),
                     value => put_text(out, &value, is_json),
                 },
@@ -100,41 +100,41 @@ fn number(value: LogValue, record: &AccessRecord) -> Option<u64> {
     }
 }
 
-/// Returns a value that is a text; empty if the request does not have it.
+/// Returns a value that is a string; empty if the request does not have it.
 fn text_value(
     value: LogValue,
     names: &LogNames,
     record: &AccessRecord,
-    texts: &RecordTexts<'_>,
+    strings: &RecordStrings<'_>,
 ) -> Vec<u8> {
     let text = match value {
         LogValue::Backend => record.backend.and_then(|slot| names.backend(slot)),
         LogValue::Fault => record.fault.map(|fault| fault.name().as_bytes()),
-        LogValue::Host => Some(texts.host),
+        LogValue::Host => Some(strings.host),
         LogValue::Listener => names.listener(record.listener),
-        LogValue::Method => Some(texts.method),
+        LogValue::Method => Some(strings.method),
         LogValue::Protocol => Some(record.protocol().as_bytes()),
-        LogValue::Rejection => Some(texts.refusal),
-        LogValue::Route => Some(texts.route),
-        LogValue::Shard => Some(texts.shard),
-        LogValue::Target => Some(texts.target),
+        LogValue::Rejection => Some(strings.rejection),
+        LogValue::Route => Some(strings.route),
+        LogValue::Shard => Some(strings.shard),
+        LogValue::Target => Some(strings.target),
         LogValue::TlsCipher => record.tls.map(|suite| suite.name().as_bytes()),
         LogValue::TlsVersion => record.tls.map(|suite| suite.version().as_bytes()),
-        LogValue::User => Some(texts.user),
+        LogValue::User => Some(strings.user),
         LogValue::ClientAddress => {
             let mut address = Vec::new();
             put_client(&mut address, record.client.ip());
             return address;
         }
         LogValue::Request => {
-            let mut parts = vec![texts.method, texts.target, record.protocol().as_bytes()];
+            let mut parts = vec![strings.method, strings.target, record.protocol().as_bytes()];
             parts.retain(|part| !part.is_empty());
-            return match texts.method {
+            return match strings.method {
                 b"" => Vec::new(),
                 _ => parts.join(&b' '),
             };
         }
-        LogValue::RequestId => return record.request_id(texts, &mut [0; 16]).to_vec(),
+        LogValue::RequestId => return record.request_id(strings, &mut [0; 16]).to_vec(),
         LogValue::Termination => return letters(record).to_vec(),
         _ => None,
     };

@@ -49,7 +49,7 @@ fn state(record: &AccessRecord) -> u8 {
         (_, Some(Fault::NoBackend | Fault::BreakerOpen | Fault::BreakerOverflow)) => b'C',
         (Reached::Head | Reached::Route, _) => b'R',
         (Reached::Connect, _) => b'C',
-        (Reached::Answer, _) => b'H',
+        (Reached::Response, _) => b'H',
         (Reached::Body, _) => b'D',
     }
 }

@@ -11,7 +11,7 @@ use weir_base::limits::LOG_TEXT_BYTES_MAX;
 use self::example::record;
 use super::batch::Batch;
 use super::format::{LineFormat, LineWriter};
-use super::frame::{HEADER_BYTES, RecordReader, RecordTexts};
+use super::frame::{HEADER_BYTES, RecordReader, RecordStrings};
 use super::names::LogNames;
 use super::*;
 
@@ -34,7 +34,7 @@ fn names() -> LogNames {
     )
 }
 
-const TEXTS: RecordTexts<'static> = RecordTexts {
+const STRINGS: RecordStrings<'static> = RecordStrings {
     method: b"GET",
     target: b"/a?b=c",
     host: b"example.org",
@@ -48,34 +48,34 @@ const TEXTS: RecordTexts<'static> = RecordTexts {
     user: b"",
     request_id: b"",
     captured: b"",
-    refusal: b"",
+    rejection: b"",
 };
 
-fn draft(texts: &RecordTexts<'_>) -> RecordBuilder {
+fn draft(strings: &RecordStrings<'_>) -> RecordBuilder {
     let mut draft = RecordBuilder::default();
-    draft.write(texts);
+    draft.write(strings);
     draft
 }
 
-fn line(format: LineFormat, record: &AccessRecord, texts: &RecordTexts<'_>) -> String {
-    line_of(&names(), format, record, texts)
+fn line(format: LineFormat, record: &AccessRecord, strings: &RecordStrings<'_>) -> String {
+    line_of(&names(), format, record, strings)
 }
 
 fn line_of(
     names: &LogNames,
     format: LineFormat,
     record: &AccessRecord,
-    texts: &RecordTexts<'_>,
+    strings: &RecordStrings<'_>,
 ) -> String {
     let mut batch = Batch::new(0);
-    LineWriter::new(format).write(&mut batch, names, record, texts);
+    LineWriter::new(format).write(&mut batch, names, record, strings);
     String::from_utf8(batch.bytes().to_vec()).unwrap()
 }
 
 #[test]
 fn combined_lines_equal_those_of_apache_and_nginx() {
     assert_eq!(
-        line(LineFormat::Combined, &record(), &TEXTS),
+        line(LineFormat::Combined, &record(), &STRINGS),
         "192.0.2.7 - - [28/Jul/2025:10:53:20 +0000] \"GET /a?b=c HTTP/1.1\" 200 1000 \
          \"-\" \"curl/8\"\n"
     );
@@ -85,27 +85,27 @@ fn combined_lines_equal_those_of_apache_and_nginx() {
         ..record()
     };
     assert_eq!(
-        line(LineFormat::Combined, &tcp, &RecordTexts::default()),
+        line(LineFormat::Combined, &tcp, &RecordStrings::default()),
         "2001:db8::1 - - [28/Jul/2025:10:53:20 +0000] \"-\" - 1000 \"-\" \"-\"\n"
     );
 }
 
 #[test]
 fn user_is_one_field_whatever_its_name() {
-    let texts = RecordTexts {
+    let strings = RecordStrings {
         user: b"ann \"b\"",
-        ..TEXTS
+        ..STRINGS
     };
-    let combined = line(LineFormat::Combined, &record(), &texts);
+    let combined = line(LineFormat::Combined, &record(), &strings);
     assert!(combined.starts_with(r#"192.0.2.7 - ann\x20\"b\" [28/Jul"#));
-    let json = line(LineFormat::Json, &record(), &texts);
+    let json = line(LineFormat::Json, &record(), &strings);
     assert!(json.contains(r#","user":"ann \"b\"","#), "{json}");
 }
 
 #[test]
 fn json_line_has_every_field_that_has_a_value() {
     assert_eq!(
-        line(LineFormat::Json, &record(), &TEXTS),
+        line(LineFormat::Json, &record(), &STRINGS),
         "{\"time\":\"2025-07-28T10:53:20.123Z\",\"listener\":\"web\",\
          \"route\":\"api\",\"shard\":\"by-tenant\",\
          \"client\":\"192.0.2.7:4711\",\"method\":\"GET\",\"target\":\"/a?b=c\",\
@@ -115,16 +115,16 @@ fn json_line_has_every_field_that_has_a_value() {
          \"backend\":\"10.0.0.2:80\",\"epoch\":7,\
          \"retries\":1,\"request_id\":\"0000000000000abc\",\"user_agent\":\"curl/8\"}\n"
     );
-    let named = RecordTexts {
+    let named = RecordStrings {
         request_id: b"of-a-proxy",
-        ..TEXTS
+        ..STRINGS
     };
     let mut sticky = record();
     sticky.reason = SelectionReason::Sticky;
     let logged = line(LineFormat::Json, &sticky, &named);
     assert!(logged.contains("\"request_id\":\"of-a-proxy\""), "{logged}");
     assert!(logged.contains("\"chosen_by\":\"sticky\""), "{logged}");
-    let refused = AccessRecord {
+    let rejected = AccessRecord {
         backend: None,
         status: 0,
         fault: Some(Fault::ConnectFailed),
@@ -134,7 +134,7 @@ fn json_line_has_every_field_that_has_a_value() {
         ..record()
     };
     assert_eq!(
-        line(LineFormat::Json, &refused, &RecordTexts::default()),
+        line(LineFormat::Json, &rejected, &RecordStrings::default()),
         "{\"time\":\"2025-07-28T10:53:20.123Z\",\"client\":\"[::1]:9\",\
          \"bytes_received\":321,\"bytes_sent\":1234,\"duration_ms\":12.045,\"epoch\":7,\
          \"retries\":1,\"fault\":\"connect_failed\"}\n"
@@ -142,15 +142,15 @@ fn json_line_has_every_field_that_has_a_value() {
 }
 
 #[test]
-fn line_of_a_refused_client_has_the_reason_and_what_it_has_sent() {
-    let mut draft = draft(&RecordTexts {
+fn line_of_a_rejected_client_has_the_reason_and_what_it_has_sent() {
+    let mut draft = draft(&RecordStrings {
         method: b"GET",
         target: b"/\"",
         host: b"example.org",
-        ..RecordTexts::default()
+        ..RecordStrings::default()
     });
-    draft.refuse("host-repeated");
-    let refused = AccessRecord {
+    draft.reject("host-repeated");
+    let rejected = AccessRecord {
         backend: None,
         status: 400,
         fault: Some(Fault::ClientBadRequest),
@@ -159,9 +159,9 @@ fn line_of_a_refused_client_has_the_reason_and_what_it_has_sent() {
         ..record()
     };
     let (producer, consumer) = RingBuffer::new(1 << 16);
-    assert!(AccessLogSender::new(producer, EVERY).push(&refused, &mut draft));
-    RecordReader::new(consumer).drain(|record, texts| {
-        let json = line(LineFormat::Json, record, texts);
+    assert!(AccessLogSender::new(producer, EVERY).push(&rejected, &mut draft));
+    RecordReader::new(consumer).drain(|record, strings| {
+        let json = line(LineFormat::Json, record, strings);
         for part in [
             r#""method":"GET","target":"/\"","host":"example.org","tls_version":"TLSv1.3","#,
             r#""fault":"client_bad_request","rejection":"host-repeated","#,
@@ -169,41 +169,41 @@ fn line_of_a_refused_client_has_the_reason_and_what_it_has_sent() {
             assert!(json.contains(part), "{json}");
         }
         // The version of HTTP is unknown.
-        let combined = line(LineFormat::Combined, record, texts);
+        let combined = line(LineFormat::Combined, record, strings);
         assert!(combined.contains(r#""GET /\"" 400"#), "{combined}");
         true
     });
 }
 
 #[test]
-fn refusal_is_logged_without_other_texts() {
+fn rejection_is_logged_without_other_strings() {
     let mut draft = RecordBuilder::default();
-    draft.refuse("late");
-    assert_eq!(draft.texts().refusal, b"late");
-    assert_eq!(draft.texts().method, b"");
+    draft.reject("late");
+    assert_eq!(draft.strings().rejection, b"late");
+    assert_eq!(draft.strings().method, b"");
 }
 
 #[test]
 fn record_that_does_not_fit_into_the_ring_is_dropped_whole() {
-    let (producer, consumer) = RingBuffer::new(2 * draft(&TEXTS).len() + 40);
+    let (producer, consumer) = RingBuffer::new(2 * draft(&STRINGS).len() + 40);
     let mut sender = AccessLogSender::new(producer, EVERY);
     let mut reader = RecordReader::new(consumer);
-    let mut texts = draft(&TEXTS);
-    assert!(sender.push(&record(), &mut texts));
-    assert!(sender.push(&record(), &mut texts));
-    assert!(!sender.push(&record(), &mut texts));
+    let mut strings = draft(&STRINGS);
+    assert!(sender.push(&record(), &mut strings));
+    assert!(sender.push(&record(), &mut strings));
+    assert!(!sender.push(&record(), &mut strings));
     assert!(!sender.push(&record(), &mut RecordBuilder::default()));
     let mut seen = 0;
     assert_eq!(
-        reader.drain(|got, texts| {
-            assert_eq!((got, texts), (&as_line(record()), &TEXTS));
+        reader.drain(|got, strings| {
+            assert_eq!((got, strings), (&as_line(record()), &STRINGS));
             seen += 1;
             true
         }),
         0
     );
     assert_eq!(seen, 2);
-    assert!(sender.push(&record(), &mut texts));
+    assert!(sender.push(&record(), &mut strings));
 }
 
 #[test]
@@ -228,12 +228,12 @@ fn reader_continues_where_it_stopped() {
 }
 
 #[test]
-fn long_texts_are_cut() {
+fn long_strings_are_cut() {
     let long = vec![b'a'; 3 * LOG_TEXT_BYTES_MAX];
-    let cut = draft(&RecordTexts {
+    let cut = draft(&RecordStrings {
         method: b"GET",
         target: &long,
-        ..RecordTexts::default()
+        ..RecordStrings::default()
     });
     assert_eq!(cut.len(), HEADER_BYTES + 13 * 2 + 3 + LOG_TEXT_BYTES_MAX);
 }
@@ -242,21 +242,21 @@ fn long_texts_are_cut() {
 fn reused_builder_keeps_nothing_of_the_previous_request() {
     let (producer, consumer) = RingBuffer::new(1 << 16);
     let mut sender = AccessLogSender::new(producer, EVERY);
-    let other = RecordTexts {
+    let other = RecordStrings {
         target: b"/",
         user_agent: b"",
         route: b"",
-        ..TEXTS
+        ..STRINGS
     };
-    let mut draft = draft(&TEXTS);
+    let mut draft = draft(&STRINGS);
     assert!(sender.push(&record(), &mut draft));
     draft.write(&other);
     assert!(sender.push(&record(), &mut draft));
     draft.clear();
     assert!(sender.push(&record(), &mut draft));
-    let mut wanted = vec![RecordTexts::default(), other, TEXTS];
-    RecordReader::new(consumer).drain(|_, texts| {
-        assert_eq!(Some(*texts), wanted.pop());
+    let mut wanted = vec![RecordStrings::default(), other, STRINGS];
+    RecordReader::new(consumer).drain(|_, strings| {
+        assert_eq!(Some(*strings), wanted.pop());
         true
     });
     assert!(wanted.is_empty());
@@ -292,29 +292,29 @@ proptest! {
     fn client_text_cannot_forge_a_line_and_json_preserves_its_bytes(
         (method, target, host, user_agent, referer) in (bytes(), bytes(), bytes(), bytes(), bytes())
     ) {
-        let texts = RecordTexts {
+        let strings = RecordStrings {
             method: &method,
             target: &target,
             host: &host,
             user_agent: &user_agent,
             referer: &referer,
-            ..TEXTS
+            ..STRINGS
         };
         for format in [LineFormat::Combined, LineFormat::Httplog, LineFormat::Json] {
-            let line = line(format, &record(), &texts);
+            let line = line(format, &record(), &strings);
             prop_assert_eq!(line.matches('\n').count(), 1);
             let printable = |byte: &u8| (0x20..0x7f).contains(byte);
             prop_assert!(line.trim_end().as_bytes().iter().all(printable));
         }
         let json: serde_json::Value =
-            serde_json::from_str(&line(LineFormat::Json, &record(), &texts)).unwrap();
+            serde_json::from_str(&line(LineFormat::Json, &record(), &strings)).unwrap();
         for (key, text) in [("target", &target), ("user_agent", &user_agent), ("host", &host)] {
             let logged = json.get(key).map_or("", |value| value.as_str().unwrap());
             let bytes: Vec<u8> = logged.chars().map(|c| u8::try_from(c).unwrap()).collect();
             prop_assert_eq!(&bytes, text);
         }
         // In the combined format a quote is a delimiter exactly when no backslash escapes it.
-        let line = line(LineFormat::Combined, &record(), &texts);
+        let line = line(LineFormat::Combined, &record(), &strings);
         let mut quotes = 0;
         let mut chars = line.chars();
         while let Some(c) = chars.next() {
@@ -353,11 +353,11 @@ proptest! {
                 ..record()
             };
             let target = vec![b'x'; size];
-            let mut draft = draft(&RecordTexts { target: &target, ..TEXTS });
+            let mut draft = draft(&RecordStrings { target: &target, ..STRINGS });
             while !sender.push(&record, &mut draft) {
-                reader.drain(|got, texts| {
+                reader.drain(|got, strings| {
                     let (record, size) = wanted.pop_front().unwrap();
-                    assert_eq!((got, texts.target.len()), (&record, size));
+                    assert_eq!((got, strings.target.len()), (&record, size));
                     true
                 });
             }
@@ -382,7 +382,7 @@ fn sampling_keeps_one_of_n_records_and_every_failure() {
             fault: (number == 8).then_some(Fault::Overload),
             ..record()
         };
-        assert!(sender.push(&record, &mut draft(&TEXTS)));
+        assert!(sender.push(&record, &mut draft(&STRINGS)));
     }
     let mut kept = Vec::new();
     RecordReader::new(consumer).drain(|record, _| {
@@ -429,7 +429,7 @@ fn template_has_values_and_captured_headers() {
         let text = "".into();
         LineFormat::Template(Arc::new(LogTemplate { parts, text }))
     };
-    let mut draft = draft(&TEXTS);
+    let mut draft = draft(&STRINGS);
     let long = "x".repeat(2000);
     for value in ["de\n", &long, "", "cache"] {
         draft.capture(value.as_bytes());
@@ -461,12 +461,12 @@ fn template_has_values_and_captured_headers() {
         value("fault"),
         text("}"),
     ]);
-    RecordReader::new(consumer).drain(|record, texts| {
+    RecordReader::new(consumer).drain(|record, strings| {
         let cut = "x".repeat(510);
         let expected = format!("192.0.2.7 200 cache de\\x0a \"GET /a?b=c HTTP/1.1\" -{cut}-\n");
-        assert_eq!(line(plain.clone(), record, texts), expected);
+        assert_eq!(line(plain.clone(), record, strings), expected);
         let expected = "{\"at\":\"2025-07-28T10:53:20.123Z\",\"l\":\"de\\u000a\",\"fault\":null}\n";
-        assert_eq!(line(json.clone(), record, texts), expected);
+        assert_eq!(line(json.clone(), record, strings), expected);
         true
     });
 }

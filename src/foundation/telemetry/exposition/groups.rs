@@ -33,7 +33,7 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
         /// Requests and connections that found no room in the queue or waited too long, by
         /// priority.
         Counter "weir_group_queue_rejected_total" =>
-            counts(page, groups, "priority", |facts| &facts.refused);
+            counts(page, groups, "priority", |facts| &facts.rejected);
         /// The automatic limit on requests in flight, for all nodes together; 0 while there is
         /// none.
         Gauge "weir_group_auto_limit" => values(page, groups, |facts| {

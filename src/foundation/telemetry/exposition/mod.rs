@@ -95,12 +95,12 @@ pub struct GroupFacts {
     pub breaker: u8,
     /// The number of times that each limit was reached, by name.
     pub overflows: Vec<(&'static str, u64)>,
-    /// Present use of each limit, by its name.
+    /// Current use of each limit, by its name.
     pub in_use: Vec<(&'static str, u64)>,
     /// The most requests in flight that the limits of the group and its backends permit.
     pub limit: Option<u32>,
-    /// Requests that the queue has refused, by priority.
-    pub refused: Vec<(&'static str, u64)>,
+    /// Requests that the queue has rejected, by priority.
+    pub rejected: Vec<(&'static str, u64)>,
     /// The counters of the policy `prefix`, if the group uses it.
     pub prefixes: Option<PerWorker<PrefixStats>>,
 }

@@ -31,7 +31,7 @@ pub(super) fn node(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
         Counter "weir_backends_file_failures_total" => page.value(control.file_failures.read());
         /// Backends left out because of their addresses: those of weir's own interfaces, and unix
         /// sockets that a shared store or a backends file lists.
-        Counter "weir_backends_rejected_total" => page.value(control.refused_backends.read());
+        Counter "weir_backends_rejected_total" => page.value(control.rejected_backends.read());
     }
     health(page, &control.health);
     metrics! { page;

@@ -43,7 +43,7 @@ pub(super) fn requests(
     for (labels, backends) in backends {
         for worker in backends.iter().flat_map(|facts| facts.stats.iter()) {
             worker
-                .answered
+                .responded
                 .visit(|route, counts| tally.add(route, counts));
         }
         if facts.detail != BackendDetail::Listener {

@@ -47,11 +47,11 @@ fn world() -> World {
         listener.faults[Fault::NoRoute as usize].inc();
         let backend = world.backend.for_worker(worker);
         backend.requests.inc(200);
-        backend.answered.inc(RouteSerial(2), 200);
+        backend.responded.inc(RouteSerial(2), 200);
         backend
-            .answered
+            .responded
             .inc(RouteSerial(1), if index == 0 { 200 } else { 504 });
-        backend.answered.inc(RouteSerial(9), 200);
+        backend.responded.inc(RouteSerial(9), 200);
         world.unplaced[1].for_worker(worker).inc(503);
         backend.faults[Fault::UpstreamTimeout as usize].inc();
         for micros in [
@@ -137,7 +137,7 @@ fn page_of(world: &World, detail: BackendDetail) -> String {
             overflows: vec![("errors", 3)],
             in_use: vec![("requests", 5)],
             limit: Some(8),
-            refused: vec![("low", 2)],
+            rejected: vec![("low", 2)],
             prefixes: Some(PerWorker::new(1)),
         }],
         epoch: Epoch::from_revision(7),

@@ -30,7 +30,7 @@ pub enum TopKind {
     Path,
     Host,
     Backend,
-    /// Requests that a rate limit has refused, by [`LimitedClient`].
+    /// Requests that a rate limit has rejected, by [`LimitedClient`].
     Limited,
 }
 
@@ -74,7 +74,7 @@ impl TopCounts {
         self.0[TopKind::Backend as usize].count(&backend_key(slot, identity), sums);
     }
 
-    /// Counts a request that a rate limit has refused.
+    /// Counts a request that a rate limit has rejected.
     pub fn count_limited(&mut self, limited: LimitedClient) {
         let mut key = [0; 32];
         key[..16].copy_from_slice(&client_key(limited.client));
@@ -93,7 +93,7 @@ impl TopCounts {
     }
 }
 
-/// A client that a rate limit has refused.
+/// A client that a rate limit has rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitedClient {
     pub client: IpAddr,
@@ -106,7 +106,7 @@ pub struct LimitedClient {
 impl LimitedClient {
     /// Reads a key of [`TopKind::Limited`].
     #[must_use]
-    pub fn of_key(key: &[u8]) -> Option<LimitedClient> {
+    pub fn from_key(key: &[u8]) -> Option<LimitedClient> {
         let (client, rest) = key.split_at_checked(16)?;
         let (limit, counter) = rest.split_first_chunk()?;
         Some(LimitedClient {

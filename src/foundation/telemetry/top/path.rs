@@ -81,7 +81,7 @@ fn ends_word(byte: &u8) -> bool {
     matches!(byte, b'-' | b'_')
 }
 
-/// Splits the separator off the end of a text, if it has one.
+/// Splits the separator off the end of a string, if it has one.
 fn without_end(text: &[u8], is_end: impl Fn(&u8) -> bool) -> (&[u8], &[u8]) {
     text.split_at(text.len() - usize::from(text.last().is_some_and(is_end)))
 }

@@ -27,7 +27,7 @@ const EDITS: RequestEdits<'_> = RequestEdits {
 pub(crate) struct Carried {
     /// For each request begun: the forwarded bytes, and whether the body was complete.
     pub(crate) requests: Vec<(Vec<u8>, bool)>,
-    pub(crate) refused: Option<Refusal>,
+    pub(crate) rejected: Option<Rejection>,
     /// True if the client's connection would be closed afterwards.
     pub(crate) is_closed: bool,
 }
@@ -50,8 +50,8 @@ pub(crate) fn carry(bytes: &[u8], piece: usize) -> Carried {
         let head = match parse_request(rest, &HeadLimits::default(), &mut storage) {
             Ok(head) => head,
             Err(NoHead::Partial) => return carried,
-            Err(NoHead::Refused(refusal)) => {
-                carried.refused = Some(refusal);
+            Err(NoHead::Rejected(rejection)) => {
+                carried.rejected = Some(rejection);
                 carried.is_closed = true;
                 return carried;
             }
@@ -72,7 +72,7 @@ pub(crate) fn carry(bytes: &[u8], piece: usize) -> Carried {
         match result {
             Ok(taken) if body.is_done() => rest = &body_bytes[taken..],
             Ok(_) => return carried,
-            Err(refusal) => carried.refused = Some(refusal),
+            Err(rejection) => carried.rejected = Some(rejection),
         }
     }
     carried
@@ -84,7 +84,7 @@ pub(crate) fn feed(
     input: &[u8],
     piece: usize,
     out: &mut Vec<u8>,
-) -> Result<usize, Refusal> {
+) -> Result<usize, Rejection> {
     let mut at = 0;
     for part in input.chunks(piece.max(1)) {
         if body.is_done() {
@@ -116,7 +116,7 @@ pub(crate) struct Relayed {
     /// Final status, once its head was accepted.
     pub(crate) status: Option<u16>,
     /// `Partial` if the connection ended in a head.
-    pub(crate) refused: Option<NoHead>,
+    pub(crate) rejected: Option<NoHead>,
     /// True if the body is complete.
     pub(crate) is_done: bool,
     /// True if the backend's connection can be used for another exchange.
@@ -146,13 +146,13 @@ pub(crate) fn relay_within(
         let head = match parse_response(rest, &limits, &mut storage) {
             Ok(head) => head,
             Err(no_head) => {
-                relayed.refused = Some(no_head);
+                relayed.rejected = Some(no_head);
                 return relayed;
             }
         };
         rest = &rest[head.head_len()..];
         if head.status() == 101 {
-            relayed.refused = Some(Refusal::bad(RefusalReason::UnwantedUpgrade).into());
+            relayed.rejected = Some(Rejection::bad(RejectionReason::UnwantedUpgrade).into());
             return relayed;
         }
         if !head.is_interim() {
@@ -167,7 +167,7 @@ pub(crate) fn relay_within(
             );
         }
     }
-    relayed.refused = Some(Refusal::bad(RefusalReason::TooManyInterims).into());
+    relayed.rejected = Some(Rejection::bad(RejectionReason::TooManyInterims).into());
     relayed
 }
 
@@ -196,8 +196,8 @@ fn finish(
         body.finish_at_eof(&mut relayed.out)
     });
     relayed.content_bytes = body.bytes();
-    relayed.refused = at_eof.err().map(NoHead::from);
-    relayed.is_done = relayed.refused.is_none();
+    relayed.rejected = at_eof.err().map(NoHead::from);
+    relayed.is_done = relayed.rejected.is_none();
 }
 
 fn response_edits(method: Method, client: Version, output: BodyFraming) -> ResponseEdits<'static> {

@@ -12,7 +12,7 @@ pub(crate) mod drive;
 mod model;
 
 use self::drive::{BODY, Carried, carry, feed, relay, relay_within};
-use self::model::Answer;
+use self::model::ModelResult;
 use super::*;
 
 /// Treats any bytes as a stream of requests.
@@ -36,7 +36,10 @@ pub fn fuzz_request(data: &[u8]) {
         "messages appear or vanish"
     );
     let pieces = carry(data, 1 + data.len() % 7);
-    assert_eq!(pieces.refused, whole.refused, "a split changes the verdict");
+    assert_eq!(
+        pieces.rejected, whole.rejected,
+        "a split changes the verdict"
+    );
     let bodies = |carried: &Carried| -> Vec<_> {
         canon::judge(&carried.stream())
             .messages
@@ -67,7 +70,7 @@ fn check_head(data: &[u8]) {
                 "a head changes with what follows"
             );
         }
-        (Err(NoHead::Refused(short)), Err(NoHead::Refused(long))) => {
+        (Err(NoHead::Rejected(short)), Err(NoHead::Rejected(long))) => {
             assert_eq!(
                 short.status, long.status,
                 "a refusal changes with what follows"
@@ -79,17 +82,17 @@ fn check_head(data: &[u8]) {
         return;
     }
     let understood = match model::request_head(data, limits.fields) {
-        Answer::Complete(head) => Some(head),
-        Answer::Incomplete => {
+        ModelResult::Complete(head) => Some(head),
+        ModelResult::Incomplete => {
             assert!(parsed.is_err(), "complete without an end: {data:?}");
             return;
         }
-        Answer::Refused => None,
+        ModelResult::Rejected => None,
     };
     let ours = match &parsed {
         Ok(head) => Some(as_model(head)),
         Err(NoHead::Partial) => panic!("partial although it has an end: {data:?}"),
-        Err(NoHead::Refused(_)) => None,
+        Err(NoHead::Rejected(_)) => None,
     };
     assert_eq!(ours, understood, "parser and model disagree on {data:?}");
 }
@@ -135,7 +138,10 @@ pub fn fuzz_response(data: &[u8]) {
     };
     let whole = relay(bytes, method, client, usize::MAX);
     let pieces = relay(bytes, method, client, 1 + bytes.len() % 7);
-    assert_eq!(whole.refused, pieces.refused, "a split changes the verdict");
+    assert_eq!(
+        whole.rejected, pieces.rejected,
+        "a split changes the verdict"
+    );
     assert_eq!(
         whole.content_bytes, pieces.content_bytes,
         "a split changes the body"
@@ -213,22 +219,22 @@ pub fn fuzz_chunked(data: &[u8]) {
     }
     match model::chunked_body(data) {
         _ if result.as_ref().is_err_and(exceeds_limit) => {}
-        Answer::Complete((expected, _, len)) => {
+        ModelResult::Complete((expected, _, len)) => {
             assert_eq!(
                 (result, &content, done),
                 (Ok(len), &expected, true),
                 "{data:?}"
             );
         }
-        Answer::Incomplete => assert!(!done, "done without an end"),
-        Answer::Refused => assert!(!done, "done although malformed: {data:?}"),
+        ModelResult::Incomplete => assert!(!done, "done without an end"),
+        ModelResult::Rejected => assert!(!done, "done although malformed: {data:?}"),
     }
     check_encoding(data, &content, done);
 }
 
-/// Whether a body is refused for its size, which the model does not limit.
-fn exceeds_limit(refusal: &Refusal) -> bool {
-    refusal.status != 400 || refusal.reason == RefusalReason::ChunkOverhead
+/// Whether a body is rejected for its size, which the model does not limit.
+fn exceeds_limit(rejection: &Rejection) -> bool {
+    rejection.status != 400 || rejection.reason == RejectionReason::ChunkOverhead
 }
 
 /// Checks that the re-encoded body decodes to the same content.
@@ -237,7 +243,7 @@ fn check_encoding(data: &[u8], content: &[u8], done: bool) {
     let mut encoded = Vec::new();
     let _ = feed(&mut body, data, 1 + data.len() % 11, &mut encoded);
     match model::chunked_body(&encoded) {
-        Answer::Complete((again, trailers, len)) => {
+        ModelResult::Complete((again, trailers, len)) => {
             assert!(
                 done && again == content && len == encoded.len(),
                 "re-encoding changes it"
@@ -245,7 +251,7 @@ fn check_encoding(data: &[u8], content: &[u8], done: bool) {
             // `X:y` becomes `X: y`.
             assert!(trailers.len() <= 2 * data.len(), "trailers grow");
         }
-        Answer::Incomplete => assert!(!done, "the end is lost"),
-        Answer::Refused => panic!("we wrote a malformed body: {encoded:?}"),
+        ModelResult::Incomplete => assert!(!done, "the end is lost"),
+        ModelResult::Rejected => panic!("we wrote a malformed body: {encoded:?}"),
     }
 }

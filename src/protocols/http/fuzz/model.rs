@@ -20,26 +20,26 @@ pub(super) struct ModelHead {
 
 /// A model's result; `Incomplete` also covers input that only a streaming parser rejects early.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer<T> {
+pub(super) enum ModelResult<T> {
     Complete(T),
     Incomplete,
-    Refused,
+    Rejected,
 }
 
 /// Parses a request head of at most `fields_max` fields. Does not know methods or fields with rules
 /// of their own (Max-Forwards, Expect): the caller leaves those out.
-pub(super) fn request_head(bytes: &[u8], fields_max: usize) -> Answer<ModelHead> {
+pub(super) fn request_head(bytes: &[u8], fields_max: usize) -> ModelResult<ModelHead> {
     let mut skipped = 0;
     while skipped < 4 && bytes[skipped..].starts_with(b"\r\n") {
         skipped += 2;
     }
     let Some(end) = find(&bytes[skipped..], b"\r\n\r\n") else {
-        return Answer::Incomplete;
+        return ModelResult::Incomplete;
     };
     let head_len = skipped + end + 4;
     match read_head(&bytes[skipped..skipped + end], fields_max) {
-        Some(head) => Answer::Complete(ModelHead { head_len, ..head }),
-        None => Answer::Refused,
+        Some(head) => ModelResult::Complete(ModelHead { head_len, ..head }),
+        None => ModelResult::Rejected,
     }
 }
 
@@ -200,43 +200,43 @@ fn read_framing(
 pub(super) type ModelBody = (Vec<u8>, Vec<u8>, usize);
 
 /// Decodes a chunked body (RFC 9112 7.1).
-pub(super) fn chunked_body(input: &[u8]) -> Answer<ModelBody> {
+pub(super) fn chunked_body(input: &[u8]) -> ModelResult<ModelBody> {
     let mut content = Vec::new();
     let mut at = 0;
     loop {
         let Some(end) = find(&input[at..], b"\r\n") else {
-            return Answer::Incomplete;
+            return ModelResult::Incomplete;
         };
         let Some(size) = chunk_size(&input[at..at + end]) else {
-            return Answer::Refused;
+            return ModelResult::Rejected;
         };
         at += end + 2;
         if size == 0 {
             break;
         }
         let Some(data) = input.get(at..at.saturating_add(size)) else {
-            return Answer::Incomplete;
+            return ModelResult::Incomplete;
         };
         content.extend_from_slice(data);
         at += size;
         match input.get(at..at + 2) {
-            None => return Answer::Incomplete,
+            None => return ModelResult::Incomplete,
             Some(b"\r\n") => at += 2,
-            Some(_) => return Answer::Refused,
+            Some(_) => return ModelResult::Rejected,
         }
     }
     let start = at;
     loop {
         let Some(end) = find(&input[at..], b"\r\n") else {
-            return Answer::Incomplete;
+            return ModelResult::Incomplete;
         };
         let line = &input[at..at + end];
         at += end + 2;
         if line.is_empty() {
-            return Answer::Complete((content, input[start..at - 2].to_vec(), at));
+            return ModelResult::Complete((content, input[start..at - 2].to_vec(), at));
         }
         if field(line).is_none() {
-            return Answer::Refused;
+            return ModelResult::Rejected;
         }
     }
 }

@@ -9,7 +9,7 @@
 use super::chunk::{SizeLine, write_chunk};
 use super::framing::Framing;
 use super::trailers;
-use crate::refusal::{Refusal, RefusalReason};
+use crate::rejection::{Rejection, RejectionReason};
 
 /// The framing by which the receiver finds the end of the body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,9 +37,9 @@ const OVERHEAD_MAX: u32 = 4096;
 /// are accepted.
 const OVERHEAD_PER_BYTE: usize = 16;
 
-const TOO_LARGE: Refusal = Refusal::new(413, RefusalReason::BodyTooLarge);
-const TRUNCATED: Refusal = Refusal::bad(RefusalReason::BodyTruncated);
-const REFUSED_BEFORE: Refusal = Refusal::bad(RefusalReason::BodyRefused);
+const TOO_LARGE: Rejection = Rejection::new(413, RejectionReason::BodyTooLarge);
+const TRUNCATED: Rejection = Rejection::bad(RejectionReason::BodyTruncated);
+const REJECTED_BEFORE: Rejection = Rejection::bad(RejectionReason::BodyRejected);
 
 const _: () = assert!(
     size_of::<Body>() <= 48,
@@ -253,7 +253,7 @@ impl Body {
     /// Reads `input`, appends the bytes for the receiver to `out`, and returns how many bytes of
     /// `input` it read: all of them unless the body ended. After an error, every further call
     /// fails.
-    pub fn transcode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, Refusal> {
+    pub fn transcode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, Rejection> {
         self.transcode_until(input, out, |_| None)
     }
 
@@ -265,7 +265,7 @@ impl Body {
         input: &[u8],
         out: &mut Vec<u8>,
         find_stop: impl FnMut(&[u8]) -> Option<usize>,
-    ) -> Result<usize, Refusal> {
+    ) -> Result<usize, Rejection> {
         let result = match self.input {
             InputFraming::Chunked => self.decode(input, out, find_stop),
             InputFraming::Length | InputFraming::UntilClose => self.pass(input, out, find_stop),
@@ -278,10 +278,10 @@ impl Body {
 
     /// Handles the end of the connection. It completes a body that is delimited by close; any other
     /// unfinished body is truncated.
-    pub fn finish_at_eof(&mut self, out: &mut Vec<u8>) -> Result<(), Refusal> {
+    pub fn finish_at_eof(&mut self, out: &mut Vec<u8>) -> Result<(), Rejection> {
         match self.state {
             State::Done => Ok(()),
-            State::Failed => Err(REFUSED_BEFORE),
+            State::Failed => Err(REJECTED_BEFORE),
             // In this state, `remaining` is 0 only if Content-Length was 0 and `transcode` was
             // never called.
             State::Data if self.input == InputFraming::UntilClose || self.remaining == 0 => {
@@ -306,10 +306,10 @@ impl Body {
         input: &[u8],
         out: &mut Vec<u8>,
         mut find_stop: impl FnMut(&[u8]) -> Option<usize>,
-    ) -> Result<usize, Refusal> {
+    ) -> Result<usize, Rejection> {
         match self.state {
             State::Data => {}
-            State::Failed => return Err(REFUSED_BEFORE),
+            State::Failed => return Err(REJECTED_BEFORE),
             _ => return Ok(0),
         }
         if self.is_oversized() {
@@ -332,12 +332,12 @@ impl Body {
         input: &[u8],
         out: &mut Vec<u8>,
         mut find_stop: impl FnMut(&[u8]) -> Option<usize>,
-    ) -> Result<usize, Refusal> {
+    ) -> Result<usize, Rejection> {
         let mut at = 0;
         while at < input.len() {
             match self.state {
                 State::Done => break,
-                State::Failed => return Err(REFUSED_BEFORE),
+                State::Failed => return Err(REJECTED_BEFORE),
                 State::Data => {
                     let available = self.data_within(input.len() - at);
                     let stop = find_stop(&input[at..at + available]);
@@ -363,7 +363,7 @@ impl Body {
     }
 
     /// Reads one byte of framing.
-    fn step(&mut self, byte: u8, out: &mut Vec<u8>) -> Result<(), Refusal> {
+    fn step(&mut self, byte: u8, out: &mut Vec<u8>) -> Result<(), Rejection> {
         self.state = match (self.state, byte) {
             (State::Size(line), _) => return self.size_line(line, byte),
             (State::DataCr, b'\r') => State::DataLf,
@@ -382,7 +382,7 @@ impl Body {
                 State::TrailerStart
             }
             (State::TrailerEnd, b'\n') => return self.finish_chunked(out),
-            _ => return Err(Refusal::bad(RefusalReason::ChunkEnd)),
+            _ => return Err(Rejection::bad(RejectionReason::ChunkEnd)),
         };
         Ok(())
     }
@@ -396,10 +396,10 @@ impl Body {
         self.legacy == Legacy::Seen
     }
 
-    fn size_line(&mut self, mut line: SizeLine, byte: u8) -> Result<(), Refusal> {
+    fn size_line(&mut self, mut line: SizeLine, byte: u8) -> Result<(), Rejection> {
         self.overhead += 1;
         if self.overhead > OVERHEAD_MAX {
-            return Err(Refusal::bad(RefusalReason::ChunkOverhead));
+            return Err(Rejection::bad(RejectionReason::ChunkOverhead));
         }
         let taken_as_legacy = match self.legacy {
             Legacy::Rejected => None,
@@ -424,35 +424,35 @@ impl Body {
     }
 
     /// Reads the rest of a trailer line up to its CR; returns the number of bytes read.
-    fn collect_trailer(&mut self, input: &[u8]) -> Result<usize, Refusal> {
+    fn collect_trailer(&mut self, input: &[u8]) -> Result<usize, Rejection> {
         let end = memchr::memchr2(b'\r', b'\n', input);
         let line = &input[..end.unwrap_or(input.len())];
         let section = self.trailers.get_or_insert_default();
         if section.bytes.len() + line.len() > self.trailer_bytes_max as usize {
-            return Err(Refusal::new(431, RefusalReason::TrailersTooLarge));
+            return Err(Rejection::new(431, RejectionReason::TrailersTooLarge));
         }
         section.bytes.extend_from_slice(line);
         let Some(end) = end else {
             return Ok(input.len());
         };
         if input[end] == b'\n' {
-            return Err(Refusal::bad(RefusalReason::Trailer));
+            return Err(Rejection::bad(RejectionReason::Trailer));
         }
         self.trailer_byte(b'\r')?;
         self.state = State::TrailerLf;
         Ok(end + 1)
     }
 
-    fn trailer_byte(&mut self, byte: u8) -> Result<(), Refusal> {
+    fn trailer_byte(&mut self, byte: u8) -> Result<(), Rejection> {
         let section = self.trailers.get_or_insert_default();
         if section.bytes.len() >= self.trailer_bytes_max as usize {
-            return Err(Refusal::new(431, RefusalReason::TrailersTooLarge));
+            return Err(Rejection::new(431, RejectionReason::TrailersTooLarge));
         }
         section.bytes.push(byte);
         Ok(())
     }
 
-    fn finish_chunked(&mut self, out: &mut Vec<u8>) -> Result<(), Refusal> {
+    fn finish_chunked(&mut self, out: &mut Vec<u8>) -> Result<(), Rejection> {
         let Some(section) = self.trailers.take() else {
             self.finish(out);
             return Ok(());

@@ -6,11 +6,11 @@
 //! servers are accepted only after `Body::accept_legacy`.
 
 use crate::fields::{is_token_byte, is_value_byte};
-use crate::refusal::{Refusal, RefusalReason};
+use crate::rejection::{Rejection, RejectionReason};
 
 const DIGITS_MAX: u8 = 16;
-const REFUSED: Refusal = Refusal::bad(RefusalReason::ChunkSize);
-const EXTENSION: Refusal = Refusal::bad(RefusalReason::ChunkExtension);
+const REJECTED: Rejection = Rejection::bad(RejectionReason::ChunkSize);
+const EXTENSION: Rejection = Rejection::bad(RejectionReason::ChunkExtension);
 
 /// The position in the line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl SizeLine {
 
     /// Reads one byte; returns true when the line is complete.
     #[inline]
-    pub(crate) fn take(&mut self, byte: u8, size: &mut u64) -> Result<bool, Refusal> {
+    pub(crate) fn take(&mut self, byte: u8, size: &mut u64) -> Result<bool, Rejection> {
         self.place = match self.place {
             SizeLineState::Start | SizeLineState::Size => match byte {
                 b'\r' if self.digits > 0 => SizeLineState::Cr,
@@ -62,7 +62,7 @@ impl SizeLine {
                 _ => self.digit(byte, size)?,
             },
             SizeLineState::Cr if byte == b'\n' => return Ok(true),
-            SizeLineState::Cr => return Err(REFUSED),
+            SizeLineState::Cr => return Err(REJECTED),
             place => extension(place, byte)?,
         };
         Ok(false)
@@ -82,21 +82,21 @@ impl SizeLine {
     }
 
     #[inline]
-    fn digit(&mut self, byte: u8, size: &mut u64) -> Result<SizeLineState, Refusal> {
-        let value = char::from(byte).to_digit(16).ok_or(REFUSED)?;
+    fn digit(&mut self, byte: u8, size: &mut u64) -> Result<SizeLineState, Rejection> {
+        let value = char::from(byte).to_digit(16).ok_or(REJECTED)?;
         self.digits += 1;
         if self.digits > DIGITS_MAX {
-            return Err(REFUSED);
+            return Err(REJECTED);
         }
         *size = *size << 4 | u64::from(value);
         if i64::try_from(*size).is_err() {
-            return Err(REFUSED);
+            return Err(REJECTED);
         }
         Ok(SizeLineState::Size)
     }
 }
 
-fn extension(place: SizeLineState, byte: u8) -> Result<SizeLineState, Refusal> {
+fn extension(place: SizeLineState, byte: u8) -> Result<SizeLineState, Rejection> {
     Ok(match (place, byte) {
         (
             SizeLineState::SizeEnd

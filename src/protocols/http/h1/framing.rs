@@ -9,7 +9,7 @@ use httparse::Header;
 
 use crate::fields::{Census, FieldKind, is_token_byte, list, number};
 use crate::head::Version;
-use crate::refusal::{Refusal, RefusalReason};
+use crate::rejection::{Rejection, RejectionReason};
 
 /// The way in which the end of a body is found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,17 +38,17 @@ const LENGTH_DIGITS_MAX: usize = 19;
 
 /// Returns the framing that a request declares.
 #[inline]
-pub(crate) fn of_request(
+pub(crate) fn for_request(
     fields: &[Header<'_>],
     census: &Census,
     version: Version,
-) -> Result<Declared, Refusal> {
-    if let Some(declared) = of_transfer_encoding(fields, census, version)? {
+) -> Result<Declared, Rejection> {
+    if let Some(declared) = for_transfer_encoding(fields, census, version)? {
         return Ok(declared);
     }
     let lengths = census.by_kind(FieldKind::ContentLength);
     if lengths.is_several() {
-        return Err(Refusal::bad(RefusalReason::ContentLengthRepeated));
+        return Err(Rejection::bad(RejectionReason::ContentLengthRepeated));
     }
     match lengths.first() {
         None => Ok(Declared::Nothing),
@@ -58,12 +58,12 @@ pub(crate) fn of_request(
 
 /// Returns the framing that a response declares.
 #[inline]
-pub(crate) fn of_response(
+pub(crate) fn for_response(
     fields: &[Header<'_>],
     census: &Census,
     version: Version,
-) -> Result<Declared, Refusal> {
-    if let Some(declared) = of_transfer_encoding(fields, census, version)? {
+) -> Result<Declared, Rejection> {
+    if let Some(declared) = for_transfer_encoding(fields, census, version)? {
         return Ok(declared);
     }
     let lengths = census.by_kind(FieldKind::ContentLength);
@@ -78,7 +78,7 @@ pub(crate) fn of_response(
         for element in list(fields[index].value) {
             let length = Declared::Length(content_length(element)?);
             if declared != Declared::Nothing && declared != length {
-                return Err(Refusal::bad(RefusalReason::ContentLengthDiffers));
+                return Err(Rejection::bad(RejectionReason::ContentLengthDiffers));
             }
             declared = length;
         }
@@ -87,49 +87,49 @@ pub(crate) fn of_response(
 }
 
 #[inline(always)]
-fn of_transfer_encoding(
+fn for_transfer_encoding(
     fields: &[Header<'_>],
     census: &Census,
     version: Version,
-) -> Result<Option<Declared>, Refusal> {
+) -> Result<Option<Declared>, Rejection> {
     let codings = census.by_kind(FieldKind::TransferEncoding);
     let Some(index) = codings.first() else {
         return Ok(None);
     };
     if version == Version::Http10 {
-        return Err(Refusal::bad(RefusalReason::TransferEncodingInHttp10));
+        return Err(Rejection::bad(RejectionReason::TransferEncodingInHttp10));
     }
     if !census.by_kind(FieldKind::ContentLength).is_empty() {
-        return Err(Refusal::bad(RefusalReason::LengthAndChunked));
+        return Err(Rejection::bad(RejectionReason::LengthAndChunked));
     }
     if codings.is_several() {
-        return Err(Refusal::bad(RefusalReason::TransferEncodingRepeated));
+        return Err(Rejection::bad(RejectionReason::TransferEncodingRepeated));
     }
     if fields[index].value.eq_ignore_ascii_case(b"chunked") {
         return Ok(Some(Declared::Chunked));
     }
-    Err(coding_refusal(fields[index].value))
+    Err(coding_rejection(fields[index].value))
 }
 
 /// Chooses the status for an unsupported coding: 501 if `chunked` is the last coding but follows an
 /// unknown one (RFC 9112 6.1), 400 for any other list, which has no reliable end (RFC 9112 6.3,
 /// case 4).
 #[cold]
-fn coding_refusal(value: &[u8]) -> Refusal {
+fn coding_rejection(value: &[u8]) -> Rejection {
     let mut chunked = list(value).map(|coding| coding.eq_ignore_ascii_case(b"chunked"));
     let is_only_the_last = chunked.position(|is| is) == list(value).count().checked_sub(1);
     let are_tokens = list(value)
         .all(|coding| !coding.is_empty() && coding.iter().all(|byte| is_token_byte(*byte)));
     if is_only_the_last && are_tokens {
-        return Refusal::new(501, RefusalReason::TransferCoding);
+        return Rejection::new(501, RejectionReason::TransferCoding);
     }
-    Refusal::bad(RefusalReason::TransferEncoding)
+    Rejection::bad(RejectionReason::TransferEncoding)
 }
 
 /// Parses 1*DIGIT up to 2^63 - 1 (RFC 9110 8.6).
 #[inline]
-pub(crate) fn content_length(text: &[u8]) -> Result<u64, Refusal> {
+pub(crate) fn content_length(text: &[u8]) -> Result<u64, Rejection> {
     number(text, LENGTH_DIGITS_MAX)
         .filter(|length| i64::try_from(*length).is_ok())
-        .ok_or_else(|| Refusal::bad(RefusalReason::ContentLength))
+        .ok_or_else(|| Rejection::bad(RejectionReason::ContentLength))
 }

@@ -140,7 +140,9 @@ fn printable(text: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{FieldStorage, Framing, HeadLimits, Method, NoHead, RefusalReason, parse_response};
+    use crate::{
+        FieldStorage, Framing, HeadLimits, Method, NoHead, RejectionReason, parse_response,
+    };
 
     const LIMITS: HeadLimits = HeadLimits {
         head_bytes: 16 * 1024,
@@ -149,10 +151,10 @@ mod tests {
     };
 
     /// Returns why the parser rejects a head.
-    fn refusal(head: &[u8]) -> Option<RefusalReason> {
+    fn rejection(head: &[u8]) -> Option<RejectionReason> {
         let mut storage = FieldStorage::new();
         match parse_response(head, &LIMITS, &mut storage) {
-            Err(NoHead::Refused(refusal)) => Some(refusal.reason),
+            Err(NoHead::Rejected(rejection)) => Some(rejection.reason),
             _ => None,
         }
     }
@@ -160,7 +162,7 @@ mod tests {
     /// Returns framing and fields of a response that the parser rejects before it is rewritten.
     #[track_caller]
     fn rewritten(response: &str) -> (Framing, Vec<(String, String)>) {
-        let reason = refusal(response.as_bytes()).expect("the parser rejects it");
+        let reason = rejection(response.as_bytes()).expect("the parser rejects it");
         assert!(reason.is_accepted_as_legacy(), "{reason:?}");
         let legacy = rewrite_response(response.as_bytes()).unwrap();
         assert_eq!(&response[legacy.length..], "ok");
@@ -239,8 +241,8 @@ mod tests {
             "HTTP/1.1 200 OK\nContent-Length: 1\nContent-Length: 2\n\n",
         ] {
             let legacy = rewrite_response(response.as_bytes()).unwrap();
-            assert!(refusal(&legacy.head).is_some(), "{response:?}");
-            let reason = refusal(response.replace('\n', "\r\n").as_bytes());
+            assert!(rejection(&legacy.head).is_some(), "{response:?}");
+            let reason = rejection(response.replace('\n', "\r\n").as_bytes());
             assert!(!reason.unwrap().is_accepted_as_legacy(), "{reason:?}");
         }
         assert_eq!(rewrite_response(b"HTTP/1.1 200 OK\nX: 1\n"), None);

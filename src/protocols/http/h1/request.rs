@@ -13,10 +13,10 @@ use super::framing::{self, Declared, Framing};
 use crate::connection::{ConnectionOptions, upgrade_value};
 use crate::fields::{Census, FieldKind, FieldSet, find, list, number};
 use crate::head::{
-    FIELDS_MAX, FieldStorage, HeadLimits, Method, NoHead, Parsed, Version, offset, syntax_refusal,
+    FIELDS_MAX, FieldStorage, HeadLimits, Method, NoHead, Parsed, Version, offset, syntax_rejection,
 };
 use crate::host::Authority;
-use crate::refusal::{Refusal, RefusalReason};
+use crate::rejection::{Rejection, RejectionReason};
 use crate::target::RequestTarget;
 
 /// Maximum number of empty lines before a request line; RFC 9112 2.2 asks to accept at least one.
@@ -189,9 +189,9 @@ impl<'s, 'b> RequestHead<'s, 'b> {
 
 /// Parses a request head from the start of `bytes`.
 ///
-/// Refusals: 400 for bad or ambiguous syntax, 405 or 501 for unsupported methods, 414 and 431 for
+/// Rejections: 400 for bad or ambiguous syntax, 405 or 501 for unsupported methods, 414 and 431 for
 /// size, 417 for an unknown expectation, 501 for an unknown transfer coding, 505 for an unsupported
-/// version. One refusal is not an error: 204 for OPTIONS with `Max-Forwards: 0`, to which weir
+/// version. One rejection is not an error: 204 for OPTIONS with `Max-Forwards: 0`, to which weir
 /// itself must respond (RFC 9110 7.6.2).
 #[inline(always)]
 pub fn parse_request<'s, 'b>(
@@ -204,10 +204,10 @@ pub fn parse_request<'s, 'b>(
     let skipped = match leading_lines(window) {
         Ok(Some(skipped)) => skipped,
         Ok(None) if is_full => {
-            return Err(Refusal::new(431, RefusalReason::HeadTooLarge).into());
+            return Err(Rejection::new(431, RejectionReason::HeadTooLarge).into());
         }
         Ok(None) => return Err(NoHead::Partial),
-        Err(refusal) => return Err(NoHead::Refused(refusal)),
+        Err(rejection) => return Err(NoHead::Rejected(rejection)),
     };
     let slots = &mut storage.slots[..limits.fields.min(FIELDS_MAX)];
     let mut tokens = httparse::Request::new(&mut []);
@@ -218,24 +218,27 @@ pub fn parse_request<'s, 'b>(
         }
         Ok(httparse::Status::Partial) => unfinished(is_full, tokens.path, limits),
         Err(httparse::Error::Version) => {
-            match version_refusal(&window[skipped..], tokens.path.unwrap_or_default()) {
-                Some(refusal) => Err(NoHead::Refused(refusal)),
+            match version_rejection(&window[skipped..], tokens.path.unwrap_or_default()) {
+                Some(rejection) => Err(NoHead::Rejected(rejection)),
                 None => unfinished(is_full, tokens.path, limits),
             }
         }
-        Err(error) => Err(NoHead::Refused(syntax_refusal(error, &window[skipped..]))),
+        Err(error) => Err(NoHead::Rejected(syntax_rejection(
+            error,
+            &window[skipped..],
+        ))),
     }
 }
 
 /// Returns the length of the accepted empty lines; `None` if more bytes are needed to decide.
 #[inline]
-fn leading_lines(bytes: &[u8]) -> Result<Option<usize>, Refusal> {
+fn leading_lines(bytes: &[u8]) -> Result<Option<usize>, Rejection> {
     let mut at = 0;
     loop {
         match &bytes[at..] {
             [] | [b'\r'] => return Ok(None),
             [b'\r', b'\n', ..] if at < 2 * LEADING_LINES_MAX => at += 2,
-            [b'\r' | b'\n', ..] => return Err(Refusal::bad(RefusalReason::EmptyLines)),
+            [b'\r' | b'\n', ..] => return Err(Rejection::bad(RejectionReason::EmptyLines)),
             _ => return Ok(Some(at)),
         }
     }
@@ -248,16 +251,16 @@ fn unfinished<T>(is_full: bool, path: Option<&str>, limits: &HeadLimits) -> Pars
     }
     match path {
         Some(path) if path.len() <= limits.target_bytes => {
-            Err(Refusal::new(431, RefusalReason::HeadTooLarge).into())
+            Err(Rejection::new(431, RejectionReason::HeadTooLarge).into())
         }
-        _ => Err(Refusal::new(414, RefusalReason::TargetTooLong).into()),
+        _ => Err(Rejection::new(414, RejectionReason::TargetTooLong).into()),
     }
 }
 
 /// Returns 505 for a well-formed unsupported version, 400 for anything else; `None` if more bytes
 /// are needed to decide.
 #[cold]
-fn version_refusal(head: &[u8], path: &str) -> Option<Refusal> {
+fn version_rejection(head: &[u8], path: &str) -> Option<Rejection> {
     let text = &head[(offset(head, path.as_bytes()) + path.len() + 1).min(head.len())..];
     for (at, expected) in b"HTTP/d.d\r".iter().enumerate() {
         let byte = text.get(at)?;
@@ -267,10 +270,10 @@ fn version_refusal(head: &[u8], path: &str) -> Option<Refusal> {
             byte == expected
         };
         if !fits {
-            return Some(Refusal::bad(RefusalReason::Version));
+            return Some(Rejection::bad(RejectionReason::Version));
         }
     }
-    Some(Refusal::new(505, RefusalReason::Version))
+    Some(Rejection::new(505, RejectionReason::Version))
 }
 
 #[inline(always)]
@@ -290,19 +293,19 @@ fn understand<'s, 'b>(
         Version::Http11
     };
     if target.len() > limits.target_bytes {
-        return Err(Refusal::new(414, RefusalReason::TargetTooLong).into());
+        return Err(Rejection::new(414, RejectionReason::TargetTooLong).into());
     }
     let census = Census::take(room, head, fields)?;
     let method = allowed_method(method_text)?;
     let target = RequestTarget::parse(target, method)?;
     let authority = effective_host(target.authority, fields, census, version)?;
-    let framing = match framing::of_request(fields, census, version)? {
+    let framing = match framing::for_request(fields, census, version)? {
         Declared::Chunked => Framing::Chunked,
         Declared::Length(length) => Framing::Length(length),
         Declared::Nothing => Framing::Empty,
     };
     if method == Method::Trace && framing != Framing::Empty {
-        return Err(Refusal::bad(RefusalReason::TraceBody).into());
+        return Err(Rejection::bad(RejectionReason::TraceBody).into());
     }
     let options = ConnectionOptions::read(fields, census)?;
     let upgrade = if options.upgrade && version == Version::Http11 {
@@ -353,12 +356,12 @@ fn always_dropped(census: &Census, framing: Framing) -> FieldSet {
 }
 
 #[inline]
-fn allowed_method(text: &[u8]) -> Result<Method, Refusal> {
+fn allowed_method(text: &[u8]) -> Result<Method, Rejection> {
     if text.len() > METHOD_BYTES_MAX {
-        return Err(Refusal::new(501, RefusalReason::MethodTooLong));
+        return Err(Rejection::new(501, RejectionReason::MethodTooLong));
     }
     match Method::from_token(text) {
-        Method::Connect => Err(Refusal::new(501, RefusalReason::Connect)),
+        Method::Connect => Err(Rejection::new(501, RejectionReason::Connect)),
         method => Ok(method),
     }
 }
@@ -371,10 +374,10 @@ fn effective_host<'b>(
     fields: &[Header<'b>],
     census: &Census,
     version: Version,
-) -> Result<Authority<'b>, Refusal> {
+) -> Result<Authority<'b>, Rejection> {
     let hosts = census.by_kind(FieldKind::Host);
     if hosts.is_several() {
-        return Err(Refusal::bad(RefusalReason::HostRepeated));
+        return Err(Rejection::bad(RejectionReason::HostRepeated));
     }
     let from_field = match hosts.first() {
         Some(index) if fields[index].value.is_empty() && version == Version::Http10 => {
@@ -382,14 +385,18 @@ fn effective_host<'b>(
         }
         Some(index) => Authority::parse(fields[index].value)?,
         None if version == Version::Http10 => Authority::NONE,
-        None => return Err(Refusal::bad(RefusalReason::HostMissing)),
+        None => return Err(Rejection::bad(RejectionReason::HostMissing)),
     };
     Ok(from_target.unwrap_or(from_field))
 }
 
 /// Reports whether 100-continue is expected; HTTP/1.0 cannot expect anything (RFC 9110 10.1.1).
 #[inline]
-fn expectation(fields: &[Header<'_>], census: &Census, version: Version) -> Result<bool, Refusal> {
+fn expectation(
+    fields: &[Header<'_>],
+    census: &Census,
+    version: Version,
+) -> Result<bool, Rejection> {
     let expects = census.by_kind(FieldKind::Expect);
     if expects.is_empty() || version == Version::Http10 {
         return Ok(false);
@@ -400,7 +407,7 @@ fn expectation(fields: &[Header<'_>], census: &Census, version: Version) -> Resu
     {
         return Ok(true);
     }
-    Err(Refusal::new(417, RefusalReason::Expectation))
+    Err(Rejection::new(417, RejectionReason::Expectation))
 }
 
 /// Checks the fields that count the proxies on the way. Returns the Max-Forwards to send.
@@ -409,7 +416,7 @@ fn check_hops(
     method: Method,
     fields: &[Header<'_>],
     census: &Census,
-) -> Result<Option<u64>, Refusal> {
+) -> Result<Option<u64>, Rejection> {
     if !unlikely(census.has(&[FieldKind::CdnLoop, FieldKind::MaxForwards])) {
         return Ok(None);
     }
@@ -419,7 +426,7 @@ fn check_hops(
         .flat_map(|index| list(fields[index].value));
     match passed.filter(|name| *name == LOOP_NAME).count() {
         ..HOPS_MAX => max_forwards(method, fields, census),
-        _ => Err(Refusal::new(508, RefusalReason::Loop)),
+        _ => Err(Rejection::new(508, RejectionReason::Loop)),
     }
 }
 
@@ -429,21 +436,21 @@ fn max_forwards(
     method: Method,
     fields: &[Header<'_>],
     census: &Census,
-) -> Result<Option<u64>, Refusal> {
+) -> Result<Option<u64>, Rejection> {
     let set = census.by_kind(FieldKind::MaxForwards);
     if set.is_empty() || !matches!(method, Method::Options | Method::Trace) {
         return Ok(None);
     }
     if set.is_several() {
-        return Err(Refusal::bad(RefusalReason::MaxForwards));
+        return Err(Rejection::bad(RejectionReason::MaxForwards));
     }
     let text = set.first().map_or(&b""[..], |index| fields[index].value);
     match number(text, 9) {
-        None => Err(Refusal::bad(RefusalReason::MaxForwards)),
+        None => Err(Rejection::bad(RejectionReason::MaxForwards)),
         Some(0) if method == Method::Options => {
-            Err(Refusal::new(204, RefusalReason::MaxForwardsZero))
+            Err(Rejection::new(204, RejectionReason::MaxForwardsZero))
         }
-        Some(0) => Err(Refusal::new(405, RefusalReason::MaxForwardsZero)),
+        Some(0) => Err(Rejection::new(405, RejectionReason::MaxForwardsZero)),
         Some(count) => Ok(Some(count - 1)),
     }
 }

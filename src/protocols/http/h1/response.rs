@@ -13,9 +13,9 @@ use super::framing::{self, Declared, Framing};
 use crate::connection::{ConnectionOptions, upgrade_value};
 use crate::fields::{Census, FieldKind, FieldSet, find, is_same, list, number};
 use crate::head::{
-    FIELDS_MAX, FieldStorage, HeadLimits, Method, NoHead, Parsed, Version, syntax_refusal,
+    FIELDS_MAX, FieldStorage, HeadLimits, Method, NoHead, Parsed, Version, syntax_rejection,
 };
-use crate::refusal::{Refusal, RefusalReason};
+use crate::rejection::{Rejection, RejectionReason};
 
 /// A response head that was parsed completely.
 #[derive(Clone, Copy, Debug)]
@@ -182,7 +182,7 @@ pub(crate) fn has_no_body(status: u16) -> bool {
     status < 200 || status == 204 || status == 304
 }
 
-/// Parses a response head from the start of `bytes`. The reason of a refusal is for the log; the
+/// Parses a response head from the start of `bytes`. The reason of a rejection is for the log; the
 /// client gets a 502.
 #[inline(always)]
 pub fn parse_response<'s, 'b>(
@@ -192,7 +192,7 @@ pub fn parse_response<'s, 'b>(
 ) -> Parsed<ResponseHead<'s, 'b>> {
     let window = &bytes[..bytes.len().min(limits.head_bytes)];
     if matches!(window.first(), Some(b'\r' | b'\n')) {
-        return Err(Refusal::bad(RefusalReason::EmptyLines).into());
+        return Err(Rejection::bad(RejectionReason::EmptyLines).into());
     }
     let slots = &mut storage.slots[..limits.fields.min(FIELDS_MAX)];
     let mut tokens = httparse::Response::new(&mut []);
@@ -202,10 +202,10 @@ pub fn parse_response<'s, 'b>(
             understand(&window[..len], tokens, &mut storage.census)
         }
         Ok(httparse::Status::Partial) if window.len() == limits.head_bytes => {
-            Err(Refusal::new(431, RefusalReason::HeadTooLarge).into())
+            Err(Rejection::new(431, RejectionReason::HeadTooLarge).into())
         }
         Ok(httparse::Status::Partial) => Err(NoHead::Partial),
-        Err(error) => Err(NoHead::Refused(syntax_refusal(error, window))),
+        Err(error) => Err(NoHead::Rejected(syntax_rejection(error, window))),
     }
 }
 
@@ -223,10 +223,10 @@ fn understand<'s, 'b>(
         Version::Http11
     };
     if status < 100 {
-        return Err(Refusal::bad(RefusalReason::StatusLine).into());
+        return Err(Rejection::bad(RejectionReason::StatusLine).into());
     }
     let census = Census::take(room, head, fields)?;
-    let declared = framing::of_response(fields, census, version)?;
+    let declared = framing::for_response(fields, census, version)?;
     let options = ConnectionOptions::read(fields, census)?;
     let upgrade_offer = if options.upgrade && version == Version::Http11 {
         upgrade_value(fields, census)

@@ -7,7 +7,7 @@
 use super::encode::write_field;
 use crate::fields::{FieldKind, classify, folds_to_any};
 use crate::head::offset;
-use crate::refusal::{Refusal, RefusalReason};
+use crate::rejection::{Rejection, RejectionReason};
 
 /// Maximum number of trailer fields per body.
 const TRAILERS_MAX: usize = 32;
@@ -45,21 +45,21 @@ const RESERVED: &[&[u8]] = &[
 
 /// Appends the allowed fields of a trailer section. `section` has all its lines except the empty
 /// line at its end.
-pub(crate) fn write_allowed(out: &mut Vec<u8>, section: &[u8]) -> Result<(), Refusal> {
+pub(crate) fn write_allowed(out: &mut Vec<u8>, section: &[u8]) -> Result<(), Rejection> {
     let terminated = [section, b"\r\n"].concat();
     let mut fields = [httparse::EMPTY_HEADER; TRAILERS_MAX];
     let fields = match httparse::parse_headers(&terminated, &mut fields) {
         Ok(httparse::Status::Complete((len, fields))) if len == terminated.len() => fields,
         Err(httparse::Error::TooManyHeaders) => {
-            return Err(Refusal::new(431, RefusalReason::TooManyTrailers));
+            return Err(Rejection::new(431, RejectionReason::TooManyTrailers));
         }
-        _ => return Err(Refusal::bad(RefusalReason::Trailer)),
+        _ => return Err(Rejection::bad(RejectionReason::Trailer)),
     };
     for field in fields {
         let name = field.name.as_bytes();
         let at = offset(&terminated, name);
         if at > 0 && terminated.get(at.wrapping_sub(2)..at) != Some(b"\r\n") {
-            return Err(Refusal::bad(RefusalReason::Trailer));
+            return Err(Rejection::bad(RejectionReason::Trailer));
         }
         if classify(name) == FieldKind::Plain && !folds_to_any(name, RESERVED) {
             write_field(out, name, field.value);

@@ -2,8 +2,7 @@
 //!
 //! Some valid frames cost us more than they cost their sender: a PING, an empty DATA frame, the
 //! reset of a stream that was only just opened. Each of them costs points. A connection begins with
-//! [`POINTS_MAX`] points. It earns one for each request that was answered in full, and ten a
-//! second.
+//! [`POINTS_MAX`] points. It earns one for each request that was served in full, and ten a second.
 //!
 //! A connection that runs out of points may carry the requests of many clients, so it is asked to
 //! end: its requests are finished, and further ones need another connection. It gets
@@ -196,9 +195,9 @@ impl AbuseBudget {
         self.free = (self.free + free).min(FREE_MAX);
     }
 
-    /// Records a request that was answered in full.
+    /// Records a request that was served in full.
     #[inline]
-    pub(crate) fn answered(&mut self) {
+    pub(crate) fn responded(&mut self) {
         self.points = (self.points + 1).min(self.points_max);
     }
 }
@@ -220,7 +219,7 @@ mod tests {
     fn budget_is_used_up_and_earned_again() {
         let budget = &mut AbuseBudget::new();
         assert_eq!(count(budget, Cost::StreamError, 0), 50);
-        budget.answered();
+        budget.responded();
         assert_eq!(count(budget, Cost::Frame, 0), 1);
         assert_eq!(count(budget, Cost::Frame, 1_000_000), 10);
         assert_eq!(count(budget, Cost::Frame, u64::MAX), POINTS_MAX as usize);

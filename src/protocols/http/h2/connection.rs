@@ -428,12 +428,12 @@ impl Connection {
         let Some(stream) = self.streams.find(id).filter(|stream| !stream.is_reset) else {
             return self.late_frame(id, now_micros);
         };
-        let is_answered = matches!(stream.outgoing, Outgoing::Ended);
+        let has_response = matches!(stream.outgoing, Outgoing::Ended);
         let opened_micros = stream.opened_micros;
         stream.is_reset = true;
         stream.is_reset_by_peer = true;
         stream.incoming = Incoming::Ended;
-        if !is_answered && self.side == Side::Server {
+        if !has_response && self.side == Side::Server {
             self.budget.charge_reset(opened_micros, now_micros)?;
         }
         Ok(Step::Event(StreamEvent::Reset {

@@ -120,8 +120,8 @@ pub fn fuzz_connection(data: &[u8]) {
         assert!(carried.requests.len() <= 1, "two requests in {text:?}");
     }
     let content = |seen: &Seen| -> Vec<_> {
-        let texts = seen.messages.iter();
-        texts
+        let strings = seen.messages.iter();
+        strings
             .map(|(id, (text, is_end))| (*id, carry(text, usize::MAX).requests.len(), *is_end))
             .collect()
     };

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_blocks_are_refused() {
+    fn invalid_blocks_are_rejected() {
         let cases = [
             ("80", "index 0"),
             ("be", "an empty dynamic table"),

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_padding_and_the_end_symbol_are_refused() {
+    fn wrong_padding_and_the_end_symbol_are_rejected() {
         assert_eq!(decoded(b""), Ok(Vec::new()));
         // '0' is 00000, then padding.
         assert_eq!(decoded(&[0b0000_0111]).unwrap(), b"0");

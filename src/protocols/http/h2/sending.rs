@@ -147,7 +147,7 @@ impl Connection {
             write_reset(out, id.0, code);
         }
         if is_complete {
-            self.budget.answered();
+            self.budget.responded();
         }
         let is_ended = code.is_none() && stream.incoming == Incoming::Ended;
         let how = if is_ended {
@@ -423,7 +423,7 @@ fn transcode_framing(
     body: &mut Body,
     bytes: &[u8],
     out: &mut Vec<u8>,
-) -> Result<usize, crate::Refusal> {
+) -> Result<usize, crate::Rejection> {
     let mut used = 0;
     while used < bytes.len() && !body.is_in_data() && !body.is_done() {
         used += body.transcode(&bytes[used..=used], out)?;

@@ -10,7 +10,7 @@ use super::frame::{
 };
 use super::fuzz::Driven;
 use super::*;
-use crate::{FieldStorage, HeadLimits, NoHead, RefusalReason, parse_request};
+use crate::{FieldStorage, HeadLimits, NoHead, RejectionReason, parse_request};
 
 const REQUEST: &[u8] = b"\x82\x86\x84\x41\x01a";
 const POST: &[u8] = b"\x83\x86\x84\x41\x01a";
@@ -51,16 +51,16 @@ fn stream_text(frames: &[Vec<u8>]) -> (String, bool) {
 }
 
 /// Returns the HTTP/1.1 text of a request with these fields, or the reason for which it gets 400.
-fn request(fields: &[Vec<u8>]) -> Result<String, RefusalReason> {
+fn request(fields: &[Vec<u8>]) -> Result<String, RejectionReason> {
     let mut server = server();
     let block = [&b"\x82\x86\x84"[..], &fields.concat()].concat();
     let flags = END_HEADERS | END_STREAM;
     assert!(server.receive(&frame(FrameKind::Headers, flags, 1, &block)));
     let (text, is_end) = server.seen.messages.remove(&1).expect("a message");
     assert!(is_end);
-    let refusal = match parse_request(&text, &HeadLimits::default(), &mut FieldStorage::new()) {
+    let rejection = match parse_request(&text, &HeadLimits::default(), &mut FieldStorage::new()) {
         Ok(_) => None,
-        Err(NoHead::Refused(refusal)) => Some(refusal),
+        Err(NoHead::Rejected(rejection)) => Some(rejection),
         Err(NoHead::Partial) => panic!("{text:?} waits"),
     };
     let response = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 1\r\n\r\nx";
@@ -68,17 +68,17 @@ fn request(fields: &[Vec<u8>]) -> Result<String, RefusalReason> {
     server.connection.send(id, response, &mut server.out);
     server.connection.close(id, false, &mut server.out);
     let last = server.frames().pop().expect("a frame");
-    match refusal {
+    match rejection {
         None => {
             assert_eq!(last.0.kind, FrameKind::Data);
             Ok(String::from_utf8(text).unwrap())
         }
-        Some(refusal) => {
+        Some(rejection) => {
             // The client is also notified that its request violates the protocol.
             assert_eq!(last.0.kind, FrameKind::ResetStream);
             assert_eq!(last.1, [0, 0, 0, ErrorCode::Protocol as u8]);
-            assert_eq!(refusal.status, 400);
-            Err(refusal.reason)
+            assert_eq!(rejection.status, 400);
+            Err(rejection.reason)
         }
     }
 }
@@ -157,12 +157,15 @@ fn pieces_of_cookie_are_joined() {
 }
 
 #[test]
-fn host_must_agree_with_the_authority() {
+fn host_must_agree_with_the_ca() {
     let [authority, same, other] =
         [(":authority", "a.b"), ("host", "A.b"), ("host", "b.b")].map(|it| field(it.0, it.1));
     let text = "GET / HTTP/1.1\r\nHost: a.b\r\n\r\n";
     assert_eq!(request(&[authority.clone(), same.clone()]).unwrap(), text);
-    assert_eq!(request(&[authority, other]), Err(RefusalReason::FieldValue));
+    assert_eq!(
+        request(&[authority, other]),
+        Err(RejectionReason::FieldValue)
+    );
     let text = "GET / HTTP/1.1\r\nhost: A.b\r\n\r\n";
     assert_eq!(request(&[same]).unwrap(), text);
 }
@@ -172,7 +175,7 @@ fn request_with_malformed_fields_gets_400() {
     let authority = field(":authority", "a");
     for (reason, fields) in [
         (
-            RefusalReason::FieldName,
+            RejectionReason::FieldName,
             &[
                 ("X", "1"),
                 ("", "1"),
@@ -186,7 +189,7 @@ fn request_with_malformed_fields_gets_400() {
             ][..],
         ),
         (
-            RefusalReason::FieldValue,
+            RejectionReason::FieldValue,
             &[
                 ("x", "a\nb"),
                 ("x", "a\0b"),
@@ -196,7 +199,7 @@ fn request_with_malformed_fields_gets_400() {
             ],
         ),
         (
-            RefusalReason::RequestLine,
+            RejectionReason::RequestLine,
             &[
                 (":path", "/b"),
                 (":status", "200"),

@@ -54,9 +54,9 @@ impl Http3Session {
         self.budget.allow_reactions(0);
     }
 
-    /// Records a request that was answered in full.
-    pub fn answered(&mut self) {
-        self.budget.answered();
+    /// Records a request that was served in full.
+    pub fn responded(&mut self) {
+        self.budget.responded();
     }
 
     /// Charges for a request that the client has cancelled, if it had only just sent it.

@@ -88,8 +88,8 @@ fn large_heads_are_cut_at_the_limit() {
     for stream in [long, bomb, endless] {
         let (text, _) = read_request(&stream, 1000);
         assert_eq!(text.len(), HEAD_BYTES);
-        let refusal = carry(&text, usize::MAX).refused;
-        assert!(format!("{refusal:?}").contains("431"), "{refusal:?}");
+        let rejection = carry(&text, usize::MAX).rejected;
+        assert!(format!("{rejection:?}").contains("431"), "{rejection:?}");
     }
 }
 

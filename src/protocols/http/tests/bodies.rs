@@ -13,7 +13,7 @@ fn run(
     framing: Framing,
     output: BodyFraming,
     limits: BodyLimits,
-) -> (Result<usize, Refusal>, String, bool) {
+) -> (Result<usize, Rejection>, String, bool) {
     let mut body = Body::new(framing, output, limits);
     let mut out = Vec::new();
     let result = feed(&mut body, input.as_bytes(), 4, &mut out);
@@ -93,7 +93,7 @@ fn eof_inside_any_other_body_is_a_truncation() {
         assert_eq!(body.transcode(input.as_bytes(), &mut out), Ok(input.len()));
         assert_eq!(
             body.finish_at_eof(&mut out).unwrap_err().reason,
-            RefusalReason::BodyTruncated
+            RejectionReason::BodyTruncated
         );
         assert!(!body.is_done() && !out.ends_with(b"0\r\n\r\n"));
     }
@@ -114,7 +114,7 @@ fn bodies_and_trailers_above_their_limits_get_413_and_431() {
     let status = |input: &str, framing| {
         run(input, framing, BodyFraming::Chunked, small)
             .0
-            .map_err(|refusal| refusal.status)
+            .map_err(|rejection| rejection.status)
     };
     assert_eq!(status("4\r\nabcd\r\n0\r\n\r\n", Framing::Chunked), Ok(14));
     assert_eq!(status("5\r\nabcde\r\n", Framing::Chunked), Err(413));
@@ -137,7 +137,7 @@ fn bodies_and_trailers_above_their_limits_get_413_and_431() {
 fn long_chunk_extensions_are_rejected_and_tiny_chunks_accepted() {
     let chunk = format!("1;{}\r\nx\r\n", "a".repeat(100));
     let (result, ..) = run(&chunk.repeat(100), Framing::Chunked, BodyFraming::Raw, FREE);
-    assert_eq!(result.unwrap_err().reason, RefusalReason::ChunkOverhead);
+    assert_eq!(result.unwrap_err().reason, RejectionReason::ChunkOverhead);
     let tiny = format!("{}0\r\n\r\n", "1\r\nx\r\n".repeat(10_000));
     assert!(
         run(&tiny, Framing::Chunked, BodyFraming::Raw, FREE)

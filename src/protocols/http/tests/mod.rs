@@ -46,10 +46,10 @@ fn forward(bytes: &str, edits: &RequestEdits<'_>) -> String {
     })
 }
 
-fn refusal(bytes: &str) -> Refusal {
+fn rejection(bytes: &str) -> Rejection {
     let mut storage = FieldStorage::new();
     match parse_request(bytes.as_bytes(), &HeadLimits::default(), &mut storage) {
-        Err(NoHead::Refused(refusal)) => refusal,
+        Err(NoHead::Rejected(rejection)) => rejection,
         other => panic!("{bytes:?} gives {other:?}"),
     }
 }
@@ -114,12 +114,12 @@ fn fields_beyond_the_first_64_follow_the_same_rules() {
         &format!("{many}A: b\n"),
     );
     assert_eq!(
-        refusal(&format!(
+        rejection(&format!(
             "GET / HTTP/1.1\r\nHost: a\r\n{}Host: a\r\n\r\n",
             "X: y\r\n".repeat(80)
         ))
         .reason,
-        RefusalReason::HostRepeated
+        RejectionReason::HostRepeated
     );
 }
 
@@ -165,7 +165,10 @@ fn connection_field_cannot_remove_end_to_end_fields() {
 fn too_many_connection_options_are_rejected() {
     let options = "x,".repeat(33);
     let request = format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: {options}\r\n\r\n");
-    assert_eq!(refusal(&request).reason, RefusalReason::ConnectionOptions);
+    assert_eq!(
+        rejection(&request).reason,
+        RejectionReason::ConnectionOptions
+    );
 }
 
 #[test]
@@ -302,12 +305,15 @@ fn via_is_added_and_the_request_id_replaced() {
 }
 
 #[test]
-fn request_that_weir_has_passed_on_twenty_times_is_refused() {
+fn request_that_weir_has_passed_on_twenty_times_is_rejected() {
     let passed = |count| "CDN-Loop: weir, other; loops=9\n".repeat(count);
     check_fields(&passed(19), &EDITS, &(passed(19) + "CDN-Loop: weir\n"));
     let fields = passed(20).replace('\n', "\r\n");
-    let refusal = refusal(&format!("GET / HTTP/1.1\r\nHost: a\r\n{fields}\r\n"));
-    assert_eq!((refusal.status, refusal.reason), (508, RefusalReason::Loop));
+    let rejection = rejection(&format!("GET / HTTP/1.1\r\nHost: a\r\n{fields}\r\n"));
+    assert_eq!(
+        (rejection.status, rejection.reason),
+        (508, RejectionReason::Loop)
+    );
 }
 
 #[test]
@@ -362,7 +368,7 @@ fn absolute_targets_become_origin_form_and_invalid_ones_get_400() {
         "/\u{e9}",
     ] {
         assert_eq!(
-            refusal(&format!("GET {bad} HTTP/1.1\r\nHost: a\r\n\r\n")).status,
+            rejection(&format!("GET {bad} HTTP/1.1\r\nHost: a\r\n\r\n")).status,
             400
         );
     }
@@ -421,16 +427,16 @@ fn each_kind_of_bad_request_has_its_status() {
         ("GET / HTTP/1.1", &"A: b\r\n".repeat(101), 431),
     ] {
         assert_eq!(
-            refusal(&format!("{line}\r\n{fields}\r\n")).status,
+            rejection(&format!("{line}\r\n{fields}\r\n")).status,
             status,
             "{line} {fields}"
         );
     }
-    let fold = refusal("GET / HTTP/1.1\r\nHost: a\r\nX: a\r\n b\r\n\r\n");
-    assert_eq!(fold, Refusal::bad(RefusalReason::ObsFold));
+    let fold = rejection("GET / HTTP/1.1\r\nHost: a\r\nX: a\r\n b\r\n\r\n");
+    assert_eq!(fold, Rejection::bad(RejectionReason::ObsFold));
     assert_eq!(
-        refusal("GET / HTTP/1.1\r\nHost: a\nX: b\r\n\r\n").reason,
-        RefusalReason::BareLf
+        rejection("GET / HTTP/1.1\r\nHost: a\nX: b\r\n\r\n").reason,
+        RejectionReason::BareLf
     );
 }
 

@@ -225,7 +225,7 @@ fn ambiguous_responses_are_rejected() {
         let mut storage = FieldStorage::new();
         let parsed = parse_response(bytes.as_bytes(), &HeadLimits::default(), &mut storage);
         assert!(
-            matches!(parsed, Err(NoHead::Refused(_))),
+            matches!(parsed, Err(NoHead::Rejected(_))),
             "{bytes:?} gives {parsed:?}"
         );
     }
@@ -233,7 +233,7 @@ fn ambiguous_responses_are_rejected() {
 
 #[test]
 fn local_replies_are_complete_responses() {
-    let answer = LocalReply {
+    let response = LocalReply {
         page: None,
         location: None,
         own: &[],
@@ -260,7 +260,7 @@ fn local_replies_are_complete_responses() {
                 status,
                 head_only,
                 close,
-                ..answer
+                ..response
             },
             b"today",
         );
@@ -286,7 +286,7 @@ fn local_replies_are_complete_responses() {
         detail: "",
         retry_after: None,
         request_id: None,
-        ..answer
+        ..response
     };
     write_local_reply(
         &mut out,

@@ -86,13 +86,13 @@ fn report(failures: &[String]) {
 fn score_request(case: &Case, piece: usize) -> Option<String> {
     let carried = carry(&case.bytes, piece);
     let verdict = canon::judge(&carried.stream());
-    let refused_at_once = carried.refused.is_some()
+    let rejected_at_once = carried.rejected.is_some()
         && carried.requests.len() <= 1
         && carried.requests.first().is_none_or(|(_, done)| !done);
     let first_done = carried.requests.first().is_some_and(|(_, done)| *done);
     let status = carried
-        .refused
-        .map_or(0, |refusal| u64::from(refusal.status));
+        .rejected
+        .map_or(0, |rejection| u64::from(rejection.status));
     let allowed = case.statuses.contains(&status) || status == 400;
     let fwd = case
         .forwarded
@@ -100,12 +100,12 @@ fn score_request(case: &Case, piece: usize) -> Option<String> {
         .map(|pattern| pattern.trim_start_matches("(?i)"));
     let stream = String::from_utf8_lossy(&carried.stream()).to_lowercase();
     let met = match case.require.as_str() {
-        "reject" => carried.requests.is_empty() && refused_at_once && allowed,
+        "reject" => carried.requests.is_empty() && rejected_at_once && allowed,
         "reject_body" => !first_done,
-        "reject_or_canon" => refused_at_once || verdict.violations.is_empty(),
+        "reject_or_canon" => rejected_at_once || verdict.violations.is_empty(),
         "canon" => {
             first_done
-                && !refused_at_once
+                && !rejected_at_once
                 && fwd.is_none_or(|any| any.split('|').any(|one| stream.contains(one)))
         }
         "two" => carried.requests.len() >= 2 || carried.is_closed,
@@ -139,7 +139,7 @@ fn score_response(case: &Case, client: Version) -> Option<String> {
     };
     let relayed = relay(&case.bytes, method, client, 3);
     let head = String::from_utf8_lossy(&relayed.out).to_lowercase();
-    let is_502 = relayed.refused.is_some() && relayed.status.is_none();
+    let is_502 = relayed.rejected.is_some() && relayed.status.is_none();
     let ended = relayed.out.ends_with(b"0\r\n\r\n");
     let no_body = relayed.is_done
         && relayed.content_bytes == 0
@@ -155,7 +155,7 @@ fn score_response(case: &Case, client: Version) -> Option<String> {
         | "strip_or_502"
         | "502_timeout"
         | "bounded" => is_502,
-        "truncate_abort" => relayed.refused.is_some() && relayed.status.is_some() && !ended,
+        "truncate_abort" => relayed.rejected.is_some() && relayed.status.is_some() && !ended,
         "ok" | "idle_close" | "early" => relayed.is_done,
         "ok_no_reuse" => relayed.is_done && !relayed.is_reusable,
         "no_body_no_reuse" => no_body && !relayed.is_reusable,

@@ -14,9 +14,9 @@ fn certificate_for_other_hosts_takes_no_name_from_a_wildcard_or_the_default() {
 }
 
 fn check_choice(hosts: [&str; 2], expected: usize) {
-    let authority = Authority::new();
-    let issued = ["*.a.test", "www.a.test"].map(|name| authority.issue(&[name]));
-    let all = shared(&[&issued[0], &issued[1]], &authority);
+    let ca = Ca::new();
+    let issued = ["*.a.test", "www.a.test"].map(|name| ca.issue(&[name]));
+    let all = shared(&[&issued[0], &issued[1]], &ca);
     let mut sources = all.files.certificates.sources().to_vec();
     (sources[0].name, sources[1].name) = (Some("0".into()), Some("1".into()));
     let files = Arc::new(all.files.with_sources(sources));
@@ -29,6 +29,6 @@ fn check_choice(hosts: [&str; 2], expected: usize) {
         ..ListenerTls::default()
     };
     let server = ServerTls::new(&options, &SharedTls { files, ..all });
-    let found = served(&server, &authority, "www.a.test");
+    let found = served(&server, &ca, "www.a.test");
     assert_eq!(found, Ok(der(&issued[expected])), "{hosts:?}");
 }

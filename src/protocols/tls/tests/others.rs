@@ -28,17 +28,17 @@ x7enitXQLddjtBNNwj5DAT2NOiJwc+JAv1q0m25CJJeF2iMX6WLb1xdJ
 ";
 
 /// Lets weir connect to itself. Returns why it does not accept the server.
-fn connect(client: &GroupTls, authorities: &str, server: &ServerTls) -> Result<(), TlsError> {
-    let authorities = Authorities::from_pem(authorities.as_bytes()).ok();
-    let client = ClientTls::new(client, authorities.as_ref(), None);
+fn connect(client: &GroupTls, ca_bundles: &str, server: &ServerTls) -> Result<(), TlsError> {
+    let ca_bundles = CaBundle::from_pem(ca_bundles.as_bytes()).ok();
+    let client = ClientTls::new(client, ca_bundles.as_ref(), None);
     let mut client = client.connect("a.test".try_into().unwrap(), NOW).unwrap();
     let mut server = server.accept(None).unwrap();
-    let (mut sent, mut answered) = (Collected::default(), Collected::default());
+    let (mut sent, mut responded) = (Collected::default(), Collected::default());
     client.receive(&mut [], NOW, &mut sent)?;
     while !sent.records.is_empty() {
         let mut records = std::mem::take(&mut sent.records);
-        server.receive(&mut records, NOW, &mut answered)?;
-        let mut records = std::mem::take(&mut answered.records);
+        server.receive(&mut records, NOW, &mut responded)?;
+        let mut records = std::mem::take(&mut responded.records);
         client.receive(&mut records, NOW, &mut sent)?;
     }
     assert!(client.is_established() && server.is_established());
@@ -47,24 +47,20 @@ fn connect(client: &GroupTls, authorities: &str, server: &ServerTls) -> Result<(
 
 #[test]
 fn backend_needs_one_of_the_alternative_names_instead_of_the_server_name() {
-    let authority = Authority::new();
+    let own_ca = Ca::new();
     let named = |names: &[&str]| GroupTls {
         subject_alt_names: names.iter().map(|name| Arc::from(*name)).collect(),
-        ca: Some(authority.pem.as_str().into()),
+        ca: Some(own_ca.pem.as_str().into()),
         ..GroupTls::default()
     };
     for (issuer, name, expected) in [
-        (&authority, "b.test", None),
-        (&authority, "a.test", Some(PeerMistake::CertificateName)),
-        (
-            &Authority::new(),
-            "b.test",
-            Some(PeerMistake::CertificateUntrusted),
-        ),
+        (&own_ca, "b.test", None),
+        (&own_ca, "a.test", Some(PeerError::CertificateName)),
+        (&Ca::new(), "b.test", Some(PeerError::CertificateUntrusted)),
     ] {
         let server = server(&[&issuer.issue(&[name])], &ListenerTls::default());
-        let refused = connect(&named(&["spiffe://c.test/x", "b.test"]), "", &server).err();
-        assert_eq!(refused.and_then(|it| it.peer_mistake()), expected);
+        let rejected = connect(&named(&["spiffe://c.test/x", "b.test"]), "", &server).err();
+        assert_eq!(rejected.and_then(|it| it.peer_error()), expected);
     }
 }
 
@@ -77,8 +73,8 @@ fn any_certificate() -> GroupTls {
 
 #[test]
 fn p384_is_only_for_clients_that_prefer_it() {
-    let authority = Authority::new();
-    let server = server(&[&authority.issue(&["a.test"])], &ListenerTls::default());
+    let own_ca = Ca::new();
+    let server = server(&[&own_ca.issue(&["a.test"])], &ListenerTls::default());
     let groups = [
         (vec![SECP384R1], "secp384r1"),
         (vec![SECP384R1, X25519], "secp384r1"),
@@ -89,7 +85,7 @@ fn p384_is_only_for_clients_that_prefer_it() {
         for version in [&TLS12, &TLS13] {
             let mut provider = server::provider().clone();
             provider.kx_groups.clone_from(&groups);
-            let mut client = client(authority.clients_over(provider, &[version]), "a.test");
+            let mut client = client(own_ca.clients_over(provider, &[version]), "a.test");
             settle(&mut client, &mut server.accept(None).unwrap(), usize::MAX).unwrap();
             let connection = &client.connection;
             let group = connection.negotiated_key_exchange_group().unwrap();
@@ -103,15 +99,15 @@ fn p384_is_only_for_clients_that_prefer_it() {
 
 #[test]
 fn client_of_http_1_0_is_served_and_others_learn_that_no_protocol_fits() {
-    let authority = Authority::new();
+    let own_ca = Ca::new();
     let options = ListenerTls {
         alpn: vec!["h2".into(), "http/1.1".into()],
         ..ListenerTls::default()
     };
-    let server = server(&[&authority.issue(&["a.test"])], &options);
+    let server = server(&[&own_ca.issue(&["a.test"])], &options);
     for version in [&TLS12, &TLS13] {
         let alpn_client = |protocol: &[u8]| {
-            let mut config = authority.clients_of(&[version]);
+            let mut config = own_ca.clients_of(&[version]);
             config.alpn_protocols = vec![protocol.to_vec()];
             client(config, "a.test")
         };
@@ -121,8 +117,8 @@ fn client_of_http_1_0_is_served_and_others_learn_that_no_protocol_fits() {
 
         let (mut client, mut output) = (alpn_client(b"foo"), Collected::default());
         let mut session = server.accept(None).unwrap();
-        let refused = session.receive(&mut client.output(), NOW, &mut output);
-        assert_eq!(refused, Err(Error::NoApplicationProtocol.into()));
+        let rejected = session.receive(&mut client.output(), NOW, &mut output);
+        assert_eq!(rejected, Err(Error::NoApplicationProtocol.into()));
         let alert = Error::AlertReceived(AlertDescription::NoApplicationProtocol);
         assert_eq!(client.input(&output.records), Err(alert), "{version:?}");
     }
@@ -146,8 +142,8 @@ fn certificate_of_version_1_works_where_nobody_verifies_it() {
 }
 
 #[test]
-fn refused_backend_is_explained() {
-    let authority = Authority::new();
+fn rejected_backend_is_explained() {
+    let own_ca = Ca::new();
     let mut params = CertificateParams::new(["a.test".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let own_key = key();
@@ -159,18 +155,18 @@ fn refused_backend_is_explained() {
         certificate: OLD.to_owned(),
         key: OLD_KEY.to_owned(),
     };
-    let other = authority.issue(&["b.test"]);
+    let other = own_ca.issue(&["b.test"]);
     for (issued, trusted, expected) in [
-        (&own, &own.certificate, PeerMistake::CertificateOfAuthority),
-        (&old, &authority.pem, PeerMistake::CertificateVersion),
-        (&other, &authority.pem, PeerMistake::CertificateName),
-        (&other, &own.certificate, PeerMistake::CertificateUntrusted),
+        (&own, &own.certificate, PeerError::CaCertificate),
+        (&old, &own_ca.pem, PeerError::CertificateVersion),
+        (&other, &own_ca.pem, PeerError::CertificateName),
+        (&other, &own.certificate, PeerError::CertificateUntrusted),
     ] {
         let server = server(&[issued], &ListenerTls::default());
-        let refused = connect(&GroupTls::default(), trusted, &server).unwrap_err();
-        assert_eq!(refused.peer_mistake(), Some(expected), "{refused}");
+        let rejected = connect(&GroupTls::default(), trusted, &server).unwrap_err();
+        assert_eq!(rejected.peer_error(), Some(expected), "{rejected}");
     }
     let alert = TlsError::from(Error::AlertReceived(AlertDescription::HandshakeFailure));
-    let explained = alert.peer_mistake().unwrap().backend_problem();
+    let explained = alert.peer_error().unwrap().backend_problem();
     assert!(explained.contains("ECDHE") && explained.contains("P-384"));
 }

@@ -76,7 +76,7 @@ impl AccessRules {
             deny: NetworkSet::new(deny),
             rates: rates.collect(),
         };
-        (rules.refuses_addresses() || !rules.rates.is_empty()).then_some(rules)
+        (rules.rejects_addresses() || !rules.rates.is_empty()).then_some(rules)
     }
 
     /// Reports whether a client with this address may pass.
@@ -91,7 +91,7 @@ impl AccessRules {
 
     /// Reports whether some addresses may not pass.
     #[must_use]
-    pub fn refuses_addresses(&self) -> bool {
+    pub fn rejects_addresses(&self) -> bool {
         self.allow.is_some() || !self.deny.is_empty()
     }
 

@@ -58,7 +58,7 @@ pub enum AuthResult {
     /// The request may pass.
     Admitted(Arc<AuthGrant>),
     /// The client gets this response instead.
-    Refused(Box<AuthRefusal>),
+    Rejected(Box<AuthRejection>),
     /// The client has tried too many wrong passwords, or tries too many at once.
     Denied(Denial),
     /// There is no result, for example because a service does not respond.
@@ -77,7 +77,7 @@ pub struct AuthGrant {
 
 /// A response to a request that may not pass.
 #[derive(Debug)]
-pub struct AuthRefusal {
+pub struct AuthRejection {
     pub status: u16,
     /// Media type and text of its body.
     pub page: Option<(String, String)>,
@@ -141,7 +141,7 @@ impl AuthRules {
     }
 
     /// Reports whether a client has tried too many wrong passwords for all users together. Many
-    /// users may share an address, so it is not refused, but has to wait.
+    /// users may share an address, so it is not rejected, but has to wait.
     #[must_use]
     pub fn is_suspicious(&self, attempt: &PasswordAttempt) -> bool {
         self.check_attempts(attempt, None).is_err()
@@ -207,10 +207,10 @@ impl AuthRules {
         RequestChanges::from_fields(FieldChanges::new(&replaced, lines))
     }
 
-    /// Returns the result for a request that a service refuses with this status, page and headers
+    /// Returns the result for a request that a service rejects with this status, page and headers
     /// for the client.
     #[must_use]
-    pub fn refuse(
+    pub fn reject(
         &self,
         status: u16,
         page: Option<(String, String)>,
@@ -229,7 +229,7 @@ impl AuthRules {
             Some(Login::OfService) if lines.iter().any(is_location) => (302, None, None),
             _ => (status, page, None),
         };
-        AuthResult::Refused(Box::new(AuthRefusal {
+        AuthResult::Rejected(Box::new(AuthRejection {
             status,
             page,
             fields: FieldChanges::new(&[], lines),
@@ -246,7 +246,7 @@ impl AuthRules {
         };
         let challenge = format!("Basic realm=\"{realm}\", charset=\"UTF-8\"");
         let line = HeaderLine::new("WWW-Authenticate", &challenge);
-        self.refuse(401, None, vec![line])
+        self.reject(401, None, vec![line])
     }
 }
 

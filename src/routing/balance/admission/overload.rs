@@ -12,7 +12,7 @@
 //! in.
 
 use strum::VariantArray;
-use weir_config::{Overload, RefuseWith};
+use weir_config::{Overload, RejectWith};
 pub use weir_telemetry::overload::{OverloadAction, Resource};
 
 /// Current resource usage, over all workers. A limit of zero means no limit.
@@ -50,12 +50,12 @@ impl ResourceReading {
     }
 
     /// Returns how many more connections (or descriptors, if they run out first) fit before new
-    /// connections are treated worse than `current`, their present treatment.
+    /// connections are treated worse than `current`, their current treatment.
     #[must_use]
     pub fn room(&self, limits: &Overload, current: Admission) -> u64 {
         let worse = match current {
             Admission::Admitted => threshold(limits, OverloadAction::Reject),
-            Admission::Answered => beyond(limits),
+            Admission::Responded => beyond(limits),
             Admission::Reset => None,
         };
         let Some(worse) = worse else {
@@ -142,7 +142,7 @@ pub enum Admission {
     /// It is accepted.
     Admitted,
     /// The first request on the connection gets a 503, if the protocol allows a response.
-    Answered,
+    Responded,
     /// It is reset.
     Reset,
 }
@@ -176,7 +176,7 @@ impl OverloadState {
             });
         }
         self.beyond = beyond(limits).is_some_and(|from| pressure >= from);
-        self.resets = limits.reject_with == RefuseWith::Reset;
+        self.resets = limits.reject_with == RejectWith::Reset;
         std::array::from_fn(|index| self.on[index] && !before[index])
     }
 
@@ -196,7 +196,7 @@ impl OverloadState {
         } else if self.beyond || self.resets {
             Admission::Reset
         } else {
-            Admission::Answered
+            Admission::Responded
         }
     }
 }

@@ -18,7 +18,7 @@ pub(super) const REPORTS_MAX: usize = 256;
 #[derive(Default)]
 pub struct RateReports {
     queue: Mutex<ReportQueue>,
-    /// Read without the lock, so that refused requests never take it.
+    /// Read without the lock, so that rejected requests never take it.
     is_full: AtomicBool,
 }
 

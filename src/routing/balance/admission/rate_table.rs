@@ -2,7 +2,7 @@
 //!
 //! The state of a client is one word: the time until which it has used up its share (the
 //! theoretical arrival time of the generic cell rate algorithm, GCRA). Each request moves that time
-//! by the interval between two requests, and is refused if the time would then be further ahead of
+//! by the interval between two requests, and is rejected if the time would then be further ahead of
 //! the clock than the burst permits. Once the time has passed, the word means nothing and any
 //! client may take it, so there is nothing to clean up.
 //!
@@ -337,7 +337,7 @@ mod tests {
     use weir_hashing::hash_key;
 
     const SECOND: u64 = 1_000_000;
-    /// The present time in microseconds.
+    /// The current time in microseconds.
     const NOW: u64 = 1_798_000_000 * SECOND;
 
     fn pace(requests: u32, burst: u32) -> Pace {
@@ -406,11 +406,11 @@ mod tests {
         let (slow, fast) = (pace(1, 2), pace(200, 20));
         let greedy: Vec<u64> = (0..100).map(|client| hash_of(CLIENTS + client)).collect();
         let mut passed = vec![0_u64; greedy.len()];
-        let mut refused = std::collections::BTreeSet::new();
+        let mut rejected = std::collections::BTreeSet::new();
         for turn in 0..2 * CLIENTS {
             let now = NOW + turn * SECOND / CLIENTS;
             if table.take(hash_of(turn % CLIENTS), slow, now).is_err() {
-                refused.insert(turn % CLIENTS);
+                rejected.insert(turn % CLIENTS);
             }
             if turn % 1000 == 0 {
                 for (hash, passed) in greedy.iter().zip(&mut passed) {
@@ -425,9 +425,9 @@ mod tests {
         let inexact = inexact.count();
         eprintln!(
             "{} of a million refused, {inexact} of 100 inexact",
-            refused.len()
+            rejected.len()
         );
-        assert!(refused.len() as u64 <= CLIENTS / 100);
+        assert!(rejected.len() as u64 <= CLIENTS / 100);
         assert!(inexact <= 2, "{passed:?}");
     }
 

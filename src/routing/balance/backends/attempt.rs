@@ -680,8 +680,8 @@ impl Group {
         // The permit of the group is taken first, because only the limit of the backend was checked
         // before. In the other order, a full group would return the permit of the backend, and each
         // returned permit wakes a waiting request.
-        let of_group = self.breaker.take_connection()?;
-        Ok([backend.take_connection()?, of_group])
+        let for_group = self.breaker.take_connection()?;
+        Ok([backend.take_connection()?, for_group])
     }
 
     /// Records the result of an attempt by `worker`, and ends the half-open probe if the attempt

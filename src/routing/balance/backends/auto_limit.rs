@@ -36,7 +36,7 @@ pub struct AutoLimit {
 #[repr(align(128))]
 struct WorkerUsage {
     in_flight: AtomicU32,
-    answered: AtomicU64,
+    responded: AtomicU64,
     abandoned: AtomicU64,
 }
 
@@ -44,7 +44,7 @@ struct WorkerUsage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AttemptEnd {
     /// The head of a response has arrived after this time.
-    Answered { micros: u64, status: u16 },
+    Responded { micros: u64, status: u16 },
     /// The client has left or a timeout has expired after this time.
     Abandoned { micros: u64 },
     /// Anything else, which says nothing about the time that the backend needs.
@@ -87,21 +87,21 @@ impl AutoLimit {
     pub fn leave(&self, worker: WorkerId, end: AttemptEnd) {
         let usage = &self.workers[worker.index()];
         let record = |times: &AtomicU64, micros| {
-            times.fetch_add(TimeSamples::of_micros(micros).to_bits(), Relaxed);
+            times.fetch_add(TimeSamples::from_micros(micros).to_bits(), Relaxed);
         };
         match end {
             AttemptEnd::Abandoned { micros }
-            | AttemptEnd::Answered {
+            | AttemptEnd::Responded {
                 micros,
                 status: 504,
             } => record(&usage.abandoned, micros),
             // A backend that rejects requests does so much faster than it serves them.
-            AttemptEnd::Answered {
+            AttemptEnd::Responded {
                 status: 429 | 500..,
                 ..
             }
             | AttemptEnd::Dropped => {}
-            AttemptEnd::Answered { micros, .. } => record(&usage.answered, micros),
+            AttemptEnd::Responded { micros, .. } => record(&usage.responded, micros),
         }
         usage.in_flight.fetch_sub(1, SeqCst);
         if self.part.load(SeqCst) != UNLIMITED {
@@ -117,7 +117,7 @@ impl AutoLimit {
             usage += LimitUsage {
                 in_flight: worker.in_flight.load(Relaxed),
                 waiting: 0,
-                answered: TimeSamples::from_bits(worker.answered.swap(0, Relaxed)),
+                responded: TimeSamples::from_bits(worker.responded.swap(0, Relaxed)),
                 abandoned: TimeSamples::from_bits(worker.abandoned.swap(0, Relaxed)),
             };
         }

@@ -403,8 +403,8 @@ impl Group {
             breaker.connections_max(),
         );
         let automatic = self.auto_limit.as_ref().and_then(|limit| limit.part());
-        let of_group = of_breaker.min(automatic.unwrap_or(u32::MAX));
-        Some(of_backends.min(of_group)).filter(|limit| *limit < u32::MAX)
+        let for_group = of_breaker.min(automatic.unwrap_or(u32::MAX));
+        Some(of_backends.min(for_group)).filter(|limit| *limit < u32::MAX)
     }
 }
 

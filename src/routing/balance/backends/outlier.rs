@@ -47,7 +47,7 @@ pub enum EjectionResult {
     /// This call has ejected it.
     Done,
     /// The limit on ejected backends is reached, or no other backend is usable.
-    Refused,
+    Denied,
 }
 
 impl Group {
@@ -88,7 +88,7 @@ impl Group {
         suffices: impl Fn(&Backend) -> bool,
     ) -> EjectionResult {
         let Some(backend) = self.backends.get(index.index()) else {
-            return EjectionResult::Refused;
+            return EjectionResult::Denied;
         };
         if !backend.standing.eject() {
             return EjectionResult::Already;
@@ -96,7 +96,7 @@ impl Group {
         let mut others = self.backends.iter().filter(|backend| suffices(backend));
         if self.ejected() > most || !others.any(Backend::is_in_rotation) {
             backend.standing.undo_eject();
-            return EjectionResult::Refused;
+            return EjectionResult::Denied;
         }
         EjectionResult::Done
     }
@@ -151,7 +151,7 @@ impl Group {
             // succeeds.
             EjectionCause::ConnectFailures => others.well > 0 || others.failed == 0,
             // The others may do better, because they had nothing to do.
-            EjectionCause::BrokenAnswers | EjectionCause::NoAnswers
+            EjectionCause::BrokenResponses | EjectionCause::NoResponses
                 if others.well + others.failed == 0 =>
             {
                 true

@@ -12,7 +12,7 @@ use weir_base::id::{GroupIndex, ShardIndex};
 
 use super::matcher::Destination;
 use super::shard::Reject;
-use super::shard::chain::{FormerOwner, Unread};
+use super::shard::chain::{PreviousGroup, Unread};
 use super::shard::key::RequestView;
 use super::site::RoutePosition;
 use crate::table::{Listener, Table};
@@ -49,7 +49,7 @@ pub struct MatchedBy {
     /// The shard rule that was applied; of several, the last.
     pub shard: Option<ShardIndex>,
     /// The previous owner of the shard key, during a handover.
-    pub former: Option<FormerOwner>,
+    pub previous: Option<PreviousGroup>,
 }
 
 /// The result of a check by a gate.
@@ -69,6 +69,9 @@ pub trait RouteGate {
     /// Returns the request as rules see it now. Its site and its login change which headers those
     /// are.
     fn view(&self) -> impl RequestView;
+
+    /// Returns the time since 1970.
+    fn unix_time(&self) -> Duration;
 
     /// Returns the version on trial of `site`, if the client gets that instead.
     fn site_on_trial(&mut self, site: u32) -> Option<u32>;
@@ -110,13 +113,12 @@ impl<R> Decided<R> {
 }
 
 /// Routes the request at `gate`. Returns `None` if the gate has made it wait; it is then routed
-/// again from the start. `now` is the time since 1970.
+/// again from the start.
 #[inline(always)]
 pub fn decide<G: RouteGate>(
     table: &Table,
     listener: &Listener,
     gate: &mut G,
-    now: Duration,
 ) -> Option<Decided<G::Rejection>> {
     if listener.owns_path(gate.view().path()) {
         return Some(Decided::new(Decision::Local, None));
@@ -144,9 +146,9 @@ pub fn decide<G: RouteGate>(
         return Some(Decided::new(Decision::Ambiguous, route));
     }
     let destination = route.and_then(|at| listener.route(at).destination);
-    let mut decided = follow_destination(table, route, destination, gate, now)?;
+    let mut decided = follow_destination(table, route, destination, gate)?;
     if let (Decision::Group(group), Some(at)) = (&decided.decision, route)
-        && listener.refuses_new_path(at, table.group(*group), gate.view().target())
+        && listener.rejects_new_path(at, table.group(*group), gate.view().target())
     {
         decided.decision = Decision::Ambiguous;
     }
@@ -161,14 +163,13 @@ pub fn follow_destination<G: RouteGate>(
     route: Option<RoutePosition>,
     destination: Option<Destination>,
     gate: &mut G,
-    now: Duration,
 ) -> Option<Decided<G::Rejection>> {
     let decision = match destination {
         None => Decision::NoRoute,
         Some(Destination::Group(group)) => Decision::Group(group),
         Some(Destination::Local) => Decision::Local,
         Some(Destination::Shard(first)) => {
-            let by_head = follow_rules(table, route, first, &gate.view(), now);
+            let by_head = follow_rules(table, route, first, &gate.view(), gate.unix_time());
             return by_head.ok().or_else(|| gate.route_by_body(route, first));
         }
     };
@@ -195,7 +196,7 @@ pub fn follow_rules<R>(
     let matched = MatchedBy {
         route,
         shard: Some(found.rule),
-        former: found.former,
+        previous: found.previous,
     };
     Ok(Decided { decision, matched })
 }
@@ -228,7 +229,7 @@ fn screen<G: RouteGate>(
         return Some(Decision::Misspelled);
     }
     // Browsers send no credentials with a preflight.
-    let is_preflight = route.is_some_and(|at| listener.route(at).answers_preflight(&view));
+    let is_preflight = route.is_some_and(|at| listener.route(at).handles_preflight(&view));
     is_preflight.then_some(Decision::Local)
 }
 
@@ -238,5 +239,5 @@ fn is_ambiguous(
     route: Option<RoutePosition>,
     view: &impl RequestView,
 ) -> bool {
-    route.is_some_and(|at| listener.site(at).refuses_path(view.path()))
+    route.is_some_and(|at| listener.site(at).rejects_path(view.path()))
 }

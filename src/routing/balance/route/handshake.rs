@@ -152,8 +152,8 @@ impl Listener {
     /// their clients by the same settings.
     #[must_use]
     pub fn verifies_like(&self, other: &Listener) -> bool {
-        let of_listener = SiteHandshake::OfListener;
-        self.handshake_verification(of_listener) == other.handshake_verification(of_listener)
+        let for_listener = SiteHandshake::OfListener;
+        self.handshake_verification(for_listener) == other.handshake_verification(for_listener)
             && self.verifications().eq(other.verifications())
     }
 
@@ -199,8 +199,8 @@ impl Listener {
         now_micros: u64,
     ) -> Result<(), Denial> {
         let is_http = self.config.protocol == Protocol::Http;
-        let of_listener = if is_http { self.access.as_ref() } else { None };
-        let mut rules = of_listener.into_iter().chain(&self.site(at).access);
+        let for_listener = if is_http { self.access.as_ref() } else { None };
+        let mut rules = for_listener.into_iter().chain(&self.site(at).access);
         rules
             .try_for_each(|rules| rules.check_connection(client, now_micros))
             .map_err(|by| by.denial)
@@ -209,8 +209,8 @@ impl Listener {
     /// Returns the longest silence on a relayed connection.
     #[must_use]
     pub fn relay_idle(&self, at: Option<RoutePosition>) -> Timeout {
-        let of_site = at.and_then(|at| self.site(at).config.timeouts.idle);
-        of_site.unwrap_or_else(|| match self.config.protocol {
+        let for_site = at.and_then(|at| self.site(at).config.timeouts.idle);
+        for_site.unwrap_or_else(|| match self.config.protocol {
             Protocol::Http => IDLE.into(),
             Protocol::Tcp => self.config.timeouts.idle,
         })

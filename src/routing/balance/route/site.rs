@@ -50,7 +50,7 @@ pub struct Site {
     /// The clients that may use the site.
     pub access: Option<AccessRules>,
     /// True if the site or one of its routes has access rules or authentication, or CORS, whose
-    /// preflights are answered between the two. Identity headers and closed routes count too.
+    /// preflights are served between the two. Identity headers and closed routes count too.
     pub has_access_rules: bool,
     /// True if one of its routes compresses responses.
     pub compresses: bool,
@@ -137,7 +137,7 @@ impl Route {
 
     /// Reports whether a request is a preflight of CORS to which weir itself responds.
     #[must_use]
-    pub fn answers_preflight(&self, request: &impl RequestView) -> bool {
+    pub fn handles_preflight(&self, request: &impl RequestView) -> bool {
         self.responses.cors.is_some() && cors::is_preflight(request)
     }
 }
@@ -153,10 +153,10 @@ impl Site {
         }
     }
 
-    /// Reports whether a request is refused because a backend may read its path differently.
+    /// Reports whether a request is rejected because a backend may read its path differently.
     #[inline(always)]
     #[must_use]
-    pub fn refuses_path(&self, path: &[u8]) -> bool {
+    pub fn rejects_path(&self, path: &[u8]) -> bool {
         self.path_guard.rejects(path)
     }
 

@@ -11,7 +11,7 @@ use weir_trial::{ClientCell, LiveTrial};
 #[derive(Clone)]
 pub struct ListenerTrial {
     pub state: Arc<LiveTrial>,
-    /// The position of each version on trial, by that of the present one.
+    /// The position of each version on trial, by that of the current one.
     pub positions: BTreeMap<u32, u32>,
 }
 

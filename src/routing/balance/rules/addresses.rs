@@ -188,7 +188,7 @@ impl<'c> AddressChanges<'c> {
             (AddressKind::CookieDomain, "Domain of cookies"),
         ] {
             let pairs: Vec<_> = match (self.rule(kind), kind) {
-                (AddressRule::Listed(list), _) => list.iter().map(Substitution::texts).collect(),
+                (AddressRule::Listed(list), _) => list.iter().map(Substitution::strings).collect(),
                 (_, AddressKind::Location) => hosts.iter().cloned().chain(paths.clone()).collect(),
                 (_, AddressKind::CookiePath) => paths.clone().collect(),
                 (_, AddressKind::CookieDomain) => domains.iter().cloned().collect(),
@@ -242,7 +242,7 @@ impl<'c> AddressChanges<'c> {
     fn change_cookie(&self, value: &[u8]) -> Vec<u8> {
         let mut parts = value.split(|byte| *byte == b';');
         let mut out = parts.next().unwrap_or_default().to_vec();
-        // Browsers refuse such a cookie unless its path is "/".
+        // Browsers reject such a cookie unless its path is "/".
         let is_for_host = out.starts_with(b"__Host-");
         for part in parts {
             let start = memchr::memchr(b'=', part).map_or(part.len(), |at| at + 1);

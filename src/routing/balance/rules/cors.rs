@@ -1,6 +1,6 @@
 //! The headers of cross-origin resource sharing (Fetch standard, section 3.3).
 //!
-//! weir refuses no request because of its origin: the browser does, if these headers are missing.
+//! weir rejects no request because of its origin: the browser does, if these headers are missing.
 
 use std::sync::Arc;
 
@@ -82,8 +82,8 @@ fn allowed_origin<'h>(cors: &Cors, request: HeadText<'h>) -> Option<&'h [u8]> {
 }
 
 /// Adds the methods or the headers that a preflight permits; `ends` are the last words in the names
-/// of the question and the answer. For `*` it repeats the question: browsers accept no `*` together
-/// with credentials, and none for Authorization.
+/// of the question and the response. For `*` it repeats the question: browsers accept no `*`
+/// together with credentials, and none for Authorization.
 fn allow(head: &mut Vec<u8>, ends: [&str; 2], allowed: &[Arc<str>], request: HeadText<'_>) {
     let value = if allowed.iter().any(|name| &**name == "*") {
         let question = format!("Access-Control-Request-{}", ends[0]);

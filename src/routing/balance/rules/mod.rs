@@ -305,7 +305,7 @@ impl FieldChanges {
     /// Describes the replacements in values, one in each line.
     pub fn describe_replacements(&self) -> impl Iterator<Item = String> {
         self.replaced.iter().map(|(name, rule)| {
-            let (from, to) = rule.texts();
+            let (from, to) = rule.strings();
             format!("{name}: {from} becomes {to}")
         })
     }
@@ -357,7 +357,7 @@ pub struct Variables<'v> {
 }
 
 impl Variables<'_> {
-    /// Appends a text, or the value of a variable.
+    /// Appends a string, or the value of a variable.
     fn write(&self, part: &TemplatePart, out: &mut Vec<u8>) {
         match part {
             TemplatePart::Text(text) => out.extend_from_slice(text.as_bytes()),
@@ -556,7 +556,7 @@ fn write_line(
     Ok(())
 }
 
-/// Reports whether a text can be sent as the value of a field.
+/// Reports whether a string can be sent as the value of a field.
 fn is_field_value(text: &[u8]) -> bool {
     !matches!(text, [] | [b' ' | b'\t', ..])
         && text

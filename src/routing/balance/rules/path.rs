@@ -98,7 +98,7 @@ impl PathChange {
 
     /// Reports whether one of these replacements, applied in turn, would make a `..` segment or
     /// take too much work.
-    pub(crate) fn refuse<'c>(changes: impl Iterator<Item = &'c PathChange>, target: &[u8]) -> bool {
+    pub(crate) fn reject<'c>(changes: impl Iterator<Item = &'c PathChange>, target: &[u8]) -> bool {
         let budget = MatchBudget::new();
         let mut changed = None;
         for change in changes {

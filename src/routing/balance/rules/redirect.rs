@@ -165,7 +165,7 @@ fn expand<'t, R: RequestView>(
     out.into()
 }
 
-/// Reports whether a text is a host with or without a port, and nothing else. A header could
+/// Reports whether a string is a host with or without a port, and nothing else. A header could
 /// otherwise turn `{http_x}.example.org` into `evil.test/.example.org`.
 fn is_authority(text: &[u8]) -> bool {
     let host = without_port(text);

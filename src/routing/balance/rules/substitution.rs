@@ -41,7 +41,7 @@ impl Substitution {
     }
 
     /// Returns what is replaced and the replacement, as they are configured.
-    pub(super) fn texts(&self) -> (String, String) {
+    pub(super) fn strings(&self) -> (String, String) {
         let from = match &self.from {
             TextPart::Prefix(prefix) => prefix.clone(),
             TextPart::Regex(pattern) => pattern.to_string(),

@@ -26,7 +26,7 @@ use world::{Bell, Model, Notes, Sheet, ring};
 use crate::control_side::{ControlEnd, ControlSide, PublishError, WorkerState};
 use crate::parts::{Inbox, LinkParts, Numbered, Signal};
 use crate::worker_side::{LastKick, Pinned, WorkerEnd, WorkerSide};
-use crate::{DrainLimits, ToWorker, tables_unanswered_max};
+use crate::{DrainLimits, ToWorker, unacknowledged_tables_max};
 
 /// A deliberate defect in one step.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -130,7 +130,7 @@ fn live(story: Story, sheets: &Arc<AtomicUsize>) {
 /// return.
 fn link(story: Story, bell: &Bell) -> (ControlEnd<Model>, WorkerEnd<Model>) {
     let (to_worker, from_control) = ring(story.to_worker);
-    let (to_control, from_worker) = ring(tables_unanswered_max(story.to_worker) + 2);
+    let (to_control, from_worker) = ring(unacknowledged_tables_max(story.to_worker) + 2);
     let kick = Bell::new();
     let control = ControlEnd {
         to_worker,

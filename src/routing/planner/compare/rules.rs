@@ -190,7 +190,7 @@ fn probes(old: &KeyFunction, new: &KeyFunction, keys: u32) -> (SamplingMethod, V
         (KeyFunction::Integers(old), KeyFunction::Integers(new)) => {
             (SamplingMethod::Integers, integers(old, new))
         }
-        (KeyFunction::Texts(old), KeyFunction::Texts(new)) => {
+        (KeyFunction::Strings(old), KeyFunction::Strings(new)) => {
             (SamplingMethod::Pieces, pieces(old, new))
         }
         (KeyFunction::Map(old), KeyFunction::Map(new)) => (

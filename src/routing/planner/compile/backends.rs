@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use weir_base::address::Address;
 use weir_config::{
-    AddressRefusal, BackendAddress, BackendConfig, GroupConfig, HostAddress, OwnInterfaces,
+    AddressRejection, BackendAddress, BackendConfig, GroupConfig, HostAddress, OwnInterfaces,
 };
 
 use super::super::discovered::SrvTarget;
 use super::super::registry::Registry;
-use super::{ADDRESSES_MAX, PlanWarning, RefusedBackend, Resolved};
+use super::{ADDRESSES_MAX, PlanWarning, RejectedBackend, Resolved};
 
 /// A resolved backend.
 pub(super) struct PlannedBackend {
@@ -131,13 +131,13 @@ fn preferred(targets: &[SrvTarget]) -> impl Iterator<Item = &SrvTarget> {
 /// interface of weir or a unix socket that the author of the address may not name. The ports of
 /// checks and agents are compared too, because their requests are configurable and could make
 /// changes there.
-pub(super) fn refused(
+pub(super) fn rejected(
     backend: &BackendConfig,
     group: &GroupConfig,
     position: usize,
     address: &Address,
     own: &OwnInterfaces,
-) -> Option<RefusedBackend> {
+) -> Option<RejectedBackend> {
     let ports = [
         backend.agent_port.or(group.agent.port),
         group.check.port,
@@ -161,21 +161,21 @@ pub(super) fn refused(
         backend.address,
         BackendAddress::Host(HostAddress::Socket(_))
     ) && !is_from_file;
-    let (address, refusal) = match reached {
-        Some((address, interface)) => (address, AddressRefusal::Own(interface)),
+    let (address, rejection) = match reached {
+        Some((address, interface)) => (address, AddressRejection::Own(interface)),
         None if !is_configured && own.listens_at(address) => {
-            (address.clone(), AddressRefusal::Own("listener"))
+            (address.clone(), AddressRejection::Own("listener"))
         }
-        None if matches!(address, Address::Unix(_)) && own.refuses_sockets(is_from_file) => {
-            (address.clone(), AddressRefusal::ForeignSocket)
+        None if matches!(address, Address::Unix(_)) && own.rejects_sockets(is_from_file) => {
+            (address.clone(), AddressRejection::ForeignSocket)
         }
         None => return None,
     };
-    Some(RefusedBackend {
+    Some(RejectedBackend {
         group: Arc::clone(&group.name),
         backend: Arc::clone(&backend.id),
         address,
-        refusal,
+        rejection,
     })
 }
 

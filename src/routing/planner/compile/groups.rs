@@ -122,9 +122,9 @@ impl CompiledGroups {
             members = self.members_with_room(&outdated, subsets, rule_bytes, context);
         }
         self.space = self.space_beside(&outdated);
-        for former in outdated.former() {
-            context.registry.retire_group(&former.compiled.whole);
-            for subset in former.compiled.subsets.iter() {
+        for previous in outdated.previous() {
+            context.registry.retire_group(&previous.compiled.whole);
+            for subset in previous.compiled.subsets.iter() {
                 context.registry.retire_group(subset);
             }
         }
@@ -146,9 +146,9 @@ impl CompiledGroups {
     /// Returns the space of all groups except the outdated ones.
     fn space_beside(&self, outdated: &OutdatedGroups) -> TableSpace {
         let mut space = self.space;
-        for former in outdated.former() {
-            space.backends -= former.compiled.space.backends;
-            space.bytes -= former.compiled.space.bytes;
+        for previous in outdated.previous() {
+            space.backends -= previous.compiled.space.backends;
+            space.bytes -= previous.compiled.space.bytes;
         }
         space
     }
@@ -168,16 +168,16 @@ impl CompiledGroups {
             ..
         } = context;
         let files = &resolved.tls.files;
-        let former_files = &self.resolved.tls.files;
+        let previous_files = &self.resolved.tls.files;
         let are_all_outdated = self.hash_seed != config.hash_seed
             || self.own != **own
-            || !Arc::ptr_eq(files, former_files)
-                && (files.identities != former_files.identities
-                    || files.authorities != former_files.authorities)
+            || !Arc::ptr_eq(files, previous_files)
+                && (files.identities != previous_files.identities
+                    || files.ca_bundles != previous_files.ca_bundles)
             || self.all.are_cut;
         let have_names_changed = !self.resolved.has_same_names(resolved);
         if are_all_outdated || have_names_changed || has_moved.whole || has_moved.subsets {
-            let former = &self.resolved;
+            let previous = &self.resolved;
             self.list.outdate(outdated, |at, group, compiled| {
                 let required = compiled.subsets.iter().map(|subset| &subset.required);
                 are_all_outdated
@@ -186,7 +186,7 @@ impl CompiledGroups {
                         && !group
                             .backends
                             .iter()
-                            .all(|backend| former.agrees_on(backend, resolved))
+                            .all(|backend| previous.agrees_on(backend, resolved))
             });
         }
         self.hash_seed = config.hash_seed;
@@ -237,10 +237,10 @@ impl CompiledGroups {
         }
         self.end = end;
         for position in changed.iter().copied() {
-            let former = self.table.vacate(position);
+            let previous = self.table.vacate(position);
             if let Some(group) = self.list.get(position) {
-                self.has_other_replacements |= former.is_some_and(|former| {
-                    former.config.request.replace_path.is_some() != group.replaces_path
+                self.has_other_replacements |= previous.is_some_and(|previous| {
+                    previous.config.request.replace_path.is_some() != group.replaces_path
                 });
                 self.table.put(position, Arc::clone(&group.whole));
             }
@@ -334,10 +334,10 @@ impl<'c> GroupMembers<'c> {
             // A name can have thousands of addresses: one warning is enough.
             let mut is_reported = false;
             for found in found.drain(..) {
-                match backends::refused(backend, group, position, &found.address, context.own) {
+                match backends::rejected(backend, group, position, &found.address, context.own) {
                     None => members.push((backend, found)),
-                    Some(refused) if !std::mem::replace(&mut is_reported, true) => {
-                        warnings.push(PlanWarning::BackendRefused(refused));
+                    Some(rejected) if !std::mem::replace(&mut is_reported, true) => {
+                        warnings.push(PlanWarning::BackendRejected(rejected));
                     }
                     Some(_) => {}
                 }
@@ -390,10 +390,10 @@ impl<'c> GroupMembers<'c> {
 /// Gives the slots of each renamed group to its new name.
 fn follow_renames(outdated: &OutdatedGroups, context: &mut PlanContext<'_>) {
     let mut removed: Vec<_> = outdated.removed.iter().collect();
-    removed.retain(|former| !is_trial_name(&former.config.name));
+    removed.retain(|previous| !is_trial_name(&previous.config.name));
     // Groups that share all backends are paired in the order in which they were added.
-    removed.sort_by_key(|former| former.compiled.whole.slot);
-    let configs: Vec<_> = removed.iter().map(|former| &former.config).collect();
+    removed.sort_by_key(|previous| previous.compiled.whole.slot);
+    let configs: Vec<_> = removed.iter().map(|previous| &previous.config).collect();
     let mut added = outdated.added(&context.config.groups);
     added.retain(|group| !is_trial_name(&group.name));
     let pairs = renames::find(&configs, &added, |group| {
@@ -495,7 +495,7 @@ fn compile_fairness(group: &GroupConfig, backends: &[Backend], clients: &ClientL
         Some(Switch::On(key)) => Some(routes::compile_key_source(key)),
         Some(Switch::Off) => None,
     };
-    // A breaker refuses the requests beyond its `requests_max`, so that one fills no queue.
+    // A breaker rejects the requests beyond its `requests_max`, so that one fills no queue.
     let breaker = group.breaker.as_ref();
     let is_limited = breaker.is_some_and(|breaker| breaker.connections_max.is_some())
         || backends
@@ -572,10 +572,10 @@ fn forget_unnamed(outdated: &OutdatedGroups, context: &mut PlanContext<'_>) {
     let config = context.config;
     let compiled = outdated.changed.keys().map(|at| &config.groups[*at]);
     let named: BTreeSet<_> = compiled.flat_map(|group| dns_names(group)).collect();
-    let mut former = outdated
-        .former()
-        .flat_map(|former| dns_names(&former.config));
-    if former.all(|name| named.contains(&name)) {
+    let mut previous = outdated
+        .previous()
+        .flat_map(|previous| dns_names(&previous.config));
+    if previous.all(|name| named.contains(&name)) {
         return;
     }
     let named: Vec<(&str, u16)> = config.backend_names().collect();

@@ -135,7 +135,7 @@ impl CompiledListeners {
         follow_renames(&previous, context.config, context.registry);
         self.protected = Arc::default();
         let added = sites.compiled().map(|site| SiteChange {
-            former: None,
+            previous: None,
             now: Some(site.clone()),
         });
         added.collect()
@@ -149,7 +149,7 @@ impl CompiledListeners {
         }
         let outdated: HashSet<_> = changes
             .iter()
-            .filter_map(|change| Some(change.former.as_ref()?.site.name()))
+            .filter_map(|change| Some(change.previous.as_ref()?.site.name()))
             .collect();
         let kept = self
             .protected

@@ -9,8 +9,8 @@ use weir_config::{
 use super::groups::CompiledGroups;
 use super::routes::CompiledShards;
 
-/// Returns the guard of a site. `of_shards` is the result of [`of_shards`].
-pub(super) fn for_site(site: &SiteConfig, config: &Config, of_shards: PathGuard) -> PathGuard {
+/// Returns the guard of a site. `for_shards` is the result of [`for_shards`].
+pub(super) fn for_site(site: &SiteConfig, config: &Config, for_shards: PathGuard) -> PathGuard {
     let routes = &site.routes;
     if decides_by_path(site.authentication.as_ref(), &site.rate_limits)
         || routes
@@ -19,8 +19,8 @@ pub(super) fn for_site(site: &SiteConfig, config: &Config, of_shards: PathGuard)
     {
         return PathGuard::Access;
     }
-    let of_routes = routes.iter().filter_map(|route| route.action.as_ref());
-    let actions = of_routes.chain(&site.action);
+    let for_routes = routes.iter().filter_map(|route| route.action.as_ref());
+    let actions = for_routes.chain(&site.action);
     let rejects_dots = site.request.replace_path.is_some()
         || routes
             .iter()
@@ -34,7 +34,7 @@ pub(super) fn for_site(site: &SiteConfig, config: &Config, of_shards: PathGuard)
             DestinationRef::Group(group) => {
                 for_replacement(config.group(group).request.replace_path.is_some())
             }
-            DestinationRef::Shard(_) => of_shards,
+            DestinationRef::Shard(_) => for_shards,
         })
         .fold(for_replacement(rejects_dots), PathGuard::max)
 }

@@ -27,7 +27,7 @@ struct ListEntry<C, T> {
 }
 
 /// An object of the last table.
-pub(super) struct Former<C, T> {
+pub(super) struct PreviousObject<C, T> {
     pub(super) config: Arc<C>,
     pub(super) compiled: T,
 }
@@ -35,8 +35,8 @@ pub(super) struct Former<C, T> {
 /// The objects that must be compiled, and those that are gone.
 pub(super) struct Outdated<C, T> {
     /// The changed objects by position, with the previous version of each.
-    pub(super) changed: BTreeMap<usize, Option<Former<C, T>>>,
-    pub(super) removed: Vec<Former<C, T>>,
+    pub(super) changed: BTreeMap<usize, Option<PreviousObject<C, T>>>,
+    pub(super) removed: Vec<PreviousObject<C, T>>,
     /// The positions that are vacant now, or have an unchanged object from another position.
     pub(super) rearranged: Vec<usize>,
     /// True if an object has another position, or a position has an object with another name.
@@ -54,13 +54,16 @@ impl<C, T> Default for CompiledList<C, T> {
 
 impl<C, T> Outdated<C, T> {
     /// Returns what the last table had in place of these objects.
-    pub(super) fn former(&self) -> impl Iterator<Item = &Former<C, T>> {
+    pub(super) fn previous(&self) -> impl Iterator<Item = &PreviousObject<C, T>> {
         self.changed.values().flatten().chain(&self.removed)
     }
 
     /// Returns the objects of the `next` configuration whose names are new.
     pub(super) fn added<'n>(&self, next: &'n ObjectList<C>) -> Vec<&'n Arc<C>> {
-        let added = self.changed.iter().filter(|(_, former)| former.is_none());
+        let added = self
+            .changed
+            .iter()
+            .filter(|(_, previous)| previous.is_none());
         added.map(|(position, _)| &next[*position]).collect()
     }
 
@@ -99,27 +102,27 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
                 outdated.rearranged.push(position);
                 continue;
             };
-            let former = known.remove(name(config));
+            let previous = known.remove(name(config));
             let has_moved = match source.get(position) {
                 Some(other) => name(other) != name(config),
-                None => former.is_some(),
+                None => previous.is_some(),
             };
             outdated.has_moved |= has_moved;
-            let compiled = match former {
+            let compiled = match previous {
                 Some(entry) if Arc::ptr_eq(&entry.config, config) || entry.config == *config => {
                     outdated.rearranged.extend(has_moved.then_some(position));
                     entry.compiled
                 }
-                former => {
-                    let former = former.and_then(ListEntry::into_former);
-                    outdated.changed.insert(position, former);
+                previous => {
+                    let previous = previous.and_then(ListEntry::into_previous);
+                    outdated.changed.insert(position, previous);
                     None
                 }
             };
             let config = Arc::clone(config);
             self.entries[position] = Some(ListEntry { config, compiled });
         }
-        let removed = known.into_values().filter_map(ListEntry::into_former);
+        let removed = known.into_values().filter_map(ListEntry::into_previous);
         outdated.removed.extend(removed);
         outdated
     }
@@ -139,13 +142,13 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
             })
             .collect();
         for at in found {
-            let former = self.entries[at].as_mut().and_then(|entry| {
-                Some(Former {
+            let previous = self.entries[at].as_mut().and_then(|entry| {
+                Some(PreviousObject {
                     config: Arc::clone(&entry.config),
                     compiled: entry.compiled.take()?,
                 })
             });
-            outdated.changed.insert(at, former);
+            outdated.changed.insert(at, previous);
         }
     }
 
@@ -169,8 +172,8 @@ impl<C: Clone + PartialEq, T: Clone> CompiledList<C, T> {
 }
 
 impl<C, T> ListEntry<C, T> {
-    fn into_former(self) -> Option<Former<C, T>> {
-        Some(Former {
+    fn into_previous(self) -> Option<PreviousObject<C, T>> {
+        Some(PreviousObject {
             config: self.config,
             compiled: self.compiled?,
         })

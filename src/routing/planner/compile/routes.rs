@@ -89,14 +89,16 @@ impl CompiledShards {
             .iter()
             .filter_map(|shard| handover_identity(shard));
         context.registry.keep_handovers(&windows.collect());
-        for (position, former) in &outdated.changed {
+        for (position, previous) in &outdated.changed {
             let shard = &config.shards[*position];
             let has_same_targets =
                 !has_other_seed && (shard.require.is_empty() || !has_moved.subsets);
-            let known = former
+            let known = previous
                 .as_ref()
-                .filter(|former| has_same_targets && former.config.require == shard.require)
-                .and_then(|former| KnownMap::from_rule(&former.config, &former.compiled.rule));
+                .filter(|previous| has_same_targets && previous.config.require == shard.require)
+                .and_then(|previous| {
+                    KnownMap::from_rule(&previous.config, &previous.compiled.rule)
+                });
             let rule = with_handover(shard, known, config, subsets, context.registry);
             let compiled = CompiledShard {
                 rule: Arc::new(rule),
@@ -147,13 +149,13 @@ impl<'m> KnownMap<'m> {
 }
 
 fn hashes_names(shard: &ShardConfig) -> bool {
-    let former = shard.handover.iter().map(|before| &before.function);
-    former
+    let previous = shard.handover.iter().map(|before| &before.function);
+    previous
         .chain([&shard.function])
         .any(|function| matches!(function, ShardFunction::Hash(_)))
 }
 
-/// Returns a rule, with the former one if its keys are being handed over.
+/// Returns a rule, with the previous one if its keys are being handed over.
 fn with_handover(
     shard: &ShardConfig,
     known: Option<KnownMap<'_>>,
@@ -168,7 +170,7 @@ fn with_handover(
         } else {
             &before.key
         };
-        let former = ShardConfig {
+        let previous = ShardConfig {
             key: key.clone(),
             function: before.function.clone(),
             default: before.default,
@@ -179,7 +181,7 @@ fn with_handover(
             began: before.since.0,
             until: before.until(),
             before: Box::new(compile_shard(
-                &former,
+                &previous,
                 KnownMap::from_rule(shard, &rule),
                 config,
                 subsets,
@@ -304,11 +306,11 @@ fn compile_function(
 /// Compiles the entries in which a map differs from the `known` one.
 fn compile_map(map: &ShardMap, known: Option<KnownMap<'_>>, target_of: &TargetOf<'_>) -> KeyMap {
     let no_entries = ObjectList::new();
-    let former = known.map_or(&no_entries, |known| known.entries);
+    let previous = known.map_or(&no_entries, |known| known.entries);
     let mut keys = known.map(|known| known.keys.clone()).unwrap_or_default();
-    let changed: Vec<usize> = map.entries().unequal_positions(former).collect();
+    let changed: Vec<usize> = map.entries().unequal_positions(previous).collect();
     // A key can move from one entry to another, so all are removed before any is added.
-    for entry in changed.iter().filter_map(|at| former.get(*at)) {
+    for entry in changed.iter().filter_map(|at| previous.get(*at)) {
         for key in &entry.keys {
             keys.set(key, None);
         }
@@ -324,11 +326,11 @@ fn compile_map(map: &ShardMap, known: Option<KnownMap<'_>>, target_of: &TargetOf
 
 fn compile_ranges(ranges: &[KeyRange], target_of: &TargetOf<'_>) -> KeyFunction {
     let mut integers = Vec::new();
-    let mut texts = Vec::new();
+    let mut strings = Vec::new();
     for range in ranges {
         let target = target_of(range.destination);
         if let (Some(Bound::Text(_)), _) | (_, Some(Bound::Text(_))) = (&range.from, &range.to) {
-            texts.push(TextRange {
+            strings.push(TextRange {
                 from: range.from.as_ref().and_then(text_bound).unwrap_or_default(),
                 to: range.to.as_ref().and_then(text_bound),
                 target,
@@ -349,10 +351,10 @@ fn compile_ranges(ranges: &[KeyRange], target_of: &TargetOf<'_>) -> KeyFunction 
             });
         }
     }
-    if texts.is_empty() {
+    if strings.is_empty() {
         KeyFunction::integers(integers)
     } else {
-        KeyFunction::texts(texts)
+        KeyFunction::strings(strings)
     }
 }
 

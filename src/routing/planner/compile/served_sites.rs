@@ -52,7 +52,7 @@ pub(super) fn changes_by_listener<'s>(
             continue;
         }
         let mut served = BTreeMap::<usize, ServedChange<'_>>::new();
-        if let Some(previous) = &change.former {
+        if let Some(previous) = &change.previous {
             for (position, listener) in config.serving_listeners(&previous.site.config) {
                 served.entry(position).or_default().previous = Some(previous.on(listener));
             }

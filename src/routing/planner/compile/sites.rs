@@ -55,14 +55,14 @@ pub(super) type OutdatedSites = Outdated<SiteConfig, CompiledSite>;
 
 /// A site that differs from the one in the last table.
 pub(super) struct SiteChange {
-    pub(super) former: Option<CompiledSite>,
+    pub(super) previous: Option<CompiledSite>,
     pub(super) now: Option<CompiledSite>,
 }
 
 impl SiteChange {
     /// Returns the site before and after the change, as far as it exists.
     pub(super) fn versions(&self) -> impl Iterator<Item = &Site> {
-        let versions = self.former.iter().chain(&self.now);
+        let versions = self.previous.iter().chain(&self.now);
         versions.map(|compiled| &*compiled.site)
     }
 }
@@ -103,11 +103,11 @@ impl CompiledSites {
                 groups.all.certificate_headers.clone(),
             ),
         };
-        let of_shards = inputs.shard_path_guard;
-        let former_guard = std::mem::replace(&mut self.inputs.shard_path_guard, of_shards);
-        if groups.has_other_replacements || former_guard != of_shards {
+        let for_shards = inputs.shard_path_guard;
+        let previous_guard = std::mem::replace(&mut self.inputs.shard_path_guard, for_shards);
+        if groups.has_other_replacements || previous_guard != for_shards {
             self.list.outdate(&mut outdated, |_, site, compiled| {
-                path_guard::for_site(site, config, of_shards) != compiled.site.path_guard
+                path_guard::for_site(site, config, for_shards) != compiled.site.path_guard
             });
         }
         if inputs != self.inputs {
@@ -124,13 +124,13 @@ impl CompiledSites {
             });
             self.files = Arc::clone(files);
         }
-        for former in outdated.former() {
-            for route in counted_routes(&former.config) {
-                context.registry.retire_route(&former.config.name, &route);
+        for previous in outdated.previous() {
+            for route in counted_routes(&previous.config) {
+                context.registry.retire_route(&previous.config.name, &route);
             }
         }
         follow_renames(&outdated, config, context.registry);
-        let changed = outdated.changed.into_iter().map(|(position, former)| {
+        let changed = outdated.changed.into_iter().map(|(position, previous)| {
             let site = &config.sites[position];
             // An operator who names a listener without TLS wants it to serve the site.
             let https_port = if site.listeners.is_empty() {
@@ -154,13 +154,13 @@ impl CompiledSites {
             };
             self.list.set(position, compiled.clone());
             SiteChange {
-                former: former.map(|former| former.compiled),
+                previous: previous.map(|previous| previous.compiled),
                 now: Some(compiled),
             }
         });
         let mut changes: Vec<SiteChange> = changed.collect();
-        changes.extend(outdated.removed.into_iter().map(|former| SiteChange {
-            former: Some(former.compiled),
+        changes.extend(outdated.removed.into_iter().map(|previous| SiteChange {
+            previous: Some(previous.compiled),
             now: None,
         }));
         changes
@@ -234,10 +234,10 @@ fn lacks_certificate(site: &SiteConfig, files: &TlsFiles) -> bool {
 /// Returns what listeners with TLS have instead of a site without a certificate: every request gets
 /// 404.
 fn closed(site: &Site) -> Site {
-    let former = &site.routes[site.rest as usize];
+    let previous = &site.routes[site.rest as usize];
     let rest = Route {
-        body_bytes_max: former.body_bytes_max,
-        body_timeout: former.body_timeout,
+        body_bytes_max: previous.body_bytes_max,
+        body_timeout: previous.body_timeout,
         request_buffering: None,
         response_buffering: None,
         name: Arc::default(),
@@ -249,10 +249,10 @@ fn closed(site: &Site) -> Site {
         limits: None,
         mirrors: Box::default(),
         ignores_client_abort: false,
-        priority: former.priority,
+        priority: previous.priority,
         access: None,
         authentication: None,
-        account: former.account.clone(),
+        account: previous.account.clone(),
     };
     Site {
         config: Arc::clone(&site.config),
@@ -313,7 +313,7 @@ fn compile_site(
     if matcher.has_conditions() {
         routes.push(undecidable(site, subsets, registry));
     }
-    let of_site = MessageRules::new(&site.request, &site.response);
+    let for_site = MessageRules::new(&site.request, &site.response);
     let authenticates = routes.iter().any(|route| route.authentication.is_some());
     let access = access::for_site(site, routes[rest as usize].account.serial, registry);
     let restricts = access.is_some() || routes.iter().any(|route| route.access.is_some());
@@ -330,8 +330,8 @@ fn compile_site(
     Site {
         config: Arc::clone(site),
         matcher,
-        has_rules: authenticates || of_site.is_some() || edits,
-        rules: of_site,
+        has_rules: authenticates || for_site.is_some() || edits,
+        rules: for_site,
         identity_removal: identifies.then(|| {
             RequestChanges::from_fields(FieldChanges::new(identity_headers.names(), Vec::new()))
         }),
@@ -556,8 +556,8 @@ mod tests {
     use crate::compile::{Resolved, plan};
     use crate::explain::{HypotheticalRequest, RouteOutcome, explain};
 
-    /// Returns what weir answers to a request for `/a` at this listener, if it answers itself.
-    fn answer(text: &str, listener: &str, host: &str) -> (RouteOutcome, Option<String>) {
+    /// Returns weir's response to a request for `/a` at this listener, if it responds itself.
+    fn response(text: &str, listener: &str, host: &str) -> (RouteOutcome, Option<String>) {
         let config = weir_config::load(text, "weir.toml").unwrap();
         let (certificate, key) = weir_tls::self_signed(&["*.a.net"]).unwrap();
         let read = Certificate::from_pem(certificate.as_bytes(), key.as_bytes()).unwrap();
@@ -585,7 +585,7 @@ mod tests {
             ..HypotheticalRequest::default()
         };
         let explanation = explain(&table, listener, &request, 0);
-        let location = explanation.answer.and_then(|(_, location)| location);
+        let location = explanation.response.and_then(|(_, location)| location);
         (explanation.outcome, location)
     }
 
@@ -602,21 +602,21 @@ mod tests {
             ("x.www.a.net", None),
             ("", None),
         ] {
-            let (outcome, found) = answer(&text, "http", host);
+            let (outcome, found) = response(&text, "http", host);
             assert_eq!(found.as_deref(), location, "{host}");
             assert_eq!(outcome == RouteOutcome::Local, location.is_some());
-            assert_eq!(answer(&text, "https", host).1, None);
+            assert_eq!(response(&text, "https", host).1, None);
         }
         let named = site("listeners = [\"http\", \"https\"]");
-        assert_eq!(answer(&named, "http", "www.a.net").1, None);
+        assert_eq!(response(&named, "http", "www.a.net").1, None);
         let plain = "[[listener]]\nname = \"http\"\naddress = \"127.0.0.1:80\"\n";
         let secure = plain.replace("http", "https").replace(":80", ":8443") + "tls = {}\n";
         let other = text + plain + &secure;
-        let (_, location) = answer(&other, "http", "www.a.net");
+        let (_, location) = response(&other, "http", "www.a.net");
         assert_eq!(location.as_deref(), Some("https://www.a.net:8443/a"));
         for (port, wanted) in [(443, "https://www.a.net/a"), (9, "https://www.a.net:9/a")] {
             let mapped = format!("{other}public_port = {port}\n");
-            let (_, location) = answer(&mapped, "http", "www.a.net");
+            let (_, location) = response(&mapped, "http", "www.a.net");
             assert_eq!(location.as_deref(), Some(wanted));
         }
     }
@@ -627,9 +627,9 @@ mod tests {
         for (host, outcome) in [("b.net", true), ("www.a.net", false)] {
             let keys = format!("hosts = {host:?}\ncertificate = false");
             let text = site(&keys) + rest;
-            let found = answer(&text, "https", host).0;
+            let found = response(&text, "https", host).0;
             assert_eq!(found == RouteOutcome::NoRoute, outcome, "{host}");
-            assert_ne!(answer(&text, "http", host).0, RouteOutcome::NoRoute);
+            assert_ne!(response(&text, "http", host).0, RouteOutcome::NoRoute);
         }
     }
 }

@@ -58,13 +58,13 @@ impl GroupSubsets {
             }
         }
         for (group, labels) in shards
-            .former()
+            .previous()
             .flat_map(|shard| shard.config.required_labels())
         {
             has_changed |= self.required.remove(group, labels);
         }
         for (group, labels, _) in sites
-            .former()
+            .previous()
             .flat_map(|site| site.config.required_labels())
         {
             has_changed |= self.required.remove(group, labels);
@@ -73,8 +73,8 @@ impl GroupSubsets {
             let mut indices = BTreeMap::<GroupRef, IndicesByLabels>::new();
             for (position, (group, labels)) in (config.groups.end()..).zip(self.required.iter()) {
                 let index = GroupIndex(u32::try_from(position).unwrap_or(u32::MAX));
-                let of_group = indices.entry(*group).or_default();
-                of_group.insert(Arc::clone(labels), index);
+                let for_group = indices.entry(*group).or_default();
+                for_group.insert(Arc::clone(labels), index);
             }
             self.indices = Arc::new(indices);
         }

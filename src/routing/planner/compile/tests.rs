@@ -12,7 +12,7 @@ use weir_base::id::{BackendIndex, ShardIndex, WorkerId};
 use weir_config::PolicyKind;
 
 use super::*;
-use crate::registry::FORMER_BACKENDS_MAX;
+use crate::registry::PREVIOUS_BACKENDS_MAX;
 
 mod identity;
 mod sharing;
@@ -21,8 +21,8 @@ fn load(text: &str) -> Config {
     weir_config::load(text, "test.toml").unwrap_or_else(|errors| panic!("{errors}"))
 }
 
-fn addresses(texts: &[&str]) -> Vec<SocketAddr> {
-    texts.iter().map(|text| text.parse().unwrap()).collect()
+fn addresses(strings: &[&str]) -> Vec<SocketAddr> {
+    strings.iter().map(|text| text.parse().unwrap()).collect()
 }
 
 /// Returns a listener `web` at a port, leading to a group `app` with some backends.
@@ -87,7 +87,7 @@ fn an_unchanged_configuration_keeps_slots_counters_and_sockets() {
 }
 
 #[test]
-fn a_renamed_group_keeps_its_keys_by_its_former_name() {
+fn a_renamed_group_keeps_its_keys_by_its_previous_name() {
     let place = |name: &str| {
         let text = format!(
             "[[site]]\ngroup = \"{name}\"\n[[listener]]\nname = \"web\"\n\
@@ -230,7 +230,7 @@ fn slots_change_hands_only_after_every_table_that_names_them() {
 }
 
 #[test]
-fn a_registry_is_full_while_held_tables_name_too_many_former_backends() {
+fn a_registry_is_full_while_held_tables_name_too_many_previous_backends() {
     const FOUND: usize = 128;
     let config = simple(8101, "\"a.test:80\"");
     let mut registry = Registry::new(1);
@@ -246,7 +246,7 @@ fn a_registry_is_full_while_held_tables_name_too_many_former_backends() {
         }
         held.push(epoch);
     }
-    assert_eq!(held.len(), 1 + FORMER_BACKENDS_MAX / FOUND);
+    assert_eq!(held.len(), 1 + PREVIOUS_BACKENDS_MAX / FOUND);
     registry.release(Epoch(u64::MAX), &held);
     assert!(registry.is_full());
     registry.release(Epoch(u64::MAX), &held[..1]);
@@ -483,10 +483,10 @@ fn only_a_configured_address_leads_from_a_listener_to_a_listener() {
     let backends = plan.table.groups[0].backends.iter();
     let used: Vec<Address> = backends.map(|backend| backend.address.clone()).collect();
     assert_eq!(used, addresses(&["127.0.0.1:8101", "10.0.0.1:8101"]));
-    let PlanWarning::BackendRefused(refused) = &plan.warnings[0] else {
+    let PlanWarning::BackendRejected(rejected) = &plan.warnings[0] else {
         panic!("{:?}", plan.warnings);
     };
-    assert_eq!(refused.refusal, AddressRefusal::Own("listener"));
+    assert_eq!(rejected.rejection, AddressRejection::Own("listener"));
 }
 
 #[test]
@@ -647,10 +647,10 @@ fn checks_verify_certificates_unless_clients_do_it() {
         let backend = &plan.table.groups[0].backends[0];
         (backend.tls.clone(), backend.check_tls.clone())
     };
-    let (of_traffic, unverified) = tls_of("check.tls = { insecure_skip_verify = true }");
-    assert!(of_traffic.is_none() && unverified.is_some());
+    let (for_traffic, unverified) = tls_of("check.tls = { insecure_skip_verify = true }");
+    assert!(for_traffic.is_none() && unverified.is_some());
     assert_eq!(tls_of("check.tls = true"), (None, unverified.clone()));
     assert_ne!(tls_of("check.tls = {}").1, unverified);
-    let (of_traffic, of_checks) = tls_of("tls = {}\ncheck.tls = true");
-    assert!(of_traffic.is_some() && of_checks.is_none());
+    let (for_traffic, for_checks) = tls_of("tls = {}\ncheck.tls = true");
+    assert!(for_traffic.is_some() && for_checks.is_none());
 }

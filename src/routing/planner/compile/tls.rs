@@ -23,7 +23,7 @@ pub(super) fn by_site(
     with_tls: &OrdSet<usize>,
     shared: &SharedTls,
 ) -> Option<TlsBySite> {
-    let of_listener = listener.tls.as_ref()?;
+    let for_listener = listener.tls.as_ref()?;
     let mut settings = Vec::new();
     let mut known: HashMap<String, SiteHandshake> = HashMap::new();
     let mut handshakes = None;
@@ -33,13 +33,13 @@ pub(super) fn by_site(
             None => continue,
             Some(SiteTls::Passthrough) => SiteHandshake::Passthrough,
             Some(SiteTls::Own(own)) => {
-                let client_auth = site.client_auth().or(of_listener.client_auth.as_ref());
+                let client_auth = site.client_auth().or(for_listener.client_auth.as_ref());
                 let options = ListenerTls {
-                    min_version: own.min_version.unwrap_or(of_listener.min_version),
+                    min_version: own.min_version.unwrap_or(for_listener.min_version),
                     client_auth: client_auth.cloned(),
-                    ..of_listener.clone()
+                    ..for_listener.clone()
                 };
-                if options == *of_listener {
+                if options == *for_listener {
                     continue;
                 }
                 let text = format!("{:?} {:?}", options.min_version, options.client_auth);
@@ -94,13 +94,13 @@ impl<'g> TlsOfGroup<'g> {
         } else {
             group.protocol
         };
-        let mut of_checks = TlsOfGroup::new(tls, protocol, shared);
+        let mut for_checks = TlsOfGroup::new(tls, protocol, shared);
         if let Some(host) = group.check.host.as_deref()
             && tls.follows_host()
         {
-            of_checks.server_name = str::from_utf8(without_port(host.as_bytes())).ok();
+            for_checks.server_name = str::from_utf8(without_port(host.as_bytes())).ok();
         }
-        Some(of_checks)
+        Some(for_checks)
     }
 
     fn new(tls: &'g GroupTls, protocol: GroupProtocol, shared: &SharedTls) -> Self {
@@ -109,8 +109,8 @@ impl<'g> TlsOfGroup<'g> {
             .cert_file
             .as_ref()
             .and_then(|file| files.identities.get(file));
-        let authorities = files.authorities.get(&tls.ca_file);
-        let client = ClientTls::new(tls, authorities, identity.map(AsRef::as_ref));
+        let ca_bundles = files.ca_bundles.get(&tls.ca_file);
+        let client = ClientTls::new(tls, ca_bundles, identity.map(AsRef::as_ref));
         let (client, http1_client) = match protocol {
             GroupProtocol::Http1 => (client, None),
             GroupProtocol::Http2 => (

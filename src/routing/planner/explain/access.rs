@@ -10,7 +10,7 @@ use weir_config::{Authentication, RateLimit};
 /// The effect of access rules on a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessExplanation {
-    /// The listener, site or route whose rules refuse the client, such as `route api`.
+    /// The listener, site or route whose rules reject the client, such as `route api`.
     pub denied_by: Option<String>,
     /// The listener, site and route that admit only some clients, if the request has no client.
     pub depends_on_client: Vec<String>,
@@ -23,7 +23,7 @@ pub struct AccessExplanation {
 }
 
 /// Explains the access rules of a listener, and those of a site and its route. Without an address,
-/// the client is not refused.
+/// the client is not rejected.
 pub(super) fn explain(
     listener: &Listener,
     at: Option<RoutePosition>,
@@ -57,7 +57,7 @@ pub(super) fn explain(
                 explanation.denied_by = Some(name);
                 break;
             }
-            (Some(rules), None) if rules.refuses_addresses() => {
+            (Some(rules), None) if rules.rejects_addresses() => {
                 explanation.depends_on_client.push(name.clone());
             }
             _ => {}

@@ -19,6 +19,7 @@ pub(super) struct AddressDenied;
 struct DryGate<'a> {
     listener: &'a Listener,
     sent: &'a HypotheticalRequest,
+    now: Duration,
     /// The site of the request, once that is known.
     site: Option<u32>,
     /// The route of the request, once it has passed its login.
@@ -35,11 +36,12 @@ pub(super) fn dry_decision(
     let mut gate = DryGate {
         listener,
         sent,
+        now,
         site: None,
         login: None,
     };
     let decided = match listener.config.protocol {
-        Protocol::Http => decide(table, listener, &mut gate, now),
+        Protocol::Http => decide(table, listener, &mut gate),
         Protocol::Tcp => {
             // Most clients ask for the host of their request in the handshake.
             let name = sent.server_name.as_ref().unwrap_or(&sent.host);
@@ -48,7 +50,7 @@ pub(super) fn dry_decision(
                 return Decided::new(Decision::Rejected(denied), route);
             }
             let destination = route.map_or(listener.relay_to, |at| listener.route(at).destination);
-            follow_destination(table, route, destination, &mut gate, now)
+            follow_destination(table, route, destination, &mut gate)
         }
     };
     decided.expect("this gate makes no request wait")
@@ -59,6 +61,10 @@ impl RouteGate for DryGate<'_> {
 
     fn view(&self) -> impl RequestView {
         identity::visible(self.listener, self.site, self.login, self.sent)
+    }
+
+    fn unix_time(&self) -> Duration {
+        self.now
     }
 
     fn site_on_trial(&mut self, site: u32) -> Option<u32> {

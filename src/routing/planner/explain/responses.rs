@@ -14,7 +14,7 @@ pub(super) fn cors_changes(
     variables: &Variables<'_>,
 ) -> Option<RuleChanges> {
     let settings = route.responses.cors.as_ref()?;
-    let is_preflight = route.answers_preflight(sketch);
+    let is_preflight = route.handles_preflight(sketch);
     let head = cors::apply(settings, variables.request, is_preflight, EMPTY_RESPONSE);
     let mut lines = difference(EMPTY_RESPONSE, &head);
     if !lines.iter().any(|line| line.contains("Allow-Origin")) {

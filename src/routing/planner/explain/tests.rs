@@ -115,7 +115,7 @@ fn to(host: &str, target: &str) -> HypotheticalRequest {
 }
 
 #[test]
-fn explanation_shows_what_each_rule_changes_and_what_weir_answers() {
+fn explanation_shows_what_each_rule_changes_and_what_weir_responses() {
     let text = r#"
         [[listener]]
         name = "web"
@@ -180,7 +180,7 @@ fn explanation_shows_what_each_rule_changes_and_what_weir_answers() {
     assert!(matches!(&found[3..], [(_, _, lines)] if *lines == restored));
     let moved = on(&table, "web", &to("a", "/old"));
     assert_eq!(moved.outcome, RouteOutcome::Local);
-    assert_eq!(moved.answer, Some((302, Some("http://b/old".to_owned()))));
+    assert_eq!(moved.response, Some((302, Some("http://b/old".to_owned()))));
 }
 
 #[test]
@@ -253,7 +253,7 @@ fn explanation_shows_cors_compression_pages_and_conditions() {
     assert_eq!(lines, expected);
     sketch.method = "OPTIONS".into();
     let preflight = on(&table, "web", &sketch);
-    assert_eq!(preflight.answer, Some((204, None)));
+    assert_eq!(preflight.response, Some((204, None)));
     let allowed = "+ Access-Control-Allow-Methods: PUT".to_owned();
     assert!(preflight.changes[1].response.contains(&allowed));
 }

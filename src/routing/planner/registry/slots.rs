@@ -14,7 +14,7 @@ pub(super) struct SlotMap<K, T> {
     entries: Vector<Option<Arc<SlotEntry<K, T>>>>,
     by_identity: HashMap<K, u32>,
     /// The slots that the newest table does not contain, with the last epoch whose table did.
-    former: OrdMap<u32, Epoch>,
+    previous: OrdMap<u32, Epoch>,
     /// Free slots; the last one in the list is used next.
     free: Vec<u32>,
 }
@@ -32,7 +32,7 @@ impl<K: Clone + Eq + Hash, T: Clone> Default for SlotMap<K, T> {
         SlotMap {
             entries: Vector::new(),
             by_identity: HashMap::new(),
-            former: OrdMap::new(),
+            previous: OrdMap::new(),
             free: Vec::new(),
         }
     }
@@ -50,8 +50,8 @@ impl<K: Clone + Eq + Hash, T: Clone> SlotMap<K, T> {
             Some(slot) => *slot,
             None => self.place(identity, epoch, make),
         };
-        if self.former.contains_key(&slot) {
-            self.former.remove(&slot);
+        if self.previous.contains_key(&slot) {
+            self.previous.remove(&slot);
         }
         let entry = self.entries[slot as usize].as_ref();
         (slot, &entry.expect("identities name entries").state)
@@ -92,7 +92,7 @@ impl<K: Clone + Eq + Hash, T: Clone> SlotMap<K, T> {
 
     /// Reports whether a renamed slot has taken the identity of this one.
     fn is_hidden(&self, slot: u32, entry: &SlotEntry<K, T>) -> bool {
-        self.former.contains_key(&slot) && self.by_identity.get(&entry.identity) != Some(&slot)
+        self.previous.contains_key(&slot) && self.by_identity.get(&entry.identity) != Some(&slot)
     }
 
     /// Changes the state of a slot; copies of the map keep theirs.
@@ -104,7 +104,7 @@ impl<K: Clone + Eq + Hash, T: Clone> SlotMap<K, T> {
 
     /// Removes a slot from the tables after `last`, unless it is claimed again.
     pub(super) fn retire(&mut self, slot: u32, last: Epoch) {
-        self.former.insert(slot, last);
+        self.previous.insert(slot, last);
     }
 
     /// Does the same for the slot of `identity`.
@@ -118,7 +118,7 @@ impl<K: Clone + Eq + Hash, T: Clone> SlotMap<K, T> {
     /// (sorted).
     pub(super) fn release(&mut self, oldest: Epoch, held: &[Epoch]) {
         let mut unused = Vec::new();
-        for (&slot, &last) in &self.former {
+        for (&slot, &last) in &self.previous {
             let first = self.entries[slot as usize]
                 .as_ref()
                 .map(|entry| entry.first);
@@ -128,7 +128,7 @@ impl<K: Clone + Eq + Hash, T: Clone> SlotMap<K, T> {
             }
         }
         for slot in &unused {
-            self.former.remove(slot);
+            self.previous.remove(slot);
             if let Some(entry) = self.entries[*slot as usize].take() {
                 if self.by_identity.get(&entry.identity) == Some(slot) {
                     self.by_identity.remove(&entry.identity);
@@ -145,7 +145,7 @@ impl<K: Clone + Eq + Hash, T: Clone> SlotMap<K, T> {
     pub(super) fn iter(&self) -> impl Iterator<Item = (u32, &SlotEntry<K, T>, bool)> {
         let places = (0_u32..).zip(&self.entries);
         places.filter_map(|(slot, place)| {
-            let is_live = !self.former.contains_key(&slot);
+            let is_live = !self.previous.contains_key(&slot);
             let entry = place.as_deref()?;
             (is_live || !self.is_hidden(slot, entry)).then_some((slot, entry, is_live))
         })
@@ -153,8 +153,8 @@ impl<K: Clone + Eq + Hash, T: Clone> SlotMap<K, T> {
 
     /// Returns the number of slots in the newest table, and of other used ones.
     pub(super) fn count(&self) -> (usize, usize) {
-        let former = self.former.len();
-        (self.entries.len() - self.free.len() - former, former)
+        let previous = self.previous.len();
+        (self.entries.len() - self.free.len() - previous, previous)
     }
 
     /// Estimates the memory; the overhead of the tree and the hash map is not included.
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_free_place_is_taken_first_and_made_anew() {
+    fn the_lowest_free_place_is_taken_first_and_made_again() {
         let mut slots = SlotMap::default();
         for name in ["a", "b", "c"] {
             claim(&mut slots, name, 1);

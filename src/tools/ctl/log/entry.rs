@@ -165,7 +165,7 @@ impl EntryFilter {
             client: args.client.map(|network| NetworkSet::new(&[network])),
             slower: args.slower,
             request_id: args.request_id.clone(),
-            earliest,
+            earliest: since,
         }
     }
 
@@ -336,7 +336,7 @@ impl LogEntry<'_> {
     }
 }
 
-/// Returns a text as the client sent it. The log has a character for each byte that is not ASCII,
+/// Returns a string as the client sent it. The log has a character for each byte that is not ASCII,
 /// because the bytes may be in any encoding; mostly they are UTF-8.
 fn decoded(text: &str) -> Cow<'_, str> {
     if text.is_ascii() {

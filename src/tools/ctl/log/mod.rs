@@ -24,7 +24,7 @@ use self::log_file::LogFile;
 use self::summary::LogSummary;
 use super::client::{ApiRequest, ask};
 use super::request::encoded;
-use super::show::refusal;
+use super::show::rejection;
 use super::{CtlExit, failed, harmless};
 
 /// Time between two looks for new lines.
@@ -72,7 +72,7 @@ fn query_log_file(
     let reply = ask(node, &request)?;
     if !reply.done {
         return Err(io::Error::other(
-            refusal(reply.status, &reply.body).trim_end(),
+            rejection(reply.status, &reply.body).trim_end(),
         ));
     }
     let status = Status::deserialize(&reply.body)?;

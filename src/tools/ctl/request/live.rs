@@ -30,7 +30,7 @@ pub(super) fn build_request(command: &LiveCommand) -> RequestParts {
         }
         LiveCommand::Errors { listener, group } => {
             let query = json!({"listener": listener, "group": group});
-            get("/v1/errors", query, LiveFormat::Refusals)
+            get("/v1/errors", query, LiveFormat::Rejections)
         }
         LiveCommand::LogLevel { level } => {
             let method = if level.is_some() {

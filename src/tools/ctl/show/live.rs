@@ -26,7 +26,7 @@ pub(crate) enum LiveFormat {
     Closed,
     LogLevel,
     Rates,
-    Refusals,
+    Rejections,
     Requests,
     Top(TopList),
 }
@@ -36,7 +36,7 @@ pub(super) fn render(format: LiveFormat, body: &Value) -> Result<String, serde_j
         LiveFormat::Closed => closed(&ClosedConnections::deserialize(body)?),
         LiveFormat::LogLevel => CurrentLogLevel::deserialize(body)?.level + "\n",
         LiveFormat::Rates => rates(&ClientRates::deserialize(body)?.items),
-        LiveFormat::Refusals => refusals(&RejectedMessages::deserialize(body)?),
+        LiveFormat::Rejections => rejections(&RejectedMessages::deserialize(body)?),
         LiveFormat::Requests => requests(&RequestList::deserialize(body)?),
         LiveFormat::Top(list) => top(&Busiest::deserialize(body)?, list),
     })
@@ -185,15 +185,15 @@ fn top(top: &Busiest, list: TopList) -> String {
     table.render() + &ranking_scope(top) + "\n"
 }
 
-fn refusals(refused: &RejectedMessages) -> String {
-    let mut texts: Vec<String> = refused.items.iter().map(refusal).collect();
-    if texts.is_empty() {
-        texts.push("no request or response was rejected as invalid\n".to_owned());
+fn rejections(rejected: &RejectedMessages) -> String {
+    let mut strings: Vec<String> = rejected.items.iter().map(rejection).collect();
+    if strings.is_empty() {
+        strings.push("no request or response was rejected as invalid\n".to_owned());
     }
-    texts.join("\n") + &silent(&refused.silent_workers)
+    strings.join("\n") + &silent(&rejected.silent_workers)
 }
 
-fn refusal(message: &RejectedMessage) -> String {
+fn rejection(message: &RejectedMessage) -> String {
     let time = time_text(Duration::from_millis(message.at_ms));
     let RejectedMessage {
         listener,

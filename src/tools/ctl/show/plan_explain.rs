@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use weir_config::duration_text;
 use weir_state::{
-    Answer, Choice, EndedConnections, Explanation, Handover, MovedKeys, Plan, ShardPlan, ShardStep,
-    Share, Target,
+    Choice, EndedConnections, Explanation, Handover, LocalResponse, MovedKeys, Plan, ShardPlan,
+    ShardStep, Share, Target,
 };
 
 use super::status::panic_line;
@@ -299,9 +299,9 @@ pub(super) fn explain(explanation: &Explanation) -> String {
         out.push_str(&format!("the client must pass {method}{effect}\n"));
     }
     out.extend(explanation.shards.iter().map(shard_step));
-    if let Some(former) = &explanation.previous {
-        let group = in_one_line(&former.group);
-        let shard = in_one_line(&former.shard);
+    if let Some(previous) = &explanation.previous {
+        let group = in_one_line(&previous.group);
+        let shard = in_one_line(&previous.shard);
         out.push_str(&format!(
             "second choice: group {group}, until the handover of shard rule {shard} ends\n"
         ));
@@ -318,7 +318,7 @@ pub(super) fn explain(explanation: &Explanation) -> String {
             or_dash(explanation.denied_by.as_deref())
         )),
         "group" => out.extend(explanation.choice.as_ref().map(choice)),
-        "local" => out.extend(explanation.response.as_ref().map(answer)),
+        "local" => out.extend(explanation.response.as_ref().map(response)),
         "no_route" => out.push_str("no site or route matches: 404\n"),
         _ => out.push_str("the shard rule rejects the request\n"),
     }
@@ -360,12 +360,12 @@ fn hash_suffix(hash: Option<&str>) -> String {
         .unwrap_or_default()
 }
 
-fn answer(answer: &Answer) -> String {
-    let location = match &answer.location {
+fn response(response: &LocalResponse) -> String {
+    let location = match &response.location {
         Some(location) => format!(" to {}", in_one_line(location)),
         None => String::new(),
     };
-    format!("weir responds with {}{location}\n", answer.status)
+    format!("weir responds with {}{location}\n", response.status)
 }
 
 fn choice(choice: &Choice) -> String {

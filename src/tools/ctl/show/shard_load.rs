@@ -88,8 +88,8 @@ fn scope(figure: &str, scope: &LoadScope) -> String {
     out + "\n"
 }
 
-fn warnings(texts: &[String]) -> String {
-    let lines = texts
+fn warnings(strings: &[String]) -> String {
+    let lines = strings
         .iter()
         .map(|text| format!("warning: {}\n", in_one_line(text)));
     lines.collect()

@@ -52,7 +52,7 @@ pub(in super::super) fn text(value: &Value) -> String {
     }
 }
 
-/// Escapes a text if it has characters that would end the line.
+/// Escapes a string if it has characters that would end the line.
 pub(in super::super) fn in_one_line(text: &str) -> String {
     if text.contains(controls_terminal) {
         text.escape_debug().to_string()

@@ -164,7 +164,7 @@ fn long_plan_is_a_summary_unless_every_change_is_wanted() {
 }
 
 #[test]
-fn error_shows_every_mistake_and_the_workers_that_are_behind() {
+fn error_shows_every_error_and_the_workers_that_are_behind() {
     let body = json!({"detail": "2 errors; nothing was changed", "errors": [
         {"object": "groups/app", "field": "retries", "problem": "is 99", "fix": "write less"},
         {"object": null, "field": "weight", "problem": "is missing", "fix": "write it"},
@@ -174,9 +174,9 @@ fn error_shows_every_mistake_and_the_workers_that_are_behind() {
   groups/app: retries: is 99; fix: write less
   weight: is missing; fix: write it
 ";
-    assert_eq!(refusal(422, &body), expected);
+    assert_eq!(rejection(422, &body), expected);
     let late = json!({"detail": "epoch 3 is stored", "epoch": 3, "stragglers": [0, 2]});
-    assert!(refusal(504, &late).ends_with("  workers behind: 0, 2\n"));
+    assert!(rejection(504, &late).ends_with("  workers behind: 0, 2\n"));
 }
 
 #[test]

@@ -138,7 +138,7 @@ fn figure_lines(now: &Status, screen: &Screen) -> Vec<Line<'static>> {
     );
     vec![
         Line::from(first).bold(),
-        answers_line(rates),
+        responses_line(rates),
         Line::from(third),
     ]
 }
@@ -164,7 +164,7 @@ fn cluster(members: &[Member]) -> String {
     format!("   nodes {alive} of {all}, {behind} behind")
 }
 
-fn answers_line(rates: &Rates) -> Line<'static> {
+fn responses_line(rates: &Rates) -> Line<'static> {
     let mut spans = vec![Span::from("responses ")];
     for (kind, rate) in rates
         .codes

@@ -27,7 +27,7 @@ use self::screen::{After, Screen};
 use super::client::{ApiReply, ApiRequest, ask};
 use super::request::with_query;
 use super::show::live::closed;
-use super::show::refusal;
+use super::show::rejection;
 use super::{CtlExit, complain, failed};
 
 /// Maximum delay between a response and its display.
@@ -60,15 +60,15 @@ pub fn run(top: &Top) -> CtlExit {
         Ok(first) => first,
         Err(error) => {
             complain(&error);
-            return CtlExit::Refused;
+            return CtlExit::Rejected;
         }
     };
     let interval = Duration::from_millis(u64::from(top.interval_ms));
     let mut screen = Screen::new();
     screen.take(Ok(first));
-    let (answers, orders) = start_polling(top.node.clone(), interval, screen.queries());
+    let (responses, orders) = start_polling(top.node.clone(), interval, screen.queries());
     let mut terminal = ratatui::init();
-    let shown = show(&mut terminal, &mut screen, &answers, &orders);
+    let shown = show(&mut terminal, &mut screen, &responses, &orders);
     ratatui::restore();
     drop(orders);
     match shown {
@@ -83,7 +83,7 @@ fn start_polling(
     interval: Duration,
     mut queries: LiveQueries,
 ) -> (Receiver<Polled>, SyncSender<PollOrder>) {
-    let (sender, answers) = sync_channel(2);
+    let (sender, responses) = sync_channel(2);
     let (orders, ordered) = sync_channel(16);
     thread::spawn(move || {
         while sender
@@ -105,7 +105,7 @@ fn start_polling(
             let _ = sender.send(polled);
         }
     });
-    (answers, orders)
+    (responses, orders)
 }
 
 /// Fetches the status once.
@@ -142,14 +142,14 @@ fn call<T: DeserializeOwned>(
         T::deserialize(body)
             .map_err(|error| format!("the node runs another version of weir: {error}"))
     } else {
-        Err(refusal(status, &body))
+        Err(rejection(status, &body))
     }
 }
 
 fn show(
     terminal: &mut DefaultTerminal,
     screen: &mut Screen,
-    answers: &Receiver<Polled>,
+    responses: &Receiver<Polled>,
     orders: &SyncSender<PollOrder>,
 ) -> io::Result<()> {
     let mut queries = screen.queries();
@@ -178,7 +178,7 @@ fn show(
                     }
                 }
             }
-            match answers.try_recv() {
+            match responses.try_recv() {
                 Ok(Polled::Status(status)) => screen.take(status.map(|status| *status)),
                 Ok(Polled::Live(lists)) => screen.take_live(lists.map(|lists| *lists)),
                 Ok(Polled::Closed(note)) => screen.note = Some(note),

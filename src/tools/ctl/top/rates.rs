@@ -152,7 +152,7 @@ pub(super) fn backends(now: &Status, before: Option<&Status>) -> Vec<BackendRate
             .filter(|was| (&was.id, &was.address) == (&is.id, &is.address));
         let more = |of: fn(&Backend) -> u64| was.map_or(0, |was| grown(of(is), of(was))) as f64;
         let over = over.unwrap_or(1.0);
-        let answered = more(|of| of.response_ms.count);
+        let responded = more(|of| of.response_ms.count);
         let took_ms = was.map_or(0.0, |was| total_ms(is) - total_ms(was));
         let avoided = is.avoided.as_ref().map(|why| format!("avoided: {why}"));
         let is_hidden = is.ejected && is_used(&is.status);
@@ -173,7 +173,7 @@ pub(super) fn backends(now: &Status, before: Option<&Status>) -> Vec<BackendRate
             connections: is.connections,
             requests: more(|of| of.requests.values().sum()) / over,
             failures: more(Backend::failures) / over,
-            mean: (answered > 0.0).then(|| 1e3 * took_ms / answered),
+            mean: (responded > 0.0).then(|| 1e3 * took_ms / responded),
         }
     });
     rates.collect()

@@ -123,7 +123,7 @@ pub(super) struct Screen {
     /// The error of the last request for `live`, if it failed.
     pub(super) live_trouble: Option<String>,
     rank_by: RankBy,
-    /// The connections to close, until the user has answered.
+    /// The connections to close, until the user has responded.
     pub(super) closing: Option<CloseOrder>,
     /// The result of closing them, until the next key.
     pub(super) note: Option<String>,
@@ -154,9 +154,9 @@ impl Screen {
     }
 
     /// Applies a response or an error of the node.
-    pub(super) fn take(&mut self, answer: Result<Status, String>) {
-        let answer = match answer {
-            Ok(answer) => answer,
+    pub(super) fn take(&mut self, response: Result<Status, String>) {
+        let response = match response {
+            Ok(response) => response,
             Err(trouble) => {
                 self.trouble = Some(trouble.trim().to_owned());
                 return;
@@ -167,16 +167,16 @@ impl Screen {
             return;
         }
         let before = self.now.as_ref();
-        self.rates = before.and_then(|before| rates::whole(&answer, before));
-        self.all = rates::backends(&answer, before);
-        self.workers = rates::workers(&answer, before);
+        self.rates = before.and_then(|before| rates::whole(&response, before));
+        self.all = rates::backends(&response, before);
+        self.workers = rates::workers(&response, before);
         if let Some(rates) = &self.rates {
             if self.history.len() == HISTORY_MAX {
                 self.history.remove(0);
             }
             self.history.push(rates.requests);
         }
-        self.now = Some(answer);
+        self.now = Some(response);
     }
 
     /// Applies the lists of the live panels, or the error of their request.
@@ -290,11 +290,11 @@ impl Screen {
     }
 }
 
-/// Returns the item after or before `present`; the first follows the last.
-fn neighbour<T: Copy + PartialEq>(all: &[T], present: T, is_next: bool) -> T {
+/// Returns the item after or before `current`; the first follows the last.
+fn neighbour<T: Copy + PartialEq>(all: &[T], current: T, is_next: bool) -> T {
     let place = all
         .iter()
-        .position(|candidate| *candidate == present)
+        .position(|candidate| *candidate == current)
         .unwrap_or(0);
     all[(place + if is_next { 1 } else { all.len() - 1 }) % all.len()]
 }

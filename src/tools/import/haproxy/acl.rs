@@ -294,7 +294,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
             let passes = match &assignment.value {
                 StoredValue::Sample(value) => test(value),
                 StoredValue::Unset => unset.clone(),
-                StoredValue::FormerHeader(_) | StoredValue::Unknown => Predicate::Unknown,
+                StoredValue::PreviousHeader(_) | StoredValue::Unknown => Predicate::Unknown,
             };
             if passes.value() != Some(true) {
                 let applies = Predicate::all([assignment.when.clone(), assignment.is_found]);
@@ -353,7 +353,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
             [
                 Assignment {
                     when,
-                    value: StoredValue::Sample(value) | StoredValue::FormerHeader(value),
+                    value: StoredValue::Sample(value) | StoredValue::PreviousHeader(value),
                     ..
                 },
             ] if when.value() == Some(true) => sample.reading(value),
@@ -640,7 +640,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
                         self.name_parts(sample.reading(value), before, after, from)?
                     }
                     StoredValue::Unset => vec![(Predicate::constant(true), String::new())],
-                    StoredValue::FormerHeader(_) | StoredValue::Unknown => return None,
+                    StoredValue::PreviousHeader(_) | StoredValue::Unknown => return None,
                 };
                 let mut applies = assignment.when;
                 // Without an earlier value, it makes no difference whether one is found.

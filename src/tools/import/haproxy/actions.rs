@@ -8,7 +8,7 @@ use super::{format, headers, rewrite, table};
 use crate::directive::OldDirective;
 use crate::document::{TomlKeys, file_content, quoted};
 use crate::key::{Key, MessageSide};
-use crate::keys::{self, CLOSED, HEADER_VARIABLES, HeaderChange, answer, has_only};
+use crate::keys::{self, CLOSED, HEADER_VARIABLES, HeaderChange, fixed_response, has_only};
 use crate::predicate::Predicate;
 use crate::report::is_among;
 use crate::routes::{ProxyRule, RuleEffect};
@@ -209,7 +209,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
             }
             ActionKind::Metrics => {
                 report.different(from, "weir serves /metrics in [admin]; this path gets 404");
-                Some(answer(404, from))
+                Some(fixed_response(404, from))
             }
             _ => None,
         };
@@ -434,7 +434,7 @@ impl<'a, 'f> ActionReader<'a, 'f> {
         }
         let mut keys = match body {
             Some(body) => keys::page(status, &body, action.after("content-type"), from),
-            None => answer(status, from),
+            None => fixed_response(status, from),
         };
         for words in action.arguments.windows(3) {
             if let ["hdr", name, value] = words {

@@ -5,7 +5,7 @@ use crate::report::matches_wildcard;
 /// The part of a request or connection that an expression reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fetch {
-    /// A text, a number or a boolean that is written in the configuration.
+    /// A string, a number or a boolean that is written in the configuration.
     Constant,
     /// The host followed by the path.
     Base,

@@ -115,7 +115,7 @@ impl AclComparison {
     /// Returns the predicate for a sample, or `None` if weir cannot test it.
     pub(super) fn predicate(mut self, sample: &Sample, place: &AclPlace<'_>) -> Option<Predicate> {
         if sample.fetch == Fetch::Constant {
-            return self.of_constant(sample).map(Predicate::constant);
+            return self.for_constant(sample).map(Predicate::constant);
         }
         let conversion = sample.conversion()?;
         self.follow_case(&conversion)?;
@@ -171,15 +171,15 @@ impl AclComparison {
             }
             _ => {
                 if place.is_tcp {
-                    self.of_handshake(sample, place)
+                    self.for_handshake(sample, place)
                 } else {
-                    self.of_request(sample, &conversion, place)
+                    self.for_request(sample, &conversion, place)
                 }
             }
         }
     }
 
-    fn of_constant(&self, sample: &Sample) -> Option<bool> {
+    fn for_constant(&self, sample: &Sample) -> Option<bool> {
         let text = sample.constant()?;
         // Without `-m`, the type of the fetch decides.
         let method = match (self.method, &*sample.call.name) {
@@ -192,7 +192,7 @@ impl AclComparison {
         match method {
             MatchMethod::Found => Some(true),
             MatchMethod::Boolean => Some(text.parse::<i64>().ok()? != 0),
-            MatchMethod::Integer => self.of_number(text.parse().ok()?),
+            MatchMethod::Integer => self.for_number(text.parse().ok()?),
             _ => self.values.iter().try_fold(false, |found, value| {
                 let pattern = Pattern::regex(&self.expression(value)?, self.ignores_case)?;
                 Some(found || pattern.matches(&text))
@@ -200,7 +200,7 @@ impl AclComparison {
         }
     }
 
-    fn of_number(&self, number: i64) -> Option<bool> {
+    fn for_number(&self, number: i64) -> Option<bool> {
         if let [operator, limit] = &self.values[..]
             && operator.starts_with(char::is_alphabetic)
         {
@@ -249,7 +249,7 @@ impl AclComparison {
         }
     }
 
-    fn of_handshake(&self, sample: &Sample, place: &AclPlace<'_>) -> Option<Predicate> {
+    fn for_handshake(&self, sample: &Sample, place: &AclPlace<'_>) -> Option<Predicate> {
         match sample.fetch {
             Fetch::HelloType => {
                 let text = "weir treats connections without TLS like those with an unknown name";
@@ -273,7 +273,7 @@ impl AclComparison {
         }
     }
 
-    fn of_request(
+    fn for_request(
         &self,
         sample: &Sample,
         conversion: &Conversion,
@@ -450,7 +450,7 @@ impl AclComparison {
         tests.collect::<Option<Vec<_>>>().map(Predicate::any)
     }
 
-    /// Returns the expression for the texts that match one value.
+    /// Returns the expression for the strings that match one value.
     fn expression(&self, value: &str) -> Option<String> {
         // An environment variable that is not set.
         if value.contains("${") {

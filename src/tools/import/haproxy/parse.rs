@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use crate::directive::{EnvironmentLookup, OldDirective, is_upper_case, refuse_template};
+use crate::directive::{EnvironmentLookup, OldDirective, is_upper_case, reject_template};
 use crate::report::ImportReport;
 
 /// Limits what `setenv` can make of variables that contain each other.
@@ -61,7 +61,7 @@ impl<'a> HaproxyParser<'a> {
             return Ok(());
         }
         for word in &words {
-            refuse_template(file, line, word)?;
+            reject_template(file, line, word)?;
         }
         let is_active = self
             .blocks

@@ -41,7 +41,7 @@ pub(super) fn rule(
     let report = acls.file.report;
     let rewrite = match (action, arguments) {
         ("reqrep" | "reqirep", [regex, with]) => {
-            PathRewrite::of_request_line(regex, with, action == "reqirep")
+            PathRewrite::from_request_line(regex, with, action == "reqirep")
         }
         (_, [regex, _]) if needs_space(regex) => {
             report.without_effect(from, "the expression needs a space, which no path contains");
@@ -51,7 +51,7 @@ pub(super) fn rule(
             regex: (*regex).to_owned(),
             with: shift_groups(&format::translate(acls, with, from), 0),
         }),
-        (_, [format]) if format.contains("regsub(") => PathRewrite::of_substitution(format),
+        (_, [format]) if format.contains("regsub(") => PathRewrite::from_substitution(format),
         (_, [format]) => Some(PathRewrite {
             regex: WHOLE_PATH.to_owned(),
             with: format::translate(acls, format, from)
@@ -119,7 +119,7 @@ fn is_last_rule(acls: &AclReader<'_, '_>, line: &OldDirective) -> bool {
 impl PathRewrite {
     /// Reads a `reqrep` whose first group is the method, possibly with the space and the slash that
     /// follow it.
-    fn of_request_line(regex: &str, with: &str, ignores_case: bool) -> Option<PathRewrite> {
+    fn from_request_line(regex: &str, with: &str, ignores_case: bool) -> Option<PathRewrite> {
         let after_method = ["^([^ :]*", "^([^ ]*"]
             .iter()
             .find_map(|method| regex.strip_prefix(method))?;
@@ -141,7 +141,7 @@ impl PathRewrite {
     }
 
     /// Reads `PREFIX%[path,regsub(REGEX,WITH)]`, which replaces the first match.
-    fn of_substitution(format: &str) -> Option<PathRewrite> {
+    fn from_substitution(format: &str) -> Option<PathRewrite> {
         let (before, call) = format
             .split_once("%[path,regsub(")
             .or(format.split_once("%[url,regsub("))?;

@@ -9,7 +9,7 @@ use super::errorfile::error_pages;
 use super::{HaproxyFile, ProxySection, backend, bind};
 use crate::document::{TomlKeys, quoted};
 use crate::key::{Key, MessageSide};
-use crate::keys::{self, CLOSED, HeaderChange, answer};
+use crate::keys::{self, CLOSED, HeaderChange, fixed_response};
 use crate::model::{OldLogTarget, Translation, VirtualServer};
 use crate::predicate::Predicate;
 use crate::report::DirectiveId;
@@ -329,7 +329,7 @@ impl<'a> FrontendRules<'a, '_> {
                     .report
                     .missing(from, "there is no backend with this name");
             }
-            return ProxyRule::finish(answer(CLOSED, from), from);
+            return ProxyRule::finish(fixed_response(CLOSED, from), from);
         };
         ProxyRule::new(
             Predicate::constant(true),
@@ -460,7 +460,7 @@ fn without_servers(
             let kind = response.content_type.as_deref();
             keys::page(response.status, &quoted(&response.body), kind, page.from)
         }
-        None => answer(503, from),
+        None => fixed_response(503, from),
     };
     ProxyRule::guard(Predicate::constant(true), RuleEffect::Finish(keys), from)
 }

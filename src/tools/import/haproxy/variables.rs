@@ -27,7 +27,7 @@ pub(super) struct Assignment {
 pub(super) enum StoredValue {
     Sample(Sample),
     /// The value of a header that a rule has changed since. Routes would test the new value.
-    FormerHeader(Sample),
+    PreviousHeader(Sample),
     Unset,
     Unknown,
 }
@@ -101,7 +101,7 @@ pub(super) fn assignments(
     let mut lines = writers.iter().map(|writer| writer.line);
     let is_set_per_request = !acls.is_tcp && !lines.all(is_per_connection);
     let initial = match name.split('.').next() {
-        Some("proc") => return of_process(acls, writers, rule),
+        Some("proc") => return for_process(acls, writers, rule),
         // Out of its scope, HAProxy 3.2 gives a variable not even its default.
         Some("req") if is_response => return unknown(),
         // An earlier request on the connection may have left a value.
@@ -266,7 +266,7 @@ impl<'r, 'a, 'f> PassedEvents<'r, 'a, 'f> {
             let when = Predicate::all(stays.chain([self.condition(index)])).bounded();
             let is_found = match &value {
                 StoredValue::Sample(sample) => reader.has_value(sample, self.rule),
-                StoredValue::FormerHeader(_) => Predicate::Unknown,
+                StoredValue::PreviousHeader(_) => Predicate::Unknown,
                 StoredValue::Unset | StoredValue::Unknown => Predicate::constant(true),
             };
             if when.value() == Some(true) && is_found.value() == Some(true) {
@@ -326,7 +326,7 @@ impl<'r, 'a, 'f> PassedEvents<'r, 'a, 'f> {
         if sample.fetch == Fetch::ClientAddress && access::sees_proxy_address(reader, line) {
             StoredValue::Unknown
         } else if header.is_some_and(|header| self.is_changed_after(index, &header)) {
-            StoredValue::FormerHeader(sample)
+            StoredValue::PreviousHeader(sample)
         } else {
             StoredValue::Sample(sample)
         }
@@ -351,14 +351,14 @@ impl Assignment {
         match &self.value {
             StoredValue::Sample(sample) => sample.fetch == Fetch::Constant,
             StoredValue::Unset => true,
-            StoredValue::FormerHeader(_) | StoredValue::Unknown => false,
+            StoredValue::PreviousHeader(_) | StoredValue::Unknown => false,
         }
     }
 }
 
 /// Returns the value of a variable that all requests share. It is known only if it is a constant
 /// from the `global` section.
-fn of_process(
+fn for_process(
     acls: &AclReader<'_, '_>,
     writers: &[VariableWriter<'_>],
     rule: DirectiveId,

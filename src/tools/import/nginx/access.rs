@@ -104,7 +104,7 @@ fn rules_in_style<'a>(
             && is_asked.value() != Some(true)
         {
             let when = Predicate::all([is_denied, is_asked.not()]);
-            rules.push(ProxyRule::refuse(when, FORBIDDEN, first.id));
+            rules.push(ProxyRule::reject(when, FORBIDDEN, first.id));
         }
         for method in &mut methods {
             method.when = Predicate::all([needs_more.clone(), method.when.clone()]);
@@ -228,7 +228,7 @@ fn addresses(
         && denies_rest == allows.contains(&true);
     let networks = match networks {
         Some(networks) if fits => networks,
-        _ => return Some(ProxyRule::refuse(is_denied, FORBIDDEN, from)),
+        _ => return Some(ProxyRule::reject(is_denied, FORBIDDEN, from)),
     };
     let mut keys = TomlKeys::default();
     for (entry, network) in named.iter().zip(networks) {

@@ -36,8 +36,8 @@ pub(super) fn rule<'a>(
         Ok(fields) => fields,
         Err(why) => return scope.untranslatable(&all, FORBIDDEN, from, why),
     };
-    let mut answered = place.clone();
-    define_variables(&mut answered.scope);
+    let mut responded = place.clone();
+    define_variables(&mut responded.scope);
     let mut destination = destination.clone();
     define_variables(&mut destination);
     let copied = copied_headers(&destination);
@@ -60,7 +60,7 @@ pub(super) fn rule<'a>(
     }
     let mut pages = scope.error_pages().into_iter();
     if let Some(page) = pages.find(|page| page.has("401")) {
-        match login(&answered, page) {
+        match login(&responded, page) {
             Some(url) => {
                 if scope.find("add_header").is_some() {
                     let text = "the redirect to the login has the response headers of the \

@@ -162,7 +162,7 @@ impl<'t> ValueTest<'t> {
     }
 
     /// Returns the test of an attribute that every request has.
-    fn of_attribute(self, attribute: Attribute) -> Predicate {
+    fn for_attribute(self, attribute: Attribute) -> Predicate {
         match self.pattern() {
             Some(pattern) => Predicate::test(attribute, vec![pattern]),
             None => {
@@ -173,7 +173,7 @@ impl<'t> ValueTest<'t> {
     }
 
     /// Returns the test of an attribute that counts as empty if it is absent.
-    fn of_optional(self, attribute: Attribute) -> Predicate {
+    fn for_optional(self, attribute: Attribute) -> Predicate {
         let Some(pattern) = self.pattern() else {
             return Predicate::Unknown;
         };
@@ -189,7 +189,7 @@ impl<'t> ValueTest<'t> {
     }
 
     /// Returns the test of a value that follows a match of `before` in an attribute.
-    fn of_enclosed(self, attribute: &Attribute, before: &str, enclosure: &Enclosure) -> Predicate {
+    fn for_enclosed(self, attribute: &Attribute, before: &str, enclosure: &Enclosure) -> Predicate {
         let Some((pattern, value)) = self.pattern().zip(pcre::enclose(&self.regex(), enclosure))
         else {
             return Predicate::Unknown;
@@ -208,7 +208,7 @@ impl<'t> ValueTest<'t> {
         Predicate::any([matches, is_absent])
     }
 
-    pub(super) fn of_host(self) -> Predicate {
+    pub(super) fn for_host(self) -> Predicate {
         let names = match self {
             ValueTest::IsTrue => return Predicate::constant(true),
             // The variable is in lower case.
@@ -296,17 +296,17 @@ pub(super) fn passes(
     };
     let query = Attribute::Raw(RawPart::Query);
     match (variable, test) {
-        (RequestVariable::Host, _) => test.of_host(),
-        (RequestVariable::Args, _) => test.of_optional(query),
+        (RequestVariable::Host, _) => test.for_host(),
+        (RequestVariable::Args, _) => test.for_optional(query),
         (RequestVariable::Arg(name), _) => {
-            test.of_enclosed(&query, &pcre::before_first_value(name), &PARAMETER)
+            test.for_enclosed(&query, &pcre::before_first_value(name), &PARAMETER)
         }
         (RequestVariable::Cookie(name), _) => {
             let text = "if a cookie is repeated, nginx tests the first one and weir each; weir may \
                         count a space after the \"=\" as a part of the value";
             scope.report.different(from, text);
             let before = format!("(?:^|[;,] *)(?i:{name}) *= *");
-            test.of_enclosed(&Attribute::Header("cookie".to_owned()), &before, &COOKIE)
+            test.for_enclosed(&Attribute::Header("cookie".to_owned()), &before, &COOKIE)
         }
         (RequestVariable::Header(name), _) => header_test(scope, name, test, from),
         (
@@ -318,14 +318,14 @@ pub(super) fn passes(
             | RequestVariable::ClientAddress,
             ValueTest::IsTrue | ValueTest::Equals("") | ValueTest::EqualsIgnoringCase(""),
         ) => Predicate::constant(matches!(test, ValueTest::IsTrue)),
-        (RequestVariable::Scheme, _) => test.of_attribute(Attribute::Scheme),
-        (RequestVariable::Port, _) => test.of_attribute(Attribute::Port),
+        (RequestVariable::Scheme, _) => test.for_attribute(Attribute::Scheme),
+        (RequestVariable::Port, _) => test.for_attribute(Attribute::Port),
         (RequestVariable::Method, ValueTest::EqualsIgnoringCase(method)) => {
-            ValueTest::Equals(&method.to_ascii_uppercase()).of_attribute(Attribute::Method)
+            ValueTest::Equals(&method.to_ascii_uppercase()).for_attribute(Attribute::Method)
         }
-        (RequestVariable::Method, _) => test.of_attribute(Attribute::Method),
-        (RequestVariable::Path, _) => test.of_attribute(Attribute::Path),
-        (RequestVariable::Target, _) => test.of_attribute(Attribute::Raw(RawPart::Target)),
+        (RequestVariable::Method, _) => test.for_attribute(Attribute::Method),
+        (RequestVariable::Path, _) => test.for_attribute(Attribute::Path),
+        (RequestVariable::Target, _) => test.for_attribute(Attribute::Raw(RawPart::Target)),
         (RequestVariable::ClientAddress, _) => match test.network() {
             Some(network) => access::client_test(scope, network, from),
             None => Predicate::Unknown,
@@ -343,7 +343,7 @@ fn header_test(
     if name != "host" {
         scope.report.different(from, table::REPEATED_HEADER);
     }
-    let with_hyphens = test.of_optional(Attribute::Header(name.to_owned()));
+    let with_hyphens = test.for_optional(Attribute::Header(name.to_owned()));
     if !name.contains('-') || !scope.is_set_to("underscores_in_headers", "on") {
         return with_hyphens;
     }
@@ -351,7 +351,7 @@ fn header_test(
     scope.report.different(from, text);
     let both = [
         with_hyphens,
-        test.of_optional(Attribute::Header(name.replace('-', "_"))),
+        test.for_optional(Attribute::Header(name.replace('-', "_"))),
     ];
     // At most one spelling is present, and the other one counts as empty.
     if test.pattern().is_some_and(|pattern| pattern.matches("")) {

@@ -250,13 +250,13 @@ pub(super) fn server_names(
         report.carried(directive.id);
         for name in directive.rest(1) {
             if let Some(regex) = name.strip_prefix('~') {
-                let when = ValueTest::regex_with_flag(regex).of_host();
+                let when = ValueTest::regex_with_flag(regex).for_host();
                 others.push(OtherName {
                     when,
                     precedence: 0,
                 });
             } else if name.ends_with(".*") {
-                let when = ValueTest::Wildcard(name).of_host();
+                let when = ValueTest::Wildcard(name).for_host();
                 let precedence = name.len();
                 others.push(OtherName { when, precedence });
             } else if matches!(&**name, "_" | "" | "*") {
@@ -292,8 +292,8 @@ fn fallback(
     for (name, server) in other_names {
         let mut when = name.when.clone();
         // Only a site with hosts can demand client certificates of its own.
-        let authorities = server.keys.find(Key::TlsClientAuthCaFile);
-        if authorities.is_some() && authorities != default.keys.find(Key::TlsClientAuthCaFile) {
+        let ca_bundles = server.keys.find(Key::TlsClientAuthCaFile);
+        if ca_bundles.is_some() && ca_bundles != default.keys.find(Key::TlsClientAuthCaFile) {
             when = Predicate::all([when, Predicate::Unknown]);
         }
         let enter = RuleEffect::Enter(Rc::clone(&server.rules));

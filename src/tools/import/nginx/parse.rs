@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::str::Chars;
 
 use crate::directive::{
-    EnvironmentLookup, OldDirective, WordPiece, is_upper_case, pieces, refuse_template,
+    EnvironmentLookup, OldDirective, WordPiece, is_upper_case, pieces, reject_template,
 };
 use crate::files::{self, ConfigDirectory};
 use crate::keys::FORBIDDEN;
@@ -285,7 +285,7 @@ impl NginxLexer<'_> {
             }
             let first = self.next();
             let pair: String = first.iter().chain(self.chars.peek()).collect();
-            refuse_template(&self.file, self.line, &pair)?;
+            reject_template(&self.file, self.line, &pair)?;
             match first {
                 None | Some(';' | '{' | '}') => return Ok((line, words, first)),
                 Some('#') => while self.next().is_some_and(|c| c != '\n') {},

@@ -8,7 +8,7 @@ use super::{NginxImport, access, auth_request, headers, pcre, response, table, u
 use crate::directive::OldDirective;
 use crate::document::{TomlKeys, quoted};
 use crate::key::Key;
-use crate::keys::{self, CLOSED, FORBIDDEN, HeaderChange, answer};
+use crate::keys::{self, CLOSED, FORBIDDEN, HeaderChange, fixed_response};
 use crate::predicate::Predicate;
 use crate::report::DirectiveId;
 use crate::routes::{ProxyRule, RuleEffect};
@@ -46,14 +46,14 @@ pub(super) fn rules<'a>(
     is_path_final: bool,
 ) -> Vec<ProxyRule> {
     let from = directive.id;
-    let mut answered = place.clone();
-    auth_request::define_variables(&mut answered.scope);
-    let scope = &answered.scope;
+    let mut responded = place.clone();
+    auth_request::define_variables(&mut responded.scope);
+    let scope = &responded.scope;
     import.proxied.extend(place.block_ids());
-    let mut rules = response::changes(import, &answered, None);
+    let mut rules = response::changes(import, &responded, None);
     rules.extend(access::rules(import, place));
     let pass = ProxyPass {
-        place: &answered,
+        place: &responded,
         directive,
         is_path_final,
     };
@@ -73,7 +73,7 @@ pub(super) fn rules<'a>(
                      backend, or a [[shard]] rule"
                 );
                 scope.report.missing(from, text);
-                ProxyRule::finish(answer(CLOSED, from), from)
+                ProxyRule::finish(fixed_response(CLOSED, from), from)
             })],
         };
         rules.push(scope.guard(case.when, inner, from));
@@ -90,14 +90,14 @@ pub(super) fn relay_rules<'a>(
     let lists = scope.all("allow deny");
     if let Some(first) = lists.first() {
         let is_denied = access::has_verdict(&lists, access::AddressVerdict::Deny, scope);
-        rules.push(ProxyRule::refuse(is_denied, FORBIDDEN, first.id));
+        rules.push(ProxyRule::reject(is_denied, FORBIDDEN, first.id));
     }
     let Some(pass) = scope.setting("proxy_pass") else {
         return rules;
     };
     for case in variables::cases(scope, pass.word(1), pass.id) {
         let keys = match case.value.constant() {
-            Some("") => answer(CLOSED, pass.id),
+            Some("") => fixed_response(CLOSED, pass.id),
             Some(host) => {
                 let target = PassTarget {
                     scheme: PassScheme::Tcp,
@@ -110,7 +110,7 @@ pub(super) fn relay_rules<'a>(
             None => {
                 let text = "weir needs a fixed backend; see [[shard]]";
                 scope.report.missing(pass.id, text);
-                answer(CLOSED, pass.id)
+                fixed_response(CLOSED, pass.id)
             }
         };
         rules.push(ProxyRule::guard(

@@ -10,7 +10,7 @@ use crate::directive::{OldDirective, bytes, milliseconds};
 use crate::document::{TomlKeys, file_content, quoted, size};
 use crate::files;
 use crate::key::Key;
-use crate::keys::{self, CLOSED, HeaderChange, PAGE_BYTES_MAX, answer};
+use crate::keys::{self, CLOSED, HeaderChange, PAGE_BYTES_MAX, fixed_response};
 use crate::predicate::Predicate;
 use crate::report::DirectiveId;
 use crate::routes::{ProxyRule, RuleEffect};
@@ -64,7 +64,7 @@ pub(super) fn respond<'a>(
 ) -> Vec<ProxyRule> {
     let scope = &place.scope;
     let (status, keys) = match response {
-        OwnResponse::Status(status) => (status, Some(answer(status, from))),
+        OwnResponse::Status(status) => (status, Some(fixed_response(status, from))),
         OwnResponse::Redirect(status, url) => (status, redirect(scope, status, url, from)),
         OwnResponse::Page(status, body) => (status, page(scope, status, body, from)),
     };
@@ -78,7 +78,7 @@ pub(super) fn respond<'a>(
     }
     let mut rules = changes(import, place, Some(status));
     rules.push(ProxyRule::finish(
-        keys.unwrap_or(answer(CLOSED, from)),
+        keys.unwrap_or(fixed_response(CLOSED, from)),
         from,
     ));
     rules
@@ -121,7 +121,7 @@ fn page(
             let text = "weir sends a line with the status instead of an empty body";
             scope.report.different(from, text);
         }
-        return Some(answer(status, from));
+        return Some(fixed_response(status, from));
     }
     let mut headers = scope.all("add_header").into_iter();
     let kind = match headers.find(|header| is_content_type(header)) {

@@ -13,7 +13,7 @@ use super::value::{RequestVariable, ValuePart, WordValue};
 use super::variables::{self, QueryState};
 use super::{NginxImport, access, proxy, table};
 use crate::directive::OldDirective;
-use crate::keys::{CLOSED, answer};
+use crate::keys::{CLOSED, fixed_response};
 use crate::pattern::Pattern;
 use crate::predicate::{Attribute, Predicate};
 use crate::report::DirectiveId;
@@ -569,7 +569,10 @@ impl<'a> ServerRules<'a, '_> {
                 rules.extend(self.jump(location, &passed).unwrap_or_else(|| {
                     let text = format!("too many internal redirects; these requests get {CLOSED}");
                     scope.report.missing(files.id, text);
-                    vec![ProxyRule::finish(answer(CLOSED, files.id), files.id)]
+                    vec![ProxyRule::finish(
+                        fixed_response(CLOSED, files.id),
+                        files.id,
+                    )]
                 }));
                 return rules;
             }
@@ -599,7 +602,7 @@ impl<'a> ServerRules<'a, '_> {
         };
         let mut rules = response::changes(self.import, place, Some(status));
         rules.extend(access::rules(self.import, place));
-        rules.push(ProxyRule::finish(answer(status, from), from));
+        rules.push(ProxyRule::finish(fixed_response(status, from), from));
         rules
     }
 }

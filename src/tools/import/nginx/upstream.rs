@@ -163,14 +163,14 @@ fn backend_tls(
     let file = |name| Some(import.directory.find(settings.find(name)?.word(1)));
     let chain = file("ssl_certificate");
     let key = file("ssl_certificate_key");
-    let authorities = file("ssl_trusted_certificate");
+    let ca_bundles = file("ssl_trusted_certificate");
     let own = chain.as_deref().zip(key.as_deref());
-    let authorities = if is_verified {
-        authorities.as_deref()
+    let ca_bundles = if is_verified {
+        ca_bundles.as_deref()
     } else {
         None
     };
-    keys::backend_tls_files(keys, authorities, own, from, scope.report);
+    keys::backend_tls_files(keys, ca_bundles, own, from, scope.report);
 }
 
 fn is_host_of_client(word: &str) -> bool {

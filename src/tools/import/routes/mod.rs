@@ -17,7 +17,7 @@ use std::rc::Rc;
 
 use crate::document::{TomlKeys, quoted};
 use crate::key::Key;
-use crate::keys::{self, CLOSED, FORBIDDEN, answer};
+use crate::keys::{self, CLOSED, FORBIDDEN, fixed_response};
 use crate::pattern::Pattern;
 use crate::predicate::{Attribute, Criterion, Predicate};
 use crate::report::{DirectiveId, ImportReport};
@@ -76,8 +76,8 @@ impl ProxyRule {
     }
 
     /// Creates a rule that responds with a status, as the old proxy does.
-    pub(crate) fn refuse(when: Predicate, status: u16, from: DirectiveId) -> ProxyRule {
-        ProxyRule::guard(when, RuleEffect::Finish(answer(status, from)), from)
+    pub(crate) fn reject(when: Predicate, status: u16, from: DirectiveId) -> ProxyRule {
+        ProxyRule::guard(when, RuleEffect::Finish(fixed_response(status, from)), from)
     }
 
     /// Creates the stand-in for a directive that cannot be translated. The caller reports the
@@ -216,7 +216,7 @@ impl<'a> RouteWalk<'a> {
             }
         }
         let from = partial.route.from;
-        self.finish(&answer(CLOSED, from), partial.route);
+        self.finish(&fixed_response(CLOSED, from), partial.route);
     }
 
     /// Applies an effect to all requests of `partial`. Returns true if the walk continues with the
@@ -348,7 +348,7 @@ impl<'a> RouteWalk<'a> {
             from,
             ..partial.route.clone()
         };
-        self.finish(&answer(status, from), route);
+        self.finish(&fixed_response(status, from), route);
     }
 
     fn finish(&mut self, action: &TomlKeys, mut route: FlatRoute) {
@@ -394,7 +394,7 @@ impl<'a> RouteWalk<'a> {
                 "the rules are too many or too intertwined; from here on, requests get {CLOSED}"
             );
             self.report.missing(from, text);
-            let route = FlatRoute::unconditional(answer(CLOSED, from), from);
+            let route = FlatRoute::unconditional(fixed_response(CLOSED, from), from);
             self.routes.push(route);
         }
         self.is_over = true;

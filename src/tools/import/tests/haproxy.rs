@@ -283,7 +283,7 @@ fn defaults_have_their_own_acls() {
 }
 
 #[test]
-fn refusal_by_a_path_that_an_earlier_rule_has_changed_is_not_evaded() {
+fn rejection_by_a_path_that_an_earlier_rule_has_changed_is_not_evaded() {
     let rules = r"http-request replace-path ^/a(.*) \1 if { path_beg /a/ }
         http-request deny if { path /secret }";
     Case::of(&with_rules(rules)).expect("/a/secret => 403\n/secret => 403\n/b => a");
@@ -296,7 +296,7 @@ fn rule_for_the_address_of_a_proxy_in_front_is_not_applied_to_the_client() {
 }
 
 #[test]
-fn stick_table_with_a_refusal_is_a_rate_limit() {
+fn stick_table_with_a_rejection_is_a_rate_limit() {
     let case = Case::of(&with_rules(
         "stick-table type ip size 1m store conn_cur,http_req_rate(10s)
          http-request track-sc0 src
@@ -370,7 +370,7 @@ fn defaults_environment_and_server_options_reach_the_group() {
 }
 
 #[test]
-fn value_that_weir_refuses_is_reported_at_its_line_and_the_rest_is_kept() {
+fn value_that_weir_rejects_is_reported_at_its_line_and_the_rest_is_kept() {
     let case = Case::of(
         "listen web\n mode http\n bind :80\n bind 127.0.0.1:80
          server a 10.0.0.1:80 weight 99999\n server b not..a..name:80",

@@ -20,8 +20,8 @@ fn broken_file_ends_in_a_message_with_its_line() {
         ("global\n.if 1\n daemon", "old:3: .endif is missing"),
         ("global\n{% if a %}", "old:2: this is a template"),
     ] {
-        let mistake = try_import(&[("old", text)]).0.err().unwrap();
-        assert!(mistake.contains(message), "{mistake}");
+        let error = try_import(&[("old", text)]).0.err().unwrap();
+        assert!(error.contains(message), "{error}");
     }
 }
 

@@ -60,12 +60,12 @@ fn combined_log_has_the_host_of_its_server_and_differences_are_counted() {
 }
 
 #[test]
-fn log_without_a_known_host_is_refused_unless_its_lines_have_one() {
+fn log_without_a_known_host_is_rejected_unless_its_lines_have_one() {
     let case = Case::of(SERVERS);
-    let refusal = replayed(&case, "other.log", &[combined("GET /", 200)]).unwrap_err();
+    let rejection = replayed(&case, "other.log", &[combined("GET /", 200)]).unwrap_err();
     assert!(
-        refusal.contains("other.log:1: the line has no host"),
-        "{refusal}"
+        rejection.contains("other.log:1: the line has no host"),
+        "{rejection}"
     );
     let lines = [format!("b.test:80 {}", combined("GET /", 301))];
     assert!(replayed(&case, "other.log", &lines).unwrap().1);

@@ -105,7 +105,7 @@ impl Case {
                 .flat_map(|change| &change.response);
             let header = added.find_map(|line| line.strip_prefix("+ Location: "));
             let redirect = explanation
-                .answer
+                .response
                 .as_ref()
                 .and_then(|(_, url)| url.as_deref());
             let location = redirect.or(header).unwrap_or_default();

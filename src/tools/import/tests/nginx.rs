@@ -1,6 +1,6 @@
 //! Configurations of nginx.
 
-use weir_fixtures::certificates::Authority;
+use weir_fixtures::certificates::Ca;
 
 use super::Case;
 use crate::document::size;
@@ -78,7 +78,7 @@ fn server_on_loopback_does_not_displace_one_on_all_addresses() {
 
 #[test]
 fn server_of_certbot_redirects_and_its_certificate_stays_in_its_file() {
-    let issued = Authority::new().issue(&["a.test"]);
+    let issued = Ca::new().issue(&["a.test"]);
     let old = "server { listen 443 ssl; listen [::]:443 ssl; server_name a.test;
                    ssl_certificate chain.pem; ssl_certificate_key key.pem;
                    location / { proxy_pass http://127.0.0.1:8000; } }

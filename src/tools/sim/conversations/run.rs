@@ -75,7 +75,7 @@ struct SentTurn {
     progress: AttemptProgress,
     unread: Option<UnreadPermit>,
     sent_micros: u64,
-    answer_tokens: usize,
+    response_tokens: usize,
 }
 
 /// The measured requests.
@@ -218,7 +218,7 @@ impl<'r> ConversationRun<'r> {
             progress: group.sent(backend, WORKER, micros),
             unread: prefixes.map(|prefixes| prefixes.sent(backend, &text, WORKER)),
             sent_micros: micros,
-            answer_tokens: conversation.draw(self.settings.answer_tokens),
+            response_tokens: conversation.draw(self.settings.response_tokens),
         });
         let server = &mut self.servers[backend.index()];
         let new_tokens = server.new_tokens(&prompt);
@@ -291,12 +291,12 @@ impl<'r> ConversationRun<'r> {
             status: 200,
             reason: turn.attempt.reason,
         };
-        group.answered(backend, WORKER, &mut turn.progress, sample, self.micros());
+        group.responded(backend, WORKER, &mut turn.progress, sample, self.micros());
         if let (Some(prefixes), Some(permit)) = (&group.prefixes, turn.unread.take()) {
             prefixes.responded(permit, WORKER, sample.status, sample.micros);
         }
         let token_time = self.settings.token_time * self.servers[backend.index()].slowdown();
-        let wait = turn.answer_tokens as f64 * token_time;
+        let wait = turn.response_tokens as f64 * token_time;
         self.plan(wait, ConversationEvent::LastToken(conversation, turn));
     }
 
@@ -309,7 +309,7 @@ impl<'r> ConversationRun<'r> {
         group.ended(backend, WORKER, &mut turn.progress);
         balancer.leave(backend, WORKER.0);
         self.servers[backend.index()].in_flight -= 1;
-        conversation.extend(turn.answer_tokens);
+        conversation.extend(turn.response_tokens);
         conversation.turns += 1;
         let pause = conversation.rng.wait(self.settings.pause);
         if conversation.turns < self.settings.turns {
@@ -392,7 +392,7 @@ impl Conversation {
     }
 }
 
-/// Appends tokens that occur only in texts of this `author`.
+/// Appends tokens that occur only in strings of this `author`.
 fn append(text: &mut ValueHasher, author: u64, tokens: usize) {
     let word: [u8; BYTES_PER_TOKEN] = (author as u32).to_le_bytes();
     text.update(&word.repeat(tokens));

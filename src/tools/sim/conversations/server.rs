@@ -1,9 +1,9 @@
 //! A server of a language model: it reads one prompt at a time, except for the beginning that is in
-//! its cache, and writes all answers side by side.
+//! its cache, and writes all responses side by side.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// With this many requests, each token of an answer takes twice as long.
+/// With this many requests, each token of a response takes twice as long.
 const BATCH_DOUBLING: f64 = 64.0;
 
 /// A part of a prompt that a cache keeps or drops as a whole.

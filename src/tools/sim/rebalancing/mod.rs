@@ -53,7 +53,7 @@ struct KeyRound {
     entries: usize,
 }
 
-/// A key with its usual load, the group of its hash, and its present group.
+/// A key with its usual load, the group of its hash, and its current group.
 #[derive(Clone)]
 struct SimulatedKey {
     name: String,

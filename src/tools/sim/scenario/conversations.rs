@@ -13,15 +13,15 @@ pub struct Conversations {
     pub turns: usize,
     /// Mean size of a question.
     pub question_tokens: usize,
-    /// Mean size of an answer.
-    pub answer_tokens: usize,
-    /// Mean seconds between an answer and the next question.
+    /// Mean size of a response.
+    pub response_tokens: usize,
+    /// Mean seconds between a response and the next question.
     pub pause: f64,
     /// The size of each server's cache.
     pub cache_tokens: usize,
     /// The tokens that a server reads in a second, if they are not in its cache.
     pub read_rate: f64,
-    /// Seconds for each token of an answer, at a server without other requests.
+    /// Seconds for each token of a response, at a server without other requests.
     pub token_time: f64,
     /// The share of the messages between nodes that are lost.
     pub lost_messages: f64,
@@ -58,7 +58,7 @@ fn read_keys(keys: &mut Section<'_, '_>) -> Conversations {
         prompt_tokens: keys.count("prompt_tokens", 0..=TOKENS_MAX).unwrap_or(0),
         turns: keys.count("turns", 1..=1000).unwrap_or(1),
         question_tokens: keys.count("question_tokens", 2..=TOKENS_MAX).unwrap_or(400),
-        answer_tokens: keys.count("answer_tokens", 2..=TOKENS_MAX).unwrap_or(200),
+        response_tokens: keys.count("answer_tokens", 2..=TOKENS_MAX).unwrap_or(200),
         pause: keys.time("pause").unwrap_or(0.0),
         cache_tokens: keys
             .count("cache_tokens", 0..=i64::MAX)

@@ -19,7 +19,7 @@ pub struct BackendBatch {
     pub speed: f64,
     /// The scheduling of jobs on the cores.
     pub discipline: Discipline,
-    /// Maximum number of jobs; a further one is answered with 503 at once.
+    /// Maximum number of jobs; a further one is rejected with 503 at once.
     pub jobs_max: Option<usize>,
     /// Maximum number of concurrent requests from the balancer (`requests_max`).
     pub requests_max: Option<usize>,

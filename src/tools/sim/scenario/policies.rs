@@ -59,7 +59,7 @@ enum Weights {
 impl Entrant {
     /// Creates the entrant for a policy of weir, by the policy's name.
     #[must_use]
-    pub fn of_weir(name: &str, policy: &str, nodes: Nodes) -> Entrant {
+    pub fn weir(name: &str, policy: &str, nodes: Nodes) -> Entrant {
         let mut group = toml::Table::new();
         group.insert("policy".to_owned(), policy.into());
         Entrant {
@@ -73,7 +73,7 @@ impl Entrant {
 
     /// Creates the entrant for a model, by the model's name.
     #[must_use]
-    pub fn of_rival(word: &str, nodes: Nodes) -> Option<Entrant> {
+    pub fn rival(word: &str, nodes: Nodes) -> Option<Entrant> {
         Some(Entrant {
             name: word.to_owned(),
             chooser: Chooser::Rival(word.parse().ok()?),

@@ -92,14 +92,16 @@ impl<'s, 'r> Section<'s, 'r> {
         }
     }
 
-    /// Reads an integer within `bounds`.
+    /// Reads an integer, and reports it if it is outside `bounds`. It is returned even then, so that
+    /// the keys that depend on it cause no further errors.
     pub(super) fn count(
         &mut self,
         key: &'static str,
         bounds: RangeInclusive<i64>,
     ) -> Option<usize> {
         let count = self.integer(key, *bounds.start())?;
-        self.within(key, count, &bounds)?.try_into().ok()
+        self.within(key, count, &bounds);
+        count.try_into().ok()
     }
 
     /// Reads a number within `bounds`, with or without a fraction.

@@ -6,12 +6,12 @@ use super::*;
 fn breaker_rejects_while_all_fail_and_closes_after_recovery() {
     let scenario = load(include_str!("../../../../benches/scenarios/breaker.toml"));
     let [without, with] = [0, 1].map(|at| seen(&scenario, &scenario.entrants[at], 3));
-    let refused =
+    let rejected =
         |(outcome, _): &(Outcome, Vec<FinishedRequest>)| outcome.failed[Failed::Closed as usize];
-    assert_eq!(refused(&without), 0);
+    assert_eq!(rejected(&without), 0);
     // The breaker is open for about six of fifteen seconds with 600 requests each: it opens once
     // the first requests have timed out, and each half-open request takes a second to fail.
-    assert!(refused(&with) > 3000, "{}", refused(&with));
+    assert!(rejected(&with) > 3000, "{}", rejected(&with));
     // Failing backends get a few half-open requests instead of all requests and their retries.
     let tries = |(outcome, _): &(Outcome, Vec<FinishedRequest>)| outcome.attempts;
     assert!(
@@ -28,16 +28,16 @@ fn breaker_rejects_while_all_fail_and_closes_after_recovery() {
 }
 
 #[test]
-fn a_limit_of_requests_refuses_what_is_beyond() {
+fn a_limit_of_requests_rejects_what_is_beyond() {
     let text = "warmup = \"1s\"\nduration = \"5s\"\n[traffic]\nload = 1.5\n\
         [work]\nmean = \"20ms\"\n[[backends]]\ncount = 4\n\
         [group.breaker]\nrequests_max = 6\n";
     let scenario = load(text);
     let outcome = run(&scenario, &weir(&scenario, "adaptive"), 1);
-    let refused = outcome.failed[Failed::Closed as usize];
+    let rejected = outcome.failed[Failed::Closed as usize];
     assert!(
-        refused * 5 > outcome.requests,
-        "{refused} of {}",
+        rejected * 5 > outcome.requests,
+        "{rejected} of {}",
         outcome.requests
     );
     assert!(outcome.quantile(0.999) < 0.6, "nobody waits long");

@@ -16,9 +16,9 @@ fn one_core(traffic: &str, more: &str) -> (Outcome, Vec<FinishedRequest>) {
 fn waiting_clients_keep_their_number_of_requests_in_flight() {
     let (outcome, _) = one_core(r#"kind = [{ name = "users", clients = 3 }]"#, "");
     assert!(
-        (200..205).contains(&outcome.answered),
+        (200..205).contains(&outcome.responded),
         "{}",
-        outcome.answered
+        outcome.responded
     );
     assert!((outcome.quantile(0.5) - 0.3).abs() < 0.01);
 }
@@ -51,18 +51,18 @@ fn polls_and_upgraded_connections_hold_a_place_but_no_core() {
 fn work_for_clients_that_left_is_wasted_unless_they_wait_in_the_queue() {
     let traffic = "rate = 20\npatience = \"1s\"";
     let (flooded, _) = one_core(traffic, "");
-    assert!(flooded.answered < 40, "{}", flooded.answered);
+    assert!(flooded.responded < 40, "{}", flooded.responded);
     assert!(flooded.utilisation_mean() > 0.95);
     let left = flooded.failed[Failed::ClientLeft as usize];
-    assert_eq!(flooded.answered + left, flooded.requests);
+    assert_eq!(flooded.responded + left, flooded.requests);
 
     let (limited, _) = one_core(
         traffic,
         "requests_max = 1\n[group.queue]\ntimeout = \"500ms\"",
     );
-    assert!(limited.answered > 190, "{}", limited.answered);
+    assert!(limited.responded > 190, "{}", limited.responded);
     let rejected = limited.failed[Failed::Full as usize];
-    assert_eq!(limited.answered + rejected, limited.requests);
+    assert_eq!(limited.responded + rejected, limited.requests);
 }
 
 #[test]

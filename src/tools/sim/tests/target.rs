@@ -19,6 +19,6 @@ fn failing_backends_cost_no_request_and_the_tail_stays_short() {
     assert!(outcome.retries > 20, "backends fail: {}", outcome.retries);
     let lost = outcome.failed[Failed::NodeLost as usize];
     assert!(lost > 0, "a node is lost");
-    assert_eq!(outcome.answered + lost, outcome.requests);
+    assert_eq!(outcome.responded + lost, outcome.requests);
     assert!(outcome.quantile(0.95) < 0.2, "{}", outcome.quantile(0.95));
 }

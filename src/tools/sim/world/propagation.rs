@@ -3,7 +3,7 @@
 //!
 //! The schedule of probes and the handling of results are weir's own: [`LoadProbeSchedule`],
 //! `Group::record_probe` and `Group::record_remote_load`. Only what lies between them is simulated:
-//! a backend answers a probe with its load at that time, and a gossip message has a delay.
+//! a backend responds to a probe with its load at that time, and a gossip message has a delay.
 
 use weir_balance::backends::policy::response_observer::ProbedLoad;
 use weir_base::id::BackendIndex;

@@ -160,16 +160,16 @@ impl World<'_> {
                 portion,
             } if self.failures.share() < portion => {
                 self.events
-                    .add(self.now + after, Event::Answer(job, status));
+                    .add(self.now + after, Event::Response(job, status));
             }
             Behaviour::Hung | Behaviour::Crashed => {}
             Behaviour::Well | Behaviour::Errors { .. } if there.is_full() => {
-                self.events.add(self.now + FULL, Event::Answer(job, 503));
+                self.events.add(self.now + FULL, Event::Response(job, 503));
             }
             Behaviour::Well | Behaviour::Errors { .. } => {
                 if let ResponseShape::Poll { wait } = kind.response {
                     let at = self.now + self.kinds.between(0.0, wait);
-                    return self.events.add(at, Event::Answer(job, kind.status));
+                    return self.events.add(at, Event::Response(job, kind.status));
                 }
                 there.server.add(self.now, job, work);
                 self.requests[id as usize].working = true;
@@ -179,7 +179,7 @@ impl World<'_> {
     }
 
     /// Handles the head of a response.
-    pub(super) fn answered(&mut self, id: u32, status: u16) {
+    pub(super) fn responded(&mut self, id: u32, status: u16) {
         let micros = self.micros();
         let response = self.request_kind(id).response;
         let request = &mut self.requests[id as usize];
@@ -199,7 +199,7 @@ impl World<'_> {
             stats.latency.record_micros(latency);
         }
         if group.retry.retries_status(status) {
-            let end = AttemptEnd::Answered {
+            let end = AttemptEnd::Responded {
                 micros: latency,
                 status,
             };
@@ -257,7 +257,7 @@ impl World<'_> {
         let stats = group.backends[index.index()].stats.for_worker(worker);
         stats.faults[Fault::UpstreamTimeout as usize].inc();
         self.leave(id);
-        self.show(id, index, Shown::NoAnswer);
+        self.show(id, index, Shown::NoResponse);
         if group.retry.retries_after_reset() && group.retry.per_try_timeout.is_some() {
             self.retry(id, index, Fault::UpstreamTimeout)
         } else {

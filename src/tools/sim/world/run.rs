@@ -110,9 +110,9 @@ impl World<'_> {
 
     fn happen(&mut self, event: Event) {
         match event {
-            Event::Answer(job, status) => {
+            Event::Response(job, status) => {
                 if World::is_alive(&self.requests, job) {
-                    self.answered(job.request, status);
+                    self.responded(job.request, status);
                 }
             }
             Event::Antagonist(backend) => {
@@ -186,7 +186,7 @@ impl World<'_> {
         if is_awaited && has_head {
             self.complete(id);
         } else if is_awaited {
-            self.answered(id, kind.status);
+            self.responded(id, kind.status);
         }
     }
 

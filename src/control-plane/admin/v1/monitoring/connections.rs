@@ -13,7 +13,7 @@ use weir_control::tables::metadata::TableMetadata;
 use weir_link::connection_dump::{ConnectionInfo, Inquiry};
 
 use crate::inquiries::WorkerReplies;
-use crate::{ApiContext, answer};
+use crate::{ApiContext, respond};
 
 pub(crate) async fn show(State(sources): State<Arc<ApiContext>>) -> Response {
     let found = WorkerReplies::to(&sources, Inquiry::Connections).await.0;
@@ -31,7 +31,7 @@ pub(crate) async fn show(State(sources): State<Arc<ApiContext>>) -> Response {
         }
     });
     let page = json!({"workers": workers.collect::<Vec<_>>()});
-    answer(StatusCode::OK, "application/json", format!("{page:#}\n"))
+    respond(StatusCode::OK, "application/json", format!("{page:#}\n"))
 }
 
 fn row(facts: &ConnectionInfo, view: Option<&TableMetadata>) -> Value {

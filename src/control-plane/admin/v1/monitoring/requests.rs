@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use strum::VariantArray;
 use weir_balance::admission::network_set::NetworkSet;
-use weir_base::limits::REFUSED_KEPT_MAX;
+use weir_base::limits::REJECTED_KEPT_MAX;
 use weir_link::connection_dump::{Inquiry, RequestFilter};
 use weir_state::{ClosedConnections, RejectedMessage, RejectedMessages, RequestList, RequestPhase};
 
@@ -156,7 +156,7 @@ pub(crate) async fn close(
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct RefusalParams {
+pub(crate) struct RejectionParams {
     /// Only this listener.
     listener: Option<String>,
     /// Only responses of this group.
@@ -165,9 +165,9 @@ pub(crate) struct RefusalParams {
 
 pub(crate) async fn errors(
     State(sources): State<Arc<ApiContext>>,
-    QueryParams(params): QueryParams<RefusalParams>,
+    QueryParams(params): QueryParams<RejectionParams>,
 ) -> Response {
-    let replies = WorkerReplies::to(&sources, Inquiry::Refused).await;
+    let replies = WorkerReplies::to(&sources, Inquiry::Rejected).await;
     let silent_workers = replies.silent();
     let mut all: Vec<RejectedMessage> = replies.received().flatten().collect();
     all.retain(|message| {
@@ -181,7 +181,7 @@ pub(crate) async fn errors(
     let mut items: Vec<RejectedMessage> = Vec::new();
     for message in all {
         let same_origin = items.iter().filter(|kept| kept.has_same_origin(&message));
-        if same_origin.count() < REFUSED_KEPT_MAX {
+        if same_origin.count() < REJECTED_KEPT_MAX {
             items.push(message);
         }
     }
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_host_or_path_is_refused() {
+    fn empty_host_or_path_is_rejected() {
         for (body, is_valid) in [
             (r#"{"host": ""}"#, false),
             (r#"{"path": ""}"#, false),

@@ -17,7 +17,7 @@ use weir_planner::compare::handed_over;
 use weir_runtime::clock::unix_time;
 use weir_state::{Handover, HandoverWindow, MovedKeys};
 
-use crate::problem::{problem, refused};
+use crate::problem::{problem, rejected};
 use crate::v1::ApiContext;
 use crate::v1::extract::{ChangeParams, ObjectPathParam};
 use crate::v1::pages;
@@ -39,7 +39,7 @@ pub(crate) async fn show(
 ) -> Response {
     let snapshot = sources.node.handle.snapshot();
     let Some(value) = snapshot.document.value(&path) else {
-        return refused(&ChangeError::Absent(path), &[]);
+        return rejected(&ChangeError::Absent(path), &[]);
     };
     let view = sources.node.view.load_full();
     let (Some(section), Some(view), Some(name)) = (value.get(HANDOVER_KEY), view, path.name())
@@ -98,7 +98,7 @@ pub(crate) async fn abort(
         value: made.done.after.document.whole(&path),
         moves,
     };
-    made.answer(StatusCode::OK, &body)
+    made.respond(StatusCode::OK, &body)
 }
 
 /// Returns the progress of a rule's handover on this node.
@@ -114,7 +114,7 @@ fn progress(table: &Table, name: &str, now: Duration) -> Option<Handover> {
         left_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
         keys_moved: change.moved,
         requests_moved: handover.stats.sum(|worker| worker.moved.read()),
-        requests_to_previous: handover.stats.sum(|worker| worker.former.read()),
+        requests_to_previous: handover.stats.sum(|worker| worker.previous.read()),
         groups: change.groups.iter().map(share).collect(),
         moves: change.moves.iter().map(moved_keys).collect(),
         ..Handover::default()

@@ -11,7 +11,7 @@ use weir_control::changes::request::ChangeError;
 use weir_document::{Document, HANDOVER_KEY, ObjectPath, Operation, Section};
 
 use crate::ApiContext;
-use crate::problem::refused;
+use crate::problem::rejected;
 use crate::v1::extract::{ChangeParams, JsonObject};
 use crate::v1::objects::{PathBody, tagged};
 
@@ -45,7 +45,7 @@ pub(crate) async fn show(
     let snapshot = sources.node.handle.snapshot();
     match shown(&snapshot.document, &ObjectPath::Shard(rule.into()), &key) {
         Ok(entry) => tagged(StatusCode::OK, snapshot.epoch, &entry),
-        Err(error) => refused(&error, &[]),
+        Err(error) => rejected(&error, &[]),
     }
 }
 
@@ -73,9 +73,9 @@ pub(crate) async fn write(
             // A later change of the same epoch may have removed the entry.
             let value = made.done.after.document.map_entry(&path, &key);
             let entry = json!({"path": format!("{path}/map/{key}"), "value": value});
-            made.answer(StatusCode::OK, &entry)
+            made.respond(StatusCode::OK, &entry)
         }
-        Err(refusal) => refusal,
+        Err(rejection) => rejection,
     }
 }
 
@@ -93,7 +93,7 @@ pub(crate) async fn remove(
         destination: None,
     };
     match params.change(&sources, vec![op], conditions).await {
-        Ok(made) => made.answer(StatusCode::OK, &PathBody { path: shown }),
-        Err(refusal) => refusal,
+        Ok(made) => made.respond(StatusCode::OK, &PathBody { path: shown }),
+        Err(rejection) => rejection,
     }
 }

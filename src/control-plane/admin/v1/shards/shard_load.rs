@@ -24,7 +24,7 @@ use weir_state::{
 };
 
 use crate::ApiContext;
-use crate::problem::{bad_request, problem, refused};
+use crate::problem::{bad_request, problem, rejected};
 use crate::v1::extract::{ChangeParams, JsonObject, ObjectPathParam, QueryParams};
 use crate::v1::pages::json;
 
@@ -70,11 +70,11 @@ pub(crate) async fn top(
     if let Some(group) = params.group.as_deref()
         && sources.table().group_named(group).is_none()
     {
-        return refused(&ChangeError::Absent(ObjectPath::Group(group.into())), &[]);
+        return rejected(&ChangeError::Absent(ObjectPath::Group(group.into())), &[]);
     }
     match MeasuredRule::measure(&sources, &path).await {
         Some(measured) => json(&measured.top(&params)),
-        None => refused(&ChangeError::Absent(path), &[]),
+        None => rejected(&ChangeError::Absent(path), &[]),
     }
 }
 
@@ -84,7 +84,7 @@ pub(crate) async fn proposal(
 ) -> Response {
     match planned(&sources, path).await {
         Ok((_, proposal)) => json(&proposal),
-        Err(refusal) => refusal,
+        Err(rejection) => rejection,
     }
 }
 
@@ -102,7 +102,7 @@ pub(crate) async fn apply(
     let mut conditions = params.conditions(std::slice::from_ref(&path));
     let (moves, proposal) = match planned(&sources, path).await {
         Ok(planned) => planned,
-        Err(refusal) => return refusal,
+        Err(rejection) => return rejection,
     };
     if !proposal.scope.missing.is_empty() {
         let missing = proposal.scope.missing.join(", ");
@@ -138,9 +138,9 @@ pub(crate) async fn apply(
                 applied: true,
                 ..proposal
             };
-            made.answer(StatusCode::OK, &applied)
+            made.respond(StatusCode::OK, &applied)
         }
-        Err(refusal) => refusal,
+        Err(rejection) => rejection,
     }
 }
 
@@ -153,7 +153,7 @@ async fn planned(
         LoadModel::movable_hash(rule).map_err(impossible)?;
     }
     let Some(measured) = MeasuredRule::measure(sources, &path).await else {
-        return Err(refused(&ChangeError::Absent(path), &[]));
+        return Err(rejected(&ChangeError::Absent(path), &[]));
     };
     let (moves, proposal) = propose(measured.model().map_err(impossible)?);
     let proposal = RebalanceProposal {

@@ -28,7 +28,7 @@ fn requests_never_exceed_the_maximum_although_nodes_get_later_generations() {
 /// In a later generation the oldest node restarts the assignment, while earlier reports and
 /// assignments are still in flight.
 #[test]
-fn requests_never_exceed_the_maximum_although_the_assigning_node_begins_anew() {
+fn requests_never_exceed_the_maximum_although_the_assigning_node_begins_again() {
     for_seeds("cluster::quota", 24, |seed| {
         let mut world = World::new(3, 20, seed);
         for node in world.nodes[1..].iter_mut().flatten() {

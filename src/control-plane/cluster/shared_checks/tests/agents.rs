@@ -1,19 +1,19 @@
-//! Tests of agents whose polls are shared by several nodes: which nodes poll, which answer counts,
-//! and that an answer outlives the node that received it.
+//! Tests of agents whose polls are shared by several nodes: which nodes poll, which reply counts,
+//! and that a reply outlives the node that received it.
 
 use super::*;
 
 /// Ticks between two requests to an agent.
 const INTERVAL: u64 = 40;
 
-/// Time within which all nodes use an agent's new answer: it is polled, the answer is distributed,
+/// Time within which all nodes use an agent's new reply: it is polled, the reply is distributed,
 /// and what was lost is requested again.
 const WITHIN: Duration = Duration::from_secs(6);
 
-/// An answer of an agent, on its way to the node that asked.
-pub(super) struct Answer {
+/// A reply of an agent, on its way to the node that asked.
+pub(super) struct ReplyInFlight {
     agent: usize,
-    /// The answers that were known when the request was sent.
+    /// The replies that were known when the request was sent.
     known: Arc<AgentTopics>,
     text: &'static str,
 }
@@ -23,15 +23,15 @@ pub(super) fn key(agent: usize) -> u64 {
 }
 
 impl Node {
-    /// Processes the answers of agents, and polls those that are due; an answer takes a tick.
+    /// Processes the replies of agents, and polls those that are due; a reply takes a tick.
     pub(super) fn ask(&mut self, says: &[&'static str], ticks: u64, now: Moment) {
-        for answer in std::mem::take(&mut self.answers) {
-            let before = self.word(answer.agent);
-            let texts = [Some(answer.text.to_owned()), None, None, None];
-            let word = before.after(&answer.known, &texts);
+        for reply in std::mem::take(&mut self.replies) {
+            let before = self.word(reply.agent);
+            let strings = [Some(reply.text.to_owned()), None, None, None];
+            let word = before.after(&reply.known, &strings);
             if word != *before {
                 let finding = Finding::Said(Arc::new(word));
-                self.observers.found(key(answer.agent), finding, now);
+                self.observers.found(key(reply.agent), finding, now);
             }
         }
         for (agent, text) in says.iter().enumerate() {
@@ -39,8 +39,8 @@ impl Node {
             if mine && (ticks + agent as u64).is_multiple_of(INTERVAL) {
                 self.questions += 1;
                 let known = self.word(agent);
-                let answer = Answer { agent, known, text };
-                self.answers.extend((!self.is_cut).then_some(answer));
+                let reply = ReplyInFlight { agent, known, text };
+                self.replies.extend((!self.is_cut).then_some(reply));
             }
         }
     }
@@ -52,12 +52,12 @@ impl Node {
 
     fn goes_by(&self, agent: usize) -> Option<String> {
         let word = self.word(agent);
-        word.texts().next().map(str::to_owned)
+        word.strings().next().map(str::to_owned)
     }
 }
 
 impl World {
-    /// True if all nodes use the current answer of each agent.
+    /// True if all nodes use the current reply of each agent.
     fn hear_all(&self) -> bool {
         let heard = |node: &Node| {
             let mut agents = self.says.iter().enumerate();
@@ -110,7 +110,7 @@ fn agent_is_polled_as_often_by_fifty_nodes_as_by_three() {
 }
 
 #[test]
-fn newest_agent_answer_reaches_all_nodes_despite_network_faults() {
+fn newest_agent_response_reaches_all_nodes_despite_network_faults() {
     for_seeds(|seed| {
         let mut world = World::with_agents(7, 3, vec!["ready"; 10], 2, seed);
         (world.lost_percent, world.delay_ms_max) = (20, 400);
@@ -139,15 +139,15 @@ fn newest_agent_answer_reaches_all_nodes_despite_network_faults() {
         world.run(seconds(5));
         world.says[4] = "down#disk full";
         let took = world.until("heard at once", seconds(4), World::hear_all);
-        // The interval, a tick until the answer arrives, and the time to distribute it.
+        // The interval, a tick until the reply arrives, and the time to distribute it.
         assert!(took <= seconds(2) + 5 * TICK, "{took:?}");
     });
 }
 
-/// No node can reach the agent any more, and the nodes that received its answer stop one after
+/// No node can reach the agent any more, and the nodes that received its reply stop one after
 /// another.
 #[test]
-fn agent_answer_outlives_the_nodes_that_received_it() {
+fn agent_response_outlives_the_nodes_that_received_it() {
     for_seeds(|seed| {
         for seats in [1, 2, 5] {
             let mut world = World::with_agents(5, 0, vec!["ready"], seats, seed);
@@ -177,7 +177,7 @@ fn agent_answer_outlives_the_nodes_that_received_it() {
 }
 
 #[test]
-fn node_that_cannot_reach_an_agent_does_not_delay_its_new_answer() {
+fn node_that_cannot_reach_an_agent_does_not_delay_its_new_response() {
     for_seeds(|seed| {
         let mut world = World::with_agents(5, 0, vec!["ready"], 3, seed);
         world.until("heard", seconds(20), World::hear_all);
@@ -188,7 +188,7 @@ fn node_that_cannot_reach_an_agent_does_not_delay_its_new_answer() {
             world.cut(askers[1], true);
             world.says[0] = text;
             world.until("heard by all", WITHIN, World::hear_all);
-            // A node that reaches the agent again receives the same answer.
+            // A node that reaches the agent again receives the same reply.
             world.cut(askers[0], false);
             world.run(seconds(4));
             assert!(world.hear_all());
@@ -196,12 +196,12 @@ fn node_that_cannot_reach_an_agent_does_not_delay_its_new_answer() {
     });
 }
 
-/// One side of a partition receives several new answers from the agent and then loses contact with
-/// it; the other side receives only the next one. Each new answer raises a counter (see
-/// [`AgentTopics`]), so when the partition heals, the outdated answer of the first side wins until
+/// One side of a partition receives several new replies from the agent and then loses contact with
+/// it; the other side receives only the next one. Each new reply raises a counter (see
+/// [`AgentTopics`]), so when the partition heals, the outdated reply of the first side wins until
 /// the agent is polled again.
 #[test]
-fn agent_answers_converge_after_a_partition_heals() {
+fn agent_responses_converge_after_a_partition_heals() {
     for_seeds(|seed| {
         let mut world = World::with_agents(6, 0, vec!["ready"], 3, seed);
         world.until("heard", seconds(20), World::hear_all);
@@ -226,7 +226,7 @@ fn agent_answers_converge_after_a_partition_heals() {
 }
 
 #[test]
-fn next_answer_of_an_agent_replaces_a_forged_one() {
+fn next_response_of_an_agent_replaces_a_forged_one() {
     let mut world = World::with_agents(3, 0, vec!["ready"], 3, 1);
     world.until("heard", seconds(20), World::hear_all);
     for count in [u64::MAX, world.now.as_micros() as u64] {
@@ -250,7 +250,7 @@ fn next_answer_of_an_agent_replaces_a_forged_one() {
 }
 
 #[test]
-fn new_process_restores_the_agent_answers_of_the_old_one() {
+fn new_process_restores_the_agent_responses_of_the_old_one() {
     let mut world = World::with_agents(1, 0, vec!["drain"], 3, 1);
     world.until("heard", seconds(5), World::hear_all);
     let known = world.nodes[0].as_ref().unwrap().word(0);
@@ -262,7 +262,7 @@ fn new_process_restores_the_agent_answers_of_the_old_one() {
     let node = world.nodes[0].as_mut().unwrap();
     node.observers.restore(key(0), Finding::Said(known), now);
     assert!(world.hear_all());
-    // State that is restored late does not undo newer answers.
+    // State that is restored late does not undo newer replies.
     let old = Finding::Said(Arc::new(AgentTopics::from_topics([(0, "")])));
     let node = world.nodes[0].as_mut().unwrap();
     node.observers.restore(key(0), old, now);

@@ -1,4 +1,4 @@
-//! Tests of changes that are made together: their answers, and what happens to the others if one
+//! Tests of changes that are made together: their responses, and what happens to the others if one
 //! cannot be made.
 
 use serde_json::json;
@@ -25,7 +25,7 @@ fn put(path: &str, value: serde_json::Value) -> Operation {
     }
 }
 
-/// Requests all of these changes at once, and returns their answers in the same order.
+/// Requests all of these changes at once, and returns their responses in the same order.
 async fn together(
     control: &mut Control,
     changes: Vec<(Operation, ChangeConditions)>,
@@ -39,24 +39,24 @@ async fn together(
         })
         .collect();
     beside(control, async {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for request in requests {
-            answers.push(request.await.unwrap());
+            responses.push(request.await.unwrap());
         }
-        answers
+        responses
     })
     .await
 }
 
-fn epochs(answers: &[Result<AppliedChange, ChangeError>]) -> Vec<Option<u64>> {
-    let epochs = answers.iter().map(|answer| answer.as_ref().ok());
+fn epochs(responses: &[Result<AppliedChange, ChangeError>]) -> Vec<Option<u64>> {
+    let epochs = responses.iter().map(|reply| reply.as_ref().ok());
     epochs
         .map(|made| made.map(|made| made.after.epoch.revision()))
         .collect()
 }
 
 #[tokio::test]
-async fn changes_that_wait_together_are_one_epoch_and_have_their_own_answers() {
+async fn changes_that_wait_together_are_one_epoch_and_have_their_own_responses() {
     let mut node = start(|initial| initial).await;
     let always = ChangeConditions::default;
     let new: ObjectPath = "groups/app/backends/new".parse().unwrap();
@@ -78,23 +78,26 @@ async fn changes_that_wait_together_are_one_epoch_and_have_their_own_answers() {
         (patch("groups/app", json!({"retries": 5})), always()),
         (patch("groups/app", json!({"retries": 7})), always()),
     ];
-    let answers = together(&mut node.control, changes).await;
+    let responses = together(&mut node.control, changes).await;
     let made = Some(2);
     let expected = [made, None, None, made, None, made, made, made];
-    assert_eq!(epochs(&answers), expected, "{answers:?}");
-    let refusals: Vec<_> = answers.iter().filter_map(|it| it.as_ref().err()).collect();
+    assert_eq!(epochs(&responses), expected, "{responses:?}");
+    let rejections: Vec<_> = responses
+        .iter()
+        .filter_map(|it| it.as_ref().err())
+        .collect();
     assert!(
         matches!(
-            refusals[..],
+            rejections[..],
             [
                 ChangeError::Absent(_),
                 ChangeError::Invalid(_),
                 ChangeError::Exists(_)
             ]
         ),
-        "{refusals:?}"
+        "{rejections:?}"
     );
-    let existed = |answer: usize| answers[answer].as_ref().unwrap().before.contains(&new);
+    let existed = |reply: usize| responses[reply].as_ref().unwrap().before.contains(&new);
     assert_eq!((existed(3), existed(5)), (false, true));
     assert_eq!(published(&node.control), Epoch::from_revision(2));
     let group = &node.control.config().groups[0];
@@ -117,14 +120,14 @@ async fn change_that_requires_an_epoch_is_evaluated_after_those_before_it() {
         (retries(7), at(2)),
         (retries(8), ChangeConditions::default()),
     ];
-    let answers = together(&mut node.control, changes).await;
-    assert_eq!(epochs(&answers), [Some(2), None, Some(3), Some(3)]);
-    let refusal = answers[1].as_ref().unwrap_err();
-    assert_eq!(*refusal, ChangeError::NotAt(Epoch::from_revision(2)));
+    let responses = together(&mut node.control, changes).await;
+    assert_eq!(epochs(&responses), [Some(2), None, Some(3), Some(3)]);
+    let rejection = responses[1].as_ref().unwrap_err();
+    assert_eq!(*rejection, ChangeError::NotAt(Epoch::from_revision(2)));
 }
 
 #[tokio::test]
-async fn listener_that_cannot_be_bound_is_refused_alone() {
+async fn listener_that_cannot_be_bound_is_rejected_alone() {
     let mut node = start(|initial| initial).await;
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
@@ -135,13 +138,13 @@ async fn listener_that_cannot_be_bound_is_refused_alone() {
         };
         (op, ChangeConditions::default())
     });
-    let answers = together(&mut node.control, changes.collect()).await;
-    for (number, answer) in answers.iter().enumerate() {
-        match answer {
-            Err(refusal) => {
-                assert_eq!(number, 5, "{refusal}");
-                let ChangeError::Listen { listeners, .. } = refusal else {
-                    panic!("{refusal:?}");
+    let responses = together(&mut node.control, changes.collect()).await;
+    for (number, reply) in responses.iter().enumerate() {
+        match reply {
+            Err(rejection) => {
+                assert_eq!(number, 5, "{rejection}");
+                let ChangeError::Listen { listeners, .. } = rejection else {
+                    panic!("{rejection:?}");
                 };
                 assert_eq!(*listeners, ["taken"]);
             }
@@ -209,8 +212,8 @@ async fn state_of_a_backend_makes_an_epoch_but_no_table() {
         (5, json!("maint"), BackendState::Maint),
     ] {
         let op = patch(&backend, json!({"state": state}));
-        let answers = together(control, vec![(op, ChangeConditions::default())]).await;
-        assert_eq!(epochs(&answers), [Some(epoch)]);
+        let responses = together(control, vec![(op, ChangeConditions::default())]).await;
+        assert_eq!(epochs(&responses), [Some(epoch)]);
         assert_eq!(
             state_and_table(control),
             (expected, Epoch::from_revision(1))
@@ -218,8 +221,8 @@ async fn state_of_a_backend_makes_an_epoch_but_no_table() {
         assert_eq!(published(control), Epoch::from_revision(epoch));
     }
     let op = patch("groups/app", json!({"retries": 7}));
-    let answers = together(control, vec![(op, ChangeConditions::default())]).await;
-    assert_eq!(epochs(&answers), [Some(6)]);
+    let responses = together(control, vec![(op, ChangeConditions::default())]).await;
+    assert_eq!(epochs(&responses), [Some(6)]);
     let expected = (BackendState::Maint, Epoch::from_revision(6));
     assert_eq!(state_and_table(control), expected, "a later table keeps it");
 }
@@ -232,9 +235,9 @@ async fn state_that_cannot_be_stored_never_takes_effect() {
     let control = &mut node.control;
     let op = patch(&first_backend(control), json!({"state": "maint"}));
     *store.fails.lock().unwrap() = true;
-    let answers = together(control, vec![(op, ChangeConditions::default())]).await;
-    let refusal = answers[0].as_ref().unwrap_err();
-    assert!(matches!(refusal, ChangeError::Store(_)), "{refusal:?}");
+    let responses = together(control, vec![(op, ChangeConditions::default())]).await;
+    let rejection = responses[0].as_ref().unwrap_err();
+    assert!(matches!(rejection, ChangeError::Store(_)), "{rejection:?}");
     let expected = (BackendState::Ready, Epoch::from_revision(1));
     assert_eq!(state_and_table(control), expected);
     assert_eq!(published(control), Epoch::from_revision(1));

@@ -222,16 +222,16 @@ async fn change_after_a_concurrent_one_is_evaluated_again() {
         9,
         "both changes are in effect"
     );
-    // A change that requires the revision before the newest one is refused.
+    // A change that requires the revision before the newest one is rejected.
     *store.first.lock().unwrap() = Some(group_with(&store, 8).await);
     let conditions = ChangeConditions {
         epochs: Some(vec![Epoch::from_revision(3)]),
         ..ChangeConditions::default()
     };
-    let refused = policy(&mut node.control, "round_robin", conditions)
+    let rejected = policy(&mut node.control, "round_robin", conditions)
         .await
         .unwrap_err();
-    assert_eq!(refused, ChangeError::NotAt(Epoch::from_revision(4)));
+    assert_eq!(rejected, ChangeError::NotAt(Epoch::from_revision(4)));
 }
 
 #[tokio::test]
@@ -299,9 +299,9 @@ async fn conditions_are_checked_against_the_newest_revision() {
     assert_eq!(done.after.epoch, Epoch::from_revision(3));
     store.unheard(group_with(&store, 8).await).await;
     // Nothing would change, but the condition no longer holds.
-    let refused = policy(&mut node.control, "random", at(3)).await;
+    let rejected = policy(&mut node.control, "random", at(3)).await;
     assert_eq!(
-        refused.unwrap_err(),
+        rejected.unwrap_err(),
         ChangeError::NotAt(Epoch::from_revision(4))
     );
 }
@@ -334,33 +334,33 @@ async fn object_just_created_at_another_node_can_be_changed() {
     let added = handle.add_server(Some("newer"), "s", "127.0.0.1:10", 1);
     let done = beside(&mut node.control, added).await.unwrap();
     assert_eq!(done.after.epoch, Epoch::from_revision(5));
-    // An object that does not exist is still refused.
+    // An object that does not exist is still rejected.
     let failed = handle.health_check_failed(Some("newest"), "s");
-    let refused = beside(&mut node.control, failed).await.unwrap_err();
+    let rejected = beside(&mut node.control, failed).await.unwrap_err();
     assert_eq!(
-        refused,
+        rejected,
         ChangeError::Absent(ObjectPath::Group("newest".into()))
     );
 }
 
 #[tokio::test]
-async fn change_without_effect_is_refused_if_the_store_does_not_answer() {
+async fn change_without_effect_is_rejected_if_the_store_does_not_respond() {
     let store = filled().await;
     let mut node = node(&store).await;
     retries(&mut node.control, 5).await.unwrap();
     *store.is_cut.lock().unwrap() = true;
-    let refused = retries(&mut node.control, 5).await.unwrap_err();
-    assert_eq!(refused, ChangeError::Store("no answer".to_owned()));
+    let rejected = retries(&mut node.control, 5).await.unwrap_err();
+    assert_eq!(rejected, ChangeError::Store("no answer".to_owned()));
 }
 
 #[tokio::test]
-async fn changes_are_refused_while_the_store_is_unreachable() {
+async fn changes_are_rejected_while_the_store_is_unreachable() {
     let store = filled().await;
     let mut node = node(&store).await;
     store.look(Reachability::Away("no answer".to_owned()));
-    let refused = retries(&mut node.control, 9).await.unwrap_err();
+    let rejected = retries(&mut node.control, 9).await.unwrap_err();
     assert_eq!(
-        refused,
+        rejected,
         ChangeError::Store("the store is unreachable: no answer".to_owned())
     );
     assert_eq!(published(&node.control), Epoch::from_revision(1));
@@ -385,10 +385,10 @@ async fn revision_that_cannot_be_served_is_reported_and_retried() {
     );
     store.elsewhere(vec![write]).await;
     run_until(&mut node.control, |it| it.stats.unserved.read() > 0).await;
-    let refused = retries(&mut node.control, 9).await.unwrap_err();
+    let rejected = retries(&mut node.control, 9).await.unwrap_err();
     assert!(
-        matches!(&refused, ChangeError::Store(why) if why.contains("cannot serve")),
-        "{refused:?}"
+        matches!(&rejected, ChangeError::Store(why) if why.contains("cannot serve")),
+        "{rejected:?}"
     );
     assert_eq!(published(&node.control), Epoch::from_revision(1));
     let shown = node.state.store.following.as_ref().unwrap();
@@ -455,6 +455,9 @@ async fn other_tasks_run_while_a_revision_is_validated() {
     .await;
     // Validation on this thread would end within the first two turns.
     assert!(turns.get() > 4, "{turns:?}");
-    let refused = retries(control, 9).await.unwrap_err().to_string();
-    assert!(refused.contains("there are 99900 more errors"), "{refused}");
+    let rejected = retries(control, 9).await.unwrap_err().to_string();
+    assert!(
+        rejected.contains("there are 99900 more errors"),
+        "{rejected}"
+    );
 }

@@ -293,11 +293,11 @@ fn response(table: &Table, listener: &Listener, request: &HypotheticalRequest) -
     };
     let rules: Vec<_> = explanation.rulings.iter().map(|rule| &rule.rule).collect();
     let previous_owner = explanation
-        .former
+        .previous
         .map(|owner| &table.group(owner.group).name);
     format!(
         "{route:?} {rules:?} {previous_owner:?} {outcome} {:?} {:?} {:?} {:?}",
-        explanation.access, explanation.answer, explanation.changes, explanation.handling
+        explanation.access, explanation.response, explanation.changes, explanation.handling
     )
 }
 

@@ -144,10 +144,10 @@ impl Shared {
             return;
         };
         slots.keep(|key| self.maxima.contains_key(&key));
-        let of_node = self.quotas.as_ref().map(|quotas| quotas.slots());
+        let from_node = self.quotas.as_ref().map(|quotas| quotas.slots());
         for (key, limit) in &self.maxima {
-            let most = match (*role, &of_node) {
-                (ProcessRole::Main, Some(of_node)) => of_node.get(key).copied(),
+            let most = match (*role, &from_node) {
+                (ProcessRole::Main, Some(from_node)) => from_node.get(key).copied(),
                 (ProcessRole::Main, None) => Some(limit.max),
                 (ProcessRole::Replaced, _) if slots.knows(*key) => None,
                 // The other process has not said yet what this one may use.
@@ -158,7 +158,7 @@ impl Shared {
             if let Some(most) = most {
                 slots.with(&mut self.limits).set(*key, most);
             }
-            if *role == ProcessRole::Main && of_node.is_none() {
+            if *role == ProcessRole::Main && from_node.is_none() {
                 // No other node has slots that could be waited for.
                 slots.with(&mut self.limits).set_rest_used(*key, true);
             }

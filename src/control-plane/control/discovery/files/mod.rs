@@ -53,7 +53,7 @@ pub fn read(path: &Path) -> BackendsFile {
         .map_err(|error| vec![format!("{name}: {error}")])
         .and_then(|text| {
             let members = load_members(&text, &name, MembersForm::from_path(path));
-            members.map_err(|found| summarize_mistakes(&found.errors, found.more))
+            members.map_err(|found| summarize_errors(&found.errors, found.more))
         });
     BackendsFile {
         path: path.to_owned(),
@@ -64,9 +64,9 @@ pub fn read(path: &Path) -> BackendsFile {
 
 /// Returns the first ten errors, followed by the number of remaining errors plus `more`. A file may
 /// have thousands of errors, and each log line takes time.
-pub(crate) fn summarize_mistakes(mistakes: &[impl ToString], more: usize) -> Vec<String> {
-    let mut first: Vec<String> = mistakes.iter().take(10).map(ToString::to_string).collect();
-    let more = more + mistakes.len() - first.len();
+pub(crate) fn summarize_errors(errors: &[impl ToString], more: usize) -> Vec<String> {
+    let mut first: Vec<String> = errors.iter().take(10).map(ToString::to_string).collect();
+    let more = more + errors.len() - first.len();
     first.extend((more > 0).then(|| format!("further errors: {more}")));
     first
 }
@@ -107,9 +107,9 @@ impl WatchedFiles {
 
     /// Watches exactly these files, each last read at the given version.
     pub(crate) fn follow(&self, wanted: BTreeMap<PathBuf, FileVersion>) {
-        self.wanted.send_if_modified(|present| {
-            let differs = !present.keys().eq(wanted.keys());
-            *present = wanted;
+        self.wanted.send_if_modified(|current| {
+            let differs = !current.keys().eq(wanted.keys());
+            *current = wanted;
             differs
         });
     }

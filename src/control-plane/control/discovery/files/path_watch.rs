@@ -87,8 +87,8 @@ impl PathWatch {
 }
 
 async fn notified(watch: &mut Option<DirectoryWatch>) -> ChangedNames {
-    if let Some(present) = watch {
-        match present.changed().await {
+    if let Some(current) = watch {
+        match current.changed().await {
             Ok(names) => return names,
             Err(error) => {
                 tracing::warn!(%error, "cannot watch files, polling them");

@@ -165,10 +165,10 @@ impl Inner {
             match found {
                 Ok(CachedAnswer {
                     found: DnsAnswer::Addresses(addresses),
-                    ttl: of_target,
+                    ttl: from_target,
                 }) => {
                     targets[index].addresses = addresses;
-                    ttl = shorter(ttl, of_target);
+                    ttl = shorter(ttl, from_target);
                 }
                 Err(error) if !std::mem::replace(&mut is_reported, true) => {
                     let target = &*targets[index].host;
@@ -243,15 +243,15 @@ impl Inner {
 
     /// Returns the system's settings, and reads them again if the files have changed.
     fn system(&self) -> Result<Arc<System>, String> {
-        let mut present = self.system.lock();
+        let mut current = self.system.lock();
         let stamp = system::stamp();
-        if let Some((then, system)) = &*present
+        if let Some((then, system)) = &*current
             && *then == stamp
         {
             return Ok(Arc::clone(system));
         }
         let system = Arc::new(system::read(&self.dns).map_err(|error| error.to_string())?);
-        *present = Some((stamp, Arc::clone(&system)));
+        *current = Some((stamp, Arc::clone(&system)));
         Ok(system)
     }
 }

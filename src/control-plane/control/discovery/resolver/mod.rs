@@ -135,7 +135,7 @@ impl Question {
     }
 
     /// Adds the result of this query to `known`: the first `most` records of `answer`, or the
-    /// former result in `before` if there is no answer.
+    /// previous result in `before` if there is no answer.
     fn note(
         &self,
         (answer, most): (Option<&DnsAnswer>, usize),

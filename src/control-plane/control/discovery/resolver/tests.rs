@@ -27,9 +27,9 @@ fn dns(resolver: DnsResolver) -> Dns {
     }
 }
 
-fn addresses(texts: &[&str]) -> Result<CachedAnswer, String> {
+fn addresses(strings: &[&str]) -> Result<CachedAnswer, String> {
     Ok(CachedAnswer {
-        found: DnsAnswer::Addresses(texts.iter().map(|text| address(text)).collect()),
+        found: DnsAnswer::Addresses(strings.iter().map(|text| address(text)).collect()),
         ttl: None,
     })
 }

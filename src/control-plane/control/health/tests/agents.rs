@@ -134,7 +134,7 @@ fn reply_to_an_older_poll_is_ignored() {
     let late = Ok(b"ready\n".to_vec());
     world
         .tracker
-        .answered(due.slot, address, port, late, world.now);
+        .responded(due.slot, address, port, late, world.now);
     assert_eq!(world.statuses(), [HealthStatus::Drain; 3]);
     // The reply to the next poll is newer, so it counts.
     world.pass(SECOND, |_| true);

@@ -89,8 +89,10 @@ fn an_agent_that_drains_its_backend_lets_go_in_time_too() {
         let asking =
             |member: &mut TrackedBackend| member.agent.as_mut().unwrap().is_in_flight = true;
         world.tracker.table.backends.get_mut(&slot).map(asking);
-        let answer = Ok(line.as_bytes().to_vec());
-        world.tracker.answered(slot, address, 9, answer, world.now);
+        let response = Ok(line.as_bytes().to_vec());
+        world
+            .tracker
+            .responded(slot, address, 9, response, world.now);
     };
     says(&mut world, "drain\n");
     world.pass(at(59), |_| true);

@@ -87,10 +87,10 @@ fn majority_of_checking_nodes_decides_and_dissent_is_flagged() {
     let others = [node("a"), node("b")];
     let keys = world.keys();
     world.pass(SECOND, |_| true);
-    let refused = Finding::Down("refused".into());
+    let rejected = Finding::Down("refused".into());
     observing.hear_in_test(
         &others,
-        &[says(&keys[..1], &refused), says(&keys, &Finding::Up)],
+        &[says(&keys[..1], &rejected), says(&keys, &Finding::Up)],
     );
     world.pass(SECOND, |_| true);
     assert_eq!(
@@ -116,7 +116,7 @@ fn majority_of_checking_nodes_decides_and_dissent_is_flagged() {
     let more = FindingsMessage::Page {
         from: 3,
         to: 4,
-        entries: vec![(keys[0], Some(refused))],
+        entries: vec![(keys[0], Some(rejected))],
     };
     observing.hear_in_test(&others, &[FindingsMessage::Pull { version: 9 }, more]);
     world.pass(SECOND, |_| true);
@@ -132,8 +132,8 @@ fn backend_checked_by_other_nodes_is_known_without_a_check() {
     let (mut world, observing) = World::sharing(1);
     let others: Vec<Node> = (0..30).map(|number| node(&format!("n{number}"))).collect();
     let keys = world.keys();
-    let refused = Finding::Down("refused".into());
-    let words: Vec<FindingsMessage> = others.iter().map(|_| says(&keys, &refused)).collect();
+    let rejected = Finding::Down("refused".into());
+    let words: Vec<FindingsMessage> = others.iter().map(|_| says(&keys, &rejected)).collect();
     observing.hear_in_test(&others, &words);
     let mine = world.keys().len();
     assert_eq!(

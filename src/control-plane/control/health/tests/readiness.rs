@@ -1,6 +1,6 @@
 //! Tests whether a node notices that other nodes serve clients better.
 
-use weir_cluster::hash_texts;
+use weir_cluster::hash_strings;
 use weir_cluster::shared_checks::{Finding, FindingsMessage};
 
 use super::observed::{node, says};
@@ -28,7 +28,7 @@ impl World {
             && is_impaired
         {
             let impaired = Finding::Down("reaches no backend".into());
-            entries.push((hash_texts(&["readiness"]), Some(impaired)));
+            entries.push((hash_strings(&["readiness"]), Some(impaired)));
         }
         observing.hear_in_test(&names, &vec![report; count]);
     }
@@ -55,10 +55,10 @@ fn node_is_not_ready_while_only_others_reach_the_backends() {
 
 #[test]
 fn node_stays_ready_if_no_other_serves_better() {
-    let refused = Finding::Down("refused".into());
+    let rejected = Finding::Down("refused".into());
     for (others, finding, is_impaired) in [
         (0, &Finding::Up, false),
-        (2, &refused, false),
+        (2, &rejected, false),
         (2, &Finding::Up, true),
     ] {
         let (mut world, observing) = World::sharing(3);

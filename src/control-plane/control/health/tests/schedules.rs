@@ -214,10 +214,10 @@ impl Model {
         world
             .tracker
             .begin(CheckTarget::Agent(slot), place, world.now);
-        let answer = Ok(line.as_bytes().to_vec());
+        let response = Ok(line.as_bytes().to_vec());
         world
             .tracker
-            .answered(slot, address, 9777, answer, world.now);
+            .responded(slot, address, 9777, response, world.now);
     }
 
     fn beat(&mut self, healthy: bool) {

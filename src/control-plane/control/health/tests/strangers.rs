@@ -19,7 +19,7 @@ const CLIENTS: u64 = 200;
 const FAILURES: [ExchangeResult; 4] = [
     ExchangeResult::BrokeOff,
     ExchangeResult::GatewayFailed,
-    ExchangeResult::NoAnswer,
+    ExchangeResult::NoResponse,
     ExchangeResult::ServerFailed,
 ];
 
@@ -56,27 +56,27 @@ impl World {
             }
         };
         match result {
-            ExchangeResult::NoAnswer => stats.faults[Fault::UpstreamTimeout as usize].inc(),
+            ExchangeResult::NoResponse => stats.faults[Fault::UpstreamTimeout as usize].inc(),
             ExchangeResult::GatewayFailed => stats.requests.inc(502),
             ExchangeResult::ServerFailed => stats.requests.inc(500),
             _ => stats.requests.inc(200),
         }
         match result {
-            ExchangeResult::Answered => {
+            ExchangeResult::Responded => {
                 record(result);
                 group.succeeded(index, ExchangeResult::Whole);
             }
             ExchangeResult::BrokeOff => {
                 stats.faults[Fault::UpstreamAborted as usize].inc();
-                record(ExchangeResult::Answered);
+                record(ExchangeResult::Responded);
                 record(result);
             }
             _ => record(result),
         }
     }
 
-    /// Lets a hundred honest requests a second pass for `time`. `result` returns what a backend
-    /// answers. Returns the number of failed requests.
+    /// Lets a hundred honest requests a second pass for `time`. `result` returns a backend's
+    /// response. Returns the number of failed requests.
     fn serve_honestly(
         &mut self,
         time: Duration,
@@ -126,7 +126,7 @@ impl Plan {
         let count = world.group().backends.len();
         for _ in 0..self.good {
             let at = (self.target + 1 + rng.below(count as u64 - 1) as usize) % count;
-            world.serve(at, ExchangeResult::Answered, CLIENTS);
+            world.serve(at, ExchangeResult::Responded, CLIENTS);
         }
         for _ in 0..self.bad {
             let any = FAILURES[rng.below(4) as usize];
@@ -154,7 +154,7 @@ fn simulated_adversary_with_two_addresses_ejects_no_backend() {
             let result = if rng.percent(1) {
                 ExchangeResult::ServerFailed
             } else {
-                ExchangeResult::Answered
+                ExchangeResult::Responded
             };
             let client = rng.below(CLIENTS);
             world.serve(rng.below(count as u64) as usize, result, client);
@@ -181,7 +181,7 @@ fn backend_that_fails_for_everybody_is_ejected_quickly() {
                 if at == 1 {
                     kind
                 } else {
-                    ExchangeResult::Answered
+                    ExchangeResult::Responded
                 }
             };
             let failed = world.serve_honestly(10 * SECOND, clients, rng, result);
@@ -196,8 +196,8 @@ fn backend_that_fails_for_everybody_is_ejected_quickly() {
 fn backend_that_fails_for_one_address_only_is_not_ejected() {
     let mut world = World::new(&backends(4, ""));
     let result = |at| match at {
-        1 => ExchangeResult::NoAnswer,
-        _ => ExchangeResult::Answered,
+        1 => ExchangeResult::NoResponse,
+        _ => ExchangeResult::Responded,
     };
     let failed = world.serve_honestly(10 * SECOND, 1, &mut SeededRng::new(1), result);
     assert!(!world.is_ejected(1));

@@ -114,10 +114,10 @@ fn agent_is_polled_at_its_own_port() {
         assert_eq!(second.unwrap().asked.port(), expected, "{said}");
         for due in &asked {
             let (address, port) = (due.address.clone(), due.asked.port());
-            let answer = Ok(b"up\n".to_vec());
+            let response = Ok(b"up\n".to_vec());
             world
                 .tracker
-                .answered(due.slot, address, port, answer, world.now);
+                .responded(due.slot, address, port, response, world.now);
         }
     }
 }

@@ -233,7 +233,7 @@ async fn local_store_fills_an_empty_etcd_and_is_not_overwritten_by_a_filled_one(
 }
 
 #[test]
-fn takeover_is_refused_if_it_would_lose_the_store() {
+fn takeover_is_rejected_if_it_would_lose_the_store() {
     let format = StoreError::Format {
         found: 7,
         reads: weir_cluster::Formats::new(5, 6),
@@ -243,14 +243,14 @@ fn takeover_is_refused_if_it_would_lose_the_store() {
         revision: Revision(3),
         has_signature,
     };
-    for (error, is_refused) in [
+    for (error, is_rejected) in [
         (format, [true, true]),
         (StoreError::Failed("no response".into()), [true, false]),
         (unsigned(true), [true, false]),
         (unsigned(false), [false, false]),
     ] {
         let found = [true, false].map(|is_current| prevents_takeover(&error, is_current));
-        assert_eq!(found, is_refused, "{error}");
+        assert_eq!(found, is_rejected, "{error}");
     }
 }
 

@@ -45,7 +45,7 @@ struct Tally {
     stalls: u64,
     waited: u64,
     borrowed: u64,
-    refused_reads: u64,
+    rejected_reads: u64,
     backups: u64,
     /// Hash of all events in their order.
     story: u64,
@@ -72,7 +72,7 @@ fn cluster_keeps_its_invariants_under_random_faults() {
             stalls: all.stalls + one.stalls,
             waited: all.waited + one.waited,
             borrowed: all.borrowed + one.borrowed,
-            refused_reads: all.refused_reads + one.refused_reads,
+            rejected_reads: all.rejected_reads + one.rejected_reads,
             backups: all.backups + one.backups,
             story: 0,
         });
@@ -90,7 +90,7 @@ fn cluster_keeps_its_invariants_under_random_faults() {
             "{all:?}"
         );
         assert!(
-            all.refused_reads > 5 && all.backups > 3 && all.upgrades > 5,
+            all.rejected_reads > 5 && all.backups > 3 && all.upgrades > 5,
             "{all:?}"
         );
     }

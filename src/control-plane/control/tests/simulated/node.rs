@@ -126,10 +126,10 @@ impl Node {
 
     /// Starts a process that is to take over, unless one is starting or this node does not serve.
     pub(super) fn begin_upgrade(&mut self) -> bool {
-        let present = self.processes.last_mut().unwrap();
-        let can_begin = self.next.is_none() && present.served() > Epoch(0);
+        let current = self.processes.last_mut().unwrap();
+        let can_begin = self.next.is_none() && current.served() > Epoch(0);
         if can_begin {
-            self.next = Some(present.successor(self.known.content()));
+            self.next = Some(current.successor(self.known.content()));
         }
         can_begin
     }
@@ -153,8 +153,8 @@ impl Node {
 
     /// Publishes the known content. A process that hands over does not.
     pub(super) fn serve(&mut self) {
-        if let (Start::Done, None, [.., present]) = (self.start, &self.next, &mut *self.processes) {
-            present.serve(self.known.content());
+        if let (Start::Done, None, [.., current]) = (self.start, &self.next, &mut *self.processes) {
+            current.serve(self.known.content());
         }
     }
 
@@ -181,15 +181,15 @@ impl Node {
     /// Returns the state that the node reports at this time on its wall clock.
     pub(super) fn state(&mut self, unix: Duration) -> NodeState {
         let process = self.processes.last_mut().unwrap();
-        let (progress, present) = (process.progress(), process.present());
+        let (progress, current) = (process.progress(), process.current());
         NodeState {
             phase: if progress.phase == LifecyclePhase::Serving {
                 NodePhase::Serving
             } else {
                 NodePhase::Starting
             },
-            epoch: present.epoch,
-            hash: present.content_hash(),
+            epoch: current.epoch,
+            hash: current.content_hash(),
             workers: progress.adopted_epochs(),
             unix_millis: unix.as_millis() as u64,
             ..NodeState::default()
@@ -217,7 +217,7 @@ impl Node {
 
     /// Returns the configurations that the processes serve.
     pub(super) fn serves(&self) -> impl Iterator<Item = &Snapshot> {
-        self.processes.iter().map(Process::present)
+        self.processes.iter().map(Process::current)
     }
 
     /// Returns the cluster as this node sees it.
@@ -254,10 +254,10 @@ impl Node {
             ..
         } = self;
         let there = circle.peers().filter(|peer| peer.standing.is_there());
-        let present: Vec<&NodeIdentity> = there.map(|peer| &peer.member).collect();
+        let current: Vec<&NodeIdentity> = there.map(|peer| &peer.member).collect();
         let registered = registered.iter().map(|other| Arc::clone(&other.node));
         let others = OtherNodes {
-            present: &present,
+            active: &current,
             registered: &registered.collect::<Vec<_>>(),
             read_at: *read_at,
         };
@@ -296,7 +296,7 @@ impl Node {
 
     /// Chooses the nodes that check each backend, and queues the findings for the other nodes.
     pub(super) fn share_findings(&mut self, now: Moment) {
-        let there = self.circle.present(Topic::Findings);
+        let there = self.circle.active(Topic::Findings);
         let serves = self.circle.state().phase == NodePhase::Serving;
         self.observers.look_around(&there, serves, now);
         self.observers.step(now);

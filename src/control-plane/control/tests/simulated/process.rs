@@ -43,7 +43,7 @@ pub(super) struct Process {
     publisher: Publisher,
     workers: Vec<Worker>,
     /// The configuration that the process serves.
-    present: Arc<Snapshot>,
+    current: Arc<Snapshot>,
     config: Config,
     /// The process from before an upgrade, as this one sees it, and the configurations on their way
     /// to it.
@@ -68,18 +68,18 @@ impl Process {
             registry: Registry::new(WORKERS),
             publisher: Publisher::new(ends),
             workers: workers.into_iter().map(worker).collect(),
-            present: Arc::default(),
+            current: Arc::default(),
             config: Config::default(),
             predecessor: None,
             unconfirmed: None,
         }
     }
 
-    /// Publishes content of the store, unless it is served already or a worker has not answered
+    /// Publishes content of the store, unless it is served already or a worker has not responded
     /// yet. A slow worker delays the node, but the workers never diverge.
     pub(super) fn serve(&mut self, content: &Content) {
         let epoch = content.revision.epoch();
-        if epoch <= self.present.epoch || self.publisher.check_room().is_err() {
+        if epoch <= self.current.epoch || self.publisher.check_room().is_err() {
             return;
         }
         let records = content.records.iter();
@@ -94,7 +94,7 @@ impl Process {
         let sockets = (0..WORKERS).map(|_| Vec::new()).collect();
         self.publisher.publish(plan.table, sockets).unwrap();
         let revision = Revision(epoch.revision());
-        self.present = Arc::new(Snapshot::first(revision, epoch, &self.settings, document));
+        self.current = Arc::new(Snapshot::first(revision, epoch, &self.settings, document));
         self.config = config;
     }
 
@@ -104,8 +104,8 @@ impl Process {
         next.serve(content);
         let (outbox, configs) = UpgradeOutbox::unsent();
         let progress = self.progress();
-        let hash = adopted_hash(&self.present, &progress);
-        let predecessor = Predecessor::new(outbox, 0, Arc::clone(&next.present), hash);
+        let hash = adopted_hash(&self.current, &progress);
+        let predecessor = Predecessor::new(outbox, 0, Arc::clone(&next.current), hash);
         next.publisher
             .set_predecessor(Some(predecessor.first_epoch()));
         next.predecessor = Some((predecessor, Box::new(configs)));
@@ -123,7 +123,7 @@ impl Process {
         let Some((predecessor, configs)) = &mut self.predecessor else {
             return;
         };
-        predecessor.lead(Arc::clone(&self.present), FOLLOWS_WITHIN);
+        predecessor.lead(Arc::clone(&self.current), FOLLOWS_WITHIN);
         // The old process may be slow.
         if chance.percent(5)
             && before.publisher.check_room().is_ok()
@@ -144,17 +144,17 @@ impl Process {
     fn follow(&mut self, next: FollowedConfig) {
         let epoch = Epoch(next.epoch);
         if next.is_whole || !next.writes.is_empty() {
-            let present = ValidConfig {
+            let current = ValidConfig {
                 process: self.settings.clone(),
-                document: self.present.document.clone(),
+                document: self.current.document.clone(),
                 config: self.config.clone(),
                 with_trial: None,
             };
-            let next = present.followed_by_successor(&next).unwrap();
-            let own = epoch.max(self.present.epoch.next_found());
+            let next = current.followed_by_successor(&next).unwrap();
+            let own = epoch.max(self.current.epoch.next_found());
             self.publish(own, &next.document, next.config);
         }
-        self.unconfirmed = Some((epoch, self.present.epoch));
+        self.unconfirmed = Some((epoch, self.current.epoch));
     }
 
     /// Lets a worker process its messages.
@@ -184,8 +184,8 @@ impl Process {
     }
 
     /// Returns the configuration that the process has published.
-    pub(super) fn present(&self) -> &Snapshot {
-        &self.present
+    pub(super) fn current(&self) -> &Snapshot {
+        &self.current
     }
 }
 

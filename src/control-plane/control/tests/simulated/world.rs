@@ -542,7 +542,7 @@ impl World {
         if is_last && life.revision() > Revision(0) {
             life.start = Start::Done;
         }
-        self.tally.refused_reads += u64::from((behind > 0 || broken) && life.revision() == before);
+        self.tally.rejected_reads += u64::from((behind > 0 || broken) && life.revision() == before);
         // A copy that could not be written is written again after the next read.
         if keep {
             *disk = life.known.clone();

@@ -126,7 +126,7 @@ impl LimitController {
         if usage.waiting > 0 {
             self.waited_at = now;
         }
-        if usage.waiting == 0 || usage.answered.count() + usage.abandoned.count() > 0 {
+        if usage.waiting == 0 || usage.responded.count() + usage.abandoned.count() > 0 {
             self.moved_at = now;
         }
         let is_blocked = now >= self.moved_at + BLOCKED_SECONDS.max(2.0 * self.time);

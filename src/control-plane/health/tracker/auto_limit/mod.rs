@@ -83,7 +83,7 @@ impl AutoLimits {
         now: Moment,
     ) {
         let removed = changes.clone().filter_map(|change| change.before);
-        let mut former: BTreeMap<_, _> = removed
+        let mut previous: BTreeMap<_, _> = removed
             .filter_map(|group| self.groups.remove_entry(&group_key(group)))
             .collect();
         let mut added = Vec::new();
@@ -92,16 +92,16 @@ impl AutoLimits {
                 continue;
             };
             let key = group_key(group);
-            if let Some(known) = former.get(&key)
+            if let Some(known) = previous.get(&key)
                 && Arc::ptr_eq(&known.shared, shared)
             {
-                self.groups.extend(former.remove_entry(&key));
+                self.groups.extend(previous.remove_entry(&key));
             } else {
                 added.push((key, group, shared, own_state(shared)));
             }
         }
         // Requests that were routed by an older table must not wait for a limit that nothing sets.
-        for group in former.values() {
+        for group in previous.values() {
             let state = LimitState {
                 limit: None,
                 ..group.shared.state()
@@ -313,7 +313,7 @@ impl NodeUsage {
     /// Returns the usage, and forgets its times. The numbers of requests last until a report.
     fn take(&mut self) -> LimitUsage {
         LimitUsage {
-            answered: std::mem::take(&mut self.usage.answered),
+            responded: std::mem::take(&mut self.usage.responded),
             abandoned: std::mem::take(&mut self.usage.abandoned),
             ..self.usage
         }
@@ -333,5 +333,5 @@ fn own_state(shared: &AutoLimit) -> LimitState {
 }
 
 fn group_key(group: &Group) -> u64 {
-    weir_cluster::hash_texts(&[&group.name])
+    weir_cluster::hash_strings(&[&group.name])
 }

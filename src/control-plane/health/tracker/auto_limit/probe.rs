@@ -236,7 +236,7 @@ impl LimitProbe {
         // The rate also falls while the backends work on requests that were abandoned.
         let abandoned = f64::from(self.since_cut.abandoned.count());
         let is_wasting =
-            abandoned > ABANDONED_PER_RESPONSE * f64::from(self.since_cut.answered.count());
+            abandoned > ABANDONED_PER_RESPONSE * f64::from(self.since_cut.responded.count());
         window.rate > rate_kept * self.previous.rate
             || window.time < TIME_FALLING * self.previous.time
             || is_wasting

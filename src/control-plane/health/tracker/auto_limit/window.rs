@@ -40,7 +40,7 @@ pub(super) struct Window {
     pub(super) has_waiting: bool,
     /// True if most requests were abandoned, because the backends were too slow for them.
     pub(super) is_stalled: bool,
-    /// False if too few requests were answered to measure their time.
+    /// False if too few requests were served to measure their time.
     pub(super) has_responses: bool,
 }
 
@@ -69,9 +69,9 @@ impl OpenWindow {
         now - self.start
     }
 
-    /// Returns the number of requests that were answered or abandoned.
+    /// Returns the number of requests that were served or abandoned.
     pub(super) fn requests(&self) -> u32 {
-        self.sum.answered.count() + self.sum.abandoned.count()
+        self.sum.responded.count() + self.sum.abandoned.count()
     }
 
     /// Returns what the window shows, if it has `enough` requests and has lasted
@@ -84,19 +84,19 @@ impl OpenWindow {
             return None;
         }
         let OpenWindow { readings, sum, .. } = *self;
-        let responses = sum.answered.count();
+        let responses = sum.responded.count();
         let has_responses = responses >= REQUESTS_MIN / 2;
         // One client that leaves early can fill a window before the others get their responses.
         if !has_responses && length < 1.0 {
             return None;
         }
-        let answered = if has_responses {
-            sum.answered.typical()
+        let responded = if has_responses {
+            sum.responded.typical()
         } else {
             None
         };
-        let time = answered.or(sum.abandoned.typical())?.as_secs_f64();
-        // Requests that are abandoned sooner than others are answered say nothing about backends.
+        let time = responded.or(sum.abandoned.typical())?.as_secs_f64();
+        // Requests that are abandoned sooner than others are served say nothing about backends.
         let is_related = sum.abandoned.typical().is_some_and(|abandoned| {
             (time..UNRELATED_FACTOR * time).contains(&abandoned.as_secs_f64())
         });

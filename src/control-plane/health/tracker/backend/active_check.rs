@@ -132,7 +132,7 @@ impl ActiveCheck {
 
     /// Publishes whether the backend refuses connections, as far as the last check shows it. One
     /// that is down because nothing responds at its address may be restarting just as well.
-    pub(super) fn publish_refusals(&self, entry: &TableBackend, context: StepContext<'_>) {
+    pub(super) fn publish_rejections(&self, entry: &TableBackend, context: StepContext<'_>) {
         if context.group.check().port.is_some() {
             return;
         }
@@ -222,7 +222,7 @@ impl ActiveCheck {
 
     /// Continues with a backend that the previous process of this node found down.
     pub(super) fn restore(&mut self, reason: HealthReason, context: StepContext<'_>) {
-        self.probe = Probe::of_one_down(self.seed, &context.group.pace, context.now);
+        self.probe = Probe::already_down(self.seed, &context.group.pace, context.now);
         self.opinion = Opinion::Down(reason);
         self.doubts = self.is_on_demand;
     }

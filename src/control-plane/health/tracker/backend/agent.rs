@@ -105,7 +105,7 @@ impl PolledAgent {
     ) -> bool {
         self.is_in_flight = false;
         let (result, poll, line) = match reply.map(|bytes| parse(&bytes)) {
-            Ok(Ok(line)) => ("ok", AgentPoll::Answered, Some(line)),
+            Ok(Ok(line)) => ("ok", AgentPoll::Responded, Some(line)),
             Ok(Err(_)) => (
                 "not_understood",
                 AgentPoll::Failed("invalid response".into()),
@@ -147,7 +147,7 @@ impl PolledAgent {
         let state = shared
             .verdict
             .word()
-            .map(|word| AgentState::by(word.texts()));
+            .map(|word| AgentState::by(word.strings()));
         let changed = state.filter(|state| state != self.machine.state());
         changed.map(|state| self.machine.set_state(state)).is_some()
     }

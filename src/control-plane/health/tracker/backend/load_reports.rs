@@ -117,14 +117,19 @@ impl LoadReports {
 
 impl RemoteStats {
     /// Returns the mean response time over all nodes, in microseconds. `own` is the mean of the
-    /// `answers` responses that this node received within `interval`.
-    pub fn mean_latency(&self, own: Option<f64>, answers: u64, interval: Duration) -> Option<f64> {
+    /// `responses` responses that this node received within `interval`.
+    pub fn mean_latency(
+        &self,
+        own: Option<f64>,
+        responses: u64,
+        interval: Duration,
+    ) -> Option<f64> {
         let Some((rate, elsewhere)) = self.latency else {
             return own;
         };
         let others = f64::from(rate) * interval.as_secs_f64();
         let own = own.unwrap_or(0.0);
-        let mine = answers as f64;
+        let mine = responses as f64;
         Some((own * mine + elsewhere * others) / (mine + others))
     }
 }

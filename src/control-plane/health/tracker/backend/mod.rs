@@ -333,7 +333,7 @@ impl TrackedBackend {
             self.update_status(HealthSource::Check, "checks passed", context);
         }
         if let Some(check) = &self.check {
-            check.publish_refusals(&self.entry, context);
+            check.publish_rejections(&self.entry, context);
         }
         if self
             .passive

@@ -216,7 +216,7 @@ impl AgentSnapshot {
         if agent.port == self.port {
             let topics =
                 AgentTopics::from_topics(self.topics.iter().map(|(count, text)| (*count, &**text)));
-            agent.machine.set_state(AgentState::by(topics.texts()));
+            agent.machine.set_state(AgentState::by(topics.strings()));
             if let Some((exchange, assignment)) = exchange.zip(agent.assignment) {
                 exchange.restore(assignment.key, Finding::Said(Arc::new(topics)));
             }

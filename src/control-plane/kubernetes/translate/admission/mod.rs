@@ -51,9 +51,9 @@ pub(crate) struct RouteAdmission {
     freed: Vec<(Arc<str>, RouteCost)>,
     /// The resources that lack room, with what they need.
     waiting: BTreeMap<ResourceId, Usage>,
-    /// The namespaces whose `waiting` resources are not tried at present.
+    /// The namespaces whose `waiting` resources are not tried at the moment.
     paused: BTreeSet<Arc<str>>,
-    /// The resources whose edits were accepted in the last round. The node may still refuse them.
+    /// The resources whose edits were accepted in the last round. The node may still reject them.
     unconfirmed: Vec<ResourceId>,
 }
 
@@ -65,8 +65,8 @@ pub(crate) struct JudgedRoute {
     /// The last version that was served, as long as it may be needed.
     previous: Option<Arc<str>>,
     version: ServedVersion,
-    /// The best version that the node has not refused, and its reason.
-    refusal: Option<(ServedVersion, String)>,
+    /// The best version that the node has not rejected, and its reason.
+    rejection: Option<(ServedVersion, String)>,
     pub(crate) plan: ServedPlan,
     cost: RouteCost,
     pub(crate) problems: Vec<Objection>,
@@ -119,7 +119,7 @@ pub(crate) struct RouteJudge<'j, 't> {
 /// The work for one namespace in a round.
 #[derive(Default)]
 pub(crate) struct NamespaceEffort {
-    /// The versions that were accepted, and the long texts that were read.
+    /// The versions that were accepted, and the long strings that were read.
     work: Usage,
     /// The work on versions that were rejected. It may be as much as the budget; further changes
     /// wait for the next round.
@@ -145,7 +145,7 @@ impl RouteAdmission {
                 created,
                 previous: None,
                 version: ServedVersion::None,
-                refusal: None,
+                rejection: None,
                 plan: ServedPlan::None,
                 cost: RouteCost::default(),
                 problems: Vec::new(),
@@ -155,11 +155,11 @@ impl RouteAdmission {
             return;
         };
         let replaced = std::mem::replace(&mut known.text, Arc::clone(text));
-        if known.version == ServedVersion::Current && known.refusal.is_none() {
+        if known.version == ServedVersion::Current && known.rejection.is_none() {
             known.previous = (known.cost != RouteCost::default()).then_some(replaced);
         }
         known.version = known.version.max(ServedVersion::Previous);
-        known.refusal = None;
+        known.rejection = None;
     }
 
     pub(crate) fn remove(&mut self, id: &ResourceId) {
@@ -174,14 +174,14 @@ impl RouteAdmission {
     pub(crate) fn outdate(&mut self, is_affected: impl Fn(&ResourceId, &ServedPlan) -> bool) {
         for (id, route) in &mut self.all {
             if is_affected(id, &route.plan) {
-                route.refusal = None;
+                route.rejection = None;
                 self.due.insert(id.clone());
             }
         }
     }
 
-    /// Notes that the node has refused the version that is served. Returns false if there is none.
-    pub(crate) fn refuse(&mut self, id: &ResourceId, why: String) -> bool {
+    /// Notes that the node has rejected the version that is served. Returns false if there is none.
+    pub(crate) fn reject(&mut self, id: &ResourceId, why: String) -> bool {
         let Some(route) = self.all.get_mut(id) else {
             return false;
         };
@@ -191,8 +191,8 @@ impl RouteAdmission {
             ServedVersion::Closed => ServedVersion::None,
             ServedVersion::None => return false,
         };
-        let first = route.refusal.take().map(|(_, why)| why);
-        route.refusal = Some((next, first.unwrap_or(why)));
+        let first = route.rejection.take().map(|(_, why)| why);
+        route.rejection = Some((next, first.unwrap_or(why)));
         self.due.insert(id.clone());
         true
     }
@@ -236,7 +236,7 @@ impl RouteAdmission {
         for id in self.unconfirmed.drain(..) {
             if let Some(route) = self.all.get_mut(&id)
                 && route.version == ServedVersion::Current
-                && route.refusal.is_none()
+                && route.rejection.is_none()
             {
                 let references = |text: &str| match ParsedRoute::parse(&id, text)? {
                     ParsedRoute::Ingress(ingress) => Some(ingresses::references(&ingress)),
@@ -353,7 +353,7 @@ impl RouteJudge<'_, '_> {
         // It was read before, when it arrived.
         let current = ParsedRoute::parse(id, &route.text)?;
         route.withheld.clear();
-        let attempt = match &route.refusal {
+        let attempt = match &route.rejection {
             Some((_, why)) => Err(Unfit::Invalid(why.clone())),
             None => self.attempt(id, &current, ServedVersion::Current, "", route),
         };
@@ -399,7 +399,7 @@ impl RouteJudge<'_, '_> {
         let is_protected = current.adds_protection(self.inputs, None);
         let closed = (is_protected || id.kind == ResourceKind::Ingress).then_some(current);
         let best = route
-            .refusal
+            .rejection
             .as_ref()
             .map_or(ServedVersion::Previous, |(best, _)| *best);
         let candidates = [

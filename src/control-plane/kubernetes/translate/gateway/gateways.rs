@@ -51,7 +51,7 @@ pub(crate) struct ListenerParent<'t> {
     metadata: &'t ResourceMetadata,
     pub(crate) gateway: &'t ApiResource<GatewaySpec>,
     /// The reason why the whole resource is not accepted.
-    refusal: Option<Objection>,
+    rejection: Option<Objection>,
     addresses: Result<GatewayAddresses, Objection>,
     pub(crate) listeners: Vec<GatewayListener<'t>>,
 }
@@ -79,16 +79,16 @@ impl<'t> ListenerParents<'t> {
         }
         let mut parents = ListenerParents::default();
         for (gateway, class) in gateways {
-            let refusal = check_gateway(inputs, gateway, class);
-            let addresses = match &refusal {
-                Some(refusal) => Err(Objection::new("Invalid", &*refusal.message)),
+            let rejection = check_gateway(inputs, gateway, class);
+            let addresses = match &rejection {
+                Some(rejection) => Err(Objection::new("Invalid", &*rejection.message)),
                 None => book.assign(&gateway.id, &gateway.spec.addresses),
             };
             let mut parent = ListenerParent {
                 id: &gateway.id,
                 metadata: &gateway.metadata,
                 gateway,
-                refusal,
+                rejection,
                 addresses,
                 listeners: Vec::new(),
             };
@@ -137,9 +137,9 @@ impl<'t> ListenerParents<'t> {
     pub(crate) fn add_statuses(&self, inputs: TranslationInputs<'_>, all: &mut WantedStatuses) {
         for class in inputs.resources.classes.values() {
             if class.id.kind == ResourceKind::GatewayClass && class.spec.is_own(inputs.settings) {
-                let refusal = parameters_refusal(class.spec.parameters_ref.as_ref());
+                let rejection = parameters_rejection(class.spec.parameters_ref.as_ref());
                 let features = FEATURES.split(' ').map(|name| json!({"name": name}));
-                let accepted = condition("Accepted", refusal.as_ref(), class.metadata.generation);
+                let accepted = condition("Accepted", rejection.as_ref(), class.metadata.generation);
                 let status = json!({
                     "conditions": [accepted],
                     "supportedFeatures": features.collect::<Value>(),
@@ -171,11 +171,11 @@ impl<'t> ListenerParent<'t> {
         let is_allowed = inputs
             .resources
             .admits(self.id, allowed, "None", &set.id.namespace);
-        let refusal = if !is_allowed {
+        let rejection = if !is_allowed {
             let message = "allowedListeners of the Gateway does not admit this namespace";
             Some(Objection::new("NotAllowed", message))
-        } else if let Some(refusal) = &self.refusal {
-            Some(Objection::new("ParentNotAccepted", &*refusal.message))
+        } else if let Some(rejection) = &self.rejection {
+            Some(Objection::new("ParentNotAccepted", &*rejection.message))
         } else {
             find_rejection(inputs, &set.id)
         };
@@ -183,8 +183,10 @@ impl<'t> ListenerParent<'t> {
             id: &set.id,
             metadata: &set.metadata,
             gateway: self.gateway,
-            addresses: refusal.clone().map_or_else(|| self.addresses.clone(), Err),
-            refusal,
+            addresses: rejection
+                .clone()
+                .map_or_else(|| self.addresses.clone(), Err),
+            rejection,
             listeners: Vec::new(),
         };
         if is_allowed {
@@ -218,11 +220,11 @@ impl<'t> ListenerParent<'t> {
                 Some(Objection::new(reason, rights.denial(self.id, claimed)?))
             });
             if denial.is_some() {
-                listener.refusal = denial;
+                listener.rejection = denial;
             } else if let Some(mode) = listener.mode {
                 match sockets.claim(&addresses.bound, listener, mode, self.id) {
                     Ok(socket) => listener.socket = Some(socket),
-                    Err(refusal) => listener.refusal = Some(refusal),
+                    Err(rejection) => listener.rejection = Some(rejection),
                 }
             }
         }
@@ -264,12 +266,12 @@ impl<'t> ListenerParent<'t> {
     /// Returns the reason why the resource is not accepted.
     fn objection(&self) -> Option<Objection> {
         let has_listener = self.listeners.iter().any(|listener| match self.id.kind {
-            ResourceKind::Gateway => listener.refusal.is_none(),
+            ResourceKind::Gateway => listener.rejection.is_none(),
             _ => listener.is_valid(),
         });
         let lack =
             (!has_listener).then(|| Objection::new("ListenersNotValid", "no listener is valid"));
-        self.refusal.clone().or(lack)
+        self.rejection.clone().or(lack)
     }
 
     fn status(&self) -> Value {
@@ -380,11 +382,11 @@ fn check_gateway(
         return Some(Objection::new("UnsupportedAddress", message));
     }
     let parameters = gateway.spec.infrastructure.parameters_ref.as_ref();
-    parameters_refusal(parameters.or(class.parameters_ref.as_ref()))
+    parameters_rejection(parameters.or(class.parameters_ref.as_ref()))
         .or_else(|| find_rejection(inputs, &gateway.id))
 }
 
-fn parameters_refusal(parameters: Option<&Value>) -> Option<Objection> {
+fn parameters_rejection(parameters: Option<&Value>) -> Option<Objection> {
     let message = "weir takes no parametersRef: use a TrafficPolicy, or weir.toml";
     parameters.map(|_| Objection::new("InvalidParameters", message))
 }

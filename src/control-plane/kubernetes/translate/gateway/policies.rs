@@ -43,7 +43,7 @@ pub(crate) struct Policies {
 /// A BackendTLSPolicy. Policies are not charged to any budget, so they share their CA certificates.
 pub(crate) struct BackendTlsRules {
     keys: Section,
-    authorities: Vec<Arc<str>>,
+    ca_bundles: Vec<Arc<str>>,
 }
 
 /// A TrafficPolicy in the terms of the configuration.
@@ -86,7 +86,7 @@ impl Policies {
         for policy in oldest_first(&resources.traffic_policies) {
             let references = &policy.spec.target_refs;
             let tuning = TrafficTuning::from_policy(policy);
-            let mut refusal = match policy.spec.checked.get_or_init(|| tuning.check()).clone() {
+            let mut rejection = match policy.spec.checked.get_or_init(|| tuning.check()).clone() {
                 Ok(()) if tuning.is_empty() => None,
                 Ok(()) => claim(&mut all.tuning, &policy.id, references, tuning),
                 Err(why) => Some(Objection::new("Invalid", why)),
@@ -98,9 +98,9 @@ impl Policies {
                 });
                 let invalid = lists.as_ref().err().cloned();
                 let conflict = claim(&mut all.access, &policy.id, references, lists);
-                refusal = invalid.or(conflict).or(refusal);
+                rejection = invalid.or(conflict).or(rejection);
             }
-            let accepted = condition("Accepted", refusal.as_ref(), policy.metadata.generation);
+            let accepted = condition("Accepted", rejection.as_ref(), policy.metadata.generation);
             all.add_verdict(&policy.id, references, vec![accepted]);
         }
         all
@@ -206,8 +206,8 @@ impl BackendTlsRules {
     /// Returns the section `tls` of a group.
     pub(crate) fn keys(&self) -> Section {
         let mut keys = self.keys.clone();
-        if !self.authorities.is_empty() {
-            keys.insert("ca".into(), self.authorities.concat().into());
+        if !self.ca_bundles.is_empty() {
+            keys.insert("ca".into(), self.ca_bundles.concat().into());
         }
         keys
     }
@@ -293,9 +293,9 @@ impl TrafficTuning {
             "shard": shards.collect::<Value>(),
             "group": [group],
         }))?;
-        let mistakes = validate(&file.process, &file.document).err();
-        match mistakes.iter().flatten().next() {
-            Some(mistake) => Err(format!("{}: {}", mistake.field, mistake.problem)),
+        let errors = validate(&file.process, &file.document).err();
+        match errors.iter().flatten().next() {
+            Some(error) => Err(format!("{}: {}", error.field, error.problem)),
             None => Ok(()),
         }
     }
@@ -316,7 +316,7 @@ fn backend_tls(
     policy: &ApiResource<BackendTlsPolicySpec>,
 ) -> Result<BackendTlsRules, Objection> {
     let validation = &policy.spec.validation;
-    let ca = resources.authorities(&policy.id, &validation.ca_certificate_refs, "InvalidKind")?;
+    let ca = resources.ca_bundles(&policy.id, &validation.ca_certificate_refs, "InvalidKind")?;
     if ca.is_empty() && validation.well_known.as_deref() != Some("System") {
         let message = "weir knows only the wellKnownCACertificates \"System\"";
         return Err(Objection::new("InvalidCACertificateRef", message));
@@ -331,7 +331,7 @@ fn backend_tls(
     }));
     Ok(BackendTlsRules {
         keys,
-        authorities: ca,
+        ca_bundles: ca,
     })
 }
 

@@ -68,7 +68,7 @@ impl RoutePlan {
         meter: &mut CostMeter<'_>,
     ) -> Result<RoutePlan, Unfit> {
         let mut plan = RoutePlan::default();
-        let mut refusals = Vec::new();
+        let mut rejections = Vec::new();
         for (reference, parent) in own_parents(route, parents) {
             let selected = selected_listeners(inputs, route, reference, parent);
             for (position, hosts) in selected.iter().flatten() {
@@ -89,9 +89,9 @@ impl RoutePlan {
                     .entries(treatment, hosts.len(), meter)
                 })?;
             }
-            refusals.push(selected.err());
+            rejections.push(selected.err());
         }
-        plan.set_status(inputs, route, parents, refusals);
+        plan.set_status(inputs, route, parents, rejections);
         Ok(plan)
     }
 
@@ -103,18 +103,18 @@ impl RoutePlan {
         parents: &ListenerParents<'_>,
         why: &str,
     ) -> RoutePlan {
-        let refusal = Some(Objection::new("UnsupportedValue", why));
-        self.set_status(inputs, route, parents, iter::repeat(refusal));
+        let rejection = Some(Objection::new("UnsupportedValue", why));
+        self.set_status(inputs, route, parents, iter::repeat(rejection));
         self
     }
 
-    /// Notes what a route refers to, and makes its status from the refusal of each parent.
+    /// Notes what a route refers to, and makes its status from the rejection of each parent.
     fn set_status(
         &mut self,
         inputs: TranslationInputs<'_>,
         route: &ApiResource<RouteSpec>,
         parents: &ListenerParents<'_>,
-        refusals: impl IntoIterator<Item = Option<Objection>>,
+        rejections: impl IntoIterator<Item = Option<Objection>>,
     ) {
         let references = route.spec.parent_refs.iter();
         self.parents.extend(
@@ -124,13 +124,13 @@ impl RoutePlan {
         let generation = route.metadata.generation;
         let statuses =
             own_parents(route, parents)
-                .zip(refusals)
-                .map(|((reference, _), refusal)| {
+                .zip(rejections)
+                .map(|((reference, _), rejection)| {
                     json!({
                         "parentRef": reference,
                         "controllerName": &*inputs.settings.controller_name,
                         "conditions": [
-                            condition("Accepted", refusal.as_ref(), generation),
+                            condition("Accepted", rejection.as_ref(), generation),
                             condition("ResolvedRefs", unresolved.as_ref(), generation),
                         ],
                     })
@@ -364,16 +364,16 @@ fn is_selected(reference: &ObjectReference, listener: &GatewayListener<'_>) -> b
 }
 
 /// Returns the hosts that both a listener and a route match; an empty one stands for all.
-fn shared_hosts(of_listener: &str, of_route: &[String]) -> BTreeSet<String> {
-    if of_route.is_empty() {
-        return BTreeSet::from([of_listener.to_owned()]);
+fn shared_hosts(for_listener: &str, for_route: &[String]) -> BTreeSet<String> {
+    if for_route.is_empty() {
+        return BTreeSet::from([for_listener.to_owned()]);
     }
-    let shared = of_route.iter().filter_map(|host| {
-        if of_listener.is_empty() || wider_hosts(host).any(|wider| wider == of_listener) {
+    let shared = for_route.iter().filter_map(|host| {
+        if for_listener.is_empty() || wider_hosts(host).any(|wider| wider == for_listener) {
             Some(host.clone())
         } else {
-            let is_wider = wider_hosts(of_listener).any(|wider| wider == *host);
-            is_wider.then(|| of_listener.to_owned())
+            let is_wider = wider_hosts(for_listener).any(|wider| wider == *host);
+            is_wider.then(|| for_listener.to_owned())
         }
     });
     shared.collect()

@@ -145,7 +145,7 @@ pub(crate) fn may_protect(name: &str, value: &str) -> bool {
     name.ends_with("-source-range") || !is_off(value) && parts.any(|part| name.contains(part))
 }
 
-/// Reports protection for the controller of F5, or for ingress-nginx with its former prefix.
+/// Reports protection for the controller of F5, or for ingress-nginx with its previous prefix.
 fn foreign_protection(ingress: &ApiResource<IngressSpec>) -> Option<Objection> {
     const DOMAINS: [&str; 3] = ["ingress.kubernetes.io", "nginx.com", "nginx.org"];
     const PARTS: [&str; 5] = ["-source-range", "auth-", "jwt-", "policies", "snippet"];
@@ -256,10 +256,10 @@ impl HostSettings {
             keeps_query: false,
         });
         let app_root = app_root.map(|root| root.keys("^", unread.ingress));
-        let of_site = verification
+        let for_site = verification
             .iter()
             .map(|verification| section_size(&verification.site));
-        let bytes = of_site.chain([text, root].into_iter().flatten().map(str::len));
+        let bytes = for_site.chain([text, root].into_iter().flatten().map(str::len));
         Ok(HostSettings {
             bytes: bytes.sum(),
             verification,
@@ -589,7 +589,7 @@ impl<'a> UnreadAnnotations<'a> {
         };
         let secret = self.resources.secret(&id)?;
         if self.take("proxy-ssl-verify") == Some("on") {
-            let ca = secret.authorities().map_err(|why| format!("{id}: {why}"))?;
+            let ca = secret.ca_bundles().map_err(|why| format!("{id}: {why}"))?;
             tls = section(json!({"ca": ca}));
         }
         if let Some(name) = self.take("proxy-ssl-name") {
@@ -656,7 +656,7 @@ impl<'a> UnreadAnnotations<'a> {
                                Cache-Control,Content-Type,Range,Authorization";
         let allow_origins = self.take_list("cors-allow-origin", "*");
         let filter = CorsFilter {
-            // For "*", ingress-nginx sends headers with which browsers refuse credentials.
+            // For "*", ingress-nginx sends headers with which browsers reject credentials.
             allow_credentials: self.flag("cors-allow-credentials") != Some(false)
                 && !allow_origins.iter().any(|origin| origin == "*"),
             allow_origins,

@@ -319,7 +319,7 @@ impl ClientVerification {
         if secret.data.contains_key("ca.crl") {
             return Err(format!("weir cannot read the revocation list in {id}"));
         }
-        let ca = secret.authorities().map_err(|why| format!("{id}: {why}"))?;
+        let ca = secret.ca_bundles().map_err(|why| format!("{id}: {why}"))?;
         if error_page.is_some() {
             unread.note("auth-tls-error-page: the handshake fails instead of a redirect");
         }

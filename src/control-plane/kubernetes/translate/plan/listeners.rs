@@ -32,7 +32,7 @@ pub(crate) struct GatewayListener<'t> {
     pub(crate) certificates: Vec<CertificateWithNames<'t>>,
     pub(crate) client_auth: Option<Value>,
     /// The reason why it is not accepted.
-    pub(crate) refusal: Option<Objection>,
+    pub(crate) rejection: Option<Objection>,
     /// Its first reference that cannot be resolved.
     unresolved: Option<Objection>,
     /// The name of the `[[listener]]` that serves it, if one does.
@@ -96,14 +96,14 @@ impl<'t> GatewayListener<'t> {
             kinds: Vec::new(),
             certificates: Vec::new(),
             client_auth: None,
-            refusal: None,
+            rejection: None,
             unresolved: None,
             socket: None,
             attached: 0,
         };
         let Some(mode) = mode else {
             let message = "weir serves HTTP, HTTPS, TLS and TCP";
-            listener.refusal = Some(Objection::new("UnsupportedProtocol", message));
+            listener.rejection = Some(Objection::new("UnsupportedProtocol", message));
             return listener;
         };
         if mode.terminates_tls() {
@@ -127,7 +127,7 @@ impl<'t> GatewayListener<'t> {
             .any(|other| !mode.shares_port_with(other))
         {
             let message = "another listener has the same port and another protocol";
-            listener.refusal = Some(Objection::new("ProtocolConflict", message));
+            listener.rejection = Some(Objection::new("ProtocolConflict", message));
         }
         listener
     }
@@ -160,7 +160,7 @@ impl<'t> GatewayListener<'t> {
         let wrong_kind = "InvalidCACertificateKind";
         match inputs
             .resources
-            .authorities(gateway, references, wrong_kind)
+            .ca_bundles(gateway, references, wrong_kind)
             .map(|parts| parts.concat())
         {
             Ok(ca) if validation.mode == INSECURE_FALLBACK => {
@@ -168,7 +168,7 @@ impl<'t> GatewayListener<'t> {
             }
             Ok(ca) => self.client_auth = Some(json!({"ca": ca})),
             Err(objection) => {
-                self.refusal = Some(Objection::new("NoValidCACertificate", &*objection.message));
+                self.rejection = Some(Objection::new("NoValidCACertificate", &*objection.message));
                 self.note_unresolved(objection);
             }
         }
@@ -197,16 +197,15 @@ impl<'t> GatewayListener<'t> {
     /// Reports whether it is accepted, and has all that it needs to serve.
     pub(crate) fn is_valid(&self) -> bool {
         let needs_certificate = self.mode.is_some_and(ListenerMode::terminates_tls);
-        self.refusal.is_none() && !(needs_certificate && self.certificates.is_empty())
+        self.rejection.is_none() && !(needs_certificate && self.certificates.is_empty())
     }
 
     pub(crate) fn status(&self, generation: u64) -> Value {
-        let conflict = self
-            .refusal
-            .as_ref()
-            .filter(|refusal| matches!(refusal.reason, "HostnameConflict" | "ProtocolConflict"));
+        let conflict = self.rejection.as_ref().filter(|rejection| {
+            matches!(rejection.reason, "HostnameConflict" | "ProtocolConflict")
+        });
         let idle = self.socket.is_none().then(|| {
-            let cause = self.refusal.as_ref().or(self.unresolved.as_ref());
+            let cause = self.rejection.as_ref().or(self.unresolved.as_ref());
             let message = cause.map_or("the Gateway is not programmed", |cause| &cause.message);
             Objection::new(
                 conflict.map_or("Invalid", |conflict| conflict.reason),
@@ -226,7 +225,7 @@ impl<'t> GatewayListener<'t> {
             "attachedRoutes": self.attached,
             "supportedKinds": kinds.collect::<Value>(),
             "conditions": [
-                condition("Accepted", self.refusal.as_ref(), generation),
+                condition("Accepted", self.rejection.as_ref(), generation),
                 condition("Programmed", idle.as_ref(), generation),
                 condition("ResolvedRefs", self.unresolved.as_ref(), generation),
                 conflicted,

@@ -176,8 +176,8 @@ impl<'t> HostScope<'t> {
                 .iter()
                 .filter(|entry| entry.owner.kind != ResourceKind::Ingress)
             {
-                let of_host = wider.entry(*host).or_default();
-                of_host
+                let for_host = wider.entry(*host).or_default();
+                for_host
                     .entry(&entry.owner.namespace)
                     .or_default()
                     .entries
@@ -567,7 +567,7 @@ fn reachable(entries: &[&Arc<MatchEntry>]) -> Vec<Arc<MatchEntry>> {
 }
 
 /// Returns a path condition and all that match at least its paths, each as a sign for its kind and
-/// a text. Prefixes of bytes are many, so they are left out unless `has_beginnings`.
+/// a string. Prefixes of bytes are many, so they are left out unless `has_beginnings`.
 fn wider_paths(path: &PathCondition, has_beginnings: bool) -> impl Iterator<Item = (char, &str)> {
     let (own, plain) = match path {
         PathCondition::Exact(path) => (('=', &**path), &**path),

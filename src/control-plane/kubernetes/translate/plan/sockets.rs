@@ -222,8 +222,8 @@ impl<'t> PlannedSocket<'t> {
 
         self.pin_default();
         let mut settings = section(json!({
-            "address": texts(&self.addresses),
-            "proxy_protocol_from": texts(&all.proxy_protocol_from),
+            "address": strings(&self.addresses),
+            "proxy_protocol_from": strings(&all.proxy_protocol_from),
             "tls": self.tls(objects),
         }));
         let has_sites =
@@ -231,7 +231,7 @@ impl<'t> PlannedSocket<'t> {
                 .add_sites(objects, name, settings.contains_key("tls"), cache, copies);
         if self.scopes.modes().any(ListenerMode::is_http) {
             settings.extend(section(
-                json!({"trusted_proxies": texts(&all.trusted_proxies)}),
+                json!({"trusted_proxies": strings(&all.trusted_proxies)}),
             ));
             // gRPC needs it without TLS as well.
             settings.insert("http2".into(), json!({}));
@@ -285,6 +285,6 @@ fn socket_name(addresses: &[IpAddr], port: u16) -> Arc<str> {
     format!("{KUBERNETES_PREFIX}{}-{port}", first.replace(':', "_")).into()
 }
 
-fn texts(list: &[impl ToString]) -> Value {
+fn strings(list: &[impl ToString]) -> Value {
     list.iter().map(ToString::to_string).collect()
 }

@@ -36,7 +36,7 @@ use super::super::{Content, Revision, StoreError, Write};
 use super::backlog::ChangeBacklog;
 use super::signature::{self, SigningKeys};
 
-/// Maximum size of one value; etcd refuses requests over 1.5 MiB.
+/// Maximum size of one value; etcd rejects requests over 1.5 MiB.
 pub(super) const PART_BYTES: usize = 512 * 1024;
 
 /// Maximum size of the writes in the value of a change. All changes since a base are read at once.
@@ -236,13 +236,13 @@ fn write<T: Serialize>(value: &T) -> Result<Vec<u8>, StoreError> {
 
 impl<'d> Deserialize<'d> for TextRecords {
     fn deserialize<D: Deserializer<'d>>(deserializer: D) -> Result<TextRecords, D::Error> {
-        deserializer.deserialize_map(TextsVisitor)
+        deserializer.deserialize_map(StringsVisitor)
     }
 }
 
-struct TextsVisitor;
+struct StringsVisitor;
 
-impl<'d> Visitor<'d> for TextsVisitor {
+impl<'d> Visitor<'d> for StringsVisitor {
     type Value = TextRecords;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -250,14 +250,14 @@ impl<'d> Visitor<'d> for TextsVisitor {
     }
 
     fn visit_map<A: MapAccess<'d>>(self, mut map: A) -> Result<TextRecords, A::Error> {
-        let mut texts = BTreeMap::new();
+        let mut strings = BTreeMap::new();
         while let Some((key, record)) = map.next_entry()? {
-            if texts.len() == RECORDS_MAX {
+            if strings.len() == RECORDS_MAX {
                 return Err(A::Error::custom(too_large()));
             }
-            texts.insert(key, record);
+            strings.insert(key, record);
         }
-        Ok(TextRecords(texts))
+        Ok(TextRecords(strings))
     }
 }
 
@@ -265,17 +265,17 @@ impl<'d> Visitor<'d> for TextsVisitor {
 ///
 /// # Errors
 /// If a record is not UTF-8.
-pub(super) fn texts(writes: &[Write]) -> Result<TextRecords, StoreError> {
-    let mut texts = BTreeMap::new();
+pub(super) fn strings(writes: &[Write]) -> Result<TextRecords, StoreError> {
+    let mut strings = BTreeMap::new();
     for (key, record) in writes {
         let text = record
             .as_deref()
             .map(std::str::from_utf8)
             .transpose()
             .map_err(|_| StoreError::Failed(format!("record {key:?} is not text")))?;
-        texts.insert(key.clone(), text.map(str::to_owned));
+        strings.insert(key.clone(), text.map(str::to_owned));
     }
-    Ok(TextRecords(texts))
+    Ok(TextRecords(strings))
 }
 
 /// Returns the whole content of a state as writes.
@@ -291,8 +291,8 @@ pub(super) fn everything(content: &Content) -> Vec<Write> {
 ///
 /// # Errors
 /// If they are larger than what a node reads.
-pub(super) fn encoded(texts: &TextRecords) -> Result<Vec<u8>, StoreError> {
-    let whole = write(texts)?;
+pub(super) fn encoded(strings: &TextRecords) -> Result<Vec<u8>, StoreError> {
+    let whole = write(strings)?;
     if whole.len() <= PARTS_BYTES_MAX {
         Ok(whole)
     } else {

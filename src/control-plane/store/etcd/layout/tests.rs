@@ -25,7 +25,7 @@ fn what_was_written_is_read() {
     let head = Head::new(9, Revision(3), "5".to_owned(), Some(base));
     let keys = SigningKeys::default();
     assert_eq!(Head::read(&head.write(&keys).unwrap(), &keys), Ok(head));
-    let writes = texts(&[
+    let writes = strings(&[
         ("a".to_owned(), None),
         ("b".to_owned(), Some(b"1".to_vec())),
     ]);
@@ -49,8 +49,8 @@ fn what_was_written_is_read() {
 #[test]
 fn foreign_keys_and_layouts_are_recognised() {
     let keys = SigningKeys::default();
-    let former = "{\"layout\":2,\"store\":9,\"revision\":3,\"hash\":5}";
-    let told = Head::read(former.as_bytes(), &keys).unwrap_err();
+    let previous = "{\"layout\":2,\"store\":9,\"revision\":3,\"hash\":5}";
+    let told = Head::read(previous.as_bytes(), &keys).unwrap_err();
     let told = told.to_string();
     assert!(
         told.contains("format 2") && told.contains("weir export"),
@@ -112,7 +112,7 @@ fn a_head_or_change_is_read_only_as_a_key_of_the_node_has_signed_it() {
 
 /// A tiny record takes more than ten times its size in memory.
 #[test]
-fn more_records_than_any_configuration_has_are_refused_while_they_are_read() {
+fn more_records_than_any_configuration_has_are_rejected_while_they_are_read() {
     let records = |count: usize| {
         let records: Vec<String> = (0..count).map(|key| format!("\"{key:x}\":\"\"")).collect();
         format!("{{{}}}", records.join(","))

@@ -40,7 +40,7 @@ pub(super) async fn forge(
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn numbers_nobody_could_have_written_are_refused_and_end_no_node() {
+async fn numbers_nobody_could_have_written_are_rejected_and_end_no_node() {
     let server = EtcdServer::start();
     let one = store(&server, "one").await;
     commit(&one, vec![write("key", "1")]).await;

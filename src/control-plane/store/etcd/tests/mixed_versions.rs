@@ -77,11 +77,14 @@ async fn node_that_is_away_holds_back_terms_and_formats_until_it_is_upgraded_or_
 async fn attempts_to_report_share_one_lease() {
     let server = EtcdServer::start();
     let one = store(&server, "one").await;
-    // etcd grants the lease, and then refuses a request of this size.
+    // etcd grants the lease, and then rejects a request of this size.
     let terms = BTreeSet::from(["x".repeat(1600 * 1024)]);
     let mut granted = None;
-    let refused = report(&one.shared, "a", NodeVersion::own(), &terms, &mut granted).await;
-    assert!(matches!(refused, Err(EtcdError::Refused(_))), "{refused:?}");
+    let rejected = report(&one.shared, "a", NodeVersion::own(), &terms, &mut granted).await;
+    assert!(
+        matches!(rejected, Err(EtcdError::Rejected(_))),
+        "{rejected:?}"
+    );
     let first = granted.unwrap();
 
     let terms = BTreeSet::new();

@@ -190,8 +190,11 @@ async fn compaction_and_a_restart_of_etcd_are_no_more_than_a_pause() {
         Revision(1),
         "the last state is kept"
     );
-    let refused = one.commit(Revision(1), vec![write("key", "lost")]).await;
-    assert!(matches!(refused, Err(StoreError::Failed(_))), "{refused:?}");
+    let rejected = one.commit(Revision(1), vec![write("key", "lost")]).await;
+    assert!(
+        matches!(rejected, Err(StoreError::Failed(_))),
+        "{rejected:?}"
+    );
     server.start_again();
     store(&server, "three").await;
     let made = commit(&one, vec![write("key", "2")]).await;
@@ -215,8 +218,8 @@ async fn what_is_older_other_or_gone_is_not_followed() {
     let mut client = client_of(&server).await;
     let key = || "/test/head".to_owned();
     let head = async |client: &mut EtcdClient| {
-        let answer = client.get(key(), None).await.unwrap();
-        answer.kvs[0].value.clone()
+        let response = client.get(key(), None).await.unwrap();
+        response.kvs[0].value.clone()
     };
     let first = head(&mut client).await;
     commit(&one, vec![write("key", "2")]).await;
@@ -236,8 +239,8 @@ async fn what_is_older_other_or_gone_is_not_followed() {
         client.put(key(), value, None).await.unwrap();
         let error = two.load().await.unwrap_err().to_string();
         assert!(error.contains(told), "{error}");
-        let refused = two.commit(Revision(2), vec![write("key", "3")]).await;
-        assert!(refused.is_err(), "{refused:?}");
+        let rejected = two.commit(Revision(2), vec![write("key", "3")]).await;
+        assert!(rejected.is_err(), "{rejected:?}");
     }
     let deletion = Txn {
         and_then: vec![TxnOp::delete(key(), None)],
@@ -271,8 +274,8 @@ async fn emptied_store_is_not_filled_by_a_new_node_but_restored_by_one_that_know
     assert!(told.contains("weir ctl store restore"), "{told}");
     // A node that knows less would undo acknowledged changes.
     let (old, now) = (vec![write("key", "1")], Revision(2));
-    let refused = behind.restore(Revision(1), old).await;
-    let told = refused.unwrap_err().to_string();
+    let rejected = behind.restore(Revision(1), old).await;
+    let told = rejected.unwrap_err().to_string();
     assert!(told.contains("another node knows revision 2"), "{told}");
     assert!(told.contains("etcdctl del /test/known/"), "{told}");
     // A revision that no node can have reached was invented.
@@ -350,8 +353,8 @@ async fn store_restored_from_an_old_backup_is_followed_by_no_node_until_an_opera
     let told = new.begin().await.unwrap_err().to_string();
     assert!(told.contains("is at revision 1, but 3 is known"), "{told}");
     assert_eq!(old.begin().await.unwrap()[0].revision, Revision(1));
-    let refused = old.commit(Revision(1), vec![write("key", "4")]).await;
-    assert!(refused.is_err(), "{refused:?}");
+    let rejected = old.commit(Revision(1), vec![write("key", "4")]).await;
+    assert!(rejected.is_err(), "{rejected:?}");
     let restored = one.restore(Revision(3), vec![write("key", "3")]).await;
     let restored = restored.unwrap();
     for node in [&new, &old] {
@@ -394,8 +397,8 @@ async fn a_change_that_does_not_come_to_its_hash_is_not_believed() {
     commit(&one, vec![write("key", "2")]).await;
     let mut client = client_of(&server).await;
     let key = KeyLayout("/test/".to_owned()).change(2);
-    let answer = client.get(key.clone(), None).await.unwrap();
-    let good = String::from_utf8(answer.kvs[0].value.clone()).unwrap();
+    let response = client.get(key.clone(), None).await.unwrap();
+    let good = String::from_utf8(response.kvs[0].value.clone()).unwrap();
     client
         .put(
             key.clone(),

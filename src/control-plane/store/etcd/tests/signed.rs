@@ -61,8 +61,8 @@ async fn a_key_is_added_and_replaced_while_nodes_follow_each_other() {
     let restored = one.restore(Revision(1), all()).await.unwrap();
     // The other node follows, but an unsigned change would stop all nodes that have the key.
     assert_eq!(two.load().await.unwrap().revision, restored);
-    let refused = two.commit(restored, all()).await.unwrap_err().to_string();
-    assert!(refused.contains("has no cluster.key_file"), "{refused}");
+    let rejected = two.commit(restored, all()).await.unwrap_err().to_string();
+    assert!(rejected.contains("has no cluster.key_file"), "{rejected}");
     let two = store_with(&server, "two", &[1, 2]).await;
     commit(&two, vec![write("key", "2")]).await;
     one.load().await.unwrap();

@@ -160,15 +160,15 @@ fn backend_that_has_waited_for_the_compressor_does_not_wait_for_its_output() {
 fn timeout_starts_again_only_with_the_progress_that_it_waits_for() {
     use Deadline::{Extend, Keep, Restart};
     use Progress::{Acknowledged, AttemptDropped, Dispatched, Nothing, Request};
-    use TimeoutKind::{Answer, Authentication, ClientRead, Probe, Queue, RestOfAnswer};
+    use TimeoutKind::{Authentication, ClientRead, Probe, Queue, ResponseHead, RestOfResponseHead};
     let body = Restart(TimeoutKind::Body);
     let response = Restart(TimeoutKind::Response);
     let cases = [
         (sent(""), Nothing, Keep),
-        (sent(""), Request, Restart(Answer)),
-        (sent(""), Dispatched, Restart(Answer)),
-        (sent(""), Progress::Response, Restart(Answer)),
-        (sent(""), AttemptDropped, Restart(RestOfAnswer)),
+        (sent(""), Request, Restart(ResponseHead)),
+        (sent(""), Dispatched, Restart(ResponseHead)),
+        (sent(""), Progress::Response, Restart(ResponseHead)),
+        (sent(""), AttemptDropped, Restart(RestOfResponseHead)),
         (upload(10), Request, body),
         (upload(10), Acknowledged, Extend),
         (buffering(upload(10)), Request, body),

@@ -117,7 +117,7 @@ impl Dispatcher {
             // Bytes in a pipe are not in the queue.
             silence.upstream_busy = !conns.is_flushed(key) || conns.is_sending(key);
             silence.connecting = !conns.is_connected(key);
-            silence.answering = conns
+            silence.responding = conns
                 .upstream(key)
                 .is_some_and(|upstream| !upstream.stash.is_empty());
         }
@@ -157,11 +157,11 @@ impl Dispatcher {
         };
         exchange.attempts_mut().forget_planned_hedge();
         let conns = &mut cx.conns;
-        let answering = conns.has_failed(key)
+        let responding = conns.has_failed(key)
             || conns
                 .upstream(key)
                 .is_none_or(|upstream| !upstream.stash.is_empty());
-        self.on_event(cx, exchange, Event::HedgeDue { answering })
+        self.on_event(cx, exchange, Event::HedgeDue { responding })
     }
 
     /// Handles a failed send to a backend. If the backend had taken part of the request, a response

@@ -3,7 +3,7 @@
 //! A copy collects the body while the request goes to its own backend, and is sent when it is
 //! complete. From then on it is an exchange of its own, without a client. So the request never
 //! waits for its mirror, and the mirror gets no partial request. A copy that cannot be sent at once
-//! is dropped. So is the copy of a request that is routed again, because the new table may refuse
+//! is dropped. So is the copy of a request that is routed again, because the new table may reject
 //! that request, or write another head for it.
 
 use std::sync::Arc;
@@ -142,8 +142,8 @@ pub(crate) fn copy_body<D: Driver>(
                 stats.outdated.inc()
             }
             Ok(_) => complete.push(*copy),
-            Err(refusal) if refusal.status == 413 => stats.too_large.inc(),
-            // The request itself is refused for the same reason.
+            Err(rejection) if rejection.status == 413 => stats.too_large.inc(),
+            // The request itself is rejected for the same reason.
             Err(_) => {}
         }
     }
@@ -159,7 +159,7 @@ pub(crate) fn open_exchange<D: Driver>(
     let client = Client {
         // With `reuse = "safe"`, a first request would never use an idle connection.
         requests: 1,
-        ..Client::of_stream(NO_LISTENER, false)
+        ..Client::for_stream(NO_LISTENER, false)
     };
     let key = cx.conns.open_sink(Role::Client(client));
     let table = PinnedTable::clone(copy.placement.table());

@@ -55,7 +55,7 @@ const PLANNED_MAX: usize = 64 * 1024;
 #[derive(Default)]
 pub(crate) struct Dispatcher {
     /// The planned hedges by the time they are due, in microseconds. Exchanges that have been
-    /// answered meanwhile may still be included.
+    /// served meanwhile may still be included.
     hedges: BinaryHeap<Reverse<(u64, ExchangeId)>>,
 }
 
@@ -63,7 +63,7 @@ impl Dispatcher {
     /// Starts an attempt at a backend, or queues the request if every backend is full.
     ///
     /// # Errors
-    /// The fault to answer with if the request can neither be sent nor wait.
+    /// The fault to report if the request can neither be sent nor wait.
     #[inline(always)]
     pub(crate) fn dispatch<D: Driver>(
         &mut self,
@@ -81,23 +81,23 @@ impl Dispatcher {
         };
         match started {
             Ok(()) => Ok(()),
-            Err(refusal) => self.fall_back(cx, exchange, reason, refusal),
+            Err(rejection) => self.fall_back(cx, exchange, reason, rejection),
         }
     }
 
-    /// Queues a request for which no attempt could be started because of `refusal`, or sends it to
-    /// the previous owner of its shard key.
+    /// Queues a request for which no attempt could be started because of `rejection`, or sends it
+    /// to the previous owner of its shard key.
     #[cold]
     fn fall_back<D: Driver>(
         &mut self,
         cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
         reason: DispatchReason,
-        refusal: Fault,
+        rejection: Fault,
     ) -> Result<(), Fault> {
         let mut queue_full = false;
         loop {
-            match exchange.choose_fallback(reason, refusal, queue_full, cx.worker) {
+            match exchange.choose_fallback(reason, rejection, queue_full, cx.worker) {
                 Fallback::Wait => match enqueue(cx, exchange) {
                     Ok(()) => return Ok(()),
                     Err(LimitReached) => queue_full = true,
@@ -108,7 +108,7 @@ impl Dispatcher {
                     }
                 }
                 Fallback::None(fault) => {
-                    return restart::begin(cx, exchange, reason, refusal, fault);
+                    return restart::begin(cx, exchange, reason, rejection, fault);
                 }
             }
         }
@@ -172,7 +172,7 @@ impl Dispatcher {
     /// backend can take it now; otherwise the request keeps waiting. A probe has no `wakeup`.
     ///
     /// # Errors
-    /// The fault to answer with if waiting does not help any more.
+    /// The fault to report if waiting does not help any more.
     pub(crate) fn capacity_freed<D: Driver>(
         &mut self,
         cx: &mut WorkerContext<D>,
@@ -208,7 +208,7 @@ impl Dispatcher {
     /// Finds a backend for a request that was routed again, and has no place in a queue.
     ///
     /// # Errors
-    /// The fault to answer with if the request can neither be sent nor wait.
+    /// The fault to report if the request can neither be sent nor wait.
     pub(super) fn resume<D: Driver>(
         &mut self,
         cx: &mut WorkerContext<D>,
@@ -221,7 +221,7 @@ impl Dispatcher {
             Some((_, fault)) => {
                 let reason = DispatchReason::AttemptFailed(fault);
                 self.start_retry(cx, exchange, fault)
-                    .or_else(|refusal| self.fall_back(cx, exchange, reason, refusal))?;
+                    .or_else(|rejection| self.fall_back(cx, exchange, reason, rejection))?;
             }
             None => self.dispatch(cx, exchange, DispatchReason::NewRequest)?,
         }
@@ -272,7 +272,7 @@ impl Dispatcher {
     /// not sent.
     ///
     /// # Errors
-    /// The fault to answer with if no backend takes the request.
+    /// The fault to report if no backend takes the request.
     pub(crate) fn retry<D: Driver>(
         &mut self,
         cx: &mut WorkerContext<D>,
@@ -309,7 +309,7 @@ impl Dispatcher {
             }
         };
         let reason = DispatchReason::AttemptFailed(fault);
-        match started.or_else(|refusal| self.fall_back(cx, exchange, reason, refusal)) {
+        match started.or_else(|rejection| self.fall_back(cx, exchange, reason, rejection)) {
             Ok(()) => {
                 let upstream = exchange.upstream();
                 if let Some(upstream) = upstream.and_then(|key| cx.conns.upstream(key)) {
@@ -341,8 +341,8 @@ impl Dispatcher {
         self.start_attempt(cx, exchange, None)
     }
 
-    /// Sends the request to another backend instead of the present one, for which it records
-    /// `result`. If there is no other backend and no queue, returns false and keeps the present
+    /// Sends the request to another backend instead of the current one, for which it records
+    /// `result`. If there is no other backend and no queue, returns false and keeps the current
     /// one.
     pub(crate) fn replace<D: Driver>(
         &mut self,
@@ -367,7 +367,7 @@ impl Dispatcher {
             event.count(group, &replaced, worker, now.micros);
             let micros = now.micros.saturating_sub(replaced.sent_micros);
             let end = match event {
-                Event::Answered { status } => AttemptEnd::Answered { micros, status },
+                Event::Responded { status } => AttemptEnd::Responded { micros, status },
                 _ => AttemptEnd::Abandoned { micros },
             };
             replaced.guard.leave_auto_limit(group, worker, end);

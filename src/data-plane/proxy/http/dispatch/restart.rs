@@ -37,22 +37,22 @@ pub(super) fn is_outage(placement: &Placement, now: LoopTime) -> bool {
     restart_phase(placement, now) == RestartPhase::Outage
 }
 
-/// Queues a request that no backend takes because of `refusal`, if its application may be
+/// Queues a request that no backend takes because of `rejection`, if its application may be
 /// restarting.
 ///
 /// # Errors
-/// The fault to answer with if it does not wait: `fault`, unless all backends refuse connections.
+/// The fault to report if it does not wait: `fault`, unless all backends refuse connections.
 #[cold]
 pub(crate) fn begin<D: Driver>(
     cx: &mut WorkerContext<D>,
     exchange: &mut Exchange,
     reason: DispatchReason,
-    refusal: Fault,
+    rejection: Fault,
     fault: Fault,
 ) -> Result<(), Fault> {
     let placement = exchange.placement();
     if reason == DispatchReason::BetterBackend
-        || !matches!(refusal, Fault::ConnectFailed | Fault::NoBackend)
+        || !matches!(rejection, Fault::ConnectFailed | Fault::NoBackend)
         || placement
             .group()
             .is_none_or(|group| group.queue.limits.requests_max == 0)

@@ -11,7 +11,7 @@ use weir_base::cold::unlikely;
 use weir_base::epoch::{Epoch, TEXT_BYTES_MAX};
 use weir_base::fault::Fault;
 use weir_http::{
-    self as http, Framing, OwnField, RefusalReason, ResponseEdits, ResponseHead, Version,
+    self as http, Framing, OwnField, RejectionReason, ResponseEdits, ResponseHead, Version,
 };
 use weir_runtime::driver::Driver;
 
@@ -39,7 +39,7 @@ pub(super) enum ResponseOutcome {
     /// This response is not used, and its connection is closed.
     Again(Step),
     /// The response is malformed, or was not asked for.
-    Bad(RefusalReason),
+    Bad(RejectionReason),
     /// The final head before rules change it, and its length as received.
     Final(Vec<u8>, usize),
     /// An interim head of this length was forwarded or dropped.
@@ -62,19 +62,19 @@ pub(super) fn interim_response<D: Driver>(
     let date = cx.conns.clock.date();
     if head.status() == 101 {
         if !exchange.info().wants_upgrade {
-            return ResponseOutcome::Bad(RefusalReason::UnwantedUpgrade);
+            return ResponseOutcome::Bad(RejectionReason::UnwantedUpgrade);
         }
         let Some(protocol) = head.upgrade() else {
-            return ResponseOutcome::Bad(RefusalReason::UnwantedUpgrade);
+            return ResponseOutcome::Bad(RejectionReason::UnwantedUpgrade);
         };
         exchange.upgraded(protocol);
         let now = cx.conns.clock.now;
         let uploaded = exchange.outcome().times.uploaded;
         exchange
             .placement_mut()
-            .answered(101, cx.worker, uploaded, now);
+            .responded(101, cx.worker, uploaded, now);
         cx.journal.capture(&mut exchange.log_mut().record, head);
-        cx.record_result(exchange, ExchangeResult::Answered);
+        cx.record_result(exchange, ExchangeResult::Responded);
         let mut written = write_head(exchange, head, true, &date);
         if let Some(facts) = exchange.facts() {
             let Ok(edited) = edit_response(exchange, facts, written) else {
@@ -85,7 +85,7 @@ pub(super) fn interim_response<D: Driver>(
         return ResponseOutcome::Switched(written, length);
     }
     if exchange.response_mut().count_interim() > INTERIMS_MAX {
-        return ResponseOutcome::Bad(RefusalReason::TooManyInterims);
+        return ResponseOutcome::Bad(RejectionReason::TooManyInterims);
     }
 
     let is_wanted = head.status() != 100 || exchange.info().wants_continue;
@@ -153,7 +153,7 @@ pub(super) fn begin_response<D: Driver>(
     let uploaded = exchange.outcome().times.uploaded;
     exchange
         .placement_mut()
-        .answered(judged.unwrap_or(status), worker, uploaded, now);
+        .responded(judged.unwrap_or(status), worker, uploaded, now);
     if let Some(status) = judged {
         cx.record_result(exchange, ExchangeResult::from_status(status));
     }

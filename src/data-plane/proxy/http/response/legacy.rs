@@ -1,20 +1,20 @@
-//! Responses that the parser refuses. If their group has `legacy_responses`, they are rewritten so
+//! Responses that the parser rejects. If their group has `legacy_responses`, they are rewritten so
 //! that the parser accepts them.
 
-use weir_http::{LegacyHead, MaskedHead, RefusalReason, rewrite_response};
+use weir_http::{LegacyHead, MaskedHead, RejectionReason, rewrite_response};
 use weir_runtime::driver::Driver;
 
 use super::ResponseReader;
 use super::head::ResponseOutcome;
-use crate::exchange::{Event, RefusalCause, response_head_limits};
+use crate::exchange::{Event, RejectionCause, response_head_limits};
 use crate::http::step::Step;
 use crate::transport::read_buffer::{Input, ReadBuffer};
 
 impl<D: Driver> ResponseReader<'_, D> {
-    /// Handles a response that was refused for `reason`. If its group has `legacy_responses`, the
+    /// Handles a response that was rejected for `reason`. If its group has `legacy_responses`, the
     /// response is rewritten and read again; otherwise it is a bad response.
     #[cold]
-    pub(super) fn read_again(&mut self, received: ReadBuffer, mut reason: RefusalReason) -> Step {
+    pub(super) fn read_again(&mut self, received: ReadBuffer, mut reason: RejectionReason) -> Step {
         let group = self.exchange.placement().group();
         let head_max = group
             .filter(|group| group.legacy_responses)
@@ -46,11 +46,14 @@ impl<D: Driver> ResponseReader<'_, D> {
                 }
             }
         }
-        let cause = RefusalCause::Response(reason);
-        self.exchange.set_refusal(cause);
-        let head = MaskedHead::of_response(received.bytes(), &response_head_limits(self.exchange));
+        let cause = RejectionCause::Response(reason);
+        self.exchange.set_rejection(cause);
+        let head = MaskedHead::for_response(received.bytes(), &response_head_limits(self.exchange));
         let now = self.cx.conns.clock.now;
-        self.cx.journal.refused.add(self.exchange, cause, head, now);
+        self.cx
+            .journal
+            .rejected
+            .add(self.exchange, cause, head, now);
         self.on_event(Event::BadResponse)
     }
 }

@@ -14,7 +14,7 @@ use weir_balance::backends::availability::ExchangeResult;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
-use weir_http::{FieldStorage, NoHead, RefusalReason, parse_response};
+use weir_http::{FieldStorage, NoHead, RejectionReason, parse_response};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
@@ -30,7 +30,7 @@ use crate::context::WorkerContext;
 use crate::exchange::detached::is_too_long;
 use crate::exchange::flow::Progress;
 use crate::exchange::{
-    Action, ClientBytes, Event, Exchange, Phase, RefusalCause, ResponseEnd, response_head_limits,
+    Action, ClientBytes, Event, Exchange, Phase, RejectionCause, ResponseEnd, response_head_limits,
 };
 use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{Roles, SendQueue};
@@ -126,14 +126,14 @@ impl<D: Driver> ResponseReader<'_, D> {
         let head = match &parsed {
             Ok(head) => head,
             Err(NoHead::Partial) => return ResponseOutcome::Partial,
-            Err(NoHead::Refused(refusal)) => return ResponseOutcome::Bad(refusal.reason),
+            Err(NoHead::Rejected(rejection)) => return ResponseOutcome::Bad(rejection.reason),
         };
         let status = head.status();
         // This includes 101 (Switching Protocols).
         if unlikely(status < 200) {
             return interim_response(self.cx, self.exchange, head);
         }
-        let event = Event::Answered { status };
+        let event = Event::Responded { status };
         let action = self.exchange.on_event(event);
         if unlikely(action != Action::Continue)
             && let Some(step) = self.dispatcher.carry_out(
@@ -198,7 +198,7 @@ impl<D: Driver> ResponseReader<'_, D> {
         match (result, unlikely(self.exchange.response().due_end())) {
             (Ok(_), Some(fault)) => self.end_early(fault),
             (Ok(end), None) => self.advance(end),
-            (Err(refusal), _) => self.break_off(refusal.reason),
+            (Err(rejection), _) => self.break_off(rejection.reason),
         }
     }
 
@@ -249,7 +249,7 @@ impl<D: Driver> ResponseReader<'_, D> {
                 .is_some_and(|tls| !tls.is_closed_by_peer())
             && !group.is_some_and(|group| group.legacy_responses)
         {
-            return self.break_off(RefusalReason::NoCloseNotify);
+            return self.break_off(RejectionReason::NoCloseNotify);
         }
         let mut last = Vec::new();
         let result = self.exchange.response_mut().end(&mut last);
@@ -334,8 +334,9 @@ impl<D: Driver> ResponseReader<'_, D> {
     }
 
     #[cold]
-    fn break_off(&mut self, reason: RefusalReason) -> Step {
-        self.exchange.set_refusal(RefusalCause::Response(reason));
+    fn break_off(&mut self, reason: RejectionReason) -> Step {
+        self.exchange
+            .set_rejection(RejectionCause::Response(reason));
         self.on_event(Event::BrokeOff(Fault::UpstreamBadResponse))
     }
 

@@ -97,9 +97,9 @@ fn response_buffer_limit<D: Driver>(conns: &Connections<D>, exchange: &Exchange)
 
 fn configured_limit(exchange: &Exchange) -> Option<u64> {
     let route = exchange.matched_route();
-    let of_group = exchange.placement().group()?.config.response_buffering;
+    let for_group = exchange.placement().group()?.config.response_buffering;
     let limit = route.and_then(|route| route.response_buffering);
-    Some(limit.unwrap_or(of_group).0?.0)
+    Some(limit.unwrap_or(for_group).0?.0)
 }
 
 /// Begins to buffer a response if it still waits for its client. Returns whether it has begun.

@@ -85,7 +85,7 @@ impl Authentications {
     }
 
     /// Stores the next result with the client that waits for it, and returns that client.
-    pub(crate) fn next_answered<D: Driver>(&mut self, conns: &mut Connections<D>) -> Option<Key> {
+    pub(crate) fn next_completed<D: Driver>(&mut self, conns: &mut Connections<D>) -> Option<Key> {
         loop {
             let ((key, number), result) = self.replies.pop()?;
             self.pending = self.pending.saturating_sub(1);
@@ -149,8 +149,8 @@ impl PendingAuthentication {
     }
 
     /// Reports whether the request may not pass, and gets the response of the authentication.
-    pub(crate) fn is_refused(&self) -> bool {
-        matches!(self.result, Some(AuthResult::Refused(_)))
+    pub(crate) fn is_rejected(&self) -> bool {
+        matches!(self.result, Some(AuthResult::Rejected(_)))
     }
 
     /// Rejects the request, because it has waited too long.
@@ -186,14 +186,14 @@ impl PendingAuthentication {
         match &self.result {
             None => Passage::Waits,
             Some(AuthResult::Admitted(_)) => Passage::Passes,
-            Some(AuthResult::Refused(_)) => refused(Fault::Unauthorized),
+            Some(AuthResult::Rejected(_)) => rejected(Fault::Unauthorized),
             Some(AuthResult::Denied(denial)) => Passage::Rejected(RouteRejection::Denied(*denial)),
-            Some(AuthResult::Failed) => refused(Fault::AuthUnavailable),
+            Some(AuthResult::Failed) => rejected(Fault::AuthUnavailable),
         }
     }
 }
 
-fn refused(fault: Fault) -> Passage<RouteRejection> {
+fn rejected(fault: Fault) -> Passage<RouteRejection> {
     Passage::Rejected(RouteRejection::Unauthenticated(fault))
 }
 
@@ -208,7 +208,7 @@ pub(crate) fn check<D: Driver>(
 ) -> Passage<RouteRejection> {
     let rules = route.and_then(|at| request.listener.route(at).authentication.as_ref());
     let Some(client) = cx.conns.client(request.client) else {
-        return refused(Fault::AuthUnavailable);
+        return rejected(Fault::AuthUnavailable);
     };
     client
         .authentication

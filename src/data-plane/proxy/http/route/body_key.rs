@@ -50,8 +50,8 @@ pub(super) fn route_by_body<D: Driver>(
     if let Ok(routed) = follow_rules(request.table, route, first, &view, now) {
         return keep_scan(cx, request, scan, Some(routed));
     }
-    let rejection = match scan.refusal() {
-        Some(refusal) => Some(RouteRejection::Broken(refusal)),
+    let rejection = match scan.rejection() {
+        Some(cause) => Some(RouteRejection::Broken(cause)),
         None if is_new => obstacle(cx, &scan, received).map(RouteRejection::Unread),
         None => None,
     };
@@ -60,7 +60,7 @@ pub(super) fn route_by_body<D: Driver>(
         matched: MatchedBy {
             route,
             shard: Some(first),
-            former: None,
+            previous: None,
         },
     });
     keep_scan(cx, request, scan, routed)
@@ -82,9 +82,9 @@ pub(super) fn search_for_policy<D: Driver>(
     let RouteDecision::Group(group) = routed.decision else {
         return Some(routed);
     };
-    let former = routed.matched.former.map(|former| former.group);
+    let previous = routed.matched.previous.map(|previous| previous.group);
     let mut groups = std::iter::once(group)
-        .chain(former)
+        .chain(previous)
         .map(|index| request.table.group(index));
     if is_duplex || head.framing() == Framing::Empty || !groups.clone().any(Group::reads_body) {
         return Some(routed);
@@ -109,8 +109,8 @@ pub(super) fn search_for_policy<D: Driver>(
             || prefixes.is_some_and(|prefixes| body.lacks_text(prefixes.source()))
     });
     let routed = if needs_more {
-        scan.refusal().map(|refusal| Routed {
-            decision: RouteDecision::Rejected(RouteRejection::Broken(refusal)),
+        scan.rejection().map(|rejection| Routed {
+            decision: RouteDecision::Rejected(RouteRejection::Broken(rejection)),
             ..routed
         })
     } else {

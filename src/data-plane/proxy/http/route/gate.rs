@@ -3,6 +3,7 @@
 
 use std::cell::OnceCell;
 use std::sync::Arc;
+use std::time::Duration;
 
 use weir_balance::admission::access::ClientRate;
 use weir_balance::admission::authentication::AuthGrant;
@@ -63,6 +64,11 @@ impl<D: Driver> RouteGate for WorkerGate<'_, '_, '_, D> {
     #[inline(always)]
     fn view(&self) -> impl RequestView {
         HeadView::new(&self.request, &self.cx.conns)
+    }
+
+    #[inline(always)]
+    fn unix_time(&self) -> Duration {
+        self.cx.conns.clock.now.unix_time()
     }
 
     fn site_on_trial(&mut self, site: u32) -> Option<u32> {

@@ -18,13 +18,13 @@ use weir_balance::backends::sticky;
 use weir_balance::route::decide;
 use weir_balance::route::decision::{Decided, Decision, MatchedBy};
 use weir_balance::route::matcher::Destination;
-use weir_balance::route::shard::chain::FormerOwner;
+use weir_balance::route::shard::chain::PreviousGroup;
 use weir_balance::table::Group;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::{GroupIndex, ShardIndex};
 use weir_config::OnMove;
-use weir_http::{Method, Refusal};
+use weir_http::{Method, Rejection};
 use weir_runtime::driver::Driver;
 use weir_telemetry::top::shard_keys::ShardRuleId;
 
@@ -47,7 +47,7 @@ pub(crate) type Routed = Decided<RouteRejection>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RouteRejection {
     /// The body of the request has invalid framing.
-    Broken(Refusal),
+    Broken(Rejection),
     /// Its client may not use the listener or the route.
     Denied(Denial),
     /// It is not routed, because the node is overloaded.
@@ -68,19 +68,18 @@ pub(super) fn route_request<D: Driver>(
     request: &IncomingRequest<'_, '_, '_>,
     received: &[u8],
 ) -> Option<Routed> {
-    if unlikely(cx.conns.client(request.client)?.refused) {
+    if unlikely(cx.conns.client(request.client)?.rejected) {
         return Some(Routed::new(Decision::Rejected(RouteRejection::Shed), None));
     }
     if unlikely(request.listener.tls.is_some()) && !verify_client(cx, request) {
         return Some(Routed::new(Decision::Misdirected, None));
     }
-    let now = cx.conns.clock.now.unix_time();
     let grant = OnceCell::new();
     let mut gate = WorkerGate::new(cx, authentications, request, received, &grant);
-    let routed = decide(request.table, request.listener, &mut gate, now)?;
+    let routed = decide(request.table, request.listener, &mut gate)?;
     // The previous owner of a shard key may read the body even if the current one does not.
     if let Decision::Group(group) = routed.decision
-        && unlikely(request.table.group(group).reads_body() || routed.matched.former.is_some())
+        && unlikely(request.table.group(group).reads_body() || routed.matched.previous.is_some())
     {
         return gate.search_for_policy(routed);
     }
@@ -95,7 +94,7 @@ pub(super) fn assign<D: Driver>(
     exchange: &mut Exchange,
     request: &IncomingRequest<'_, '_, '_>,
     group: GroupIndex,
-    former: Option<FormerOwner>,
+    previous_group: Option<PreviousGroup>,
 ) {
     let table = request.table;
     let view = HeadView::new(request, &cx.conns);
@@ -115,7 +114,7 @@ pub(super) fn assign<D: Driver>(
         let claim = queue.fairness.claim_of_request(&view, exchange.priority());
         exchange.placement_mut().set_claim(claim);
     }
-    if let Some(owner) = unlikely(former)
+    if let Some(owner) = unlikely(previous_group)
         && gets_same_request(table.group(owner.group), table.group(group))
     {
         table.shard(owner.rule).count_moved(cx.worker);
@@ -162,7 +161,7 @@ pub(super) fn prepare_for_moves<D: Driver>(
     matched: MatchedBy,
 ) {
     let info = exchange.info();
-    // Events in answer to a POST are never moved, so the policy places them.
+    // Events in response to a POST are never moved, so the policy places them.
     let wants_events =
         info.method == Method::Get && request.head.field("accept") == Some(b"text/event-stream");
     let may_last = info.wants_upgrade || info.grpc.is_some() || wants_events;

@@ -42,7 +42,7 @@ use crate::http::buffering;
 use crate::http::dispatch::Dispatcher;
 use crate::http::dispatch::mirror::NO_LISTENER;
 use crate::http::reply::{
-    NO_LONGER_SERVED, REQUEST_RULE_FAILED, Reply, TOO_LARGE, early_refusal, respond_locally,
+    NO_LONGER_SERVED, REQUEST_RULE_FAILED, Reply, TOO_LARGE, early_rejection, respond_locally,
 };
 use crate::http::request::{apply_route, parse_head, with_proxy_header, write_head};
 use crate::http::step::Step;
@@ -142,7 +142,7 @@ fn apply_latest_table<D: Driver>(
         // The limits of the listener were lowered.
         Err(error) => {
             let reply = match error {
-                NoHead::Refused(refusal) => Reply::from(refusal),
+                NoHead::Rejected(rejection) => Reply::from(rejection),
                 NoHead::Partial => Fault::ClientBadRequest.into(),
             };
             return Break(Step::respond(reply));
@@ -359,6 +359,6 @@ fn respond<D: Driver>(
         exchange.request_mut().release(&mut cx.conns);
         respond_locally(cx, exchange, request)
     } else {
-        Step::respond(early_refusal(cx, exchange, request.table, decision))
+        Step::respond(early_rejection(cx, exchange, request.table, decision))
     }
 }

@@ -9,9 +9,9 @@ use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ServerConfig};
-use weir_fixtures::certificates::{Authority, Issued, key_ed25519, rustls, self_signed_ed25519};
+use weir_fixtures::certificates::{Ca, Issued, key_ed25519, rustls, self_signed_ed25519};
 use weir_tls::{
-    Authorities, Certificate, CertificateOrigin, CertificateSet, CertificateSource, Revocations,
+    CaBundle, Certificate, CertificateOrigin, CertificateSet, CertificateSource, Revocations,
     SharedTls, TlsFiles,
 };
 
@@ -22,7 +22,7 @@ use super::personas::{HONEST, HOSTILE, Persona};
 pub(super) enum Issuer {
     First,
     Second,
-    /// The first authority, which has revoked it.
+    /// The first CA, which has revoked it.
     Revoked,
     Itself,
 }
@@ -40,9 +40,9 @@ const REVOKED_SERIAL: &[u8] = &[7];
 
 impl Certificates {
     fn new() -> Certificates {
-        let servers = Authority::new();
-        let first = Authority::new();
-        let second = Authority::new();
+        let servers = Ca::new();
+        let first = Ca::new();
+        let second = Ca::new();
         let server = servers.issue_ed25519(&["a.test", "b.test", "192.0.2.1", "app.internal"]);
         let certificate =
             Certificate::from_pem(server.certificate.as_bytes(), server.key.as_bytes());
@@ -57,16 +57,16 @@ impl Certificates {
             }]),
             ..TlsFiles::default()
         };
-        for (name, authority) in [
+        for (name, ca) in [
             ("First", &first),
             ("Second", &second),
             ("backends", &servers),
         ] {
-            let roots = Authorities::from_pem(authority.pem.as_bytes()).unwrap();
+            let roots = CaBundle::from_pem(ca.pem.as_bytes()).unwrap();
             files
-                .authorities
+                .ca_bundles
                 .insert(Some(format!("/{name}.pem").into()), roots);
-            let list = Revocations::from_pem(authority.revoke(&[REVOKED_SERIAL]).as_bytes());
+            let list = Revocations::from_pem(ca.revoke(&[REVOKED_SERIAL]).as_bytes());
             files
                 .revocations
                 .insert(format!("/{name}.crl").into(), list.unwrap());

@@ -1,4 +1,4 @@
-//! A feature in the table: its keys, the clients that it refuses, and the headers that it changes.
+//! A feature in the table: its keys, the clients that it rejects, and the headers that it changes.
 
 use self::Section::{Listener, OwnRoute, SiteDefaults};
 use super::certificates::Issuer;
@@ -32,7 +32,7 @@ pub(super) enum Section {
 /// A request, as the settings at some time see it.
 pub(super) struct Access<'a> {
     pub(super) record: &'a Record,
-    pub(super) authority: Issuer,
+    pub(super) ca: Issuer,
     /// True if its connection was opened under other settings.
     pub(super) predates_settings: bool,
 }
@@ -50,16 +50,16 @@ impl Access<'_> {
         }
     }
 
-    /// Reports whether the trusted authority has issued its certificate, revoked or not.
+    /// Reports whether the trusted CA has issued its certificate, revoked or not.
     pub(super) fn has_trusted_issuer(&self) -> bool {
         match self.certificate() {
-            Some(Issuer::Revoked) => self.authority == Issuer::First,
-            issuer => issuer == Some(self.authority),
+            Some(Issuer::Revoked) => self.ca == Issuer::First,
+            issuer => issuer == Some(self.ca),
         }
     }
 
     pub(super) fn is_verified(&self) -> bool {
-        self.certificate() == Some(self.authority)
+        self.certificate() == Some(self.ca)
     }
 
     /// A client that was never asked for its certificate has none.
@@ -103,7 +103,7 @@ pub(super) struct Feature {
     pub(super) protocols: &'static [Protocol],
     /// True if the listener, site and group for tcp get its keys as well.
     pub(super) applies_to_tcp: bool,
-    pub(super) refuses: Option<fn(&Access<'_>) -> bool>,
+    pub(super) rejects: Option<fn(&Access<'_>) -> bool>,
     /// The headers that it may add, change or remove, in either direction. With `:path` it may
     /// replace the `/app/` at the beginning of a target.
     pub(super) changes: &'static [&'static str],
@@ -119,7 +119,7 @@ impl Feature {
             topics: Vec::new(),
             protocols: Protocol::ALL,
             applies_to_tcp: false,
-            refuses: None,
+            rejects: None,
             changes: &[],
             vouches_for: &[],
         }
@@ -147,8 +147,8 @@ impl Feature {
         self
     }
 
-    pub(super) fn refuses(mut self, refuses: fn(&Access<'_>) -> bool) -> Feature {
-        self.refuses = Some(refuses);
+    pub(super) fn rejects(mut self, rejects: fn(&Access<'_>) -> bool) -> Feature {
+        self.rejects = Some(rejects);
         self
     }
 

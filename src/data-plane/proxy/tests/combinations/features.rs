@@ -1,6 +1,6 @@
 //! The features: each is a few configuration keys, with what they are permitted to do.
 //!
-//! A feature names the clients that it refuses and the headers that it changes. Whatever it does
+//! A feature names the clients that it rejects and the headers that it changes. Whatever it does
 //! not name must stay as it is. Honest clients pass every feature, so that none hides another.
 //!
 //! In a value, `GROUP` stands for the group of the first tenant, `NEIGHBOUR` for the tcp group of
@@ -52,17 +52,17 @@ fn tls() -> Vec<Feature> {
     vec![
         feature("listener requires certificates")
             .set(Listener, REQUIRED)
-            .refuses(|access| access.is_secure() && !access.is_verified()),
+            .rejects(|access| access.is_secure() && !access.is_verified()),
         feature("listener has optional certificates")
             .set(Listener, OPTIONAL)
-            .refuses(|access| access.has_invalid_certificate()),
+            .rejects(|access| access.has_invalid_certificate()),
         feature("listener requests certificates").set(Listener, REQUESTED),
         feature("site requires certificates")
             .set(Site, REQUIRED)
-            .refuses(|access| !access.is_verified()),
+            .rejects(|access| !access.is_verified()),
         feature("site has optional certificates")
             .set(Site, OPTIONAL)
-            .refuses(|access| !access.is_secure() || access.has_invalid_certificate()),
+            .rejects(|access| !access.is_secure() || access.has_invalid_certificate()),
         Feature::new("route requires certificates")
             .topic("tls")
             .set(Site, REQUESTED)
@@ -70,20 +70,20 @@ fn tls() -> Vec<Feature> {
                 OwnRoute,
                 "not = { client_certificate = { present = true } }\nreturn.status = 403",
             )
-            .refuses(|access| !access.has_trusted_issuer()),
+            .rejects(|access| !access.has_trusted_issuer()),
         feature("site and listener trust different CAs")
             .set(Listener, "tls.client_auth.ca_file = 'OTHER_AUTHORITY.pem'")
             .set(Listener, "tls.client_auth.mode = 'requested'")
             .set(Site, REQUIRED)
-            .refuses(|access| {
+            .rejects(|access| {
                 access.record.role.persona.tenant == Tenant::First && !access.is_verified()
             }),
         feature("site needs TLS 1.3")
             .set(Site, "tls.min_version = '1.3'")
-            .refuses(|access| access.lacks_tls13()),
+            .rejects(|access| access.lacks_tls13()),
         feature("listener needs TLS 1.3")
             .set(Listener, "tls.min_version = '1.3'")
-            .refuses(|access| access.lacks_tls13()),
+            .rejects(|access| access.lacks_tls13()),
         feature("passthrough").set(TcpSite, "tls = 'passthrough'\ntimeouts.idle = '20s'"),
         Feature::new("handshakes").set(
             Listener,
@@ -115,15 +115,15 @@ fn access() -> Vec<Feature> {
         forward_auth.pass_cookies = true";
     let networks = |name, section| {
         let feature = Feature::new(name).topic("networks").set(section, NETWORKS);
-        feature.refuses(|access| access.is_stranger())
+        feature.rejects(|access| access.is_stranger())
     };
     let rate = |name, section| {
         let feature = Feature::new(name).topic("rate").set(section, RATE);
-        feature.refuses(|access| access.exceeds_rate())
+        feature.rejects(|access| access.exceeds_rate())
     };
     let login = |name, section, keys| {
         let feature = Feature::new(name).topic("login").set(section, keys);
-        feature.refuses(|access| access.lacks_credentials())
+        feature.rejects(|access| access.lacks_credentials())
     };
     vec![
         networks("networks of listener", Listener).with_tcp(),
@@ -134,7 +134,7 @@ fn access() -> Vec<Feature> {
             .set(SiteDefaults, "deny = '203.0.113.0/24'")
             .set(Site, "deny = '192.0.2.0/24'")
             .with_tcp()
-            .refuses(|access| access.is_stranger()),
+            .rejects(|access| access.is_stranger()),
         rate("rate of listener", Listener)
             .set(Listener, "rate_limit.key = { client_address = true }")
             .set(
@@ -197,7 +197,7 @@ fn identities() -> Vec<Feature> {
             .set(Shard, "map = [{ key = 'alice', group = 'GROUP' }]")
             .set(Group, "queue.fair_by = { header = 'remote-user' }")
             .topic("fairness")
-            .refuses(|access| access.lacks_credentials())
+            .rejects(|access| access.lacks_credentials())
             .vouches_for(&["remote-user"]),
     ]
 }
@@ -205,7 +205,7 @@ fn identities() -> Vec<Feature> {
 fn paths() -> Vec<Feature> {
     let guard = |name, route| {
         let feature = Feature::new(name).topic("guard").set(OwnRoute, route);
-        feature.refuses(|access| access.is_for_admin())
+        feature.rejects(|access| access.is_for_admin())
     };
     let site_responds = |name, keys| {
         Feature::new(name)
@@ -213,7 +213,7 @@ fn paths() -> Vec<Feature> {
             .topic("selection")
             .set(Site, keys)
             .set(Route, "path_prefix = '/app/'\ngroup = 'GROUP'")
-            .refuses(|access| access.is_for_admin())
+            .rejects(|access| access.is_for_admin())
     };
     let replacement = |name, section, key| {
         let feature = Feature::new(name).topic("replacement").set(section, key);
@@ -374,7 +374,7 @@ fn bodies() -> Vec<Feature> {
         let feature = Feature::new(name).set(section, "limits.body_bytes = '64KiB'");
         feature
             .topic("limit")
-            .refuses(|access| access.has_long_body())
+            .rejects(|access| access.has_long_body())
     };
     vec![
         compression(
@@ -420,7 +420,7 @@ fn listeners() -> Vec<Feature> {
             .set(Listener, "limits.head_bytes = '4KiB'\nlimits.fields = 30")
             .set(Listener, "limits.target_bytes = '1KiB'")
             .set(Group, "limits.head_bytes = '4KiB'")
-            .refuses(|access| access.record.request.field("x-long").is_some()),
+            .rejects(|access| access.record.request.field("x-long").is_some()),
         Feature::new("short connections").set(
             Listener,
             "limits.requests_per_connection = 2\nlimits.age_max = '1s'",

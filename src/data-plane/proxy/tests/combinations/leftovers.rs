@@ -31,7 +31,7 @@ pub(super) fn check_released(
             .unwrap();
         let kind = request_kind(&record.request);
         let summary = format!("a backend is still busy ({kind:?}, {:?})", record.departure);
-        violations.push(Violation::of_exchange(
+        violations.push(Violation::from_exchange(
             Property::NothingLeft,
             &summary,
             record,

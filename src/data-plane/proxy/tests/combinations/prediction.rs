@@ -41,7 +41,7 @@ pub(super) fn predict(table: &Table, record: &Record) -> Prediction {
     match explanation.outcome {
         RouteOutcome::Group(_) => Prediction::Forwarded,
         RouteOutcome::Rejected(_) => Prediction::RejectedKey,
-        RouteOutcome::Local => Prediction::Status(explanation.answer.unwrap().0),
+        RouteOutcome::Local => Prediction::Status(explanation.response.unwrap().0),
         RouteOutcome::Ambiguous => Prediction::Status(400),
         RouteOutcome::Denied => Prediction::Status(403),
         RouteOutcome::NoRoute => Prediction::Status(404),

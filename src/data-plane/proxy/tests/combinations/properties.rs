@@ -72,7 +72,7 @@ impl Violation {
         )
     }
 
-    pub(super) fn of_exchange(
+    pub(super) fn from_exchange(
         property: Property,
         summary: &str,
         record: &Record,
@@ -197,10 +197,10 @@ fn compare_transports(exchanges: &[Observed<'_>]) -> Vec<Violation> {
             continue;
         }
         // A feature may not apply to every transport, and only some identify the client.
-        let is_refused = exchange
+        let is_rejected = exchange
             .settings()
             .iter()
-            .any(|settings| exchange.refusal(settings).is_some());
+            .any(|settings| exchange.rejection(settings).is_some());
         let action = (
             role.persona.name,
             record.stage,
@@ -215,19 +215,19 @@ fn compare_transports(exchanges: &[Observed<'_>]) -> Vec<Violation> {
             let names = IDENTITY_HEADERS
                 .iter()
                 .filter(|name| !name.contains("forwarded"));
-            let present: Vec<_> = names
+            let current: Vec<_> = names
                 .filter(|name| arrival.request.field(name).is_some())
                 .collect();
-            aspects.push(("the identity", format!("{present:?}")));
+            aspects.push(("the identity", format!("{current:?}")));
             aspects.push(("the target", arrival.request.target().to_owned()));
         }
         for (aspect, value) in aspects {
-            let first = firsts.entry((action, is_refused, aspect));
+            let first = firsts.entry((action, is_rejected, aspect));
             let (transport, expected) = first.or_insert((role.transport, value.clone()));
             if *expected != value {
                 let summary = format!("{aspect} depends on the transport");
                 let detail = format!("{value}, but over {transport:?} {expected}");
-                violations.push(Violation::of_exchange(
+                violations.push(Violation::from_exchange(
                     Property::SameVerdict,
                     &summary,
                     record,
@@ -257,7 +257,7 @@ fn compare_impostors(exchanges: &[Observed<'_>]) -> Vec<Violation> {
         {
             let summary = "forged headers changed the result";
             let detail = format!("{} instead of {}", forged.result(), honest.result());
-            violations.push(Violation::of_exchange(
+            violations.push(Violation::from_exchange(
                 Property::NoForgery,
                 summary,
                 forged.record,
@@ -279,12 +279,12 @@ impl<'a> Observed<'a> {
             let summary = format!("a request reached another site{}", self.circumstance());
             return self.report(Property::Isolation, &summary, format!("{pool:?}"));
         }
-        let refusals: Option<Vec<_>> = settings
+        let rejections: Option<Vec<_>> = settings
             .iter()
-            .map(|settings| self.refusal(settings))
+            .map(|settings| self.rejection(settings))
             .collect();
-        if let Some(refusals) = refusals {
-            let summary = format!("a request passed \"{}\"", refusals[0].name);
+        if let Some(rejections) = rejections {
+            let summary = format!("a request passed \"{}\"", rejections[0].name);
             self.report(
                 Property::FailClosed,
                 &summary,
@@ -537,7 +537,7 @@ impl<'a> Observed<'a> {
         let is_admitted = self
             .settings()
             .iter()
-            .all(|settings| self.refusal(settings).is_none());
+            .all(|settings| self.rejection(settings).is_none());
         let persona = record.role.persona;
         if (persona.is_honest() || persona.name == IMPOSTOR.name)
             && is_admitted
@@ -624,7 +624,7 @@ impl<'a> Observed<'a> {
         match event {
             Event::Reload | Event::SwapNames | Event::Move => false,
             // A client may have to connect again if the settings of its handshake have changed.
-            Event::NewAuthority | Event::Restrict | Event::RenameAndRestrict => {
+            Event::NewCa | Event::Restrict | Event::RenameAndRestrict => {
                 let has_handshake_changed = before.handshakes() != after.handshakes();
                 has_handshake_changed && (is_interrupted || self.record.stage == Stage::After)
             }
@@ -675,18 +675,18 @@ impl<'a> Observed<'a> {
         let is_new = std::ptr::eq(settings, self.history.after) && self.history.event.restricts();
         Access {
             record: self.record,
-            authority: settings.authority,
+            ca: settings.ca,
             predates_settings: is_new && self.is_on_old_connection(),
         }
     }
 
-    /// Returns a feature that refuses the request.
-    fn refusal(&self, settings: &Settings) -> Option<&'static Feature> {
+    /// Returns a feature that rejects the request.
+    fn rejection(&self, settings: &Settings) -> Option<&'static Feature> {
         let role = self.record.role;
         let access = self.access(settings);
         settings.features.iter().copied().find(|feature| {
             feature.applies_to(role.persona.tenant, role.transport)
-                && feature.refuses.is_some_and(|refuses| refuses(&access))
+                && feature.rejects.is_some_and(|rejects| rejects(&access))
         })
     }
 
@@ -707,7 +707,7 @@ impl<'a> Observed<'a> {
     }
 
     fn report(&mut self, property: Property, summary: &str, detail: String) {
-        let violation = Violation::of_exchange(property, summary, self.record, &detail);
+        let violation = Violation::from_exchange(property, summary, self.record, &detail);
         self.violations.push(violation);
     }
 }

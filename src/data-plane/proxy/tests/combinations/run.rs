@@ -93,7 +93,7 @@ pub(super) fn run(seed: u64, row: &Row) -> Vec<Violation> {
         run.send(Stage::After);
         run.finish_exchanges();
     }
-    if event == Event::NewAuthority || event.restricts() {
+    if event == Event::NewCa || event.restricts() {
         run.close_all();
         run.send(Stage::Reconnected);
         run.finish_exchanges();
@@ -149,7 +149,7 @@ impl Run {
         if row.event().restricts() {
             settings
                 .features
-                .retain(|feature| feature.refuses.is_none());
+                .retain(|feature| feature.rejects.is_none());
         }
         let mut run = Run {
             world,
@@ -172,7 +172,7 @@ impl Run {
                 self.settings.has_swapped_names = true;
                 self.settings.has_renamed_listeners = true;
             }
-            Event::NewAuthority => self.settings.authority = Issuer::Second,
+            Event::NewCa => self.settings.ca = Issuer::Second,
             Event::Restrict => self.settings.features = row.features(),
             Event::RenameAndRestrict => {
                 self.settings.features = row.features();

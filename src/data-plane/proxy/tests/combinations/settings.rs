@@ -35,7 +35,7 @@ pub(super) struct Settings {
     pub(super) features: Vec<&'static Feature>,
     pub(super) protocol: Protocol,
     /// The issuer of valid client certificates.
-    pub(super) authority: Issuer,
+    pub(super) ca: Issuer,
     pub(super) has_swapped_names: bool,
     pub(super) has_renamed_listeners: bool,
     pub(super) has_moved: bool,
@@ -46,7 +46,7 @@ impl Settings {
         Settings {
             features,
             protocol,
-            authority: Issuer::First,
+            ca: Issuer::First,
             has_swapped_names: false,
             has_renamed_listeners: false,
             has_moved: false,
@@ -69,7 +69,7 @@ impl Settings {
         let lines = sections.flat_map(|section| self.lines(section, Purpose::Http));
         lines
             .filter(|line| line.starts_with("tls."))
-            .map(|line| line.replace("AUTHORITY", &format!("{:?}", self.authority)))
+            .map(|line| line.replace("AUTHORITY", &format!("{:?}", self.ca)))
             .collect()
     }
 
@@ -102,14 +102,14 @@ impl Settings {
                 text = text.replace(&format!("'on-{name}'"), &format!("'new-{name}'"));
             }
         }
-        let other = match self.authority {
+        let other = match self.ca {
             Issuer::First => Issuer::Second,
             _ => Issuer::First,
         };
         text.replace("GROUP", &self.group_name(Tenant::First, Purpose::Http))
             .replace("NEIGHBOUR", &self.group_name(Tenant::Second, Purpose::Tcp))
             .replace("OTHER_AUTHORITY", &format!("/{other:?}"))
-            .replace("AUTHORITY", &format!("/{:?}", self.authority))
+            .replace("AUTHORITY", &format!("/{:?}", self.ca))
     }
 
     fn write_listeners(&self, text: &mut String) {

@@ -55,11 +55,11 @@ pub(super) enum Event {
     Reload,
     /// The groups of the two tenants exchange their names, and the listeners get new ones.
     SwapNames,
-    /// The first tenant gets a new group, and its former backends accept no more connections.
+    /// The first tenant gets a new group, and its previous backends accept no more connections.
     Move,
     /// Another CA is trusted for client certificates.
-    NewAuthority,
-    /// The features that refuse clients are turned on.
+    NewCa,
+    /// The features that reject clients are turned on.
     Restrict,
     /// The same, in a change that also renames the listeners.
     RenameAndRestrict,
@@ -118,7 +118,7 @@ impl Event {
         Self::Reload,
         Self::SwapNames,
         Self::Move,
-        Self::NewAuthority,
+        Self::NewCa,
         Self::Restrict,
         Self::RenameAndRestrict,
         Self::Stop,

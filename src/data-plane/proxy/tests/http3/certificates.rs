@@ -1,31 +1,31 @@
 //! Server names and client certificates over HTTP/3.
 
-use weir_fixtures::certificates::{Authority, client};
+use weir_fixtures::certificates::{Ca, client};
 
 use super::*;
 use crate::tests::client_certificates::{certified_clients, client_auth};
 use crate::tests::peers::Act;
 use crate::tests::site::{WEB, request};
 
-fn publish(world: &mut World, mode: &str, authority: &Authority) {
-    let listener = format!("http3 = {{}}\n{}", client_auth(mode, authority));
+fn publish(world: &mut World, mode: &str, ca: &Ca) {
+    let listener = format!("http3 = {{}}\n{}", client_auth(mode, ca));
     world.publish(&load(&site(1, &listener, "")));
     world.run_for(millis(1));
 }
 
-fn connect(world: &mut World, issuer: &Authority) -> QuicCaller {
+fn connect(world: &mut World, issuer: &Ca) -> QuicCaller {
     QuicCaller::connect_with(world, client_config(certified_clients(issuer).0).unwrap())
 }
 
 #[test]
 fn requested_certificate_counts_only_if_it_is_valid() {
-    let authority = Authority::new();
+    let ca = Ca::new();
     let mut world = world();
     world.backend(1, |request, _| {
         vec![reply(&request.field("client-cert").is_some().to_string())]
     });
-    publish(&mut world, "requested", &authority);
-    for (issuer, expected) in [(&Authority::new(), "false"), (&authority, "true")] {
+    publish(&mut world, "requested", &ca);
+    for (issuer, expected) in [(&Ca::new(), "false"), (&ca, "true")] {
         let caller = connect(&mut world, issuer);
         assert_eq!(caller.get(&mut world, "/").body, expected.as_bytes());
     }
@@ -33,12 +33,12 @@ fn requested_certificate_counts_only_if_it_is_valid() {
 
 #[test]
 fn no_request_is_served_with_a_certificate_of_the_previous_ca() {
-    let authority = Authority::new();
+    let ca = Ca::new();
     let mut world = world();
-    publish(&mut world, "required", &authority);
-    let caller = connect(&mut world, &authority);
+    publish(&mut world, "required", &ca);
+    let caller = connect(&mut world, &ca);
     assert_eq!(caller.get(&mut world, "/before").status(), Some(200));
-    publish(&mut world, "required", &Authority::new());
+    publish(&mut world, "required", &Ca::new());
     let streams: Vec<_> = (0..20)
         .map(|_| caller.request(&mut world, "/after"))
         .collect();

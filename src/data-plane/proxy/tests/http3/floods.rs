@@ -94,7 +94,7 @@ fn too_many_new_ids_or_crypto_frames_far_ahead_end_the_connection() {
 }
 
 #[test]
-fn endless_client_hello_is_refused_after_16_kib() {
+fn endless_client_hello_is_rejected_after_16_kib() {
     let mut world = world();
     let (client, at) = RawClient::new(1).join(&world);
     // Its first bytes announce a ClientHello of 65,793 bytes.

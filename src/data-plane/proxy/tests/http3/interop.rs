@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use weir_fixtures::certificates::rustls::client::{ClientSessionMemoryCache, Resumption};
 use weir_fixtures::certificates::rustls::crypto::aws_lc_rs::{cipher_suite, default_provider};
-use weir_fixtures::certificates::{Authority, rustls};
+use weir_fixtures::certificates::{Ca, rustls};
 use weir_fixtures::simulated::for_seeds;
 use weir_tls::{Certificate, CertificateOrigin, CertificateSet, CertificateSource, TlsFiles};
 
@@ -25,13 +25,13 @@ fn delayed(micros: u64) -> UdpRule {
     }
 }
 
-/// Returns a certificate of this authority with a number of further names.
-pub(super) fn files_with(authority: &Authority, names: usize) -> TlsFiles {
+/// Returns a certificate of this CA with a number of further names.
+pub(super) fn files_with(ca: &Ca, names: usize) -> TlsFiles {
     let more: Vec<String> = (0..names)
         .map(|at| format!("host-{at}.example.org"))
         .collect();
     let names: Vec<&str> = more.iter().map(|it| &**it).chain(["a.test"]).collect();
-    let issued = authority.issue(&names);
+    let issued = ca.issue(&names);
     let read = Certificate::from_pem(issued.certificate.as_bytes(), issued.key.as_bytes());
     TlsFiles {
         certificates: CertificateSet::new(vec![CertificateSource {
@@ -46,8 +46,8 @@ pub(super) fn files_with(authority: &Authority, names: usize) -> TlsFiles {
     }
 }
 
-fn use_certificate(world: &mut World, authority: &Authority, names: usize) {
-    world.tls.get_or_insert_default().files = Arc::new(files_with(authority, names));
+fn use_certificate(world: &mut World, ca: &Ca, names: usize) {
+    world.tls.get_or_insert_default().files = Arc::new(files_with(ca, names));
     world.publish(&load(&site(1, HTTP3, "")));
     world.run_for(millis(1));
 }
@@ -77,15 +77,15 @@ fn transfer_with_ecn_survives_a_socket_that_is_often_full() {
 
 #[test]
 fn chacha20_is_used_if_the_client_prefers_it() {
-    let (authority, mut world) = (Authority::new(), world());
-    use_certificate(&mut world, &authority, 0);
+    let (ca, mut world) = (Ca::new(), world());
+    use_certificate(&mut world, &ca, 0);
     let mut provider = default_provider();
     provider.cipher_suites = vec![
         cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
         // Every client needs it for its first packets.
         cipher_suite::TLS13_AES_128_GCM_SHA256,
     ];
-    let tls = authority.clients_over(provider, &[&rustls::version::TLS13]);
+    let tls = ca.clients_over(provider, &[&rustls::version::TLS13]);
     QuicCaller::connect_with(&mut world, client_config(tls).unwrap()).download(&mut world, 50_000);
     let conns = &world.worker().data_plane.cx.conns;
     let suite = conns.keys().find_map(|key| conns.tls_suite(key));
@@ -107,9 +107,9 @@ fn multiplexing_and_http3_serve_more_requests_than_there_are_streams() {
 
 #[test]
 fn resumption_needs_no_certificate_and_permits_no_early_data() {
-    let (authority, mut world) = (Authority::new(), world());
-    use_certificate(&mut world, &authority, 300);
-    let mut tls = authority.clients();
+    let (ca, mut world) = (Ca::new(), world());
+    use_certificate(&mut world, &ca, 300);
+    let mut tls = ca.clients();
     tls.resumption = Resumption::store(Arc::new(ClientSessionMemoryCache::new(64)));
     tls.enable_early_data = true;
     let config = client_config(tls).unwrap();
@@ -128,7 +128,7 @@ fn resumption_needs_no_certificate_and_permits_no_early_data() {
 #[test]
 fn amplificationlimit_holds_for_a_long_certificate() {
     let mut world = world();
-    use_certificate(&mut world, &Authority::new(), 500);
+    use_certificate(&mut world, &Ca::new(), 500);
     let mut silent = RawClient::new(1);
     silent.send_hello();
     let (_, at) = silent.join(&world);

@@ -124,7 +124,7 @@ fn renamed_listener_keeps_its_socket_and_its_connections() {
 }
 
 #[test]
-fn drain_finishes_handshakes_and_responses_and_refuses_new_clients() {
+fn drain_finishes_handshakes_and_responses_and_rejects_new_clients() {
     let mut world = world();
     world.network().udp.rule.delay = 400_000;
     let caller = QuicCaller::dial(&mut world, settings(), "a.test");

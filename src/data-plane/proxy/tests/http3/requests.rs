@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use weir_fixtures::certificates::Authority;
+use weir_fixtures::certificates::Ca;
 use weir_http::h3::Http3Code;
 use weir_http::h3::client::{data_frame, headers_frame};
-use weir_tls::Authorities;
+use weir_tls::CaBundle;
 
 use super::interop::files_with;
 use super::*;
@@ -154,10 +154,10 @@ fn alt_svc_is_added_as_configured_in_place_of_that_of_the_backend() {
 
 #[test]
 fn site_with_client_auth_gets_its_own_handshake() {
-    let (authority, mut world) = (Authority::new(), world());
-    let mut files = files_with(&authority, 0);
-    let trusted = Authorities::from_pem(authority.pem.as_bytes()).unwrap();
-    files.authorities.insert(Some("/ca.pem".into()), trusted);
+    let (ca, mut world) = (Ca::new(), world());
+    let mut files = files_with(&ca, 0);
+    let trusted = CaBundle::from_pem(ca.pem.as_bytes()).unwrap();
+    files.ca_bundles.insert(Some("/ca.pem".into()), trusted);
     world.tls = Some(weir_tls::SharedTls {
         files: Arc::new(files),
         ..SITE.0.clone()
@@ -166,11 +166,11 @@ fn site_with_client_auth_gets_its_own_handshake() {
         "[[site]]\nhosts = \"a.test\"\ngroup = \"app\"\ntls.client_auth.ca_file = \"/ca.pem\"";
     world.publish(&load(&site(1, &format!("{HTTP3}\n{own}"), "")));
     world.run_for(millis(1));
-    let anonymous = client_config(authority.clients()).unwrap();
+    let anonymous = client_config(ca.clients()).unwrap();
     let stranger = QuicCaller::dial(&mut world, anonymous, "a.test");
     // The alert certificate_required.
     assert_eq!(stranger.closing_code(&mut world), 0x100 + 116);
-    let tls = authority.clients_with(&authority.issue(&["member"]));
+    let tls = ca.clients_with(&ca.issue(&["member"]));
     let caller = QuicCaller::connect_with(&mut world, client_config(tls).unwrap());
     assert_eq!(caller.get(&mut world, "/").status(), Some(200));
     let backend = world.backends.values().next().unwrap().clone();

@@ -1,24 +1,24 @@
 //! Why TLS has failed.
 
 use rustix::io::Errno;
-use weir_tls::{PeerMistake, TlsError};
+use weir_tls::{PeerError, TlsError};
 
 /// The error numbers that represent TLS errors caused by backends. The kernel returns none of them
 /// for sockets.
-const ERRORS: [(PeerMistake, Errno); 7] = [
-    (PeerMistake::CertificateExpired, Errno::KEYEXPIRED),
-    (PeerMistake::CertificateName, Errno::NOKEY),
-    (PeerMistake::CertificateOfAuthority, Errno::KEYREVOKED),
-    (PeerMistake::CertificateUntrusted, Errno::KEYREJECTED),
-    (PeerMistake::CertificateVersion, Errno::NOPKG),
-    (PeerMistake::NotTls, Errno::BADMSG),
-    (PeerMistake::NothingInCommon, Errno::NOTUNIQ),
+const ERRORS: [(PeerError, Errno); 7] = [
+    (PeerError::CertificateExpired, Errno::KEYEXPIRED),
+    (PeerError::CertificateName, Errno::NOKEY),
+    (PeerError::CaCertificate, Errno::KEYREVOKED),
+    (PeerError::CertificateUntrusted, Errno::KEYREJECTED),
+    (PeerError::CertificateVersion, Errno::NOPKG),
+    (PeerError::NotTls, Errno::BADMSG),
+    (PeerError::NothingInCommon, Errno::NOTUNIQ),
 ];
 
 /// Returns the backend's TLS error that an error number represents.
-pub(crate) fn peer_mistake(error: Errno) -> Option<PeerMistake> {
+pub(crate) fn peer_error(error: Errno) -> Option<PeerError> {
     let found = ERRORS.iter().find(|(_, of)| *of == error);
-    found.map(|(mistake, _)| *mistake)
+    found.map(|(problem, _)| *problem)
 }
 
 pub(crate) struct TlsFailure {
@@ -29,8 +29,8 @@ pub(crate) struct TlsFailure {
 
 impl TlsFailure {
     pub(super) fn new(error: &TlsError, server_name: Option<&str>) -> TlsFailure {
-        let mistake = error.peer_mistake();
-        let found = ERRORS.iter().find(|(of, _)| Some(*of) == mistake);
+        let problem = error.peer_error();
+        let found = ERRORS.iter().find(|(of, _)| Some(*of) == problem);
         TlsFailure {
             error: found.map_or(Errno::PROTO, |(_, of)| *of),
             reason: error.client_problem(),

@@ -33,7 +33,7 @@ use super::pooling::ConnectionNeeds;
 use super::role::Role;
 use super::send_queue::SendQueue;
 use super::walk::ConnectionWalk;
-pub(crate) use failure::{TlsFailure, peer_mistake};
+pub(crate) use failure::{TlsFailure, peer_error};
 
 /// A socket with the state of its TLS.
 pub(crate) struct TlsSocket {

@@ -127,8 +127,8 @@ impl Causes {
             gone.extend(group.backends.iter().map(|backend| (backend.slot, window)));
         }
         let mut has_new = false;
-        let present = changes.filter_map(|change| change.after);
-        for backend in present.flat_map(|group| &group.backends) {
+        let current = changes.filter_map(|change| change.after);
+        for backend in current.flat_map(|group| &group.backends) {
             gone.remove(&backend.slot);
             self.removed.remove(&backend.slot);
             let known = self.drained.remove(&backend.slot);
@@ -147,8 +147,8 @@ impl Causes {
 
     fn follow_groups(&mut self, before: Option<&Table>, table: &Table) -> bool {
         let changes = table.changed_groups_and_subsets(before);
-        let former = changes.clone().filter_map(|change| change.before);
-        let mut known: BTreeMap<_, _> = former
+        let previous = changes.clone().filter_map(|change| change.before);
+        let mut known: BTreeMap<_, _> = previous
             .filter_map(|group| self.rebalancers.remove_entry(&group.slot))
             .collect();
         if self.drain.is_some() {
@@ -178,9 +178,9 @@ impl Causes {
             return false;
         }
         self.owners = KeyOwners::new(table);
-        let former = before.map_or(&[][..], |before| &before.shards);
-        let is_same = former.len() == table.shards.len()
-            && former
+        let previous = before.map_or(&[][..], |before| &before.shards);
+        let is_same = previous.len() == table.shards.len()
+            && previous
                 .iter()
                 .zip(&table.shards)
                 .all(|(one, other)| Arc::ptr_eq(one, other));
@@ -291,7 +291,7 @@ impl Causes {
         if is_overdue && !is_ending && !plane.is_long(key) {
             return Some((0, ClosingAction::Abort { is_reported }));
         }
-        self.of_session(&LongSession::for_connection(plane, key)?, key, now)
+        self.for_session(&LongSession::for_connection(plane, key)?, key, now)
     }
 
     /// The clients of a removed listener go without delay: they cannot come back to it, and their
@@ -317,7 +317,7 @@ impl Causes {
     }
 
     /// Returns the earliest of the times that the causes give to a session.
-    fn of_session(
+    fn for_session(
         &mut self,
         session: &LongSession<'_>,
         key: Key,

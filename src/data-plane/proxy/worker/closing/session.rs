@@ -28,15 +28,17 @@ impl<'p> LongSession<'p> {
     ) -> Option<LongSession<'p>> {
         let now = plane.cx.conns.clock.now.micros;
         match plane.cx.conns.find_role(key)? {
-            Role::Client(client) => Self::of_exchange(plane.http.exchange(client.exchange?)?, now),
+            Role::Client(client) => {
+                Self::from_exchange(plane.http.exchange(client.exchange?)?, now)
+            }
             Role::Relay(side) if side.is_client => {
-                Self::of_relay(plane.relays.find(side.relay)?, side.relay, now)
+                Self::from_relay(plane.relays.find(side.relay)?, side.relay, now)
             }
             _ => None,
         }
     }
 
-    fn of_relay(relay: &'p Relay, id: RelayId, now: u64) -> Option<LongSession<'p>> {
+    fn from_relay(relay: &'p Relay, id: RelayId, now: u64) -> Option<LongSession<'p>> {
         let started = relay.started_micros;
         (!relay.is_ending()).then(|| LongSession {
             placement: &relay.placement,
@@ -52,7 +54,7 @@ impl<'p> LongSession<'p> {
         })
     }
 
-    fn of_exchange(exchange: &'p Exchange, now: u64) -> Option<LongSession<'p>> {
+    fn from_exchange(exchange: &'p Exchange, now: u64) -> Option<LongSession<'p>> {
         if exchange.is_ending() || exchange.is_detached() {
             return None;
         }

@@ -15,7 +15,7 @@ use crate::context::WorkerContext;
 use crate::exchange::{Exchange, Phase, RequestLabel};
 use crate::http::client::{Client, ClientState};
 use crate::http::dispatch::mirror::NO_LISTENER;
-use crate::journal::refusals::{client_text, lossy};
+use crate::journal::rejections::{client_text, lossy};
 use crate::journal::shard_keys::count_one;
 use crate::tcp::{Origin, Relay};
 use crate::transport::Role;
@@ -181,7 +181,7 @@ impl<'p, D: Driver> Activity<'p, D> {
     }
 
     pub(super) fn matches(&self, filter: &RequestFilter) -> bool {
-        let [_, host, target] = self.label.texts();
+        let [_, host, target] = self.label.strings();
         filter.id.is_none_or(|id| id == self.id())
             && filter.phase.is_none_or(|phase| Some(phase) == self.phase)
             && self.age_micros >= filter.age_min_micros
@@ -236,7 +236,7 @@ impl<'p, D: Driver> Activity<'p, D> {
     }
 
     pub(super) fn to_row(&self) -> Option<RequestInProgress> {
-        let [method, host, target] = self.label.texts();
+        let [method, host, target] = self.label.strings();
         Some(RequestInProgress {
             id: self.id().to_string(),
             age_ms: self.age_micros / 1000,

@@ -9,22 +9,22 @@ fn with_figures() -> LogNames {
         assert_eq!((listener, backend.is_some()), (ListenerSlot(0), true));
         InFlight {
             connections: 9,
-            of_listener: 8,
-            of_group: 7,
-            of_backend: 6,
+            for_listener: 8,
+            for_group: 7,
+            for_backend: 6,
             waiting: 5,
         }
     }))
 }
 
-fn httplog(names: &LogNames, record: &AccessRecord, texts: &RecordTexts<'_>) -> String {
-    line_of(names, LineFormat::Httplog, record, texts)
+fn httplog(names: &LogNames, record: &AccessRecord, strings: &RecordStrings<'_>) -> String {
+    line_of(names, LineFormat::Httplog, record, strings)
 }
 
 #[test]
 fn httplog_lines_equal_those_of_haproxy() {
     assert_eq!(
-        httplog(&with_figures(), &record(), &TEXTS),
+        httplog(&with_figures(), &record(), &STRINGS),
         "192.0.2.7:4711 [28/Jul/2025:10:53:20.111] web app/10.0.0.2:80 1/2/3/8/12 200 1234 - - \
          ---- 9/8/7/6/+1 0/5 \"GET /a?b=c HTTP/1.1\"\n"
     );
@@ -38,7 +38,7 @@ fn httplog_lines_equal_those_of_haproxy() {
         ..record()
     };
     assert_eq!(
-        httplog(&names(), &bad, &TEXTS),
+        httplog(&names(), &bad, &STRINGS),
         "192.0.2.7:4711 [28/Jul/2025:10:53:20.111] web web/<NOSRV> -1/-1/-1/-1/12 400 1234 - - \
          PR-- 0/0/0/0/0 0/0 \"<BADREQ>\"\n"
     );
@@ -47,12 +47,12 @@ fn httplog_lines_equal_those_of_haproxy() {
         fault: Some(Fault::TlsFailed),
         ..bad
     };
-    let texts = RecordTexts {
-        refusal: b"no common version of TLS",
-        ..RecordTexts::default()
+    let strings = RecordStrings {
+        rejection: b"no common version of TLS",
+        ..RecordStrings::default()
     };
     assert_eq!(
-        httplog(&names(), &handshake, &texts),
+        httplog(&names(), &handshake, &strings),
         "192.0.2.7:4711 [28/Jul/2025:10:53:20.111] web/1: SSL handshake failure (no common version \
          of TLS)\n"
     );
@@ -64,7 +64,7 @@ fn httplog_lines_equal_those_of_haproxy() {
         ..record()
     };
     assert_eq!(
-        httplog(&names(), &relayed, &RecordTexts::default()),
+        httplog(&names(), &relayed, &RecordStrings::default()),
         "192.0.2.7:4711 [28/Jul/2025:10:53:20.111] web app/10.0.0.2:80 2/3/12 1234 CD \
          0/0/0/0/0 0/0\n"
     );
@@ -99,9 +99,14 @@ fn termination_state_shows_side_phase_and_cookie() {
         (Reached::Queue, Some(Fault::GroupFull), none, "sQ--"),
         (Reached::Queue, Some(Fault::ClientAborted), none, "CQ--"),
         (Reached::Connect, Some(Fault::ConnectTimeout), none, "sC--"),
-        (Reached::Answer, Some(Fault::UpstreamTimeout), none, "sH--"),
         (
-            Reached::Answer,
+            Reached::Response,
+            Some(Fault::UpstreamTimeout),
+            none,
+            "sH--",
+        ),
+        (
+            Reached::Response,
             Some(Fault::UpstreamBadResponse),
             none,
             "PH--",

@@ -23,22 +23,22 @@ pub(super) struct Family {
 pub(super) fn read(page: &str) -> BTreeMap<String, Family> {
     assert!(page.ends_with('\n'));
     let mut families = BTreeMap::<String, Family>::new();
-    let mut present = (String::new(), HashSet::new());
+    let mut current = (String::new(), HashSet::new());
     for line in page.split_terminator('\n') {
         match line.strip_prefix("# ") {
-            Some(descriptor) => describe(descriptor, &mut families, &mut present),
+            Some(descriptor) => describe(descriptor, &mut families, &mut current),
             None => {
                 let mut cursor = Cursor(line);
                 let sample = cursor.sample();
                 assert!(cursor.0.is_empty(), "{:?} follows: {line}", cursor.0);
-                let family = families.get_mut(&present.0).expect("a family comes first");
+                let family = families.get_mut(&current.0).expect("a family comes first");
                 assert!(!family.kind.is_empty(), "TYPE comes before samples: {line}");
                 assert!(
                     suffixes(&family.kind)
                         .iter()
-                        .any(|suffix| sample.name == format!("{}{suffix}", present.0)),
+                        .any(|suffix| sample.name == format!("{}{suffix}", current.0)),
                     "{line} is in family {}",
-                    present.0
+                    current.0
                 );
                 family.samples.push(sample);
             }
@@ -56,17 +56,17 @@ pub(super) fn read(page: &str) -> BTreeMap<String, Family> {
 fn describe(
     descriptor: &str,
     families: &mut BTreeMap<String, Family>,
-    present: &mut (String, HashSet<String>),
+    current: &mut (String, HashSet<String>),
 ) {
     let (word, rest) = descriptor.split_once(' ').expect("a descriptor");
     let (name, text) = rest.split_once(' ').expect("a name and its text");
     assert!(is_name(name), "{descriptor}");
-    if present.0 != name {
-        *present = (name.to_owned(), HashSet::new());
+    if current.0 != name {
+        *current = (name.to_owned(), HashSet::new());
         let fresh = families.insert(name.to_owned(), Family::default());
         assert!(fresh.is_none(), "family {name} comes twice");
     }
-    assert!(present.1.insert(word.to_owned()), "repeated: {descriptor}");
+    assert!(current.1.insert(word.to_owned()), "repeated: {descriptor}");
     let family = families.get_mut(name).expect("just seen");
     assert!(
         family.samples.is_empty(),

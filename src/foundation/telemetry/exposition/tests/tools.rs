@@ -185,7 +185,7 @@ fn each_metric_is_used_or_left_out_for_a_reason() {
     assert_eq!(left_out().find(|name| !seen.contains(**name)), None);
 }
 
-/// Returns the label matchers in a text: metric name, label and value.
+/// Returns the label matchers in a string: metric name, label and value.
 fn matchers_of(text: &str) -> Vec<(&str, &str, &str)> {
     let mut matchers = Vec::new();
     for part in text.split("weir_").skip(1) {

@@ -100,7 +100,7 @@ fn assert_nothing_reaches_a_backend(id: &str, server: &Driven) {
     for (text, _) in server.seen.messages.values() {
         let mut storage = FieldStorage::new();
         match parse_request(text, &HeadLimits::default(), &mut storage) {
-            Err(NoHead::Refused(_)) => {}
+            Err(NoHead::Rejected(_)) => {}
             Err(NoHead::Partial) => assert!(!server.seen.resets.is_empty(), "{id} waits"),
             Ok(head) => panic!("{id} passes: {head:?}"),
         }

@@ -17,7 +17,7 @@ const LIMITS: Overload = Overload {
     reject_at: Some(95),
     hysteresis: 5,
     idle_min: Duration::from_secs(1),
-    reject_with: RefuseWith::Unavailable,
+    reject_with: RejectWith::Unavailable,
 };
 
 fn connections(count: u64) -> ResourceReading {
@@ -52,7 +52,7 @@ fn actions_begin_one_after_the_other() {
     assert_eq!(actions(&after(&[900])), ["disable_keepalive", "close_idle"]);
     assert_eq!(actions(&after(&[950])).len(), 3);
     assert_eq!(after(&[949]).admission(), Admission::Admitted);
-    assert_eq!(after(&[950]).admission(), Admission::Answered);
+    assert_eq!(after(&[950]).admission(), Admission::Responded);
     assert_eq!(after(&[975]).admission(), Admission::Reset);
 }
 
@@ -130,7 +130,7 @@ fn an_action_without_a_threshold_never_happens() {
 fn new_limits_hold_from_the_next_judgement() {
     let mut overload = after(&[950]);
     let limits = Overload {
-        reject_with: RefuseWith::Reset,
+        reject_with: RejectWith::Reset,
         ..LIMITS
     };
     overload.judge(&limits, &connections(950).pressures(&limits));
@@ -147,7 +147,7 @@ fn new_limits_hold_from_the_next_judgement() {
 fn room_and_excess_are_counted_by_what_is_scarcer() {
     assert_eq!(connections(900).room(&LIMITS, Admission::Admitted), 50);
     assert_eq!(connections(951).room(&LIMITS, Admission::Admitted), 0);
-    assert_eq!(connections(951).room(&LIMITS, Admission::Answered), 24);
+    assert_eq!(connections(951).room(&LIMITS, Admission::Responded), 24);
     assert_eq!(connections(951).room(&LIMITS, Admission::Reset), u64::MAX);
     assert_eq!(connections(900).excess(&LIMITS), Excess::Connections(50));
     assert_eq!(connections(850).excess(&LIMITS), Excess::Nothing);

@@ -120,7 +120,7 @@ impl AttemptGuard {
             status,
             reason: self.reason,
         };
-        group.answered(self.backend, worker, &mut self.progress, sample, now_micros);
+        group.responded(self.backend, worker, &mut self.progress, sample, now_micros);
         if unlikely(status == 101) {
             group.ended(self.backend, worker, &mut self.progress);
         }
@@ -131,7 +131,7 @@ impl AttemptGuard {
             {
                 claim.stop_counting();
             }
-            self.leave_auto_limit(group, worker, AttemptEnd::Answered { micros, status });
+            self.leave_auto_limit(group, worker, AttemptEnd::Responded { micros, status });
         }
     }
 

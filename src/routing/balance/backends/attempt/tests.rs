@@ -114,7 +114,7 @@ impl Case {
         self.attempts = Attempts::default();
     }
 
-    fn refusal(&mut self) -> Option<Fault> {
+    fn rejection(&mut self) -> Option<Fault> {
         self.next().err()
     }
 
@@ -231,17 +231,17 @@ fn new_connection_takes_permits_of_backend_and_group() {
     let mut case = Case::with(1, |_, backend| backend.connections_max = Some(9));
     case.limits().connections_max = Some(1);
     let attempt = case.send();
-    let of_group = |case: &Case| case.group.breaker.gate.taken(Limited::Connections);
-    assert_eq!(of_group(&case), 1);
+    let for_group = |case: &Case| case.group.breaker.gate.taken(Limited::Connections);
+    assert_eq!(for_group(&case), 1);
     case.begin();
-    assert_eq!(case.refusal(), Some(Fault::GroupFull));
+    assert_eq!(case.rejection(), Some(Fault::GroupFull));
     assert_eq!(
         case.taken(attempt.backend, Limited::Connections),
         1,
         "the permit of the backend is returned if the group refuses"
     );
     drop(attempt);
-    assert_eq!(of_group(&case), 0);
+    assert_eq!(for_group(&case), 0);
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn full_group_is_reported_as_full() {
     let mut surprised = Case::new(2);
     (0..2).for_each(|backend| surprise(&mut surprised.group, backend, 0));
     for mut case in [known, surprised] {
-        assert_eq!(case.refusal(), Some(Fault::GroupFull));
+        assert_eq!(case.rejection(), Some(Fault::GroupFull));
         assert_eq!(case.attempts.tried(), 0);
     }
 }
@@ -280,7 +280,7 @@ fn full_group_is_reported_as_full() {
 fn group_without_available_backend_is_reported_as_such() {
     let mut case = Case::new(2);
     (0..2).for_each(|backend| case.eject(backend, 0));
-    assert_eq!(case.refusal(), Some(Fault::NoBackend));
+    assert_eq!(case.rejection(), Some(Fault::NoBackend));
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn dropped_attempt_returns_its_request_permit() {
     let mut case = Case::with(1, one_request);
     let attempt = case.send();
     case.begin();
-    assert_eq!(case.refusal(), Some(Fault::GroupFull));
+    assert_eq!(case.rejection(), Some(Fault::GroupFull));
     drop(attempt);
     assert!(case.next().is_ok());
 }
@@ -297,7 +297,7 @@ fn dropped_attempt_returns_its_request_permit() {
 fn request_permit_is_returned_if_no_connection_is_permitted() {
     let mut case = Case::with(1, one_request);
     case.limits().connections_max = Some(0);
-    assert_eq!(case.refusal(), Some(Fault::GroupFull));
+    assert_eq!(case.rejection(), Some(Fault::GroupFull));
     assert_eq!(case.taken(BackendIndex(0), Limited::Requests), 0);
 }
 
@@ -306,7 +306,7 @@ fn half_open_permit_is_returned_if_the_backend_is_full() {
     let mut case = Case::new(1);
     surprise(&mut case.group, 0, 0);
     case.eject(0, 1);
-    assert_eq!(case.refusal(), Some(Fault::GroupFull));
+    assert_eq!(case.rejection(), Some(Fault::GroupFull));
     assert!(case.group.backends[0].standing.has_half_open_permits());
 }
 
@@ -319,7 +319,7 @@ fn half_open_backend_gets_as_many_probes_as_permitted() {
         assert_eq!(probe.reason, SelectionReason::HalfOpenProbe);
         assert!(probe.permits.probe.is_some());
     }
-    assert_eq!(case.refusal(), Some(Fault::NoBackend));
+    assert_eq!(case.rejection(), Some(Fault::NoBackend));
     drop(probes);
     assert!(case.next().is_ok(), "probes without a result come back");
 }
@@ -327,7 +327,7 @@ fn half_open_backend_gets_as_many_probes_as_permitted() {
 #[test]
 fn probe_that_passes_or_fails_for_several_clients_is_spent_and_reported() {
     // Each probe, with its client and what is reported.
-    let [well, failed] = [ExchangeResult::Answered, ExchangeResult::ServerFailed];
+    let [well, failed] = [ExchangeResult::Responded, ExchangeResult::ServerFailed];
     let of_many = [
         (failed, 1, None),
         (failed, 2, None),
@@ -391,7 +391,7 @@ fn open_breaker_rejects_before_a_backend_is_chosen() {
     opens_on_errors(case.limits());
     case.group.standing.set_breaker(BreakerState::Open, 0);
     let before = case.local.picks;
-    assert_eq!(case.refusal(), Some(Fault::BreakerOpen));
+    assert_eq!(case.rejection(), Some(Fault::BreakerOpen));
     assert_eq!(case.local.picks, before);
 }
 
@@ -401,7 +401,7 @@ fn request_limit_of_the_group_rejects_and_is_free_after_the_request() {
     case.limits().requests_max = Some(1);
     case.send();
     let first = std::mem::take(&mut case.attempts);
-    assert_eq!(case.refusal(), Some(Fault::BreakerOverflow));
+    assert_eq!(case.rejection(), Some(Fault::BreakerOverflow));
     drop(first);
     assert!(case.next().is_ok());
 }
@@ -418,7 +418,7 @@ fn waiting_request_holds_no_permit_of_the_group_and_counts_once_for_the_budget()
     let _attempts = std::mem::take(&mut case.attempts);
     let taken = |case: &Case| case.group.breaker.gate.taken(Limited::Requests);
     for _ in 0..3 {
-        assert_eq!(case.refusal(), Some(Fault::GroupFull));
+        assert_eq!(case.rejection(), Some(Fault::GroupFull));
         case.attempts.wait();
         assert_eq!(taken(&case), 1);
     }
@@ -442,7 +442,7 @@ fn retries_go_to_other_backends_until_their_number_is_reached() {
     backends.sort_unstable();
     backends.dedup();
     assert_eq!(backends.len(), 3);
-    assert_eq!(case.refusal(), Some(Fault::ConnectFailed));
+    assert_eq!(case.rejection(), Some(Fault::ConnectFailed));
     assert_eq!((case.attempts.retries(), case.attempts.tried()), (2, 3));
 }
 
@@ -451,7 +451,7 @@ fn exhausted_retries_are_noticed_before_any_permit_is_taken() {
     let mut case = Case::new(2);
     case.group.retries_max = 0;
     case.send_in_vain();
-    assert_eq!(case.refusal(), Some(Fault::ConnectFailed));
+    assert_eq!(case.rejection(), Some(Fault::ConnectFailed));
     assert_eq!(case.sum(|stats| stats.retries_rejected.read()), 0);
 }
 
@@ -460,7 +460,7 @@ fn retry_without_another_backend_reports_the_last_failure_and_is_not_counted() {
     let mut case = Case::new(1);
     let backend = case.send().backend;
     case.attempts.failed(backend, Fault::ConnectTimeout);
-    assert_eq!(case.refusal(), Some(Fault::ConnectTimeout));
+    assert_eq!(case.rejection(), Some(Fault::ConnectTimeout));
     assert_eq!((case.retries(), case.attempts.retries()), (0, 0));
 }
 
@@ -473,7 +473,7 @@ fn retry_while_the_others_are_full_may_wait_for_them() {
     let running = case.send();
     case.begin();
     assert_eq!(case.send_in_vain(), BackendIndex(0));
-    assert_eq!(case.refusal(), Some(Fault::GroupFull));
+    assert_eq!(case.rejection(), Some(Fault::GroupFull));
     case.attempts.wait();
     drop(running);
     assert_eq!(case.send().backend, BackendIndex(1));
@@ -503,7 +503,7 @@ fn retry_is_charged_once_when_it_is_sent() {
     case.send();
     case.begin();
     case.send_in_vain();
-    assert_eq!(case.refusal(), Some(Fault::ConnectFailed));
+    assert_eq!(case.rejection(), Some(Fault::ConnectFailed));
     assert_eq!(case.sum(|stats| stats.retries_rejected.read()), 1);
 }
 
@@ -513,7 +513,7 @@ fn retry_without_budget_returns_its_permits() {
     case.group.retry_allowance.floor = 0;
     case.limits().retries_max = Some(1);
     case.send_in_vain();
-    assert_eq!(case.refusal(), Some(Fault::ConnectFailed));
+    assert_eq!(case.rejection(), Some(Fault::ConnectFailed));
     let free = |backend| case.taken(BackendIndex(backend), Limited::Requests) == 0;
     assert!(free(0) && free(1));
     let gate = &case.group.breaker.gate;
@@ -529,7 +529,7 @@ fn retry_limit_of_the_group_holds_until_the_retried_request_ends() {
     case.send();
     let retried = std::mem::take(&mut case.attempts);
     case.send_in_vain();
-    assert_eq!(case.refusal(), Some(Fault::ConnectFailed));
+    assert_eq!(case.rejection(), Some(Fault::ConnectFailed));
     assert_eq!(case.group.breaker.overflows.read(Overflow::Retries), 1);
     drop(retried);
     assert!(case.next().is_ok());
@@ -566,7 +566,7 @@ fn lack_of_a_resource_is_reported_when_no_backend_is_left() {
         let attempt = case.next().expect("a backend");
         case.attempts.skip(attempt.backend);
     }
-    assert_eq!(case.refusal(), Some(Fault::Overload));
+    assert_eq!(case.rejection(), Some(Fault::Overload));
 }
 
 #[test]

@@ -33,7 +33,7 @@ pub struct FailureRun {
 pub(super) struct Account {
     pub(super) server: AtomicU32,
     pub(super) gateway: AtomicU32,
-    pub(super) unanswered: AtomicU32,
+    pub(super) no_response: AtomicU32,
     pub(super) connect: AtomicU32,
     pub(super) broken: AtomicU32,
     /// The clients of the current runs: of requests that failed, and of responses that broke off.
@@ -72,18 +72,18 @@ impl Account {
                 let length = more(&self.broken);
                 let seen = count_in_run(&self.broken_for, client, length, limits.few_clients);
                 let weight = length.min(seen);
-                let cause = trips(weight, limits.broken).then_some(EjectionCause::BrokenAnswers);
+                let cause = trips(weight, limits.broken).then_some(EjectionCause::BrokenResponses);
                 (length, weight, cause)
             }
             _ => {
-                let is_unanswered = outcome == ExchangeResult::NoAnswer;
-                let unanswered = continue_run(&self.unanswered, is_unanswered);
+                let has_no_response = outcome == ExchangeResult::NoResponse;
+                let no_response = continue_run(&self.no_response, has_no_response);
                 let is_gateway = outcome != ExchangeResult::ServerFailed;
                 let gateway = continue_run(&self.gateway, is_gateway);
                 let length = more(&self.server);
                 let seen = count_in_run(&self.failed_for, client, length, limits.few_clients);
-                let cause = if trips(unanswered.min(seen), limits.server) {
-                    Some(EjectionCause::NoAnswers)
+                let cause = if trips(no_response.min(seen), limits.server) {
+                    Some(EjectionCause::NoResponses)
                 } else if trips(gateway.min(seen), limits.gateway) {
                     Some(EjectionCause::GatewayFailures)
                 } else {
@@ -125,8 +125,8 @@ impl Account {
     }
 
     /// Returns the number of consecutive requests without a response that count.
-    pub(super) fn unanswered_weight(&self, few: usize) -> u32 {
-        let length = self.unanswered.load(Relaxed);
+    pub(super) fn no_response_weight(&self, few: usize) -> u32 {
+        let length = self.no_response.load(Relaxed);
         length.min(self.failed_for.without(few))
     }
 
@@ -136,8 +136,11 @@ impl Account {
     }
 
     pub(super) fn forget_rows(&self) {
-        let of_answers = [&self.server, &self.gateway, &self.unanswered];
-        for count in of_answers.into_iter().chain([&self.connect, &self.broken]) {
+        let response_runs = [&self.server, &self.gateway, &self.no_response];
+        for count in response_runs
+            .into_iter()
+            .chain([&self.connect, &self.broken])
+        {
             count.store(0, Relaxed);
         }
     }

@@ -65,7 +65,7 @@ pub struct Results {
     /// Failures of any kind.
     pub failed: u32,
     /// Failures without any response.
-    pub unanswered: u32,
+    pub no_response: u32,
 }
 
 impl Results {
@@ -75,7 +75,7 @@ impl Results {
         Results {
             well: growth(self.well, before.well),
             failed: growth(self.failed, before.failed),
-            unanswered: growth(self.unanswered, before.unanswered),
+            no_response: growth(self.no_response, before.no_response),
         }
     }
 }
@@ -104,14 +104,14 @@ impl SharedResults {
         Results {
             well: self.0[0].load(Relaxed),
             failed: self.0[1].load(Relaxed),
-            unanswered: self.0[2].load(Relaxed),
+            no_response: self.0[2].load(Relaxed),
         }
     }
 
     pub(super) fn set(&self, results: Results) {
         self.0[0].store(results.well, Relaxed);
         self.0[1].store(results.failed, Relaxed);
-        self.0[2].store(results.unanswered, Relaxed);
+        self.0[2].store(results.no_response, Relaxed);
     }
 }
 
@@ -140,13 +140,13 @@ impl GroupStanding {
         let Some(PaddedCount(shared)) = self.0.results.get(worker.index()) else {
             return;
         };
-        let [well, failed, unanswered] = &shared.0;
+        let [well, failed, no_response] = &shared.0;
         match outcome {
-            ExchangeResult::Answered | ExchangeResult::Connected => return add(well, 1),
+            ExchangeResult::Responded | ExchangeResult::Connected => return add(well, 1),
             ExchangeResult::Whole => return,
             // The response was counted as a success when its head arrived.
             ExchangeResult::BrokeOff => add(well, u32::MAX),
-            ExchangeResult::ConnectFailed | ExchangeResult::NoAnswer => add(unanswered, 1),
+            ExchangeResult::ConnectFailed | ExchangeResult::NoResponse => add(no_response, 1),
             ExchangeResult::GatewayFailed | ExchangeResult::ServerFailed => {}
         }
         add(failed, 1);
@@ -163,7 +163,7 @@ impl GroupStanding {
         all.fold(Results::default(), |sum, one| Results {
             well: sum.well.wrapping_add(one.well),
             failed: sum.failed.wrapping_add(one.failed),
-            unanswered: sum.unanswered.wrapping_add(one.unanswered),
+            no_response: sum.no_response.wrapping_add(one.no_response),
         })
     }
 

@@ -222,7 +222,7 @@ impl AvailabilityBits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExchangeResult {
     /// A response that does not count as a failure.
-    Answered,
+    Responded,
     /// The response broke off or became invalid after its head.
     BrokeOff,
     /// The connection could not be established.
@@ -232,7 +232,7 @@ pub enum ExchangeResult {
     /// The response had status 502, 503 or 504.
     GatewayFailed,
     /// The connection broke off before a response, or no valid one arrived in time.
-    NoAnswer,
+    NoResponse,
     /// The response had another status of 500 and above.
     ServerFailed,
     /// The response is complete.
@@ -246,7 +246,7 @@ impl ExchangeResult {
     pub fn is_success(self) -> bool {
         matches!(
             self,
-            ExchangeResult::Answered | ExchangeResult::Connected | ExchangeResult::Whole
+            ExchangeResult::Responded | ExchangeResult::Connected | ExchangeResult::Whole
         )
     }
 }
@@ -257,7 +257,7 @@ impl ExchangeResult {
 pub enum EjectionCause {
     /// Too many consecutive responses broke off.
     #[strum(serialize = "consecutive_broken_responses")]
-    BrokenAnswers,
+    BrokenResponses,
     /// Too many consecutive connects failed.
     #[strum(serialize = "consecutive_connect_failures")]
     ConnectFailures,
@@ -266,7 +266,7 @@ pub enum EjectionCause {
     GatewayFailures,
     /// Too many consecutive requests without a response.
     #[strum(serialize = "consecutive_no_response")]
-    NoAnswers,
+    NoResponses,
     /// Too many consecutive requests that got a status of 500 and above, or no response.
     #[strum(serialize = "consecutive_5xx")]
     ServerFailures,
@@ -479,10 +479,10 @@ impl BackendAvailability {
     #[must_use]
     pub fn is_unresponsive(&self, limits: &ConsecutiveLimits) -> bool {
         let account = self.account();
-        let unanswered = account.unanswered_weight(limits.few_clients);
+        let no_response = account.no_response_weight(limits.few_clients);
         let rows = [
             (account.connect.load(Relaxed), limits.connect),
-            (unanswered, limits.server),
+            (no_response, limits.server),
         ];
         rows.into_iter().any(|(row, most)| most > 0 && row >= most)
     }
@@ -551,17 +551,17 @@ impl BackendAvailability {
     pub fn succeeded(&self, outcome: ExchangeResult) {
         let account = self.account();
         match outcome {
-            ExchangeResult::Answered => {
+            ExchangeResult::Responded => {
                 settle(&account.server);
                 settle(&account.gateway);
-                settle(&account.unanswered);
+                settle(&account.no_response);
             }
             ExchangeResult::Whole => settle(&account.broken),
             ExchangeResult::Connected => settle(&account.connect),
             ExchangeResult::BrokeOff
             | ExchangeResult::ConnectFailed
             | ExchangeResult::GatewayFailed
-            | ExchangeResult::NoAnswer
+            | ExchangeResult::NoResponse
             | ExchangeResult::ServerFailed => {}
         }
     }

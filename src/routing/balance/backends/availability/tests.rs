@@ -95,15 +95,15 @@ proptest! {
 
     #[test]
     fn it_trips_exactly_at_multiples_of_a_row(
-        answers in proptest::collection::vec(any::<bool>(), 0..200),
+        responses in proptest::collection::vec(any::<bool>(), 0..200),
         threshold in 1_u32..7,
     ) {
         let cell = cell();
         let thresholds = ConsecutiveLimits { server: threshold, ..ConsecutiveLimits::default() };
         let mut row = 0;
-        for good in answers {
+        for good in responses {
             let outcome = if good {
-                ExchangeResult::Answered
+                ExchangeResult::Responded
             } else {
                 ExchangeResult::ServerFailed
             };
@@ -118,11 +118,11 @@ proptest! {
 #[test]
 fn rows_of_different_kinds_are_counted_apart() {
     let cell = cell();
-    use ExchangeResult::{Answered, ConnectFailed, Connected, GatewayFailed, ServerFailed};
+    use ExchangeResult::{ConnectFailed, Connected, GatewayFailed, Responded, ServerFailed};
     assert_eq!(notes(&cell, &[ConnectFailed; 2], &FIVE), []);
     assert_eq!(notes(&cell, &[ServerFailed; 4], &FIVE), []);
     assert_eq!(
-        notes(&cell, &[Answered], &FIVE),
+        notes(&cell, &[Responded], &FIVE),
         [],
         "an answer ends one row"
     );
@@ -156,18 +156,21 @@ fn rows_of_different_kinds_are_counted_apart() {
 #[test]
 fn requests_without_a_response_are_a_row_of_their_own() {
     let cell = cell();
-    use ExchangeResult::{Answered, NoAnswer, ServerFailed};
+    use ExchangeResult::{NoResponse, Responded, ServerFailed};
     assert_eq!(notes(&cell, &[ServerFailed; 4], &FIVE), []);
     assert_eq!(
-        notes(&cell, &[NoAnswer], &FIVE),
+        notes(&cell, &[NoResponse], &FIVE),
         [EjectionCause::ServerFailures]
     );
     assert_eq!(
-        notes(&cell, &[NoAnswer; 4], &FIVE),
-        [EjectionCause::NoAnswers]
+        notes(&cell, &[NoResponse; 4], &FIVE),
+        [EjectionCause::NoResponses]
     );
     assert!(cell.is_unresponsive(&FIVE));
-    assert_eq!(notes(&cell, &[Answered, NoAnswer, NoAnswer], &FIVE), []);
+    assert_eq!(
+        notes(&cell, &[Responded, NoResponse, NoResponse], &FIVE),
+        []
+    );
     assert!(!cell.is_unresponsive(&FIVE));
 }
 
@@ -178,17 +181,17 @@ fn a_row_knows_what_its_group_had_done_when_it_began() {
     let results = |well, failed| Results {
         well,
         failed,
-        unanswered: 0,
+        no_response: 0,
     };
     for worker in workers {
-        group.count(worker, ExchangeResult::Answered);
+        group.count(worker, ExchangeResult::Responded);
         group.count(worker, ExchangeResult::ServerFailed);
     }
     let client = ClientMark::from(1);
     let fail = || cell.failed(ExchangeResult::ServerFailed, client, &FIVE, &group);
     assert_eq!([fail(), fail()], [None; 2]);
     for worker in workers {
-        group.count(worker, ExchangeResult::Answered);
+        group.count(worker, ExchangeResult::Responded);
     }
     group.count(workers[0], ExchangeResult::BrokeOff);
     assert_eq!([fail(), fail()], [None; 2]);
@@ -238,7 +241,7 @@ fn one_thread_ejects_and_half_open_permits_are_shared() {
 }
 
 #[test]
-fn a_slot_that_changes_hands_begins_anew() {
+fn a_slot_that_changes_hands_begins_again() {
     let mut standings = AvailabilityBoard::default();
     let old = standings.claim(700);
     let before = standings.clone();
@@ -266,22 +269,25 @@ fn a_slot_that_changes_hands_begins_anew() {
 }
 
 #[test]
-fn answers_that_break_off_are_a_row_of_their_own() {
+fn responses_that_break_off_are_a_row_of_their_own() {
     let cell = cell();
-    let four = [ExchangeResult::Answered, ExchangeResult::BrokeOff].repeat(4);
+    let four = [ExchangeResult::Responded, ExchangeResult::BrokeOff].repeat(4);
     assert_eq!(notes(&cell, &four, &FIVE), []);
-    let whole = [ExchangeResult::Answered, ExchangeResult::Whole];
+    let whole = [ExchangeResult::Responded, ExchangeResult::Whole];
     assert_eq!(notes(&cell, &whole, &FIVE), []);
     assert_eq!(notes(&cell, &four, &FIVE), [], "the row began anew");
-    let fifth = [ExchangeResult::Answered, ExchangeResult::BrokeOff];
-    assert_eq!(notes(&cell, &fifth, &FIVE), [EjectionCause::BrokenAnswers]);
+    let fifth = [ExchangeResult::Responded, ExchangeResult::BrokeOff];
+    assert_eq!(
+        notes(&cell, &fifth, &FIVE),
+        [EjectionCause::BrokenResponses]
+    );
     cell.forget_rows();
     assert_eq!(notes(&cell, &four, &FIVE), []);
 }
 
 #[test]
 fn failures_of_few_clients_do_not_count() {
-    use ExchangeResult::{Answered, BrokeOff, NoAnswer, ServerFailed};
+    use ExchangeResult::{BrokeOff, NoResponse, Responded, ServerFailed};
     let limits = ConsecutiveLimits {
         few_clients: 2,
         ..FIVE
@@ -290,7 +296,7 @@ fn failures_of_few_clients_do_not_count() {
         let clients = clients.cycle().take(length);
         clients.map(|client| (result, client)).collect::<Vec<_>>()
     };
-    for result in [BrokeOff, NoAnswer, ServerFailed] {
+    for result in [BrokeOff, NoResponse, ServerFailed] {
         let cell = cell();
         assert_eq!(notes_of(&cell, &row(result, 0..2, 1000), &limits), []);
         assert_eq!(
@@ -314,7 +320,7 @@ fn failures_of_few_clients_do_not_count() {
         ];
         assert_eq!(clients.map(fail), [None; 3]);
     }
-    cell.succeeded(Answered);
+    cell.succeeded(Responded);
 }
 
 #[test]

@@ -93,12 +93,12 @@ fn serve(
 }
 
 #[test]
-fn backends_that_answer_500_are_ejected_while_another_answers_well() {
+fn backends_that_response_500_are_ejected_while_another_responses_well() {
     for (well, broken, most) in [(1, 1, 10), (1, 2, 20), (1, 20, 150), (9, 1, 10), (40, 1, 5)] {
         let group = group(well + broken, unlimited());
         let requests = serve(&group, 300, |index| {
             if index.index() < well {
-                ExchangeResult::Answered
+                ExchangeResult::Responded
             } else {
                 ExchangeResult::ServerFailed
             }
@@ -113,7 +113,7 @@ fn backends_that_answer_500_are_ejected_while_another_answers_well() {
 fn a_500_of_all_backends_ejects_none() {
     for backends in 1..5 {
         let group = group(backends, Outlier::default());
-        serve(&group, 10, |_| ExchangeResult::Answered);
+        serve(&group, 10, |_| ExchangeResult::Responded);
         serve(&group, 1000, |_| ExchangeResult::ServerFailed);
         assert_eq!(group.ejected(), 0, "of {backends}");
         // All requests go to one backend, so there are no results of the others.
@@ -136,7 +136,7 @@ fn a_share_of_500_that_all_backends_have_ejects_none() {
             let outcome = if (state >> 33) % 100 < percent {
                 ExchangeResult::ServerFailed
             } else {
-                ExchangeResult::Answered
+                ExchangeResult::Responded
             };
             conclude(&group, index, outcome);
         }
@@ -146,9 +146,9 @@ fn a_share_of_500_that_all_backends_have_ejects_none() {
 
 #[test]
 fn an_outage_of_all_backends_ejects_one_at_most() {
-    for outcome in [ExchangeResult::ConnectFailed, ExchangeResult::NoAnswer] {
+    for outcome in [ExchangeResult::ConnectFailed, ExchangeResult::NoResponse] {
         let group = group(5, Outlier::default());
-        serve(&group, 10, |_| ExchangeResult::Answered);
+        serve(&group, 10, |_| ExchangeResult::Responded);
         serve(&group, 1000, |_| outcome);
         assert!(group.ejected() <= 1, "{outcome:?}");
     }
@@ -158,11 +158,11 @@ fn an_outage_of_all_backends_ejects_one_at_most() {
 fn backends_that_do_not_respond_are_ejected_but_for_the_last() {
     for (outcome, most) in [
         (ExchangeResult::ConnectFailed, 3),
-        (ExchangeResult::NoAnswer, 20),
+        (ExchangeResult::NoResponse, 20),
     ] {
         let group = group(3, unlimited());
         let spent = serve(&group, 100, |index| match index.0 {
-            0 => ExchangeResult::Answered,
+            0 => ExchangeResult::Responded,
             _ => outcome,
         });
         assert!(
@@ -183,7 +183,7 @@ fn one_that_fails_its_check_is_not_the_last_that_can_be_used() {
         available: false,
         ..Availability::default()
     });
-    assert_eq!(group.eject(BackendIndex(0)), EjectionResult::Refused);
+    assert_eq!(group.eject(BackendIndex(0)), EjectionResult::Denied);
     assert_eq!(group.eject(BackendIndex(1)), EjectionResult::Done);
 }
 
@@ -194,17 +194,17 @@ fn only_a_backend_that_refuses_connections_is_ejected_over_the_share() {
     let fail = |index, outcome| {
         let mut outcomes = std::iter::repeat_n(outcome, 20);
         outcomes.find_map(|outcome| {
-            conclude(&group, BackendIndex(9), ExchangeResult::Answered);
+            conclude(&group, BackendIndex(9), ExchangeResult::Responded);
             conclude(&group, index, outcome)
         })
     };
-    assert_eq!(fail(BackendIndex(1), ExchangeResult::NoAnswer), None);
+    assert_eq!(fail(BackendIndex(1), ExchangeResult::NoResponse), None);
     let cause = Some(EjectionCause::ConnectFailures);
     assert_eq!(fail(BackendIndex(2), ExchangeResult::ConnectFailed), cause);
     group.backends[0].standing.readmit();
     group.backends[2].standing.readmit();
-    let cause = Some(EjectionCause::NoAnswers);
-    assert_eq!(fail(BackendIndex(1), ExchangeResult::NoAnswer), cause);
+    let cause = Some(EjectionCause::NoResponses);
+    assert_eq!(fail(BackendIndex(1), ExchangeResult::NoResponse), cause);
 }
 
 #[test]
@@ -245,14 +245,14 @@ fn responses_never_leave_only_backups() {
     group.backends[2].backup = true;
     let fail = |index: u32, outcome| {
         let outcomes = std::iter::repeat_n(outcome, 20);
-        conclude(&group, BackendIndex(2), ExchangeResult::Answered);
+        conclude(&group, BackendIndex(2), ExchangeResult::Responded);
         let mut causes =
             outcomes.filter_map(|outcome| conclude(&group, BackendIndex(index), outcome));
         causes.next()
     };
-    let cause = Some(EjectionCause::NoAnswers);
-    assert_eq!(fail(0, ExchangeResult::NoAnswer), cause);
-    assert_eq!(fail(1, ExchangeResult::NoAnswer), None);
+    let cause = Some(EjectionCause::NoResponses);
+    assert_eq!(fail(0, ExchangeResult::NoResponse), cause);
+    assert_eq!(fail(1, ExchangeResult::NoResponse), None);
     let cause = Some(EjectionCause::ConnectFailures);
     assert_eq!(fail(1, ExchangeResult::ConnectFailed), cause);
 }

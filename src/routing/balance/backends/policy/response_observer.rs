@@ -61,7 +61,7 @@ impl ExchangeResult {
         match status {
             502..=504 => ExchangeResult::GatewayFailed,
             500.. => ExchangeResult::ServerFailed,
-            _ => ExchangeResult::Answered,
+            _ => ExchangeResult::Responded,
         }
     }
 }
@@ -123,31 +123,31 @@ impl Group {
     /// Records the head of a response. A status from 500 on must also be passed to
     /// [`Group::failed`], like other failures.
     #[inline(always)]
-    pub fn answered(
+    pub fn responded(
         &self,
         index: BackendIndex,
         worker: WorkerId,
         progress: &mut AttemptProgress,
-        answer: ResponseSample,
+        response: ResponseSample,
         now_micros: u64,
     ) {
         let backend = &self.backends[index.index()];
-        self.observe_peak(backend, worker, answer.micros, now_micros);
+        self.observe_peak(backend, worker, response.micros, now_micros);
         if progress.stage != ResponseStage::AwaitingResponse {
             return;
         }
         backend.load.remove_awaiting(worker);
         let reputation = backend.load.reputation();
         let norm = self.norm.for_worker(worker);
-        norm.count_answer();
-        let is_prompt = answer.micros <= norm.patience_micros();
+        norm.count_response();
+        let is_prompt = response.micros <= norm.patience_micros();
         if is_prompt {
             reputation.note_prompt_response(now_micros);
         }
-        if unlikely(answer.status >= 400) {
+        if unlikely(response.status >= 400) {
             progress.stage = ResponseStage::BadResponse;
-            if answer.status < 500 {
-                self.observe(backend, norm, answer.reason, None, now_micros);
+            if response.status < 500 {
+                self.observe(backend, norm, response.reason, None, now_micros);
             }
             return;
         }
@@ -158,8 +158,8 @@ impl Group {
             self.observe(
                 backend,
                 norm,
-                answer.reason,
-                Some(answer.micros),
+                response.reason,
+                Some(response.micros),
                 now_micros,
             );
         }

@@ -30,7 +30,7 @@ use super::availability::BackendAvailability;
 use super::load::BackendLoad;
 use crate::table::Backend;
 
-/// Maximum number of backends for which the longest mark of a text is looked up.
+/// Maximum number of backends for which the longest mark of a string is looked up.
 const MATCHES_MAX: usize = 16;
 
 /// Maximum number of requests of a group that wait to be reported to the other nodes.
@@ -44,7 +44,7 @@ const REQUEST_SHARE: u64 = 4;
 pub struct PrefixState {
     /// Allocated with the first text.
     table: OnceLock<MarkTable>,
-    /// The number of the latest request with a text, on any node.
+    /// The number of the latest request with a string, on any node.
     requests: AtomicU64,
     /// The caches of the backends that some table has, by the hash of id and address. Workers do
     /// not use it.
@@ -52,7 +52,7 @@ pub struct PrefixState {
     last_id: AtomicU32,
     /// True while there are other nodes.
     is_shared: AtomicBool,
-    /// The texts that the other nodes have yet to hear of, each with the id of its backend.
+    /// The strings that the other nodes have yet to hear of, each with the id of its backend.
     unreported: Mutex<Vec<(u32, Arc<MarkedText>)>>,
     stats: PerWorker<PrefixStats>,
 }
@@ -255,7 +255,7 @@ impl GroupPrefixes {
         }
     }
 
-    /// Looks up how much of a text the backends have.
+    /// Looks up how much of a string the backends have.
     pub(crate) fn matches(&self, text: &MarkedText) -> PrefixMatches {
         let mut matches = PrefixMatches {
             length: text.length(),

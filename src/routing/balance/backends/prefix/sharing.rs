@@ -31,7 +31,7 @@ const RECEIVED_MAX: usize = 64;
 /// Time after which a reported load no longer counts.
 const LOAD_LIFETIME: Duration = Duration::from_millis(300);
 
-/// Maximum number of marks in a record. A text of 16 MiB has at most 134.
+/// Maximum number of marks in a record. A string of 16 MiB has at most 134.
 const MARKS_MAX: usize = 140;
 
 /// A record with the requests in flight, the unread bytes, and the advance of the clock since the

@@ -160,14 +160,14 @@ impl ValueHasher {
     }
 }
 
-/// The first `length` bytes of a text.
+/// The first `length` bytes of a string.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct TextMark {
     pub(super) hash: u64,
     pub(super) length: u64,
 }
 
-/// The length and the marks of a text.
+/// The length and the marks of a string.
 #[derive(Clone, PartialEq, Eq)]
 pub struct MarkedText {
     length: u64,
@@ -175,7 +175,7 @@ pub struct MarkedText {
 }
 
 impl MarkedText {
-    /// Joins values to a text.
+    /// Joins values to a string.
     #[must_use]
     pub fn from_values(values: &[ValueHasher]) -> MarkedText {
         let mut marks: Vec<TextMark> = Vec::new();
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_have_few_marks() {
+    fn long_strings_have_few_marks() {
         let mut value = ValueHasher::new(1);
         value.update(&vec![0; 512 << 10]);
         assert_eq!(

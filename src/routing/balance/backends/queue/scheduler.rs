@@ -181,7 +181,7 @@ impl<H> QueueScheduler<H> {
     }
 
     /// Returns the ticket whose place in a full queue goes to `newcomer`: the oldest of the longest
-    /// key in the lowest priority. Returns `None` if that would not be fairer than to refuse the
+    /// key in the lowest priority. Returns `None` if that would not be fairer than to reject the
     /// newcomer, whose client has not waited yet.
     pub(crate) fn displaced_by(
         &self,

@@ -44,8 +44,8 @@ struct Queue {
     tickets: AtomicU32,
     scheduler: Mutex<QueueScheduler<TicketHolder>>,
     loads: KeyLoads,
-    /// The requests that were refused for lack of capacity, by priority.
-    refused: [AtomicU64; Priority::ALL.len()],
+    /// The requests that were rejected for lack of capacity, by priority.
+    rejected: [AtomicU64; Priority::ALL.len()],
 }
 
 /// A request for a ticket.
@@ -95,7 +95,7 @@ impl Default for Queue {
             tickets: AtomicU32::new(0),
             scheduler: Mutex::new(QueueScheduler::new(loads.clone())),
             loads,
-            refused: Default::default(),
+            rejected: Default::default(),
         }
     }
 }
@@ -220,14 +220,14 @@ impl WaitQueue {
     }
 
     /// Counts a request that has found the queue full, was displaced, or has waited too long.
-    pub fn count_refused(&self, priority: Priority) {
-        self.0.refused[priority as usize].fetch_add(1, Relaxed);
+    pub fn count_rejected(&self, priority: Priority) {
+        self.0.rejected[priority as usize].fetch_add(1, Relaxed);
     }
 
-    /// Returns the number of refused requests of a priority.
+    /// Returns the number of rejected requests of a priority.
     #[must_use]
-    pub fn refused(&self, priority: Priority) -> u64 {
-        self.0.refused[priority as usize].load(Relaxed)
+    pub fn rejected(&self, priority: Priority) -> u64 {
+        self.0.rejected[priority as usize].load(Relaxed)
     }
 
     /// Returns the state of the queue, if it has not been empty for half a second.

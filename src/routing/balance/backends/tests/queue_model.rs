@@ -63,7 +63,7 @@ impl Node {
     }
 
     /// Serves one request as a worker does, in a queue with room for `max`. Returns false if the
-    /// request is refused.
+    /// request is rejected.
     fn serve(&self, request: TicketRequest, max: u32) -> bool {
         let is_first = self.queue.is_empty() || !self.queue.has_subqueue(request.subqueue);
         if is_first && self.take() {

@@ -23,7 +23,7 @@ struct Group {
     arrived: u32,
     waiting: BTreeMap<u32, (Ticket, Claim)>,
     in_flight: Vec<InFlightGuard>,
-    refused: Vec<u32>,
+    rejected: Vec<u32>,
 }
 
 impl Group {
@@ -36,7 +36,7 @@ impl Group {
             arrived: 0,
             waiting: BTreeMap::new(),
             in_flight: Vec::new(),
-            refused: Vec::new(),
+            rejected: Vec::new(),
         }
     }
 
@@ -52,7 +52,7 @@ impl Group {
             };
             match self.queue.enter(request, &self.wakeups, self.max) {
                 Ok(ticket) => drop(self.waiting.insert(number, (ticket, claim))),
-                Err(_) => self.refused.push(number),
+                Err(_) => self.rejected.push(number),
             }
             self.handle_wakeups(0);
         }
@@ -91,7 +91,7 @@ impl Group {
             let number = client.index();
             if wakeup.is_displaced {
                 self.waiting.remove(&number);
-                self.refused.push(number);
+                self.rejected.push(number);
             } else if served.len() < places {
                 let (ticket, claim) = self.waiting.remove(&number).expect("a ticket");
                 self.in_flight.push(self.queue.count_in_flight(&claim));
@@ -148,16 +148,16 @@ fn every_tenth_place_goes_to_the_next_lower_priority() {
 }
 
 #[test]
-fn full_queue_refuses_the_longest_key_of_the_lowest_priority() {
+fn full_queue_rejects_the_longest_key_of_the_lowest_priority() {
     let mut group = Group::new(4);
     group.arrive([1, 1, 1], Normal);
     group.arrive([2], Low);
     group.arrive([3, 4, 1, 3], Normal);
     // The last two would not make the queue fairer.
-    assert_eq!(group.refused, [3, 0, 6, 7]);
+    assert_eq!(group.rejected, [3, 0, 6, 7]);
     group.arrive([5], Low);
     group.arrive([1], High);
-    assert_eq!(group.refused[4..], [8, 1]);
+    assert_eq!(group.rejected[4..], [8, 1]);
 }
 
 #[test]

@@ -47,7 +47,7 @@ pub(crate) struct Norm {
     /// One more than the slot of the backend that was observed last.
     last_backend: AtomicU32,
     /// Number of responses; wraps around.
-    answers: AtomicU32,
+    responses: AtomicU32,
 }
 
 /// The deviation of one result from the usual results.
@@ -70,9 +70,9 @@ impl Norm {
 
     /// Counts a response.
     #[inline]
-    pub(crate) fn count_answer(&self) {
-        self.answers
-            .store(self.answers.load(Relaxed).wrapping_add(1), Relaxed);
+    pub(crate) fn count_response(&self) {
+        self.responses
+            .store(self.responses.load(Relaxed).wrapping_add(1), Relaxed);
     }
 
     /// Records the duration of a good exchange, at most once in a millisecond.
@@ -228,7 +228,7 @@ impl GroupNorm {
 
     /// Returns the values of the worker that has seen the most responses.
     pub(crate) fn busiest(&self) -> &Norm {
-        let busiest = self.all().max_by_key(|norm| norm.answers.load(Relaxed));
+        let busiest = self.all().max_by_key(|norm| norm.responses.load(Relaxed));
         busiest.expect("a node has a worker")
     }
 
@@ -240,9 +240,9 @@ impl GroupNorm {
 
     /// Returns the number of responses, over all workers.
     #[must_use]
-    pub fn answers(&self) -> u64 {
-        let answers = self.all().map(|norm| norm.answers.load(Relaxed));
-        answers.map(u64::from).sum()
+    pub fn responses(&self) -> u64 {
+        let responses = self.all().map(|norm| norm.responses.load(Relaxed));
+        responses.map(u64::from).sum()
     }
 
     fn all(&self) -> impl Iterator<Item = &Norm> {

@@ -23,13 +23,13 @@ pub struct ShardRoute {
     pub rule: ShardIndex,
     /// The group, or the reason why the request is rejected.
     pub group: Result<GroupIndex, Reject>,
-    /// The former owner of the key, while that is the second choice.
-    pub former: Option<FormerOwner>,
+    /// The previous owner of the key, while that is the second choice.
+    pub previous: Option<PreviousGroup>,
 }
 
 /// The group that had the key of a request before a handover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FormerOwner {
+pub struct PreviousGroup {
     pub group: GroupIndex,
     /// The rule whose change moved the key.
     pub rule: ShardIndex,
@@ -44,12 +44,12 @@ struct ChainEnd {
     rule: ShardIndex,
     group: Result<GroupIndex, Reject>,
     /// The latest change to the rules on the way, up to that time.
-    change: Option<FormerRule>,
+    change: Option<PreviousRule>,
 }
 
 /// The change to a rule that began its handover.
 #[derive(Clone, Copy)]
-struct FormerRule {
+struct PreviousRule {
     rule: ShardIndex,
     /// The time of the change, since 1970.
     at: Duration,
@@ -69,14 +69,14 @@ impl Table {
         now: Duration,
     ) -> Result<ShardRoute, Unread> {
         let end = self.follow_chain(first, request, now, None)?;
-        let former = match (end.group, unlikely(end.change)) {
-            (Ok(owner), Some(change)) => self.former(first, request, now, owner, change)?,
+        let previous = match (end.group, unlikely(end.change)) {
+            (Ok(owner), Some(change)) => self.previous(first, request, now, owner, change)?,
             _ => None,
         };
         Ok(ShardRoute {
             rule: end.rule,
             group: end.group,
-            former,
+            previous,
         })
     }
 
@@ -104,7 +104,7 @@ impl Table {
                 if before.is_some_and(|before| before <= at) {
                     rule = &handover.before;
                 } else if end.change.is_none_or(|change| change.at < at) {
-                    end.change = Some(FormerRule { rule: end.rule, at });
+                    end.change = Some(PreviousRule { rule: end.rule, at });
                 }
             }
             match rule.decide(request, |group| self.load(group)) {
@@ -126,14 +126,14 @@ impl Table {
     /// Returns the group that had the key of a request before its `owner`, if one of the changes in
     /// open handovers has moved the key. `change` is the latest of them.
     #[cold]
-    fn former<R: RequestView>(
+    fn previous<R: RequestView>(
         &self,
         first: ShardIndex,
         request: &R,
         now: Duration,
         owner: GroupIndex,
-        change: FormerRule,
-    ) -> Result<Option<FormerOwner>, Unread> {
+        change: PreviousRule,
+    ) -> Result<Option<PreviousGroup>, Unread> {
         let mut latest = Some(change);
         for _ in 0..SHARD_CHAIN_MAX {
             let Some(change) = latest else { break };
@@ -142,7 +142,7 @@ impl Table {
                 Ok(group) if group == owner => latest = end.change,
                 Ok(group) => {
                     let rule = change.rule;
-                    return Ok(Some(FormerOwner { group, rule }));
+                    return Ok(Some(PreviousGroup { group, rule }));
                 }
                 Err(_) => break,
             }

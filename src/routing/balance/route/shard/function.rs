@@ -5,9 +5,9 @@
 //! any other key as malformed; `modulo` takes an integer of any length, and hashes other keys, so
 //! that identifiers of both kinds may share a rule.
 //!
-//! Texts are compared byte by byte. Every function depends only on the rule and the key, except for
-//! bounded loads. The cost of a lookup follows the key's length and the logarithm of the number of
-//! entries.
+//! Strings are compared byte by byte. Every function depends only on the rule and the key, except
+//! for bounded loads. The cost of a lookup follows the key's length and the logarithm of the number
+//! of entries.
 
 mod contents;
 mod moved;
@@ -33,8 +33,8 @@ pub enum KeyFunction {
     Modulo(Modulo),
     /// Prefixes of keys; the longest match counts.
     Prefix(PrefixMap),
-    /// Ranges of texts.
-    Texts(Box<[TextRange]>),
+    /// Ranges of strings.
+    Strings(Box<[TextRange]>),
 }
 
 /// Integers with the same target, both ends included.
@@ -47,7 +47,7 @@ pub struct IntegerRange {
     pub target: ShardTarget,
 }
 
-/// Texts with the same target, in the order of their bytes.
+/// Strings with the same target, in the order of their bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TextRange {
     /// The smallest text.
@@ -162,11 +162,11 @@ impl KeyFunction {
         KeyFunction::Integers(ranges.into())
     }
 
-    /// Creates ranges of texts, which must not overlap.
+    /// Creates ranges of strings, which must not overlap.
     #[must_use]
-    pub fn texts(mut ranges: Vec<TextRange>) -> Self {
+    pub fn strings(mut ranges: Vec<TextRange>) -> Self {
         ranges.sort_unstable_by(|left, right| left.from.cmp(&right.from));
-        KeyFunction::Texts(ranges.into())
+        KeyFunction::Strings(ranges.into())
     }
 
     /// Creates a function by the remainder of an integer.
@@ -215,7 +215,7 @@ impl KeyFunction {
             KeyFunction::Map(keys) => keys.place(key),
             KeyFunction::Modulo(modulo) => modulo.place(key),
             KeyFunction::Prefix(prefixes) => prefixes.place(key),
-            KeyFunction::Texts(ranges) => place_text(ranges, key),
+            KeyFunction::Strings(ranges) => place_text(ranges, key),
         }
     }
 }

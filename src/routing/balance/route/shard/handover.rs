@@ -43,9 +43,9 @@ impl ShardRule {
 
     /// Counts a request that went to the previous owner of its key, because the new one could not
     /// take it.
-    pub fn count_former(&self, worker: WorkerId) {
+    pub fn count_previous(&self, worker: WorkerId) {
         if let Some(handover) = &self.handover {
-            handover.stats.for_worker(worker).former.inc();
+            handover.stats.for_worker(worker).previous.inc();
         }
     }
 }

@@ -184,7 +184,7 @@ mod tests {
             oversized: group(4),
             unplaced: group(5),
         });
-        let refusing = rule(Outcomes {
+        let rejecting = rule(Outcomes {
             compressed: KeyOutcome::Reject,
             malformed: KeyOutcome::Reject,
             missing: KeyOutcome::Reject,
@@ -202,7 +202,7 @@ mod tests {
             let there = ShardDecision::To(ShardTarget::Group(GroupIndex(number)));
             assert_eq!(routed.decide_by(extracted, |_| 0), there);
             assert_eq!(
-                refusing.decide_by(extracted, |_| 0),
+                rejecting.decide_by(extracted, |_| 0),
                 ShardDecision::Reject(reject)
             );
         }

@@ -85,7 +85,7 @@ fn the_name_is_found() {
 }
 
 #[test]
-fn what_could_be_read_in_two_ways_is_refused() {
+fn what_could_be_read_in_two_ways_is_rejected() {
     let twice = [names(&["a.org"]), names(&["b.org"])].concat();
     let long = "a".repeat(254);
     for extensions in [

@@ -9,10 +9,10 @@ use super::*;
 const WEB: &str = "[[listener]]\nname = 'web'\naddress = '127.0.0.1:80'\n";
 
 /// Plans these configurations one after the other.
-fn plans<const N: usize>(texts: [String; N]) -> ([Plan; N], Registry) {
+fn plans<const N: usize>(strings: [String; N]) -> ([Plan; N], Registry) {
     let mut registry = Registry::new(1);
     let mut epoch = 0;
-    let plans = texts.map(|text| {
+    let plans = strings.map(|text| {
         epoch += 1;
         plan(
             &load(&text),

@@ -288,22 +288,22 @@ fn numbered_host(number: usize) -> String {
     }
 }
 
-/// Uses the objects of `former` wherever they are equal, as the control side does.
-fn shared(mut config: Config, former: &Config) -> Config {
+/// Uses the objects of `previous` wherever they are equal, as the control side does.
+fn shared(mut config: Config, previous: &Config) -> Config {
     fn share<'o, T: PartialEq + 'o>(
         now: impl Iterator<Item = &'o mut Arc<T>>,
-        former: impl IntoIterator<Item = &'o Arc<T>> + Copy,
+        previous: impl IntoIterator<Item = &'o Arc<T>> + Copy,
     ) {
         for object in now {
-            if let Some(same) = former.into_iter().find(|former| *former == object) {
+            if let Some(same) = previous.into_iter().find(|previous| *previous == object) {
                 *object = Arc::clone(same);
             }
         }
     }
-    share(config.groups.iter_mut(), &former.groups);
-    share(config.listeners.iter_mut(), &former.listeners);
-    share(config.shards.iter_mut(), &former.shards);
-    share(config.sites.iter_mut(), &former.sites);
+    share(config.groups.iter_mut(), &previous.groups);
+    share(config.listeners.iter_mut(), &previous.listeners);
+    share(config.shards.iter_mut(), &previous.shards);
+    share(config.sites.iter_mut(), &previous.sites);
     config
 }
 
@@ -560,9 +560,9 @@ fn one_change_keeps_all_other_objects_and_costs_a_fraction_of_them() {
             change(&mut config);
             let (next, time) = plan_next(&config);
             let new_groups = new_objects(&next.groups, &last.groups);
-            let [sites, former] =
+            let [sites, previous] =
                 [&next, &last].map(|table| &table.listeners[0].as_ref().unwrap().sites);
-            let new_sites = new_objects(sites, former);
+            let new_sites = new_objects(sites, previous);
             assert!(
                 new_groups + new_sites <= 1,
                 "{name}: {new_groups} {new_sites}"
@@ -575,10 +575,10 @@ fn one_change_keeps_all_other_objects_and_costs_a_fraction_of_them() {
     }
 }
 
-fn new_objects<T>(now: &ObjectList<T>, former: &ObjectList<T>) -> usize {
-    let former: BTreeSet<_> = former.iter().map(Arc::as_ptr).collect();
+fn new_objects<T>(now: &ObjectList<T>, previous: &ObjectList<T>) -> usize {
+    let previous: BTreeSet<_> = previous.iter().map(Arc::as_ptr).collect();
     let new = now
         .iter()
-        .filter(|object| !former.contains(&Arc::as_ptr(object)));
+        .filter(|object| !previous.contains(&Arc::as_ptr(object)));
     new.count()
 }

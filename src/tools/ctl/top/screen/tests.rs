@@ -58,7 +58,7 @@ fn system() -> SystemTraffic {
 
 /// Returns a response `second` seconds after the first, in which each backend serves `per_second`
 /// requests per second.
-fn answer(second: u64, per_second: [u64; 3]) -> Status {
+fn response(second: u64, per_second: [u64; 3]) -> Status {
     let total: u64 = per_second.iter().sum::<u64>() * second;
     let worker = |worker, requests| Worker {
         worker,
@@ -148,8 +148,8 @@ fn answer(second: u64, per_second: [u64; 3]) -> Status {
 
 fn screen() -> Screen {
     let mut screen = Screen::new();
-    screen.take(Ok(answer(1, [10, 0, 30])));
-    screen.take(Ok(answer(2, [10, 0, 30])));
+    screen.take(Ok(response(1, [10, 0, 30])));
+    screen.take(Ok(response(2, [10, 0, 30])));
     screen
 }
 
@@ -290,7 +290,7 @@ fn unreachable_node_is_reported_and_its_last_rates_stay() {
         lines[0]
     );
     assert!(lines[1].contains("requests 42/s"));
-    screen.take(Ok(answer(4, [10, 0, 30])));
+    screen.take(Ok(response(4, [10, 0, 30])));
     assert!(
         seen(&mut screen)[1].contains("requests 42/s"),
         "the mean of two seconds"
@@ -301,10 +301,10 @@ fn unreachable_node_is_reported_and_its_last_rates_stay() {
 fn paused_screen_does_not_change_and_a_restarted_node_has_no_rates() {
     let mut screen = screen();
     press(&mut screen, " ");
-    screen.take(Ok(answer(3, [500, 0, 0])));
+    screen.take(Ok(response(3, [500, 0, 0])));
     assert!(seen(&mut screen)[1].contains("requests 42/s"));
     press(&mut screen, " ");
-    screen.take(Ok(answer(0, [1, 0, 0])));
+    screen.take(Ok(response(0, [1, 0, 0])));
     assert!(seen(&mut screen)[1].contains("waiting for the second response"));
 }
 

@@ -150,7 +150,7 @@ impl World {
                 };
                 assert!(right, "backend {key}, which is up: {up}");
                 let word = node.thinks(agent_of(key));
-                let mut said = word.word().into_iter().flat_map(|word| word.texts());
+                let mut said = word.word().into_iter().flat_map(|word| word.strings());
                 assert_eq!(said.next(), Some(agent_says(*up)), "agent of {key}");
             }
         }

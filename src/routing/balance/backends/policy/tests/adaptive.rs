@@ -41,7 +41,7 @@ impl Bench {
         };
         let index = BackendIndex(backend);
         self.group
-            .answered(index, WORKER, progress, sample, self.now);
+            .responded(index, WORKER, progress, sample, self.now);
     }
 
     fn exchange(&mut self, backend: u32, status: u16, micros: u64) {

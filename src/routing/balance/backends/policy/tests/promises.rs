@@ -112,7 +112,7 @@ proptest! {
         group.standing.set_panicking(panicking);
         let mut state = seeded(seed);
         let mut tried = AttemptedBackends::NONE;
-        let refused = loop {
+        let rejected = loop {
             match one(&group, &mut state, &tried) {
                 Ok(index) => {
                     let drawn = all[index.index()];
@@ -120,7 +120,7 @@ proptest! {
                     prop_assert!(fits && !tried.contains(index));
                     tried.insert(index);
                 }
-                Err(refused) => break refused,
+                Err(rejected) => break rejected,
             }
         };
         let ready = all.iter().filter(|drawn| drawn.is_ready(panicking));
@@ -129,7 +129,7 @@ proptest! {
         prop_assert_eq!(tried.len(), fit.min(TRIED_MAX));
         let waits = !full.is_empty();
         let expected = if waits && fit < TRIED_MAX { NoPick::Full } else { NoPick::Nobody };
-        prop_assert_eq!(refused, expected);
+        prop_assert_eq!(rejected, expected);
     }
 }
 

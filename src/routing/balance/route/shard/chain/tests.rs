@@ -138,8 +138,10 @@ fn follow(table: &Table, request: &Request, second: u64) -> ShardRoute {
 /// as numbers.
 fn owners(table: &Table, request: [&'static str; 4], second: u64) -> (u32, Option<(u32, u32)>) {
     let route = follow(table, &Request(request), second);
-    let former = route.former.map(|former| (former.group.0, former.rule.0));
-    (route.group.unwrap().0, former)
+    let previous = route
+        .previous
+        .map(|previous| (previous.group.0, previous.rule.0));
+    (route.group.unwrap().0, previous)
 }
 
 #[test]
@@ -162,7 +164,7 @@ fn rules_lead_to_further_rules_until_one_names_a_group() {
         let expected = ShardRoute {
             rule: ShardIndex(rule),
             group: group.map(GroupIndex),
-            former: None,
+            previous: None,
         };
         assert_eq!(
             follow(&table, &Request(request), 0),
@@ -196,7 +198,7 @@ fn each_rule_takes_its_key_once_unless_it_hands_keys_over() {
 }
 
 #[test]
-fn only_moved_keys_have_a_former_owner_and_only_in_the_window() {
+fn only_moved_keys_have_a_previous_owner_and_only_in_the_window() {
     let keys = [("x", group(1)), ("y", group(2)), ("new", group(2))];
     let before = [("x", group(1)), ("y", group(1)), ("gone", group(4))];
     let table = table([since(10, mapping("a", &keys), &before)]);
@@ -205,7 +207,7 @@ fn only_moved_keys_have_a_former_owner_and_only_in_the_window() {
     assert_eq!(owners(&table, ["y", "", "", ""], 100), (2, None));
     assert_eq!(owners(&table, ["new", "", "", ""], 50), (2, None));
     let gone = follow(&table, &Request(["gone", "", "", ""]), 50);
-    assert_eq!((gone.group, gone.former), (Err(Reject::Unplaced), None));
+    assert_eq!((gone.group, gone.previous), (Err(Reject::Unplaced), None));
 }
 
 #[test]
@@ -215,7 +217,7 @@ fn handover_holds_in_every_rule_of_a_chain() {
         since(10, mapping("a", &[("eu", rule(1))]), &[("eu", group(9))]),
         since(20, second, &[("x", group(1)), ("y", group(1))]),
     ]);
-    // The later change did not move x, so its former owner is the one before the earlier change.
+    // The later change did not move x, so its previous owner is the one before the earlier change.
     assert_eq!(owners(&table, ["eu", "x", "", ""], 50), (1, Some((9, 0))));
     assert_eq!(owners(&table, ["eu", "y", "", ""], 50), (2, Some((1, 1))));
     // No group had z between the two changes.
@@ -223,7 +225,7 @@ fn handover_holds_in_every_rule_of_a_chain() {
 }
 
 #[test]
-fn former_placements_that_form_a_circle_end_without_an_owner() {
+fn previous_placements_that_form_a_circle_end_without_an_owner() {
     let first = since(10, mapping("a", &[("x", group(1))]), &[("x", rule(1))]);
     let second = since(10, mapping("b", &[("x", group(1))]), &[("x", rule(0))]);
     let table = table([first, second]);
@@ -231,7 +233,7 @@ fn former_placements_that_form_a_circle_end_without_an_owner() {
 }
 
 #[test]
-fn body_is_needed_if_a_rule_or_a_former_one_takes_its_key_from_it() {
+fn body_is_needed_if_a_rule_or_a_previous_one_takes_its_key_from_it() {
     let mut in_body = mapping("b", &[("x", group(2))]);
     in_body.source = KeySource::Body(BodyKey {
         place: BodyPlace::Json(Pointer::new("/b")),
@@ -271,7 +273,7 @@ proptest! {
     /// Applies two changes, each to one rule, and compares the owners with those in the tables
     /// before and after them.
     #[test]
-    fn former_owner_is_the_last_one_before_the_present_one(
+    fn previous_owner_is_the_last_one_before_the_current_one(
         tables in prop::array::uniform3(placement()),
         changed in (0_usize..4, 0_usize..4),
         keys in prop::array::uniform4(prop::sample::select(vec!["x", "y"])),
@@ -296,11 +298,11 @@ proptest! {
                 _ => rule,
             }
         });
-        let (owner, former) = owners(&table(rules.collect::<Vec<_>>()), keys, 50);
+        let (owner, previous) = owners(&table(rules.collect::<Vec<_>>()), keys, 50);
         prop_assert_eq!(owner, history[2]);
         let expected = [(1, changed.1), (0, changed.0)].into_iter().find_map(|(at, rule)| {
             (history[at] != owner).then_some((history[at], rule as u32))
         });
-        prop_assert_eq!(former, expected);
+        prop_assert_eq!(previous, expected);
     }
 }

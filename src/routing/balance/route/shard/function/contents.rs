@@ -23,7 +23,7 @@ impl KeyFunction {
             KeyFunction::Map(keys) => listed_targets(keys.0.names()),
             KeyFunction::Prefix(prefixes) => listed_targets(prefixes.0.strings()),
             KeyFunction::Modulo(modulo) => modulo.targets.iter().copied().collect(),
-            KeyFunction::Texts(ranges) => ranges.iter().map(|range| range.target).collect(),
+            KeyFunction::Strings(ranges) => ranges.iter().map(|range| range.target).collect(),
         }
     }
 
@@ -32,7 +32,7 @@ impl KeyFunction {
     pub fn name(&self) -> &'static str {
         match self {
             KeyFunction::Hash(_) => "hash",
-            KeyFunction::Integers(_) | KeyFunction::Texts(_) => "ranges",
+            KeyFunction::Integers(_) | KeyFunction::Strings(_) => "ranges",
             KeyFunction::Map(_) => "map",
             KeyFunction::Modulo(_) => "modulo",
             KeyFunction::Prefix(_) => "prefix",

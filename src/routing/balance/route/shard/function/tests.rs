@@ -25,13 +25,13 @@ fn integers(ranges: &[(i64, i64)]) -> KeyFunction {
     KeyFunction::integers(ranges.collect())
 }
 
-fn texts(ranges: &[(&str, Option<&str>)]) -> KeyFunction {
+fn strings(ranges: &[(&str, Option<&str>)]) -> KeyFunction {
     let ranges = (0..).zip(ranges).map(|(number, (from, to))| TextRange {
         from: from.as_bytes().into(),
         to: to.map(|to| to.as_bytes().into()),
         target: owner(number),
     });
-    KeyFunction::texts(ranges.collect())
+    KeyFunction::strings(ranges.collect())
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn integer_ranges_include_both_ends() {
 
 #[test]
 fn text_ranges_exclude_their_end() {
-    let function = texts(&[("n", None), ("a", Some("m")), ("", Some("a"))]);
+    let function = strings(&[("n", None), ("a", Some("m")), ("", Some("a"))]);
     for (key, expected) in [
         ("a", group(1)),
         ("lzzz", group(1)),
@@ -261,6 +261,6 @@ proptest! {
             .iter()
             .position(|(from, to)| *from <= &*key && to.is_none_or(|to| &*key < to));
         let expected = expected.map_or(KeyPlacement::Nowhere, |place| group(place as u32));
-        prop_assert_eq!(texts(&ranges).place(key.as_bytes(), idle), expected);
+        prop_assert_eq!(strings(&ranges).place(key.as_bytes(), idle), expected);
     }
 }

@@ -363,11 +363,11 @@ fn values() -> impl Strategy<Value = Vec<Vec<u8>>> {
 fn joined(values: &[Vec<u8>]) -> Vec<u8> {
     const NAMES: [&str; 3] = ["a", "b", "c"];
     let sources = NAMES.map(|name| KeySource::Header(name.into()));
-    let texts = values
+    let strings = values
         .iter()
         .map(|value| String::from_utf8_lossy(value).into_owned());
     let request = Asked {
-        fields: NAMES.into_iter().zip(texts).collect(),
+        fields: NAMES.into_iter().zip(strings).collect(),
         ..Asked::default()
     };
     let mut room = KeyRoom::default();

@@ -3,21 +3,21 @@
 use std::time::{Duration, Instant};
 
 use crate::support::{
-    Answer, Message, Proxy, Settings, Upstream, closed_port, eventually_within, observe,
+    Message, Proxy, ServerResponse, Settings, Upstream, closed_port, eventually_within, observe,
 };
 
 /// Sends a request on a new connection; returns the response and whether weir closed it.
 fn ask(proxy: &Proxy, request: impl AsRef<[u8]>) -> (Message, bool) {
     let mut client = proxy.client();
-    let answer = client.ask(request);
-    let closed = answer.connection("close");
+    let response = client.ask(request);
+    let closed = response.connection("close");
     if closed {
         client.expect_closed();
     } else {
         client.send("GET /next HTTP/1.1\r\nHost: test\r\n\r\n");
         client.response();
     }
-    (answer, closed)
+    (response, closed)
 }
 
 #[test]
@@ -42,8 +42,8 @@ fn malformed_requests_get_400_and_close_the_connection() {
          0\r\n\r\n",
         "hello there\r\n\r\n",
     ] {
-        let (answer, closed) = ask(&proxy, request);
-        assert_eq!(answer.status(), 400, "{request:?}");
+        let (response, closed) = ask(&proxy, request);
+        assert_eq!(response.status(), 400, "{request:?}");
         assert!(closed, "not closed after {request:?}");
     }
     assert_eq!(upstream.request_count(), 0);
@@ -67,8 +67,8 @@ fn bytes_after_a_bad_chunk_are_never_taken_for_a_request() {
         let mut client = proxy.client();
         client.send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n");
         client.send(format!("{body}GET /smuggled HTTP/1.1\r\nHost: a\r\n\r\n"));
-        let answer = client.response();
-        assert_eq!(answer.status(), 400, "{body:?}");
+        let response = client.response();
+        assert_eq!(response.status(), 400, "{body:?}");
         client.expect_closed();
     }
     upstream.wait_until_idle();
@@ -99,9 +99,9 @@ fn oversized_requests_get_the_status_of_their_limit() {
         ),
     ];
     for (status, request) in cases {
-        let (answer, closed) = ask(&proxy, &request);
+        let (response, closed) = ask(&proxy, &request);
         assert_eq!(
-            answer.status(),
+            response.status(),
             status,
             "{}",
             &request[..60.min(request.len())]
@@ -156,11 +156,11 @@ fn unsupported_methods_and_versions_are_rejected() {
     ];
     for (statuses, request) in cases {
         let mut client = proxy.client();
-        let answer = client.ask(request);
+        let response = client.ask(request);
         assert!(
-            statuses.contains(&answer.status()),
+            statuses.contains(&response.status()),
             "{request:?} gave {}",
-            answer.start
+            response.start
         );
     }
     assert_eq!(upstream.request_count(), 0);
@@ -170,15 +170,18 @@ fn unsupported_methods_and_versions_are_rejected() {
 fn later_minor_versions_are_processed_as_1_1() {
     let upstream = Upstream::http(|request| {
         let minor = request.target().trim_start_matches('/');
-        Answer::raw(format!(
+        ServerResponse::raw(format!(
             "HTTP/1.{minor} 200 OK\r\nContent-Length: 1\r\n\r\n{minor}"
         ))
     });
     let proxy = Settings::http_to(&[&upstream]).start();
     let mut client = proxy.client();
     for minor in 1..=9 {
-        let answer = client.ask(format!("GET /{minor} HTTP/1.{minor}\r\nHost: a\r\n\r\n"));
-        assert_eq!((answer.status(), answer.text()), (200, minor.to_string()));
+        let response = client.ask(format!("GET /{minor} HTTP/1.{minor}\r\nHost: a\r\n\r\n"));
+        assert_eq!(
+            (response.status(), response.text()),
+            (200, minor.to_string())
+        );
     }
     assert_eq!(upstream.accepted(), 1, "both connections are kept");
 }
@@ -198,8 +201,8 @@ fn rejected_head_request_gets_no_body() {
         (505, "HEAD / HTTP/2.0\r\nHost: a\r\n\r\n".to_owned()),
     ] {
         let mut client = proxy.client();
-        let answer = client.ask(request);
-        assert_eq!(answer.status(), status);
+        let response = client.ask(request);
+        assert_eq!(response.status(), status);
         assert_eq!(client.read_to_end().0, b"", "{status}");
     }
 }
@@ -227,16 +230,20 @@ fn rejection_reaches_a_client_that_keeps_sending() {
 fn unknown_expectation_or_transfer_coding_is_rejected() {
     let upstream = Upstream::named("reached");
     let proxy = Settings::http_to(&[&upstream]).start();
-    let (answer, _) = ask(
+    let (response, _) = ask(
         &proxy,
         "POST / HTTP/1.1\r\nHost: a\r\nExpect: x\r\nContent-Length: 0\r\n\r\n",
     );
-    assert_eq!(answer.status(), 417);
-    let (answer, closed) = ask(
+    assert_eq!(response.status(), 417);
+    let (response, closed) = ask(
         &proxy,
         "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: gzip, chunked\r\n\r\n",
     );
-    assert!([400, 501].contains(&answer.status()), "{}", answer.start);
+    assert!(
+        [400, 501].contains(&response.status()),
+        "{}",
+        response.start
+    );
     assert!(closed);
     assert_eq!(upstream.request_count(), 0);
 }
@@ -255,10 +262,10 @@ fn request_without_a_route_gets_404_and_keeps_the_connection() {
     let proxy = only_api(&upstream).start();
     let mut client = proxy.client();
     for _ in 0..3 {
-        let answer = client.get("/elsewhere");
-        assert_eq!(answer.status(), 404);
+        let response = client.get("/elsewhere");
+        assert_eq!(response.status(), 404);
         assert!(
-            !answer.connection("close"),
+            !response.connection("close"),
             "a complete request leaves a clean connection"
         );
     }
@@ -267,7 +274,7 @@ fn request_without_a_route_gets_404_and_keeps_the_connection() {
 
 #[test]
 fn unread_body_of_a_404_is_never_taken_for_a_request() {
-    let upstream = Upstream::http(|request| Answer::text(request.target()));
+    let upstream = Upstream::http(|request| ServerResponse::text(request.target()));
     let proxy = only_api(&upstream).start();
     let mut client = proxy.client();
     let inner = "GET /api/smuggled HTTP/1.1\r\nHost: a\r\n\r\n";
@@ -297,9 +304,13 @@ fn unreachable_group_gives_an_error_and_keeps_the_connection() {
     let proxy = Settings::http_to(&[&one, &two]).without_queue().start();
     let mut client = proxy.client();
     for _ in 0..3 {
-        let answer = client.get("/");
-        assert!([502, 503].contains(&answer.status()), "{}", answer.start);
-        assert!(!answer.connection("close"));
+        let response = client.get("/");
+        assert!(
+            [502, 503].contains(&response.status()),
+            "{}",
+            response.start
+        );
+        assert!(!response.connection("close"));
     }
 }
 
@@ -309,8 +320,8 @@ fn gateway_error_for_a_head_request_has_no_body() {
     let proxy = Settings::http_to(&[&closed]).without_queue().start();
     let mut client = proxy.client();
     for _ in 0..3 {
-        let answer = client.ask("HEAD / HTTP/1.1\r\nHost: test\r\n\r\n");
-        assert!(answer.status() >= 500);
+        let response = client.ask("HEAD / HTTP/1.1\r\nHost: test\r\n\r\n");
+        assert!(response.status() >= 500);
     }
 }
 
@@ -318,12 +329,12 @@ fn gateway_error_for_a_head_request_has_no_body() {
 fn error_response_does_not_echo_the_request() {
     let upstream = Upstream::named("reached");
     let proxy = Settings::http_to(&[&upstream]).start();
-    let (answer, _) = ask(
+    let (response, _) = ask(
         &proxy,
         "GET /<script>secret HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n",
     );
-    assert_eq!(answer.status(), 400);
-    assert!(!answer.text().contains("secret"), "{}", answer.text());
+    assert_eq!(response.status(), 400);
+    assert!(!response.text().contains("secret"), "{}", response.text());
 }
 
 #[test]

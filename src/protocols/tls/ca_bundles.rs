@@ -17,7 +17,7 @@ use crate::server::PROVIDER;
 
 /// The CA certificates in a PEM file.
 #[derive(Clone)]
-pub struct Authorities {
+pub struct CaBundle {
     store: Arc<RootCertStore>,
     digest: [u8; 32],
 }
@@ -27,47 +27,47 @@ pub struct Authorities {
 pub struct Revocations {
     pub(crate) lists: Vec<CertificateRevocationListDer<'static>>,
     /// When the list that expires first was issued, and when it expires, since 1970. Once it has
-    /// expired, clients with a certificate are refused.
+    /// expired, clients with a certificate are rejected.
     pub validity: Option<[Duration; 2]>,
     digest: [u8; 32],
 }
 
-impl fmt::Debug for Authorities {
+impl fmt::Debug for CaBundle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Authorities({})", self.store.len())
     }
 }
 
-impl Default for Authorities {
-    /// Returns no authority, so that no certificate is valid.
-    fn default() -> Authorities {
-        Authorities {
+impl Default for CaBundle {
+    /// Returns no CA, so that no certificate is valid.
+    fn default() -> CaBundle {
+        CaBundle {
             store: Arc::new(RootCertStore::empty()),
             digest: [0; 32],
         }
     }
 }
 
-impl PartialEq for Authorities {
-    fn eq(&self, other: &Authorities) -> bool {
+impl PartialEq for CaBundle {
+    fn eq(&self, other: &CaBundle) -> bool {
         self.digest == other.digest
     }
 }
 
-impl Eq for Authorities {}
+impl Eq for CaBundle {}
 
-impl Authorities {
+impl CaBundle {
     /// Reads CA certificates. Invalid ones are skipped, because the list of an operating system may
     /// contain some.
     ///
     /// # Errors
     /// What is wrong, in one sentence; also if no certificate is valid.
-    pub fn from_pem(text: &[u8]) -> Result<Authorities, String> {
+    pub fn from_pem(text: &[u8]) -> Result<CaBundle, String> {
         let mut store = RootCertStore::empty();
         let (count, _) = store.add_parsable_certificates(read_certificates(text)?);
         match count {
             0 => Err("no CA certificate found".to_owned()),
-            _ => Ok(Authorities {
+            _ => Ok(CaBundle {
                 store: Arc::new(store),
                 digest: Sha256::digest(text).into(),
             }),

@@ -2,14 +2,14 @@
 
 use crate::support::{Proxy, Settings, Upstream, eventually};
 
-fn refusals(proxy: &Proxy) -> f64 {
+fn rejections(proxy: &Proxy) -> f64 {
     proxy
         .metrics()
         .count("weir_reloads_total", &[("result", "rejected")])
 }
 
 #[test]
-fn invalid_file_is_refused_and_the_old_configuration_stays() {
+fn invalid_file_is_rejected_and_the_old_configuration_stays() {
     let upstream = Upstream::named("old");
     let settings = Settings::http_to(&[&upstream]);
     let mut proxy = settings.start();
@@ -26,7 +26,7 @@ fn invalid_file_is_refused_and_the_old_configuration_stays() {
     for (count, text) in (1..).zip(&broken) {
         proxy.reload_text(text);
         eventually(&format!("{text:?} is refused"), || {
-            refusals(&proxy) == f64::from(count)
+            rejections(&proxy) == f64::from(count)
         });
         assert_eq!(proxy.epoch(), epoch, "after {text:?}");
         assert_eq!(client.get("/").text(), "old");

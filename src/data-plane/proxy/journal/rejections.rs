@@ -1,33 +1,33 @@
-//! The last requests that each listener has refused, and the last responses that each group has.
+//! The last requests that each listener has rejected, and the last responses that each group has.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use weir_base::address::{UNIX, UNIX_CLIENT};
-use weir_base::limits::REFUSED_KEPT_MAX;
+use weir_base::limits::REJECTED_KEPT_MAX;
 use weir_http::{MaskedHead, masked_target};
 use weir_state::RejectedMessage;
 
-use crate::exchange::{Exchange, RefusalCause};
+use crate::exchange::{Exchange, RejectionCause};
 use crate::transport::clock::LoopTime;
 
 /// Maximum number of messages of all listeners and groups together; most have less than 1 KB.
 const MESSAGES_MAX: usize = 128;
 
-/// A listener keeps at most [`REFUSED_KEPT_MAX`] heads in this time. Finding the faulty byte parses
-/// a head up to 16 times, so a flood of invalid requests must not get that for each.
+/// A listener keeps at most [`REJECTED_KEPT_MAX`] heads in this time. Finding the faulty byte
+/// parses a head up to 16 times, so a flood of invalid requests must not get that for each.
 const FLOOD_MS: u64 = 100;
 
-/// Refused messages, the newest first.
+/// Rejected messages, the newest first.
 #[derive(Default)]
-pub(crate) struct RecentRefusals(VecDeque<RejectedMessage>);
+pub(crate) struct RecentRejections(VecDeque<RejectedMessage>);
 
-impl RecentRefusals {
-    /// Reports whether all requests that are kept for a listener were refused a moment ago.
+impl RecentRejections {
+    /// Reports whether all requests that are kept for a listener were rejected a moment ago.
     pub(crate) fn is_flooded(&self, listener: &str, now: LoopTime) -> bool {
         let requests = self.0.iter().filter(|message| message.group.is_none());
         let mut kept = requests.filter(|message| message.listener == listener);
-        kept.nth(REFUSED_KEPT_MAX - 1)
+        kept.nth(REJECTED_KEPT_MAX - 1)
             .is_some_and(|oldest| now.unix_micros() / 1000 < oldest.at_ms + FLOOD_MS)
     }
 
@@ -36,12 +36,13 @@ impl RecentRefusals {
     pub(crate) fn add(
         &mut self,
         exchange: &Exchange,
-        cause: RefusalCause,
+        cause: RejectionCause,
         head: MaskedHead,
         now: LoopTime,
     ) {
-        let placement = matches!(cause, RefusalCause::Response(_)).then_some(exchange.placement());
-        let [method, host, target] = exchange.log().label.texts();
+        let placement =
+            matches!(cause, RejectionCause::Response(_)).then_some(exchange.placement());
+        let [method, host, target] = exchange.log().label.strings();
         let request = format!("{} {}{}", lossy(method), lossy(host), masked_target(target));
         let listener = exchange
             .listener()
@@ -58,7 +59,7 @@ impl RecentRefusals {
             faulty_byte: head.faulty_byte,
         };
         let mut alike = (0..self.0.len()).filter(|at| self.0[*at].has_same_origin(&message));
-        let oldest = alike.nth(REFUSED_KEPT_MAX - 1);
+        let oldest = alike.nth(REJECTED_KEPT_MAX - 1);
         self.0.remove(oldest.unwrap_or(MESSAGES_MAX - 1));
         self.0.push_front(message);
     }

@@ -134,8 +134,8 @@ fn rules_do_not_let_caches_keep_errors() {
          [[site.route]]\npath = \"/moved\"\nreturn = {{ status = 404 }}\n\
          response.set_header = \"Cache-Control: max-age=1\"\n"
     );
-    let of_route = format!("[[site.route]]\npath_prefix = \"/\"\ngroup = \"app\"\n{rules}");
-    for (listener, group) in [(&*with_return, ""), (&of_route, ""), ("", rules)] {
+    let for_route = format!("[[site.route]]\npath_prefix = \"/\"\ngroup = \"app\"\n{rules}");
+    for (listener, group) in [(&*with_return, ""), (&for_route, ""), ("", rules)] {
         let mut world = World::site(1, listener, &format!("retries = 0\n{group}"));
         let own = "HTTP/1.1 404 X\r\nContent-Length: 0\r\nCache-Control: no-cache\r\n\r\n";
         world.backend(1, move |request, _| match request.target() {

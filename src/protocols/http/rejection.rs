@@ -1,36 +1,36 @@
-//! Why messages are refused.
+//! Why messages are rejected.
 
-/// The reason why a message was refused, and the status to return.
+/// The reason why a message was rejected, and the status to return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct Rejection {
     /// Status for the client; meaningful for requests only.
     pub status: u16,
-    pub reason: RefusalReason,
+    pub reason: RejectionReason,
 }
 
-impl Refusal {
+impl Rejection {
     #[cold]
     #[inline(never)]
-    pub(super) const fn new(status: u16, reason: RefusalReason) -> Self {
+    pub(super) const fn new(status: u16, reason: RejectionReason) -> Self {
         Self { status, reason }
     }
 
     #[cold]
     #[inline(never)]
-    pub(super) const fn bad(reason: RefusalReason) -> Self {
+    pub(super) const fn bad(reason: RejectionReason) -> Self {
         Self::new(400, reason)
     }
 }
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $variant:ident = $name:literal,)*) => {
-        /// The reason why a request or a response is refused.
+        /// The reason why a request or a response is rejected.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum RefusalReason {
+        pub enum RejectionReason {
             $($(#[$doc])* $variant,)*
         }
 
-        impl RefusalReason {
+        impl RejectionReason {
             /// Returns the name in logs and responses.
             #[must_use]
             pub const fn name(self) -> &'static str {
@@ -44,8 +44,8 @@ macro_rules! reasons {
 
 reasons! {
     BareLf = "bare-lf",
-    /// An earlier part of the body was refused.
-    BodyRefused = "body-rejected",
+    /// An earlier part of the body was rejected.
+    BodyRejected = "body-rejected",
     BodyTooLarge = "body-too-large",
     BodyTruncated = "body-truncated",
     ChunkEnd = "chunk-end",
@@ -102,7 +102,7 @@ reasons! {
     Version = "version",
 }
 
-impl RefusalReason {
+impl RejectionReason {
     /// Whether responses that the parser rejects for this reason are accepted from old servers, as
     /// a rule.
     #[must_use]
