@@ -1,5 +1,7 @@
 //! The configuration: declarations of all keys, and how they are read and printed.
 #![doc = include_str!("README.md")]
+// The comments of keys are plain text for the manual, in which `[store]` is a section of the file.
+#![allow(rustdoc::broken_intra_doc_links, rustdoc::bare_urls)]
 
 mod change;
 mod describe;

@@ -28,7 +28,7 @@ pub fn load_source(source: &Source) -> Result<Config, ConfigErrors> {
 }
 
 /// Reads a configuration that is given as objects. Each error identifies its object. The site
-/// defaults are listed among the sites, under the name [`SITE_DEFAULTS`].
+/// defaults are listed among the sites, under the name `SITE_DEFAULTS`.
 ///
 /// # Errors
 /// Returns all errors in the objects.

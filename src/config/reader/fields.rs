@@ -284,7 +284,7 @@ impl Field for Bytes {
                 let what = format!("{number} is not a size");
                 (what, "write \"16KiB\" or a number of bytes".to_owned())
             }),
-            Data::Text(text) => units::size(text),
+            Data::String(text) => units::size(text),
             _ => return wrong_type(value, "a string or integer", "\"16KiB\"", reader),
         };
         let bytes = bytes

@@ -236,7 +236,7 @@ impl Source {
                 self.complete_paths(value, table.keys);
             }
             // "-" is the standard output.
-            if let Data::Text(path) = &mut value.data
+            if let Data::String(path) = &mut value.data
                 && key.is_path
                 && !path.is_empty()
                 && path != "-"
@@ -260,7 +260,7 @@ impl Source {
                 let entries = entries.iter_mut();
                 entries.for_each(|entry| self.replace_variables(&mut entry.value, reader));
             }
-            Data::Text(text) if text.contains("${") => match self.replaced(text, place) {
+            Data::String(text) if text.contains("${") => match self.replaced(text, place) {
                 Ok(replaced) => *text = replaced.into(),
                 Err(name) => {
                     let (what, fix) = match name.strip_prefix("file:") {

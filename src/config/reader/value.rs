@@ -58,7 +58,7 @@ pub enum Data<'v> {
     List(Vec<Value<'v>>),
     Null,
     Table(Vec<TableEntry<'v>>),
-    Text(Cow<'v, str>),
+    String(Cow<'v, str>),
     /// An integer that does not fit into 64 bits.
     TooLarge,
 }
@@ -86,7 +86,7 @@ pub struct Object<'o> {
 impl<'v> Value<'v> {
     pub fn text(&self) -> Option<&str> {
         match &self.data {
-            Data::Text(text) => Some(text),
+            Data::String(text) => Some(text),
             _ => None,
         }
     }
@@ -137,7 +137,7 @@ impl<'v> Value<'v> {
             Data::List(_) => "a list",
             Data::Null => "null",
             Data::Table(_) => "a table",
-            Data::Text(_) => "a string",
+            Data::String(_) => "a string",
             Data::TooLarge => "an integer outside of the 64-bit range",
         }
     }
@@ -205,7 +205,7 @@ impl<'v> Value<'v> {
                     .map(|entry| (entry.key.to_string(), entry.value.to_json()))
                     .collect()
             }
-            Data::Text(text) => (**text).into(),
+            Data::String(text) => (**text).into(),
         }
     }
 }
@@ -245,7 +245,7 @@ impl<'v> Value<'v> {
                 Ok(number) => Data::Integer(number),
                 Err(_) => Data::TooLarge,
             },
-            DeValue::String(text) => Data::Text(text),
+            DeValue::String(text) => Data::String(text),
             DeValue::Table(table) => {
                 let entries = table.into_iter().map(|(key, value)| {
                     let start = base + key.span().start;
@@ -270,7 +270,7 @@ impl<'v> Value<'v> {
                 (None, false) => Data::TooLarge,
             },
             serde_json::Value::Object(map) => Data::Table(json_entries(object, map).collect()),
-            serde_json::Value::String(text) => Data::Text(Cow::Borrowed(text)),
+            serde_json::Value::String(text) => Data::String(Cow::Borrowed(text)),
         };
         Value::new(object, data)
     }
@@ -285,7 +285,7 @@ impl<'v> Value<'v> {
         let mut entries = Vec::with_capacity(object.value.len() + 1 + object.parts.len());
         entries.extend(json_entries(number, &object.value));
         entries.extend(object.name.map(|(key, name)| {
-            let name = Value::new(number, Data::Text(Cow::Borrowed(name)));
+            let name = Value::new(number, Data::String(Cow::Borrowed(name)));
             TableEntry::new(Cow::Borrowed(key), number, name)
         }));
         for (key, parts) in object.parts.iter().filter(|(_, parts)| !parts.is_empty()) {
@@ -341,7 +341,7 @@ impl<'v> Value<'v> {
                 }
                 Data::Table(entries)
             }
-            Some(b'"') => Data::Text(json_string(text, at)),
+            Some(b'"') => Data::String(json_string(text, at)),
             _ => {
                 let end =
                     text[start..].find(|c: char| !c.is_ascii_alphanumeric() && !"+-.".contains(c));

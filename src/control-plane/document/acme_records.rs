@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{Document, Entry, Family, ObjectPath, Section};
 
-/// The keys of a [[certificate]] section that weir writes when it orders the certificate.
+/// The keys of a `[[certificate]]` section that weir writes when it orders the certificate.
 pub(super) const ORDER_KEYS: [&str; 4] = ["certificate", "directory", "order", "private_key"];
 
 /// The key of a certificate that weir orders because a site has its host.

@@ -20,7 +20,7 @@ use crate::listeners::Listeners;
 use crate::listeners::pressure::Pressure;
 use crate::transport::http2::Http2Step;
 use crate::transport::tls::{TlsFailure, TlsSocket};
-use crate::transport::{Connections, Role};
+use crate::transport::{Connections, ExchangeId, Role, Roles};
 use crate::upstreams::failures::is_of_backend;
 use crate::upstreams::{Upstreams, private};
 
@@ -35,6 +35,18 @@ pub(super) struct WorkerContext<D> {
 }
 
 impl<D: Driver> WorkerContext<D> {
+    /// Returns the exchange in progress on a client's connection.
+    #[inline(always)]
+    pub(crate) fn client_exchange(&mut self, key: Key) -> Option<ExchangeId> {
+        self.conns.client(key)?.exchange
+    }
+
+    /// Returns the exchange in progress on a connection to a backend.
+    #[inline(always)]
+    pub(crate) fn upstream_exchange(&mut self, key: Key) -> Option<ExchangeId> {
+        self.conns.upstream(key)?.exchange
+    }
+
     /// Whether connections of a listener end with their current request.
     #[inline]
     pub(super) fn closes_soon(&self, slot: ListenerSlot) -> bool {

@@ -7,7 +7,7 @@
 //! depend on its weight alone: the quantiles of an exponential distribution, which makes shares
 //! proportional to weights. The member that visits a row first owns it. In groups of up to
 //! [`DIRECT_MAX`] members, each lookup compares the visits of all members; for larger groups all
-//! owners are computed in advance ([`table`](super::table)). Both give the same result, so no keys
+//! owners are computed in advance ([`table`]). Both give the same result, so no keys
 //! move when a group grows past the bound.
 //!
 //! The logarithm in these times is computed in integers ([`log2`](super::log2)). With all weights

@@ -72,7 +72,7 @@ pub enum Event {
         listener: u32,
         error: Errno,
     },
-    /// This worker was woken by a [`Kick`].
+    /// This worker was woken by a [`Kick`](crate::kick::Kick).
     Kicked,
     /// Bytes were received.
     Received {

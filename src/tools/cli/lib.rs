@@ -1,5 +1,8 @@
 //! The command line and the exit codes.
 
+// The comments of options are plain text for `--help`, in which brackets are no links.
+#![allow(rustdoc::broken_intra_doc_links)]
+
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -33,7 +33,7 @@ impl Field for Workers {
     fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
         let fix = format!("write \"auto\", a number from 1 to {WORKERS_MAX}, or a list of CPUs");
         match &value.data {
-            Data::Text(word) if word == "auto" => Some(Workers::Auto),
+            Data::String(word) if word == "auto" => Some(Workers::Auto),
             Data::Integer(_) => {
                 usize::read(value, Some(&(1..=WORKERS_MAX)), reader).map(Workers::Count)
             }
@@ -54,7 +54,7 @@ impl Field for Workers {
                 reader.error(value.place, what, fix);
                 None
             }
-            Data::Text(word) => {
+            Data::String(word) => {
                 reader.error(value.place, format!("unknown value {word:?}"), fix);
                 None
             }

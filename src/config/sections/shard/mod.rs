@@ -334,7 +334,7 @@ impl Field for ShardOutcome {
                 let found = TargetTable::read(value, None, reader)?;
                 Some(ShardOutcome::To(found.destination))
             }
-            Data::Text(word) => match &**word {
+            Data::String(word) => match &**word {
                 "default" => Some(ShardOutcome::Default),
                 "reject" => Some(ShardOutcome::Reject),
                 word => {

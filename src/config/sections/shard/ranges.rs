@@ -28,7 +28,7 @@ section! {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Bound {
     Integer(i64),
-    Text(Arc<str>),
+    String(Arc<str>),
 }
 
 impl Field for Bound {
@@ -37,12 +37,12 @@ impl Field for Bound {
     fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
         match &value.data {
             Data::Integer(number) => Some(Bound::Integer(*number)),
-            Data::Text(text) if text.len() > SHARD_KEY_BYTES_MAX => {
+            Data::String(text) if text.len() > SHARD_KEY_BYTES_MAX => {
                 let fix = format!("write at most {SHARD_KEY_BYTES_MAX} bytes");
                 reader.error(value.place, "is too long for a key", fix);
                 None
             }
-            Data::Text(text) => Some(Bound::Text(Arc::from(&**text))),
+            Data::String(text) => Some(Bound::String(Arc::from(&**text))),
             _ => wrong_type(value, "a string or integer", "1", reader),
         }
     }
@@ -50,7 +50,7 @@ impl Field for Bound {
     fn show(&self, _: &Names<'_>) -> Option<Shown> {
         Some(match self {
             Bound::Integer(number) => Shown::Value((*number).into()),
-            Bound::Text(text) => Shown::text(text),
+            Bound::String(text) => Shown::text(text),
         })
     }
 
@@ -71,7 +71,7 @@ impl KeyRange {
     pub(super) fn has_string_bounds(&self) -> bool {
         matches!(
             (&self.from, &self.to),
-            (Some(Bound::Text(_)), _) | (_, Some(Bound::Text(_)))
+            (Some(Bound::String(_)), _) | (_, Some(Bound::String(_)))
         )
     }
 
@@ -79,13 +79,13 @@ impl KeyRange {
     fn span(&self) -> (Position<'_>, Position<'_>) {
         let from = match &self.from {
             Some(Bound::Integer(number)) => (i128::from(*number), ""),
-            Some(Bound::Text(text)) => (0, &**text),
+            Some(Bound::String(text)) => (0, &**text),
             None if self.has_string_bounds() => (0, ""),
             None => (i128::MIN, ""),
         };
         let to = match &self.to {
             Some(Bound::Integer(number)) => (i128::from(*number) + 1, ""),
-            Some(Bound::Text(text)) => (0, &**text),
+            Some(Bound::String(text)) => (0, &**text),
             None => (i128::MAX, ""),
         };
         (from, to)
@@ -107,7 +107,7 @@ impl KeyRange {
 fn bound_literal(bound: Option<&Bound>) -> String {
     match bound {
         Some(Bound::Integer(number)) => number.to_string(),
-        Some(Bound::Text(text)) => format!("{text:?}"),
+        Some(Bound::String(text)) => format!("{text:?}"),
         None => String::new(),
     }
 }
@@ -115,7 +115,7 @@ fn bound_literal(bound: Option<&Bound>) -> String {
 /// Reports each range that differs in type from the first, is empty, or overlaps another range.
 pub(super) fn check(ranges: &[KeyRange], list: &Value<'_>, reader: &mut Reader<'_>) {
     let mut bounds = ranges.iter().flat_map(|range| [&range.from, &range.to]);
-    let from_strings = matches!(bounds.find_map(Option::as_ref), Some(Bound::Text(_)));
+    let from_strings = matches!(bounds.find_map(Option::as_ref), Some(Bound::String(_)));
     let mut sound: Vec<(&KeyRange, Place)> = Vec::with_capacity(ranges.len());
     for (range, written) in ranges.iter().zip(list.items()) {
         let place = written.place;

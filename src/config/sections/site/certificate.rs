@@ -63,7 +63,7 @@ impl Field for SiteCertificate {
     fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
         match &value.data {
             Data::Boolean(false) => Some(SiteCertificate::NotOrdered),
-            Data::Text(name) => Some(SiteCertificate::Named((&**name).into())),
+            Data::String(name) => Some(SiteCertificate::Named((&**name).into())),
             _ => wrong_type(value, "the name of a certificate or false", "false", reader),
         }
     }

@@ -140,7 +140,7 @@ impl Field for SiteDefaults {
             reader.wrong_key(entry, "cannot apply to all sites", fix);
         }
         let start = value.place.start as usize;
-        let name = Value::new(start, Data::Text(SITE_DEFAULTS.into()));
+        let name = Value::new(start, Data::String(SITE_DEFAULTS.into()));
         known.push(TableEntry::new("name".into(), start, name));
         let known = Value {
             place: value.place,

@@ -55,7 +55,7 @@ pub(crate) fn complete(root: &mut Value<'_>) {
 }
 
 fn text_entry<'v>(key: &'static str, text: &str, start: usize) -> TableEntry<'v> {
-    let value = Value::new(start, Data::Text(text.to_owned().into()));
+    let value = Value::new(start, Data::String(text.to_owned().into()));
     TableEntry::new(key.into(), start, value)
 }
 
@@ -131,7 +131,7 @@ fn is_for(site: &Value<'_>, listeners: &[&str]) -> bool {
 /// Returns the section of a listener for all IPv4 and IPv6 addresses.
 fn listener_at<'v>(start: usize, name: &'static str, port: u16) -> Value<'v> {
     let keys = [
-        ("name", Data::Text(name.into())),
+        ("name", Data::String(name.into())),
         ("address", all_addresses(start, port)),
     ];
     let entries =
@@ -141,7 +141,7 @@ fn listener_at<'v>(start: usize, name: &'static str, port: u16) -> Value<'v> {
 
 fn all_addresses<'v>(start: usize, port: u16) -> Data<'v> {
     let addresses = ["0.0.0.0", "[::]"]
-        .map(|all| Value::new(start, Data::Text(format!("{all}:{port}").into())));
+        .map(|all| Value::new(start, Data::String(format!("{all}:{port}").into())));
     Data::List(addresses.into())
 }
 

@@ -86,15 +86,15 @@ impl<T: Clone + Send + Sync> Cache<T> {
         is_new
     }
 
-    /// Reads the `wanted` files that are not in use, and returns their errors. With `of_all`,
-    /// returns the errors of all `wanted` files, but adopts no content.
+    /// Reads the `wanted` files that are not in use, and returns their errors. With
+    /// `includes_used`, returns the errors of all `wanted` files, but adopts no content.
     pub(super) fn errors<'w>(
         &mut self,
         wanted: impl Iterator<Item = &'w Paths>,
-        of_all: bool,
+        includes_used: bool,
         read: impl Fn(&Paths) -> Result<T, String> + Sync,
     ) -> Vec<String> {
-        if of_all {
+        if includes_used {
             return self.current_errors(wanted.collect(), read);
         }
         let new: Vec<&Paths> = wanted

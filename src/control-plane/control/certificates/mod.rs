@@ -327,9 +327,9 @@ impl CertificateReader {
         read.ok().flatten().unwrap_or_default()
     }
 
-    fn errors_at(&self, places: CertificatePlaces, of_all: bool) -> Vec<String> {
-        let found =
-            self.use_memory(move |memory, progress| memory.errors(&places, of_all, progress));
+    fn errors_at(&self, places: CertificatePlaces, includes_used: bool) -> Vec<String> {
+        let found = self
+            .use_memory(move |memory, progress| memory.errors(&places, includes_used, progress));
         found.unwrap_or_else(|error| vec![format!("cannot read the certificates: {error}")])
     }
 
@@ -471,11 +471,12 @@ impl Memory {
         files
     }
 
-    /// Returns what is wrong with the files not in use yet, or with all files if `of_all` is set.
+    /// Returns what is wrong with the files not in use yet, or with all files if `includes_used` is
+    /// set.
     fn errors(
         &mut self,
         places: &CertificatePlaces,
-        of_all: bool,
+        includes_used: bool,
         progress: &ReportProgress,
     ) -> Vec<String> {
         let batch = self.batch(progress);
@@ -489,12 +490,13 @@ impl Memory {
         let identities = places.identities.iter();
         let errors = [
             self.certificates
-                .errors(places.files(), of_all, |paths| batch.read(paths)),
+                .errors(places.files(), includes_used, |paths| batch.read(paths)),
             self.identities
-                .errors(identities, of_all, |paths| batch.read(paths)),
-            self.ca_bundles.errors(ca_bundles, of_all, read_ca_bundle),
+                .errors(identities, includes_used, |paths| batch.read(paths)),
+            self.ca_bundles
+                .errors(ca_bundles, includes_used, read_ca_bundle),
             self.revocations
-                .errors(revocations.iter(), of_all, read_revocations),
+                .errors(revocations.iter(), includes_used, read_revocations),
         ];
         batch.finish();
         errors.concat()

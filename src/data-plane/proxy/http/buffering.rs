@@ -1,6 +1,6 @@
 //! Requests whose body is received before they get a backend (`request_buffering`).
 //!
-//! In [`Phase::Buffering`] a request holds no permit and no place in a queue, and no backend knows
+//! In `Phase::Buffering` a request holds no permit and no place in a queue, and no backend knows
 //! of it. The phase ends in one of two ways:
 //!
 //! - **The body is complete.** It is kept until the response begins, and every attempt gets it from

@@ -566,7 +566,7 @@ impl Http {
     /// Handles a failed receive from or send to a client.
     #[cold]
     pub(super) fn client_failed<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
-        match exchange_of_client(cx, key) {
+        match cx.client_exchange(key) {
             Some(id) if self.abandon(cx, id) => {
                 self.conclude(cx, id, Step::Continue(Progress::Nothing))
             }
@@ -578,7 +578,7 @@ impl Http {
     /// Continues after everything queued for a client has been sent.
     #[inline(always)]
     pub(super) fn client_flushed<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
-        if let Some(id) = exchange_of_client(cx, key)
+        if let Some(id) = cx.client_exchange(key)
             && let Some(exchange) = self.exchanges.at(id)
         {
             let step = match exchange.phase() {
@@ -592,7 +592,7 @@ impl Http {
     /// Continues after a client has taken a part of its backlog, or a job of its file has finished.
     #[cold]
     pub(super) fn backlog_moved<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
-        if let Some(id) = exchange_of_client(cx, key) {
+        if let Some(id) = cx.client_exchange(key) {
             self.conclude(cx, id, Step::Continue(Progress::Response));
         }
     }
@@ -712,7 +712,10 @@ impl Http {
         segment: Segment,
         is_first: bool,
     ) {
-        match exchange_of_upstream(cx, key).and_then(|id| self.exchanges.at(id)) {
+        match cx
+            .upstream_exchange(key)
+            .and_then(|id| self.exchanges.at(id))
+        {
             Some(exchange) => exchange.keep_sent(&mut cx.conns, key, segment, is_first),
             None => cx.conns.give_back(segment),
         }
@@ -721,7 +724,9 @@ impl Http {
     /// Continues with a request after everything queued for its backend has been sent.
     #[inline]
     pub(super) fn upstream_flushed<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
-        let Some(exchange) = exchange_of_upstream(cx, key).and_then(|id| self.exchanges.at(id))
+        let Some(exchange) = cx
+            .upstream_exchange(key)
+            .and_then(|id| self.exchanges.at(id))
         else {
             return;
         };
@@ -740,7 +745,7 @@ impl Http {
 
     /// Handles the end of a backend's input.
     pub(super) fn upstream_ended<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
-        let Some(id) = exchange_of_upstream(cx, key) else {
+        let Some(id) = cx.upstream_exchange(key) else {
             return cx.upstreams.close(&mut cx.conns, key);
         };
         if let Some(mut reader) = self.reader(cx, id, key) {
@@ -788,7 +793,9 @@ impl Http {
         error: Errno,
         step: fn(&mut Dispatcher, &mut WorkerContext<D>, &mut Exchange, Key, Errno) -> Step,
     ) {
-        let Some(exchange) = exchange_of_upstream(cx, key).and_then(|id| self.exchanges.at(id))
+        let Some(exchange) = cx
+            .upstream_exchange(key)
+            .and_then(|id| self.exchanges.at(id))
         else {
             return cx.upstreams.close(&mut cx.conns, key);
         };
@@ -828,7 +835,7 @@ impl Http {
                 let step = reader.spliced(count, is_over);
                 self.conclude(cx, id, step);
             }
-        } else if let Some(id) = exchange_of_client(cx, source)
+        } else if let Some(id) = cx.client_exchange(source)
             && let Some(exchange) = self.exchanges.at(id)
         {
             let step = request::spliced(cx, exchange, count);
@@ -857,14 +864,4 @@ impl Http {
             Role::Relay(_) | Role::Http2(_) | Role::ProxyHeader(_) | Role::Quic(_) => None,
         }
     }
-}
-
-#[inline(always)]
-fn exchange_of_client<D: Driver>(cx: &mut WorkerContext<D>, key: Key) -> Option<ExchangeId> {
-    cx.conns.client(key)?.exchange
-}
-
-#[inline(always)]
-fn exchange_of_upstream<D: Driver>(cx: &mut WorkerContext<D>, key: Key) -> Option<ExchangeId> {
-    cx.conns.upstream(key)?.exchange
 }

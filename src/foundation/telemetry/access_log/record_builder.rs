@@ -12,7 +12,7 @@ use crate::access_log::frame::{HEADER_BYTES, RecordStrings, STRINGS, decode_stri
 /// Offset of the strings: after the numbers and the length of each text.
 const STRINGS_BEGIN: usize = HEADER_BYTES + 2 * STRINGS;
 
-/// Numbers and strings of one record, as [`super::frame::decode`] reads them.
+/// Numbers and strings of one record, as `frame::decode` reads them.
 #[derive(Debug, Default)]
 pub struct RecordBuilder {
     /// Never shortened, so that reused bytes need not be cleared.

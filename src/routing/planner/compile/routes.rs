@@ -329,7 +329,8 @@ fn compile_ranges(ranges: &[KeyRange], target_of: &TargetOf<'_>) -> KeyFunction 
     let mut strings = Vec::new();
     for range in ranges {
         let target = target_of(range.destination);
-        if let (Some(Bound::Text(_)), _) | (_, Some(Bound::Text(_))) = (&range.from, &range.to) {
+        if let (Some(Bound::String(_)), _) | (_, Some(Bound::String(_))) = (&range.from, &range.to)
+        {
             strings.push(TextRange {
                 from: range.from.as_ref().and_then(text_bound).unwrap_or_default(),
                 to: range.to.as_ref().and_then(text_bound),
@@ -360,7 +361,7 @@ fn compile_ranges(ranges: &[KeyRange], target_of: &TargetOf<'_>) -> KeyFunction 
 
 fn text_bound(bound: &Bound) -> Option<Box<[u8]>> {
     match bound {
-        Bound::Text(text) => Some(text.as_bytes().into()),
+        Bound::String(text) => Some(text.as_bytes().into()),
         Bound::Integer(_) => None,
     }
 }
@@ -368,7 +369,7 @@ fn text_bound(bound: &Bound) -> Option<Box<[u8]>> {
 fn integer_bound(bound: &Bound) -> Option<i64> {
     match bound {
         Bound::Integer(number) => Some(*number),
-        Bound::Text(_) => None,
+        Bound::String(_) => None,
     }
 }
 

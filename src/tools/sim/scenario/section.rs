@@ -73,7 +73,7 @@ impl<'s, 'r> Section<'s, 'r> {
 
     pub(super) fn string(&mut self, key: &'static str, example: &str) -> Option<String> {
         match &self.value(key)?.data {
-            Data::Text(string) => Some(string.to_string()),
+            Data::String(string) => Some(string.to_string()),
             _ => self.wrong_type(key, "a string", format!("{example:?}")),
         }
     }
@@ -92,8 +92,8 @@ impl<'s, 'r> Section<'s, 'r> {
         }
     }
 
-    /// Reads an integer, and reports it if it is outside `bounds`. It is returned even then, so that
-    /// the keys that depend on it cause no further errors.
+    /// Reads an integer, and reports it if it is outside `bounds`. It is returned even then, so
+    /// that the keys that depend on it cause no further errors.
     pub(super) fn count(
         &mut self,
         key: &'static str,

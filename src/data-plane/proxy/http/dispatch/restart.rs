@@ -2,7 +2,7 @@
 //! the application is a pause for its clients.
 //!
 //! Such a request waits in the queue of its group, like one that waits for capacity. Nothing
-//! announces that a backend is back, so its deadline passes every [`PROBE_INTERVAL`], and in each
+//! announces that a backend is back, so its deadline passes every `PROBE_INTERVAL`, and in each
 //! interval one request of the node *probes*: it tries a new connection. If that is accepted, the
 //! whole queue is woken (`balance/backends/restart.rs`); if not, the request waits again. Refused
 //! attempts of a paused request are no retries, so the retry budget is intact when the backends

@@ -86,7 +86,8 @@ proptest! {
         let head = format!("GET /a HTTP/1.1\r\nHost: b\r\n{lines}\r\n");
         let mut block = Vec::new();
         encode_request(head.as_bytes(), "https", &mut block);
-        let (text, _) = stream_text(&[frame(FrameKind::Headers, END_HEADERS | END_STREAM, 1, &block)]);
+        let headers = frame(FrameKind::Headers, END_HEADERS | END_STREAM, 1, &block);
+        let (text, _) = stream_text(&[headers]);
         prop_assert_eq!(text, head.replace("\r\n\r\n", "\r\nte: trailers\r\n\r\n"));
     }
 }
