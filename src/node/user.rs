@@ -30,7 +30,7 @@ pub(super) fn account_to_assume(config: &Config) -> io::Result<Option<UserAccoun
 /// Switches to the configured user, if there is one. `file` is the configuration file.
 ///
 /// # Errors
-/// If the user is unknown or cannot reach the certificates, or the kernel rejects.
+/// If the user is unknown or cannot reach the certificates, or a system call fails.
 pub(super) fn switch(
     config: &Config,
     file: &Path,

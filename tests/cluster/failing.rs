@@ -90,7 +90,7 @@ fn backends_that_refuse_connections_are_used_by_no_node() {
 }
 
 #[test]
-fn backends_that_response_500_are_used_by_no_node() {
+fn backends_that_return_500_are_used_by_no_node() {
     let broken = || Upstream::http(|_| ServerResponse::new(500, "", b"broken"));
     let (one, two) = (broken(), broken());
     check_that_no_node_uses_them(&start(NO_CHECK, [&one, &two]));

@@ -234,7 +234,7 @@ fn serve(address: SocketAddr, stop: &AtomicBool, sent: &AtomicU64) {
 
 #[test]
 #[ignore = "needs etcd"]
-fn etcd_that_responds_anything_costs_neither_memory_nor_requests() {
+fn arbitrary_etcd_responses_cost_neither_memory_nor_requests() {
     let (mut etcd, upstream) = (Etcd::start(1), Upstream::named("one"));
     let settings = Settings::http_to(&[&upstream]).section(&etcd.section());
     let node = Nodes::new(1).start(0, &settings);

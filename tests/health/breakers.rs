@@ -311,7 +311,7 @@ fn concurrent_retries_are_limited_by_retries_max() {
 }
 
 #[test]
-fn tcp_connections_above_the_groups_limit_are_rejected() {
+fn tcp_connections_above_the_groups_limit_are_refused() {
     let upstream = Upstream::scripted(|mut connection| {
         let _ = connection.read_to_end();
     });
@@ -320,7 +320,7 @@ fn tcp_connections_above_the_groups_limit_are_rejected() {
         .start();
     let (_one, _two) = (proxy.client(), proxy.client());
     eventually("two connections are open", || upstream.accepted() == 2);
-    proxy.expect_rejection();
+    proxy.expect_refusal();
     let fault = [("fault", "breaker_overflow")];
     proxy.wait_for_metric("weir_listener_faults_total", &fault, 1.0);
     assert_eq!(upstream.accepted(), 2);

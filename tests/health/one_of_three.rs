@@ -98,7 +98,7 @@ fn healthy_one_of_three_serves_all_requests_when_two_reset_connections() {
 }
 
 #[test]
-fn healthy_one_of_three_serves_all_requests_when_two_response_500() {
+fn healthy_one_of_three_serves_all_requests_when_two_return_500() {
     let healthy = Upstream::named("healthy");
     let broken = || Upstream::http(|_| ServerResponse::new(500, "", b"broken"));
     let (one, two) = (broken(), broken());

@@ -105,7 +105,7 @@ fn move_from(old: &Path, port: &Port, listener: &str, difference: &str) {
 
 #[test]
 #[ignore = "needs nginx"]
-fn imported_nginx_responses_like_the_real_one_except_for_what_is_reported() {
+fn imported_nginx_responds_like_the_real_one_except_for_what_is_reported() {
     needs("nginx");
     let (directory, port) = (tempfile::tempdir().unwrap(), Port::fresh());
     let (app, api) = (backend("app"), backend("api"));
@@ -146,7 +146,7 @@ fn imported_nginx_responses_like_the_real_one_except_for_what_is_reported() {
 
 #[test]
 #[ignore = "needs haproxy"]
-fn imported_haproxy_responses_like_the_real_one_except_for_what_is_reported() {
+fn imported_haproxy_responds_like_the_real_one_except_for_what_is_reported() {
     needs("haproxy");
     let (directory, port) = (tempfile::tempdir().unwrap(), Port::fresh());
     let (app, api) = (backend("app"), backend("api"));

@@ -12,7 +12,7 @@ fn greeter() -> Upstream {
 }
 
 #[test]
-fn connection_over_the_backend_limit_is_rejected_until_one_closes() {
+fn connection_over_the_backend_limit_is_refused_until_one_closes() {
     for limit in ["connections_max = 2", "requests_max = 2"] {
         let upstream = greeter();
         let settings = Settings::tcp_to(&[])
@@ -24,7 +24,7 @@ fn connection_over_the_backend_limit_is_rejected_until_one_closes() {
             for client in &mut open {
                 assert_eq!(client.read_exactly(5), b"hello", "{limit}, round {round}");
             }
-            proxy.expect_rejection();
+            proxy.expect_refusal();
             proxy.wait_for_metric("weir_backend_in_flight", &[], 2.0);
             drop(open);
             proxy.wait_for_metric("weir_backend_in_flight", &[], 0.0);

@@ -120,7 +120,7 @@ fn client_without_a_complete_hello_times_out() {
 }
 
 #[test]
-fn client_hello_goes_to_the_next_backend_if_one_rejects() {
+fn client_hello_goes_to_the_next_backend_if_one_refuses() {
     let bytes = hello(Some("a.org"), 10_000);
     let dead = crate::support::closed_port();
     let alive = echo("a", bytes.len());

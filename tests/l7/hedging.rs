@@ -47,7 +47,7 @@ fn comes_to_rest(proxy: &Proxy) {
 }
 
 #[test]
-fn hedges_response_requests_that_are_stuck_at_one_backend() {
+fn hedges_serve_requests_that_are_stuck_at_one_backend() {
     let (hole, fast) = (black_hole(), Upstream::named("fast"));
     let proxy = hedged(&[&hole, &fast]).access_log("json").start();
     let mut client = proxy.client();

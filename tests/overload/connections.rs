@@ -137,7 +137,7 @@ fn reject_with_reset_resets_new_connections_at_once() {
     let proxy = limited(&upstream, lines).start();
     let _others = silent(&proxy, 18);
     wait_for_action(&proxy, "reject", 1.0);
-    proxy.expect_rejection();
+    proxy.expect_refusal();
     assert_eq!(shed(&proxy, "reset"), 1.0);
 }
 
@@ -158,7 +158,7 @@ fn tcp_listener_resets_new_clients_and_closes_silent_relays() {
     let mut proxy = settings.start();
     let mut relays = silent(&proxy, 19);
     wait_for_action(&proxy, "reject", 1.0);
-    proxy.expect_rejection();
+    proxy.expect_refusal();
     let mut busy = relays.remove(7);
     busy.send("a");
     assert_eq!(busy.read_exactly(1), b"a");

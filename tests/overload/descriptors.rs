@@ -56,7 +56,7 @@ fn shed_at_the_limit(overload: &str) {
     let before = observe::descriptors(proxy.pid());
     let mut served = connect_many(&proxy, 300);
     assert!((80..128).contains(&served.len()), "{} served", served.len());
-    let rejected = 300 - served.len();
+    let refused = 300 - served.len();
     // While full, the proxy neither spins nor delays existing clients.
     let (start, cpu) = (Instant::now(), cpu_seconds(&proxy));
     while start.elapsed() < Duration::from_secs(1) {
@@ -81,8 +81,8 @@ fn shed_at_the_limit(overload: &str) {
     let unconnected = unconnected.count("weir_backend_connect_failures_total", &[]);
     let reset = shed(&proxy, "reset");
     assert!(
-        reset + unconnected >= rejected as f64,
-        "{reset} + {unconnected} of {rejected}"
+        reset + unconnected >= refused as f64,
+        "{reset} + {unconnected} of {refused}"
     );
     // No backend was marked as failing.
     let up = [("status", "up")];

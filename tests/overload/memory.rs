@@ -61,7 +61,7 @@ fn fill_and_drain(proxy: &Proxy) {
         talking.send("b");
         assert_eq!(talking.read_exactly(1), b"b");
     }
-    proxy.expect_rejection();
+    proxy.expect_refusal();
     drop(filling);
     wait_for_action(proxy, "reject", 0.0);
     let mut fresh = proxy.connect();

@@ -207,7 +207,7 @@ impl Proxy {
     /// Asserts that a new connection to the first listener is reset, possibly while it is still
     /// connecting.
     #[track_caller]
-    pub fn expect_rejection(&self) {
+    pub fn expect_refusal(&self) {
         match Wire::try_connect(self.address()) {
             Ok(mut wire) => wire.expect_reset(),
             Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset),

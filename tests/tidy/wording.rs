@@ -71,6 +71,6 @@ fn manual_uses_the_usual_words() {
 #[test]
 fn phrases_are_found_across_lines_but_not_inside_names() {
     assert_eq!(complaints("a", "The limit Holds \\\n   for all.").len(), 1);
-    let names = "peer_mistake, {error}, the `present` key, thresholds for all";
+    let names = "peer_mistake, {mistake}, the `present` key, thresholds for all";
     assert!(complaints("a", names).is_empty());
 }

@@ -201,7 +201,7 @@ fn load_generators_see_no_error_through_the_relay() {
 
 #[test]
 #[ignore = "needs nginx"]
-fn nginx_responses_pipelined_requests_and_an_invalid_range() {
+fn nginx_responds_to_pipelined_requests_and_an_invalid_range() {
     let nginx = Nginx::start();
     let proxy = Settings::http_to(&[&nginx.port]).start();
     let mut client = proxy.client();

@@ -244,7 +244,7 @@ fn upgrade_adds_and_removes_listeners() {
 }
 
 #[test]
-fn admin_socket_responses_throughout_repeated_upgrades() {
+fn admin_socket_responds_throughout_repeated_upgrades() {
     let upstream = Upstream::named("b");
     let heartbeats = port::Port::fresh();
     let mut proxy = settings(&upstream)

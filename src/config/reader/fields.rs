@@ -328,7 +328,7 @@ impl Field for Bytes {
 /// Maximum length of a string that a message quotes. A longer one is a page or a certificate.
 const QUOTED_BYTES_MAX: usize = 1024;
 
-/// Reads a string with the function that the declaration names. If the text is invalid, that
+/// Reads a string with the function that the declaration names. If it is invalid, that
 /// function returns the problem and a fix.
 pub(crate) fn parse<T>(
     value: &Value<'_>,

@@ -20,7 +20,7 @@ const FILES_MAX: usize = 100_000;
 /// themselves once for each level, so the stack limits the depth.
 const NESTING_MAX: u32 = 128;
 
-/// Names and strings of files, or why they cannot be read.
+/// Names and contents of files, or why they cannot be read.
 pub type Opened = Result<Vec<(String, String)>, String>;
 
 /// A configuration file, and those it includes.
@@ -312,7 +312,7 @@ fn beside(file: &str, path: &str) -> PathBuf {
     Path::new(file).with_file_name(path)
 }
 
-/// Returns the offset at which a string in TOML exceeds [`NESTING_MAX`], if it does. The `toml`
+/// Returns the offset at which TOML text exceeds [`NESTING_MAX`], if it does. The `toml`
 /// crate limits nested tables and the parts of a key, but not the product of both. This function
 /// counts the events from which the crate makes its tables, so even a malformed text cannot have
 /// more levels than were counted.

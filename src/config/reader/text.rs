@@ -1,4 +1,4 @@
-//! Checks of strings: names, host names, tokens of HTTP, secrets. Each returns the text in its
+//! Checks of strings: names, host names, tokens of HTTP, secrets. Each returns it in its
 //! normal form, or what is wrong with it and a fix.
 //!
 //! Names become labels of metrics and fields of logs, so they are short and never need quoting.

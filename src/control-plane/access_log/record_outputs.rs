@@ -17,7 +17,10 @@ use super::span_batches::SpanBatches;
 use super::{AccessLogOutput, LogOutputs};
 
 /// Formats the lines of the access log, and writes them.
-pub(super) type OpenLines = (LineWriter, Sink);
+pub(super) struct OpenLines {
+    writer: LineWriter,
+    sink: Sink,
+}
 
 pub(super) fn open_lines(lines: &AccessLogOutput, stats: &Arc<LogStats>) -> io::Result<OpenLines> {
     let sink = Sink::open(&lines.target, Arc::clone(stats)).map_err(|error| {
@@ -26,7 +29,8 @@ pub(super) fn open_lines(lines: &AccessLogOutput, stats: &Arc<LogStats>) -> io::
             format!("access log {}: {error}", lines.target),
         )
     })?;
-    Ok((LineWriter::new(lines.format.clone()), sink))
+    let writer = LineWriter::new(lines.format.clone());
+    Ok(OpenLines { writer, sink })
 }
 
 pub(super) struct RecordOutputs {
@@ -80,11 +84,13 @@ impl RecordOutputs {
         };
         if record.readers.line && !is_written {
             match &mut self.lines {
-                Some((lines, _)) => lines.write(&mut self.batch, names, record, strings),
+                Some(lines) => lines.writer.write(&mut self.batch, names, record, strings),
                 None => self.stats.lost.inc(),
             }
         }
-        if let (Some(spans), true) = (&mut self.spans, record.readers.spans) {
+        if record.readers.spans
+            && let Some(spans) = &mut self.spans
+        {
             spans.add(names, record, strings);
         }
         !self.is_full()
@@ -96,8 +102,8 @@ impl RecordOutputs {
 
     /// Writes the collected lines.
     pub(super) fn write(&mut self) {
-        if let Some((_, sink)) = &mut self.lines {
-            sink.write(&mut self.batch);
+        if let Some(lines) = &mut self.lines {
+            lines.sink.write(&mut self.batch);
         }
         self.site_files.write();
     }
@@ -110,8 +116,8 @@ impl RecordOutputs {
     }
 
     pub(super) fn reopen(&mut self) {
-        if let Some((_, sink)) = &mut self.lines {
-            sink.reopen();
+        if let Some(lines) = &mut self.lines {
+            lines.sink.reopen();
         }
         self.site_files.reopen();
     }

@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::Xxh3;
 
-/// Hashes the strings together with their lengths, so that it matters where one text ends and the
+/// Hashes the strings together with their lengths, so that it matters where one ends and the
 /// next begins.
 #[must_use]
 pub fn hash_strings(strings: &[&str]) -> u64 {

@@ -118,7 +118,7 @@ pub fn validate(process: &Section, document: &Document) -> Result<Config, Vec<Ob
             .map(|(key, family)| (*key, objects(document, family)))
             .collect(),
     };
-    weir_config::load_objects(&root).map_err(errors)
+    weir_config::load_objects(&root).map_err(object_errors)
 }
 
 /// Returns the configuration that `after` describes. `config` must be the one that `before`
@@ -324,7 +324,7 @@ fn backend_changes<'d>(
     }
 }
 
-fn errors(errors: ConfigErrors) -> Vec<ObjectError> {
+fn object_errors(errors: ConfigErrors) -> Vec<ObjectError> {
     let ConfigErrors { errors, more, .. } = errors;
     let mut problems: Vec<ObjectError> = errors.into_iter().map(ObjectError::from).collect();
     if more > 0 {

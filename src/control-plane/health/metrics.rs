@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::Moment;
 use super::load_report::LoadReport;
 
-/// Maximum number of lines that are read of a page.
+/// Maximum number of lines that are read from a page.
 const LINES_MAX: usize = 100_000;
 
 /// Names of the metrics to read; `None` for metrics that the backend does not export.
@@ -52,9 +52,9 @@ pub fn read(text: &str, names: &MetricNames<'_>) -> MetricsPage {
     let mut page = MetricsPage::default();
     let mut seconds = None;
     let mut responses = None;
-    for (name, value) in text.lines().take(LINES_MAX).filter_map(sample) {
+    for (name, value) in text.lines().take(LINES_MAX).filter_map(parse_sample) {
         let latency_part = names.latency.and_then(|latency| name.strip_prefix(latency));
-        let place = if names.active == Some(name) {
+        let sum = if names.active == Some(name) {
             &mut page.active
         } else if names.capacity == Some(name) {
             &mut page.capacity
@@ -69,19 +69,19 @@ pub fn read(text: &str, names: &MetricNames<'_>) -> MetricsPage {
         } else {
             continue;
         };
-        *place = Some(place.unwrap_or(0.0) + value);
+        *sum = Some(sum.unwrap_or(0.0) + value);
     }
     page.latency = seconds.zip(responses);
     page
 }
 
 /// Returns the name and the value of a line that is a sample.
-fn sample(line: &str) -> Option<(&str, f64)> {
+fn parse_sample(line: &str) -> Option<(&str, f64)> {
     let line = line.trim_start();
     if line.starts_with('#') {
         return None;
     }
-    let end = line.find(|letter: char| letter == '{' || letter.is_whitespace())?;
+    let end = line.find(|c: char| c == '{' || c.is_whitespace())?;
     let (name, rest) = line.split_at(end);
     let rest = match rest.strip_prefix('{') {
         Some(labels) => after_labels(labels)?,
@@ -96,12 +96,12 @@ fn sample(line: &str) -> Option<(&str, f64)> {
 fn after_labels(labels: &str) -> Option<&str> {
     let mut quoted = false;
     let mut escaped = false;
-    for (at, letter) in labels.char_indices() {
+    for (at, c) in labels.char_indices() {
         if escaped {
             escaped = false;
             continue;
         }
-        match letter {
+        match c {
             '\\' if quoted => escaped = true,
             '"' => quoted = !quoted,
             '}' if !quoted => return labels.get(at + 1..),
@@ -120,26 +120,21 @@ impl MetricsReader {
     /// that is lower than before was reset by a restart of its process, so its rate is unknown
     /// until the next page.
     pub fn take(&mut self, page: MetricsPage, cpu_is_counter: bool, now: Moment) -> LoadReport {
-        let before = self.0.replace((page, now));
-        let passed = before.map_or(Duration::ZERO, |(_, then)| now.saturating_sub(then));
-        let before = before.map(|(page, _)| page).unwrap_or_default();
+        let (before, elapsed) = match self.0.replace((page, now)) {
+            Some((before, then)) => (before, now.saturating_sub(then)),
+            None => (MetricsPage::default(), Duration::ZERO),
+        };
         let cpu = if !cpu_is_counter {
             page.cpu
-        } else if passed.is_zero() {
+        } else if elapsed.is_zero() {
             None
         } else {
-            growth(page.cpu, before.cpu).map(|seconds| seconds / passed.as_secs_f64())
+            growth(page.cpu, before.cpu).map(|seconds| seconds / elapsed.as_secs_f64())
         };
-        let seconds = growth(
-            page.latency.map(|one| one.0),
-            before.latency.map(|one| one.0),
-        );
-        let responses = growth(
-            page.latency.map(|one| one.1),
-            before.latency.map(|one| one.1),
-        );
-        let latency = seconds
-            .zip(responses)
+        let (seconds, responses) = page.latency.unzip();
+        let (seconds_before, responses_before) = before.latency.unzip();
+        let latency = growth(seconds, seconds_before)
+            .zip(growth(responses, responses_before))
             .filter(|(_, responses)| *responses > 0.0);
         LoadReport {
             active: page.active,
@@ -164,7 +159,7 @@ pub fn is_counter(name: &str) -> bool {
 fn growth(now: Option<f64>, before: Option<f64>) -> Option<f64> {
     now.zip(before)
         .map(|(now, before)| now - before)
-        .filter(|more| *more >= 0.0)
+        .filter(|delta| *delta >= 0.0)
 }
 
 #[cfg(test)]
@@ -217,9 +212,9 @@ nan NaN
 
     #[test]
     fn counters_become_rates_between_two_pages() {
-        let mut readings = MetricsReader::default();
+        let mut reader = MetricsReader::default();
         let first = read(PAGE, &NAMES);
-        let before = readings.take(first, true, Moment::from_secs(10));
+        let before = reader.take(first, true, Moment::from_secs(10));
         assert_eq!(
             (before.active, before.cpu, before.latency_ms),
             (Some(7.0), None, None)
@@ -229,7 +224,7 @@ nan NaN
             latency: Some((3.5, 14.0)),
             ..first
         };
-        let after = readings.take(second, true, Moment::from_secs(12));
+        let after = reader.take(second, true, Moment::from_secs(12));
         assert_eq!((after.cpu, after.latency_ms), (Some(0.5), Some(250.0)));
         // Counters fell because of a restart: no rates, and the next page is compared with this.
         let fresh = MetricsPage {
@@ -237,14 +232,14 @@ nan NaN
             latency: Some((0.0, 0.0)),
             ..first
         };
-        let restarted = readings.take(fresh, true, Moment::from_secs(14));
+        let restarted = reader.take(fresh, true, Moment::from_secs(14));
         assert_eq!((restarted.cpu, restarted.latency_ms), (None, None));
         let share = MetricsPage {
             cpu: Some(0.75),
             ..first
         };
         assert_eq!(
-            readings.take(share, false, Moment::from_secs(16)).cpu,
+            reader.take(share, false, Moment::from_secs(16)).cpu,
             Some(0.75)
         );
     }

@@ -12,7 +12,7 @@ pub(crate) enum ReplayError {
     Overtaken,
     /// The message was received before.
     Replayed,
-    /// The message is of an earlier incarnation, or too old for the window.
+    /// The message is from an earlier incarnation, or too old for the window.
     Stale,
 }
 
@@ -25,7 +25,7 @@ pub(crate) struct ReplayWindow {
     incarnation: u64,
     newest: u64,
     /// Bit n is set if the sequence number `newest - n` was received.
-    came: u64,
+    received: u64,
 }
 
 impl ReplayWindow {
@@ -35,7 +35,7 @@ impl ReplayWindow {
         ReplayWindow {
             incarnation,
             newest: sequence,
-            came: 1,
+            received: 1,
         }
     }
 
@@ -58,8 +58,8 @@ impl ReplayWindow {
         }
         match self.newest.checked_sub(sequence) {
             None => Ok(()),
-            Some(back) if back >= WINDOW => Err(ReplayError::Stale),
-            Some(back) if self.came >> back & 1 == 1 => Err(ReplayError::Replayed),
+            Some(behind) if behind >= WINDOW => Err(ReplayError::Stale),
+            Some(behind) if self.received & (1 << behind) != 0 => Err(ReplayError::Replayed),
             Some(_) => Err(ReplayError::Overtaken),
         }
     }
@@ -76,8 +76,8 @@ impl ReplayWindow {
             }
             Ok(()) => {
                 let ahead = sequence - self.newest;
-                self.came = if ahead < WINDOW {
-                    self.came << ahead | 1
+                self.received = if ahead < WINDOW {
+                    (self.received << ahead) | 1
                 } else {
                     1
                 };
@@ -85,7 +85,7 @@ impl ReplayWindow {
                 Ok(())
             }
             Err(ReplayError::Overtaken) => {
-                self.came |= 1 << (self.newest - sequence);
+                self.received |= 1 << (self.newest - sequence);
                 Err(ReplayError::Overtaken)
             }
             Err(other) => Err(other),
@@ -103,17 +103,17 @@ mod tests {
 
     #[test]
     fn incarnation_comes_before_sequence() {
-        let mut order = ReplayWindow::new(5, 100);
-        assert_eq!(order.take(5, 100), Err(ReplayError::Replayed));
-        assert_eq!(order.take(5, 103), Ok(()));
-        assert_eq!(order.take(5, 102), Err(ReplayError::Overtaken));
-        assert_eq!(order.take(5, 102), Err(ReplayError::Replayed));
-        assert_eq!(order.take(5, 39), Err(ReplayError::Stale));
-        assert_eq!(order.take(4, 1000), Err(ReplayError::Stale));
-        assert_eq!(order.take(6, 0), Ok(()));
-        assert_eq!(order.take(5, 104), Err(ReplayError::Stale));
-        assert_eq!(order.take(6, u64::MAX), Ok(()));
-        assert_eq!(order.take(6, 0), Err(ReplayError::Stale));
+        let mut window = ReplayWindow::new(5, 100);
+        assert_eq!(window.take(5, 100), Err(ReplayError::Replayed));
+        assert_eq!(window.take(5, 103), Ok(()));
+        assert_eq!(window.take(5, 102), Err(ReplayError::Overtaken));
+        assert_eq!(window.take(5, 102), Err(ReplayError::Replayed));
+        assert_eq!(window.take(5, 39), Err(ReplayError::Stale));
+        assert_eq!(window.take(4, 1000), Err(ReplayError::Stale));
+        assert_eq!(window.take(6, 0), Ok(()));
+        assert_eq!(window.take(5, 104), Err(ReplayError::Stale));
+        assert_eq!(window.take(6, u64::MAX), Ok(()));
+        assert_eq!(window.take(6, 0), Err(ReplayError::Stale));
     }
 
     proptest! {
@@ -121,11 +121,11 @@ mod tests {
         fn only_messages_newer_than_all_before_are_accepted(
             messages in prop::collection::vec((0_u64..3, 0_u64..200), 1..300),
         ) {
-            let mut order = ReplayWindow::new(0, 0);
+            let mut window = ReplayWindow::new(0, 0);
             let mut seen = BTreeSet::from([(0, 0)]);
             let mut newest = (0, 0);
             for message in messages {
-                let outcome = order.take(message.0, message.1);
+                let outcome = window.take(message.0, message.1);
                 prop_assert_eq!(outcome.is_ok(), message > newest);
                 if outcome == Err(ReplayError::Replayed) {
                     prop_assert!(seen.contains(&message));

@@ -126,7 +126,7 @@ impl ResourceRecord {
     }
 }
 
-/// Reports whether a string is that of a resource without its content.
+/// Reports whether the text is that of a resource without its content.
 pub(crate) fn is_dropped(text: &str) -> bool {
     text.starts_with(r#"{"metadata":{"dropped":true"#)
 }

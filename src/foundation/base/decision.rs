@@ -20,7 +20,7 @@ pub enum SelectionReason {
     Retry,
     /// The backend had been ejected, and this request is a half-open probe.
     HalfOpenProbe,
-    /// The backend responded to a hedge before the first attempt was served.
+    /// The backend responded to a hedge before the first attempt got a response.
     Hedge,
 }
 

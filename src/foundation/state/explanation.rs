@@ -108,7 +108,7 @@ pub struct Candidate {
     pub in_flight: u32,
     /// What the adaptive policy expects of it.
     pub estimate: Option<Estimate>,
-    /// How the prefix policy rates it, if the request has a string.
+    /// How the prefix policy rates it, if the request has prompt text.
     pub prefix: Option<PrefixScore>,
     pub requests_max: Option<u32>,
     pub connections_max: Option<u32>,

@@ -10,7 +10,7 @@ pub struct Http3Stats {
     pub handshakes_completed: Counter,
     /// Handshakes that ended by an error or a timeout.
     pub handshakes_failed: Counter,
-    /// Clients rejected because of a limit, overload or a drain.
+    /// Connections refused because of a limit, overload or a drain.
     pub handshakes_refused: Counter,
     /// Retry packets, which ask a client to prove its address.
     pub retries: Counter,

@@ -217,7 +217,7 @@ pub struct CandidateBackend {
     pub in_flight: u32,
     /// The estimate of the adaptive policy, if it is in use and has observations.
     pub estimate: Option<Estimate>,
-    /// The rating of the prefix policy, if it is in use and the request has a string.
+    /// The rating of the prefix policy, if it is in use and the request has prompt text.
     pub prefix: Option<PrefixRating>,
     /// Whether the backend can be chosen, or why not.
     pub can: Eligibility,

@@ -285,7 +285,7 @@ impl PrintedSections {
     }
 }
 
-/// Returns a string as a string of TOML in one line, in which weir replaces no `${NAME}`.
+/// Returns `text` as a TOML string in one line, in which weir replaces no `${NAME}`.
 pub(crate) fn quoted(text: &str) -> String {
     quoted_with_variables(&text.replace("${", "$${"))
 }

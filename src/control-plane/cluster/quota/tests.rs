@@ -525,7 +525,7 @@ fn node_begins_with_its_part_although_a_dead_one_is_still_registered() {
 }
 
 #[test]
-fn node_begins_with_its_part_although_the_oldest_never_responses() {
+fn node_begins_with_its_part_although_the_oldest_never_responds() {
     let mut node = LoneNode::new();
     let oldest = identity("old", 1);
     node.run(BEGINS_WITHIN, &[&oldest], &[]);

@@ -27,7 +27,7 @@ pub enum Subject {
 pub enum Finding {
     /// It does not serve, for this reason.
     Down(Arc<str>),
-    /// Its agent has responded to this.
+    /// The replies of its agent.
     Said(Arc<AgentTopics>),
     #[default]
     Unknown,

@@ -20,7 +20,7 @@
 //!
 //! **Agents have observers too.** They poll the backend's agent, and its replies (`agent_topics`)
 //! are shared like findings. There is no vote: the newest reply counts, whichever node received it.
-//! Every observer repeats the newest response it knows, so that the response outlives the node that
+//! Every observer repeats the newest reply it knows, so that the reply outlives the node that
 //! received it and reaches nodes that join.
 //!
 //! **Ejections have no observers.** Each node ejects backends because of its own traffic, and

@@ -273,7 +273,7 @@ impl Discovery {
     }
 
     /// Reports whether an event changes the CAs or their revocation lists.
-    pub(super) fn has_other_cas(&self, event: &DiscoveryEvent) -> bool {
+    pub(super) fn has_other_ca_bundles(&self, event: &DiscoveryEvent) -> bool {
         matches!(event, DiscoveryEvent::Certificates(files)
             if files.with_sources(Vec::new()) != self.resolved.tls.files.with_sources(Vec::new()))
     }

@@ -107,7 +107,7 @@ impl Changes {
     /// Publishes the current configuration with the discovery results, if they have changed.
     pub(super) fn found(&mut self, event: DiscoveryEvent) {
         let mode = self.supervisor.mode();
-        if mode == ChangeMode::Following && self.discovery.has_other_cas(&event) {
+        if mode == ChangeMode::Following && self.discovery.has_other_ca_bundles(&event) {
             // Tunnels of a process that was replaced have no listener that would verify them again.
             let why = "CA certificates or revocation lists have changed".to_owned();
             self.supervisor.report_failure(why);
@@ -123,7 +123,7 @@ impl Changes {
         let (config, resolved) = self.discovery.config();
         let prepared = self.tables.borrow_mut().prepare(config, resolved, epoch);
         if let Err(rejected) = prepared.and_then(|table| self.publish_table(table)) {
-            tracing::error!(%rejected, "cannot publish discovered backends");
+            tracing::error!(error = %rejected, "cannot publish discovered backends");
             self.discovery.publish_later();
         }
     }

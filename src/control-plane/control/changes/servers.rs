@@ -99,6 +99,7 @@ impl Handle {
         })
     }
 
+    /// Adds a server. Does nothing if it already exists with this address and weight.
     pub async fn add_server_at(
         &self,
         path: &ObjectPath,
@@ -113,14 +114,14 @@ impl Handle {
             return added;
         }
         let now = self.snapshot();
-        let same = now.document.value(path).is_some_and(|value| {
-            let has = value
+        let is_identical = now.document.value(path).is_some_and(|value| {
+            let stored_weight = value
                 .get("weight")
                 .map_or(Some(WEIGHT_DEFAULT), Value::as_u64);
-            let has_address = value.get("address").and_then(Value::as_str) == Some(address);
-            has_address && has == Some(weight.into())
+            let stored_address = value.get("address").and_then(Value::as_str);
+            stored_address == Some(address) && stored_weight == Some(weight.into())
         });
-        if same {
+        if is_identical {
             Ok(AppliedChange {
                 before: now.document.clone(),
                 after: now,
@@ -130,6 +131,7 @@ impl Handle {
         }
     }
 
+    /// Removes a server. Its requests in flight continue.
     pub async fn remove_server_at(
         &self,
         path: &ObjectPath,
@@ -139,6 +141,7 @@ impl Handle {
         self.change(vec![op], conditions).await
     }
 
+    /// Records the result of an external health check of a server.
     pub async fn judge_server_at(
         &self,
         path: &ObjectPath,
@@ -146,20 +149,20 @@ impl Handle {
         conditions: ChangeConditions,
     ) -> Result<AppliedChange, ChangeError> {
         let op = health_patch(path, passed);
-        let judged = if conditions == ChangeConditions::default() {
+        let result = if conditions == ChangeConditions::default() {
             // Do this before the change, or the previous result could be repeated and undo it.
             if self.snapshot().document.contains(path) {
                 self.shared_results.report(path, passed);
             }
             self.verdicts.add(op).await
         } else {
-            let judged = self.change(vec![op], conditions).await;
-            judged.inspect(|_| self.shared_results.report(path, passed))
+            let result = self.change(vec![op], conditions).await;
+            result.inspect(|_| self.shared_results.report(path, passed))
         };
         let ObjectPath::Backend { group, id } = path else {
-            return judged;
+            return result;
         };
-        match &judged {
+        match &result {
             Ok(_) => {
                 // The result is in the configuration now.
                 self.health.set_node_verdict(group, id, true);
@@ -177,7 +180,7 @@ impl Handle {
             }
             Err(_) => {}
         }
-        judged
+        result
     }
 
     /// Stores the failed health checks that were reported while the store was unreachable.
@@ -192,7 +195,7 @@ impl Handle {
         }
     }
 
-    /// Returns the path of an existing server, which needs no group if only one has this id.
+    /// Returns the path of an existing server. `group` may be omitted if the id is unique.
     pub async fn find_server(
         &self,
         group: Option<&str>,
@@ -246,14 +249,14 @@ fn only_server(snapshot: &Snapshot, id: &str) -> Result<ObjectPath, ChangeError>
     let document = &snapshot.document;
     let groups = document.members(&Family::Groups);
     let names = groups.iter().filter_map(ObjectPath::name);
-    let having: Vec<_> = names
+    let owners: Vec<_> = names
         .filter(|group| document.contains(&Family::Backends(Arc::clone(group)).member(id)))
         .collect();
-    match having[..] {
+    match owners[..] {
         [] => Err(ChangeError::NoBackend(id.to_owned())),
         [only] => Ok(Family::Backends(Arc::clone(only)).member(id)),
         [first, second, ..] => {
-            let count = having.len();
+            let count = owners.len();
             let problem =
                 format!("{count} groups have a server {id}, such as {first} and {second}");
             Err(field_error("group", problem, "name one of them"))
@@ -273,10 +276,12 @@ fn group_name(snapshot: &Snapshot, group: Option<&str>) -> Result<Arc<str>, Chan
             }
         };
     };
-    let path = ObjectPath::Group(name.into());
-    match (snapshot.document.contains(&path), path) {
-        (true, ObjectPath::Group(name)) => Ok(name),
-        (_, path) => Err(ChangeError::Absent(path)),
+    let name: Arc<str> = Arc::from(name);
+    let path = ObjectPath::Group(Arc::clone(&name));
+    if snapshot.document.contains(&path) {
+        Ok(name)
+    } else {
+        Err(ChangeError::Absent(path))
     }
 }
 
@@ -286,11 +291,11 @@ fn pick_backend(group: &Group, state: &mut PickState, key: Option<&[u8]>) -> Opt
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
     let now_micros = u64::try_from(unix.as_micros()).unwrap_or(0);
-    let ask = PickRequest {
+    let request = PickRequest {
         key: key.map(|key| group.key_place(key)),
         ..PickRequest::new(&AttemptedBackends::NONE, now_micros)
     };
-    pick(group, state, &ask).ok()
+    pick(group, state, &request).ok()
 }
 
 fn field_error(field: &str, problem: String, fix: &str) -> ChangeError {

@@ -142,7 +142,7 @@ impl TrialJudge {
         Ok(self.end(result, reason))
     }
 
-    /// Compares each site and group. Returns a string for each one with too little traffic.
+    /// Compares each site and group. Returns a message for each one with too little traffic.
     async fn look(
         &self,
         look: TrialLook,

@@ -100,7 +100,7 @@ fn error_at(path: &Path, error: &dyn std::fmt::Display) -> io::Error {
 /// `None`, the environment variable of `weir ctl` applies.
 ///
 /// # Errors
-/// If the node cannot be reached or rejects.
+/// If the node cannot be reached or rejects the request.
 pub fn from_node(
     admin: Option<&str>,
     token_file: Option<&Path>,

@@ -20,12 +20,12 @@ pub(crate) const MAP_KEY: &str = "map";
 /// The entries of a map, which need not be valid. A clone shares them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedMap {
-    /// Each as JSON text, which takes a tenth of the memory of a `Value`.
+    /// Each entry as JSON text, which takes a tenth of the memory of a `Value`.
     entries: ObjectList<String>,
     /// The position of the first entry with each key.
     positions: OrdMap<Arc<str>, usize>,
     /// The number of keys, including duplicates.
-    keys: usize,
+    key_count: usize,
     /// The sum of the hashes of all entries with their positions.
     hash: u64,
 }
@@ -41,7 +41,7 @@ impl SharedMap {
     }
 
     pub(crate) fn entry(&self, position: usize) -> Value {
-        parsed(self.text(position))
+        parse_entry(self.text(position))
     }
 
     /// Returns the position of the entry with a key.
@@ -50,7 +50,7 @@ impl SharedMap {
     }
 
     /// Returns the positions at which only one of the maps has an entry, or both have different
-    /// ones, in rising order.
+    /// ones, in ascending order.
     pub(crate) fn differences<'m>(&'m self, other: &'m SharedMap) -> impl Iterator<Item = usize> {
         self.entries.unequal_positions(&other.entries)
     }
@@ -68,7 +68,7 @@ impl SharedMap {
             .filter(|(at, _, text)| self.entries.get(*at).is_none_or(|old| **old != *text))
             .collect();
         let mut map = self.clone();
-        // All previous entries go first, because keys may move from one to another.
+        // Remove all old entries before adding any, because a key may move between entries.
         let replaced = written.iter().map(|(position, ..)| *position);
         for position in replaced.chain(length..self.len()) {
             map.remove(position);
@@ -79,9 +79,10 @@ impl SharedMap {
             map.entries.put(position, Arc::new(text));
             map.add_keys(position, entry);
         }
-        if self.keys != self.positions.len() {
-            // A key that was removed from one entry may still be in another.
-            (map.keys, map.positions) = Default::default();
+        if self.key_count != self.positions.len() {
+            // There were duplicates: a key removed from one entry may still be in another.
+            map.key_count = 0;
+            map.positions = OrdMap::new();
             for position in 0..length {
                 map.add_keys(position, &map.entry(position));
             }
@@ -91,7 +92,7 @@ impl SharedMap {
 
     fn add_keys(&mut self, position: usize, entry: &Value) {
         for key in entry_keys(entry).iter().filter_map(Value::as_str) {
-            self.keys += 1;
+            self.key_count += 1;
             self.positions.entry(key.into()).or_insert(position);
         }
     }
@@ -101,19 +102,22 @@ impl SharedMap {
             return;
         };
         self.hash = self.hash.wrapping_sub(hash_entry(position, &text));
-        for key in entry_keys(&parsed(&text)).iter().filter_map(Value::as_str) {
-            self.keys -= 1;
+        for key in entry_keys(&parse_entry(&text))
+            .iter()
+            .filter_map(Value::as_str)
+        {
+            self.key_count -= 1;
             self.positions.remove(key);
         }
     }
 
-    /// Returns what stands for this map in the value of a rule.
+    /// Returns the placeholder for this map in the value of a rule.
     pub(crate) fn fingerprint(&self) -> Value {
         format!("{} entries with the hash {:016x}", self.len(), self.hash).into()
     }
 
     pub(crate) fn to_list(&self) -> Value {
-        self.entries.iter().map(|text| parsed(text)).collect()
+        self.entries.iter().map(|text| parse_entry(text)).collect()
     }
 }
 
@@ -133,7 +137,7 @@ pub(crate) fn entry_keys(entry: &Value) -> &[Value] {
     }
 }
 
-fn parsed(text: &str) -> Value {
+fn parse_entry(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_default()
 }
 
@@ -159,6 +163,7 @@ pub(crate) fn take_map(
     Some(map)
 }
 
+/// Finds the map that has this fingerprint.
 pub(crate) fn with_fingerprint<'m>(
     maps: impl IntoIterator<Item = &'m SharedMap>,
     fingerprint: &Value,

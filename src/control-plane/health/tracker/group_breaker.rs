@@ -3,7 +3,7 @@
 //! It opens when most attempts get no response and no backend responds. Responses with a status of
 //! 500 and above do not count: clients choose which URLs they ask for, and one of them may always
 //! fail. After a while the breaker is half-open. It then lets a few requests a second through,
-//! until one of them is served, whatever that response is. Rejected: opening again when one of them
+//! until one of them gets a response, whatever its status. Rejected: opening again when one of them
 //! fails. Whoever sends most requests would decide when the group returns.
 
 use std::time::Duration;

@@ -39,7 +39,7 @@ use crate::upstreams::sent_attempt::SentAttempt;
 
 /// Maximum number of times that a request is sent to the same backend again, because its connection
 /// was dead or the backend did not process it. With `keepalive_requests 20` and 200 requests in
-/// flight, nginx rejects one request of 10,000 more than 20 times.
+/// flight, nginx refuses one request of 10,000 more than 20 times.
 pub(super) const RECONNECTS_MAX: u8 = 50;
 
 #[derive(Clone, Copy, Debug)]

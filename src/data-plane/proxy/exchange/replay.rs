@@ -10,7 +10,7 @@ use super::buffered_request::BufferedRequest;
 use crate::transport::{Connections, SendQueue};
 
 /// Maximum number of bytes that are kept of a request to an HTTP/2 backend, after its first block.
-/// A backend gets no more than its first window of a request that it rejects, usually 64 KiB.
+/// A backend gets no more than its first window of a stream that it refuses, usually 64 KiB.
 const COPY_REST_MAX: usize = 64 * 1024;
 
 /// The bytes of a request that are kept for another attempt.

@@ -359,7 +359,7 @@ impl Http {
     #[inline(never)]
     pub(crate) fn read_rest_of_stream<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
         while matches!(cx.conns.find_role(key), Some(Role::Client(_)))
-            && let Some(id) = super::cx.client_exchange(key)
+            && let Some(id) = cx.client_exchange(key)
             && self.exchanges.peek(id).is_some_and(ignores_abort)
             && let Some(segment) = cx
                 .conns

@@ -1,4 +1,4 @@
-//! The last requests that each listener has rejected, and the last responses that each group has.
+//! The last rejected requests of each listener, and the last rejected responses of each group.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

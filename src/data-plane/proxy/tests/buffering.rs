@@ -218,14 +218,14 @@ fn buffered_request_is_hedged() {
 }
 
 #[test]
-fn upload_that_an_http2_backend_rejects_is_sent_again() {
+fn upload_that_an_http2_backend_refuses_is_sent_again() {
     // Without buffering, a request is kept as far as the usual first window of a backend reaches.
-    reject_uploads(BUFFERED, 200_000);
-    reject_uploads("", 40_000);
-    reject_uploads("", 200_000);
+    refuse_upload_streams(BUFFERED, 200_000);
+    refuse_upload_streams("", 40_000);
+    refuse_upload_streams("", 200_000);
 }
 
-fn reject_uploads(group: &str, length: usize) {
+fn refuse_upload_streams(group: &str, length: usize) {
     let mut world = world(1, "", &format!("{group}\nprotocol = \"h2\""), "");
     world.network().http2_backends = Some(Http2Backends {
         settings: Http2Settings {

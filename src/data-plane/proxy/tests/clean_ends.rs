@@ -147,7 +147,7 @@ fn tcp_connection_is_reset_only_if_its_bulk_transfer_goes_on() {
 }
 
 #[test]
-fn events_that_response_a_post_are_not_long() {
+fn events_in_response_to_a_post_are_not_long() {
     let mut world = World::site(1, "", "");
     world.backend(1, |_, _| two_events());
     let client = world.connect();

@@ -67,7 +67,7 @@ fn limit_of_the_backend_is_respected() {
 }
 
 #[test]
-fn rejected_requests_are_sent_again_until_their_backend_has_room() {
+fn refused_streams_are_sent_again_until_their_backend_has_room() {
     let mut world = world(1, "", "retries = 0");
     world.network().http2_backends = Some(Http2Backends {
         settings: Http2Settings {

@@ -220,7 +220,7 @@ fn client_whose_copies_hang_loses_a_permit_to_another_client() {
 }
 
 #[test]
-fn copy_neither_waits_for_a_full_mirror_nor_for_one_that_rejects() {
+fn copy_neither_waits_for_a_full_mirror_nor_for_one_that_refuses() {
     let full = "[[group]]\nname = \"copy\"\n\
                 backend = [{ address = \"10.0.0.9:80\", requests_max = 1 }]";
     let mut world = World::site(1, &format!("{ALL}\n{full}"), "");

@@ -45,7 +45,7 @@ fn requests_wait_for_a_full_backend_and_keep_their_order() {
 }
 
 #[test]
-fn upload_waits_for_a_full_backend_after_another_has_rejected_it() {
+fn upload_waits_for_a_full_backend_after_another_has_refused_it() {
     let backends = "backend = [{ address = '10.0.0.1:80', requests_max = 1 }, \
                     { address = '10.0.0.2:80' }]";
     // The long body is spliced.

@@ -209,7 +209,7 @@ fn refused_connection_goes_to_another_backend_with_what_was_sent() {
 }
 
 #[test]
-fn backend_that_has_rejected_now_and_then_keeps_its_turns() {
+fn backend_that_has_refused_now_and_then_keeps_its_turns() {
     let mut world = relay("policy = \"adaptive\"", vec![Act::Close]);
     let mut attempts_at_first = |fate, connections| {
         world.decide(1, fate);

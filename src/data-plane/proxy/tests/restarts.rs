@@ -36,7 +36,7 @@ fn assert_pause(world: &mut World, count: u8, returning: &[u8]) {
         })
         .collect();
     let refused: usize = (1..=count).map(|number| world.attempts_at(number)).sum();
-    assert!(refused < 100, "{rejected} connections were refused");
+    assert!(refused < 100, "{refused} connections were refused");
     for number in returning {
         world.decide(*number, Fate::Fine);
     }

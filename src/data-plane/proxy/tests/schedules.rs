@@ -268,7 +268,7 @@ fn run_plain(seed: u64, rule: Rule, configs: &[Config]) {
 }
 
 #[test]
-fn simulated_http_without_faults_responses_everything() {
+fn simulated_http_without_faults_responds_to_everything() {
     for_seeds("simulated_http_without_faults", 200, |seed| {
         run_http(seed, Rule::ROUGH, Failures::None, &CONFIGS);
     });
@@ -336,7 +336,7 @@ fn simulated_relay_with_faults_never_takes_a_part_for_the_whole() {
 }
 
 #[test]
-fn simulated_https_responses_everything() {
+fn simulated_https_responds_to_everything() {
     for_seeds("simulated_https_answers", 50, |seed| {
         run_http(seed, Rule::ROUGH, Failures::None, &SECURE);
     });
@@ -350,7 +350,7 @@ fn simulated_https_with_faults_mixes_and_repeats_nothing() {
 }
 
 #[test]
-fn simulated_http2_backends_response_everything() {
+fn simulated_http2_backends_respond_to_everything() {
     for_seeds("simulated_http2_backends_answer", 200, |seed| {
         run_http(seed, Rule::ROUGH, Failures::None, &HTTP2);
     });
@@ -378,7 +378,7 @@ fn simulated_http2_backends_with_faults_mix_and_repeat_nothing() {
 }
 
 #[test]
-fn simulated_buffering_responses_everything() {
+fn simulated_buffering_responds_to_everything() {
     for_seeds("simulated_buffering_answers", 90, |seed| {
         let configs = with_buffering(seed, [&CONFIGS, &SECURE, &HTTP2][seed as usize % 3]);
         let may_fail = [Failures::None, Failures::NoResponse][seed as usize % 2];

@@ -81,7 +81,7 @@ pub(super) enum ConnState {
     Open,
     /// It goes to another worker after the last completion.
     Leaving,
-    /// It has failed with this error. After the last completion its request is retried or served.
+    /// It has failed with this error. After the last completion its request is retried or fails.
     Failed(SmallErrno),
     /// It was closed, and is freed after the last completion.
     Closed,

@@ -601,7 +601,7 @@ impl<D: Driver> Connections<D> {
                     };
                     if code == ErrorCode::RefusedStream {
                         let is_serving = session.refused();
-                        self.stream_rejected(stream, is_serving);
+                        self.stream_refused(stream, is_serving);
                     } else if let Some(mut stream) = self.stream_conn(stream) {
                         stream.reset();
                     }
@@ -748,12 +748,12 @@ impl<D: Driver> Connections<D> {
             .collect();
         let is_serving = last.is_stream() && session.requests > 0;
         for stream in unprocessed {
-            self.stream_rejected(stream, is_serving);
+            self.stream_refused(stream, is_serving);
         }
         self.go_away(key);
     }
 
-    fn stream_rejected(&mut self, key: Key, is_serving: bool) {
+    fn stream_refused(&mut self, key: Key, is_serving: bool) {
         if let Some(mut stream) = self.stream_conn(key) {
             stream.refused(is_serving);
         }
@@ -789,7 +789,7 @@ impl<D: Driver> Connections<D> {
             StreamNumber::Unopened(head) => {
                 let Some((id, used)) = session.begin(key, head, bytes) else {
                     let has_others = !session.streams.is_empty();
-                    return self.stream_rejected(key, has_others);
+                    return self.stream_refused(key, has_others);
                 };
                 if let Some(id) = id {
                     *number = StreamNumber::Http2(id);

@@ -15,7 +15,7 @@ static UNPINNED: OnceLock<CpuSet> = OnceLock::new();
 /// Pins the calling thread to a CPU below [`CpuSet::MAX_CPU`].
 ///
 /// # Errors
-/// If the kernel rejects.
+/// If the kernel rejects the call.
 pub fn pin(cpu: usize) -> io::Result<()> {
     let before = sched_getaffinity(None)?;
     UNPINNED.get_or_init(|| before);

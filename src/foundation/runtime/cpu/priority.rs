@@ -24,7 +24,7 @@ const SLICE_NANOS: u64 = 100_000_000;
 /// keeps a share of the CPU, so that health checks and changes continue while all CPUs are busy.
 ///
 /// # Errors
-/// When the kernel rejects; nothing but latency depends on it.
+/// When the kernel rejects the call; nothing but latency depends on it.
 pub fn lower_priority() -> io::Result<()> {
     be_nice(NICE)
 }

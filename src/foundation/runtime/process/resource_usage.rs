@@ -255,7 +255,7 @@ struct CgroupPaths {
 }
 
 impl CgroupPaths {
-    /// Finds the cgroups in the strings of `/proc/self/cgroup` and `/proc/self/mounts`.
+    /// Finds the cgroups in the contents of `/proc/self/cgroup` and `/proc/self/mounts`.
     fn find(own: &str, mounts: &str) -> CgroupPaths {
         let mut folders = CgroupPaths::default();
         for line in own.lines() {

@@ -96,7 +96,7 @@ impl UserAccount {
     /// does any work.
     ///
     /// # Errors
-    /// If the kernel rejects. The process must then exit.
+    /// If the kernel rejects the call. The process must then exit.
     pub fn assume(self) -> io::Result<BindPrivilege> {
         // Only root may raise the hard limits.
         let _ = limits::raise_descriptors();
@@ -154,7 +154,7 @@ impl BindPrivilege {
     /// Gives up the privilege in all threads, for good.
     ///
     /// # Errors
-    /// If the kernel rejects. The process must then exit.
+    /// If the kernel rejects the call. The process must then exit.
     pub fn give_up(self) -> io::Result<()> {
         // SAFETY: the call takes only numbers.
         checked(unsafe { libc::setresuid(self.uid, self.uid, self.uid) })?;

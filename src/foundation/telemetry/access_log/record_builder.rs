@@ -9,7 +9,7 @@ use weir_base::log_template::CAPTURED_BYTES_MAX;
 
 use crate::access_log::frame::{HEADER_BYTES, RecordStrings, STRINGS, decode_strings};
 
-/// Offset of the strings: after the numbers and the length of each text.
+/// Offset of the strings: after the numbers and the length of each string.
 const STRINGS_BEGIN: usize = HEADER_BYTES + 2 * STRINGS;
 
 /// Numbers and strings of one record, as `frame::decode` reads them.

@@ -157,7 +157,7 @@ fn pieces_of_cookie_are_joined() {
 }
 
 #[test]
-fn host_must_agree_with_the_ca() {
+fn host_must_agree_with_the_authority() {
     let [authority, same, other] =
         [(":authority", "a.b"), ("host", "A.b"), ("host", "b.b")].map(|it| field(it.0, it.1));
     let text = "GET / HTTP/1.1\r\nHost: a.b\r\n\r\n";

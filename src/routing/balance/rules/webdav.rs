@@ -25,11 +25,11 @@ const ADDRESSES_MAX: usize = 64;
 /// # Errors
 /// If it has too many addresses.
 pub fn edit_request(head: &[u8], levels: &[&MessageRules]) -> Result<Option<Vec<u8>>, RuleError> {
-    let is_moved = levels
+    let has_rewrite = levels
         .iter()
         .any(|level| level.request.path.is_some() || level.request.host.is_some());
     let head = HeadText(head);
-    if !is_moved || head.value("destination").or(head.value("if")).is_none() {
+    if !has_rewrite || head.value("destination").or(head.value("if")).is_none() {
         return Ok(None);
     }
     if !follow_request(levels) {
@@ -39,14 +39,14 @@ pub fn edit_request(head: &[u8], levels: &[&MessageRules]) -> Result<Option<Vec<
         levels,
         outer_host: head.value("host").unwrap_or_default(),
         left: ADDRESSES_MAX,
-        has_skipped: false,
+        is_over_limit: false,
     };
-    let writes_there = [b"COPY ", b"MOVE "].iter().any(|method| {
+    let is_copy_or_move = [b"COPY ", b"MOVE "].iter().any(|method| {
         let start = head.0.get(..method.len());
         start.is_some_and(|start| start.eq_ignore_ascii_case(*method))
     });
     let edited = head.edit(|name, value| match name {
-        b"destination" if writes_there && addresses.escapes(head.target(), value) => {
+        b"destination" if is_copy_or_move && addresses.escapes(head.target(), value) => {
             FieldEdit::Remove
         }
         b"destination" => addresses
@@ -55,7 +55,7 @@ pub fn edit_request(head: &[u8], levels: &[&MessageRules]) -> Result<Option<Vec<
         b"if" => FieldEdit::Replace(addresses.change_tags(value)),
         _ => FieldEdit::Keep,
     });
-    if addresses.has_skipped {
+    if addresses.is_over_limit {
         return Err(RuleError);
     }
     Ok(Some(edited))
@@ -63,11 +63,12 @@ pub fn edit_request(head: &[u8], levels: &[&MessageRules]) -> Result<Option<Vec<
 
 struct RequestAddresses<'r> {
     levels: &'r [&'r MessageRules],
+    /// The Host that the client sent.
     outer_host: &'r [u8],
     /// Number of addresses that may still be changed.
     left: usize,
     /// True if there were more addresses than that.
-    has_skipped: bool,
+    is_over_limit: bool,
 }
 
 impl RequestAddresses<'_> {
@@ -103,21 +104,10 @@ impl RequestAddresses<'_> {
         out
     }
 
-    /// Reports whether a replacement changes the `target` of the request, but would not take `url`
-    /// along.
+    /// Reports whether a replacement rewrites the `target` of the request but not `url`.
     fn escapes(&self, target: &[u8], url: &[u8]) -> bool {
-        let path = match split_url(url) {
-            _ if self.left == 0 => None,
-            // Some URL parsers drop tabs and fragments, and then find a ".." segment.
-            _ if memchr::memchr2(b'\t', b'#', url).is_some() => None,
-            None => Some(url),
-            // Some servers take "//host" for a directory.
-            Some((scheme, authority, path)) => {
-                (scheme != "//" && self.is_outer(authority)).then_some(path)
-            }
-        };
         let mut target = target.to_vec();
-        let mut path = path.map(<[u8]>::to_vec);
+        let mut path = self.rewritable_path(url).map(<[u8]>::to_vec);
         for change in self.levels.iter().filter_map(|level| level.request.path()) {
             let new_path = path.as_deref().and_then(|path| change.apply(path));
             if let Some(new_target) = change.apply(&target) {
@@ -131,9 +121,23 @@ impl RequestAddresses<'_> {
         false
     }
 
-    /// Returns a URL or an absolute path as the backend gets it; `None` if it is not of this site.
+    /// Returns the path of `url` if it is on this site and can be rewritten safely.
+    fn rewritable_path<'u>(&self, url: &'u [u8]) -> Option<&'u [u8]> {
+        // Some URL parsers drop tabs and fragments, and then find a ".." segment.
+        let is_ambiguous = memchr::memchr2(b'\t', b'#', url).is_some();
+        if self.left == 0 || is_ambiguous {
+            return None;
+        }
+        let Some((scheme, authority, path)) = split_url(url) else {
+            return Some(url);
+        };
+        // Some servers treat "//host" as a directory.
+        (scheme != "//" && self.is_outer(authority)).then_some(path)
+    }
+
+    /// Returns a URL or an absolute path as the backend gets it; `None` if it is on another site.
     fn change(&mut self, url: &[u8]) -> Option<Vec<u8>> {
-        self.has_skipped |= self.left == 0;
+        self.is_over_limit |= self.left == 0;
         self.left = self.left.checked_sub(1)?;
         let (mut new, path) = match split_url(url) {
             None => (Vec::new(), url),
@@ -147,7 +151,7 @@ impl RequestAddresses<'_> {
         };
         let mut path = path.to_vec();
         for change in self.levels.iter().filter_map(|level| level.request.path()) {
-            // An address that takes much work counts as several.
+            // An address that is expensive to match counts as several.
             let steps = change
                 .expression()
                 .map_or(0, |expression| expression.steps_max(path.len()));

@@ -115,7 +115,7 @@ fn to(host: &str, target: &str) -> HypotheticalRequest {
 }
 
 #[test]
-fn explanation_shows_what_each_rule_changes_and_what_weir_responses() {
+fn explanation_shows_what_each_rule_changes_and_the_local_response() {
     let text = r#"
         [[listener]]
         name = "web"

@@ -123,7 +123,7 @@ pub(super) struct Screen {
     /// The error of the last request for `live`, if it failed.
     pub(super) live_trouble: Option<String>,
     rank_by: RankBy,
-    /// The connections to close, until the user has responded.
+    /// The connections to close, until the user has confirmed.
     pub(super) closing: Option<CloseOrder>,
     /// The result of closing them, until the next key.
     pub(super) note: Option<String>,

@@ -56,7 +56,7 @@ struct MapFile {
     yields_text: bool,
 }
 
-/// The name of an ACL, and whether the proxy defines it instead of its defaults.
+/// The name of an ACL, and whether it is defined in the proxy rather than in `defaults`.
 type AclName<'a> = (&'a str, bool);
 
 pub(super) struct AclReader<'a, 'f> {
@@ -69,9 +69,9 @@ pub(super) struct AclReader<'a, 'f> {
     pub(super) earlier: Option<&'f AclReader<'a, 'f>>,
     pub(super) events: Vec<VariableEvent<'a>>,
     acls: HashMap<AclName<'a>, Vec<&'a OldDirective>>,
-    known: RefCell<HashMap<AclName<'a>, Predicate>>,
+    acl_cache: RefCell<HashMap<AclName<'a>, Predicate>>,
     /// The conditions of the rules on which variables depend.
-    remembered: RefCell<HashMap<DirectiveId, Predicate>>,
+    condition_cache: RefCell<HashMap<DirectiveId, Predicate>>,
     /// The number of such conditions that are being read.
     depth: Cell<usize>,
 }
@@ -121,8 +121,8 @@ impl<'a, 'f> AclReader<'a, 'f> {
             earlier: None,
             events: variables::events(proxy, is_tcp),
             acls,
-            known: RefCell::default(),
-            remembered: RefCell::default(),
+            acl_cache: RefCell::default(),
+            condition_cache: RefCell::default(),
             depth: Cell::new(0),
         }
     }
@@ -141,7 +141,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
     /// Returns the condition of a rule on which a variable depends. It may test other variables, so
     /// reading it for each use would take exponential time.
     pub(super) fn remembered_condition(&self, rule: &'a OldDirective) -> Predicate {
-        if let Some(known) = self.remembered.borrow().get(&rule.id) {
+        if let Some(known) = self.condition_cache.borrow().get(&rule.id) {
             return known.clone();
         }
         let depth = self.depth.get();
@@ -151,7 +151,9 @@ impl<'a, 'f> AclReader<'a, 'f> {
         self.depth.set(depth + 1);
         let when = self.condition(rule).stateless(rule.id, self.file.report);
         self.depth.set(depth);
-        self.remembered.borrow_mut().insert(rule.id, when.clone());
+        self.condition_cache
+            .borrow_mut()
+            .insert(rule.id, when.clone());
         when
     }
 
@@ -217,7 +219,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
     }
 
     fn named(&self, name: &'a str, evaluation: &mut Evaluation) -> Predicate {
-        // An ACL of the proxy hides one of its defaults, except from the rules of the defaults.
+        // The proxy's own ACL shadows one in `defaults`, except for the rules in `defaults`.
         let is_own =
             evaluation.rule > self.proxy.section.id && self.acls.contains_key(&(name, true));
         let key = (name, is_own);
@@ -227,7 +229,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
         for line in lines {
             self.file.report.used_by(line.id, evaluation.rule);
         }
-        if let Some(known) = self.known.borrow().get(&key) {
+        if let Some(known) = self.acl_cache.borrow().get(&key) {
             return known.clone();
         }
         let before = (evaluation.stateful.len(), evaluation.variable_tests);
@@ -240,7 +242,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
             .iter()
             .all(|line| !self.file.report.is_missing(line.id));
         if is_complete && (evaluation.stateful.len(), evaluation.variable_tests) == before {
-            self.known.borrow_mut().insert(key, result.clone());
+            self.acl_cache.borrow_mut().insert(key, result.clone());
         }
         result
     }
@@ -385,7 +387,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
                     .values
                     .extend(self.read_lines(words.next()?, from)?),
                 _ => {
-                    let first = Some(word).filter(|word| *word != "--");
+                    let first = (word != "--").then_some(word);
                     let values = first.into_iter().chain(words.by_ref());
                     comparison.values.extend(values.map(str::to_owned));
                 }
@@ -415,7 +417,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
             sample.is_header() || matches!(sample.fetch, Fetch::Cookie | Fetch::Parameter);
         let compares_values = comparison.method != MatchMethod::Found;
         if sample.is_stored && is_list && compares_values && !sample.is_host() {
-            report.different(from, ALL_VALUES);
+            report.different(from, MULTIPLE_VALUES);
         }
         let place = AclPlace {
             is_tcp: self.is_tcp,
@@ -477,10 +479,8 @@ impl<'a, 'f> AclReader<'a, 'f> {
 
     /// Returns true if a message may have passed another rule that changes a header.
     pub(super) fn may_follow_header_change(&self, name: &str, rule: DirectiveId) -> bool {
-        let mut others = self
-            .rules_in_reach(&["*-header"])
-            .filter(|other| other.id != rule);
-        others.any(|other| other.word(2).eq_ignore_ascii_case(name))
+        self.rules_in_reach(&["*-header"])
+            .any(|other| other.id != rule && other.word(2).eq_ignore_ascii_case(name))
     }
 
     /// Returns the rules of this proxy and, for a backend, those of all frontends.
@@ -613,7 +613,7 @@ impl<'a, 'f> AclReader<'a, 'f> {
         map: &MapFile,
         from: DirectiveId,
     ) -> Option<Vec<(Predicate, String)>> {
-        let runs = map.entries.chunk_by(|one, next| one.1 == next.1);
+        let runs = map.entries.chunk_by(|(_, value), (_, next)| value == next);
         runs.map(|run| {
             let keys = run.iter().map(|(key, _)| key.clone()).collect();
             let when = self.compare(sample, AclComparison::new(map.method, keys), from)?;
@@ -691,8 +691,8 @@ impl<'a, 'f> AclReader<'a, 'f> {
     }
 }
 
-const ALL_VALUES: &str = "if the request has several values for this header, cookie or parameter, \
-    the condition matches when any of them does; HAProxy tests only one";
+const MULTIPLE_VALUES: &str = "if the request has several values for this header, cookie or \
+    parameter, the condition matches when any of them does; HAProxy tests only one";
 
 /// Parses the expression of an ACL, whose fetch may end with a match method, as `path_beg` does.
 fn acl_sample(expression: &str) -> (Sample, MatchMethod) {

@@ -48,7 +48,7 @@ pub struct Scenario {
 impl Scenario {
     #[must_use]
     pub fn backend_count(&self) -> usize {
-        self.backends.iter().map(|backends| backends.count).sum()
+        self.backends.iter().map(|batch| batch.count).sum()
     }
 
     /// Returns the sum of all cores of the backends, which corresponds to a load of 1.
@@ -56,7 +56,7 @@ impl Scenario {
     pub fn capacity(&self) -> f64 {
         self.backends
             .iter()
-            .map(|backends| backends.capacity * backends.count as f64)
+            .map(|batch| batch.capacity * batch.count as f64)
             .sum()
     }
 }

@@ -76,7 +76,7 @@ fn dead_backend_stays_out_when_http_requests_begin_or_cease_to_reach_its_group()
 }
 
 #[test]
-fn relayed_backend_that_passes_is_not_marked_as_rejecting_while_it_is_ejected() {
+fn relayed_backend_that_passes_is_not_marked_as_refusing_while_it_is_ejected() {
     let mut world = world_of(&relayed(""));
     world.group().backends[1].standing.begin_refusing(1);
     world.eject(1, EjectionCause::ServerFailures);

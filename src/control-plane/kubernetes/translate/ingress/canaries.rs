@@ -15,9 +15,9 @@ const WEIGHTS_MAX: u64 = 10_000;
 /// The requests that a canary gets.
 pub(crate) struct CanaryRules {
     header: Option<String>,
-    /// The value of the header, instead of `always` and `never`.
+    /// The header value that selects the canary. It replaces `always` and `never`.
     value: Option<String>,
-    /// An expression for the header, unless there is a value.
+    /// A regular expression that the header must match. `None` if `value` is set.
     pattern: Option<String>,
     cookie: Option<String>,
     weight: u64,
@@ -43,7 +43,7 @@ impl CanaryRules {
         unread.flag("canary")?.then_some(rules)
     }
 
-    /// Returns the condition of a route of its own, which a shard rule cannot express.
+    /// Returns the route condition for a header pattern, which a shard rule cannot express.
     pub(crate) fn header_condition(&self) -> Option<Value> {
         Some(json!([{"name": self.header.as_ref()?, "regex": self.pattern.as_ref()?}]))
     }
@@ -83,22 +83,22 @@ impl CanaryRules {
             let settings = json!({"key": {source: true}, "hash": {"groups": groups}});
             needs.insert(0, shard("weight", settings));
         }
-        let by_word = json!([
+        let always_or_never = json!([
             {"key": "always", "group": canary.name()},
             {"key": "never", "group": stable.name()},
         ]);
         let by_header = match &self.value {
             Some(value) => json!([{"key": value, "group": canary.name()}]),
-            None => by_word.clone(),
+            None => always_or_never.clone(),
         };
         let header = if self.pattern.is_none() {
             self.header.as_ref()
         } else {
             None
         };
-        // Each rule leaves the other requests to the one before it in this list.
+        // Each rule falls back to the previous one, so the header wins over the cookie.
         for (source, name, map) in [
-            ("cookie", self.cookie.as_ref(), by_word),
+            ("cookie", self.cookie.as_ref(), always_or_never),
             ("header", header, by_header),
         ] {
             let Some(name) = name else { continue };

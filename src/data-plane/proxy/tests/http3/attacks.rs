@@ -309,7 +309,7 @@ fn access_lists_see_a_new_address_only_when_it_is_proved() {
 }
 
 #[test]
-fn limits_of_connections_reject_before_the_handshake() {
+fn limits_of_connections_refuse_before_the_handshake() {
     for limit in ["connections_max = 1", "connections_max_per_client = 1"] {
         let mut world = world_with(1, 1, &format!("{HTTP3}\n{limit}"));
         // Handshakes whose address is not proved use up nothing.

@@ -15,7 +15,7 @@ fn get(stream: u32) -> Vec<u8> {
 }
 
 #[test]
-fn stream_above_the_limit_is_rejected_until_another_was_closed() {
+fn stream_above_the_limit_is_refused_until_another_was_closed() {
     let mut server = server();
     let limit = Http2Settings::default().concurrent_streams;
     for number in 0..limit {
@@ -251,7 +251,7 @@ fn senseless_frames_end_the_connection() {
 }
 
 #[test]
-fn responded_requests_pay_for_resets() {
+fn served_requests_pay_for_resets() {
     let mut server = server();
     for number in 0..10_000 {
         let stream = 2 * number + 1;

@@ -93,7 +93,7 @@ fn serve(
 }
 
 #[test]
-fn backends_that_response_500_are_ejected_while_another_responses_well() {
+fn backends_that_return_500_are_ejected_while_another_responds_well() {
     for (well, broken, most) in [(1, 1, 10), (1, 2, 20), (1, 20, 150), (9, 1, 10), (40, 1, 5)] {
         let group = group(well + broken, unlimited());
         let requests = serve(&group, 300, |index| {

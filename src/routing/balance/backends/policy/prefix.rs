@@ -39,7 +39,7 @@ const DRAWS: usize = 7;
 const TURNS_MISSED_MAX: u64 = 8;
 
 pub(super) struct PrefixRule {
-    /// For requests without a string.
+    /// For requests without prompt text.
     pub(super) cycle: Cycle,
     backends: ReadyBackends,
     /// The total weight of the backends that are ready.

@@ -44,7 +44,7 @@ const REQUEST_SHARE: u64 = 4;
 pub struct PrefixState {
     /// Allocated with the first text.
     table: OnceLock<MarkTable>,
-    /// The number of the latest request with a string, on any node.
+    /// The number of the latest request with prompt text, on any node.
     requests: AtomicU64,
     /// The caches of the backends that some table has, by the hash of id and address. Workers do
     /// not use it.

@@ -72,7 +72,7 @@ fn up_to(bytes: u8x16, byte: u8) -> u8x16 {
     bytes.min(u8x16::splat(byte)).simd_eq(bytes)
 }
 
-/// An iterator over the tokens of a string, up to the first byte that needs the slow path.
+/// An iterator over the tokens of JSON text, up to the first byte that needs the slow path.
 pub(super) struct Tokens<'t> {
     text: &'t [u8],
     /// The start of the current block, and of the next one.
@@ -91,7 +91,7 @@ pub(super) struct Tokens<'t> {
 }
 
 impl<'t> Tokens<'t> {
-    /// Creates an iterator for a string that begins outside strings, numbers and words.
+    /// Creates an iterator for JSON text that begins outside strings, numbers and words.
     pub(super) fn new(text: &'t [u8]) -> Tokens<'t> {
         Tokens {
             text,
@@ -187,7 +187,7 @@ fn parities(bits: u64) -> u64 {
     sums
 }
 
-/// Returns the rest of a string, padded with blanks.
+/// Returns the rest of the input, padded with blanks.
 fn padded(rest: &[u8]) -> [u8; BLOCK] {
     let mut block = [b' '; BLOCK];
     block[..rest.len()].copy_from_slice(rest);
