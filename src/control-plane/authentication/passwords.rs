@@ -252,9 +252,9 @@ mod tests {
         let (passwords, rules) = (Passwords::new(), rules());
         for (password, expected) in [
             ("open sesame", "Admitted"),
-            ("a", "Refused"),
+            ("a", "Rejected"),
             ("open sesame", "Admitted"),
-            ("b", "Refused"),
+            ("b", "Rejected"),
             ("c", "Denied"),
             ("open sesame", "Admitted"),
         ] {
@@ -270,8 +270,8 @@ mod tests {
         let rules = rules();
         for (host, password, expected) in [
             (1, "open sesame", "Admitted"),
-            (2, "a", "Refused"),
-            (2, "b", "Refused"),
+            (2, "a", "Rejected"),
+            (2, "b", "Rejected"),
             (2, "c", "Denied"),
             (2, "open sesame", "Denied"),
             (3, "open sesame", "Admitted"),
@@ -303,8 +303,8 @@ mod tests {
             (format!("{result:?}"), began.elapsed() >= SUSPICION)
         };
         for (name, password, expected, is_delayed) in [
-            ("bob", "a", "Refused", false),
-            ("bob", "b", "Refused", false),
+            ("bob", "a", "Rejected", false),
+            ("bob", "b", "Rejected", false),
             ("bob", "c", "Denied", false),
             ("alice", "open sesame", "Admitted", true),
             ("alice", "open sesame", "Admitted", false),

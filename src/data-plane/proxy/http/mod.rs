@@ -30,7 +30,7 @@ use rustix::io::Errno;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
-use weir_http::{FieldStorage, MaskedHead, NoHead, Rejection};
+use weir_http::{FieldStorage, NoHead, Rejection};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
@@ -52,7 +52,7 @@ use self::step::Step;
 use crate::context::WorkerContext;
 use crate::exchange::detached::DetachedCounts;
 use crate::exchange::flow::{Deadline, Links, Progress, flow, time_for_slow_peer};
-use crate::exchange::{Event, Exchange, Exchanges, Persistence, Phase, Switched, head_limits};
+use crate::exchange::{Event, Exchange, Exchanges, Persistence, Phase, Switched};
 use crate::transport::link::ReadMode;
 use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{ExchangeId, Role, Roles};
@@ -534,13 +534,11 @@ impl Http {
             exchange.describe_unreadable(bytes);
             cx.journal.begin_unreadable(exchange.log_mut(), bytes);
             exchange.log_mut().label.client = cx.conns.address(key);
-            let rejected = &mut cx.journal.rejected;
-            let now = cx.conns.clock.now;
-            if let Some((cause, listener)) = reply.rejection.zip(exchange.listener())
-                && !rejected.is_flooded(&listener.config.name, now)
-            {
-                let head = MaskedHead::for_request(bytes, &head_limits(&listener.config.limits));
-                rejected.add(exchange, cause, head, now);
+            if let Some(cause) = reply.rejection {
+                let now = cx.conns.clock.now;
+                cx.journal
+                    .rejected
+                    .add_unreadable(exchange, cause, bytes, now);
             }
         }
         self.conclude(cx, id, Step::respond(reply));

@@ -8,7 +8,7 @@ use weir_base::limits::REJECTED_KEPT_MAX;
 use weir_http::{MaskedHead, masked_target};
 use weir_state::RejectedMessage;
 
-use crate::exchange::{Exchange, RejectionCause};
+use crate::exchange::{Exchange, RejectionCause, head_limits};
 use crate::transport::clock::LoopTime;
 
 /// Maximum number of messages of all listeners and groups together; most have less than 1 KB.
@@ -23,8 +23,24 @@ const FLOOD_MS: u64 = 100;
 pub(crate) struct RecentRejections(VecDeque<RejectedMessage>);
 
 impl RecentRejections {
+    /// Keeps a request whose head could not be parsed, unless its listener is flooded with those.
+    pub(crate) fn add_unreadable(
+        &mut self,
+        exchange: &Exchange,
+        cause: RejectionCause,
+        bytes: &[u8],
+        now: LoopTime,
+    ) {
+        if let Some(listener) = exchange.listener()
+            && !self.is_flooded(&listener.config.name, now)
+        {
+            let head = MaskedHead::for_request(bytes, &head_limits(&listener.config.limits));
+            self.add(exchange, cause, head, now);
+        }
+    }
+
     /// Reports whether all requests that are kept for a listener were rejected a moment ago.
-    pub(crate) fn is_flooded(&self, listener: &str, now: LoopTime) -> bool {
+    fn is_flooded(&self, listener: &str, now: LoopTime) -> bool {
         let requests = self.0.iter().filter(|message| message.group.is_none());
         let mut kept = requests.filter(|message| message.listener == listener);
         kept.nth(REJECTED_KEPT_MAX - 1)

@@ -48,6 +48,7 @@ pub(crate) struct RequestParams {
     /// The beginning of the path.
     path: Option<String>,
     /// What the request waits for.
+    #[schemars(transform = crate::v1::openapi::optional_word)]
     phase: Option<RequestPhase>,
     /// The minimum age.
     #[schemars(range(max = u32::MAX))]

@@ -406,6 +406,18 @@ fn parameters<T: JsonSchema>(location: &str, generator: &mut SchemaGenerator) ->
     parameters
 }
 
+/// Changes the schema of an optional enum from a branch for each variant to one list of values.
+pub(super) fn optional_word(schema: &mut Schema) {
+    let mut values = words(schema.as_value());
+    values.push(Value::Null);
+    let description = schema.remove("description");
+    *schema = json_schema!({
+        "type": ["string", "null"],
+        "enum": values,
+        "description": description,
+    });
+}
+
 /// Returns the values of an enum. Its schema has a branch for each variant with a comment.
 fn words(schema: &Value) -> Vec<Value> {
     let list = |keyword| schema[keyword].as_array().into_iter().flatten();
