@@ -21,7 +21,7 @@ fn schemathesis_finds_no_deviation_from_the_api_description() {
     let authorization = format!("Authorization: Bearer {TOKEN}");
     let examples = from_env("WEIR_TEST_EXAMPLES", 8).to_string();
     let seed = from_env("WEIR_TEST_SEED", 1).to_string();
-    // About 20 s on an idle machine.
+    // About 100 s on a busy machine.
     let output = run_within(
         Duration::from_secs(400),
         &program,

@@ -34,9 +34,7 @@ use weir_http::{FieldStorage, NoHead, Rejection};
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 
-use self::client::{
-    begin_http2, close_idle_client, keep_partial, keep_rest, linger, resume_client,
-};
+use self::client::{begin_http2, close_idle_client, keep_partial, keep_rest, resume_client};
 use self::compressor::{Compressor, send_waiting_head};
 use self::dispatch::{Dispatcher, end_attempts, events};
 use self::reply::{NO_LONGER_SERVED, Reply};
@@ -187,7 +185,7 @@ impl Http {
             return self.next_request(cx, key);
         }
         if is_unread && !cx.conns.has_ended(key) {
-            linger(cx, key)
+            client::linger(cx, key)
         } else {
             cx.close_client(key, None)
         }
