@@ -87,7 +87,7 @@ impl<D: Driver> WorkerContext<D> {
     /// Counts and logs a finished exchange.
     #[inline(always)]
     pub(super) fn record(&mut self, exchange: &mut Exchange) {
-        if let Some(fault) = unlikely(exchange.outcome().fault) {
+        if let Some(fault) = unlikely(exchange.summary().fault) {
             self.exchange_failed(exchange, fault);
         }
         let conns = &self.conns;
@@ -111,13 +111,13 @@ impl<D: Driver> WorkerContext<D> {
         if !is_refusal {
             return;
         }
-        let Some(rejection) = exchange.outcome().rejection else {
+        let Some(rejection) = exchange.summary().rejection else {
             return;
         };
         // An invalid head was kept when its bytes were at hand.
         let is_of_body = match fault {
             Fault::ClientBadRequest => !exchange.log().label.is_unreadable(),
-            _ => fault == Fault::UpstreamBadResponse && exchange.outcome().times.responded > 0,
+            _ => fault == Fault::UpstreamBadResponse && exchange.summary().times.responded > 0,
         };
         if is_of_body {
             let rejected = &mut self.journal.rejected;

@@ -146,7 +146,7 @@ pub(crate) fn is_mirrored(exchange: &Exchange) -> bool {
 pub(crate) fn is_too_long(exchange: &Exchange, now_micros: u64) -> bool {
     let bytes = exchange.response.body().bytes();
     let left = exchange.response.body().remaining().unwrap_or(0);
-    let lasted = u128::from(now_micros.saturating_sub(exchange.outcome.times.responded));
+    let lasted = u128::from(now_micros.saturating_sub(exchange.summary.times.responded));
     let timeout = exchange.placement().response_timeout();
     bytes.saturating_add(left) > DROPPED_RESPONSE_BYTES_MAX
         || timeout.is_none_or(|timeout| lasted > timeout.duration().as_micros())

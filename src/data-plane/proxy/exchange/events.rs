@@ -31,7 +31,7 @@ use weir_base::id::{BackendIndex, WorkerId};
 use weir_http::RejectionReason;
 
 use super::detached::outlives_client;
-use super::outcome::RejectionCause;
+use super::summary::RejectionCause;
 use super::{Exchange, Phase};
 use crate::upstreams::FailedAttempt;
 use crate::upstreams::failures::{NO_HTTP1, NO_RESPONSE, classify_error, is_of_backend};
@@ -440,7 +440,7 @@ impl Exchange {
     /// Reports whether the fault of the exchange reflects on the health of its backend. A backend
     /// that never sends close_notify is as healthy as any other.
     pub(crate) fn blames_backend(&self) -> bool {
-        self.outcome.rejection != Some(RejectionCause::Response(RejectionReason::NoCloseNotify))
+        self.summary.rejection != Some(RejectionCause::Response(RejectionReason::NoCloseNotify))
     }
 }
 
@@ -479,7 +479,7 @@ pub(crate) fn describe_failure(
             classify_error(failed.error, failed.established)
         }
         Event::BadResponse | Event::BrokeOff(Fault::UpstreamBadResponse) => {
-            let Some(RejectionCause::Response(reason)) = exchange.outcome.rejection else {
+            let Some(RejectionCause::Response(reason)) = exchange.summary.rejection else {
                 return None;
             };
             let fix = fix_of_response(reason, exchange.placement().group());

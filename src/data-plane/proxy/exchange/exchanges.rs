@@ -57,8 +57,8 @@ impl Exchanges {
         exchange.client = client;
         exchange.info.listener = listener;
         exchange.attempts.placement.set_table(table);
-        exchange.outcome.times.started = began_micros;
-        exchange.outcome.times.head = now_micros.saturating_sub(began_micros);
+        exchange.summary.times.started = began_micros;
+        exchange.summary.times.head = now_micros.saturating_sub(began_micros);
         ExchangeId(self.active.insert_with(|key| {
             exchange.id = ExchangeId(key);
             exchange

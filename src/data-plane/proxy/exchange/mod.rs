@@ -34,11 +34,11 @@ mod info;
 mod limits;
 mod log;
 mod original;
-mod outcome;
 mod persistence;
 mod replay;
 mod request_body;
 mod response_body;
+mod summary;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -86,10 +86,10 @@ pub(super) use limits::{
 };
 pub(super) use log::{RequestLabel, RequestLog};
 pub(super) use original::OriginalRequest;
-pub(super) use outcome::{Outcome, RejectionCause};
 pub(super) use persistence::Persistence;
 pub(super) use request_body::{MirrorCopy, RequestBody};
 pub(super) use response_body::{BodyFilter, ResponseBody, ResponseEnd};
+pub(super) use summary::{ExchangeSummary, RejectionCause};
 
 pub(super) enum Phase {
     /// The body of the request is received before a backend is chosen.
@@ -126,7 +126,7 @@ pub(super) struct Exchange {
     persistence: Persistence,
     /// Set if no client reads the response.
     detached: Option<Detached>,
-    outcome: Outcome,
+    summary: ExchangeSummary,
     log: RequestLog,
 }
 
@@ -166,7 +166,7 @@ impl Exchange {
             response: ResponseBody::new(),
             persistence: Persistence::KeepAlive,
             detached: None,
-            outcome: Outcome::default(),
+            summary: ExchangeSummary::default(),
             log: RequestLog::default(),
         }
     }
@@ -265,8 +265,8 @@ impl Exchange {
     }
 
     #[inline]
-    pub(super) fn outcome(&self) -> &Outcome {
-        &self.outcome
+    pub(super) fn summary(&self) -> &ExchangeSummary {
+        &self.summary
     }
 
     #[inline]
@@ -332,7 +332,7 @@ impl Exchange {
     /// Whether this is a stream of events or an old gRPC call, and its end is not in sight.
     pub(super) fn is_long(&self, now_micros: u64) -> bool {
         let is_stream = match self.info.grpc {
-            Some(_) => has_lasted_long(self.outcome.times.started, now_micros),
+            Some(_) => has_lasted_long(self.summary.times.started, now_micros),
             None => self.response.has_messages(),
         };
         is_stream && self.upstream().is_some() && !self.is_detached() && !self.is_ending()
@@ -377,7 +377,7 @@ impl Exchange {
         let (Phase::Queued(waiting), Some(group)) = (&self.phase, self.placement().group()) else {
             return Duration::ZERO;
         };
-        let waited = self.outcome.times.queue + now_micros.saturating_sub(waiting.since_micros);
+        let waited = self.summary.times.queue + now_micros.saturating_sub(waiting.since_micros);
         let timeout = group.queue.limits.timeout;
         timeout.saturating_sub(Duration::from_micros(waited))
     }
@@ -389,11 +389,11 @@ impl Exchange {
             Framing::Chunked => BodyFraming::Chunked,
             _ => BodyFraming::Raw,
         };
-        self.info.describe(head, self.outcome.times.started);
+        self.info.describe(head, self.summary.times.started);
         let limits = request_limits(body_bytes_max);
         self.request
             .begin(Body::new(head.framing(), framing, limits));
-        self.outcome.bytes_received = head.head_len() as u64;
+        self.summary.bytes_received = head.head_len() as u64;
         self.log.label.copy_from(head);
         if !head.keeps_alive() {
             self.persistence = Persistence::ClientCloses;
@@ -403,7 +403,7 @@ impl Exchange {
     /// Stores what can be known of a request whose head is invalid or incomplete.
     pub(super) fn describe_unreadable(&mut self, head: &[u8]) {
         self.info.method = Method::at_start(head);
-        self.outcome.bytes_received = head.len() as u64;
+        self.summary.bytes_received = head.len() as u64;
     }
 
     /// Makes this the exchange of a complete copy for a mirror, which is not logged.
@@ -494,7 +494,7 @@ impl Exchange {
     pub(super) fn end_wait(&mut self, now_micros: u64) -> Option<Box<QueuedRequest>> {
         match std::mem::replace(&mut self.phase, Phase::Awaiting) {
             Phase::Queued(waiting) => {
-                self.outcome.times.queue += now_micros.saturating_sub(waiting.since_micros);
+                self.summary.times.queue += now_micros.saturating_sub(waiting.since_micros);
                 Some(waiting)
             }
             phase => {
@@ -522,8 +522,8 @@ impl Exchange {
             });
         }
         self.phase = Phase::Relaying;
-        self.outcome.times.responded = now_micros;
-        self.outcome.status = head.status();
+        self.summary.times.responded = now_micros;
+        self.summary.status = head.status();
         if delivery.until_close {
             self.persistence = Persistence::UntilClose;
         } else if !self.has_request() {
@@ -542,7 +542,7 @@ impl Exchange {
     pub(super) fn replied(&mut self, status: u16, now_micros: u64) {
         self.end_wait(now_micros);
         self.phase = Phase::Done;
-        self.outcome.status = status;
+        self.summary.status = status;
         if !self.has_request() {
             self.persistence.end();
         }
@@ -551,39 +551,39 @@ impl Exchange {
     /// Records that the exchange ends without a complete response.
     pub(super) fn aborted(&mut self, fault: Fault, now_micros: u64) {
         self.end_wait(now_micros);
-        self.outcome.fault = Some(fault);
-        if self.outcome.status == 0 {
-            self.outcome.status = fault.status();
+        self.summary.fault = Some(fault);
+        if self.summary.status == 0 {
+            self.summary.status = fault.status();
         }
     }
 
     /// Records that the backend has agreed to an upgrade to `protocol`.
     pub(super) fn upgraded(&mut self, protocol: &[u8]) {
         self.info.is_websocket = protocol.eq_ignore_ascii_case(b"websocket");
-        self.outcome.status = 101;
+        self.summary.status = 101;
     }
 
     /// Records how the tunnel after an upgrade has ended.
     pub(super) fn tunnel_ended(&mut self, fault: Option<Fault>, bytes_sent: u64) {
-        self.outcome.fault = fault;
-        self.outcome.bytes_sent += bytes_sent;
+        self.summary.fault = fault;
+        self.summary.bytes_sent += bytes_sent;
     }
 
     /// Records that the client gets another status than that of the response that has begun.
     pub(super) fn replace_status(&mut self, status: u16) {
-        self.outcome.status = status;
+        self.summary.status = status;
     }
 
     pub(super) fn set_fault(&mut self, fault: Fault) {
-        self.outcome.fault = Some(fault);
+        self.summary.fault = Some(fault);
     }
 
     pub(super) fn set_rejection(&mut self, cause: RejectionCause) {
-        self.outcome.rejection = Some(cause);
+        self.summary.rejection = Some(cause);
     }
 
     pub(super) fn set_call_status(&mut self, status: Option<u16>) {
-        self.outcome.call_status = status;
+        self.summary.call_status = status;
     }
 
     /// Passes on `head`, which may be empty, and the part of the body of the request that follows
@@ -612,7 +612,7 @@ impl Exchange {
         let available = input.bytes().len() - used;
         match self.request.forward(conns, target, head, input, used) {
             Ok(rest) => {
-                self.outcome.bytes_received += (available - rest.len()) as u64;
+                self.summary.bytes_received += (available - rest.len()) as u64;
                 Ok(rest)
             }
             // The response has been sent. The rest of the request is read only so that the client
@@ -692,7 +692,7 @@ impl Exchange {
 
     /// Records that a further part of the request body has arrived.
     pub(super) fn body_arrived(&mut self, now_micros: u64) {
-        self.outcome.times.uploaded = now_micros;
+        self.summary.times.uploaded = now_micros;
     }
 
     /// Counts bytes of the request that went to the backend by splice.
@@ -700,7 +700,7 @@ impl Exchange {
         let taken = self
             .request
             .count_spliced(usize::try_from(count).unwrap_or(usize::MAX));
-        self.outcome.bytes_received += taken as u64;
+        self.summary.bytes_received += taken as u64;
     }
 
     /// Queues bytes for the client, and counts them.
@@ -746,7 +746,7 @@ impl Exchange {
 
     #[inline]
     fn count_sent(&mut self, count: u64, worker: WorkerId) {
-        self.outcome.bytes_sent += count;
+        self.summary.bytes_sent += count;
         if let Some(listener) = self.listener() {
             listener.stats.for_worker(worker).bytes_sent.add(count);
         }

@@ -259,7 +259,7 @@ fn response_that_breaks_off_is_never_completed() {
     let aborted = Action::Abort(Fault::UpstreamBadResponse, broken);
     check(relaying(sent(PLAIN)), event, aborted);
     let mut without_close_notify = relaying(sent(PLAIN));
-    without_close_notify.outcome.rejection =
+    without_close_notify.summary.rejection =
         Some(RejectionCause::Response(RejectionReason::NoCloseNotify));
     let unblamed = Action::Abort(Fault::UpstreamBadResponse, None);
     check(without_close_notify, event, unblamed);
@@ -469,7 +469,7 @@ fn waiting_time_adds_up_and_the_bytes_are_returned_once() {
     let mut exchange = queued(sent(PLAIN));
     assert_eq!(exchange.end_wait(150).unwrap().bytes, b"GET");
     assert!(exchange.end_wait(999).is_none());
-    assert_eq!(exchange.outcome.times.queue, 50);
+    assert_eq!(exchange.summary.times.queue, 50);
     assert!(exchange.is_awaiting());
 }
 
@@ -519,7 +519,7 @@ fn finished_exchange_holds_no_table_and_its_memory_is_used_again() {
         exchanges.begin(key(7), table, ListenerSlot(3), began, now)
     };
     let id = begin(&mut exchanges, 5, 7);
-    exchanges.at(id).unwrap().outcome.bytes_sent = 9;
+    exchanges.at(id).unwrap().summary.bytes_sent = 9;
     assert_eq!(PinnedTable::strong_count(&table), 2);
     let ended = exchanges.remove(id).unwrap();
     let place = &raw const *ended;
@@ -529,9 +529,9 @@ fn finished_exchange_holds_no_table_and_its_memory_is_used_again() {
     let id = begin(&mut exchanges, 10, 12);
     let next = exchanges.at(id).unwrap();
     assert_eq!(&raw const *next, place);
-    assert_eq!((next.client, next.outcome.bytes_sent), (key(7), 0));
+    assert_eq!((next.client, next.summary.bytes_sent), (key(7), 0));
     assert_eq!(
-        (next.outcome.times.started, next.outcome.times.head),
+        (next.summary.times.started, next.summary.times.head),
         (10, 2)
     );
 }

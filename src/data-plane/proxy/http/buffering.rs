@@ -37,7 +37,7 @@ pub(super) fn request_buffer_limit(exchange: &Exchange, received: usize) -> Opti
         .and_then(|route| route.request_buffering);
     let limit = for_route.or(group.config.request_buffering)?;
     let length = exchange.request().body().remaining();
-    let total = length.map(|length| length.saturating_add(exchange.outcome().bytes_received));
+    let total = length.map(|length| length.saturating_add(exchange.summary().bytes_received));
     let is_here = received <= BUFFER_BYTES && total.is_some_and(|total| total <= received as u64);
     // These may wait for the response before they send all of their body.
     let is_duplex = exchange.info().wants_upgrade || exchange.info().grpc.is_some();
@@ -99,7 +99,7 @@ pub(super) fn advance<D: Driver>(
 }
 
 fn is_too_slow(exchange: &Exchange, now_micros: u64) -> bool {
-    let micros = now_micros.saturating_sub(exchange.outcome().times.started);
+    let micros = now_micros.saturating_sub(exchange.summary().times.started);
     let body_ticks = TimeoutKind::Body.ticks(exchange, now_micros);
     is_trickling(exchange.request().body().bytes(), micros, body_ticks)
 }

@@ -121,7 +121,7 @@ impl Client {
     /// rejected, its end is unknown.
     pub(super) fn has_unread_input(&self, exchange: &Exchange) -> bool {
         let is_rejected = matches!(
-            exchange.outcome().fault,
+            exchange.summary().fault,
             Some(Fault::ClientBadRequest | Fault::ClientTimeout)
         );
         let is_unread = is_rejected || !self.stash.is_empty() || !exchange.has_request();

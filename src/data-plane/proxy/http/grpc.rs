@@ -18,7 +18,7 @@ pub(super) fn record_end<D: Driver>(
     exchange: &mut Exchange,
     chunks: &[u8],
 ) {
-    if exchange.response().body().is_done() && exchange.outcome().call_status.is_none() {
+    if exchange.response().body().is_done() && exchange.summary().call_status.is_none() {
         let status = trailing_status(chunks).map_or(200, http_status);
         exchange.set_call_status(Some(status));
         cx.record_result(exchange, ExchangeResult::from_status(status));

@@ -174,8 +174,8 @@ pub(super) fn edit_response(
     }
     let [listener, route, group] = rule_levels(exchange);
     // If weir rejects a request, the response may also be a redirect to a login.
-    let is_rejected = exchange.outcome().fault.is_some();
-    let is_error = is_rejected || exchange.outcome().status >= 400;
+    let is_rejected = exchange.summary().fault.is_some();
+    let is_error = is_rejected || exchange.summary().status >= 400;
     // The rules of a route are meant for its own `return`, whatever the status.
     let is_return = !is_rejected && exchange.placement().group().is_none();
     let levels = [
@@ -189,7 +189,7 @@ pub(super) fn edit_response(
     let levels = levels
         .into_iter()
         .filter_map(|(rules, is_error)| {
-            Some(rules?.response_changes(exchange.outcome().status, is_error))
+            Some(rules?.response_changes(exchange.summary().status, is_error))
         })
         .flatten();
     let of_rules = of_authentication.into_iter().chain(levels);
@@ -257,7 +257,7 @@ pub(super) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variable
             .map_or("", |group| original_name(&group.name)),
         shard: facts.and_then(|facts| facts.shard.as_deref()).unwrap_or(""),
         backend: placement.backend().map_or("", |backend| &backend.id),
-        status: exchange.outcome().status,
+        status: exchange.summary().status,
         request: visible_request(exchange),
         credentials: facts
             .and_then(|facts| facts.head.as_ref()?.credentials.as_deref())

@@ -217,29 +217,29 @@ impl Journal {
         now: LoopTime,
         client: impl Fn() -> (Option<SocketAddr>, Option<TlsSuite>),
     ) {
-        let duration = now.micros.saturating_sub(exchange.outcome().times.started);
+        let duration = now.micros.saturating_sub(exchange.summary().times.started);
         if let Some(listener) = exchange.listener() {
             let stats = listener.stats.for_worker(self.worker);
-            stats.requests.inc(exchange.outcome().status);
+            stats.requests.inc(exchange.summary().status);
             stats.latency.record_micros(duration);
-            stats.bytes_received.add(exchange.outcome().bytes_received);
+            stats.bytes_received.add(exchange.summary().bytes_received);
             let account = listener.account(exchange.info().route);
             match exchange.placement().backend() {
                 Some(backend) => {
                     let responded = &backend.stats.for_worker(self.worker).responded;
-                    responded.inc(account.serial, exchange.outcome().status);
+                    responded.inc(account.serial, exchange.summary().status);
                 }
                 None => account
                     .unplaced
                     .for_worker(self.worker)
-                    .inc(exchange.outcome().status),
+                    .inc(exchange.summary().status),
             }
-            if let Some(fault) = unlikely(exchange.outcome().fault) {
+            if let Some(fault) = unlikely(exchange.summary().fault) {
                 stats.faults[fault as usize].inc();
-                if exchange.outcome().status < 500 && fault.status() >= 500 && fault.is_error() {
+                if exchange.summary().status < 500 && fault.status() >= 500 && fault.is_error() {
                     stats.broken.inc();
                 }
-                if exchange.outcome().times.responded == 0 {
+                if exchange.summary().times.responded == 0 {
                     let placement = exchange.placement();
                     placement.report_unserved(fault, exchange.priority(), now.unix_micros());
                 }
@@ -253,7 +253,7 @@ impl Journal {
                 shard_keys::count_exchange(&mut self.shard_keys, exchange, now.micros);
             }
         }
-        let times = exchange.outcome().times;
+        let times = exchange.summary().times;
         let connect = connect_micros(exchange).unwrap_or(0);
         self.stats.phases.record(times.head, times.queue, connect);
         if self.is_reportable(exchange.log().readers) {
@@ -268,15 +268,15 @@ impl Journal {
     /// Counts a request for its client, host, path and backend.
     #[inline(always)]
     fn count_request(&mut self, exchange: &Exchange, duration_micros: u64) {
-        let times = exchange.outcome().times;
+        let times = exchange.summary().times;
         let sums = RequestSums {
             requests: 1,
             errors: u64::from(
-                exchange.outcome().status >= 400
-                    || exchange.outcome().fault.is_some_and(Fault::is_error),
+                exchange.summary().status >= 400
+                    || exchange.summary().fault.is_some_and(Fault::is_error),
             ),
-            bytes: exchange.outcome().bytes_received + exchange.outcome().bytes_sent,
-            micros: match exchange.outcome().status {
+            bytes: exchange.summary().bytes_received + exchange.summary().bytes_sent,
+            micros: match exchange.summary().status {
                 101 => times.responded.saturating_sub(times.started),
                 _ => duration_micros,
             },
@@ -348,49 +348,49 @@ fn record_of_exchange(
     now: LoopTime,
 ) -> AccessRecord {
     let attempt = exchange.placement().attempt();
-    let begun = exchange.outcome().times.started + exchange.outcome().times.head;
+    let begun = exchange.summary().times.started + exchange.summary().times.head;
     let sent = attempt.map_or(begun, |attempt| attempt.sent_micros);
     AccessRecord {
         ended_unix_micros: now.unix_micros(),
         listener: exchange.info().listener,
         client,
         backend: exchange.placement().backend().map(|backend| backend.slot),
-        status: exchange.outcome().status,
+        status: exchange.summary().status,
         version: exchange.info().version,
         tls,
         retries: exchange.placement().attempts().retries(),
-        bytes_received: exchange.outcome().bytes_received,
-        bytes_sent: exchange.outcome().bytes_sent,
+        bytes_received: exchange.summary().bytes_received,
+        bytes_sent: exchange.summary().bytes_sent,
         body_bytes_sent: exchange.response().bytes_sent(),
         duration_micros,
-        upstream_micros: match exchange.outcome().times.responded {
+        upstream_micros: match exchange.summary().times.responded {
             // The backend has not responded.
             0 if attempt.is_some() => now.micros.saturating_sub(sent),
             responded => responded.saturating_sub(sent),
         },
-        head_micros: exchange.outcome().times.head,
-        queue_micros: exchange.outcome().times.queue,
+        head_micros: exchange.summary().times.head,
+        queue_micros: exchange.summary().times.queue,
         connect_micros: connect_micros(exchange),
-        handed_micros: sent.saturating_sub(exchange.outcome().times.started),
+        handed_micros: sent.saturating_sub(exchange.summary().times.started),
         reached: reached(exchange),
         reason: attempt.map_or(SelectionReason::Nobody, |attempt| attempt.reason()),
         readers: exchange.log().readers,
         stickiness: stickiness(exchange),
         epoch: exchange.placement().epoch().0,
-        fault: exchange.outcome().fault,
+        fault: exchange.summary().fault,
         request_number: exchange.log().number,
     }
 }
 
 /// Returns how far the request got.
 fn reached(exchange: &Exchange) -> Reached {
-    match (exchange.outcome().fault, exchange.placement().backend()) {
+    match (exchange.summary().fault, exchange.placement().backend()) {
         (None, _) => Reached::End,
-        (Some(_), None) if exchange.outcome().times.queue > 0 => Reached::Queue,
+        (Some(_), None) if exchange.summary().times.queue > 0 => Reached::Queue,
         (Some(_), None) if exchange.log().label.is_unreadable() => Reached::Head,
         (Some(_), None) => Reached::Route,
         (Some(_), Some(_)) if connect_micros(exchange).is_none() => Reached::Connect,
-        (Some(_), Some(_)) if exchange.outcome().times.responded == 0 => Reached::Response,
+        (Some(_), Some(_)) if exchange.summary().times.responded == 0 => Reached::Response,
         (Some(_), Some(_)) => Reached::Body,
     }
 }

@@ -42,12 +42,12 @@ pub(super) fn count_exchange(counts: &mut ShardKeyCounts, exchange: &Exchange, n
     let Some((key, group)) = placement.shard_key().zip(placement.group()) else {
         return;
     };
-    let outcome = exchange.outcome();
-    let times = outcome.times;
+    let summary = exchange.summary();
+    let times = summary.times;
     let has_response = times.responded != 0;
     let was_waiting = !has_response && exchange.has_request();
     let micros = match placement.attempt() {
-        Some(attempt) if outcome.status != 101 && (has_response || was_waiting) => {
+        Some(attempt) if summary.status != 101 && (has_response || was_waiting) => {
             let end = if has_response {
                 times.responded
             } else {
@@ -58,10 +58,10 @@ pub(super) fn count_exchange(counts: &mut ShardKeyCounts, exchange: &Exchange, n
         _ => 0,
     };
     // A group that only has too much to do must still be able to give keys away.
-    let is_overload = outcome.fault == Some(Fault::GroupFull);
+    let is_overload = summary.fault == Some(Fault::GroupFull);
     let sums = RequestSums {
         requests: 1,
-        errors: u64::from(outcome.status >= 500 && !is_overload),
+        errors: u64::from(summary.status >= 500 && !is_overload),
         bytes: 0,
         micros,
     };

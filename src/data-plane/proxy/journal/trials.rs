@@ -78,7 +78,7 @@ impl TrialRequests {
             _ => b"a request",
         };
         let mut text = format!("{}: {}", line.escape_ascii(), effective_status(exchange));
-        if let Some(fault) = exchange.outcome().fault {
+        if let Some(fault) = exchange.summary().fault {
             let _ = write!(text, " ({})", fault.name());
         }
         let placement = exchange.placement();
@@ -93,13 +93,13 @@ impl TrialRequests {
 /// Returns the result and the latency of an exchange. The latency ends with the head of the
 /// response, because the time of a download or a tunnel says nothing about a change.
 fn judged(exchange: &Exchange, now_micros: u64) -> JudgedRequest {
-    let times = exchange.outcome().times;
+    let times = exchange.summary().times;
     let responded = match times.responded {
         0 => now_micros,
         responded => responded,
     };
     let has_broken = exchange
-        .outcome()
+        .summary()
         .fault
         .is_some_and(|fault| fault.status() >= 500 && fault.is_error());
     let status = effective_status(exchange);
@@ -117,9 +117,9 @@ fn judged(exchange: &Exchange, now_micros: u64) -> JudgedRequest {
 
 /// Returns the status of a response; for a gRPC call, the one that corresponds to its result.
 fn effective_status(exchange: &Exchange) -> u16 {
-    let outcome = exchange.outcome();
-    if outcome.fault == Some(Fault::Moved) {
-        return outcome.status;
+    let summary = exchange.summary();
+    if summary.fault == Some(Fault::Moved) {
+        return summary.status;
     }
-    outcome.call_status.unwrap_or(outcome.status)
+    summary.call_status.unwrap_or(summary.status)
 }

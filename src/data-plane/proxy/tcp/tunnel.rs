@@ -68,7 +68,7 @@ pub(crate) fn open_tunnel<D: Driver>(
         accepted_by,
         listener,
         placement,
-        started_micros: exchange.outcome().times.started,
+        started_micros: exchange.summary().times.started,
         idle: timeout.map_or(0, |timeout| timeout.few_ticks()),
         lost: None,
         end: None,

@@ -507,7 +507,7 @@ pub(super) fn end_attempts<D: Driver>(
         _ => fault == Fault::UpstreamTimeout,
     };
     if awaits_backend {
-        let uploaded = exchange.outcome().times.uploaded;
+        let uploaded = exchange.summary().times.uploaded;
         let now = cx.conns.clock.now.micros;
         exchange.placement_mut().abandoned(cx.worker, uploaded, now);
     }

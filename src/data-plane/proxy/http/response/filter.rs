@@ -52,7 +52,7 @@ pub(super) fn finish_head<D: Driver>(
 
 /// Returns the media type and the text of the page that replaces the body of a response.
 fn intercepting_page<'e>(exchange: &'e Exchange, head: &[u8]) -> Option<(&'e str, String)> {
-    if exchange.outcome().status < 400 || exchange.info().grpc.is_some() {
+    if exchange.summary().status < 400 || exchange.info().grpc.is_some() {
         return None;
     }
     let mut pages = exchange
@@ -60,7 +60,7 @@ fn intercepting_page<'e>(exchange: &'e Exchange, head: &[u8]) -> Option<(&'e str
         .error_pages(exchange.info().route)
         .iter();
     let found =
-        pages.find(|page| page.intercept && page.status.contains(&exchange.outcome().status))?;
+        pages.find(|page| page.intercept && page.status.contains(&exchange.summary().status))?;
     if !page::may_replace(head) {
         return None;
     }
@@ -83,7 +83,7 @@ fn compress<D: Driver>(
     let codings = compression::negotiate(
         settings,
         visible_request(exchange),
-        exchange.outcome().status,
+        exchange.summary().status,
         head,
     );
     // Without chunks, a client of HTTP/1.0 could not keep its connection.

@@ -69,7 +69,7 @@ pub(super) fn interim_response<D: Driver>(
         };
         exchange.upgraded(protocol);
         let now = cx.conns.clock.now;
-        let uploaded = exchange.outcome().times.uploaded;
+        let uploaded = exchange.summary().times.uploaded;
         exchange
             .placement_mut()
             .responded(101, cx.worker, uploaded, now);
@@ -150,7 +150,7 @@ pub(super) fn begin_response<D: Driver>(
             exchange.response_mut().accept_legacy();
         }
     }
-    let uploaded = exchange.outcome().times.uploaded;
+    let uploaded = exchange.summary().times.uploaded;
     exchange
         .placement_mut()
         .responded(judged.unwrap_or(status), worker, uploaded, now);

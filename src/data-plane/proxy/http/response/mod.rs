@@ -282,7 +282,7 @@ impl<D: Driver> ResponseReader<'_, D> {
         if unlikely(exchange.placement().has_text())
             && (end != ResponseEnd::Pending || exchange.response().body().bytes() > 0)
         {
-            let status = exchange.outcome().status;
+            let status = exchange.summary().status;
             let now = self.cx.conns.clock.now.micros;
             exchange
                 .placement_mut()

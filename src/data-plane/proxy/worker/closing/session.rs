@@ -58,7 +58,7 @@ impl<'p> LongSession<'p> {
         if exchange.is_ending() || exchange.is_detached() {
             return None;
         }
-        let started = exchange.outcome().times.started;
+        let started = exchange.summary().times.started;
         let is_long = exchange.is_long(now);
         let long_from = if exchange.info().grpc.is_some() && exchange.upstream().is_some() {
             started + micros(LONG_AFTER)

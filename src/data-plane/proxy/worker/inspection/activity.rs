@@ -96,7 +96,7 @@ impl<'p, D: Driver> Activity<'p, D> {
         Activity {
             label: &exchange.log().label,
             placement: Some(exchange.placement()),
-            ..self.in_phase(phase, exchange.outcome().times.started)
+            ..self.in_phase(phase, exchange.summary().times.started)
         }
     }
 

@@ -5,7 +5,7 @@ use weir_http::RejectionReason;
 
 /// The result of an exchange so far.
 #[derive(Default)]
-pub(crate) struct Outcome {
+pub(crate) struct ExchangeSummary {
     /// The status of the response; 0 before it has begun.
     pub(crate) status: u16,
     /// The result of a gRPC call as an HTTP status, once that was recorded for its backend.
