@@ -8,6 +8,7 @@ pub mod exposition;
 pub mod health;
 pub mod histogram;
 pub mod http3;
+pub mod outcome;
 pub mod overload;
 pub mod prefix;
 pub mod quantiles;

@@ -37,14 +37,23 @@ impl GrpcStatus {
     }
 }
 
-/// Translates a grpc-status into the HTTP status that counts for the health of the backend. Only
-/// INTERNAL and UNAVAILABLE are failures of the backend.
+/// Translates a grpc-status into the HTTP status by which the call is judged, following the
+/// mapping in `google/rpc/code.proto`. A code that gRPC does not define counts as UNKNOWN.
 #[must_use]
 pub fn http_status(grpc_status: &[u8]) -> u16 {
     match grpc_status {
-        b"13" => 500,
+        b"0" => 200,
+        b"1" => 499,
+        b"3" | b"9" | b"11" => 400,
+        b"4" => 504,
+        b"5" => 404,
+        b"6" | b"10" => 409,
+        b"7" => 403,
+        b"8" => 429,
+        b"12" => 501,
         b"14" => 503,
-        _ => 200,
+        b"16" => 401,
+        _ => 500,
     }
 }
 
@@ -144,8 +153,15 @@ mod tests {
 
     #[test]
     fn only_faults_of_the_backend_count_as_server_errors() {
-        let statuses = ["0", "4", "13", "14"].map(|code| http_status(code.as_bytes()));
-        assert_eq!(statuses, [200, 200, 500, 503]);
+        for code in 0..=17 {
+            let class = match code {
+                0 => 2,
+                2 | 4 | 12..=15 | 17 => 5,
+                _ => 4,
+            };
+            let status = http_status(code.to_string().as_bytes());
+            assert_eq!(status / 100, class, "{code}");
+        }
         assert_eq!(GrpcStatus::from_http(503), GrpcStatus::Unavailable);
     }
 }

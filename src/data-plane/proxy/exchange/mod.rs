@@ -269,6 +269,13 @@ impl Exchange {
         &self.summary
     }
 
+    /// Records whether the request, which is ending early, has waited unusually long.
+    pub(super) fn note_wait(&mut self, now_micros: u64) {
+        let times = self.summary.times;
+        let waited = now_micros.saturating_sub(times.uploaded.max(times.started + times.head));
+        self.summary.is_overdue = times.responded == 0 && waited >= 500_000;
+    }
+
     #[inline]
     pub(super) fn log(&self) -> &RequestLog {
         &self.log

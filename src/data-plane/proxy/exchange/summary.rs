@@ -2,6 +2,7 @@
 
 use weir_base::fault::Fault;
 use weir_http::RejectionReason;
+use weir_telemetry::outcome::Outcome;
 
 /// The result of an exchange so far.
 #[derive(Default)]
@@ -11,12 +12,22 @@ pub(crate) struct ExchangeSummary {
     /// The result of a gRPC call as an HTTP status, once that was recorded for its backend.
     pub(crate) call_status: Option<u16>,
     pub(crate) fault: Option<Fault>,
+    /// True if it has ended without a response after an unusually long wait.
+    pub(crate) is_overdue: bool,
     /// Why the request, or the last response to it, was rejected.
     pub(crate) rejection: Option<RejectionCause>,
     pub(crate) times: Times,
     pub(crate) bytes_received: u64,
     /// Number of bytes that were queued for the client.
     pub(crate) bytes_sent: u64,
+}
+
+impl ExchangeSummary {
+    #[inline]
+    pub(crate) fn outcome(&self) -> Outcome {
+        let status = self.call_status.unwrap_or(self.status);
+        Outcome::new(status, self.fault, self.is_overdue)
+    }
 }
 
 /// The times of an exchange in microseconds.

@@ -1,0 +1,100 @@
+//! How a request or an attempt has ended, as its client sees it.
+//!
+//! [`Outcome::new`] is the only place that decides what a success or a failure is. Balancing,
+//! ejection, trials, metrics and all views read the outcome instead of the status code, so they
+//! cannot disagree.
+
+use weir_base::cold::unlikely;
+use weir_base::fault::Fault;
+
+/// The result of a request, or of one attempt at a backend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The response has a status below 400.
+    Served,
+    /// The response has a 4xx status, or the request was invalid or arrived too slowly.
+    ClientError,
+    /// An access rule, a rate limit or a login has rejected the request.
+    Rejected,
+    /// A limit of the group or the node left no room for the request.
+    Shed,
+    Failed(FailureKind),
+    /// The client left in the ordinary way, as a browser does when its user moves on.
+    Cancelled,
+    /// The client gave up after an unusually long wait for a response.
+    Abandoned,
+}
+
+/// The way in which a request has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureKind {
+    /// The response has a 5xx status.
+    ServerError,
+    /// No connection to the backend could be established.
+    Connect,
+    /// The backend closed the connection early, or sent an invalid response.
+    Broken,
+    /// The backend was silent for longer than a timeout permits.
+    Timeout,
+    /// No single backend is at fault: none was available, or weir has ended the request.
+    Unavailable,
+}
+
+impl Outcome {
+    /// Returns the outcome of a request or an attempt.
+    ///
+    /// `status` is that of the response, or 0 without one. For a gRPC call it is the HTTP status
+    /// that corresponds to `grpc-status`. `is_overdue` is true if no response has begun although
+    /// the request has waited unusually long.
+    #[inline]
+    #[must_use]
+    pub fn new(status: u16, fault: Option<Fault>, is_overdue: bool) -> Outcome {
+        let Some(fault) = unlikely(fault) else {
+            return Outcome::from_status(status);
+        };
+        match fault {
+            Fault::ClientAborted | Fault::DeadlineExceeded if is_overdue => Outcome::Abandoned,
+            // Leaving does not turn an error page into a success.
+            Fault::ClientAborted if status >= 500 => Outcome::Failed(FailureKind::ServerError),
+            Fault::ClientAborted | Fault::DeadlineExceeded => Outcome::Cancelled,
+            Fault::ClientBadRequest | Fault::ClientTimeout | Fault::TlsFailed | Fault::NoRoute => {
+                Outcome::ClientError
+            }
+            Fault::Denied | Fault::RateLimited | Fault::Unauthorized => Outcome::Rejected,
+            Fault::GroupFull | Fault::BreakerOpen | Fault::BreakerOverflow | Fault::Overload => {
+                Outcome::Shed
+            }
+            Fault::ConnectFailed | Fault::ConnectTimeout => Outcome::Failed(FailureKind::Connect),
+            Fault::UpstreamAborted | Fault::UpstreamBadResponse => {
+                Outcome::Failed(FailureKind::Broken)
+            }
+            Fault::UpstreamTimeout => Outcome::Failed(FailureKind::Timeout),
+            Fault::AuthUnavailable | Fault::NoBackend | Fault::Shutdown => {
+                Outcome::Failed(FailureKind::Unavailable)
+            }
+            Fault::Moved => Outcome::Served,
+        }
+    }
+
+    /// Returns the outcome of a response that nothing has interrupted.
+    #[inline]
+    #[must_use]
+    pub fn from_status(status: u16) -> Outcome {
+        match status {
+            ..400 => Outcome::Served,
+            400..500 => Outcome::ClientError,
+            500.. => Outcome::Failed(FailureKind::ServerError),
+        }
+    }
+
+    /// Reports whether the client went without a proper response through no fault of its own.
+    /// These outcomes lower the availability.
+    #[inline]
+    #[must_use]
+    pub fn is_unserved(self) -> bool {
+        matches!(
+            self,
+            Outcome::Shed | Outcome::Failed(_) | Outcome::Abandoned
+        )
+    }
+}
