@@ -123,7 +123,6 @@ fn group(policy: PolicySettings, backends: u32) -> Group {
         name: Arc::from("app"),
         required: Arc::default(),
         policy: Policy::new(policy, &backends, &board, &standings, placements),
-        shadow: None,
         backends,
         load: whole,
         norm: Norms::new(WORKERS).claim(0),

@@ -1,4 +1,4 @@
-//! The adaptive policy and shadow policies, tested end to end.
+//! The adaptive policy, tested end to end.
 
 use serde_json::json;
 
@@ -52,28 +52,6 @@ fn failing_backend_is_avoided_and_says_so() {
     assert!(trust.is_some_and(|trust| trust < 0.5), "{said}");
     let pace = "weir_backend_pace_ratio";
     assert!(proxy.metrics().count(pace, &[("backend", "one")]) > 0.0);
-}
-
-#[test]
-fn shadow_policy_is_counted_but_does_not_affect_routing() {
-    let names = ["one", "two", "slow"];
-    let upstreams = names.map(Upstream::named);
-    let settings = Settings::http_to(&[&upstreams[0], &upstreams[1], &upstreams[2]])
-        .group_with("policy", "\"round_robin\"")
-        .group_with("shadow", "\"random\"")
-        .group_with("shadow_every", "2");
-    let proxy = settings.start();
-    assert_eq!(shares(&proxy, 300, names), [100; 3]);
-    eventually("the comparisons are counted", || {
-        let metrics = proxy.metrics();
-        let sum = |name: &str| metrics.sum(name, &[("group", "app")]).unwrap_or(0.0);
-        let compared = sum("weir_backend_shadow_compared_total");
-        let differed = sum("weir_backend_shadow_differed_total");
-        // A random choice among three backends differs from the actual one two times out of three.
-        compared == 150.0
-            && (60.0..140.0).contains(&differed)
-            && sum("weir_backend_shadow_chosen_total") == 150.0
-    });
 }
 
 /// Starts a backend that responds at once and reports `in_flight` requests in total.

@@ -109,7 +109,7 @@ fn backends(view: &TableMetadata) -> Vec<BackendFacts<'_>> {
     let shown = entries.filter(|entry| entry.live || entry.had_traffic());
     let facts = shown.map(|entry| {
         let word = entry.standing.word();
-        let (estimate, shadowed) = estimates.remove(&entry.slot).unwrap_or_default();
+        let estimate = estimates.remove(&entry.slot).unwrap_or_default();
         BackendFacts {
             backend: backend_counters(entry),
             up: entry
@@ -117,7 +117,7 @@ fn backends(view: &TableMetadata) -> Vec<BackendFacts<'_>> {
                 .then(|| word.is_up() && word.state() == BackendState::Ready),
             breaker: word.breaker() as u8,
             estimate,
-            shadowed,
+            shadowed: false,
             stats: &entry.stats,
         }
     });
@@ -177,12 +177,11 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
     facts.collect()
 }
 
-/// Returns the adaptive policies' estimates of backends, and whether their group has a shadow
-/// policy.
-fn estimates(table: &Table) -> HashMap<BackendSlot, (Option<EstimateFacts>, bool)> {
+/// Returns the adaptive policies' estimates of backends.
+fn estimates(table: &Table) -> HashMap<BackendSlot, Option<EstimateFacts>> {
     let groups = table
         .whole_groups()
-        .filter(|group| group.adaptive().is_some() || group.shadow.is_some());
+        .filter(|group| group.adaptive().is_some());
     let estimates = groups.flat_map(|group| {
         (0_u32..).zip(&group.backends).map(move |(at, backend)| {
             let estimate = estimate(group, BackendIndex(at));
@@ -190,7 +189,7 @@ fn estimates(table: &Table) -> HashMap<BackendSlot, (Option<EstimateFacts>, bool
                 latency_micros: estimate.latency_micros as u64,
                 pace_permille: (estimate.pace * 1000.0) as u64,
             });
-            (backend.slot, (facts, group.shadow.is_some()))
+            (backend.slot, facts)
         })
     });
     estimates.collect()

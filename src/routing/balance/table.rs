@@ -6,7 +6,6 @@
 //! change per request (in-flight, counters) or with health are reached through the `load`, `gate`,
 //! `standing` and `stats` handles, which belong to stable slots and outlive any table.
 
-use std::iter;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +44,7 @@ use crate::backends::breaker::CircuitBreaker;
 use crate::backends::connection_settings::ConnectionSettings;
 use crate::backends::limit::{LimitCounter, LimitReached, Limited, Permit, QueueLimit};
 use crate::backends::load::BackendLoad;
-use crate::backends::policy::{Policy, Shadow};
+use crate::backends::policy::Policy;
 use crate::backends::prefix::GroupPrefixes;
 use crate::backends::retry_budget::RetryAllowance;
 use crate::backends::sticky::Sticky;
@@ -409,8 +408,6 @@ pub struct Group {
     /// rules that require labels: it has only the backends with all of these labels.
     pub required: Arc<[Arc<str>]>,
     pub policy: Policy,
-    /// A shadow policy, whose picks are only counted.
-    pub shadow: Option<Shadow>,
     pub backends: Vec<Backend>,
     /// The settings with which connections to the backends are opened.
     pub connection: Arc<ConnectionSettings>,
@@ -441,7 +438,7 @@ pub struct Group {
     pub head_bytes_max: usize,
     /// The key for policies that place requests by a key; the client's address if `None`.
     pub hash_on: Option<KeySource>,
-    /// The known contents of the backends' caches, if the policy or its shadow is `prefix`.
+    /// The known contents of the backends' caches, if the policy is `prefix`.
     pub prefixes: Option<Arc<GroupPrefixes>>,
     pub sticky: Option<Sticky>,
     /// The queue in which requests wait while every backend is at a hard limit.
@@ -474,10 +471,7 @@ impl Group {
     /// Estimates the memory of the group, which shares its counters with other tables.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        let shadow = self.shadow.as_ref().map(|shadow| &shadow.policy);
-        let policies = iter::once(&self.policy).chain(shadow);
-        let policies: usize = policies.map(Policy::memory_bytes).sum();
-        size_of::<Group>() + size_of_val(&*self.backends) + policies
+        size_of::<Group>() + size_of_val(&*self.backends) + self.policy.memory_bytes()
     }
 
     /// Records that `worker` sends a request to a backend.

@@ -36,8 +36,7 @@ use super::availability::{
 };
 use super::limit::{LimitReached, Permit};
 use super::policy::{
-    AttemptedBackends, NoPick, PickRequest, PickState, ShadowState, TRIED_MAX, pick, pick_fewest,
-    sticky_pick,
+    AttemptedBackends, NoPick, PickRequest, PickState, TRIED_MAX, pick, pick_fewest, sticky_pick,
 };
 use super::prefix::text::MarkedText;
 use super::restart::may_accept;
@@ -53,7 +52,6 @@ pub struct LocalGroup {
     pub source_turn: u32,
     worker: WorkerId,
     picks: PickState,
-    shadow: ShadowState,
     budget: RetryBudget,
 }
 
@@ -65,7 +63,6 @@ impl LocalGroup {
             source_turn: u32::from(worker.0),
             worker,
             picks: PickState::new(seed, worker, group),
-            shadow: ShadowState::new(seed, worker, group),
             budget: RetryBudget::default(),
         }
     }
@@ -580,11 +577,6 @@ fn by_policy(
     let found = pick(group, &mut local.picks, &ask);
     if unlikely(kind != Kind::First) {
         local.picks.return_turn(before);
-    } else if let (Some(shadow), Ok(served)) = (unlikely(group.shadow.as_ref()), found)
-        && local.shadow.is_due(shadow)
-    {
-        let chosen = local.shadow.pick(group, shadow, &ask);
-        group.compare(local.worker, served, chosen);
     }
     found
 }

@@ -441,7 +441,6 @@ fn plan_group(
         name: Arc::clone(&group.name),
         required,
         policy,
-        shadow: policies::compile_shadow(group, &backends, registry),
         hash_on: group.hash_on.as_ref().map(routes::compile_key_source),
         prefixes,
         sticky: affinity::sticky(group, &backends, registry),

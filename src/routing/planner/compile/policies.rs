@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use weir_balance::backends::policy::{Policy, PolicySettings, Shadow};
+use weir_balance::backends::policy::{Policy, PolicySettings};
 use weir_balance::backends::prefix::GroupPrefixes;
 use weir_balance::table::Backend;
 use weir_config::GroupConfig;
@@ -15,18 +15,7 @@ pub(super) fn compile(
     backends: &[Backend],
     registry: &mut Registry,
 ) -> Policy {
-    registry.make_policy(PolicySettings::for_group(group, group.policy), backends)
-}
-
-pub(super) fn compile_shadow(
-    group: &GroupConfig,
-    backends: &[Backend],
-    registry: &mut Registry,
-) -> Option<Shadow> {
-    group.shadow.map(|kind| Shadow {
-        policy: registry.make_policy(PolicySettings::for_group(group, kind), backends),
-        every: group.shadow_every,
-    })
+    registry.make_policy(PolicySettings::for_group(group), backends)
 }
 
 /// Returns what a group knows of the caches of its backends, if it has the policy `prefix`.

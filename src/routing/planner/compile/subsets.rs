@@ -153,7 +153,6 @@ fn compile_subset(
         name: Arc::clone(&whole.name),
         required: Arc::clone(required),
         policy: policies::compile(config, &backends, registry),
-        shadow: policies::compile_shadow(config, &backends, registry),
         hash_on: whole.hash_on.clone(),
         prefixes,
         sticky: affinity::sticky(config, &backends, registry),

@@ -10,7 +10,6 @@ use crate::backends::availability::{Availability, BreakerState};
 use crate::backends::breaker::{Overflow, without_limits};
 use crate::backends::limit::Limited;
 use crate::backends::policy::tests::{WORKERS, changed};
-use crate::backends::policy::{Policy, Shadow};
 use crate::backends::retry_budget::RetryAllowance;
 use crate::table::BackendState;
 
@@ -635,31 +634,6 @@ fn reconnect_beyond_the_limit_of_connections_is_refused() {
         false,
     );
     assert_eq!(again.err(), Some(Fault::GroupFull));
-}
-
-#[test]
-fn shadow_policy_is_compared_for_first_attempts_only() {
-    let mut case = Case::new(2);
-    let board = crate::backends::load::LoadBoard::new(WORKERS);
-    case.group.shadow = Some(Shadow {
-        policy: Policy::new(
-            PolicyKind::Random.into(),
-            &case.group.backends,
-            &board,
-            &Default::default(),
-            &mut Default::default(),
-        ),
-        every: 1,
-    });
-    case.send_in_vain();
-    case.send();
-    let compared = case.sum(|stats| {
-        stats
-            .shadow
-            .get()
-            .map_or(0, |shadow| shadow.compared.read())
-    });
-    assert_eq!(compared, 1);
 }
 
 #[test]

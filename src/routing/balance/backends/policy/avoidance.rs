@@ -22,7 +22,7 @@ pub struct Estimate {
     pub trust: f32,
 }
 
-/// Returns the estimate of the adaptive policy of `group`, or of its shadow policy, for a backend;
+/// Returns the estimate of the adaptive policy of `group` for a backend;
 /// `None` before the first good response of the group.
 #[must_use]
 pub fn estimate(group: &Group, index: BackendIndex) -> Option<Estimate> {

@@ -34,7 +34,6 @@ mod prefix;
 pub mod response_observer;
 mod sample;
 mod settings;
-mod shadow;
 mod state;
 #[cfg(test)]
 pub(super) mod tests;
@@ -48,7 +47,6 @@ pub use long_connections::pick_by_key;
 pub(super) use long_connections::pick_fewest;
 pub use prefix::{PrefixRating, prefix_ratings};
 pub use settings::PolicySettings;
-pub use shadow::{Shadow, ShadowState};
 pub use state::PickState;
 use weir_base::id::{BackendIndex, BackendSlot};
 use weir_config::PolicyKind;

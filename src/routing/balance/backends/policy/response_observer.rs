@@ -1,7 +1,7 @@
-//! Feeds the results of exchanges to the policies of their group: the serving one and its shadow.
+//! Feeds the results of exchanges to the policy of their group.
 //!
-//! Each policy gets only the data it uses, so response times cost nothing in a group whose policies
-//! ignore them.
+//! Each policy gets only the data it uses, so response times cost nothing in a group whose policy
+//! ignores them.
 
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
@@ -74,33 +74,23 @@ impl Group {
         word.is_up() || self.standing.is_panicking() && word.is_usable_in_panic()
     }
 
-    /// Returns the serving policy and its shadow.
-    pub(super) fn policies(&self) -> impl Iterator<Item = &Policy> {
-        let shadow = self.shadow.as_ref().map(|shadow| &shadow.policy);
-        [Some(&self.policy), shadow].into_iter().flatten()
-    }
-
-    /// Returns whether the serving policy or its shadow places by a key.
+    /// Returns whether the policy places by a key.
     #[inline]
     #[must_use]
     pub fn needs_key(&self) -> bool {
-        self.policies().any(|policy| policy.kind().needs_key())
+        self.policy.kind().needs_key()
     }
 
-    /// Returns the parameters of the adaptive policy, if the serving policy or its shadow is
-    /// adaptive.
+    /// Returns the parameters of the adaptive policy, if the group has it.
     #[must_use]
     pub fn adaptive(&self) -> Option<Adaptive> {
-        let mut policies = self.policies();
-        let adaptive = policies.find(|policy| policy.kind() == PolicyKind::Adaptive);
-        adaptive.map(|policy| policy.settings().adaptive)
+        self.is_adaptive().then(|| self.policy.settings().adaptive)
     }
 
-    /// Returns whether the serving policy or its shadow is adaptive.
+    /// Returns whether the policy is adaptive.
     #[inline]
     pub(super) fn is_adaptive(&self) -> bool {
-        self.policies()
-            .any(|policy| policy.kind() == PolicyKind::Adaptive)
+        self.policy.kind() == PolicyKind::Adaptive
     }
 
     /// Records that `worker` sends an HTTP request to a backend. Only `worker` itself may call this
@@ -241,10 +231,7 @@ impl Group {
 
     #[inline(always)]
     fn observe_peak(&self, backend: &Backend, worker: WorkerId, micros: u64, now_micros: u64) {
-        if self
-            .policies()
-            .any(|policy| policy.kind() == PolicyKind::PeakEwma)
-        {
+        if self.policy.kind() == PolicyKind::PeakEwma {
             backend.load.observe(worker, micros, now_micros);
         }
     }
@@ -296,29 +283,8 @@ impl Group {
         if let Some(backend) = self.backends.get(index.index()) {
             backend.load.others().set(others, now_micros);
             let own = backend.load.in_flight();
-            for policy in self.policies() {
-                policy.record_load(index, own, others, probed, now_micros);
-            }
-        }
-    }
-
-    /// Counts a pick that the shadow policy has repeated, and whether it chose another backend.
-    pub fn compare(&self, worker: WorkerId, served: BackendIndex, chosen: Option<BackendIndex>) {
-        let stats_of = |backend: BackendIndex| {
-            let stats = self.backends[backend.index()].stats.for_worker(worker);
-            stats.shadow.get_or_init(Box::default)
-        };
-        let stats = stats_of(served);
-        stats.compared.inc();
-        if chosen != Some(served) {
-            stats.differed.inc();
-        }
-        if let Some(chosen) = chosen {
-            let stats = stats_of(chosen);
-            stats.chosen.inc();
-            let pace = self.backends[chosen.index()].load.reputation().pace();
-            let micros = self.norm.for_worker(worker).micros_at(pace);
-            stats.busy_micros.add(micros.unwrap_or_default() as u64);
+            self.policy
+                .record_load(index, own, others, probed, now_micros);
         }
     }
 }

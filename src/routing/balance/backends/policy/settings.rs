@@ -16,11 +16,11 @@ pub struct PolicySettings {
 }
 
 impl PolicySettings {
-    /// Returns the settings of this group for `kind`, its serving or its shadow policy.
+    /// Returns the settings of the policy of a group.
     #[must_use]
-    pub fn for_group(group: &GroupConfig, kind: PolicyKind) -> PolicySettings {
+    pub fn for_group(group: &GroupConfig) -> PolicySettings {
         PolicySettings {
-            kind,
+            kind: group.policy,
             choices: group.choices,
             bounded_load: group.bounded_load,
             bounded_load_floor: group.bounded_load_floor,
@@ -32,6 +32,9 @@ impl PolicySettings {
 impl From<PolicyKind> for PolicySettings {
     /// Returns the settings with the default of each parameter.
     fn from(kind: PolicyKind) -> PolicySettings {
-        PolicySettings::for_group(&GroupConfig::default(), kind)
+        PolicySettings {
+            kind,
+            ..PolicySettings::for_group(&GroupConfig::default())
+        }
     }
 }

@@ -117,7 +117,6 @@ fn group_of(
             standings,
             &mut PlacementCache::default(),
         ),
-        shadow: None,
         backends,
         load: LoadBoard::new(WORKERS).claim(0),
         norm: Norms::new(WORKERS).claim(0),
