@@ -63,7 +63,7 @@ fn by_path(number: u32) -> RouteRule {
 fn no_queue() -> QueueLimit {
     QueueLimit {
         limits: Queue {
-            requests_max: 0,
+            length_max: 0,
             ..Queue::default()
         },
         waiting: WaitQueue::default(),

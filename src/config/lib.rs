@@ -23,6 +23,7 @@ pub use key_lines::{WrittenKey, WrittenObject, to_json_with_places};
 pub use load::{load, load_backend, load_objects, load_source, to_json};
 pub use reader::address::{BackendAddress, HostAddress, HttpUrl, Network};
 pub use reader::declare::{Shown, ShownKey};
+pub use reader::deprecated::Deprecated;
 pub use reader::fields::{Bytes, HIDDEN, Secret};
 pub use reader::manual::{manual, reference};
 pub use reader::object_list::{ObjectList, Objects};

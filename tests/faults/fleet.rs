@@ -83,7 +83,7 @@ impl Fleet {
         let between: BTreeMap<_, _> = behind.iter().map(before).collect();
         let mut settings = settings.workers("2");
         if keys.iter().all(|(key, _)| *key != "queue") {
-            settings = settings.group_with("queue", "{ requests_max = 16384, timeout = \"5s\" }");
+            settings = settings.group_with("queue", "{ length_max = 16384, timeout = \"5s\" }");
         }
         for (key, value) in keys {
             settings = settings.group_with(key, value.as_ref());

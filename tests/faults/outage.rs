@@ -10,7 +10,7 @@ use crate::tally::Tally;
 /// Enough retries to find a live backend while half of the group is dead and not yet detected.
 /// Without a queue, no request waits for the end of the outage. Everything else keeps its default.
 const KEYS: [(&str, &str); 4] = [
-    ("queue", "{ requests_max = 0 }"),
+    ("queue", "{ length_max = 0 }"),
     ("retries", "5"),
     (
         "outlier",

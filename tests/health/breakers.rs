@@ -81,7 +81,7 @@ fn error_rate_ejects_a_backend_and_successful_probes_readmit_it() {
     let thought = thought_of(&proxy, "flaky");
     assert_eq!(
         (&thought["source"], &thought["reason"]),
-        (&"ejection".into(), &"error_rate".into())
+        (&"ejection".into(), &"failure_percentage".into())
     );
     let labels = [("backend", "flaky")];
     let state = || proxy.metrics().sum("weir_breaker_backend_state", &labels);
@@ -141,11 +141,10 @@ fn half_open_backend_gets_exactly_the_configured_number_of_probes() {
     });
     let proxy = Settings::http_to(&[])
         .workers("2")
-        .group_with("outlier", "{ consecutive_5xx = 0 }")
         .group_with(
-            "breaker",
-            "{ error_percent = 50, error_volume = 10, open_time = \"300ms\", \
-             half_open_requests = 4 }",
+            "outlier",
+            "{ consecutive_5xx = 0, failure_percentage = 50, half_open_requests = 4, \
+             failure_percentage_request_volume = 10, base_ejection_time = \"300ms\" }",
         )
         .member(&well, "id = \"well\"")
         .member(&slow, "id = \"slow\"")

@@ -71,7 +71,7 @@ fn health_check_passed_readmits_an_ejected_backend() {
     let one = Upstream::named("one");
     // Failure rates are evaluated once per interval, and only if both backends have responded often
     // enough.
-    let outlier = "{ failure_percentage = 50, failure_percentage_minimum_hosts = 2, \
+    let outlier = "{ failure_percentage = 50, \
                    failure_percentage_request_volume = 5, interval = \"1s\", \
                    consecutive_5xx = 0, max_ejection_percent = 50, base_ejection_time = \"1h\", \
                    max_ejection_time = \"1h\" }";

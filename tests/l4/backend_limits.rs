@@ -17,7 +17,7 @@ fn connection_over_the_backend_limit_is_refused_until_one_closes() {
         let upstream = greeter();
         let settings = Settings::tcp_to(&[])
             .member(&upstream, limit)
-            .group_with("queue", "{ requests_max = 0 }");
+            .group_with("queue", "{ length_max = 0 }");
         let proxy = settings.workers("2").start();
         for round in 0..3 {
             let mut open: Vec<_> = (0..2).map(|_| proxy.connect()).collect();

@@ -23,7 +23,7 @@ fn counting(pause: Duration) -> (Upstream, Arc<AtomicUsize>) {
 fn limited(upstream: &Upstream, limits: &str) -> Settings {
     Settings::http_to(&[])
         .member(upstream, limits)
-        .group_with("queue", "{ requests_max = 0 }")
+        .group_with("queue", "{ length_max = 0 }")
         .workers("2")
 }
 

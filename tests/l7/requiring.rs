@@ -159,7 +159,7 @@ fn backend_limit_counts_requests_with_and_without_a_requirement() {
     let proxy = Settings::http_to(&[])
         .route("path = \"/gpu\"\ngroup = \"app\"\nrequire = \"gpu\"")
         .member(&slow, "id = \"one\"\nlabels = \"gpu\"\nrequests_max = 1")
-        .group_with("queue.requests_max", "0")
+        .group_with("queue.length_max", "0")
         .start();
     let mut first = proxy.client();
     first.send("GET /slow HTTP/1.1\r\nHost: t\r\n\r\n");

@@ -246,7 +246,7 @@ impl Settings {
     /// Turns off the queue of the last group, so that a request fails at once if its backends
     /// refuse connections.
     pub fn without_queue(self) -> Settings {
-        self.group_with("queue", "{ requests_max = 0 }")
+        self.group_with("queue", "{ length_max = 0 }")
     }
 
     /// Adds a backend to the last group by name and port.

@@ -101,7 +101,7 @@ fn breaker_rejects_a_connection_from_before_an_upgrade_only_if_the_group_is_full
     });
     let mut proxy = settings(&upstream)
         .group_with("breaker", "{ requests_max = 1 }")
-        .group_with("queue", "{ requests_max = 0, timeout = \"1h\" }")
+        .group_with("queue", "{ length_max = 0, timeout = \"1h\" }")
         .drain_timeout("1h")
         .start();
     let [mut served, mut rejected] = [(); 2].map(|()| {

@@ -76,6 +76,9 @@ impl Definitions {
             None => &mut schema,
         };
         shown["description"] = description(entry).into();
+        if entry.key.deprecated.is_some() {
+            shown["deprecated"] = true.into();
+        }
         if let Some(default) = &entry.default {
             shown["default"] = json!(default);
         }

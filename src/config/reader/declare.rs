@@ -91,7 +91,6 @@ impl Key {
         }
     }
 
-    #[allow(dead_code, reason = "not every release has a deprecated key")]
     pub(crate) const fn deprecate(mut self, instead: &'static str) -> Key {
         self.deprecated = Some(instead);
         self

@@ -111,7 +111,7 @@ group.backend.requests_max: max_requests, maxconn, requests_max
 group.backends: endpoints, load_assignment, server, servers, upstream, upstreams
 group.breaker: circuit_breakers
 group.breaker.connections_max: max_connections
-group.breaker.requests_max: max_requests
+group.requests_max: max_requests
 group.check.dialogue: send, tcp-check
 group.check: health_check, health_checks, httpchk, option httpchk
 group.check.interval: inter, interval
@@ -198,6 +198,14 @@ pub(super) fn plain(keys: &'static [Key]) -> Vec<&'static Key> {
         .collect()
 }
 
+/// Returns the names of the keys that are not deprecated.
+fn current_names(keys: &'static [Key]) -> impl Iterator<Item = &'static str> + Clone {
+    plain(keys)
+        .into_iter()
+        .filter(|key| key.deprecated.is_none())
+        .map(|key| key.name)
+}
+
 /// Reports whether a section has a key of this name.
 pub(super) fn has_key(keys: &'static [Key], name: &str) -> bool {
     find_key(keys, name).is_some()
@@ -255,7 +263,7 @@ pub(super) fn note_unknown(
         reader.note_meant(entry, last(&path));
         move_to(&path, &section, begin, reader)
     } else {
-        let names: Vec<&str> = plain(keys).iter().map(|key| key.name).collect();
+        let names: Vec<&str> = current_names(keys).collect();
         format!("use one of the known keys: {}", names.join(", "))
     };
     reader.wrong_key(entry, "unknown key", fix);
@@ -268,7 +276,7 @@ fn meant(entry: &TableEntry<'_>, section: &str, keys: &'static [Key]) -> Option<
     let found = known(entry, section)
         .map(str::to_owned)
         .or_else(|| {
-            let name = nearest(&entry.key, plain(keys).iter().map(|key| key.name))?;
+            let name = nearest(&entry.key, current_names(keys))?;
             Some(format!("{}{name}", section_prefix(section)))
         })
         .or_else(|| same_elsewhere(&entry.key, section).map(str::to_owned));

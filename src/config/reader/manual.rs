@@ -62,6 +62,7 @@ fn write_table(table: &'static Table, path: &str, text: &mut String) {
     let defaults = flattened((table.defaults)());
     let (values, sections): (Vec<&Key>, Vec<&Key>) = plain(table.keys)
         .into_iter()
+        .filter(|key| key.deprecated.is_none())
         .partition(|key| key.table.is_none_or(|table| table.inline));
     for key in values {
         write_key(key, &defaults, path, text);

@@ -2,6 +2,7 @@
 
 pub(crate) mod address;
 pub(crate) mod declare;
+pub(crate) mod deprecated;
 pub(crate) mod fields;
 pub(crate) mod form;
 pub(crate) mod hints;

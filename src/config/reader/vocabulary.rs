@@ -2,7 +2,8 @@
 //! different versions compare them, so that none stores what another cannot read.
 //!
 //! A term is the path of a key (`group.check.kind`), or a path with one of the words that the key
-//! declares (`group.check.kind = "tcp"`). Numbers and free-form strings are not terms.
+//! declares (`group.check.kind = "tcp"`). Numbers and free-form strings are not terms, except
+//! where a key accepts more than it did in an earlier version.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +13,14 @@ use super::declare::{Key, Section as _};
 use super::hints::{find_key, plain};
 use crate::Config;
 
+/// Uses of keys that 0.9 has, but for which it rejects these values.
+const FIXED_REQUESTS_MAX: &str = "group.requests_max = NUMBER";
+const ADAPTIVE_CHOICES: &str = "group.choices with the adaptive policy";
+
 /// Returns all terms of this version.
 #[must_use]
 pub fn vocabulary() -> BTreeSet<String> {
-    let mut terms = BTreeSet::new();
+    let mut terms = BTreeSet::from([FIXED_REQUESTS_MAX.to_owned(), ADAPTIVE_CHOICES.to_owned()]);
     visit_keys(Config::KEYS, "", &mut |path, key| {
         terms.insert(path.to_owned());
         terms.extend(key_words(key).map(|word| word_term(path, word)));
@@ -63,12 +68,28 @@ fn add_table(
     table: &Map<String, Value>,
     terms: &mut BTreeSet<String>,
 ) {
+    if section == "group" {
+        add_widened_group_keys(table, terms);
+    }
     for (name, value) in table {
         if let Some(key) = find_key(keys, name) {
             let path = key_path(section, key);
             add_value(key, &path, value, terms);
             terms.insert(path);
         }
+    }
+}
+
+fn add_widened_group_keys(group: &Map<String, Value>, terms: &mut BTreeSet<String>) {
+    if group.get("requests_max").is_some_and(Value::is_number) {
+        terms.insert(FIXED_REQUESTS_MAX.to_owned());
+    }
+    let is_adaptive = group
+        .get("policy")
+        .is_none_or(|policy| policy == "adaptive");
+    // 0.9 accepts its default with every policy.
+    if is_adaptive && group.get("choices").is_some_and(|choices| choices != 2) {
+        terms.insert(ADAPTIVE_CHOICES.to_owned());
     }
 }
 
@@ -109,9 +130,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::reader::declare::Field as _;
-    use crate::reader::macros::section;
-    use crate::reader::source::Source;
 
     #[test]
     fn terms_are_declared_keys_and_words_at_any_depth() {
@@ -139,28 +157,5 @@ mod tests {
         let backend = json!({"weight": 2});
         let terms = used_terms("group.backend", backend.as_object().unwrap());
         assert_eq!(Vec::from_iter(terms), ["group.backend.weight"]);
-    }
-
-    section! {
-        struct Renamed {
-            tries: Option<u32>, deprecated "write attempts";
-            attempts: u32 = tries.unwrap_or(1);
-        }
-    }
-
-    #[test]
-    fn deprecated_key_takes_effect_with_a_warning() {
-        let read = |text: &str| {
-            let source = Source::new("weir.toml", text);
-            let (root, mut reader) = source.parse().unwrap();
-            let section = Renamed::read(&root, None, &mut reader).unwrap();
-            let warnings = reader.finish(&root).unwrap();
-            let warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
-            (section.attempts, warnings)
-        };
-        assert_eq!(read("attempts = 2"), (2, Vec::new()));
-        let warning = "weir.toml:1:9: tries: is deprecated and will be removed in the next \
-                       release; fix: write attempts";
-        assert_eq!(read("tries = 3"), (3, vec![warning.to_owned()]));
     }
 }

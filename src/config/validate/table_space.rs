@@ -281,18 +281,15 @@ impl ShardConfig {
 
 /// Returns the algorithms by which a group places keys, each of which needs a table.
 fn hash_algorithms(group: &GroupConfig) -> impl Iterator<Item = HashAlgorithm> {
-    let of_policies = [Some(group.policy), group.shadow]
-        .into_iter()
-        .flatten()
-        .filter_map(|policy| match policy {
-            PolicyKind::Maglev => Some(HashAlgorithm::Maglev),
-            PolicyKind::Rendezvous => Some(HashAlgorithm::Rendezvous),
-            PolicyKind::RingHash => Some(HashAlgorithm::RingHash),
-            _ => None,
-        });
+    let of_policy = match group.policy {
+        PolicyKind::Maglev => Some(HashAlgorithm::Maglev),
+        PolicyKind::Rendezvous => Some(HashAlgorithm::Rendezvous),
+        PolicyKind::RingHash => Some(HashAlgorithm::RingHash),
+        _ => None,
+    };
     let sticks_by_source = group.sticky.as_ref().is_some_and(|sticky| sticky.source);
     let sticky = sticks_by_source.then_some(HashAlgorithm::Rendezvous);
-    of_policies.chain(sticky)
+    of_policy.into_iter().chain(sticky)
 }
 
 /// Returns the size of the hash tables that a group needs for backends with these weights.

@@ -1,6 +1,6 @@
 //! The metrics page. Where it shows the same as the admin API, it is made from the same state.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::SystemTime;
 
 use strum::VariantArray;
@@ -104,6 +104,12 @@ fn routes(view: &TableMetadata) -> Vec<RouteFacts<'_>> {
 
 fn backends(view: &TableMetadata) -> Vec<BackendFacts<'_>> {
     let mut estimates = estimates(&view.table);
+    let shadowed: HashSet<&str> = view
+        .table
+        .whole_groups()
+        .filter(|group| group.config.shadow.get().is_some())
+        .map(|group| &*group.name)
+        .collect();
     // Previous backends without traffic are left out: a DNS name may have had many addresses.
     let entries = view.backends().iter();
     let shown = entries.filter(|entry| entry.live || entry.had_traffic());
@@ -117,7 +123,7 @@ fn backends(view: &TableMetadata) -> Vec<BackendFacts<'_>> {
                 .then(|| word.is_up() && word.state() == BackendState::Ready),
             breaker: word.breaker() as u8,
             estimate,
-            shadowed: false,
+            shadowed: shadowed.contains(&*entry.group),
             stats: &entry.stats,
         }
     });
@@ -130,15 +136,21 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
         let state = group_state(group, health);
         let breaker = &group.breaker;
         let mut in_use = vec![("pending", u64::from(state.waiting))];
-        if let Some(limits) = &breaker.limits {
-            for (name, max, what) in [
-                ("connections", limits.connections_max, Limited::Connections),
-                ("requests", limits.requests_max, Limited::Requests),
-                ("retries", limits.retries_max, Limited::Retries),
-            ] {
-                if max.is_some() {
-                    in_use.push((name, u64::from(breaker.gate.taken(what))));
-                }
+        let retries_max = breaker
+            .limits
+            .as_ref()
+            .and_then(|limits| limits.retries_max);
+        for (name, max, what) in [
+            (
+                "connections",
+                breaker.connections_max(),
+                Limited::Connections,
+            ),
+            ("requests", breaker.requests_max(), Limited::Requests),
+            ("retries", retries_max, Limited::Retries),
+        ] {
+            if max.is_some() {
+                in_use.push((name, u64::from(breaker.gate.taken(what))));
             }
         }
         let overflows = Overflow::VARIANTS

@@ -189,8 +189,6 @@ pub struct BackendStats {
     pub hedges: Counter,
     /// Hedges that this backend served before the other one.
     pub hedges_won: Counter,
-    /// Allocated with its first value, since few groups have a shadow policy.
-    pub shadow: OnceLock<Box<ShadowStats>>,
     /// Bytes sent to the backend.
     pub bytes_sent: Counter,
     /// Bytes received from the backend.
@@ -201,25 +199,15 @@ pub struct BackendStats {
     pub responded: RouteCounts,
     /// Exchanges that failed while they were at this backend, by [`Fault`].
     pub faults: [Counter; Fault::VARIANTS.len()],
+    /// Attempts whose outcome shows whether the backend works.
+    pub judged_attempts: Counter,
+    /// Those that have failed, possibly after their response had begun.
+    pub failed_attempts: Counter,
     /// Failures that show nothing about the backend, because few clients saw them. The number can
     /// fall.
     pub discounted: Counter,
     /// Time from dispatch to the response head.
     pub latency: LatencyHistogram,
-}
-
-/// Statistics on how a shadow policy would have treated a backend.
-#[derive(Default)]
-pub struct ShadowStats {
-    /// Times this backend was selected and the choice was compared with that of the shadow policy.
-    pub compared: Counter,
-    /// Compared choices for which the shadow policy chose another backend.
-    pub differed: Counter,
-    /// Times the shadow policy chose this backend.
-    pub chosen: Counter,
-    /// Sum of the latencies that the adaptive policy expected of this backend when the shadow
-    /// policy chose it.
-    pub busy_micros: Counter,
 }
 
 /// Counters of one worker's event loop and thread.

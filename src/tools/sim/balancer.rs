@@ -12,7 +12,7 @@ use weir_balance::backends::attempt::LocalGroup;
 use weir_balance::table::{BackendState, Group, Table};
 use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, WorkerId};
-use weir_config::{BreakerConfig, Config};
+use weir_config::Config;
 use weir_health::Moment;
 use weir_health::status::OperatorState;
 use weir_health::tracker::HealthTracker;
@@ -130,14 +130,7 @@ impl Balancer {
 /// Returns whether any setting needs the counters of backends.
 fn uses_counters(group: &Group, config: &Config) -> bool {
     let outlier = &group.outlier;
-    let compares = outlier.success_rate_stdev_factor > 0
+    outlier.success_rate_stdev_factor > 0
         || outlier.failure_percentage > 0
-        || outlier.latency_stdev_factor > 0;
-    compares
-        || group
-            .breaker
-            .limits
-            .as_ref()
-            .is_some_and(BreakerConfig::opens_on_errors)
         || config.groups[0].dynamic_weights.is_some()
 }

@@ -329,7 +329,7 @@ fn a_share_of_failures_opens_a_breaker() {
              [work]\nmean = \"5ms\"\n[[backends]]\ncount = 5\n\
              [[failure]]\nkind = \"errors\"\nat = \"0s\"\nbackend = 2\nportion = 0.5\n\
              [group]\npolicy = \"round_robin\"\n{breaker}\
-             [group.outlier]\nconsecutive_5xx = 0\nconsecutive_gateway_failure = 0\n\
+             [group.outlier]\nconsecutive_5xx = 0\n\
              success_rate_stdev_factor = 0\n"
         ));
         let outcome = run(&scenario, &weir(&scenario, "round_robin"), 1);

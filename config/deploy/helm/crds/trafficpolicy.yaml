@@ -88,7 +88,7 @@ spec:
                   type: object
                   properties:
                     requestsMax:
-                      description: For all pods together; further requests get 503.
+                      description: For all pods together; further requests wait in the queue.
                       type: integer
                       minimum: 1
                       maximum: 10000000

@@ -73,7 +73,8 @@ section! {
         /// Each wait is shortened by a random share of up to this percentage, so that checks stay
         /// spread out.
         jitter_percent: u32 = 10, in 0..=50;
-        /// Timeout of a check. Default: the interval.
+        /// Timeout of a check. A check that times out does not count against a backend that has
+        /// served HTTP requests meanwhile. Default: the interval.
         timeout: Duration = interval;
         /// Consecutive passes that mark a backend up. The first check that passes comes after at
         /// most interval, or later if the backend was down for long (see interval_down_max); the
@@ -81,6 +82,9 @@ section! {
         rise: u32 = 2, in 1..=100;
         /// Consecutive failures that mark a backend down.
         fall: u32 = 3, in 1..=100;
+        /// While no backend of the group is healthy, also use those that fail their checks. Leave
+        /// it off if the check selects a primary or announces a maintenance.
+        fail_open: bool = false;
         /// The time in which a new or recovered backend goes from a tenth of its share to all of
         /// it. With a hashing policy, it gets its keys gradually.
         slow_start: Duration = Duration::ZERO, in Duration::ZERO..=DAY;

@@ -4,6 +4,7 @@ pub(crate) mod agent;
 pub(crate) mod backend;
 pub(crate) mod backends_file;
 pub(crate) mod breaker;
+mod deprecated;
 pub(crate) mod health_check;
 pub(crate) mod http2;
 pub(crate) mod outlier;
@@ -29,6 +30,7 @@ use super::rules::{RequestRules, ResponseRules};
 use super::shard::{ShardKey, ShardKeySource};
 use crate::reader::address::{self, Network};
 use crate::reader::declare::Section as _;
+use crate::reader::deprecated::Deprecated;
 use crate::reader::fields::{Bytes, HOUR, KIB, MIB, MILLISECOND, MINUTE, SECOND};
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
@@ -60,8 +62,9 @@ section! {
         name: Arc<str>, as text::name, like "app";
         /// The policy that chooses a backend for each request or TCP connection.
         policy: PolicyKind = PolicyKind::Adaptive;
-        /// Number of backends that "least_request" compares for each request.
-        choices: u8 = 2, in 2..=16;
+        /// Number of backends that "least_request" and "adaptive" compare for each request. In a
+        /// group of up to 16, "adaptive" compares all. Default: 7 for "adaptive", otherwise 2.
+        choices: u8 = policy.default_choices(), in 2..=16;
         /// Maximum load of a backend, in percent of its share; beyond that, its clients go to the
         /// next backend. For the hashing policies only.
         bounded_load: Option<u32>, in 101..=10_000;
@@ -76,12 +79,6 @@ section! {
         /// write its previous name here, so that its clients keep their backends. Default: the name
         /// of the group.
         hash_name: Arc<str> = name.clone(), as text::name, like "app";
-        /// A second policy that is evaluated but not applied: metrics report how often it would
-        /// have chosen another backend, and which one (weir_backend_shadow_*). It can be any
-        /// policy, with the settings that it would have as the active one.
-        shadow: Option<PolicyKind>, like "adaptive";
-        /// Evaluate the shadow policy for one in this many requests.
-        shadow_every: u32 = 16, in 1..=1_000_000;
         backends: Backends;
         /// A file with further backends, read again whenever it changes: a JSON list of objects
         /// with the keys of [[group.backend]], or, if its name ends in .toml, [[backend]] sections.
@@ -111,10 +108,13 @@ section! {
         /// weight. For round_robin and random, which otherwise consider neither load nor response
         /// time.
         dynamic_weights: Option<Duration>, in 200 * MILLISECOND..=MINUTE;
-        /// With "auto", weir limits the requests in flight when responses take three times as long
-        /// as usual, and further requests wait in [group.queue]. The limit keeps the backends busy,
-        /// applies to all nodes together (see global_limits), and ends when they keep up again. A
-        /// request counts until its response begins; connections of tcp listeners do not count.
+        /// Maximum requests in flight in the group, on all nodes together (see global_limits).
+        /// Further requests wait in [group.queue], or get 503 at once if that is turned off. A
+        /// number also counts the connections of tcp listeners.
+        ///
+        /// With "auto", weir sets a limit when responses take three times as long as usual. That
+        /// limit keeps the backends busy, and ends when they keep up again. A request counts until
+        /// its response begins; connections of tcp listeners do not count.
         requests_max: Option<RequestsMax>, like "auto";
         /// Maximum idle connections to keep, per worker and backend; 0 keeps none.
         idle_connections_max: u32 = 1024, in 0..=1_000_000;
@@ -129,7 +129,7 @@ section! {
         /// weir closes those whose key has moved. With the others, each backend gives up what
         /// exceeds its share, and new connections of these kinds go to the backend that has the
         /// fewest. Sticky clients stay.
-        rebalance: Option<Duration>, in SECOND..=24 * HOUR;
+        rebalance["rebalance_connections"]: Option<Duration>, in SECOND..=24 * HOUR;
         /// Accept malformed responses that old servers send, as HAProxy and nginx do: padded chunk
         /// sizes, lines that end with a bare LF, Content-Length beside chunked, chunked in
         /// HTTP/1.0, folded fields, control characters, more than 128 fields, responses that end
@@ -149,6 +149,15 @@ section! {
         /// backend is free for the next request. Nothing is delayed by this: clients get each byte
         /// as soon as they can take it. The streams of an HTTP/2 client share this size.
         response_buffering: BufferLimit = BufferLimit(Some(Bytes(MIB)));
+        /// Deprecated: the previous name of rebalance_connections.
+        old_rebalance["rebalance"]: Deprecated<Option<Duration>>, in SECOND..=24 * HOUR,
+            deprecated "write rebalance_connections";
+        /// Deprecated, and without effect. Compare policies with a trial or with `weir sim`.
+        shadow: Deprecated<PolicyKind>,
+            deprecated "remove it, since it has no effect; a trial or weir sim compares policies";
+        /// Deprecated, and without effect.
+        shadow_every: Deprecated<u32>, in 1..=1_000_000,
+            deprecated "remove it, since it has no effect";
         adaptive: Adaptive;
         prefix: PrefixConfig;
         /// The protocol of HTTP requests to the backends, and of health checks that have no port of
@@ -239,18 +248,26 @@ section! {
 
 fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     check_backends(group, keys, reader);
-    let policies = [group.policy, group.shadow.unwrap_or(group.policy)];
-    if !policies.contains(&PolicyKind::LeastRequest) {
-        let what = "applies only to least_request";
+    deprecated::convert(group, keys, reader);
+    // A file that has the settings of a shadow policy must still load.
+    let policies = [group.policy, group.shadow.get().unwrap_or(group.policy)];
+    if let Some(written) = keys.get("choices")
+        && group.choices != group.policy.default_choices()
+        && !matches!(
+            group.policy,
+            PolicyKind::Adaptive | PolicyKind::LeastRequest
+        )
+    {
+        let what = "applies only to adaptive and least_request";
         let fix = "remove it, or write policy = \"least_request\"";
-        group.reject("choices", keys, what, fix, reader);
+        reader.error(written.place, what, fix);
     }
     if !policies.contains(&PolicyKind::Adaptive) {
         let what = "applies only to the adaptive policy";
         let fix = "remove it, or write policy = \"adaptive\"";
         group.reject("adaptive probe", keys, what, fix, reader);
     }
-    if !group.uses_prefixes() {
+    if !policies.contains(&PolicyKind::Prefix) {
         let what = "applies only to the prefix policy";
         let fix = "remove it, or write policy = \"prefix\"";
         group.reject("prefix", keys, what, fix, reader);
@@ -270,11 +287,6 @@ fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_
         let what = "applies only to round_robin and random";
         let fix = "remove it, or write policy = \"round_robin\"";
         group.reject("dynamic_weights", keys, what, fix, reader);
-    }
-    if group.shadow.is_none() {
-        let what = "applies only with shadow";
-        let fix = "remove it, or write shadow = \"adaptive\"";
-        group.reject("shadow_every", keys, what, fix, reader);
     }
     if group.tls.is_some() {
         let what = "is not available with TLS to the backends";

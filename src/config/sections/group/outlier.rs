@@ -2,16 +2,20 @@
 
 use std::time::Duration;
 
+use crate::reader::deprecated::Deprecated;
 use crate::reader::fields::{MINUTE, SECOND};
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
 use crate::reader::value::Value;
 
+/// The largest value of `half_open_requests`.
+pub(super) const HALF_OPEN_MAX: u32 = 10;
+
 section! {
     /// Outlier detection: ejects backends whose live traffic fails. Names and defaults are Envoy's,
     /// except for max_ejection_percent and panic mode. Consecutive failures are counted over all
-    /// workers, and the worker that sees the last one ejects the backend at once. The other
-    /// criteria are evaluated once per interval. 0 turns a criterion off.
+    /// workers, and the worker that sees the last one ejects the backend at once. A gRPC call
+    /// counts by its grpc-status. 0 turns a criterion off.
     pub struct Outlier {
         /// Consecutive failures: a status of 500 and above, an invalid response, a
         /// connection reset before the response, or a response timeout. They eject a backend only
@@ -20,8 +24,6 @@ section! {
         /// there are two other backends. The more the others fail, the more failures are needed,
         /// and if all fail alike, none is ejected.
         consecutive_5xx: u32 = 5, in 0..=100_000;
-        /// Consecutive gateway failures only: 502, 503, 504, reset, timeout.
-        consecutive_gateway_failure: u32 = 0, in 0..=100_000;
         /// Consecutive responses that were aborted, or became invalid, after they had begun; a
         /// complete response resets the count.
         consecutive_broken_responses: u32 = 5, in 0..=100_000;
@@ -42,11 +44,13 @@ section! {
         always_eject_one: bool = false;
         /// Duration of the first ejection; the second lasts twice as long, the third three times as
         /// long, and so on. Health checks that pass again end an ejection early only if failed
-        /// connection attempts caused it, or if HTTP or gRPC checks had failed too.
+        /// connection attempts caused it, or if HTTP or gRPC checks had failed too. While the other
+        /// backends fail, hang or are full, an ejected one gets a request each second, and returns
+        /// after three good responses in a row.
         base_ejection_time: Duration = 30 * SECOND;
         /// Maximum duration of an ejection; at least base_ejection_time.
         max_ejection_time: Duration = (5 * MINUTE).max(base_ejection_time);
-        /// Time between two evaluations of success rates and response times.
+        /// Time between two evaluations of success rates.
         interval: Duration = 10 * SECOND;
         /// Success rate: eject backends that are this many standard deviations, in thousandths,
         /// below the mean.
@@ -55,24 +59,28 @@ section! {
         success_rate_minimum_hosts: u32 = 5, in 1..=100_000;
         /// Minimum number of requests in the interval for a backend to be compared.
         success_rate_request_volume: u32 = 100, in 1..=1_000_000_000;
-        /// Failure percentage: eject backends with this percentage of failed requests in the
-        /// interval.
+        /// Eject a backend when this percentage of its attempts in the last ten seconds has failed,
+        /// however well the other backends do.
         failure_percentage: u32 = 0, in 0..=100;
-        /// Minimum number of backends with enough requests to apply that percentage.
-        failure_percentage_minimum_hosts: u32 = 5, in 1..=100_000;
-        /// Minimum number of requests in the interval to apply that percentage.
+        /// Minimum number of attempts in those ten seconds to apply that percentage.
         failure_percentage_request_volume: u32 = 50, in 1..=1_000_000_000;
-        /// Response time: eject backends that are this many standard deviations, in thousandths,
-        /// above the mean, and take at least twice as long as the others.
-        latency_stdev_factor: u32 = 0, in 0..=100_000;
         /// Live requests, over all workers, that must succeed after the ejection time before the
         /// backend is used normally again; 0: the time alone is enough. If clients_min clients see
         /// one fail, the backend is ejected again.
-        half_open_requests: u32 = 0, in 0..=10;
+        half_open_requests: u32 = 0, in 0..=HALF_OPEN_MAX;
         /// Panic mode: if less than this percentage of a group is healthy, backends that were
         /// ejected for their responses are used as well, but not those that fail health checks,
-        /// heartbeats or connection attempts. 0: off.
+        /// heartbeats or connection attempts (see check.fail_open). 0: off.
         panic_threshold: u32 = 0, in 0..=100;
+        /// Deprecated: it takes the place of consecutive_5xx if that is 0.
+        consecutive_gateway_failure: Deprecated<u32>, in 0..=100_000,
+            deprecated "write consecutive_5xx";
+        /// Deprecated, and without effect: failure_percentage applies to groups of any size.
+        failure_percentage_minimum_hosts: Deprecated<u32>, in 1..=100_000,
+            deprecated "remove it, since it has no effect";
+        /// Deprecated, and without effect: the policy "adaptive" avoids slow backends.
+        latency_stdev_factor: Deprecated<u32>, in 0..=100_000,
+            deprecated "remove it, since it has no effect; \"adaptive\" avoids slow backends";
     }
     then check_outlier
 }

@@ -1,5 +1,6 @@
 //! `group.policy` and `[group.adaptive]`: how a backend is chosen.
 
+use crate::reader::deprecated::Deprecated;
 use crate::reader::macros::{choices, section};
 
 choices! {
@@ -44,6 +45,15 @@ choices! {
 }
 
 impl PolicyKind {
+    /// Returns the default of `choices` in a group with this policy.
+    #[must_use]
+    pub fn default_choices(self) -> u8 {
+        match self {
+            PolicyKind::Adaptive => 7,
+            _ => 2,
+        }
+    }
+
     /// Reports whether the policy selects backends by a hash of a key.
     #[must_use]
     pub fn needs_key(self) -> bool {
@@ -58,10 +68,10 @@ section! {
     /// Settings of "adaptive", all optional.
     #[derive(Copy)]
     pub struct Adaptive {
-        /// Number of backends compared for each request; in a group of up to 16 all are compared.
-        choices: u8 = 7, in 2..=16;
         /// Number of nodes that send to the same backends. Each node sees only its own requests in
         /// flight, and assumes that the others have as many.
         nodes: u16 = 1, in 1..=1000;
+        /// Deprecated: write choices in the group itself.
+        old_choices["choices"]: Deprecated<u8>, in 2..=16, deprecated "write choices in [[group]]";
     }
 }

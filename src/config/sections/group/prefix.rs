@@ -46,10 +46,10 @@ section! {
 }
 
 impl GroupConfig {
-    /// Reports whether the policy of the group, or its shadow, is `prefix`.
+    /// Reports whether the policy of the group is `prefix`.
     #[must_use]
     pub fn uses_prefixes(&self) -> bool {
-        self.policy == PolicyKind::Prefix || self.shadow == Some(PolicyKind::Prefix)
+        self.policy == PolicyKind::Prefix
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::reader::deprecated::Deprecated;
 use crate::reader::fields::SECOND;
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
@@ -23,7 +24,7 @@ section! {
     pub struct Queue {
         /// Maximum number of waiting requests, over all workers; 0 turns the queue off. Requests
         /// that only wait for this node's part of a shared limit do not count.
-        requests_max: u32 = 1024, in 0..=1_000_000;
+        length_max: u32 = 1024, in 0..=1_000_000;
         /// Maximum time that a request may wait.
         timeout: Duration = 5 * SECOND;
         /// Share the backends by this key instead of the client's address; it is written like the
@@ -34,6 +35,9 @@ section! {
         /// Which waiting request of a client is served first. Default: "auto", and "oldest" for TCP
         /// connections.
         order: Option<QueueOrder>, like "oldest";
+        /// Deprecated: the previous name of length_max.
+        old_length_max["requests_max"]: Deprecated<u32>, in 0..=1_000_000,
+            deprecated "write length_max";
     }
     then check
 }

@@ -1,15 +1,32 @@
-//! `requests_max` of a `[[group]]`: a limit that weir finds by itself.
+//! `requests_max` of a `[[group]]`: a number, or a limit that weir finds by itself.
 
+use std::ops::RangeInclusive;
+
+use super::GroupConfig;
 use crate::reader::declare::{Field, Names, Shown};
 use crate::reader::form::ValueForm;
 use crate::reader::problem::Reader;
-use crate::reader::value::Value;
+use crate::reader::value::{Data, Value};
+
+const RANGE: RangeInclusive<u32> = 1..=100_000_000;
 
 /// The limit on requests in flight in a whole group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestsMax {
     /// The limit follows the response times of the backends.
     Auto,
+    Fixed(u32),
+}
+
+impl GroupConfig {
+    /// Returns `requests_max` if it is a number.
+    #[must_use]
+    pub fn fixed_requests_max(&self) -> Option<u32> {
+        match self.requests_max? {
+            RequestsMax::Auto => None,
+            RequestsMax::Fixed(max) => Some(max),
+        }
+    }
 }
 
 impl Field for RequestsMax {
@@ -21,14 +38,19 @@ impl Field for RequestsMax {
         if value.text() == Some("auto") {
             return Some(RequestsMax::Auto);
         }
-        let fix = "write a number in [[group.backend]], where further requests wait, or in \
-                   [group.breaker], where they are rejected";
-        reader.error(value.place, "can only be \"auto\" or \"none\"", fix);
+        if let Data::Integer(_) = value.data {
+            return u32::read(value, Some(&RANGE), reader).map(RequestsMax::Fixed);
+        }
+        let fix = "write a number without quotes, \"auto\" or \"none\"";
+        reader.error(value.place, "is not a limit", fix);
         None
     }
 
-    fn show(&self, _: &Names<'_>) -> Option<Shown> {
-        Some(Shown::text("auto"))
+    fn show(&self, names: &Names<'_>) -> Option<Shown> {
+        match self {
+            RequestsMax::Auto => Some(Shown::text("auto")),
+            RequestsMax::Fixed(max) => max.show(names),
+        }
     }
 
     fn placeholder() -> Self {
@@ -36,10 +58,13 @@ impl Field for RequestsMax {
     }
 
     fn allowed(_: Option<&()>) -> String {
-        "\"auto\"".to_owned()
+        format!("{}, \"auto\"", u32::allowed(Some(&RANGE)))
     }
 
     fn forms(_: Option<&()>) -> Vec<ValueForm> {
-        vec![ValueForm::Words(&[("auto", &[])])]
+        vec![
+            ValueForm::Words(&[("auto", &[])]),
+            ValueForm::integers(*RANGE.start(), *RANGE.end()),
+        ]
     }
 }

@@ -60,16 +60,16 @@ fn errors_of_stickiness_are_named() {
 
 #[test]
 fn a_queue_has_a_bound_and_a_time() {
-    let queue = "[group.queue]\nrequests_max = 7\ntimeout = \"250ms\"\n";
+    let queue = "[group.queue]\nlength_max = 7\ntimeout = \"250ms\"\n";
     let config = sound(&format!("{LISTENER}{GROUP}{queue}"));
     let queue = &config.groups[0].queue;
     assert_eq!(
-        (queue.requests_max, queue.timeout),
+        (queue.length_max, queue.timeout),
         (7, Duration::from_millis(250))
     );
     let default = sound(&format!("{LISTENER}{GROUP}")).groups[0].queue.clone();
     assert_eq!(
-        (default.requests_max, default.timeout),
+        (default.length_max, default.timeout),
         (1024, Duration::from_secs(5))
     );
 }
@@ -122,7 +122,7 @@ fn prefix_settings_are_checked() {
         ("policy = 'prefix'\nprefix.json = ['']", "is empty"),
         ("policy = 'prefix'\nprefix.json = ['a']", "does not begin"),
         (
-            "shadow = 'prefix'\nprefix.json = ['/a/0', '/ab', '/a']",
+            "policy = 'prefix'\nprefix.json = ['/a/0', '/ab', '/a']",
             "\"/a/0\" is a part of \"/a\"",
         ),
         (

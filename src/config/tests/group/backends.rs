@@ -172,23 +172,14 @@ fn each_policy_is_read_by_its_name() {
 }
 
 #[test]
-fn how_adaptive_chooses_and_what_picks_beside() {
-    let text = "policy = \"random\"\nshadow = \"adaptive\"\nshadow_every = 4\n\
-                backends = [\"127.0.0.1:1\"]\n[group.adaptive]\nchoices = 5\nnodes = 3\n";
-    let group = group(text);
-    assert_eq!(
-        (group.shadow, group.shadow_every),
-        (Some(PolicyKind::Adaptive), 4)
-    );
-    assert_eq!((group.adaptive.choices, group.adaptive.nodes), (5, 3));
+fn settings_of_adaptive_are_read_and_checked() {
+    let group = group("backends = [\"127.0.0.1:1\"]\nadaptive.nodes = 3\n");
+    assert_eq!((group.choices, group.adaptive.nodes), (7, 3));
     let wrong = [
         (
             "policy = \"random\"\n[group.adaptive]\nnodes = 2\n",
             "only to the adaptive policy",
         ),
-        ("shadow_every = 4\n", "applies only with shadow"),
-        ("shadow = \"best\"\n", "best"),
-        ("shadow = \"adaptive\"\nshadow_every = 0\n", "from 1 to"),
         (
             "policy = \"adaptive\"\n[group.adaptive]\nnodes = 0\n",
             "from 1 to 1000",
@@ -205,10 +196,10 @@ fn how_adaptive_chooses_and_what_picks_beside() {
 }
 
 #[test]
-fn choices_belong_to_least_request() {
-    let found = group_errors("choices = 3\nbackends = [\"127.0.0.1:1\"]\n");
-    let expected = "weir.toml:8:11: group[app].choices: applies only to least_request; fix: remove \
-                    it, or write policy = \"least_request\"";
+fn choices_belong_to_policies_that_compare_backends() {
+    let found = group_errors("choices = 3\npolicy = 'random'\nbackends = [\"127.0.0.1:1\"]\n");
+    let expected = "weir.toml:8:11: group[app].choices: applies only to adaptive and \
+                    least_request; fix: remove it, or write policy = \"least_request\"";
     assert_eq!(found, [expected]);
     let found =
         group_errors("policy = \"least_request\"\nchoices = 17\nbackends = [\"127.0.0.1:1\"]\n");

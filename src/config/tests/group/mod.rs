@@ -4,6 +4,7 @@ use super::*;
 
 mod affinity;
 mod backends;
+mod deprecated;
 mod discovery;
 mod health_check;
 mod outlier_and_retry;

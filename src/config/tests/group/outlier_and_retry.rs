@@ -23,10 +23,7 @@ fn outliers_are_as_envoy_has_them_but_for_the_share_and_panic_mode() {
     let outlier = sound(&format!("{LISTENER}{GROUP}")).groups[0]
         .outlier
         .clone();
-    assert_eq!(
-        (outlier.consecutive_5xx, outlier.consecutive_gateway_failure),
-        (5, 0)
-    );
+    assert_eq!(outlier.consecutive_5xx, 5);
     assert_eq!(
         (outlier.max_ejection_percent, outlier.always_eject_one),
         (50, false)
@@ -69,24 +66,15 @@ fn a_breaker_has_the_limits_of_envoy_once_it_is_there() {
         config.groups[0].breaker.clone().unwrap()
     };
     let breaker = breaker_of("");
-    let limits = (
-        breaker.requests_max,
-        breaker.connections_max,
-        breaker.retries_max,
-    );
+    let limits = (breaker.connections_max, breaker.retries_max);
+    assert_eq!(limits, (Some(1024), None), "the budget bounds retries");
+    let errors = (breaker.group_error_percent, breaker.error_volume);
+    assert_eq!((errors, breaker.probes()), ((0, 20), 3));
+    let breaker = breaker_of("connections_max = \"none\"\nopen_time = \"10m\"\nretries_max = 3\n");
     assert_eq!(
-        limits,
-        (Some(1024), Some(1024), None),
-        "the budget bounds retries"
+        (breaker.connections_max, breaker.retries_max),
+        (None, Some(3))
     );
-    let errors = (
-        breaker.error_percent,
-        breaker.group_error_percent,
-        breaker.error_volume,
-    );
-    assert_eq!((errors, breaker.half_open_requests), ((0, 0, 20), 3));
-    let breaker = breaker_of("requests_max = \"none\"\nopen_time = \"10m\"\nretries_max = 3\n");
-    assert_eq!((breaker.requests_max, breaker.retries_max), (None, Some(3)));
     assert_eq!(breaker.open_max, breaker.open_time);
     group_error(
         "[group.breaker]\nopen_time = \"10s\"\nopen_max = \"9s\"\n",

@@ -26,15 +26,6 @@ fn probes_and_metrics_have_defaults_that_serve() {
         (&without.groups[0].probe, &without.groups[0].scrape),
         (&None, &None)
     );
-    let shadowed = "shadow = \"adaptive\"\nprobe = { rate = 1 }\n";
-    assert_eq!(
-        sound(&group(shadowed)).groups[0]
-            .probe
-            .as_ref()
-            .unwrap()
-            .rate,
-        1.0
-    );
 }
 
 #[test]

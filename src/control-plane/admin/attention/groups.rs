@@ -109,7 +109,10 @@ fn suspended_rebalancing(list: &mut AttentionList, sources: &ApiContext) {
 
 /// Reports whether a group has backends, and all of them get requests.
 fn is_whole(group: &Group) -> bool {
-    !group.backends.is_empty() && group.backends.iter().all(Backend::is_in_rotation)
+    // With `fail_open`, a backend can be in rotation although it is down.
+    !group.config.check.fail_open
+        && !group.backends.is_empty()
+        && group.backends.iter().all(Backend::is_in_rotation)
 }
 
 pub(super) fn availability(list: &mut AttentionList, group: &GroupAvailability<'_>) {
@@ -137,6 +140,8 @@ pub(super) fn availability(list: &mut AttentionList, group: &GroupAvailability<'
     }
     if group.panics {
         text += "; panic mode: ejected backends get traffic";
+    } else if group.in_rotation > 0 && down == group.backends {
+        text += "; they get traffic anyway (check.fail_open)";
     }
     list.add(severity, kind, text)
         .about(AttentionSubject::Group(name.to_owned()))

@@ -392,7 +392,7 @@ fn explain_choice(policy: &PolicySettings, choice: &BackendChoice) -> String {
         PolicyKind::Adaptive => format!(
             "fewest recent requests of {} backends drawn, or of all in a small group, with a \
              handicap for slow or failing ones; equal ones take turns",
-            policy.adaptive.choices
+            policy.choices
         ),
         PolicyKind::LeastConnections => "fewest requests in flight for its weight".to_owned(),
         PolicyKind::LeastRequest => format!(

@@ -34,7 +34,17 @@ pub enum Finding {
     Up,
 }
 
+/// The reason of a check that got no result in time. Nodes exchange it, so it must not change.
+pub const TIMED_OUT: &str = "timed out";
+
 impl Finding {
+    /// Reports whether the backend is down only because checks have timed out. The reason of a
+    /// verdict continues with the number of observers.
+    #[must_use]
+    pub fn is_timeout(&self) -> bool {
+        matches!(self, Finding::Down(reason) if reason.starts_with(TIMED_OUT))
+    }
+
     /// True if the backend does not serve.
     #[must_use]
     pub const fn is_down(&self) -> bool {

@@ -50,7 +50,7 @@ pub use agent_topics::{AgentTopics, TOPICS};
 use backend::CheckedBackend;
 use choice::{Bidders, bidder, ranked};
 use finding::newest;
-pub use finding::{Finding, Subject};
+pub use finding::{Finding, Subject, TIMED_OUT};
 pub use quorum::{judge, quorum};
 
 /// A node that was silent for this long is replaced as an observer. It has missed three reports by

@@ -9,7 +9,7 @@
 //! that has just started uses healthy backends and avoids dead ones before all observers have
 //! reported.
 
-use super::Finding;
+use super::{Finding, TIMED_OUT};
 
 /// Returns how many of a backend's `observers` must report it down to take it out.
 #[must_use]
@@ -19,7 +19,7 @@ pub const fn quorum(observers: usize) -> usize {
 
 /// Combines findings, one for each observer, into the verdict on a backend whose verdict was
 /// `before`. If the backend goes down, the reason is the first one reported, with the number of
-/// observers that agree.
+/// observers that agree. Any other reason takes precedence over a timeout, which nodes may ignore.
 #[must_use]
 pub fn judge(before: &Finding, findings: &[&Finding]) -> Finding {
     if findings.is_empty() {
@@ -34,9 +34,11 @@ pub fn judge(before: &Finding, findings: &[&Finding]) -> Finding {
     let by_majority = downs >= needed;
     let by_first = *before == Finding::Unknown && 2 * downs > downs + ups;
     if by_majority || by_first {
+        let verdict = why(findings, downs);
         return match before {
+            Finding::Down(_) if before.is_timeout() && !verdict.is_timeout() => verdict,
             Finding::Down(_) => before.clone(),
-            Finding::Said(_) | Finding::Unknown | Finding::Up => why(findings, downs),
+            Finding::Said(_) | Finding::Unknown | Finding::Up => verdict,
         };
     }
     let undecided = ups + needed <= findings.len();
@@ -50,10 +52,11 @@ pub fn judge(before: &Finding, findings: &[&Finding]) -> Finding {
 fn why(findings: &[&Finding], downs: usize) -> Finding {
     let reason = findings
         .iter()
-        .find_map(|finding| match finding {
+        .filter_map(|finding| match finding {
             Finding::Down(reason) => Some(&**reason),
             Finding::Said(_) | Finding::Unknown | Finding::Up => None,
         })
+        .min_by_key(|reason| *reason == TIMED_OUT)
         .unwrap_or_default();
     Finding::Down(match findings.len() {
         1 => reason.into(),

@@ -365,12 +365,11 @@ fn node_limits<'t>(groups: impl Iterator<Item = &'t Arc<Group>>) -> BTreeMap<u64
 }
 
 fn limits_of_group(group: &Group) -> impl Iterator<Item = (u64, NodeLimit)> {
-    let limits = group.breaker.limits.as_ref();
     [
         (
             "group requests",
             Limited::Requests,
-            limits.and_then(|limits| limits.requests_max),
+            group.breaker.requests_max(),
         ),
         (
             "group connections",
@@ -386,7 +385,7 @@ fn limits_of_group(group: &Group) -> impl Iterator<Item = (u64, NodeLimit)> {
             configured,
             reported: None,
             load: group.load.clone(),
-            waits: what == Limited::Connections,
+            waits: what == Limited::Connections || group.breaker.queues_above.is_some(),
             shortage: None,
         };
         (weir_cluster::hash_strings(&[kind, &group.name]), limit)

@@ -19,6 +19,7 @@ use tokio_rustls::{TlsConnector, rustls};
 use weir_balance::table::{BackendTls, Group};
 use weir_base::address::Address;
 use weir_base::limits::{CHECK_BODY_BYTES_MAX, CHECK_HEAD_BYTES_MAX, REGEX_BYTES_MAX};
+use weir_cluster::shared_checks::TIMED_OUT;
 use weir_config::{Check, CheckKind, CheckTls, GroupProtocol, ProxyProtocol, StatusRange};
 use weir_health::status::{CONNECTION_REFUSED, HealthReason};
 use weir_host::http_client::{HttpConnection, HttpStream, next_frame};
@@ -107,7 +108,7 @@ impl HealthCheck {
         match timeout(within, asked).await {
             Ok(Ok(())) => Ok(began.elapsed()),
             Ok(Err(reason)) => Err(reason),
-            Err(_) => Err("timed out".into()),
+            Err(_) => Err(TIMED_OUT.into()),
         }
     }
 

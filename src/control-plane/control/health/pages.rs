@@ -41,9 +41,12 @@ pub(super) fn details(
         }),
         observers: observers(tracker, backend),
         agent: backend.agent.as_ref().map(|state| agent(tracker, state)),
-        breaker: group.breaker.as_ref().map(|breaker| BreakerState {
-            backend: tries(circuit, breaker.limits.error_percent),
-            group: tries(&breaker.circuit, breaker.limits.group_error_percent),
+        breaker: group.counts_attempts().then(|| BreakerState {
+            backend: tries(circuit, group.error_rate().map_or(0, |rate| rate.percent)),
+            group: match &group.breaker {
+                Some(breaker) => tries(&breaker.circuit, breaker.limits.group_error_percent),
+                None => tries(&Circuit::default(), 0),
+            },
         }),
         ejection: EjectionState {
             breaker: circuit.state().name().into(),

@@ -29,7 +29,9 @@ const LISTENER: &str =
 const UNIX: Duration = Duration::from_secs(1_000_000);
 
 mod agents;
+mod all_checks;
 mod drains;
+mod early_probes;
 mod following;
 mod observed;
 mod on_demand;
@@ -51,6 +53,10 @@ struct World {
     /// Reply of the agents; `questions` counts their polls.
     agents: Option<&'static str>,
     questions: usize,
+    /// The reason of the checks that fail.
+    failure: &'static str,
+    /// The status with which every backend responds to a request while checks are in flight.
+    traffic: Option<u16>,
 }
 
 impl World {
@@ -63,6 +69,8 @@ impl World {
             now: Moment::ZERO,
             agents: None,
             questions: 0,
+            failure: "connection refused",
+            traffic: None,
         };
         world.publish(group);
         world
@@ -118,7 +126,13 @@ impl World {
         let mut checks = 0;
         while self.now < until {
             self.now = self.tracker.next().max(self.now).min(until);
-            for due in self.tracker.turn(self.now) {
+            let begun = self.tracker.turn(self.now);
+            if let Some(status) = self.traffic {
+                for at in 0..self.group().backends.len() {
+                    self.count(at, status, 1);
+                }
+            }
+            for due in begun {
                 if let CheckRequest::Agent(_) = due.what {
                     self.questions += 1;
                     let (address, port) = (due.address, due.asked.port());
@@ -132,7 +146,7 @@ impl World {
                 let result = if ends(&due.asked) {
                     Ok(Duration::from_millis(1))
                 } else {
-                    Err("connection refused".into())
+                    Err(self.failure.into())
                 };
                 self.tracker
                     .checked(due.slot, due.address, &result, self.now);
@@ -161,6 +175,17 @@ impl World {
             cause,
         };
         self.tracker.reported(report, self.now);
+    }
+
+    /// Counts `times` responses of a backend with this status.
+    fn count(&self, at: usize, status: u16, times: u32) {
+        let stats = self.group().backends[at].stats.for_worker(WorkerId(0));
+        for _ in 0..times {
+            stats.requests.inc(status);
+            stats.bytes_received.add(100);
+            stats.judged_attempts.inc();
+            stats.failed_attempts.add(u64::from(status >= 500));
+        }
     }
 
     fn is_ejected(&self, at: usize) -> bool {

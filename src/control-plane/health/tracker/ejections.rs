@@ -13,30 +13,33 @@ use weir_balance::table::Group;
 use weir_base::id::{BackendIndex, BackendSlot, GroupSlot};
 
 use crate::tracker::group_breaker;
-use crate::tracker::outlier_inputs::{EjectionReason, has_responsive_backend, outlier_rules};
+use crate::tracker::outlier_inputs::{EjectionReason, has_responsive_backend};
+use crate::tracker::strain::GroupStrain;
 use crate::tracker::table::TrackedTable;
 
 /// The cause in metrics if this node ejects a backend because another node has.
 const BY_OTHER_NODE: &str = "other_node";
 
 /// Opens the circuits of backends and groups whose error rate in the last ten seconds is too high.
-///
-/// Such a backend is ejected, within the maximum ejection percentage. Each of these ejections lasts
-/// twice as long as the one before, and the backend returns only through half-open probes.
+/// Such a backend is ejected, within the maximum ejection percentage.
 pub(crate) fn open_failing_circuits(table: &mut TrackedTable, now: Moment) {
-    for (group, rate) in table.select_groups(|group| {
-        let breaker = group.breaker.as_ref()?;
-        Some(breaker.rate(breaker.limits.error_percent))
-    }) {
+    for (group, rate) in
+        table.select_groups(|group| group.counts_attempts().then(|| group.error_rate()))
+    {
         for (index, compiled) in (0..).map(BackendIndex).zip(&group.backends) {
             let Some(backend) = table.backends.get_mut(&compiled.slot) else {
                 continue;
             };
             backend.passive.count_attempts(&backend.entry, now);
-            if backend.passive.circuit.should_open(rate)
+            if rate.is_some_and(|rate| backend.passive.circuit.should_open(rate))
                 && group.eject(index) == EjectionResult::Done
             {
-                table.eject(compiled.slot, "error_rate", EjectionReason::Errors, now);
+                table.eject(
+                    compiled.slot,
+                    "failure_percentage",
+                    EjectionReason::Traffic,
+                    now,
+                );
             }
         }
         let breaker = table
@@ -68,12 +71,12 @@ pub(crate) fn eject_outliers(table: &mut TrackedTable, now: Moment) {
                     .unwrap_or_default(),
             );
         }
-        for (at, deviation) in outliers(&samples, &outlier_rules(&group.outlier)) {
+        for at in outliers(&samples, &group.outlier) {
             if u32::try_from(at)
                 .is_ok_and(|at| group.eject(BackendIndex(at)) == EjectionResult::Done)
             {
                 let slot = group.backends[at].slot;
-                table.eject(slot, deviation.name(), EjectionReason::Traffic, now);
+                table.eject(slot, "success_rate", EjectionReason::Traffic, now);
             }
         }
     }
@@ -111,9 +114,10 @@ pub(crate) fn follow_other_nodes(table: &mut TrackedTable, now: Moment) {
     }
 }
 
-/// Readmits the backends that were ejected for their traffic if no other backend of their group
-/// responds. They may have recovered, and there is no better choice.
-pub(crate) fn end_needless(table: &mut TrackedTable, now: Moment) {
+/// Brings ejected backends back early if their group needs them. They get probes while the other
+/// backends are strained. If no other one responds, they are readmitted at once: they may have
+/// recovered, and there is no better choice.
+pub(crate) fn recall_needed(table: &mut TrackedTable, now: Moment) {
     let mut ejected: BTreeMap<GroupSlot, Vec<BackendSlot>> = BTreeMap::new();
     for backend in table
         .agenda
@@ -121,22 +125,35 @@ pub(crate) fn end_needless(table: &mut TrackedTable, now: Moment) {
         .iter()
         .filter_map(|slot| table.backends.get(slot))
     {
-        if !backend.passive.circuit.is_closed() && backend.passive.kind != EjectionReason::Errors {
+        if !backend.passive.circuit.is_closed() {
             ejected
                 .entry(backend.entry.group)
                 .or_default()
                 .push(backend.entry.slot);
         }
     }
-    ejected.retain(|group, _| {
-        let group = table.groups.get(group).map(|group| &group.compiled);
-        group.is_some_and(|group| {
-            !has_responsive_backend(group, &ConsecutiveLimits::from(&group.outlier))
-        })
-    });
-    for slot in ejected.into_values().flatten() {
-        table.update(slot, now, |backend, context| {
-            backend.readmit(HealthSource::Ejection, "no other backend responds", context);
-        });
+    table.strains.retain(|group, _| ejected.contains_key(group));
+    for (group, slots) in ejected {
+        let Some(group) = table.groups.get(&group).map(|group| &group.compiled) else {
+            continue;
+        };
+        let others_respond =
+            has_responsive_backend(group, &ConsecutiveLimits::from(&group.outlier));
+        let is_strained = table
+            .strains
+            .entry(group.slot)
+            .or_insert_with(|| GroupStrain::new(group, now))
+            .judge(group, now);
+        for slot in slots {
+            table.update(slot, now, |backend, context| {
+                if others_respond {
+                    backend
+                        .passive
+                        .probe_early(is_strained, &backend.entry, context);
+                } else {
+                    backend.readmit(HealthSource::Ejection, "no other backend responds", context);
+                }
+            });
+        }
     }
 }

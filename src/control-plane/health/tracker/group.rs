@@ -4,7 +4,7 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use crate::ejection::EjectionTimes;
+use crate::circuit::ErrorRate;
 use crate::panic::HealthCounts;
 use crate::probe::CheckInterval;
 use crate::{Moment, outlier};
@@ -14,9 +14,7 @@ use weir_config::{AgentConfig, Check, CheckKind, CheckTls};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub use crate::tracker::group_breaker::GroupBreaker;
-use crate::tracker::outlier_inputs::{
-    EjectionReason, check_interval, ejection_times, outlier_rules,
-};
+use crate::tracker::outlier_inputs::check_interval;
 use crate::tracker::transition_log::TransitionLog;
 
 /// Minimum time between two checks of this node that have default settings. A TCP check takes some
@@ -45,7 +43,7 @@ pub struct TrackedGroup {
     pub(crate) next_comparison: Moment,
     /// The time of the next change of dynamic weights.
     pub(crate) next_weighing: Moment,
-    /// The breaker of the group, if errors open breakers.
+    /// The breaker of the group, if errors open it.
     pub breaker: Option<GroupBreaker>,
     pub is_panicking: bool,
     /// True while no backend gets requests.
@@ -77,7 +75,7 @@ impl TrackedGroup {
             salt,
             pace: check_interval(check),
             usual_pace: check_interval(check),
-            compares: outlier::may_find(&outlier_rules(outlier), compiled.backends.len()),
+            compares: outlier::may_find(outlier, compiled.backends.len()),
             next_comparison: old
                 .filter(|old| old.compiled.outlier.interval == outlier.interval)
                 .map_or(now + outlier.interval, |old| old.next_comparison),
@@ -162,15 +160,20 @@ impl TrackedGroup {
         xxh3_64_with_seed(sent.as_bytes(), 1 << 16 | u64::from(port))
     }
 
-    /// Returns how long a backend is ejected, and how many half-open probes it must pass.
-    pub(crate) fn ejection_terms(&self, kind: EjectionReason) -> (EjectionTimes, u32) {
+    /// Returns the error rate that ejects a backend, if there is one.
+    #[must_use]
+    pub fn error_rate(&self) -> Option<ErrorRate> {
         let outlier = &self.compiled.outlier;
-        match (&self.breaker, kind) {
-            (Some(breaker), EjectionReason::Errors) => {
-                (breaker.times, breaker.limits.half_open_requests)
-            }
-            _ => (ejection_times(outlier), outlier.half_open_requests),
-        }
+        (outlier.failure_percentage > 0).then_some(ErrorRate {
+            percent: outlier.failure_percentage,
+            volume: outlier.failure_percentage_request_volume,
+        })
+    }
+
+    /// Reports whether the attempts of the last ten seconds are counted for each backend.
+    #[must_use]
+    pub fn counts_attempts(&self) -> bool {
+        self.breaker.is_some() || self.error_rate().is_some()
     }
 
     /// Reports whether the backends are treated as they were with the settings `before`.
@@ -200,7 +203,7 @@ impl TrackedGroup {
         let queue = &self.compiled.queue.limits;
         // At time 0 no wait has ended yet, so this checks whether all backends refuse connections.
         let pauses = || {
-            queue.requests_max > 0
+            queue.length_max > 0
                 && RestartPhase::for_group(&self.compiled, 0) == RestartPhase::Restarting
         };
         let has_changed =
@@ -213,6 +216,11 @@ impl TrackedGroup {
             tracing::debug!("group {name} has {} available backends", counts.healthy);
         } else if !is_unavailable {
             tracing::info!("group {name} has an available backend again");
+        } else if self.check().fail_open {
+            tracing::warn!(
+                "group {name} has no healthy backend: those that only fail their checks get \
+                 requests (check.fail_open)"
+            );
         } else if pauses() {
             tracing::warn!(
                 "group {name} has no available backend: requests wait until one accepts \
@@ -226,7 +234,7 @@ impl TrackedGroup {
 
     /// Reports whether each tick must look at the group as a whole.
     pub(crate) fn changes_with_time(&self) -> bool {
-        self.breaker.is_some() || self.weight_interval().is_some() || self.has_left_out()
+        self.counts_attempts() || self.weight_interval().is_some() || self.has_left_out()
     }
 
     pub(crate) fn has_left_out(&self) -> bool {

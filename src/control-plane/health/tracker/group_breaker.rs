@@ -24,10 +24,10 @@ use crate::tracker::unix_millis;
 const TRY_EVERY: Duration = Duration::from_secs(1);
 
 pub struct GroupBreaker {
-    /// The thresholds that open the circuits of the group and of its backends.
+    /// The thresholds that open the circuit.
     pub limits: BreakerConfig,
-    /// The durations for which they stay open.
-    pub(crate) times: EjectionTimes,
+    /// The durations for which it stays open.
+    times: EjectionTimes,
     /// Its failures are the attempts without a response.
     pub circuit: Circuit,
     /// The results of the group at the last call, and when the circuit became half-open.
@@ -37,13 +37,13 @@ pub struct GroupBreaker {
 
 impl GroupBreaker {
     /// Creates the breaker of a group, in the state of the `old` one; `None` if errors do not open
-    /// breakers there.
+    /// it.
     pub(crate) fn new(group: &Group, old: Option<&GroupBreaker>) -> Option<GroupBreaker> {
         let limits = group
             .breaker
             .limits
             .as_ref()
-            .filter(|breaker| breaker.opens_on_errors());
+            .filter(|breaker| breaker.group_error_percent > 0);
         if limits.is_none() || old.is_none() {
             group.standing.set_breaker(BreakerState::Closed, 0);
         }
@@ -61,13 +61,6 @@ impl GroupBreaker {
         })
     }
 
-    /// Returns the rule that opens a circuit when `percent` of the attempts have failed, once there
-    /// are enough attempts.
-    pub(crate) fn rate(&self, percent: u32) -> ErrorRate {
-        let volume = self.limits.error_volume;
-        ErrorRate { percent, volume }
-    }
-
     /// Updates the circuit with the results of the group since the last call.
     pub(crate) fn judge(&mut self, group: &Group, now: Moment) -> CircuitEvent {
         let results = group.standing.results();
@@ -75,9 +68,10 @@ impl GroupBreaker {
         let attempts = new.well.saturating_add(new.failed);
         self.circuit
             .count(attempts.into(), new.no_response.into(), now);
-        let is_failing = self
-            .circuit
-            .should_open(self.rate(self.limits.group_error_percent));
+        let is_failing = self.circuit.should_open(ErrorRate {
+            percent: self.limits.group_error_percent,
+            volume: self.limits.error_volume,
+        });
         match self.circuit.state() {
             CircuitState::Closed if is_failing && !responds(group) => {
                 self.circuit.open(&self.times, now)
@@ -88,7 +82,7 @@ impl GroupBreaker {
                 CircuitEvent::Close
             }
             CircuitState::HalfOpen { .. } | CircuitState::Open => {
-                let probes = self.limits.half_open_requests;
+                let probes = self.limits.probes();
                 let event = self.circuit.tick(probes, TRY_EVERY, false, now);
                 if self.circuit.state() == CircuitState::Open {
                     self.tried = results;

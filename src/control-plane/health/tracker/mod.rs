@@ -22,6 +22,7 @@ mod http_uses;
 pub mod outlier_inputs;
 mod readiness;
 pub mod shared_checks;
+mod strain;
 pub mod table;
 mod transition_log;
 mod weights;
@@ -173,7 +174,7 @@ impl HealthTracker {
         table.reception.follow(expected, now);
         weights::observe_reported_latencies(table, now);
         ejections::follow_other_nodes(table, now);
-        ejections::end_needless(table, now);
+        ejections::recall_needed(table, now);
         ejections::open_failing_circuits(table, now);
         weights::adjust(table, now);
         ejections::eject_outliers(table, now);
@@ -212,7 +213,7 @@ impl HealthTracker {
                     agent.timeout,
                 )
             } else {
-                backend.check.as_mut()?.is_in_flight = true;
+                backend.check.as_mut()?.begin(&backend.entry);
                 (
                     CheckRequest::Check(backend.entry.group),
                     check.port,

@@ -2,13 +2,12 @@
 //! types of `health`.
 
 use crate::ejection::{EjectionTimes, Growth};
-use crate::outlier::{BackendSample, MinimumData, OutlierRules};
+use crate::outlier::BackendSample;
 use crate::probe::CheckInterval;
 use serde::{Deserialize, Serialize};
 use weir_balance::backends::availability::{ConsecutiveLimits, EjectionCause};
 use weir_balance::backends::outlier::Outlier;
 use weir_balance::table::Group;
-use weir_base::fault::Fault;
 use weir_config::{Check, CheckKind};
 use weir_telemetry::stats::{BackendStats, PerWorker};
 
@@ -17,9 +16,8 @@ use weir_telemetry::stats::{BackendStats, PerWorker};
 pub enum EjectionReason {
     /// Failed connection attempts.
     Connects,
-    /// A high error percentage, which opened its circuit breaker.
-    Errors,
-    /// Consecutive failures, or a comparison with the other backends.
+    /// Failed requests. Release 0.9 has another name for those that reach an error rate.
+    #[serde(alias = "Errors")]
     Traffic,
 }
 
@@ -30,7 +28,6 @@ impl EjectionReason {
         match cause {
             EjectionCause::ConnectFailures => EjectionReason::Connects,
             EjectionCause::BrokenResponses
-            | EjectionCause::GatewayFailures
             | EjectionCause::NoResponses
             | EjectionCause::ServerFailures => EjectionReason::Traffic,
         }
@@ -39,12 +36,11 @@ impl EjectionReason {
     /// Reports whether health checks that pass again end the ejection. After failed connection
     /// attempts, any check does. After other failures, only checks of a protocol do, and only if
     /// they have failed too (`has_failed`): a check that always passes does not find what makes
-    /// requests fail. After a high error percentage no check does, because only traffic can show
-    /// that the errors have ended.
+    /// requests fail.
     #[must_use]
     pub(crate) fn is_lifted_by(self, check: &Check, has_failed: bool) -> bool {
         match (self, check.kind) {
-            (_, CheckKind::None) | (EjectionReason::Errors, _) => false,
+            (_, CheckKind::None) => false,
             (EjectionReason::Connects, _) => true,
             (EjectionReason::Traffic, CheckKind::Auto | CheckKind::Tcp) => false,
             (
@@ -69,7 +65,7 @@ pub(crate) fn check_interval(check: &Check) -> CheckInterval {
     }
 }
 
-/// Returns the ejection times for consecutive failures and outliers.
+/// Returns how long a backend is ejected, whatever the cause.
 #[must_use]
 pub(crate) fn ejection_times(outlier: &Outlier) -> EjectionTimes {
     EjectionTimes {
@@ -78,29 +74,6 @@ pub(crate) fn ejection_times(outlier: &Outlier) -> EjectionTimes {
         interval: outlier.interval,
         growth: Growth::Linear,
     }
-}
-
-/// Returns the criteria by which the backends of a group are compared.
-#[must_use]
-pub(crate) fn outlier_rules(outlier: &Outlier) -> OutlierRules {
-    let by_rate = MinimumData {
-        hosts: outlier.success_rate_minimum_hosts,
-        requests: outlier.success_rate_request_volume,
-    };
-    let by_failures = MinimumData {
-        hosts: outlier.failure_percentage_minimum_hosts,
-        requests: outlier.failure_percentage_request_volume,
-    };
-    let percentage = outlier.failure_percentage;
-    OutlierRules {
-        success_rate: factor(outlier.success_rate_stdev_factor).map(|factor| (factor, by_rate)),
-        failure_percentage: (percentage > 0).then_some((percentage, by_failures)),
-        latency: factor(outlier.latency_stdev_factor).map(|factor| (factor, by_rate)),
-    }
-}
-
-fn factor(thousandths: u32) -> Option<f64> {
-    (thousandths > 0).then(|| f64::from(thousandths) / 1000.0)
 }
 
 /// Reports whether a backend of the group is in rotation and has not reached these limits.
@@ -123,26 +96,15 @@ impl BackendTotals {
     #[must_use]
     pub fn from_stats(stats: &PerWorker<BackendStats>) -> BackendTotals {
         let mut totals = BackendTotals::default();
-        let faults = [
-            Fault::UpstreamAborted,
-            Fault::UpstreamBadResponse,
-            Fault::UpstreamTimeout,
-        ];
         let mut discounted = 0_u64;
         for worker in stats.iter() {
             discounted = discounted.wrapping_add(worker.discounted.read());
             totals.responses += worker.requests.total();
-            totals.failures += worker.requests.failed();
-            let broken = faults
-                .map(|fault| worker.faults[fault as usize].read())
-                .iter()
-                .sum::<u64>()
-                + worker.connect_failures.read();
-            totals.failures += broken;
-            totals.requests += broken;
+            totals.requests += worker.judged_attempts.read();
+            totals.failures += worker.failed_attempts.read();
             totals.micros += worker.latency.sum_micros();
         }
-        totals.requests = (totals.requests + totals.responses).saturating_sub(discounted);
+        totals.requests = totals.requests.saturating_sub(discounted);
         totals.failures = totals.failures.saturating_sub(discounted);
         totals
     }
@@ -168,11 +130,18 @@ impl BackendTotals {
     /// Reads the counters again, and returns the traffic since they were last read.
     pub(crate) fn advance(&mut self, stats: &PerWorker<BackendStats>) -> BackendSample {
         let before = std::mem::replace(self, BackendTotals::from_stats(stats));
+        self.since(before)
+    }
+
+    /// Returns the traffic between an earlier reading and this one.
+    pub(crate) fn since(self, before: BackendTotals) -> BackendSample {
         let responses = self.responses.saturating_sub(before.responses);
         let micros = self.micros.saturating_sub(before.micros);
+        let failures = self.failures.saturating_sub(before.failures);
         BackendSample {
-            requests: self.requests.saturating_sub(before.requests),
-            failures: self.failures.saturating_sub(before.failures),
+            // A response that has broken off may have begun before the last reading.
+            requests: self.requests.saturating_sub(before.requests).max(failures),
+            failures,
             latency_micros: (responses > 0).then(|| micros as f64 / responses as f64),
         }
     }

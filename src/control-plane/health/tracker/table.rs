@@ -22,6 +22,7 @@ use crate::tracker::group::TrackedGroup;
 use crate::tracker::heartbeats::HeartbeatReception;
 use crate::tracker::http_uses::HttpUses;
 use crate::tracker::outlier_inputs::EjectionReason;
+use crate::tracker::strain::GroupStrain;
 use crate::tracker::unix_millis;
 
 /// The backends and groups that a tick must look at, which few of thousands are.
@@ -46,6 +47,8 @@ pub struct TrackedTable {
     pub backends: BTreeMap<BackendSlot, TrackedBackend>,
     pub groups: BTreeMap<GroupSlot, TrackedGroup>,
     pub avoided: AvoidedBackends,
+    /// The traffic of the groups that have an ejected backend.
+    pub(crate) strains: BTreeMap<GroupSlot, GroupStrain>,
     /// The id, the group and the slot of each backend. All addresses of one name have the same id.
     names: BTreeSet<(Arc<str>, Arc<str>, BackendSlot)>,
     /// Indexes of the groups that have backends in maintenance.
@@ -88,10 +91,20 @@ impl TrackedTable {
             stats: &self.stats.health,
             group,
         };
-        let before = (backend.health_counts(), backend.returns_at());
+        let before = (
+            backend.health_counts(),
+            backend.returns_at(),
+            backend.check_opinion().is_down(),
+        );
         let checks = backend.next_checks();
         let result = change(backend, context);
-        if before != (backend.health_counts(), backend.returns_at()) {
+        if before
+            != (
+                backend.health_counts(),
+                backend.returns_at(),
+                backend.check_opinion().is_down(),
+            )
+        {
             self.agenda.unjudged.insert(backend.entry.group);
         }
         self.queue
@@ -263,7 +276,11 @@ impl TrackedTable {
             self.agenda
                 .changing_groups
                 .extend(group.has_left_out().then_some(slot));
-            if !group.outage_begins(counts) {
+            let outage_begins = group.outage_begins(counts);
+            if compiled.config.check.fail_open {
+                self.judge_fail_open(&compiled, counts);
+            }
+            if !outage_begins {
                 continue;
             }
             for backend in &compiled.backends {
@@ -273,6 +290,26 @@ impl TrackedTable {
                     }
                 });
             }
+        }
+    }
+
+    /// Takes out the backends of a group with `fail_open` that fail their checks, or puts them back
+    /// if none is healthy.
+    fn judge_fail_open(&mut self, group: &Group, counts: HealthCounts) {
+        let mut changed = Vec::new();
+        for backend in &group.backends {
+            if let Some(tracked) = self.backends.get(&backend.slot) {
+                let fails_open = counts.healthy == 0 || !tracked.check_opinion().is_down();
+                if fails_open != tracked.fails_open {
+                    changed.push((backend.slot, fails_open));
+                }
+            }
+        }
+        for (slot, fails_open) in changed {
+            self.update(slot, self.ticked, |backend, context| {
+                backend.fails_open = fails_open;
+                backend.publish_availability(context);
+            });
         }
     }
 

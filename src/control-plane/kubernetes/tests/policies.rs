@@ -76,7 +76,7 @@ fn policy_that_is_invalid_or_younger_is_reported_and_its_route_is_served() {
     }
     let group = cluster.destination(&cluster.site(80, "")["route"][0]);
     assert_eq!(group["policy"], "ring_hash");
-    assert_eq!(group["breaker"]["requests_max"], 9);
+    assert_eq!(group["requests_max"], 9);
 }
 
 #[test]
@@ -95,6 +95,6 @@ fn persistent_session_keeps_its_group_and_gets_a_fair_queue() {
         [&group["sticky"]["cookie"], &group["sticky"]["ttl"]],
         ["s", "48h"]
     );
-    let queue = json!({"fair_by": {"header": "x-key"}, "requests_max": 7});
+    let queue = json!({"fair_by": {"header": "x-key"}, "length_max": 7});
     assert_eq!(group["queue"], queue);
 }

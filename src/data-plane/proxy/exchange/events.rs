@@ -221,10 +221,10 @@ impl Exchange {
                     None => self.give_up(Fault::UpstreamBadResponse, result),
                 }
             }
-            Event::BrokeOff(fault) => {
-                let result = self.blames_backend().then_some(ExchangeResult::BrokeOff);
-                Action::Abort(fault, result)
+            Event::BrokeOff(fault) if self.blames_backend() => {
+                Action::Abort(fault, ExchangeResult::from_fault(fault, true))
             }
+            Event::BrokeOff(fault) => Action::Abort(fault, None),
             Event::Expired => self.give_up(Fault::DeadlineExceeded, None),
             Event::HedgeDue { responding } => {
                 let group = self.placement().group();
@@ -283,9 +283,14 @@ impl Exchange {
     /// Returns how to end an exchange whose backend did not respond in time, when no other backend
     /// takes over.
     pub(crate) fn give_up_late_backend(&self) -> Action {
-        let is_waiting = self.attempts.placement.upstream().is_some() && self.is_awaiting();
-        let result = is_waiting.then_some(ExchangeResult::NoResponse);
-        self.give_up(Fault::UpstreamTimeout, result)
+        let fault = Fault::UpstreamTimeout;
+        if self.attempts.placement.upstream().is_none() {
+            return self.give_up(fault, None);
+        }
+        self.give_up(
+            fault,
+            ExchangeResult::from_fault(fault, !self.is_awaiting()),
+        )
     }
 
     fn on_failure(&mut self, failed: FailedAttempt) -> Action {
@@ -337,10 +342,10 @@ impl Exchange {
     #[inline(always)]
     fn on_status(&self, status: u16) -> Action {
         let is_hedged = self.attempts.other.is_some();
-        let is_failure = self
-            .placement()
-            .group()
-            .is_some_and(|group| group.retry.retries_status(status) || is_hedged && status >= 500);
+        let is_failure = self.placement().group().is_some_and(|group| {
+            group.retry.retries_status(status)
+                || is_hedged && !ExchangeResult::from_status(status).is_success()
+        });
         if !unlikely(is_failure) || !self.is_replayable() {
             return Action::Continue;
         }

@@ -269,7 +269,7 @@ fn response_that_breaks_off_is_never_completed() {
 fn status_to_retry_replaces_the_backend_only_with_a_copy() {
     let lines = "[group.retry]\non = [\"503\"]\n";
     let event = Event::Responded { status: 503 };
-    let replaced = Action::Replace(ExchangeResult::GatewayFailed);
+    let replaced = Action::Replace(ExchangeResult::ServerFailed);
     check(copied(sent(lines)), event, replaced);
     check(sent(lines), event, Action::Continue);
     check(copied(sent(PLAIN)), event, Action::Continue);

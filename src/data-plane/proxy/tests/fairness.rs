@@ -63,7 +63,8 @@ fn count_served(clients: &[Caller]) -> usize {
 fn flood_of_impatient_requests_neither_starves_others_nor_wastes_the_backend() {
     for (workers, group, limits) in [
         (1, "", "requests_max = 2"),
-        (2, "breaker = {}", "requests_max = 2"),
+        (2, "requests_max = 1024\nbreaker = {}", "requests_max = 2"),
+        (2, "requests_max = 2", "weight = 1"),
         (2, "protocol = 'h2'", "requests_max = 2"),
     ] {
         let mut world = world(workers, &config("", group, limits));
@@ -118,7 +119,7 @@ fn low_priority_is_served_last_and_displaced_first() {
     let route = "route = [{ path_prefix = '/low', priority = 'low' }]";
     let mut world = world(
         2,
-        &config(route, "queue.requests_max = 3", "requests_max = 1"),
+        &config(route, "queue.length_max = 3", "requests_max = 1"),
     );
     let clients = ["/", "/low1", "/low2", "/a", "/b"].map(|target| get(&mut world, 1, target));
     let displaced = world.wait_for(&clients[1], 0).expect("a response");
@@ -163,7 +164,7 @@ fn reload_keeps_the_counts_of_keys_and_applies_new_priorities() {
 fn tcp_connections_share_the_backends_by_address() {
     let tcp = config(
         "protocol = \"tcp\"",
-        "queue.requests_max = 3",
+        "queue.length_max = 3",
         "connections_max = 2",
     );
     let mut world = world(2, &tcp);

@@ -81,7 +81,7 @@ fn request_that_waits_too_long_gets_503() {
 
 #[test]
 fn request_beyond_the_queue_gets_503_at_once() {
-    let mut world = narrow("queue = { requests_max = 1 }");
+    let mut world = narrow("queue = { length_max = 1 }");
     let clients = crowd(&mut world, 3);
     assert_eq!(world.wait_for(&clients[2], 0).unwrap().status(), 503);
     assert_eq!(world.wait_for(&clients[0], 0).unwrap().status(), 200);
@@ -90,7 +90,7 @@ fn request_beyond_the_queue_gets_503_at_once() {
 
 #[test]
 fn client_that_leaves_the_queue_frees_its_place() {
-    let mut world = narrow("queue = { requests_max = 1 }");
+    let mut world = narrow("queue = { length_max = 1 }");
     let clients = crowd(&mut world, 2);
     world.go_on(&clients[1], vec![Act::Close]);
     world.run_for(millis(1));
@@ -117,14 +117,24 @@ fn waiting_requests_go_to_a_backend_that_a_new_table_adds() {
 }
 
 #[test]
-fn limit_of_the_group_gives_503_without_waiting() {
-    let mut world = World::site(2, "", "breaker = { requests_max = 1 }");
-    for number in 1..=2 {
-        world.backend(number, |_, _| vec![Act::Wait(5_000), reply("")]);
+fn queue_decides_whether_requests_wait_for_the_limit_of_the_group() {
+    for (keys, status) in [
+        ("requests_max = 1", 200),
+        ("requests_max = 1\nqueue.length_max = 0", 503),
+        ("breaker.requests_max = 1", 503),
+    ] {
+        let mut world = World::site(2, "", keys);
+        for number in 1..=2 {
+            world.backend(number, |_, _| vec![Act::Wait(5_000), reply("")]);
+        }
+        let clients = crowd(&mut world, 2);
+        assert_eq!(
+            world.wait_for(&clients[1], 0).unwrap().status(),
+            status,
+            "{keys}"
+        );
+        assert_eq!(world.wait_for(&clients[0], 0).unwrap().status(), 200);
     }
-    let clients = crowd(&mut world, 2);
-    assert_eq!(world.wait_for(&clients[1], 0).unwrap().status(), 503);
-    assert_eq!(world.wait_for(&clients[0], 0).unwrap().status(), 200);
 }
 
 #[test]

@@ -10,7 +10,11 @@ use crate::tests::site::WEB;
 const HASHING: &str = "policy = 'rendezvous'\nhash_on = { header = 'x-key' }";
 
 fn config(backends: u8, keys: &str) -> String {
-    let group = group("app", 1..=backends, &format!("rebalance = '20s'\n{keys}"));
+    let group = group(
+        "app",
+        1..=backends,
+        &format!("rebalance_connections = '20s'\n{keys}"),
+    );
     format!("[[listener]]\nname = 'web'\naddress = '{WEB}'\n[[site]]\ngroup = 'app'\n{group}")
 }
 
@@ -111,7 +115,7 @@ fn round_ends_early_if_clients_do_not_return() {
 
 #[test]
 fn connections_that_are_older_than_the_key_are_rebalanced() {
-    let without = config(1, "").replace("rebalance = '20s'", "");
+    let without = config(1, "").replace("rebalance_connections = '20s'", "");
     let (mut stadium, crowd) = filled(1, &without, 100);
     stadium.publish(&config(2, ""));
     stadium.run_seconds(45);

@@ -197,7 +197,7 @@ fn request_of_a_client_that_left_during_the_pause_is_not_sent() {
 
 #[test]
 fn full_queue_gives_503_at_once_during_a_restart() {
-    let mut world = stopped(1, 1, "queue = { requests_max = 1 }", Fate::Refused);
+    let mut world = stopped(1, 1, "queue = { length_max = 1 }", Fate::Refused);
     let _waiting = post(&world, "");
     world.run_for(millis(20));
     assert_eq!(world.get("/").0, 503);

@@ -16,7 +16,7 @@ use crate::tests::world::{World, load};
 pub(super) const WEB: &str = "192.0.2.1:80";
 
 /// The setting of a group whose requests fail at once if its backends refuse connections.
-pub(super) const NO_QUEUE: &str = "queue = { requests_max = 0 }";
+pub(super) const NO_QUEUE: &str = "queue = { length_max = 0 }";
 
 /// Longer than any response takes.
 const PATIENCE: Duration = Duration::from_secs(30);

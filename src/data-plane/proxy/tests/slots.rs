@@ -19,6 +19,10 @@ impl LimitCase {
     fn all() -> Vec<LimitCase> {
         let mut limits = vec![LimitCase::breaker("")];
         for queue in [NO_QUEUE, "queue = { timeout = \"10ms\" }"] {
+            limits.push(LimitCase {
+                group: format!("{queue}\nrequests_max = 3\nbackends = '10.0.0.1:80'"),
+                what: Limited::Requests,
+            });
             for (key, what) in [
                 ("requests_max", Limited::Requests),
                 ("connections_max", Limited::Connections),
@@ -49,7 +53,7 @@ impl LimitCase {
         let mut world = World::site(0, listener, &self.group);
         world.backend(1, |_, _| vec![Act::Wait(1_000_000), reply("")]);
         let group = &world.tables[0].1.groups[0];
-        let gate = if group.breaker.limits.is_some() {
+        let gate = if group.breaker.limits.is_some() || group.breaker.queues_above.is_some() {
             Arc::clone(&group.breaker.gate)
         } else {
             Arc::clone(&group.backends[0].gate)

@@ -133,7 +133,7 @@ impl FailureCounts {
         let text = match fault {
             Fault::NoBackend => "no backend is available",
             Fault::GroupFull => {
-                "all backends are at their limits, and queue.requests_max or \
+                "all backends are at their limits, and queue.length_max or \
                                  queue.timeout is exceeded"
             }
             Fault::BreakerOverflow => "requests_max of its circuit breaker is exceeded",

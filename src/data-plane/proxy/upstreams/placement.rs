@@ -591,7 +591,7 @@ impl Placement {
             now_micros,
         };
         let room = shared_limits::room(group).unwrap_or(0);
-        let max = queue.limits.requests_max.saturating_add(room);
+        let max = queue.limits.length_max.saturating_add(room);
         match queue.waiting.enter(request, wakeups, max) {
             Ok(ticket) => {
                 if let Some(held) = held_claim(&mut self.rare) {
@@ -640,8 +640,8 @@ impl Placement {
     pub(crate) fn keeps_place(&self) -> bool {
         self.group().is_some_and(|group| {
             let queue = &group.queue;
-            let is_lost = queue.waiting() > queue.limits.requests_max
-                && shared_limits::room(group) == Some(0);
+            let is_lost =
+                queue.waiting() > queue.limits.length_max && shared_limits::room(group) == Some(0);
             if is_lost {
                 group.breaker.overflows.inc(Overflow::Pending);
             }

@@ -1,10 +1,8 @@
 //! Metrics of backends, summed over workers.
 
-use crate::counter::Counter;
 use crate::exposition::page::{MetricsWriter, labels, metrics};
 use crate::exposition::series::{BACKEND_BOUNDS, SeriesByLabels};
 use crate::exposition::{BackendDetail, BackendFacts};
-use crate::stats::ShadowStats;
 
 pub(super) type BackendSeries<'a> = SeriesByLabels<'a, BackendFacts<'a>>;
 
@@ -81,30 +79,20 @@ fn estimates(page: &mut MetricsWriter, series: &BackendSeries<'_>) {
 }
 
 fn shadows(page: &mut MetricsWriter, series: &BackendSeries<'_>) {
+    let zero = |facts: &BackendFacts<'_>| facts.shadowed.then_some(0);
     metrics! { page;
-        /// Choices of this backend that the shadow policy evaluated as well.
+        /// Deprecated, and always 0: the shadow policy was removed.
         Counter "weir_backend_shadow_compared_total" =>
-            page.known(series, MetricsWriter::sample, shadow(|stats| &stats.compared));
-        /// Choices of this backend where the shadow policy would have chosen another.
+            page.known(series, MetricsWriter::sample, zero);
+        /// Deprecated, and always 0: the shadow policy was removed.
         Counter "weir_backend_shadow_differed_total" =>
-            page.known(series, MetricsWriter::sample, shadow(|stats| &stats.differed));
-        /// Times the shadow policy would have chosen this backend.
+            page.known(series, MetricsWriter::sample, zero);
+        /// Deprecated, and always 0: the shadow policy was removed.
         Counter "weir_backend_shadow_chosen_total" =>
-            page.known(series, MetricsWriter::sample, shadow(|stats| &stats.chosen));
-        /// Total response time expected for the requests that the shadow policy would have sent to
-        /// this backend, if the active or shadow policy is adaptive.
+            page.known(series, MetricsWriter::sample, zero);
+        /// Deprecated, and always 0: the shadow policy was removed.
         Counter "weir_backend_shadow_busy_seconds_total" =>
-            page.known(series, MetricsWriter::seconds, shadow(|stats| &stats.busy_micros));
-    }
-}
-
-/// Returns a function that reads `counter` for a backend whose group has a shadow policy.
-fn shadow(counter: fn(&ShadowStats) -> &Counter) -> impl Fn(&BackendFacts<'_>) -> Option<u64> {
-    move |facts| {
-        let workers = facts.stats.iter().filter_map(|worker| worker.shadow.get());
-        facts
-            .shadowed
-            .then(|| workers.map(|stats| counter(stats).read()).sum())
+            page.known(series, MetricsWriter::seconds, zero);
     }
 }
 

@@ -700,7 +700,8 @@ impl Group {
     }
 
     /// Ends a half-open probe. Its failure counts once enough clients have seen one: otherwise a
-    /// client that asks for a URL that always fails could keep the backend ejected.
+    /// client that asks for a URL that always fails could keep the backend ejected. The failure of
+    /// an early probe always counts, because it does not prolong the ejection.
     #[cold]
     fn end_probe(
         &self,
@@ -709,7 +710,9 @@ impl Group {
         passed: bool,
     ) -> Option<HealthReport> {
         let limits = ConsecutiveLimits::from(&self.outlier);
-        let counts = passed || backend.standing.failures_in_row(&limits) > 0;
+        let counts = passed
+            || !backend.standing.is_half_open()
+            || backend.standing.failures_in_row(&limits) > 0;
         (counts && probe.spend()).then_some(HealthReport::Probed {
             backend: backend.slot,
             passed,

@@ -14,10 +14,14 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use parking_lot::Mutex;
 use weir_base::auto_limit::{LimitState, LimitUsage, TimeSamples};
 use weir_base::id::WorkerId;
+use weir_telemetry::outcome::Outcome;
 
 use super::queue::{FreedCapacity, WaitQueue};
 
 const UNLIMITED: u32 = u32::MAX;
+
+const TOO_MANY_REQUESTS: u16 = 429;
+const GATEWAY_TIMEOUT: u16 = 504;
 
 /// The automatic limit of one group; outlives every table.
 #[derive(Debug)]
@@ -90,18 +94,16 @@ impl AutoLimit {
             times.fetch_add(TimeSamples::from_micros(micros).to_bits(), Relaxed);
         };
         match end {
-            AttemptEnd::Abandoned { micros }
-            | AttemptEnd::Responded {
-                micros,
-                status: 504,
-            } => record(&usage.abandoned, micros),
-            // A backend that rejects requests does so much faster than it serves them.
-            AttemptEnd::Responded {
-                status: 429 | 500..,
-                ..
-            }
-            | AttemptEnd::Dropped => {}
-            AttemptEnd::Responded { micros, .. } => record(&usage.responded, micros),
+            AttemptEnd::Abandoned { micros } => record(&usage.abandoned, micros),
+            AttemptEnd::Responded { micros, status } => match Outcome::from_status(status) {
+                // A timeout behind the backend is a lower bound of its time, like one of weir's.
+                Outcome::Failed(_) if status == GATEWAY_TIMEOUT => record(&usage.abandoned, micros),
+                // A backend fails or rejects requests much faster than it serves them.
+                Outcome::Failed(_) => {}
+                Outcome::ClientError if status == TOO_MANY_REQUESTS => {}
+                _ => record(&usage.responded, micros),
+            },
+            AttemptEnd::Dropped => {}
         }
         usage.in_flight.fetch_sub(1, SeqCst);
         if self.part.load(SeqCst) != UNLIMITED {

@@ -1,8 +1,7 @@
-//! The circuit breaker of a group: limits beyond which requests are rejected at once, and the
-//! error rate at which the group gets no traffic.
+//! The limits of a whole group, and the circuit breaker that stops its traffic after errors.
 //!
 //! Concurrent requests, connections and retries are limited over all workers of the node, pending
-//! requests by the queue. These limits have Envoy's terms and defaults. The workers share a counter
+//! requests by the queue. The workers share a counter
 //! only for groups that have a limit. The control thread computes the error rates in exact windows,
 //! from the counts of the workers.
 //!
@@ -23,7 +22,9 @@ use super::limit::{LimitCounter, LimitReached, Limited, Permit};
 /// The circuit breaker of a group, with its counters.
 #[derive(Clone, Debug, Default)]
 pub struct CircuitBreaker {
-    /// `None` if nothing is limited.
+    /// The number of requests in flight beyond which further ones wait in the queue.
+    pub queues_above: Option<u32>,
+    /// `None` if the group has no `[group.breaker]`.
     pub limits: Option<BreakerConfig>,
     /// The shared counters; they outlive every table.
     pub gate: Arc<LimitCounter>,
@@ -90,23 +91,26 @@ impl CircuitBreaker {
     /// requests are limited.
     ///
     /// # Errors
-    /// The fault of the limit that rejects it, or [`Fault::GroupFull`] if it should wait for a
-    /// larger part of a shared limit.
+    /// The fault of the limit that rejects it, or [`Fault::GroupFull`] if it should wait.
     #[inline(always)]
     pub fn admit(
         &self,
         standing: &GroupStanding,
         has_waited: bool,
     ) -> Result<Option<Permit>, Fault> {
-        let Some(limits) = &self.limits else {
+        if self.limits.is_none() && self.queues_above.is_none() {
             return Ok(None);
-        };
-        let permit = limits.requests_max.map(|max| {
+        }
+        let permit = self.requests_max().map(|max| {
             let taken = self.gate.take(Limited::Requests, max);
             taken.map_err(|LimitReached| self.without_permit(max, has_waited))
         });
         let permit = permit.transpose()?;
-        if limits.group_error_percent > 0 && !standing.lets_through() {
+        let may_open = self
+            .limits
+            .as_ref()
+            .is_some_and(|limits| limits.group_error_percent > 0);
+        if may_open && !standing.lets_through() {
             self.overflows.inc(Overflow::Errors);
             return Err(Overflow::Errors.fault());
         }
@@ -117,6 +121,9 @@ impl CircuitBreaker {
     /// ahead of it count as in flight, so that an overload is still rejected at once.
     #[cold]
     fn without_permit(&self, max: u32, has_waited: bool) -> Fault {
+        if self.queues_above.is_some() {
+            return Fault::GroupFull;
+        }
         let what = Limited::Requests;
         let ahead = if has_waited {
             0
@@ -131,18 +138,26 @@ impl CircuitBreaker {
         Overflow::Requests.fault()
     }
 
-    /// Returns whether this process has only a part of the request limit, and uses all of it.
+    /// Returns whether this process has only a part of a limit that rejects, and uses all of it.
     #[cold]
     #[must_use]
     pub fn lacks_slots(&self) -> bool {
         let part = self.gate.part(Limited::Requests);
-        self.requests_max().is_some_and(|max| part < max)
+        self.rejects_above().is_some_and(|max| part < max)
             && self.gate.taken(Limited::Requests) >= part
     }
 
     /// Returns the limit on requests in flight.
-    pub(crate) fn requests_max(&self) -> Option<u32> {
-        self.limits.as_ref()?.requests_max
+    #[inline]
+    #[must_use]
+    pub fn requests_max(&self) -> Option<u32> {
+        self.queues_above.or_else(|| self.rejects_above())
+    }
+
+    /// Returns the deprecated `breaker.requests_max`, for which no request waits.
+    #[inline]
+    fn rejects_above(&self) -> Option<u32> {
+        self.limits.as_ref()?.requests_max.get()?
     }
 
     /// Returns the limit on open connections.
@@ -200,10 +215,8 @@ impl CircuitBreaker {
 #[cfg(test)]
 pub(super) fn without_limits() -> BreakerConfig {
     BreakerConfig {
-        requests_max: None,
         connections_max: None,
         retries_max: None,
-        error_percent: 0,
         group_error_percent: 0,
         ..BreakerConfig::default()
     }
@@ -226,7 +239,7 @@ mod tests {
     #[test]
     fn limit_rejects_until_a_permit_is_dropped() {
         let breaker = breaker(|limits| {
-            limits.requests_max = Some(2);
+            limits.requests_max = Some(2).into();
             limits.connections_max = Some(1);
             limits.retries_max = Some(1);
         });
@@ -253,7 +266,7 @@ mod tests {
     #[test]
     fn half_open_breaker_admits_as_many_as_permitted_within_the_limit() {
         let breaker = breaker(|limits| {
-            limits.requests_max = Some(1);
+            limits.requests_max = Some(1).into();
             limits.group_error_percent = 50;
         });
         let standing = GroupStanding::default();

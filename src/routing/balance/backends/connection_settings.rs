@@ -79,6 +79,7 @@ impl ConnectionSettings {
             reuse: _,
             on_down: _,
             rebalance: _,
+            old_rebalance: _,
             legacy_responses: _,
             request_buffering: _,
             response_buffering: _,

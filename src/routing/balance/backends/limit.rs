@@ -40,8 +40,8 @@ pub struct LimitReached;
 pub struct LimitCounter {
     /// The queue in which requests wait for a permit.
     queue: WaitQueue,
-    /// True if requests beyond the whole limit are rejected instead of queued.
-    rejects_requests: bool,
+    /// True if it counts for a whole group, and not for one backend.
+    is_of_group: bool,
     /// One for each [`Limited`].
     permits: [PermitCounter; 3],
     starved: AtomicBool,
@@ -96,12 +96,11 @@ impl LimitCounter {
         }
     }
 
-    /// Creates the counter of a group. Requests wait in `queue` for connections, and for a larger
-    /// part of the request limit. Those beyond the whole request limit are rejected.
+    /// Creates the counter of a group. Returned permits are offered to the requests in `queue`.
     #[must_use]
     pub fn for_group(queue: &WaitQueue) -> LimitCounter {
         LimitCounter {
-            rejects_requests: true,
+            is_of_group: true,
             ..LimitCounter::for_backend(queue)
         }
     }
@@ -210,8 +209,7 @@ impl LimitCounter {
 
     /// Returns what a returned permit offers to waiting requests.
     fn capacity(&self, what: Limited) -> FreedCapacity {
-        let is_of_group = self.rejects_requests;
-        match (what, is_of_group) {
+        match (what, self.is_of_group) {
             (Limited::Connections, false) => FreedCapacity::Connection,
             (Limited::Connections, true) => FreedCapacity::GroupConnection,
             (Limited::Requests | Limited::Retries, false) => FreedCapacity::Request,
@@ -272,12 +270,7 @@ impl Drop for Permit {
         }
         let account = &self.gate.permits[self.what as usize].account;
         account.fetch_sub(1, Ordering::AcqRel);
-        let is_awaited = match self.what {
-            Limited::Connections => true,
-            Limited::Requests => !self.gate.rejects_requests || self.gate.is_shared(self.what),
-            Limited::Retries => false,
-        };
-        if is_awaited && self.on_drop == PermitEnd::Offer {
+        if self.what != Limited::Retries && self.on_drop == PermitEnd::Offer {
             self.gate.queue.release(self.gate.capacity(self.what));
         }
     }

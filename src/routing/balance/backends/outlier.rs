@@ -23,7 +23,6 @@ impl From<&Outlier> for ConsecutiveLimits {
     fn from(outlier: &Outlier) -> Self {
         ConsecutiveLimits {
             server: outlier.consecutive_5xx,
-            gateway: outlier.consecutive_gateway_failure,
             connect: outlier.consecutive_connect_failures,
             broken: outlier.consecutive_broken_responses,
             few_clients: outlier.clients_min as usize - 1,
@@ -189,10 +188,17 @@ impl Group {
         client: impl FnOnce() -> ClientMark,
     ) -> Option<EjectionCause> {
         self.standing.count(worker, outcome);
+        let backend = self.backends.get(index.index())?;
+        let stats = backend.stats.for_worker(worker);
+        // The attempt was counted when its response began.
+        if !matches!(outcome, ExchangeResult::BrokeOff | ExchangeResult::Whole) {
+            stats.judged_attempts.inc();
+        }
         if unlikely(!outcome.is_success()) {
+            stats.failed_attempts.inc();
             return self.observe_failure(index, worker, outcome, client());
         }
-        self.succeeded(index, outcome);
+        backend.standing.succeeded(outcome);
         None
     }
 }

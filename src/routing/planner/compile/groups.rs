@@ -432,9 +432,8 @@ fn plan_group(
             group: Arc::clone(&group.name),
         });
     }
-    let auto_limit = group
-        .requests_max
-        .map(|RequestsMax::Auto| state.auto_limit(registry.workers()));
+    let is_automatic = group.requests_max == Some(RequestsMax::Auto);
+    let auto_limit = is_automatic.then(|| state.auto_limit(registry.workers()));
     let whole = Group {
         slot,
         config: Arc::clone(&context.config.groups[members.at.0]),
@@ -454,6 +453,7 @@ fn plan_group(
         retry_allowance: RetryAllowance::for_worker(&group.retry, registry.workers()),
         hedge: group.hedge,
         breaker: CircuitBreaker {
+            queues_above: group.fixed_requests_max(),
             limits: group.breaker.clone(),
             gate: state.gate,
             overflows: state.overflows,
@@ -496,7 +496,8 @@ fn compile_fairness(group: &GroupConfig, backends: &[Backend], clients: &ClientL
     };
     // A breaker rejects the requests beyond its `requests_max`, so that one fills no queue.
     let breaker = group.breaker.as_ref();
-    let is_limited = breaker.is_some_and(|breaker| breaker.connections_max.is_some())
+    let is_limited = group.fixed_requests_max().is_some()
+        || breaker.is_some_and(|breaker| breaker.connections_max.is_some())
         || backends
             .iter()
             .any(|backend| backend.requests_max.is_some() || backend.connections_max.is_some());

@@ -42,7 +42,7 @@ impl World<'_> {
             now_micros,
         };
         let queue = &group.queue.waiting;
-        let Ok(ticket) = queue.enter(ticket_request, &self.wakeups, limits.requests_max) else {
+        let Ok(ticket) = queue.enter(ticket_request, &self.wakeups, limits.length_max) else {
             return self.over(id, Some(Failed::Full));
         };
         request.ticket = Some(ticket);

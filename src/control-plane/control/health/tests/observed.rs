@@ -25,7 +25,7 @@ impl World {
         (world, observing)
     }
 
-    fn keys(&self) -> Vec<u64> {
+    pub(super) fn keys(&self) -> Vec<u64> {
         let backends = self.group().backends.iter();
         let seat = |slot| {
             self.tracker.table.backends[&slot]
@@ -192,8 +192,7 @@ fn ejection_by_another_node_is_followed_unless_the_backend_responds_here() {
     let failed = Finding::Down("consecutive_5xx".into());
     observing.hear_in_test(&[node("a")], &[says(&keys[..2], &failed)]);
     world.pass(SECOND / 100, |_| true);
-    let stats = world.group().backends[0].stats.clone();
-    stats.iter().next().unwrap().requests.inc(200);
+    world.count(0, 200, 1);
     world.pass(SECOND / 2, |_| true);
     assert_eq!(world.status(0), HealthStatus::Up);
     let disputed = |world: &World| {
@@ -214,11 +213,11 @@ fn ejection_by_another_node_is_followed_unless_the_backend_responds_here() {
     assert_eq!(disputed(&world).as_deref(), Some("consecutive_5xx on a"));
     // A single failure proves nothing.
     for status in [200, 200, 500] {
-        stats.iter().next().unwrap().requests.inc(status);
+        world.count(0, status, 1);
     }
     world.pass(SECOND / 2, |_| true);
     assert!(!world.is_ejected(0) && disputed(&world).is_some());
-    stats.iter().next().unwrap().requests.inc(500);
+    world.count(0, 500, 1);
     world.pass(SECOND / 2, |_| true);
     assert!(world.is_ejected(0) && disputed(&world).is_none());
     let readmitted = FindingsMessage::Page {

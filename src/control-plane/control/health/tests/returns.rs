@@ -14,14 +14,6 @@ fn two(lines: &str, group: &str) -> String {
 }
 
 impl World {
-    /// Counts `times` responses of the first backend with this status.
-    fn count(&self, status: u16, times: u64) {
-        let worker = self.group().backends[0].stats.clone();
-        for _ in 0..times {
-            worker.iter().next().unwrap().requests.inc(status);
-        }
-    }
-
     fn fail_to_connect(&self, backend: u32) -> Option<EjectionCause> {
         let (index, result) = (BackendIndex(backend), ExchangeResult::ConnectFailed);
         let group = self.group();
@@ -53,15 +45,15 @@ fn backend_set_to_ready_starts_slowly() {
 #[test]
 fn failures_before_an_ejection_do_not_count_after_it() {
     let outlier = "[group.outlier]\nbase_ejection_time = \"2s\"\ninterval = \"10s\"\n\
-                   failure_percentage = 50\nfailure_percentage_minimum_hosts = 1\n\
+                   failure_percentage = 50\n\
                    failure_percentage_request_volume = 10\n";
     let mut world = World::new(&two("", outlier));
-    world.count(500, 20);
+    world.count(0, 500, 9);
     world.pass(SECOND, |_| true);
     world.eject(0, EjectionCause::ServerFailures);
     world.pass(3 * SECOND, |_| true);
     assert!(!world.is_ejected(0), "its time is over");
-    world.count(200, 20);
+    world.count(0, 200, 5);
     world.pass(30 * SECOND, |_| true);
     let ejections = |world: &World| {
         let group = world.group();
@@ -69,7 +61,7 @@ fn failures_before_an_ejection_do_not_count_after_it() {
         counts.find_map(|(cause, count)| (cause == "failure_percentage").then_some(count))
     };
     assert_eq!(ejections(&world), Some(0));
-    world.count(500, 20);
+    world.count(0, 500, 20);
     world.pass(10 * SECOND, |_| true);
     assert_eq!(ejections(&world), Some(1), "what it does since counts");
 }

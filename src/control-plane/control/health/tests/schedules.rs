@@ -164,10 +164,8 @@ impl Model {
             Step::Alive(alive) => self.alive = alive,
             Step::Beat { healthy } => self.beat(healthy),
             Step::Errors(tries, bad) => {
-                let worker = self.world.group().backends[MEMBER].stats.clone();
-                let worker = worker.iter().next().unwrap();
-                (0..bad).for_each(|_| worker.requests.inc(500));
-                (bad..tries).for_each(|_| worker.requests.inc(200));
+                self.world.count(MEMBER, 500, bad);
+                self.world.count(MEMBER, 200, tries - bad);
             }
             Step::Operator(state) => {
                 self.operator = state;

@@ -16,9 +16,8 @@ const STEP: Duration = Duration::from_millis(10);
 /// Number of honest clients.
 const CLIENTS: u64 = 200;
 
-const FAILURES: [ExchangeResult; 4] = [
+const FAILURES: [ExchangeResult; 3] = [
     ExchangeResult::BrokeOff,
-    ExchangeResult::GatewayFailed,
     ExchangeResult::NoResponse,
     ExchangeResult::ServerFailed,
 ];
@@ -36,7 +35,7 @@ fn backends(count: usize, settings: &str) -> String {
 
 impl World {
     /// Records the result of a request, unless its backend gets none.
-    fn serve(&mut self, at: usize, result: ExchangeResult, client: u64) {
+    pub(super) fn serve(&mut self, at: usize, result: ExchangeResult, client: u64) {
         let group = &self.table.as_ref().unwrap().groups[0];
         let backend = &group.backends[at];
         let mut permits = BackendPermits::default();
@@ -57,7 +56,6 @@ impl World {
         };
         match result {
             ExchangeResult::NoResponse => stats.faults[Fault::UpstreamTimeout as usize].inc(),
-            ExchangeResult::GatewayFailed => stats.requests.inc(502),
             ExchangeResult::ServerFailed => stats.requests.inc(500),
             _ => stats.requests.inc(200),
         }
@@ -129,7 +127,7 @@ impl Plan {
             world.serve(at, ExchangeResult::Responded, CLIENTS);
         }
         for _ in 0..self.bad {
-            let any = FAILURES[rng.below(4) as usize];
+            let any = FAILURES[rng.below(3) as usize];
             let client = CLIENTS + rng.below(2);
             world.serve(self.target, self.kind.unwrap_or(any), client);
         }
@@ -138,7 +136,7 @@ impl Plan {
 
 #[test]
 fn simulated_adversary_with_two_addresses_ejects_no_backend() {
-    let breaker = "[group.breaker]\nerror_percent = 50\ngroup_error_percent = 50\n";
+    let breaker = "outlier.failure_percentage = 50\nbreaker.group_error_percent = 50\n";
     for_seeds("strangers", 8, |seed| {
         let mut rng = SeededRng::new(seed);
         let (count, settings) = match seed % 4 {
@@ -202,4 +200,18 @@ fn backend_that_fails_for_one_address_only_is_not_ejected() {
     let failed = world.serve_honestly(10 * SECOND, 1, &mut SeededRng::new(1), result);
     assert!(!world.is_ejected(1));
     assert!((240..=260).contains(&failed), "{failed}");
+}
+
+#[test]
+fn every_kind_of_failure_counts_fully_in_the_error_rate() {
+    let rate = "[group.outlier]\nconsecutive_5xx = 0\nconsecutive_broken_responses = 0\n\
+                failure_percentage = 90\n";
+    for kind in FAILURES {
+        let mut world = World::new(&backends(2, rate));
+        let results = [ExchangeResult::Responded, kind];
+        world.serve_honestly(3 * SECOND, CLIENTS, &mut SeededRng::new(1), |at| {
+            results[at]
+        });
+        assert!(world.is_ejected(1), "{kind:?}");
+    }
 }

@@ -2,18 +2,22 @@
 //!
 //! `crate::probe` counts the results. If nodes share the check, their verdict replaces that
 //! of this node. A check on demand runs only from a failed connection until the backend is up.
+//!
+//! A check waits behind the requests of a busy backend, so its timeout does not count while the
+//! backend serves them. The nodes that check a backend may have no traffic, so each node also
+//! overrules their verdict of a timeout for as long as the backend serves its own requests.
 
 use std::time::Duration;
 
 use crate::Moment;
 use crate::probe::{CheckState, Probe};
 use crate::status::{CONNECTION_REFUSED, HealthReason, Opinion};
-use weir_cluster::shared_checks::{Finding, SharedCheckState};
+use weir_cluster::shared_checks::{Finding, SharedCheckState, TIMED_OUT};
 
 use super::{StepContext, TableBackend};
 use crate::tracker::group::TrackedGroup;
 use crate::tracker::shared_checks::CheckAssignment;
-use crate::tracker::unix_micros;
+use crate::tracker::{TICK, unix_micros};
 
 pub struct ActiveCheck {
     pub probe: Probe,
@@ -31,6 +35,13 @@ pub struct ActiveCheck {
     failure: Option<HealthReason>,
     /// The bytes received from the backend and the failed connects, at the last tick.
     traffic: (u64, u64),
+    /// The number of requests that the backend had served when the last check began.
+    served_before_check: u64,
+    /// That number at the last tick, and when it last rose. Only a shared check needs them.
+    served: u64,
+    served_at: Option<Moment>,
+    /// The verdict of a timeout that this node does not follow, because the backend serves it.
+    overruled: Option<Opinion>,
     opinion: Opinion,
 }
 
@@ -38,6 +49,7 @@ impl ActiveCheck {
     /// Returns `None` if the group has no health check.
     pub(super) fn new(entry: &TableBackend, context: StepContext<'_>) -> Option<ActiveCheck> {
         let seed = entry.identity ^ context.group.salt;
+        let served = served_requests(entry);
         context.group.check_hash.map(|_| ActiveCheck {
             probe: Probe::new(seed, &context.group.pace, context.now),
             seed,
@@ -47,6 +59,10 @@ impl ActiveCheck {
             doubts: false,
             failure: None,
             traffic: traffic_counts(entry),
+            served_before_check: served,
+            served,
+            served_at: None,
+            overruled: None,
             opinion: Opinion::Unknown,
         })
     }
@@ -103,10 +119,29 @@ impl ActiveCheck {
         (!self.is_in_flight && self.runs_here()).then(|| self.probe.due())
     }
 
+    /// Notes that a check is in flight.
+    pub(crate) fn begin(&mut self, entry: &TableBackend) {
+        self.is_in_flight = true;
+        self.served_before_check = served_requests(entry);
+    }
+
+    /// Reports whether a failure of the check shows only that the backend is busy. A timeout never
+    /// brings a backend back, and does not undo a check that has just failed in another way.
+    fn is_only_busy(&self, reason: &str, entry: &TableBackend) -> bool {
+        reason == TIMED_OUT
+            && self.probe.opinion() != CheckState::Down
+            && self
+                .failure
+                .as_ref()
+                .is_none_or(|previous| previous == TIMED_OUT)
+            && served_requests(entry) > self.served_before_check
+    }
+
     /// Records a result. Returns whether it has set the opinion.
     pub(super) fn record(
         &mut self,
         result: &Result<Duration, HealthReason>,
+        entry: &TableBackend,
         context: StepContext<'_>,
     ) -> bool {
         self.is_in_flight = false;
@@ -114,6 +149,10 @@ impl ActiveCheck {
             .stats
             .checks
             .inc(if result.is_ok() { "passed" } else { "failed" });
+        let result = match result {
+            Err(reason) if self.is_only_busy(reason, entry) => &Ok(context.group.check().timeout),
+            _ => result,
+        };
         let took = result.as_ref().ok().copied();
         self.probe.record(took, &context.group.pace, context.now);
         self.doubts &= result.is_err() || self.probe.opinion() != CheckState::Up;
@@ -163,6 +202,12 @@ impl ActiveCheck {
     ) {
         let StepContext { now, group, .. } = context;
         let (received, failures) = std::mem::replace(&mut self.traffic, traffic_counts(entry));
+        if self.assignment.is_some() && self.traffic.0 != received {
+            let before = std::mem::replace(&mut self.served, served_requests(entry));
+            if self.served > before {
+                self.served_at = Some(now);
+            }
+        }
         let is_awaited =
             entry.standing.refusing_since().is_some() && !group.compiled.queue.waiting.is_empty();
         let needs_passes = is_unreachable && self.is_on_demand && !self.doubts;
@@ -217,7 +262,30 @@ impl ActiveCheck {
         if shared.look {
             self.probe.suspect(pace, now);
         }
+        if shared.verdict.is_timeout() && !self.opinion.is_down() && self.is_serving(context) {
+            self.overruled = Some(opinion);
+            return false;
+        }
+        self.overruled = None;
         std::mem::replace(&mut self.opinion, opinion) != self.opinion
+    }
+
+    /// Follows an overruled verdict once the backend has stopped serving requests. Returns whether
+    /// the opinion has changed.
+    pub(super) fn accept_overruled(&mut self, context: StepContext<'_>) -> bool {
+        if !self.is_serving(context)
+            && let Some(opinion) = self.overruled.take()
+        {
+            self.opinion = opinion;
+            return true;
+        }
+        false
+    }
+
+    fn is_serving(&self, context: StepContext<'_>) -> bool {
+        let patience = context.group.check().timeout + TICK;
+        self.served_at
+            .is_some_and(|at| context.now <= at + patience)
     }
 
     /// Continues with a backend that the previous process of this node found down.
@@ -226,6 +294,22 @@ impl ActiveCheck {
         self.opinion = Opinion::Down(reason);
         self.doubts = self.is_on_demand;
     }
+}
+
+/// Returns the number of attempts that have succeeded, if the backend responds to HTTP requests.
+/// Relayed connections alone prove nothing, because the kernel accepts them for a frozen process.
+fn served_requests(entry: &TableBackend) -> u64 {
+    entry
+        .stats
+        .iter()
+        .filter(|worker| worker.requests.total() > 0)
+        .map(|worker| {
+            worker
+                .judged_attempts
+                .read()
+                .saturating_sub(worker.failed_attempts.read())
+        })
+        .sum()
 }
 
 /// Sums two counters of the workers. That is cheap enough for ten thousand backends in every tick.

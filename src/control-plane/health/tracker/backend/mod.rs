@@ -66,6 +66,9 @@ pub struct TrackedBackend {
     pub heartbeats: Heartbeats,
     pub agent: Option<PolledAgent>,
     pub check: Option<ActiveCheck>,
+    /// True if `check.fail_open` keeps the backend in use when its check fails. It is set in
+    /// advance, so that no request is rejected between the last failure and the group's verdict.
+    pub(crate) fails_open: bool,
     pub passive: PassiveCheck,
     pub reports: LoadReports,
     pub drains: BackendDrains,
@@ -144,6 +147,7 @@ impl TrackedBackend {
             heartbeats: Heartbeats::new(now),
             agent: PolledAgent::new(backend, context),
             check: ActiveCheck::new(&entry, context),
+            fails_open: false,
             passive: PassiveCheck::new(&entry),
             reports: LoadReports::default(),
             drains: BackendDrains::new(backend.drain),
@@ -227,8 +231,10 @@ impl TrackedBackend {
         let group = context.group;
         self.drains.follow(&opinions, context);
         let mut sources = HealthSource::RANK.into_iter();
-        let is_down = sources.any(|source| {
-            source != HealthSource::Ejection && opinions.for_source(source).is_down()
+        let is_down = sources.any(|source| match source {
+            HealthSource::Ejection => false,
+            HealthSource::Check if self.fails_open => false,
+            _ => opinions.for_source(source).is_down(),
         });
         let states = self.requested_states();
         let load = self.reports.load(context.now);
@@ -247,7 +253,7 @@ impl TrackedBackend {
         };
         let availability = Availability {
             available: !is_down,
-            refused: group.traffic_is_a_check() && self.refuses_connections(),
+            refused: is_down && group.traffic_is_a_check() && self.refuses_connections(),
             state,
             released: self.drains.are_over(context.unix),
             ramp: u8::try_from(share).unwrap_or(RAMP_FULL),
@@ -273,6 +279,7 @@ impl TrackedBackend {
     ) {
         (self.entry.weight, self.entry.identity) = (backend.weight, backend.identity);
         self.drains.terms = backend.drain;
+        self.fails_open &= context.group.check().fail_open;
         self.check = ActiveCheck::carry_over(self.check.take(), &self.entry, before, context);
         self.agent = PolledAgent::carry_over(self.agent.take(), backend, before, context);
         self.passive.carry_over(&self.entry, before, context.group);
@@ -328,7 +335,7 @@ impl TrackedBackend {
         if self
             .check
             .as_mut()
-            .is_some_and(|check| check.record(result, context))
+            .is_some_and(|check| check.record(result, &self.entry, context))
         {
             self.update_status(HealthSource::Check, "checks passed", context);
         }
@@ -434,6 +441,9 @@ impl TrackedBackend {
         self.judge_heartbeats(context);
         if let Some(check) = &mut self.check {
             check.watch_traffic(&self.entry, self.passive.is_unreachable(), context);
+            if check.accept_overruled(context) {
+                self.update_status(HealthSource::Check, "checks passed", context);
+            }
         }
         if self.slow_start_since.is_some() || self.reports.is_some() {
             if self.slow_start_percent(context.group, context.now) == RAMP_FULL {
@@ -503,7 +513,8 @@ impl TrackedBackend {
     pub fn health_counts(&self) -> HealthCounts {
         let counts = self.is_in_service();
         let is_up = self.status() == HealthStatus::Up;
-        let is_ejected = !is_up && self.entry.standing.word().is_usable_in_panic();
+        let word = self.entry.standing.word();
+        let is_ejected = !is_up && word.is_ejected() && word.is_usable_in_panic();
         HealthCounts {
             total: usize::from(counts),
             healthy: usize::from(counts && is_up),

@@ -3,16 +3,27 @@
 //! An ejection opens the backend's [`Circuit`]. A worker ejects it after consecutive failures;
 //! `crate::tracker::ejections` does so for its error rate, as an outlier of its group, or because
 //! another node has. It returns by time, by half-open probes, or by health checks.
+//!
+//! While its group is strained, it gets *early probes* before its time is over. Their failures do
+//! not prolong the ejection.
+
+use std::time::Duration;
 
 use crate::Moment;
-use crate::circuit::{Circuit, CircuitEvent};
+use crate::circuit::{Circuit, CircuitEvent, CircuitState};
 use crate::outlier::BackendSample;
 use crate::status::{HealthReason, HealthSource, Opinion};
 
 use super::{SharedEjection, StepContext, TableBackend};
 use crate::tracker::group::TrackedGroup;
-use crate::tracker::outlier_inputs::{BackendTotals, EjectionReason};
+use crate::tracker::outlier_inputs::{BackendTotals, EjectionReason, ejection_times};
 use crate::tracker::shared_checks::CheckExchange;
+
+/// Time between two early probes, unless the first has passed.
+const EARLY_PROBE_EVERY: Duration = Duration::from_secs(1);
+
+/// Number of early probes that must pass in a row, unless `half_open_requests` is larger.
+const EARLY_PASSES_MIN: u32 = 3;
 
 pub struct PassiveCheck {
     pub circuit: Circuit,
@@ -23,6 +34,10 @@ pub struct PassiveCheck {
     counted: BackendTotals,
     /// The backend's counters when it was last compared with its group.
     compared: BackendTotals,
+    next_early_probe: Moment,
+    /// The number of early probes that have passed in a row; `None` unless one was permitted since
+    /// the last failure.
+    early_passes: Option<u32>,
     opinion: Opinion,
 }
 
@@ -35,6 +50,8 @@ impl PassiveCheck {
             shared: SharedEjection::default(),
             counted: totals,
             compared: totals,
+            next_early_probe: Moment::ZERO,
+            early_passes: None,
             opinion: Opinion::Unknown,
         }
     }
@@ -55,7 +72,7 @@ impl PassiveCheck {
         before: &TrackedGroup,
         group: &TrackedGroup,
     ) {
-        if before.breaker.is_none() {
+        if !before.counts_attempts() {
             self.counted = BackendTotals::from_stats(&entry.stats);
             self.circuit.forget_attempts();
         }
@@ -88,7 +105,9 @@ impl PassiveCheck {
         entry: &TableBackend,
         context: StepContext<'_>,
     ) {
-        let (times, _) = context.group.ejection_terms(kind);
+        self.early_passes = None;
+        self.next_early_probe = context.now + EARLY_PROBE_EVERY;
+        let times = ejection_times(&context.group.compiled.outlier);
         self.circuit.open(&times, context.now);
         self.circuit.forget_attempts();
         self.shared.begin();
@@ -130,14 +149,53 @@ impl PassiveCheck {
                 .is_lifted_by(group.check(), self.circuit.has_failed_checks())
     }
 
-    /// Records the result of a half-open probe.
+    /// Permits the next early probe if it is due and the group `is_strained`. Otherwise a permit
+    /// that no request has taken expires.
+    pub(crate) fn probe_early(
+        &mut self,
+        is_strained: bool,
+        entry: &TableBackend,
+        context: StepContext<'_>,
+    ) {
+        if self.circuit.state() != CircuitState::Open || context.now < self.next_early_probe {
+            return;
+        }
+        if is_strained {
+            self.permit_early_probe(entry, context);
+        } else {
+            entry.standing.permit_early_probe(false);
+        }
+    }
+
+    fn permit_early_probe(&mut self, entry: &TableBackend, context: StepContext<'_>) {
+        self.next_early_probe = context.now + EARLY_PROBE_EVERY;
+        self.early_passes.get_or_insert(0);
+        // A policy that still distrusts the backend would not choose it.
+        entry.load.reputation().forget();
+        entry.standing.permit_early_probe(true);
+        context.group.compiled.queue.waiting.open();
+    }
+
+    /// Records the result of a half-open or an early probe.
     pub(super) fn probed(
         &mut self,
         passed: bool,
         entry: &TableBackend,
         context: StepContext<'_>,
     ) -> CircuitEvent {
-        let (times, _) = context.group.ejection_terms(self.kind);
+        let outlier = &context.group.compiled.outlier;
+        if !passed {
+            self.early_passes = None;
+        } else if let Some(passes) = &mut self.early_passes
+            && self.circuit.state() == CircuitState::Open
+        {
+            *passes += 1;
+            if *passes >= outlier.half_open_requests.max(EARLY_PASSES_MIN) {
+                return CircuitEvent::Close;
+            }
+            self.permit_early_probe(entry, context);
+        }
+        let times = ejection_times(outlier);
         let event = self.circuit.probed(passed, &times, context.now);
         if let CircuitEvent::Open(_) = event {
             entry.standing.grant_half_open_permits(0);
@@ -149,7 +207,7 @@ impl PassiveCheck {
 
     /// Grants half-open probes when the ejection is over.
     pub(super) fn tick(&mut self, entry: &TableBackend, context: StepContext<'_>) -> CircuitEvent {
-        let (_, probes) = context.group.ejection_terms(self.kind);
+        let probes = context.group.compiled.outlier.half_open_requests;
         let patience = context.group.compiled.outlier.interval;
         let has_permits = entry.standing.has_half_open_permits();
         let event = self

@@ -226,12 +226,9 @@ impl TrafficTuning {
             limit.insert("zone".into(), (*zone).into());
             limit
         });
-        let breaker = limits
-            .requests_max
-            .map(|max| json!({"requests_max": max, "connections_max": "none"}));
         let queue = section(json!({
             "timeout": limits.queue_timeout,
-            "requests_max": limits.queue_length,
+            "length_max": limits.queue_length,
             "fair_by": limits.fair_by.as_ref().map(snake_keys),
         }));
         TrafficTuning {
@@ -240,7 +237,7 @@ impl TrafficTuning {
                 "hash_on": balancing.hash_on.as_ref().map(snake_keys),
                 "bounded_load": balancing.bounded_load,
                 "hedge": balancing.hedge,
-                "breaker": breaker,
+                "requests_max": limits.requests_max,
                 "prefix": balancing.prefix.as_ref().map(snake_keys),
                 "queue": queue,
             })),

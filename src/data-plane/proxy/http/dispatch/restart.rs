@@ -55,7 +55,7 @@ pub(crate) fn begin<D: Driver>(
         || !matches!(rejection, Fault::ConnectFailed | Fault::NoBackend)
         || placement
             .group()
-            .is_none_or(|group| group.queue.limits.requests_max == 0)
+            .is_none_or(|group| group.queue.limits.length_max == 0)
     {
         return Err(fault);
     }

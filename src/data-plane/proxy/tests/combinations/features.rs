@@ -518,7 +518,7 @@ fn groups() -> Vec<Feature> {
     const HTTP2: &[Protocol] = &[Protocol::Http2, Protocol::Http2Tls];
     let queue = |name, limit| {
         let feature = Feature::new(name).set(Backend, limit).with_tcp();
-        feature.set(Group, "queue.requests_max = 100\nqueue.timeout = '20s'")
+        feature.set(Group, "queue.length_max = 100\nqueue.timeout = '20s'")
     };
     vec![
         queue("few requests", "requests_max = 2"),
@@ -529,10 +529,12 @@ fn groups() -> Vec<Feature> {
         Feature::new("breaker")
             .set(
                 Group,
-                "breaker.requests_max = 100
-                breaker.connections_max = 100
+                "breaker.connections_max = 100
                 breaker.retries_max = 50",
             )
+            .with_tcp(),
+        Feature::new("group limit")
+            .set(Group, "requests_max = 2\nqueue.timeout = '20s'")
             .with_tcp(),
         Feature::new("automatic limit")
             .set(Group, "requests_max = 'auto'")
@@ -548,7 +550,7 @@ fn groups() -> Vec<Feature> {
             .set(
                 Group,
                 "policy = 'least_request'\nchoices = 3\nempty_status = 503\non_down = 'close'\n\
-                 rebalance = '1m'",
+                 rebalance_connections = '1m'",
             )
             .set(Backend, "weight = 3")
             .with_tcp(),

@@ -15,7 +15,7 @@ const OUTSIDE: [(&str, &str); 7] = [
     ),
     (
         "they only observe",
-        "log access_log tracing site.access_log group.shadow group.shadow_every",
+        "log access_log tracing site.access_log",
     ),
     (
         "they configure sockets",
@@ -28,9 +28,9 @@ const OUTSIDE: [(&str, &str); 7] = [
         "group.backends group.backends_file group.backend.srv group.backend.id group.backend.state \
          group.backend.drain_since group.backend.drain_until group.backend.drain_close_by \
          group.backend.agent_port group.check \
-         group.agent group.probe group.scrape group.outlier group.breaker.error_percent \
+         group.agent group.probe group.scrape group.outlier \
          group.breaker.group_error_percent group.breaker.error_volume group.breaker.open_time \
-         group.breaker.open_max group.breaker.half_open_requests",
+         group.breaker.open_max",
     ),
     (
         "they only choose a route, a group or a key, by pure functions; the table has examples",

@@ -41,7 +41,7 @@ static WEIGHTS: LazyLock<Feature> = LazyLock::new(|| {
 static NO_ROOM: LazyLock<Feature> = LazyLock::new(|| {
     Feature::new("no room")
         .set(Section::Backend, "requests_max = 1")
-        .set(Section::Group, "queue.requests_max = 1")
+        .set(Section::Group, "queue.length_max = 1")
         .with_tcp()
 });
 

@@ -155,7 +155,6 @@ fn one_request(_: u32, backend: &mut Backend) {
 }
 
 fn opens_on_errors(limits: &mut BreakerConfig) {
-    limits.error_percent = 50;
     limits.group_error_percent = 50;
 }
 
@@ -397,7 +396,7 @@ fn open_breaker_rejects_before_a_backend_is_chosen() {
 #[test]
 fn request_limit_of_the_group_rejects_and_is_free_after_the_request() {
     let mut case = Case::new(2);
-    case.limits().requests_max = Some(1);
+    case.limits().requests_max = Some(1).into();
     case.send();
     let first = std::mem::take(&mut case.attempts);
     assert_eq!(case.rejection(), Some(Fault::BreakerOverflow));
@@ -408,7 +407,7 @@ fn request_limit_of_the_group_rejects_and_is_free_after_the_request() {
 #[test]
 fn waiting_request_holds_no_permit_of_the_group_and_counts_once_for_the_budget() {
     let mut case = Case::with(1, one_request);
-    case.limits().requests_max = Some(2);
+    case.limits().requests_max = Some(2).into();
     case.group.retry_allowance = RetryAllowance {
         percent: 100,
         floor: 0,
@@ -643,7 +642,7 @@ fn permits_of_a_request_are_free_when_it_ends() {
         backend.connections_max = Some(1);
     });
     let limits = case.limits();
-    limits.requests_max = Some(1);
+    limits.requests_max = Some(1).into();
     limits.connections_max = Some(3);
     limits.retries_max = Some(1);
     for _ in 0..5 {

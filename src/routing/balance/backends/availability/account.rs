@@ -32,7 +32,6 @@ pub struct FailureRun {
 #[derive(Default)]
 pub(super) struct Account {
     pub(super) server: AtomicU32,
-    pub(super) gateway: AtomicU32,
     pub(super) no_response: AtomicU32,
     pub(super) connect: AtomicU32,
     pub(super) broken: AtomicU32,
@@ -78,14 +77,10 @@ impl Account {
             _ => {
                 let has_no_response = outcome == ExchangeResult::NoResponse;
                 let no_response = continue_run(&self.no_response, has_no_response);
-                let is_gateway = outcome != ExchangeResult::ServerFailed;
-                let gateway = continue_run(&self.gateway, is_gateway);
                 let length = more(&self.server);
                 let seen = count_in_run(&self.failed_for, client, length, limits.few_clients);
                 let cause = if trips(no_response.min(seen), limits.server) {
                     Some(EjectionCause::NoResponses)
-                } else if trips(gateway.min(seen), limits.gateway) {
-                    Some(EjectionCause::GatewayFailures)
                 } else {
                     trips(length.min(seen), limits.server).then_some(EjectionCause::ServerFailures)
                 };
@@ -136,7 +131,7 @@ impl Account {
     }
 
     pub(super) fn forget_rows(&self) {
-        let response_runs = [&self.server, &self.gateway, &self.no_response];
+        let response_runs = [&self.server, &self.no_response];
         for count in response_runs
             .into_iter()
             .chain([&self.connect, &self.broken])

@@ -147,7 +147,7 @@ impl GroupStanding {
             // The response was counted as a success when its head arrived.
             ExchangeResult::BrokeOff => add(well, u32::MAX),
             ExchangeResult::ConnectFailed | ExchangeResult::NoResponse => add(no_response, 1),
-            ExchangeResult::GatewayFailed | ExchangeResult::ServerFailed => {}
+            ExchangeResult::ServerFailed => {}
         }
         add(failed, 1);
     }

@@ -33,7 +33,9 @@ impl HalfOpenProbe {
 
 impl Drop for HalfOpenProbe {
     fn drop(&mut self) {
-        if let Some(tested) = &self.0 {
+        if let Some(tested) = &self.0
+            && tested.is_half_open()
+        {
             tested.account().half_open_permits.fetch_add(1, AcqRel);
         }
     }

@@ -28,6 +28,8 @@ pub use clients::ClientMark;
 pub use group::{BreakerState, GroupStanding, Results, Return};
 pub use half_open::HalfOpenProbe;
 use strum::{EnumString, IntoStaticStr};
+use weir_base::fault::Fault;
+use weir_telemetry::outcome::{FailureKind, Outcome};
 
 use crate::table::BackendState;
 
@@ -218,7 +220,9 @@ impl AvailabilityBits {
     }
 }
 
-/// The result of an exchange, as far as it concerns the backend.
+/// What one stage of an attempt shows about its backend: the connection, the head of the response,
+/// or its end. [`Outcome`] decides what a failure is; this adds the stage, because each has its own
+/// run of consecutive failures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExchangeResult {
     /// A response that does not count as a failure.
@@ -229,17 +233,44 @@ pub enum ExchangeResult {
     ConnectFailed,
     /// The connection was established.
     Connected,
-    /// The response had status 502, 503 or 504.
-    GatewayFailed,
     /// The connection broke off before a response, or no valid one arrived in time.
     NoResponse,
-    /// The response had another status of 500 and above.
+    /// The response is a server error, or a failure that any client can provoke just as well.
     ServerFailed,
     /// The response is complete.
     Whole,
 }
 
 impl ExchangeResult {
+    /// Returns the result for the status of a response, or for the HTTP status that corresponds to
+    /// that of a gRPC call.
+    #[inline]
+    #[must_use]
+    pub fn from_status(status: u16) -> ExchangeResult {
+        match Outcome::from_status(status) {
+            Outcome::Failed(_) => ExchangeResult::ServerFailed,
+            _ => ExchangeResult::Responded,
+        }
+    }
+
+    /// Returns the result of an attempt that ends with `fault`, if its backend is to blame.
+    /// `has_responded` is true if the head of a response has arrived.
+    #[must_use]
+    pub fn from_fault(fault: Fault, has_responded: bool) -> Option<ExchangeResult> {
+        let Outcome::Failed(kind) = Outcome::new(0, Some(fault), false) else {
+            return None;
+        };
+        match kind {
+            FailureKind::Broken | FailureKind::Timeout if has_responded => {
+                Some(ExchangeResult::BrokeOff)
+            }
+            FailureKind::Broken | FailureKind::Timeout => Some(ExchangeResult::NoResponse),
+            FailureKind::Connect => Some(ExchangeResult::ConnectFailed),
+            FailureKind::ServerError => Some(ExchangeResult::ServerFailed),
+            FailureKind::Unavailable => None,
+        }
+    }
+
     /// Returns whether the result shows that the backend works.
     #[inline]
     #[must_use]
@@ -261,9 +292,6 @@ pub enum EjectionCause {
     /// Too many consecutive connects failed.
     #[strum(serialize = "consecutive_connect_failures")]
     ConnectFailures,
-    /// Too many consecutive gateway failures.
-    #[strum(serialize = "consecutive_gateway_failure")]
-    GatewayFailures,
     /// Too many consecutive requests without a response.
     #[strum(serialize = "consecutive_no_response")]
     NoResponses,
@@ -286,8 +314,6 @@ impl EjectionCause {
 pub struct ConsecutiveLimits {
     /// Responses with a status of 500 and above, and requests without a response.
     pub server: u32,
-    /// Gateway failures.
-    pub gateway: u32,
     /// Failed connects.
     pub connect: u32,
     /// Responses that broke off.
@@ -533,6 +559,20 @@ impl BackendAvailability {
         };
     }
 
+    /// Permits one exchange before the time of the ejection is over, or withdraws that permit.
+    /// Unlike the permits of a half-open backend, it is used up whatever the result is.
+    /// Workers must not call it.
+    pub fn permit_early_probe(&self, is_permitted: bool) {
+        self.account()
+            .half_open_permits
+            .store(is_permitted.into(), Relaxed);
+    }
+
+    /// Returns whether the time of the ejection is over, and probes decide whether it ends.
+    pub(crate) fn is_half_open(&self) -> bool {
+        self.word().0 & HALF_OPEN != 0
+    }
+
     /// Returns whether a half-open permit is left.
     #[must_use]
     pub fn has_half_open_permits(&self) -> bool {
@@ -553,14 +593,12 @@ impl BackendAvailability {
         match outcome {
             ExchangeResult::Responded => {
                 settle(&account.server);
-                settle(&account.gateway);
                 settle(&account.no_response);
             }
             ExchangeResult::Whole => settle(&account.broken),
             ExchangeResult::Connected => settle(&account.connect),
             ExchangeResult::BrokeOff
             | ExchangeResult::ConnectFailed
-            | ExchangeResult::GatewayFailed
             | ExchangeResult::NoResponse
             | ExchangeResult::ServerFailed => {}
         }

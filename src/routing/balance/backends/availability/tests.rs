@@ -10,7 +10,6 @@ use super::*;
 
 const FIVE: ConsecutiveLimits = ConsecutiveLimits {
     server: 5,
-    gateway: 0,
     connect: 3,
     broken: 5,
     few_clients: 0,
@@ -118,7 +117,7 @@ proptest! {
 #[test]
 fn rows_of_different_kinds_are_counted_apart() {
     let cell = cell();
-    use ExchangeResult::{ConnectFailed, Connected, GatewayFailed, Responded, ServerFailed};
+    use ExchangeResult::{ConnectFailed, Connected, Responded, ServerFailed};
     assert_eq!(notes(&cell, &[ConnectFailed; 2], &FIVE), []);
     assert_eq!(notes(&cell, &[ServerFailed; 4], &FIVE), []);
     assert_eq!(
@@ -133,24 +132,14 @@ fn rows_of_different_kinds_are_counted_apart() {
         "but not that of connects"
     );
     assert_eq!(notes(&cell, &[Connected, ConnectFailed], &FIVE), []);
-    let fifth = notes(&cell, &[GatewayFailed, ServerFailed, GatewayFailed], &FIVE);
+    let fifth = notes(&cell, &[ServerFailed; 3], &FIVE);
     assert_eq!(fifth, []);
     assert_eq!(
-        notes(&cell, &[GatewayFailed; 2], &FIVE),
+        notes(&cell, &[ServerFailed; 2], &FIVE),
         [EjectionCause::ServerFailures]
     );
-    let gateway = ConsecutiveLimits {
-        gateway: 2,
-        ..ConsecutiveLimits::default()
-    };
-    let mixed = [GatewayFailed, ServerFailed, GatewayFailed, GatewayFailed];
-    cell.readmit();
-    assert_eq!(
-        notes(&cell, &mixed, &gateway),
-        [EjectionCause::GatewayFailures]
-    );
     let off = ConsecutiveLimits::default();
-    assert_eq!(notes(&cell, &[GatewayFailed; 100], &off), []);
+    assert_eq!(notes(&cell, &[ServerFailed; 100], &off), []);
 }
 
 #[test]

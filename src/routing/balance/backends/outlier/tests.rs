@@ -118,7 +118,7 @@ fn a_500_of_all_backends_ejects_none() {
         assert_eq!(group.ejected(), 0, "of {backends}");
         // All requests go to one backend, so there are no results of the others.
         for _ in 0..1000 {
-            conclude(&group, BackendIndex(0), ExchangeResult::GatewayFailed);
+            conclude(&group, BackendIndex(0), ExchangeResult::ServerFailed);
         }
         assert_eq!(group.ejected(), 0, "of {backends}");
     }

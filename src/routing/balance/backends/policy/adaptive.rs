@@ -64,15 +64,16 @@ pub(super) struct AdaptiveRule {
 impl AdaptiveRule {
     pub(super) fn new(
         adaptive: &Adaptive,
+        compared: u8,
         sampler: BackendSampler,
         weights: &[u16],
     ) -> AdaptiveRule {
         let count = weights.len();
-        let choices = usize::from(adaptive.choices);
+        let choices = usize::from(compared);
         let total: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
         let is_even = matches!(sampler, BackendSampler::Uniform);
         AdaptiveRule {
-            choices: adaptive.choices,
+            choices: compared,
             nodes: u32::from(adaptive.nodes),
             sampler,
             cycle: Cycle::new(if count <= EXACT_MAX { weights } else { &[] }),

@@ -291,6 +291,7 @@ impl Rule {
         match settings.kind {
             PolicyKind::Adaptive => Rule::Adaptive(adaptive::AdaptiveRule::new(
                 &settings.adaptive,
+                settings.choices,
                 BackendSampler::new(ready, weights),
                 weights,
             )),

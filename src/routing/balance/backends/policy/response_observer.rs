@@ -8,8 +8,7 @@ use weir_base::decision::SelectionReason;
 use weir_base::id::{BackendIndex, WorkerId};
 use weir_config::{Adaptive, PolicyKind};
 
-use super::Policy;
-use crate::backends::availability::{AvailabilityBits, ExchangeResult};
+use crate::backends::availability::AvailabilityBits;
 use crate::backends::load::Period;
 use crate::backends::trust::Norm;
 use crate::table::{Backend, Group};
@@ -52,18 +51,6 @@ pub struct ProbedLoad {
     pub in_flight: u32,
     /// The expected response time of one more request, if the backend knows it.
     pub latency_micros: Option<u64>,
-}
-
-impl ExchangeResult {
-    /// Returns the result for the status of a response.
-    #[must_use]
-    pub fn from_status(status: u16) -> ExchangeResult {
-        match status {
-            502..=504 => ExchangeResult::GatewayFailed,
-            500.. => ExchangeResult::ServerFailed,
-            _ => ExchangeResult::Responded,
-        }
-    }
 }
 
 impl Group {

@@ -6,7 +6,7 @@ use weir_config::{Adaptive, GroupConfig, PolicyKind};
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct PolicySettings {
     pub kind: PolicyKind,
-    /// The number of backends that `least_request` compares.
+    /// The number of backends that `least_request` and `adaptive` compare.
     pub choices: u8,
     /// The largest load of a backend in percent of its share, for policies that place by a key.
     pub bounded_load: Option<u32>,
@@ -34,6 +34,7 @@ impl From<PolicyKind> for PolicySettings {
     fn from(kind: PolicyKind) -> PolicySettings {
         PolicySettings {
             kind,
+            choices: kind.default_choices(),
             ..PolicySettings::for_group(&GroupConfig::default())
         }
     }

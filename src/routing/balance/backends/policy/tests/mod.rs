@@ -137,7 +137,7 @@ fn group_of(
         sticky: None,
         queue: QueueLimit {
             limits: Queue {
-                requests_max: 0,
+                length_max: 0,
                 ..Queue::default()
             },
             waiting: WaitQueue::default(),
