@@ -18,6 +18,7 @@ use weir_telemetry::access_log::frame::{RecordReader, RecordStrings};
 use weir_telemetry::access_log::names::LogNames;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_telemetry::access_log::{AccessLogSender, AccessRecord, Reached, Readers, Stickiness};
+use weir_telemetry::outcome::OutcomeKind;
 
 const EVERY: Option<u32> = Some(1);
 
@@ -50,6 +51,7 @@ fn record(number: u64) -> AccessRecord {
         stickiness: Stickiness::default(),
         epoch: weir_base::epoch::Epoch::from_revision(17).0,
         fault: None,
+        outcome: OutcomeKind::Served,
         request_number: 0x1234_5678 + number,
     }
 }

@@ -13,25 +13,43 @@ groups:
         expr: >-
           sum by (instance, listener) (rate(weir_listener_requests_total{code=~"5.."}[5m]))
           / (sum by (instance, listener) (rate(weir_listener_requests_total[5m])) > 0)
+      - record: weir:site_unserved:ratio5m
+        expr: >-
+          sum by (instance, site) (rate(weir_site_outcomes_total{outcome=~"failed|shed|abandoned"}[5m]))
+          / (sum by (instance, site) (rate(weir_site_outcomes_total[5m])) > 0)
 
   - name: weir
     rules:
+      # The node judges this as for weir ctl status. Requests that still hang count, and one client
+      # cannot cause it while others are served. A burst stays in the metric for a minute.
       - alert: WeirErrors
-        expr: weir:listener_errors:ratio5m > 0.02
-        for: 5m
+        expr: weir_requests_unserved_ratio > 0
+        for: 3m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.listener }} on {{ $labels.instance }}: {{ $value | humanizePercentage }} of responses are 5xx"
-          action: "weir_listener_faults_total counts those that weir generated itself, by reason; the dashboard shows which backends sent the others."
+          summary: "{{ $labels.site }}{{ $labels.listener }} on {{ $labels.instance }}: {{ $value | humanizePercentage }} of the requests are not served"
+          action: "weir ctl status shows whether they fail, are shed or get no response; the dashboard shows at which backends."
+      # What WeirErrors leaves out: very quiet sites, and the failures of a single client.
+      - alert: WeirSiteDegraded
+        expr: >-
+          weir:site_unserved:ratio5m > 0.02
+          unless on (instance, site) weir_requests_unserved_ratio
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.site }} on {{ $labels.instance }}: {{ $value | humanizePercentage }} of the requests are not served"
+          action: "weir ctl top client --by errors shows which clients are affected."
+      # Streams and tunnels count up to their head. A long poll looks like a slow response, so leave
+      # out the listeners on which more than 1 % of the requests are long polls.
       - alert: WeirSlow
         expr: >-
           histogram_quantile(0.99, sum by (instance, listener, le)
-          (rate(weir_listener_request_duration_seconds_bucket[5m]))) > 1
+          (rate(weir_listener_response_duration_seconds_bucket[5m]))) > 1
         for: 10m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.listener }} on {{ $labels.instance }}: p99 is {{ $value | humanizeDuration }}"
-          action: "Compare with weir_backend_response_duration_seconds: the difference is spent in the queue (weir_breaker_in_use, pending) or on slow clients."
+          action: "Compare with weir_backend_response_duration_seconds: the difference is spent in the queue (weir_breaker_in_use, pending) or on slow uploads."
       - alert: WeirGroupWithoutBackends
         expr: sum by (instance, group) (weir_group_backends{status="up"}) == 0
         for: 30s

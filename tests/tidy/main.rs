@@ -121,7 +121,7 @@ const FLOORS: [Floors; 4] = [
             &["access", "change_log"],
             &["sessions", "traffic"],
             &["status"],
-            &["attention", "profile"],
+            &["attention"],
             &["recent"],
             &[
                 "clients",

@@ -13,6 +13,7 @@ use weir_config::SiteLogFile;
 use weir_telemetry::access_log::frame::RecordStrings;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_telemetry::access_log::{AccessRecord, Reached, Readers, SiteLog, Stickiness};
+use weir_telemetry::outcome::OutcomeKind;
 
 use super::*;
 
@@ -85,6 +86,7 @@ fn record(spans: bool) -> AccessRecord {
         stickiness: Stickiness::default(),
         epoch: 1,
         fault: None,
+        outcome: OutcomeKind::Served,
         request_number: 1,
     }
 }

@@ -28,8 +28,8 @@ use weir_telemetry::exposition::BackendDetail;
 use super::access::Access;
 use super::sessions::Sessions;
 use super::{
-    ApiContext, ClientAddress, change_log, connection_limit, health_router, listeners, profile,
-    recent, router, token, traffic,
+    ApiContext, ClientAddress, change_log, connection_limit, health_router, listeners, recent,
+    router, token, traffic,
 };
 
 /// Opens the sockets, reusing those in `handed` that have the same address. No request is served
@@ -56,7 +56,7 @@ struct Interface {
     waiting: Option<UnservedListeners>,
     responding: Vec<ActiveListener>,
     /// Task that collects samples of the traffic, and of the time that requests take.
-    profiling: Option<JoinHandle<()>>,
+    following: Option<JoinHandle<()>>,
     /// Dropped to stop the listeners: they accept no more connections, and open connections get one
     /// more response.
     going_on: Option<watch::Sender<()>>,
@@ -240,12 +240,11 @@ impl AdminInterface for Interface {
             return;
         };
         let UnservedListeners { sources, tcp, unix } = waiting;
-        self.profiling = Some(tokio::spawn(async move {
+        self.following = Some(tokio::spawn(async move {
             tokio::join!(
                 change_log::follow(Arc::clone(&sources)),
-                traffic::follow(Arc::clone(&sources)),
-                recent::follow(Arc::clone(&sources)),
-                profile::follow(sources)
+                traffic::free_unused(Arc::clone(&sources)),
+                recent::follow(sources)
             );
         }));
         let (going_on, over) = watch::channel(());
@@ -263,8 +262,8 @@ impl AdminInterface for Interface {
         self.going_on = None;
         self.waiting = None;
         self.sockets = AdminSockets::default();
-        if let Some(profiling) = self.profiling.take() {
-            profiling.abort();
+        if let Some(following) = self.following.take() {
+            following.abort();
         }
     }
 

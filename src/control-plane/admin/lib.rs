@@ -27,7 +27,6 @@ mod interface;
 mod listeners;
 mod metrics;
 mod problem;
-mod profile;
 mod recent;
 mod sessions;
 mod site_selection;
@@ -60,7 +59,6 @@ use weir_telemetry::exposition::BackendDetail;
 
 use self::access::Access;
 use self::attention::HangingScan;
-use self::profile::Profile;
 use self::recent::RecentTraffic;
 use self::streaming_body::PageSlots;
 
@@ -79,8 +77,6 @@ struct ApiContext {
     large_bodies: Arc<tokio::sync::Mutex<()>>,
     /// Cached result: the share of the keys that each group of a shard rule owns.
     shares: status::Shares,
-    /// Samples of the time that requests took.
-    profile: Profile,
     recent: RecentTraffic,
     hanging: HangingScan,
     /// Start of the process.
@@ -97,7 +93,6 @@ impl ApiContext {
             pages: Arc::default(),
             large_bodies: Arc::default(),
             shares: status::Shares::default(),
-            profile: Profile::default(),
             recent: RecentTraffic::new(),
             hanging: HangingScan::default(),
             started: SystemTime::now(),

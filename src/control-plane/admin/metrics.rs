@@ -47,6 +47,7 @@ pub(super) fn render(sources: &ApiContext, parts: PageParts) {
         detail: sources.detail,
         listeners: view.map(listeners).unwrap_or_default(),
         routes: view.map(routes).unwrap_or_default(),
+        incidents: sources.node.monitor.incidents(),
         groups: view
             .map(|view| groups(&view.table, sources.node.handle.health()))
             .unwrap_or_default(),
@@ -97,7 +98,7 @@ fn routes(view: &TableMetadata) -> Vec<RouteFacts<'_>> {
         site: &entry.site,
         route: &entry.name,
         serial: entry.account.serial,
-        unplaced: &entry.account.unplaced,
+        stats: &entry.account.stats,
     });
     facts.collect()
 }

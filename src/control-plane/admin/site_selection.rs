@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use weir_balance::route::site::{Route, Site};
-use weir_base::id::RouteSerial;
 use weir_config::SiteConfig;
 use weir_control::tables::metadata::TableMetadata;
-use weir_telemetry::stats::StatusCounts;
+use weir_telemetry::traffic::Reading;
 
 /// Selects sites.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub(crate) fn select<'t>(view: &'t TableMetadata, filter: &SiteFilter) -> Vec<Se
                 Some(position) => *position,
                 None if filter.matches(site) => {
                     positions.insert(&**site.name(), found.len());
-                    found.push(SelectedSite::new(&site.config));
+                    found.push(SelectedSite::new(site));
                     found.len() - 1
                 }
                 None => continue,
@@ -50,7 +50,6 @@ pub(crate) fn select<'t>(view: &'t TableMetadata, filter: &SiteFilter) -> Vec<Se
             found[position].add_listener(&listener.config.name, site);
         }
     }
-    count_requests(view, &mut found);
     found
 }
 
@@ -64,13 +63,15 @@ pub(crate) struct SelectedSite<'t> {
 }
 
 impl<'t> SelectedSite<'t> {
-    fn new(config: &'t SiteConfig) -> SelectedSite<'t> {
+    fn new(site: &'t Site) -> SelectedSite<'t> {
+        let reading = Reading::from_site(&site.account().stats, Duration::ZERO);
+        let ended = reading.since(&Reading::default()).ended();
         SelectedSite {
-            config,
+            config: &site.config,
             compiled: Vec::new(),
             listeners: Vec::new(),
-            requests: 0,
-            failures: 0,
+            requests: ended.requests as u64,
+            failures: ended.failures as u64,
         }
     }
 
@@ -87,34 +88,5 @@ impl<'t> SelectedSite<'t> {
     pub(crate) fn routes(&self) -> impl Iterator<Item = &'t Route> + use<'t> {
         let compiled = self.compiled.clone().into_iter();
         compiled.flat_map(|site| &site.routes)
-    }
-
-    fn add(&mut self, counts: &StatusCounts) {
-        self.requests += counts.total();
-        self.failures += counts.failed();
-    }
-}
-
-/// Adds the requests that backends have counted by route, and those that reached no backend.
-fn count_requests(view: &TableMetadata, found: &mut [SelectedSite<'_>]) {
-    let mut owners: HashMap<RouteSerial, usize> = HashMap::new();
-    for (position, found) in found.iter_mut().enumerate() {
-        for route in found.routes() {
-            // Several routes may share their counters.
-            if owners.insert(route.account.serial, position).is_none() {
-                for counts in route.account.unplaced.iter() {
-                    found.add(counts);
-                }
-            }
-        }
-    }
-    for backend in view.backends() {
-        for worker in backend.stats.iter() {
-            worker.responded.visit(|route, counts| {
-                if let Some(position) = route.and_then(|route| owners.get(&route)) {
-                    found[*position].add(counts);
-                }
-            });
-        }
     }
 }

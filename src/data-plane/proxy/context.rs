@@ -172,8 +172,13 @@ impl<D: Driver> WorkerContext<D> {
             let epoch = self.listeners.table(listener).map(|table| table.epoch);
             let record = AccessRecord {
                 epoch: epoch.unwrap_or_default().0,
-                fault: Some(fault),
-                ..record_of_connection(listener, client, began_micros, self.conns.clock.now)
+                ..record_of_connection(
+                    listener,
+                    client,
+                    Some(fault),
+                    began_micros,
+                    self.conns.clock.now,
+                )
             };
             self.journal.record_rejected(&record, reason.text, name);
         }

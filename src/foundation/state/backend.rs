@@ -73,6 +73,9 @@ pub struct Backend {
     /// Requests by the status that the backend returned.
     #[serde(skip_serializing_if = "is_default")]
     pub requests: BTreeMap<u16, u64>,
+    /// Requests that were not served, and for which this was the last backend.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unserved: u64,
     /// Exchanges that ended with an error, by kind.
     #[serde(skip_serializing_if = "is_default")]
     pub faults: BTreeMap<Word, u64>,
@@ -86,13 +89,6 @@ pub struct Backend {
 }
 
 impl Backend {
-    /// Returns the number of responses with a status from 500 on, errors and failed connections.
-    #[must_use]
-    pub fn failures(&self) -> u64 {
-        let errors: u64 = self.requests.range(500..).map(|(_, count)| count).sum();
-        errors + self.errors()
-    }
-
     /// Returns the number of errors and failed connections. Moved connections are neither.
     #[must_use]
     pub fn errors(&self) -> u64 {

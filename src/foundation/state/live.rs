@@ -101,11 +101,11 @@ pub struct ClosedConnections {
 pub struct RequestSums {
     /// A connection of a tcp listener counts as one request.
     pub requests: u64,
-    /// Requests with a status of 400 or above, and those that were aborted.
+    /// Requests with any outcome but `served`, such as 4xx, 5xx, or a client that gave up.
     pub errors: u64,
     /// Bytes received from clients and sent to them.
     pub bytes: u64,
-    /// The durations of the requests together. The time in a tunnel does not count.
+    /// The durations of the requests together. A stream or tunnel counts up to its head.
     pub micros: u64,
 }
 

@@ -250,6 +250,16 @@ pub struct Listener {
     /// The histogram behind it: lowest value, highest value and count of each bucket, in
     /// microseconds.
     pub buckets: Vec<u64>,
+    /// Requests by outcome: `served`, `client_error`, `rejected`, `cancelled`, and the three that
+    /// count as not served: `failed`, `shed` and `abandoned`.
+    #[serde(default)]
+    pub outcomes: BTreeMap<Word, u64>,
+    /// Time from the first byte of a request until its response begins.
+    #[serde(default)]
+    pub response_ms: Latency,
+    /// The histogram behind `response_ms`, in the form of `buckets`.
+    #[serde(default)]
+    pub response_buckets: Vec<u64>,
 }
 
 /// A site with its requests on all listeners.
@@ -262,7 +272,7 @@ pub struct Site {
     /// The groups and shard rules that receive its requests.
     pub leads_to: Vec<String>,
     pub requests: u64,
-    /// Those that got a status of 500 or above.
+    /// Those that were not served: they failed, were shed or were abandoned.
     pub failures: u64,
     /// Its own access log, if it has one.
     pub access_log: Option<SiteLog>,

@@ -31,9 +31,9 @@ pub struct TrafficSample {
     /// The end of these seconds, in milliseconds since 1970.
     pub at_ms: u64,
     pub requests: f64,
-    /// Responses with a status from 400 to 499.
+    /// Requests that got a 4xx status or a gRPC error of that kind, or that a rule rejected.
     pub client_errors: f64,
-    /// Responses with a status of 500 or above.
+    /// Requests that were not served: they failed, were shed or were abandoned.
     pub failures: f64,
     /// Exchanges and connections that ended with an error, by kind.
     pub errors: BTreeMap<Word, f64>,
@@ -142,7 +142,7 @@ pub struct TrafficRow {
     pub note: Option<String>,
     /// Requests and TCP connections. A retried request counts for its last backend.
     pub requests: f64,
-    /// Responses with a status of 500 or above.
+    /// Requests that were not served: they failed, were shed or were abandoned.
     pub failures: f64,
     #[serde(flatten)]
     pub details: RowDetails,

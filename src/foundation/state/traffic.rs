@@ -26,10 +26,10 @@ pub struct SystemTraffic {
     /// Nodes of the cluster that have not reported their requests.
     pub missing: Vec<String>,
     pub requests_per_second: f64,
-    /// Share of the requests that got a complete response with a status below 500, or were aborted
-    /// by the client. Rounded down, so it is 1 only if no request failed.
+    /// Share of the requests that did not fail, were not shed or abandoned, and do not hang.
+    /// Rounded down, so it is 1 only if that is true of all.
     pub availability: Option<f64>,
-    /// Time from the first byte of a request to the last of its response.
+    /// Time from the first byte of a request until its response begins.
     pub latency_ms: Option<TrafficPercentiles>,
     /// Time that weir itself took to pass on a request, without waits for a free backend or a
     /// connection.

@@ -47,10 +47,13 @@ pub struct TrialFigures {
     /// Clients are counted in cells, so there may be more.
     pub clients: usize,
     pub requests: u64,
-    /// The share of responses with a status from 500 or that broke off, from 0 to 1.
+    /// The share of requests that failed or were shed, from 0 to 1.
     pub errors: f64,
-    /// The share of responses with a status from 400 to 498, from 0 to 1.
+    /// The share of requests that got a 4xx status or were rejected by a rule, from 0 to 1.
     pub rejections: f64,
+    /// The share of requests whose clients left before the response or waited 5 s, from 0 to 1.
+    #[serde(default)]
+    pub unanswered: f64,
     /// The typical time until a response begins (geometric mean).
     pub latency_micros: f64,
 }

@@ -46,18 +46,6 @@ impl LatencyHistogram {
         }
     }
 
-    /// Returns the count of the bucket that contains `micros`.
-    #[must_use]
-    pub fn count_at(&self, micros: u64) -> u64 {
-        let bucket = bucket_index(micros);
-        let range = self
-            .ranges
-            .get()
-            .map(|ranges| &ranges[bucket >> SUB_BITS])
-            .and_then(OnceLock::get);
-        range.map_or(0, |range| range[bucket & (SUB_COUNT as usize - 1)].read())
-    }
-
     #[inline]
     fn bucket(&self, micros: u64) -> &Counter {
         let bucket = bucket_index(micros);
@@ -140,15 +128,6 @@ mod tests {
         histogram.visit(|low, high, count| seen.push((low, high, count)));
         let counts: Vec<u64> = seen.iter().map(|(_, _, count)| *count).collect();
         assert_eq!(counts, [1, 2, 1, 1, 1]);
-        let again = LatencyHistogram::default();
-        histogram.visit(|low, _, count| again.record_many(low, count));
-        for (low, high, count) in &seen {
-            assert_eq!(
-                (again.count_at(*low), again.count_at(*high)),
-                (*count, *count)
-            );
-        }
-        assert_eq!(again.count_at(8), 0);
         assert!(seen.is_sorted());
         assert!(seen[3].0 <= 90_000_000 && 90_000_000 <= seen[3].1);
     }

@@ -17,3 +17,4 @@ pub mod spans;
 pub mod stats;
 pub mod top;
 pub mod totals;
+pub mod traffic;

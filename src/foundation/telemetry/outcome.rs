@@ -4,6 +4,7 @@
 //! ejection, trials, metrics and all views read the outcome instead of the status code, so they
 //! cannot disagree.
 
+use strum::{EnumString, IntoStaticStr, VariantArray};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 
@@ -19,7 +20,7 @@ pub enum Outcome {
     /// A limit of the group or the node left no room for the request.
     Shed,
     Failed(FailureKind),
-    /// The client left in the ordinary way, as a browser does when its user moves on.
+    /// The client left before the response, as a browser does when its user moves on.
     Cancelled,
     /// The client gave up after an unusually long wait for a response.
     Abandoned,
@@ -40,6 +41,19 @@ pub enum FailureKind {
     Unavailable,
 }
 
+/// An [`Outcome`] without its details, as metrics and logs show it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
+pub enum OutcomeKind {
+    Served,
+    ClientError,
+    Rejected,
+    Shed,
+    Failed,
+    Cancelled,
+    Abandoned,
+}
+
 impl Outcome {
     /// Returns the outcome of a request or an attempt.
     ///
@@ -54,8 +68,10 @@ impl Outcome {
         };
         match fault {
             Fault::ClientAborted | Fault::DeadlineExceeded if is_overdue => Outcome::Abandoned,
-            // Leaving does not turn an error page into a success.
-            Fault::ClientAborted if status >= 500 => Outcome::Failed(FailureKind::ServerError),
+            // A response has begun. Leaving is how a stream ends, and does not excuse an error page.
+            Fault::ClientAborted if status != 0 && status != fault.status() => {
+                Outcome::from_status(status)
+            }
             Fault::ClientAborted | Fault::DeadlineExceeded => Outcome::Cancelled,
             Fault::ClientBadRequest | Fault::ClientTimeout | Fault::TlsFailed | Fault::NoRoute => {
                 Outcome::ClientError
@@ -92,9 +108,35 @@ impl Outcome {
     #[inline]
     #[must_use]
     pub fn is_unserved(self) -> bool {
-        matches!(
-            self,
-            Outcome::Shed | Outcome::Failed(_) | Outcome::Abandoned
-        )
+        self.kind().is_unserved()
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn kind(self) -> OutcomeKind {
+        match self {
+            Outcome::Served => OutcomeKind::Served,
+            Outcome::ClientError => OutcomeKind::ClientError,
+            Outcome::Rejected => OutcomeKind::Rejected,
+            Outcome::Shed => OutcomeKind::Shed,
+            Outcome::Failed(_) => OutcomeKind::Failed,
+            Outcome::Cancelled => OutcomeKind::Cancelled,
+            Outcome::Abandoned => OutcomeKind::Abandoned,
+        }
+    }
+}
+
+impl OutcomeKind {
+    /// Returns the name in metrics and logs.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
+
+    /// See [`Outcome::is_unserved`].
+    #[inline]
+    #[must_use]
+    pub fn is_unserved(self) -> bool {
+        matches!(self, Self::Shed | Self::Failed | Self::Abandoned)
     }
 }

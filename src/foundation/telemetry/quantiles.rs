@@ -48,7 +48,40 @@ impl Buckets {
             last.count += if is_same { next.count } else { 0 };
             is_same
         });
+        all.shrink_to_fit();
         Buckets(all)
+    }
+
+    /// Reads the result of [`Buckets::flat`].
+    pub(crate) fn from_flat(numbers: &[u64]) -> Buckets {
+        let (triples, _) = numbers.as_chunks();
+        Buckets(
+            triples
+                .iter()
+                .map(|&[low, high, count]| Bucket { low, high, count })
+                .collect(),
+        )
+    }
+
+    /// Combines each count with that of the same bucket in `other`.
+    pub(crate) fn combine(&mut self, other: &Buckets, operation: fn(u64, u64) -> u64) {
+        for theirs in &other.0 {
+            match self.0.binary_search_by_key(&theirs.low, |own| own.low) {
+                Ok(at) => self.0[at].count = operation(self.0[at].count, theirs.count),
+                Err(at) => {
+                    let count = operation(0, theirs.count);
+                    self.0.insert(at, Bucket { count, ..*theirs });
+                }
+            }
+        }
+        self.0.retain(|bucket| bucket.count > 0);
+    }
+
+    /// Returns the midpoint and the count of each bucket.
+    pub fn iter(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.0
+            .iter()
+            .map(|bucket| (bucket.low.midpoint(bucket.high), bucket.count))
     }
 
     /// Returns the lowest value, the highest value and the count of each bucket, one after the

@@ -56,13 +56,22 @@ impl Entry {
 }
 
 impl RouteCounts {
-    /// Counts one response. Only the owning worker may call it.
+    /// Returns the counters of a route. Only the owning worker may call it.
     #[inline]
-    pub fn inc(&self, route: RouteSerial, status: u16) {
+    #[must_use]
+    pub fn for_route(&self, route: RouteSerial) -> &StatusCounts {
         if self.first.claim_for(route) {
-            return self.first.counts.inc(status);
+            return &self.first.counts;
         }
-        self.place(route).inc(status);
+        self.place(route)
+    }
+
+    /// Returns the number of requests of all routes that were not served.
+    #[must_use]
+    pub fn unserved(&self) -> u64 {
+        let mut sum = 0;
+        self.visit(|_, counts| sum += counts.unserved());
+        sum
     }
 
     #[cold]
@@ -115,7 +124,7 @@ mod tests {
     fn each_route_has_its_own_counts() {
         let counts = RouteCounts::default();
         for (route, status, times) in [(7, 200, 3), (9, 200, 2), (7, 503, 1), (9 + 64, 404, 4)] {
-            (0..times).for_each(|_| counts.inc(RouteSerial(route), status));
+            (0..times).for_each(|_| counts.for_route(RouteSerial(route)).inc(status));
         }
         let of = |route| Some(RouteSerial(route));
         let wanted = [
@@ -131,7 +140,7 @@ mod tests {
     fn excess_routes_are_counted_together() {
         let counts = RouteCounts::default();
         for route in 1..=500 {
-            counts.inc(RouteSerial(route), 200);
+            counts.for_route(RouteSerial(route)).inc(200);
         }
         let all = read(&counts);
         assert_eq!(all.values().sum::<u64>(), 500);

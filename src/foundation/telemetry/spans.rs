@@ -215,7 +215,7 @@ fn attributes(
     // Removes the last comma.
     out.pop();
     out.push(b']');
-    if record.status >= 500 {
+    if record.outcome.is_unserved() {
         out.extend_from_slice(b",\"status\":{\"code\":2}");
     }
     out.extend_from_slice(b"},");
@@ -333,6 +333,7 @@ mod tests {
             queue_micros: 0,
             connect_micros: None,
             status: 503,
+            outcome: crate::outcome::OutcomeKind::Failed,
             fault: Some(Fault::NoBackend),
             reached: Reached::Head,
             ..record()

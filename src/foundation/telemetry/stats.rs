@@ -19,8 +19,10 @@ use crate::counter::{Counter, Gauge};
 pub use crate::health::HealthStats;
 use crate::histogram::LatencyHistogram;
 use crate::http3::Http3Stats;
+use crate::outcome::OutcomeKind;
 use crate::overload::OverloadStats;
 use crate::route_status::RouteCounts;
+use crate::traffic::OutcomeCounts;
 
 /// One `T` for each worker, each in its own allocation so that two workers never share a cache
 /// line.
@@ -69,6 +71,18 @@ impl<T> PerWorker<T> {
         self.workers.len() * (size_of::<Padded<T>>() + size_of::<Box<Padded<T>>>())
     }
 
+    /// Reports whether both are handles of the same values.
+    #[must_use]
+    pub fn is_same(&self, other: &PerWorker<T>) -> bool {
+        Arc::ptr_eq(&self.workers, &other.workers)
+    }
+
+    /// Reports whether another handle exists, through which the values may still change.
+    #[must_use]
+    pub fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.workers) > 1
+    }
+
     /// Returns the values of all workers.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.workers.iter().map(|padded| &padded.0)
@@ -87,6 +101,7 @@ struct Others {
     counts: [Counter; 500],
     total: Counter,
     failed: Counter,
+    unserved: Counter,
 }
 
 impl StatusCounts {
@@ -97,18 +112,38 @@ impl StatusCounts {
             return self.ok.inc();
         }
         let index = usize::from(status).wrapping_sub(100).min(499);
-        let others = self.others.get_or_init(|| {
-            Box::new(Others {
-                counts: std::array::from_fn(|_| Counter::default()),
-                total: Counter::default(),
-                failed: Counter::default(),
-            })
-        });
+        let others = self.others();
         others.counts[index].inc();
         others.total.inc();
         if index >= 400 {
             others.failed.inc();
         }
+    }
+
+    /// Counts a request by the status that its client got, and by whether it was served.
+    #[inline]
+    pub fn inc_request(&self, status: u16, outcome: OutcomeKind) {
+        self.inc(status);
+        if unlikely(outcome.is_unserved()) {
+            self.others().unserved.inc();
+        }
+    }
+
+    fn others(&self) -> &Others {
+        self.others.get_or_init(|| {
+            Box::new(Others {
+                counts: std::array::from_fn(|_| Counter::default()),
+                total: Counter::default(),
+                failed: Counter::default(),
+                unserved: Counter::default(),
+            })
+        })
+    }
+
+    /// Returns the number of requests that were not served.
+    #[must_use]
+    pub fn unserved(&self) -> u64 {
+        self.others.get().map_or(0, |others| others.unserved.read())
     }
 
     /// Returns the number of all responses.
@@ -159,10 +194,20 @@ pub struct ListenerStats {
     /// Time from the first byte of the request to the last of the response, both on the client's
     /// side.
     pub latency: LatencyHistogram,
-    /// Responses that broke off after a status below 500, but not because of the client.
-    pub broken: Counter,
+    /// Time from the first byte of the request until its response began, or it ended without one.
+    pub head_latency: LatencyHistogram,
+    pub outcomes: OutcomeCounts,
     /// Accepts that failed (out of descriptors, for example).
     pub accept_errors: Counter,
+}
+
+/// One worker's counters for one route.
+#[derive(Default)]
+pub struct RouteStats {
+    /// Requests that reached no backend.
+    pub unplaced: StatusCounts,
+    /// All requests of the site. Only its route without a name counts them.
+    pub site: OutcomeCounts,
 }
 
 /// One worker's counters for one backend.
@@ -315,6 +360,8 @@ pub struct PhaseStats {
     pub queue: LatencyHistogram,
     /// Time from dispatch to the connection, if a new one was needed.
     pub connect: LatencyHistogram,
+    /// Total time from the dispatch to the last backend until its response began.
+    pub upstream_micros: Counter,
 }
 
 impl PhaseStats {

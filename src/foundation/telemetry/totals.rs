@@ -10,6 +10,7 @@ use weir_base::id::WorkerId;
 use weir_state::{Backend, Listener, Overload, Word, Worker};
 
 use crate::counter::Counter;
+use crate::outcome::OutcomeKind;
 use crate::overload::{OverloadAction, OverloadStats, Resource, Shed};
 use crate::stats::{BackendStats, ListenerStats, PerWorker, WorkerStats};
 
@@ -31,6 +32,15 @@ impl PerWorker<ListenerStats> {
             bytes_sent: self.sum(|worker| worker.bytes_sent.read()),
             requests: sum_by_key(self.iter().flat_map(|worker| worker.requests.iter())),
             faults: sum_by_key(self.iter().flat_map(|worker| by_fault(&worker.faults))),
+            outcomes: OutcomeKind::VARIANTS
+                .iter()
+                .map(|kind| {
+                    (
+                        kind.name().into(),
+                        self.sum(|worker| worker.outcomes.read(*kind)),
+                    )
+                })
+                .collect(),
             ..Listener::default()
         }
     }
@@ -50,6 +60,7 @@ impl PerWorker<BackendStats> {
             bytes_received: self.sum(|worker| worker.bytes_received.read()),
             requests: sum_by_key(self.iter().flat_map(|worker| worker.requests.iter())),
             faults: sum_by_key(self.iter().flat_map(|worker| by_fault(&worker.faults))),
+            unserved: self.sum(|worker| worker.responded.unserved()),
             ..Backend::default()
         }
     }

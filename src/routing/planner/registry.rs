@@ -495,7 +495,7 @@ impl Registry {
                 name: Arc::clone(&name.shown),
                 account: RouteAccount {
                     serial: *last,
-                    unplaced: PerWorker::new(workers),
+                    stats: PerWorker::new(workers),
                 },
             }
         });

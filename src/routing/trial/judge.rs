@@ -33,6 +33,9 @@ const REQUESTS_PER_CELL_MAX: u64 = 50;
 /// The rise in the share of errors or rejections that is tolerated: 0.1 percentage points.
 const SHARE_TOLERANCE: f64 = 0.001;
 
+/// The same for unanswered requests. It is larger, because their share rises with the latency.
+const UNANSWERED_TOLERANCE: f64 = 0.01;
+
 /// The factor by which latency may rise.
 const LATENCY_TOLERANCE: f64 = 1.25;
 
@@ -47,6 +50,8 @@ const SCORE_STEPS: f64 = 1024.0;
 pub enum TrialMeasure {
     Errors,
     Rejections,
+    /// Requests whose clients left before the response, or have waited long for it.
+    Unanswered,
     Latency,
 }
 
@@ -79,6 +84,7 @@ pub(crate) struct CellCounts {
     pub(crate) requests: u64,
     pub(crate) errors: u64,
     pub(crate) rejections: u64,
+    pub(crate) unanswered: u64,
     pub(crate) latency_scores: u64,
 }
 
@@ -92,6 +98,8 @@ pub struct ClientFigures {
     pub errors: f64,
     /// From 0 to 1.
     pub rejections: f64,
+    /// From 0 to 1.
+    pub unanswered: f64,
     /// The geometric mean, in microseconds.
     pub latency_micros: f64,
 }
@@ -163,6 +171,7 @@ impl TrialSample {
                 requests: cells.iter().map(|cell| cell.requests).sum(),
                 errors: mean(&TrialMeasure::Errors.values(cells)),
                 rejections: mean(&TrialMeasure::Rejections.values(cells)),
+                unanswered: mean(&TrialMeasure::Unanswered.values(cells)),
                 latency_micros: (latency.exp() - LATENCY_OFFSET_MICROS).max(0.0),
             }
         })
@@ -185,6 +194,7 @@ impl TrialMeasure {
             let sum = match self {
                 TrialMeasure::Errors => cell.errors as f64,
                 TrialMeasure::Rejections => cell.rejections as f64,
+                TrialMeasure::Unanswered => cell.unanswered as f64,
                 TrialMeasure::Latency => cell.latency_scores as f64 / SCORE_STEPS,
             };
             sum / cell.requests as f64
@@ -196,6 +206,7 @@ impl TrialMeasure {
     fn tolerance(self) -> f64 {
         match self {
             TrialMeasure::Errors | TrialMeasure::Rejections => SHARE_TOLERANCE,
+            TrialMeasure::Unanswered => UNANSWERED_TOLERANCE,
             TrialMeasure::Latency => LATENCY_TOLERANCE.ln(),
         }
     }
@@ -204,6 +215,7 @@ impl TrialMeasure {
         match self {
             TrialMeasure::Errors => format!("{:.1} %", 100.0 * figures.errors),
             TrialMeasure::Rejections => format!("{:.1} %", 100.0 * figures.rejections),
+            TrialMeasure::Unanswered => format!("{:.1} %", 100.0 * figures.unanswered),
             TrialMeasure::Latency => format!("{:.1} ms", figures.latency_micros / 1000.0),
         }
     }
@@ -214,6 +226,7 @@ impl fmt::Display for TrialMeasure {
         f.write_str(match self {
             TrialMeasure::Errors => "errors",
             TrialMeasure::Rejections => "rejections",
+            TrialMeasure::Unanswered => "unanswered",
             TrialMeasure::Latency => "latency",
         })
     }

@@ -14,4 +14,4 @@ pub use judge::{
 };
 pub use live::LiveTrial;
 pub use split::{ClientCell, ClientSplit, PERCENT_MAX};
-pub use tally::{JudgedRequest, RequestResult, TrialTally};
+pub use tally::{JudgedRequest, TrialTally};

@@ -1,34 +1,24 @@
 //! Counts the requests of one site or group during a trial, for each cell of clients.
 //!
-//! All workers add to the same counters, so that the memory does not grow with their number: 20 KB
+//! All workers add to the same counters, so that the memory does not grow with their number: 26 KB
 //! from the first request on. They seldom meet, because clients are spread over hundreds of cells.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
-
 use strum::VariantArray;
+use weir_telemetry::outcome::OutcomeKind;
 
 use crate::judge::{CellCounts, TrialMeasure, TrialSample, latency_score};
 use crate::split::{CELLS_MAX, CELLS_ON_TRIAL, ClientCell};
 
-/// A finished request, as far as it is judged.
+/// A request, as far as it is judged.
 #[derive(Clone, Copy, Debug)]
 pub struct JudgedRequest {
-    pub result: RequestResult,
+    pub result: OutcomeKind,
     /// Time until the response began.
     pub micros: u64,
-}
-
-/// The way in which a request has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequestResult {
-    /// With a status of 500 or above, or with a response that broke off.
-    Failed,
-    /// With a status from 400 to 498.
-    Rejected,
-    Served,
 }
 
 /// The requests of one site or group.
@@ -46,6 +36,7 @@ struct CellCounters {
     requests: AtomicU64,
     errors: AtomicU64,
     rejections: AtomicU64,
+    unanswered: AtomicU64,
     latency_scores: AtomicU64,
 }
 
@@ -60,9 +51,17 @@ impl TrialTally {
         let score = latency_score(request.micros);
         counters.latency_scores.fetch_add(score, Relaxed);
         let harm = match request.result {
-            RequestResult::Failed => Some((&counters.errors, TrialMeasure::Errors)),
-            RequestResult::Rejected => Some((&counters.rejections, TrialMeasure::Rejections)),
-            RequestResult::Served => None,
+            OutcomeKind::Served => None,
+            OutcomeKind::Failed | OutcomeKind::Shed => {
+                Some((&counters.errors, TrialMeasure::Errors))
+            }
+            OutcomeKind::ClientError | OutcomeKind::Rejected => {
+                Some((&counters.rejections, TrialMeasure::Rejections))
+            }
+            // The sides may differ in what a usual wait is, so every client that leaves counts.
+            OutcomeKind::Cancelled | OutcomeKind::Abandoned => {
+                Some((&counters.unanswered, TrialMeasure::Unanswered))
+            }
         };
         if let Some((counter, _)) = harm {
             counter.fetch_add(1, Relaxed);
@@ -113,6 +112,7 @@ impl CellCounters {
             requests,
             errors: self.errors.load(Relaxed),
             rejections: self.rejections.load(Relaxed),
+            unanswered: self.unanswered.load(Relaxed),
             latency_scores: self.latency_scores.load(Relaxed),
         })
     }

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use strum::VariantArray;
+use weir_telemetry::outcome::OutcomeKind;
 
 use super::*;
 
@@ -18,7 +19,7 @@ struct Scenario {
     /// The share of all requests that one client makes. A fifth of them fail, and all are slow.
     heavy_client: f64,
     /// The share of the requests on trial that end in this way because of the change.
-    harm: (f64, RequestResult),
+    harm: (f64, OutcomeKind),
     /// The factor by which the change slows down responses.
     slowdown: f64,
 }
@@ -28,7 +29,7 @@ const UNCHANGED: Scenario = Scenario {
     per_second: 100,
     duration: MINUTE,
     heavy_client: 0.0,
-    harm: (0.0, RequestResult::Failed),
+    harm: (0.0, OutcomeKind::Failed),
     slowdown: 1.0,
 };
 
@@ -99,11 +100,11 @@ impl Scenario {
         let result = if is_on_trial && dice.roll() < self.harm.0 {
             self.harm.1
         } else if chance < client.errors {
-            RequestResult::Failed
+            OutcomeKind::Failed
         } else if chance > 1.0 - client.rejections {
-            RequestResult::Rejected
+            OutcomeKind::Rejected
         } else {
-            RequestResult::Served
+            OutcomeKind::Served
         };
         let slowdown = if is_on_trial { self.slowdown } else { 1.0 };
         // A long tail: one request in a hundred takes ten times as long.
@@ -145,7 +146,7 @@ fn change_that_fails_5_percent_is_reverted_within_a_minute() {
     for clients in [200, 5000] {
         let scenario = Scenario {
             clients,
-            harm: (0.05, RequestResult::Failed),
+            harm: (0.05, OutcomeKind::Failed),
             duration: 5 * MINUTE,
             ..UNCHANGED
         };
@@ -160,15 +161,18 @@ fn change_that_fails_5_percent_is_reverted_within_a_minute() {
 }
 
 #[test]
-fn change_that_rejects_a_fifth_is_reverted() {
-    let scenario = Scenario {
-        harm: (0.2, RequestResult::Rejected),
-        ..UNCHANGED
-    };
-    let reverted = scenario.count(100, |it| {
-        it == TrialFinding::Worse(TrialMeasure::Rejections)
-    });
-    assert!(reverted >= 98, "{reverted}");
+fn change_that_rejects_a_fifth_or_leaves_it_unanswered_is_reverted() {
+    for (outcome, measure) in [
+        (OutcomeKind::Rejected, TrialMeasure::Rejections),
+        (OutcomeKind::Cancelled, TrialMeasure::Unanswered),
+    ] {
+        let scenario = Scenario {
+            harm: (0.2, outcome),
+            ..UNCHANGED
+        };
+        let reverted = scenario.count(100, |finding| finding == TrialFinding::Worse(measure));
+        assert!(reverted >= 98, "{measure}: {reverted}");
+    }
 }
 
 #[test]
@@ -210,7 +214,7 @@ fn few_clients_or_few_requests_are_too_little_traffic() {
 #[test]
 fn all_looks_of_a_trial_together_stay_within_one_percent() {
     let looks = TrialLook::schedule(24 * 60 * MINUTE);
-    let sum: f64 = looks.map(|(_, look)| look.significance(7) * 21.0).sum();
+    let sum: f64 = looks.map(|(_, look)| look.significance(7) * 28.0).sum();
     assert!(sum > 0.0099 && sum <= 0.01, "{sum}");
 }
 
@@ -218,10 +222,10 @@ fn all_looks_of_a_trial_together_stay_within_one_percent() {
 fn examples_are_requests_on_trial() {
     let tally = TrialTally::default();
     for (cell, result, micros, text) in [
-        (0, RequestResult::Failed, 5, "failed"),
-        (1, RequestResult::Served, 9, "slow"),
-        (2, RequestResult::Served, 7, "usual"),
-        (100, RequestResult::Failed, 99, "not on trial"),
+        (0, OutcomeKind::Failed, 5, "failed"),
+        (1, OutcomeKind::Served, 9, "slow"),
+        (2, OutcomeKind::Served, 7, "usual"),
+        (100, OutcomeKind::Failed, 99, "not on trial"),
     ] {
         let request = JudgedRequest { result, micros };
         tally.count(ClientCell(cell), request, || text.to_owned());
@@ -230,5 +234,8 @@ fn examples_are_requests_on_trial() {
         .iter()
         .map(|&measure| tally.example(measure))
         .collect();
-    assert_eq!(examples, [Some("failed".into()), None, Some("slow".into())]);
+    assert_eq!(
+        examples,
+        [Some("failed".into()), None, None, Some("slow".into())]
+    );
 }

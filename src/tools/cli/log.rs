@@ -28,6 +28,9 @@ pub struct LogArgs {
         help_heading = "Filters"
     )]
     pub status: Vec<StatusFilter>,
+    /// Only requests that failed, were shed or were abandoned; in other formats than JSON, only 5xx
+    #[arg(long, help_heading = "Filters")]
+    pub unserved: bool,
     /// Only the hosts of this site; if the site has an access log of its own, read that
     #[arg(
         long,

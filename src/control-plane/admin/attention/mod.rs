@@ -162,9 +162,12 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
             "routes are closed",
             "set trusted_proxies for the header of a proxy; use a shard rule for that of a login",
         ),
-        Kind::SiteErrors => ("sites respond with 5xx", "weir ctl top host --by errors"),
+        Kind::SiteErrors => (
+            "sites leave requests unserved",
+            "weir ctl top host --by errors",
+        ),
         Kind::ListenerErrors => (
-            "listeners respond with 5xx",
+            "listeners leave requests unserved",
             "weir ctl top host --by errors",
         ),
         Kind::Store => ("problems with the store", "weir ctl status --json"),

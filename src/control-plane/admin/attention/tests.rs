@@ -4,7 +4,6 @@ use weir_state::{Group, Member, Overload, Store, Trial};
 
 use super::groups::{GroupAvailability, availability};
 use super::*;
-use crate::recent::{RecentResponses, ResponseCounts};
 
 #[test]
 fn thousands_of_problems_are_counted_behind_the_worst() {
@@ -81,29 +80,6 @@ fn list_of_many_kinds_is_cut_without_losing_a_count_or_a_critical_item() {
     assert_eq!(items.len(), ITEMS_MAX);
     assert_eq!(items[0].text, "worst");
     assert_eq!(items.iter().map(|item| item.count).sum::<usize>(), 81);
-}
-
-#[test]
-fn errors_above_two_percent_are_critical_until_they_stop() {
-    let reported = |totals: &[[u64; 2]]| {
-        let counts = totals
-            .iter()
-            .map(|&[all, failed]| ResponseCounts { all, failed });
-        let mut earlier: Vec<_> = counts.collect();
-        let now = earlier.pop().unwrap();
-        let responses = RecentResponses::between(&"a".into(), &earlier, now);
-        let mut list = AttentionList::default();
-        traffic::errors(&mut list, AttentionKind::SiteErrors, "site", &responses);
-        lines(&list.into_items())
-    };
-    assert!(reported(&[[1000, 900], [2000, 920]]).is_empty());
-    assert!(reported(&[[4, 4]]).is_empty(), "too few to tell");
-    assert_eq!(
-        reported(&[[1000, 900], [2000, 921]]),
-        ["critical: site a: 2.1 % of the responses in the last minute are 5xx (21 of 1000)"]
-    );
-    let over = reported(&[[0, 0], [10, 10], [20, 10], [30, 10], [40, 10]]);
-    assert!(over[0].starts_with("warning") && over[0].ends_with("have stopped"));
 }
 
 #[test]

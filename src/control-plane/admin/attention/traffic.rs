@@ -1,20 +1,16 @@
 //! Problems that the traffic of the last minute shows: errors, and clients that stand out.
 
+use strum::VariantArray;
 use weir_balance::table::Table;
 use weir_control::tables::metadata::TableMetadata;
 use weir_state::{AttentionKind as Kind, AttentionSubject, RankBy, Severity, Status};
+use weir_telemetry::outcome::OutcomeKind;
 use weir_telemetry::top::{SketchSummary, TopKind, client_name};
+use weir_telemetry::traffic::Incident;
 
-use super::{AttentionList, RankedItem, quoted};
+use super::{AttentionList, quoted};
 use crate::ApiContext;
 use crate::clients::{limits_by_id, name_of_client, rejected_clients};
-use crate::recent::{RecentResponses, ResponseCounts, listener_responses};
-
-/// The share of 5xx above which a listener or site needs attention, as in the alert `WeirErrors`.
-const ERROR_PERCENT_MAX: u64 = 2;
-
-/// Fewer errors in a minute are not reported, whatever their share is.
-const ERRORS_MIN: u64 = 5;
 
 /// A client is reported if it has sent more than half of all requests and at least this many, and
 /// there are at least [`CLIENTS_MIN`] clients.
@@ -32,23 +28,33 @@ pub(super) fn find(
 ) {
     let log = status.access_log.as_ref();
     let has_log_file = log.is_some_and(|log| log.file.is_some());
-    for responses in listener_responses(sources) {
-        let name = &responses.name;
-        if let Some(item) = errors(list, Kind::ListenerErrors, "listener", &responses) {
-            item.about(AttentionSubject::Listener(name.to_string()));
-            if has_log_file {
-                item.advise("weir ctl log --status 5xx --since 5m --summary");
-            }
-        }
-    }
-    for responses in sources.recent.site_responses() {
-        let name = &responses.name;
-        if let Some(item) = errors(list, Kind::SiteErrors, "site", &responses) {
-            item.about(AttentionSubject::Site(name.to_string()));
-            if has_log_file {
-                let site = quoted(name);
-                item.advise(format!("weir ctl log --site {site} --status 5xx -n 10"));
-            }
+    for (subject, incident) in sources.node.monitor.incidents() {
+        let (kind, object, log_options) = match &subject {
+            AttentionSubject::Listener(name) => (
+                Kind::ListenerErrors,
+                format!("listener {name}"),
+                "--since 5m --summary".to_owned(),
+            ),
+            // The errors of an only site are those of its listeners.
+            AttentionSubject::Site(name) if has_other_site(&view.table, name) => (
+                Kind::SiteErrors,
+                format!("site {name}"),
+                format!("--site {} -n 10", quoted(name)),
+            ),
+            _ => continue,
+        };
+        let text = format!("{object}: {}", describe(&incident));
+        let failures = incident.rates.volume().failures as u64;
+        let item = list
+            .add(incident.severity(), kind, text)
+            .about(subject)
+            .rank(failures);
+        if 2 * incident.rates.hanging() > failures {
+            item.advise("weir ctl request list");
+        } else if !incident.is_widespread {
+            item.advise("weir ctl top client --by errors");
+        } else if has_log_file {
+            item.advise(format!("weir ctl log --unserved {log_options}"));
         }
     }
     let recent = &sources.recent;
@@ -58,31 +64,38 @@ pub(super) fn find(
     limited_clients(list, &view.table, &limited, seconds);
 }
 
-/// Adds an item if a listener or site has a high share of errors.
-pub(super) fn errors<'l>(
-    list: &'l mut AttentionList,
-    kind: Kind,
-    what: &str,
-    responses: &RecentResponses,
-) -> Option<&'l mut RankedItem> {
-    let ResponseCounts { all, failed } = responses.counts;
-    if failed < ERRORS_MIN || 100 * failed <= ERROR_PERCENT_MAX * all {
-        return None;
-    }
-    let percent = 100.0 * failed as f64 / all.max(failed) as f64;
-    let (severity, end) = if responses.is_failing_now {
-        (Severity::Critical, "")
+fn has_other_site(table: &Table, name: &str) -> bool {
+    let listeners = table.listeners.iter().flatten();
+    listeners
+        .flat_map(|listener| listener.sites.iter())
+        .any(|site| **site.name() != *name)
+}
+
+fn describe(incident: &Incident) -> String {
+    let rates = &incident.rates;
+    let volume = rates.volume();
+    let causes: Vec<String> = OutcomeKind::VARIANTS
+        .iter()
+        .filter(|kind| kind.is_unserved())
+        .map(|kind| (rates.count(*kind), kind.name()))
+        .chain([(rates.hanging(), "still waiting")])
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, cause)| format!("{count} {cause}"))
+        .collect();
+    let remark = if !incident.is_ongoing {
+        "; the errors have stopped"
+    } else if !incident.is_widespread {
+        "; few clients are affected"
     } else {
-        (Severity::Warning, "; the errors have stopped")
+        ""
     };
-    let span = responses.shorter_span;
-    let span = span.map_or("minute".to_owned(), |span| format!("{} s", span.as_secs()));
-    let text = format!(
-        "{what} {}: {percent:.1} % of the responses in the last {span} are 5xx ({failed} of \
-         {all}){end}",
-        responses.name
-    );
-    Some(list.add(severity, kind, text).rank(failed))
+    format!(
+        "{:.1} % of {} requests in the last {} s were not served ({}){remark}",
+        100.0 * volume.failed_share(),
+        volume.requests,
+        rates.span.as_secs().max(1),
+        causes.join(", "),
+    )
 }
 
 fn dominant_client(list: &mut AttentionList, clients: &SketchSummary, seconds: u64) {

@@ -55,6 +55,8 @@ fn listener(entry: &ListenerEntry, table: &Table) -> state::Listener {
     let now = table.listener(entry.slot);
     let buckets = Buckets::from_histograms(entry.stats.iter().map(|worker| &worker.latency));
     let micros = entry.stats.sum(|worker| worker.latency.sum_micros());
+    let heads = Buckets::from_histograms(entry.stats.iter().map(|worker| &worker.head_latency));
+    let head_micros = entry.stats.sum(|worker| worker.head_latency.sum_micros());
     state::Listener {
         protocol: now.map(|now| match now.config.protocol {
             Protocol::Http => "http".into(),
@@ -66,6 +68,8 @@ fn listener(entry: &ListenerEntry, table: &Table) -> state::Listener {
         }),
         duration_ms: latency(&buckets, micros),
         buckets: buckets.flat(),
+        response_ms: latency(&heads, head_micros),
+        response_buckets: heads.flat(),
         ..listener_counters(entry)
     }
 }

@@ -78,7 +78,7 @@ pub(super) async fn status(
         cluster: members::all(sources),
         system: sources.system(),
         attention: Vec::new(),
-        profile: super::profile::show(sources),
+        profile: sources.node.monitor.last_minute().to_profile(),
         overload: overload_totals(&sources.node.workers),
         access_log: sources
             .node

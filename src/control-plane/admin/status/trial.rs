@@ -76,6 +76,7 @@ fn figures(figures: ClientFigures) -> state::TrialFigures {
         requests: figures.requests,
         errors: figures.errors,
         rejections: figures.rejections,
+        unanswered: figures.unanswered,
         latency_micros: figures.latency_micros,
     }
 }

@@ -4,9 +4,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
 use weir_state::{MapBox, MapKind, MapLink, TrafficHealth, TrafficMap};
+use weir_telemetry::traffic::RequestVolume;
 
 use super::graph::{LOCAL, UNATTRIBUTED, Vertex};
-use super::measurement::{RequestFlow, RequestTally, VertexLoad};
+use super::measurement::{RequestFlow, VertexLoad};
 use super::per_second;
 
 /// The kinds from left to right, each with its maximum number of boxes.
@@ -32,7 +33,7 @@ pub(crate) enum MapFocus {
     Site(String),
 }
 
-type LinkTallies = BTreeMap<(usize, usize), RequestTally>;
+type LinkTallies = BTreeMap<(usize, usize), RequestVolume>;
 
 /// Returns the map of the requests that pass the vertex in `focus`, or of all.
 pub(super) fn draw(
@@ -100,27 +101,27 @@ pub(super) fn draw(
 }
 
 /// Returns an empty tally for each vertex that is shown even without traffic.
-fn reachable(vertices: &[Vertex], focus: Option<usize>) -> Vec<Option<RequestTally>> {
+fn reachable(vertices: &[Vertex], focus: Option<usize>) -> Vec<Option<RequestVolume>> {
     let mut shown = vec![None; vertices.len()];
     let Some(focus) = focus else {
-        shown.fill(Some(RequestTally::default()));
+        shown.fill(Some(RequestVolume::default()));
         shown[UNATTRIBUTED] = None;
         if !vertices.iter().any(|from| from.targets.contains(&LOCAL)) {
             shown[LOCAL] = None;
         }
         return shown;
     };
-    shown[focus] = Some(RequestTally::default());
+    shown[focus] = Some(RequestVolume::default());
     for kind in [MapKind::Shard, MapKind::Route, MapKind::Site] {
         for (position, vertex) in vertices.iter().enumerate() {
             if vertex.kind == kind && vertex.targets.iter().any(|at| shown[*at].is_some()) {
-                shown[position] = Some(RequestTally::default());
+                shown[position] = Some(RequestVolume::default());
             }
         }
     }
     let mut open = vertices[focus].targets.clone();
     while let Some(position) = open.pop() {
-        if shown[position].replace(RequestTally::default()).is_none() {
+        if shown[position].replace(RequestVolume::default()).is_none() {
             open.extend(&vertices[position].targets);
         }
     }
@@ -151,7 +152,7 @@ impl PlacedBoxes {
         &mut self,
         vertices: &[Vertex],
         loads: &[VertexLoad],
-        column: Vec<(usize, RequestTally)>,
+        column: Vec<(usize, RequestVolume)>,
         boxes_max: usize,
     ) {
         let is_in_trouble = |position: usize| loads[position].health < TrafficHealth::Paused;
@@ -193,7 +194,7 @@ impl PlacedBoxes {
         let Some((first, _)) = others.first() else {
             return;
         };
-        let mut sum = RequestTally::default();
+        let mut sum = RequestVolume::default();
         for (position, tally) in &others {
             self.places.insert(*position, self.boxes.len());
             sum += *tally;
@@ -215,7 +216,7 @@ impl PlacedBoxes {
 fn configured_links(
     vertices: &[Vertex],
     placed: &PlacedBoxes,
-    shown: &[Option<RequestTally>],
+    shown: &[Option<RequestVolume>],
 ) -> LinkTallies {
     let mut links = LinkTallies::new();
     for (position, vertex) in vertices.iter().enumerate() {
@@ -266,7 +267,7 @@ fn fit_listeners(boxes: &[MapBox], links: &mut LinkTallies) -> Vec<(usize, usize
     let mut estimated = Vec::new();
     for &([from, to], requests) in &fitted {
         let failures = requests * boxes[to].failures / boxes[to].requests.max(1.0);
-        links.insert((from, to), RequestTally { requests, failures });
+        links.insert((from, to), RequestVolume { requests, failures });
         let is_shared = |end: usize, place| {
             let used = fitted.iter().filter(|link| link.1 > 0.0);
             used.filter(|link| link.0[end] == place).count() > 1
@@ -305,7 +306,7 @@ mod tests {
                 let route = sites.add(MapKind::Route, "", Some(site));
                 let group = sites.add(MapKind::Group, &format!("g{number}"), Some(route));
                 let backend = sites.add(MapKind::Backend, &format!("g{number}/b"), Some(group));
-                let tally = RequestTally {
+                let tally = RequestVolume {
                     requests: number.into(),
                     failures: 0.0,
                 };

@@ -1,69 +1,31 @@
 //! The requests and the health of every vertex, from two readings of the counters.
 
 use std::collections::HashMap;
-use std::ops::AddAssign;
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::time::Instant;
 use weir_balance::table::{Group, Listener};
+use weir_base::id::ListenerSlot;
 use weir_control::health::{HealthBrief, HealthHandle};
 use weir_planner::registry::BackendEntry;
 use weir_runtime::cpu::yield_cpu::yielding;
 use weir_state::{
-    ListenerTraffic, MapKind, Traffic, TrafficHealth, TrafficList, TrafficMap, TrafficSample,
+    AttentionSubject, ListenerTraffic, MapKind, Traffic, TrafficHealth, TrafficList, TrafficMap,
+    TrafficSample,
 };
 use weir_telemetry::stats::StatusCounts;
+use weir_telemetry::traffic::{Incident, Rates, Reading, RequestVolume};
 
 use super::graph::{LOCAL, TrafficGraph, Vertex, VertexObject};
 use super::lists::{self, ListKind, ListQuery};
 use super::map::{self, MapFocus};
-use super::totals::ListenerReading;
 use crate::status::group_state;
-
-/// The share of failures above which something is degraded, as in the alert `WeirErrors`.
-const DEGRADED_SHARE: f64 = 0.02;
-
-/// Fewer failures do not make something degraded, whatever their share is.
-const FAILURES_MIN: f64 = 3.0;
-
-/// A number of requests, and how many of them got a status of 500 or above.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct RequestTally {
-    pub(super) requests: f64,
-    pub(super) failures: f64,
-}
-
-impl RequestTally {
-    fn from_counts(counts: &StatusCounts) -> RequestTally {
-        RequestTally {
-            requests: counts.total() as f64,
-            failures: counts.failed() as f64,
-        }
-    }
-
-    pub(super) fn health(self) -> TrafficHealth {
-        if self.failures > 0.0 && 2.0 * self.failures >= self.requests {
-            TrafficHealth::Failing
-        } else if self.failures >= FAILURES_MIN && self.failures > DEGRADED_SHARE * self.requests {
-            TrafficHealth::Degraded
-        } else {
-            TrafficHealth::Good
-        }
-    }
-}
-
-impl AddAssign for RequestTally {
-    fn add_assign(&mut self, other: RequestTally) {
-        self.requests += other.requests;
-        self.failures += other.failures;
-    }
-}
 
 /// Requests that took the same path.
 pub(super) struct RequestFlow {
     /// Vertices, in the order in which they were passed.
     pub(super) path: Vec<usize>,
-    pub(super) tally: RequestTally,
+    pub(super) tally: RequestVolume,
 }
 
 /// The attempt counters of a backend.
@@ -104,19 +66,25 @@ impl AttemptCounts {
 
 /// The counters of all vertices at one time.
 pub(super) struct CounterReading {
-    listeners: ListenerReading,
+    at: Duration,
+    listeners: HashMap<ListenerSlot, Reading>,
     /// Requests by their route and their last backend, if they had one.
-    served: HashMap<(usize, Option<usize>), RequestTally>,
+    served: HashMap<(usize, Option<usize>), RequestVolume>,
     attempts: HashMap<usize, AttemptCounts>,
 }
 
 impl CounterReading {
-    pub(super) fn measure(graph: &TrafficGraph, at: Instant) -> CounterReading {
-        let listeners = ListenerReading::measure(graph.view().listeners(), at);
-        let mut served: HashMap<_, RequestTally> = HashMap::new();
+    pub(super) fn measure(graph: &TrafficGraph, at: Duration) -> CounterReading {
+        let listeners = graph
+            .view()
+            .listeners()
+            .iter()
+            .map(|entry| (entry.slot, Reading::from_listener(&entry.stats, at)))
+            .collect();
+        let mut served: HashMap<_, RequestVolume> = HashMap::new();
         let mut add = |ends, counts: &StatusCounts| {
             if counts.total() > 0 {
-                *served.entry(ends).or_default() += RequestTally::from_counts(counts);
+                *served.entry(ends).or_default() += RequestVolume::from(counts);
             }
         };
         let mut attempts = HashMap::new();
@@ -133,26 +101,44 @@ impl CounterReading {
             }
         }
         for (position, account) in yielding(graph.accounts()) {
-            for counts in account.unplaced.iter() {
-                add((*position, None), counts);
+            for worker in account.stats.iter() {
+                add((*position, None), &worker.unplaced);
             }
         }
         CounterReading {
+            at,
             listeners,
             served,
             attempts,
         }
     }
 
-    pub(super) fn at(&self) -> Instant {
-        self.listeners.at()
+    pub(super) fn at(&self) -> Duration {
+        self.at
+    }
+
+    /// Returns the traffic of some listeners since an earlier reading of the same graph.
+    fn listener_rates(
+        &self,
+        before: &CounterReading,
+        slots: impl Iterator<Item = ListenerSlot>,
+    ) -> Rates {
+        slots
+            .filter_map(|slot| {
+                Some(
+                    self.listeners
+                        .get(&slot)?
+                        .since(before.listeners.get(&slot)?),
+                )
+            })
+            .sum()
     }
 }
 
 /// The load measured at a vertex.
 #[derive(Clone)]
 pub(super) struct VertexLoad {
-    pub(super) tally: RequestTally,
+    pub(super) tally: RequestVolume,
     pub(super) health: TrafficHealth,
     pub(super) note: Option<String>,
     /// The number of its backends that can get requests; a backend counts itself.
@@ -167,7 +153,7 @@ pub(super) struct VertexLoad {
 impl Default for VertexLoad {
     fn default() -> VertexLoad {
         VertexLoad {
-            tally: RequestTally::default(),
+            tally: RequestVolume::default(),
             health: TrafficHealth::Good,
             note: None,
             up: 0,
@@ -194,17 +180,15 @@ impl VertexLoad {
         }
     }
 
-    fn judge_failures(&mut self, tally: RequestTally, noun: &str) {
+    fn judge_failures(&mut self, tally: RequestVolume, noun: &str) {
         if tally.failures > 0.0 {
-            let percent = 100.0 * tally.failures / tally.requests.max(tally.failures);
+            let percent = 100.0 * tally.failed_share();
             self.lower(tally.health(), format!("{percent:.0} % {noun}"));
         }
     }
 
     fn judge_backend(&mut self, entry: &BackendEntry, brief: HealthBrief) {
-        let retries = self.attempts.retries as f64;
-        // TCP connections have no status.
-        self.errors = (self.tally.failures + retries).max(self.attempts.connect_failures as f64);
+        self.errors = self.attempt_volume().failures;
         self.in_flight = entry.load.in_flight();
         match brief.status {
             "drain" | "maint" => self.lower(TrafficHealth::Paused, brief.status),
@@ -222,11 +206,12 @@ impl VertexLoad {
         if brief.avoided.is_some() {
             return self.lower(TrafficHealth::Degraded, "avoided");
         }
-        let attempts = RequestTally {
-            requests: self.tally.requests + self.attempts.retries as f64,
-            failures: self.errors,
-        };
-        self.judge_failures(attempts, "errors");
+        self.judge_failures(self.attempt_volume(), "errors");
+    }
+
+    fn attempt_volume(&self) -> RequestVolume {
+        self.tally
+            .attempts(self.attempts.retries, self.attempts.connect_failures)
     }
 
     fn judge_group(&mut self, group: &Group, backends: &[&VertexLoad], health: &HealthHandle) {
@@ -253,7 +238,7 @@ impl VertexLoad {
             let note = format!("{} of {} up", self.up, backends.len());
             self.lower(TrafficHealth::Degraded, note);
         }
-        self.judge_failures(self.tally, "5xx");
+        self.judge_failures(self.tally, "unserved");
     }
 }
 
@@ -290,14 +275,11 @@ impl TrafficMeasurement {
             let VertexObject::Listener(addresses) = &vertex.object else {
                 continue;
             };
-            let slots: Vec<_> = addresses.iter().map(|listener| listener.slot).collect();
-            let traffic = now.listeners.since(&before.listeners, at_ms, Some(&slots));
-            let mut tally = RequestTally {
-                requests: (traffic.requests * seconds).round(),
-                failures: (traffic.failures * seconds).round(),
-            };
+            let rates = now.listener_rates(before, addresses.iter().map(|address| address.slot));
+            let traffic = rates.to_sample(at_ms);
+            let mut tally = rates.ended();
             if addresses[0].relay_to.is_some() {
-                tally.requests = (traffic.accepted * seconds).round();
+                tally.requests = rates.accepted as f64;
                 flows.extend(relay_flows(vertices, &loads, position, tally.requests));
             }
             tallies.push((position, tally));
@@ -314,11 +296,34 @@ impl TrafficMeasurement {
         judge(vertices, &mut loads, health);
         TrafficMeasurement {
             seconds,
-            total: now.listeners.since(&before.listeners, at_ms, None),
+            total: now
+                .listener_rates(before, now.listeners.keys().copied())
+                .to_sample(at_ms),
             listeners,
             flows,
             loads,
             graph,
+        }
+    }
+
+    /// Lowers the health of a listener or site that needs attention. The flows alone may not show
+    /// that, because they lack hanging requests and those from before the first measurement.
+    pub(super) fn show_incident(&mut self, subject: &AttentionSubject, incident: &Incident) {
+        if !incident.is_ongoing {
+            return;
+        }
+        let position = match subject {
+            AttentionSubject::Listener(name) => {
+                if let Some(listener) = self.listeners.iter_mut().find(|row| row.name == *name) {
+                    listener.health = listener.health.min(incident.rates.health());
+                }
+                self.graph.position(MapKind::Listener, name)
+            }
+            AttentionSubject::Site(name) => self.graph.position(MapKind::Site, name),
+            _ => None,
+        };
+        if let Some(position) = position {
+            self.loads[position].judge_failures(incident.rates.volume(), "unserved");
         }
     }
 
@@ -400,7 +405,7 @@ fn request_flows(
         let mut targets =
             targets.filter(|target| vertex.kind == MapKind::Route && *target != LOCAL);
         let target = targets.next();
-        let mut add = |rest: &[Option<usize>], tally: RequestTally| {
+        let mut add = |rest: &[Option<usize>], tally: RequestVolume| {
             if tally.requests > 0.0 {
                 let path = [vertex.parent, Some(origin)].into_iter();
                 let path = path.chain(rest.iter().copied()).flatten().collect();
@@ -410,15 +415,15 @@ fn request_flows(
         if let Some(backend) = backend {
             let rule = target.filter(|target| vertices[*target].kind == MapKind::Shard);
             let rest = [rule, vertices[backend].parent, Some(backend)];
-            add(&rest, RequestTally { requests, failures });
+            add(&rest, RequestVolume { requests, failures });
         } else {
             // Without a backend, a failure is one of the group. Weir has responded to the others.
-            let failed = RequestTally {
+            let failed = RequestVolume {
                 requests: failures,
                 failures,
             };
             add(&[target.or(Some(LOCAL))], failed);
-            let local = RequestTally {
+            let local = RequestVolume {
                 requests: requests - failures,
                 failures: 0.0,
             };
@@ -437,7 +442,7 @@ fn relay_flows(
 ) -> Vec<RequestFlow> {
     let flow = |path, requests| RequestFlow {
         path,
-        tally: RequestTally {
+        tally: RequestVolume {
             requests,
             failures: 0.0,
         },
@@ -480,7 +485,7 @@ fn judge(vertices: &[Vertex], loads: &mut [VertexLoad], health: &HealthHandle) {
                 let backends: Vec<_> = vertex.targets.iter().map(|at| &loads[*at]).collect();
                 load.judge_group(group, &backends, health);
             }
-            _ => load.judge_failures(load.tally, "5xx"),
+            _ => load.judge_failures(load.tally, "unserved"),
         }
         loads[position] = load;
     }

@@ -128,7 +128,8 @@ impl TrialJudge {
             lacking = self.look(look, judged).await?;
         }
         let (result, reason, turn) = if lacking.is_empty() {
-            let reason = "errors, rejections and latency were no worse than for the other clients";
+            let reason = "errors, rejections, unanswered requests and latency were no worse than \
+                          for the other clients";
             (TrialResult::Accepted, reason.to_owned(), 1)
         } else if terms.keeps_if_unsure {
             (TrialResult::UnsureKept, too_little_traffic(&lacking), 2)

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Backend, Group, Table};
-use weir_base::id::{BackendIndex, BackendSlot, ListenerSlot, WorkerId};
+use weir_base::id::{BackendIndex, BackendSlot, WorkerId};
 use weir_cluster::{Moment, NodeStats, ReportedStats};
 use weir_health::tracker::outlier_inputs::BackendTotals;
 use weir_runtime::cpu::yield_cpu::yielding;
@@ -16,7 +16,6 @@ use weir_telemetry::stats::{BackendStats, ListenerStats, PerWorker, WorkerStats}
 
 use super::history::{BackendPlace, MonitorHistory};
 use super::process;
-use super::traffic::TrafficTotals;
 use crate::cluster::backend_key;
 
 /// A backend with the counters of this node.
@@ -85,7 +84,7 @@ pub(super) struct Sampler {
     /// Backends by slot. Keeps their keys, because computing a key formats and hashes a string.
     known: Vec<Option<KnownBackend>>,
     pub(super) table: Option<Arc<Table>>,
-    listeners: BTreeMap<ListenerSlot, PerWorker<ListenerStats>>,
+    listeners: Vec<PerWorker<ListenerStats>>,
     /// True if some backend reported about itself at the last measurement.
     had_claims: bool,
     /// The number of connections ever accepted, if the last measurement found nothing to report.
@@ -103,7 +102,7 @@ impl Sampler {
             backends: BTreeMap::new(),
             known: Vec::new(),
             table: None,
-            listeners: BTreeMap::new(),
+            listeners: Vec::new(),
             had_claims: false,
             idle_at: None,
             capacity: 0,
@@ -139,20 +138,13 @@ impl Sampler {
             }
         }
         let listeners = table.listeners.iter().flatten();
+        self.listeners = listeners
+            .clone()
+            .map(|listener| listener.stats.clone())
+            .collect();
         let most = listeners.map(|listener| listener.config.connections_max);
         self.capacity = most.fold(0, u32::saturating_add);
         changed
-    }
-
-    /// Applies the listeners of a new table. Returns true if they are not the same as before.
-    pub(super) fn adopt_listeners(&mut self, table: &Table) -> bool {
-        let listeners = table
-            .listeners
-            .iter()
-            .flatten()
-            .map(|listener| (listener.slot, listener.stats.clone()));
-        let before = std::mem::replace(&mut self.listeners, listeners.collect());
-        !before.keys().eq(self.listeners.keys())
     }
 
     /// Counts a backend from now on, if it is not counted already. Adds its key to `changed` if it
@@ -238,7 +230,7 @@ impl Sampler {
         claims: &BTreeMap<BackendSlot, ReportedStats>,
         now: Moment,
     ) -> NodeStats {
-        let listeners = self.listeners.values().flat_map(PerWorker::iter);
+        let listeners = self.listeners.iter().flat_map(PerWorker::iter);
         let accepted = listeners.map(|stats| stats.connections.read()).sum();
         let connections = self.connections();
         // Without a client nothing changes, and reading thousands of backends is not free.
@@ -311,16 +303,10 @@ impl Sampler {
         }
     }
 
-    /// Returns all requests that this node has served so far.
-    pub(super) fn traffic(&self, now: Moment) -> TrafficTotals {
-        let listeners = self.listeners.values().flat_map(PerWorker::iter);
-        TrafficTotals::sum(listeners, &self.workers, now)
-    }
-
     fn connections(&self) -> u32 {
         let workers = (0_u16..).map(WorkerId).take(self.workers.len());
         let open = workers.flat_map(|worker| {
-            let listeners = self.listeners.values();
+            let listeners = self.listeners.iter();
             listeners.map(move |stats| stats.for_worker(worker).connections_open.read())
         });
         open.fold(0, u32::saturating_add)

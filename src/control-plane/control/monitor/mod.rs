@@ -14,6 +14,7 @@ mod collect;
 mod exchange;
 mod history;
 mod page;
+mod readings;
 mod scraping;
 mod series;
 mod traffic;
@@ -29,12 +30,14 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use weir_balance::table::Table;
 use weir_cluster::{Measurement, Moment, NodeIdentity};
-use weir_state::{History, SystemTraffic};
+use weir_state::{AttentionSubject, History, SystemTraffic, TrafficHistory};
 use weir_telemetry::stats::WorkerStats;
+use weir_telemetry::traffic::{Incident, Rates};
 
 use self::collect::Sampler;
 use self::exchange::StatsExchange;
 use self::history::MonitorHistory;
+use self::readings::NodeReadings;
 use self::traffic::ClusterTraffic;
 use crate::health::HealthHandle;
 use crate::shard_keys::ShardKeys;
@@ -65,6 +68,7 @@ struct State {
     book: MonitorHistory,
     measuring: Sampler,
     telling: StatsExchange,
+    readings: NodeReadings,
     traffic: ClusterTraffic,
     scraped: scraping::ScrapePlan,
     measured: u64,
@@ -82,6 +86,7 @@ impl Monitor {
                 book: MonitorHistory::default(),
                 measuring: Sampler::new(workers.to_vec()),
                 telling: StatsExchange::default(),
+                readings: NodeReadings::new(workers.to_vec()),
                 traffic: ClusterTraffic::default(),
                 scraped: scraping::ScrapePlan::default(),
                 measured: 0,
@@ -101,20 +106,18 @@ impl Monitor {
     }
 
     /// Applies a new table.
-    pub(crate) fn adopt(&self, table: &Arc<Table>) {
+    pub fn adopt(&self, table: &Arc<Table>) {
         let now = self.now();
         let mut state = self.state();
         let State {
             book,
             measuring,
             telling,
-            traffic,
+            readings,
             scraped,
             ..
         } = &mut *state;
-        if measuring.adopt_listeners(table) {
-            traffic.restart();
-        }
+        readings.adopt(table, now);
         let before = measuring.table.clone();
         let changed = measuring.adopt(table);
         for key in yielding(changed.iter()) {
@@ -144,7 +147,8 @@ impl Monitor {
         tokio::spawn(scraping::run(self.clone()));
     }
 
-    fn measure(&self) {
+    /// Takes the measurements of one second.
+    pub fn measure(&self) {
         let claims = self.0.health.reported_loads();
         let now = self.now();
         let unix = unix_time();
@@ -154,6 +158,7 @@ impl Monitor {
             book,
             measuring,
             telling,
+            readings,
             traffic,
             measured,
             was_alone,
@@ -165,9 +170,9 @@ impl Monitor {
         book.see(&Arc::clone(me), figures, now);
         telling.node = Some(figures);
         *measured += 1;
-        let is_kept = measured.is_multiple_of(KEEP_EVERY);
-        traffic.measure(me, measuring.traffic(now), is_kept);
-        if is_kept {
+        traffic.measure(me, &readings.last_minute(now), now);
+        if measured.is_multiple_of(KEEP_EVERY) {
+            readings.keep(now, unix.as_millis() as u64);
             book.keep(unix.as_secs(), now);
         }
         let is_alone = book.active_nodes(now) <= 1;
@@ -238,6 +243,27 @@ impl Monitor {
         state.traffic.system(others, self.now())
     }
 
+    /// Returns the traffic of this node in the last minute.
+    pub fn last_minute(&self) -> Rates {
+        self.state().readings.last_minute(self.now())
+    }
+
+    /// Returns the listeners and sites of this node that leave many requests unserved.
+    pub fn incidents(&self) -> Vec<(AttentionSubject, Incident)> {
+        self.state().readings.incidents(self.now())
+    }
+
+    /// Returns the samples of this node's traffic in the last seconds.
+    pub fn traffic_history(&self, seconds: u64) -> TrafficHistory {
+        let at_ms = unix_time().as_millis() as u64;
+        let since_ms = at_ms.saturating_sub(seconds.saturating_mul(1000));
+        TrafficHistory {
+            at_ms,
+            interval: KEEP_EVERY * MEASURE_EVERY.as_secs(),
+            samples: self.state().readings.samples(since_ms),
+        }
+    }
+
     /// Returns the statistics as a page.
     pub fn page(&self, query: &MonitorQuery, system: SystemTraffic) -> History {
         let state = self.state();
@@ -248,7 +274,8 @@ impl Monitor {
         state.book.page(&state.me, query, system, now, second)
     }
 
-    fn now(&self) -> Moment {
+    /// Returns the time since the service was created.
+    pub fn now(&self) -> Moment {
         self.0.origin.elapsed()
     }
 

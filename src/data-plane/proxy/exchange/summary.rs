@@ -45,6 +45,23 @@ pub(crate) struct Times {
     pub(crate) responded: u64,
 }
 
+impl Times {
+    /// Returns the arrival time of the response head, or without one the current time.
+    #[inline]
+    pub(crate) fn wait_end(&self, now_micros: u64) -> u64 {
+        match self.responded {
+            0 => now_micros,
+            responded => responded,
+        }
+    }
+
+    /// Returns the time from the first byte of the request to [`Times::wait_end`].
+    #[inline]
+    pub(crate) fn until_response(&self, now_micros: u64) -> u64 {
+        self.wait_end(now_micros).saturating_sub(self.started)
+    }
+}
+
 /// Why a request, or the response to it, was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RejectionCause {

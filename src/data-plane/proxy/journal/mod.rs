@@ -11,6 +11,7 @@ use std::sync::Arc;
 use weir_balance::admission::access::DeniedBy;
 use weir_balance::admission::identity::HeaderFilter;
 use weir_balance::backends::sticky::Sticky;
+use weir_balance::route::site::EndedRequest;
 use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
@@ -25,6 +26,7 @@ use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_telemetry::access_log::{
     AccessLogSender, AccessRecord, Reached, Readers, SiteLog, Stickiness,
 };
+use weir_telemetry::outcome::{Outcome, OutcomeKind};
 use weir_telemetry::stats::WorkerStats;
 use weir_telemetry::top::shard_keys::ShardKeyCounts;
 use weir_telemetry::top::{LimitedClient, TopCounts};
@@ -219,26 +221,28 @@ impl Journal {
     ) {
         let duration = now.micros.saturating_sub(exchange.summary().times.started);
         if let Some(listener) = exchange.listener() {
+            let summary = exchange.summary();
+            let outcome = summary.outcome().kind();
             let stats = listener.stats.for_worker(self.worker);
-            stats.requests.inc(exchange.summary().status);
             stats.latency.record_micros(duration);
-            stats.bytes_received.add(exchange.summary().bytes_received);
-            let account = listener.account(exchange.info().route);
-            match exchange.placement().backend() {
-                Some(backend) => {
-                    let responded = &backend.stats.for_worker(self.worker).responded;
-                    responded.inc(account.serial, exchange.summary().status);
-                }
-                None => account
-                    .unplaced
-                    .for_worker(self.worker)
-                    .inc(exchange.summary().status),
-            }
-            if let Some(fault) = unlikely(exchange.summary().fault) {
+            stats
+                .head_latency
+                .record_micros(summary.times.until_response(now.micros));
+            stats.bytes_received.add(summary.bytes_received);
+            let request = EndedRequest {
+                route: exchange.info().route,
+                backend: exchange.placement().backend(),
+                client: exchange.log().label.client.into(),
+                status: summary.status,
+                outcome,
+            };
+            request.count(listener, self.worker);
+            self.stats
+                .phases
+                .upstream_micros
+                .add(upstream_micros(exchange, now.micros));
+            if let Some(fault) = unlikely(summary.fault) {
                 stats.faults[fault as usize].inc();
-                if exchange.summary().status < 500 && fault.status() >= 500 && fault.is_error() {
-                    stats.broken.inc();
-                }
                 if exchange.summary().times.responded == 0 {
                     let placement = exchange.placement();
                     placement.report_unserved(fault, exchange.priority(), now.unix_micros());
@@ -246,9 +250,9 @@ impl Journal {
             }
             if let Some(trial) = unlikely(listener.trial.as_ref()) {
                 self.trial_requests
-                    .count(&trial.state, exchange, client().0, now.micros);
+                    .count(&trial.state, exchange, outcome, now.micros);
             }
-            self.count_request(exchange, duration);
+            self.count_request(exchange, outcome, now.micros);
             if unlikely(!self.shard_keys.is_empty()) {
                 shard_keys::count_exchange(&mut self.shard_keys, exchange, now.micros);
             }
@@ -267,18 +271,17 @@ impl Journal {
 
     /// Counts a request for its client, host, path and backend.
     #[inline(always)]
-    fn count_request(&mut self, exchange: &Exchange, duration_micros: u64) {
-        let times = exchange.summary().times;
+    fn count_request(&mut self, exchange: &Exchange, outcome: OutcomeKind, now_micros: u64) {
+        let summary = exchange.summary();
+        let is_stream = summary.status == 101 || exchange.response().has_messages();
         let sums = RequestSums {
             requests: 1,
-            errors: u64::from(
-                exchange.summary().status >= 400
-                    || exchange.summary().fault.is_some_and(Fault::is_error),
-            ),
-            bytes: exchange.summary().bytes_received + exchange.summary().bytes_sent,
-            micros: match exchange.summary().status {
-                101 => times.responded.saturating_sub(times.started),
-                _ => duration_micros,
+            errors: u64::from(outcome != OutcomeKind::Served),
+            bytes: summary.bytes_received + summary.bytes_sent,
+            micros: if is_stream {
+                summary.times.until_response(now_micros)
+            } else {
+                now_micros.saturating_sub(summary.times.started)
             },
         };
         self.count_ends(exchange.log().label.client, exchange.placement(), sums);
@@ -340,6 +343,14 @@ fn connect_micros(exchange: &Exchange) -> Option<u64> {
     attempt.connect_micros.map(u64::from)
 }
 
+/// Returns the time from the dispatch to the last backend until its response, or else until now.
+#[inline]
+fn upstream_micros(exchange: &Exchange, now_micros: u64) -> u64 {
+    let end = exchange.summary().times.wait_end(now_micros);
+    let attempt = exchange.placement().attempt();
+    attempt.map_or(0, |attempt| end.saturating_sub(attempt.sent_micros))
+}
+
 fn record_of_exchange(
     exchange: &Exchange,
     client: SocketAddr,
@@ -363,11 +374,7 @@ fn record_of_exchange(
         bytes_sent: exchange.summary().bytes_sent,
         body_bytes_sent: exchange.response().bytes_sent(),
         duration_micros,
-        upstream_micros: match exchange.summary().times.responded {
-            // The backend has not responded.
-            0 if attempt.is_some() => now.micros.saturating_sub(sent),
-            responded => responded.saturating_sub(sent),
-        },
+        upstream_micros: upstream_micros(exchange, now.micros),
         head_micros: exchange.summary().times.head,
         queue_micros: exchange.summary().times.queue,
         connect_micros: connect_micros(exchange),
@@ -378,6 +385,7 @@ fn record_of_exchange(
         stickiness: stickiness(exchange),
         epoch: exchange.placement().epoch().0,
         fault: exchange.summary().fault,
+        outcome: exchange.summary().outcome().kind(),
         request_number: exchange.log().number,
     }
 }
@@ -412,6 +420,7 @@ fn stickiness(exchange: &Exchange) -> Stickiness {
 pub(super) fn record_of_connection(
     listener: ListenerSlot,
     client: SocketAddr,
+    fault: Option<Fault>,
     began_micros: u64,
     now: LoopTime,
 ) -> AccessRecord {
@@ -438,7 +447,8 @@ pub(super) fn record_of_connection(
         readers: Readers::default(),
         stickiness: Stickiness::default(),
         epoch: 0,
-        fault: None,
+        fault,
+        outcome: Outcome::new(0, fault, false).kind(),
         request_number: 0,
     }
 }

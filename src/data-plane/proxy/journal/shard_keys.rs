@@ -48,11 +48,7 @@ pub(super) fn count_exchange(counts: &mut ShardKeyCounts, exchange: &Exchange, n
     let was_waiting = !has_response && exchange.has_request();
     let micros = match placement.attempt() {
         Some(attempt) if summary.status != 101 && (has_response || was_waiting) => {
-            let end = if has_response {
-                times.responded
-            } else {
-                now_micros
-            };
+            let end = times.wait_end(now_micros);
             end.saturating_sub(attempt.sent_micros.max(times.uploaded))
         }
         _ => 0,
@@ -61,7 +57,7 @@ pub(super) fn count_exchange(counts: &mut ShardKeyCounts, exchange: &Exchange, n
     let is_overload = summary.fault == Some(Fault::GroupFull);
     let sums = RequestSums {
         requests: 1,
-        errors: u64::from(summary.status >= 500 && !is_overload),
+        errors: u64::from(summary.outcome().is_unserved() && !is_overload),
         bytes: 0,
         micros,
     };

@@ -1,13 +1,13 @@
 //! Counts the requests of a site on trial for the judge, for both kinds of clients.
 
 use std::fmt::Write as _;
-use std::net::SocketAddr;
 
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
 use weir_config::{is_trial_name, original_name};
 use weir_http::RequestHead;
-use weir_trial::{JudgedRequest, LiveTrial, RequestResult};
+use weir_telemetry::outcome::OutcomeKind;
+use weir_trial::{JudgedRequest, LiveTrial};
 
 use crate::exchange::Exchange;
 
@@ -26,17 +26,16 @@ pub(crate) struct TrialRequests {
 }
 
 impl TrialRequests {
-    /// Counts a finished exchange for its site and its group, if they are compared.
+    /// Counts an exchange for its site and its group, if they are compared.
     #[cold]
     pub(crate) fn count(
         &self,
         trial: &LiveTrial,
         exchange: &Exchange,
-        peer: Option<SocketAddr>,
+        result: OutcomeKind,
         now_micros: u64,
     ) {
-        let (Some(site), Some(client)) = (exchange.site(), exchange.info().named_client.or(peer))
-        else {
+        let (Some(site), Some(client)) = (exchange.site(), exchange.log().label.client) else {
             return;
         };
         let (Some(for_site), Some(cell)) = (
@@ -50,7 +49,10 @@ impl TrialRequests {
         if !is_as_split || !trial.is_open() || exchange.is_detached() {
             return;
         }
-        let request = judged(exchange, now_micros);
+        // The time of a download or a tunnel says nothing about a change.
+        let times = exchange.summary().times;
+        let micros = times.until_response(now_micros).saturating_sub(times.head);
+        let request = JudgedRequest { result, micros };
         let group = exchange.placement().group();
         let for_group = group.and_then(|group| trial.groups.get(original_name(&group.name)));
         for tally in [for_site].into_iter().chain(for_group) {
@@ -77,7 +79,10 @@ impl TrialRequests {
             Some((owner, line)) if *owner == Some(exchange.client()) => &line[..],
             _ => b"a request",
         };
-        let mut text = format!("{}: {}", line.escape_ascii(), effective_status(exchange));
+        let mut text = match effective_status(exchange) {
+            0 => format!("{}: no response", line.escape_ascii()),
+            status => format!("{}: {status}", line.escape_ascii()),
+        };
         if let Some(fault) = exchange.summary().fault {
             let _ = write!(text, " ({})", fault.name());
         }
@@ -87,31 +92,6 @@ impl TrialRequests {
         }
         let _ = write!(text, " after {} ms", request.micros / 1000);
         text
-    }
-}
-
-/// Returns the result and the latency of an exchange. The latency ends with the head of the
-/// response, because the time of a download or a tunnel says nothing about a change.
-fn judged(exchange: &Exchange, now_micros: u64) -> JudgedRequest {
-    let times = exchange.summary().times;
-    let responded = match times.responded {
-        0 => now_micros,
-        responded => responded,
-    };
-    let has_broken = exchange
-        .summary()
-        .fault
-        .is_some_and(|fault| fault.status() >= 500 && fault.is_error());
-    let status = effective_status(exchange);
-    JudgedRequest {
-        result: if has_broken || status >= 500 {
-            RequestResult::Failed
-        } else if status >= 400 && status != Fault::ClientAborted.status() {
-            RequestResult::Rejected
-        } else {
-            RequestResult::Served
-        },
-        micros: responded.saturating_sub(times.started + times.head),
     }
 }
 

@@ -14,6 +14,7 @@ use weir_state::RequestSums;
 use weir_telemetry::access_log::frame::RecordStrings;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_telemetry::access_log::{AccessRecord, Reached};
+use weir_telemetry::outcome::Outcome;
 
 use super::{Origin, Relay, Relays};
 use crate::context::WorkerContext;
@@ -63,7 +64,7 @@ fn record_connection<D: Driver>(
     let now = cx.conns.clock.now;
     let sums = RequestSums {
         requests: 1,
-        errors: u64::from(fault.is_some_and(Fault::is_error)),
+        errors: u64::from(Outcome::new(0, fault, false) != Outcome::Served),
         bytes: bytes_received + bytes_sent,
         micros: 0,
     };
@@ -104,8 +105,7 @@ fn record_connection<D: Driver>(
             (Some(_), Some(_), Some(_)) => Reached::Body,
         },
         epoch: placement.epoch().0,
-        fault,
-        ..record_of_connection(relay.listener, client, relay.started_micros, now)
+        ..record_of_connection(relay.listener, client, fault, relay.started_micros, now)
     };
     let mut strings = RecordBuilder::default();
     let name = match &relay.origin {

@@ -20,9 +20,10 @@ use crate::access_log::line_buffer::{LineBuffer, Put, put_client, put_ip};
 use crate::access_log::names::LogNames;
 use crate::access_log::timestamp::Timestamp;
 use crate::access_log::{AccessRecord, escape, httplog, template};
+use crate::outcome::OutcomeKind;
 
 /// Maximum length of a line without names and strings: keys, numbers, times, and an address.
-const FIXED_BYTES_MAX: usize = 800;
+const FIXED_BYTES_MAX: usize = 832;
 
 #[derive(Clone, Debug, PartialEq, Eq, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
@@ -165,6 +166,9 @@ impl LineWriter {
             json_number(out, b",\"found\":", epoch.found());
         }
         json_number(out, b",\"retries\":", u64::from(record.retries));
+        if record.outcome != OutcomeKind::Served {
+            json_text(out, b",\"outcome\":\"", record.outcome.name().as_bytes());
+        }
         if let Some(fault) = record.fault {
             json_text(out, b",\"fault\":\"", fault.name().as_bytes());
         }

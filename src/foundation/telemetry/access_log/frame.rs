@@ -16,6 +16,7 @@ use weir_base::limits::LOG_TEXT_BYTES_MAX;
 use weir_base::tls_suite::TlsSuite;
 
 use crate::access_log::{AccessRecord, Reached, Readers, SiteLog, Stickiness};
+use crate::outcome::OutcomeKind;
 
 /// Length of the header, which contains the numbers of a record.
 pub(crate) const HEADER_BYTES: usize = 136;
@@ -150,6 +151,7 @@ pub(super) fn encode_header(
     out[20] = record.reason as u8;
     out[21] = record.tls.map_or(NO_SUITE, TlsSuite::index);
     out[22] = encode_readers(readers);
+    out[23] = record.outcome as u8;
     out[24..40].copy_from_slice(&ip.to_le_bytes());
     out[40..48].copy_from_slice(&record.ended_unix_micros.to_le_bytes());
     out[48..56].copy_from_slice(&record.bytes_received.to_le_bytes());
@@ -226,6 +228,7 @@ fn decode(bytes: &[u8]) -> Option<(AccessRecord, RecordStrings<'_>)> {
         upstream_micros: u64::from_le_bytes(array(h, 80)),
         epoch: u64::from_le_bytes(array(h, 88)),
         fault: Fault::VARIANTS.get(usize::from(h[18])).copied(),
+        outcome: *OutcomeKind::VARIANTS.get(usize::from(h[23]))?,
         request_number: u64::from_le_bytes(array(h, 96)),
         head_micros: u64::from_le_bytes(array(h, 104)),
         queue_micros: u64::from_le_bytes(array(h, 112)),

@@ -37,6 +37,7 @@ use weir_base::tls_suite::TlsSuite;
 
 use crate::access_log::frame::{RecordStrings, encode_header};
 use crate::access_log::record_builder::RecordBuilder;
+use crate::outcome::OutcomeKind;
 
 /// The numbers of one finished exchange (or one finished TCP connection: status 0).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +87,7 @@ pub struct AccessRecord {
     pub epoch: u64,
     /// The reason for the failure, if the exchange failed.
     pub fault: Option<Fault>,
+    pub outcome: OutcomeKind,
     /// Number of the request on this node; 0 if it was given none. `X-Request-Id` contains this
     /// number unless a trusted proxy has given the request another id.
     pub request_number: u64,
@@ -219,7 +221,7 @@ pub struct AccessLogSender {
 
 /// Reports whether a record is a failure, which is logged regardless of sampling.
 fn is_failure(record: &AccessRecord) -> bool {
-    record.fault.is_some() || record.status >= 500
+    record.fault.is_some() || record.outcome.is_unserved()
 }
 
 impl AccessLogSender {

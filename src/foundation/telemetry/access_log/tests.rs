@@ -346,6 +346,7 @@ proptest! {
                 retries: e as u8,
                 duration_micros: f,
                 fault: Fault::VARIANTS.get((e % 21) as usize).copied(),
+                outcome: OutcomeKind::VARIANTS[(a % 7) as usize],
                 connect_micros: (a % 3 > 0).then_some(b / 2),
                 reached: Reached::VARIANTS[(c % 7) as usize],
                 tls: TlsSuite::at((b % 16) as u8),
@@ -378,7 +379,11 @@ fn sampling_keeps_one_of_n_records_and_every_failure() {
     for number in 1..=12 {
         let record = AccessRecord {
             request_number: number,
-            status: if number == 6 { 503 } else { 200 },
+            outcome: if number == 6 {
+                OutcomeKind::Failed
+            } else {
+                OutcomeKind::Served
+            },
             fault: (number == 8).then_some(Fault::Overload),
             ..record()
         };

@@ -25,16 +25,17 @@ use std::sync::Arc;
 
 use weir_base::epoch::Epoch;
 use weir_base::id::RouteSerial;
-use weir_state::{Backend, Group, Listener};
+use weir_state::{AttentionSubject, Backend, Group, Listener};
 
 pub use crate::exposition::cluster::ClusterFacts;
 use crate::exposition::page::MetricsWriter;
 pub use crate::exposition::page::{PART_BYTES, PageParts};
 use crate::prefix::PrefixStats;
 use crate::stats::{
-    BackendStats, ControlStats, ListenerStats, LogStats, PerWorker, StatusCounts, StoreStats,
+    BackendStats, ControlStats, ListenerStats, LogStats, PerWorker, RouteStats, StoreStats,
     WorkerStats,
 };
+use crate::traffic::Incident;
 
 /// The level of detail of backend metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,7 +57,7 @@ pub struct ListenerFacts<'a> {
     pub stats: &'a PerWorker<ListenerStats>,
 }
 
-/// A route and the counters for its requests that reached no backend.
+/// A route and its counters.
 pub struct RouteFacts<'a> {
     pub site: &'a str,
     /// Name of the route; empty for requests that matched no route of the site. Without a site, the
@@ -64,8 +65,7 @@ pub struct RouteFacts<'a> {
     pub route: &'a str,
     /// The number under which backends count the route's requests.
     pub serial: RouteSerial,
-    /// Requests that reached no backend.
-    pub unplaced: &'a PerWorker<StatusCounts>,
+    pub stats: &'a PerWorker<RouteStats>,
 }
 
 /// One backend and its counters.
@@ -141,6 +141,8 @@ pub struct MetricsSnapshot<'a> {
     pub listeners: Vec<ListenerFacts<'a>>,
     /// Routes that have counters.
     pub routes: Vec<RouteFacts<'a>>,
+    /// Listeners and sites that leave many requests unserved.
+    pub incidents: Vec<(AttentionSubject, Incident)>,
     /// The groups in the current table.
     pub groups: Vec<GroupFacts>,
     /// Backends that have counters.
@@ -178,6 +180,7 @@ pub fn render(facts: &MetricsSnapshot<'_>, parts: PageParts) {
     workers::workers(&mut page, facts);
     traffic::traffic(&mut page, facts.workers);
     listeners::listeners(&mut page, &facts.listeners);
+    routes::sites(&mut page, facts);
     groups::groups(&mut page, &facts.groups);
     let series = backends::backend_series(&facts.backends, facts.detail);
     routes::requests(&mut page, facts, &series);

@@ -5,12 +5,15 @@ mod recorded;
 mod reference;
 mod tools;
 
+use strum::VariantArray;
 use weir_base::fault::Fault;
 use weir_base::id::WorkerId;
 
 use super::series::{BACKEND_BOUNDS, LISTENER_BOUNDS};
 use super::*;
 use crate::cluster::ClusterStats;
+use crate::outcome::OutcomeKind;
+use crate::traffic::Rates;
 
 const WORKERS: usize = 2;
 
@@ -22,7 +25,7 @@ struct World {
     store: StoreStats,
     cluster: ClusterStats,
     log: LogStats,
-    unplaced: [PerWorker<StatusCounts>; 2],
+    routes: [PerWorker<RouteStats>; 2],
 }
 
 fn world() -> World {
@@ -36,7 +39,7 @@ fn world() -> World {
         store: StoreStats::default(),
         cluster: ClusterStats::default(),
         log: LogStats::default(),
-        unplaced: [PerWorker::new(WORKERS), PerWorker::new(WORKERS)],
+        routes: [PerWorker::new(WORKERS), PerWorker::new(WORKERS)],
     };
     for (index, worker) in (0..WORKERS as u16).map(WorkerId).enumerate() {
         let listener = world.listener.for_worker(worker);
@@ -47,12 +50,19 @@ fn world() -> World {
         listener.faults[Fault::NoRoute as usize].inc();
         let backend = world.backend.for_worker(worker);
         backend.requests.inc(200);
-        backend.responded.inc(RouteSerial(2), 200);
+        backend.responded.for_route(RouteSerial(2)).inc(200);
         backend
             .responded
-            .inc(RouteSerial(1), if index == 0 { 200 } else { 504 });
-        backend.responded.inc(RouteSerial(9), 200);
-        world.unplaced[1].for_worker(worker).inc(503);
+            .for_route(RouteSerial(1))
+            .inc(if index == 0 { 200 } else { 504 });
+        backend.responded.for_route(RouteSerial(9)).inc(200);
+        world.routes[1].for_worker(worker).unplaced.inc(503);
+        for &kind in OutcomeKind::VARIANTS {
+            world.routes[0]
+                .for_worker(worker)
+                .site
+                .inc(kind, None.into());
+        }
         backend.faults[Fault::UpstreamTimeout as usize].inc();
         for micros in [
             0,
@@ -161,12 +171,16 @@ fn page_of(world: &World, detail: BackendDetail) -> String {
             },
             stats: &world.listener,
         }],
+        incidents: vec![
+            (AttentionSubject::Listener("web".into()), incident()),
+            (AttentionSubject::Site("web".into()), incident()),
+        ],
         routes: [(1, ""), (2, "api")]
             .map(|(serial, route)| RouteFacts {
                 site: "web",
                 route,
                 serial: RouteSerial(serial),
-                unplaced: &world.unplaced[serial as usize - 1],
+                stats: &world.routes[serial as usize - 1],
             })
             .into(),
         backends: vec![
@@ -183,6 +197,14 @@ fn page_of(world: &World, detail: BackendDetail) -> String {
             ..ProcessFacts::default()
         },
     })
+}
+
+fn incident() -> Incident {
+    Incident {
+        rates: Rates::default(),
+        is_ongoing: true,
+        is_widespread: true,
+    }
 }
 
 const LISTENER: &str = "listener=\"web \\\"quoted\\\\\\\"\\nnext\",address=\"[::]:80\"";

@@ -5,14 +5,16 @@
 
 use std::sync::Arc;
 
-use weir_base::id::{GroupIndex, RouteSerial};
+use weir_base::id::{GroupIndex, RouteSerial, WorkerId};
 use weir_base::time::ticks::Timeout;
 use weir_config::{
     BufferLimit, Compression, Cors, IdentityHeaders, MirrorConfig, Priority, RouteAction,
     RouteTimeouts, SiteConfig,
 };
 use weir_telemetry::access_log::SiteLog;
-use weir_telemetry::stats::{PerWorker, StatusCounts};
+use weir_telemetry::outcome::OutcomeKind;
+use weir_telemetry::stats::{PerWorker, RouteStats};
+use weir_telemetry::traffic::ClientBucket;
 
 use crate::admission::access::AccessRules;
 use crate::admission::authentication::AuthRules;
@@ -21,6 +23,7 @@ use crate::route::path_guard::PathGuard;
 use crate::route::shard::key::RequestView;
 use crate::rules::redirect::RedirectTarget;
 use crate::rules::{MessageRules, RequestChanges, cors};
+use crate::table::{Backend, Listener};
 
 /// All settings that apply to requests for a set of host names.
 pub struct Site {
@@ -124,8 +127,43 @@ pub struct RouteLimits {
 pub struct RouteAccount {
     /// Identifies the route in the counters of the backends.
     pub serial: RouteSerial,
-    /// Requests that reached no backend, counted by status.
-    pub unplaced: PerWorker<StatusCounts>,
+    pub stats: PerWorker<RouteStats>,
+}
+
+/// A request that has ended, as the objects on its path count it.
+pub struct EndedRequest<'t> {
+    /// `None` if no site has its host.
+    pub route: Option<RoutePosition>,
+    /// The last backend that was tried.
+    pub backend: Option<&'t Backend>,
+    pub client: ClientBucket,
+    /// The status that the client got.
+    pub status: u16,
+    pub outcome: OutcomeKind,
+}
+
+impl EndedRequest<'_> {
+    /// Counts the request for its listener, site, route and backend.
+    #[inline(always)]
+    pub fn count(&self, listener: &Listener, worker: WorkerId) {
+        let stats = listener.stats.for_worker(worker);
+        stats.requests.inc(self.status);
+        stats.outcomes.inc(self.outcome, self.client);
+        if let Some(route) = self.route {
+            let stats = listener.site(route).account().stats.for_worker(worker);
+            stats.site.inc(self.outcome, self.client);
+        }
+        let account = listener.account(self.route);
+        let counts = match self.backend {
+            Some(backend) => backend
+                .stats
+                .for_worker(worker)
+                .responded
+                .for_route(account.serial),
+            None => &account.stats.for_worker(worker).unplaced,
+        };
+        counts.inc_request(self.status, self.outcome);
+    }
 }
 
 impl Route {
@@ -178,6 +216,13 @@ impl Site {
     pub fn closed_routes(&self) -> impl Iterator<Item = (&Route, &str)> {
         let routes = self.routes.iter().zip(&self.config.routes);
         routes.filter_map(|(route, config)| Some((route, self.identity_headers.tested_by(config)?)))
+    }
+
+    /// Returns the account in which all requests of the site are counted by outcome.
+    #[inline]
+    #[must_use]
+    pub fn account(&self) -> &RouteAccount {
+        &self.routes[self.rest as usize].account
     }
 
     /// Returns the name of the site.

@@ -5,11 +5,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use serde::Deserialize;
+use strum::VariantArray;
 use weir_balance::admission::network_set::NetworkSet;
+use weir_base::fault::Fault;
 use weir_base::time::date::{parse_timestamp, time_text};
 use weir_cli::{LogArgs, Since, StatusFilter};
 use weir_telemetry::access_log::text_line::TextLine;
 use weir_telemetry::access_log::timestamp::Timestamp;
+use weir_telemetry::outcome::{Outcome, OutcomeKind};
 
 use crate::controls_terminal;
 
@@ -35,7 +38,9 @@ pub(super) struct LogEntry<'l> {
     #[serde(borrow)]
     backend: Cow<'l, str>,
     #[serde(borrow)]
-    pub(super) fault: Cow<'l, str>,
+    outcome: Cow<'l, str>,
+    #[serde(borrow)]
+    fault: Cow<'l, str>,
     #[serde(borrow)]
     rejection: Cow<'l, str>,
     #[serde(borrow)]
@@ -87,6 +92,16 @@ impl<'l> LogEntry<'l> {
         })
     }
 
+    /// Returns the outcome. Where a line has none, its status and its fault decide.
+    pub(super) fn outcome(&self) -> OutcomeKind {
+        self.outcome.parse().unwrap_or_else(|_| {
+            let fault = Fault::VARIANTS
+                .iter()
+                .find(|fault| fault.name() == self.fault);
+            Outcome::new(self.status, fault.copied(), false).kind()
+        })
+    }
+
     pub(super) fn client_address(&self) -> Option<IpAddr> {
         let with_port = self
             .client
@@ -131,6 +146,7 @@ fn to_utc(time: &str) -> Option<String> {
 /// The conditions that a line must meet.
 pub(super) struct EntryFilter {
     status: Vec<StatusFilter>,
+    unserved_only: bool,
     /// The hosts of a site.
     hosts: Vec<String>,
     group: Option<String>,
@@ -158,6 +174,7 @@ impl EntryFilter {
         };
         EntryFilter {
             status: args.status.clone(),
+            unserved_only: args.unserved,
             hosts: Vec::new(),
             group: args.group.clone(),
             backend: args.backend.clone(),
@@ -207,6 +224,7 @@ impl EntryFilter {
     pub(super) fn matches(&self, entry: &LogEntry<'_>) -> bool {
         let mut statuses = self.status.iter();
         (self.status.is_empty() || statuses.any(|status| status.includes(entry.status)))
+            && (!self.unserved_only || entry.outcome().is_unserved())
             && (self.hosts.is_empty() || self.hosts.iter().any(|host| has_host(&entry.host, host)))
             && self.group.as_ref().is_none_or(|name| *name == entry.group)
             && (self.backend.as_ref()).is_none_or(|wanted| match wanted.split_once('/') {
@@ -397,6 +415,7 @@ mod tests {
             ("", true),
             ("--status 502", true),
             ("--status 404,5xx", true),
+            ("--unserved", true),
             ("--status 2xx", false),
             ("--group app --backend b1", true),
             ("--backend app/b1", true),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use weir_cli::{LogArgs, SummaryKey};
 use weir_state::{RankBy, RequestSums};
+use weir_telemetry::outcome::OutcomeKind;
 use weir_telemetry::top::KEY_BYTES_MAX;
 use weir_telemetry::top::path::without_ids;
 
@@ -58,7 +59,7 @@ impl LogSummary {
             // The figures of a damaged line may be anything.
             row.sums += RequestSums {
                 requests: 1,
-                errors: u64::from(entry.status >= 400 || !entry.fault.is_empty()),
+                errors: u64::from(entry.outcome() != OutcomeKind::Served),
                 bytes: entry
                     .bytes_received
                     .saturating_add(entry.bytes_sent)

@@ -136,7 +136,7 @@ fn listeners(listeners: &[Listener]) -> String {
             listener.requests.values().sum::<u64>().to_string()
         });
         row.extend(classes(&listener.requests));
-        row.push(listener.duration_ms.p99.to_string());
+        row.push(listener.response_ms.p99.to_string());
         table.row(row);
     }
     table.render()

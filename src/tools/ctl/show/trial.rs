@@ -49,6 +49,7 @@ fn comparisons(comparisons: &[TrialComparison]) -> String {
         "REQUESTS",
         "ERRORS",
         "REJECTED",
+        "UNANSWERED",
         "LATENCY",
         "",
     ];
@@ -71,6 +72,7 @@ fn comparisons(comparisons: &[TrialComparison]) -> String {
                 figures.requests.to_string(),
                 format!("{:.1} %", 100.0 * figures.errors),
                 format!("{:.1} %", 100.0 * figures.rejections),
+                format!("{:.1} %", 100.0 * figures.unanswered),
                 micros((figures.requests > 0).then_some(figures.latency_micros)),
                 note.to_owned(),
             ]);

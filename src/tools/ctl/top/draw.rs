@@ -7,9 +7,10 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
 use weir_cli::TopList;
 use weir_state::{AttentionItem, Member, Severity, Status};
+use weir_telemetry::traffic::Rates;
 
 use super::live;
-use super::rates::{BackendRates, Rates, imbalance};
+use super::rates::{BackendRates, imbalance};
 use super::screen::{Panel, Screen, Sort};
 use crate::format::{bytes, count, micros, span};
 use crate::show::table::in_one_line;
@@ -118,10 +119,13 @@ fn figure_lines(now: &Status, screen: &Screen) -> Vec<Line<'static>> {
         return vec![Line::from("waiting for the second response").dim()];
     };
     let open: u64 = now.listeners.iter().map(|each| each.connections).sum();
-    let p50 = micros(rates.latency.map(|latency| latency[0]));
-    let p90 = micros(rates.latency.map(|latency| latency[1]));
-    let p99 = micros(rates.latency.map(|latency| latency[2]));
-    let p999 = micros(rates.latency.map(|latency| latency[3]));
+    let traffic = &rates.traffic;
+    let latency = traffic.latency.quantiles();
+    let shown = |value: u64| micros((latency.count > 0).then_some(value as f64));
+    let p50 = shown(latency.p50);
+    let p90 = shown(latency.p90);
+    let p99 = shown(latency.p99);
+    let p999 = shown(latency.p999);
     let first = format!(
         "requests {}/s   p50 {p50}  p90 {p90}  p99 {p99}  p99.9 {p999}   connections {open}",
         count(rates.requests),
@@ -129,8 +133,8 @@ fn figure_lines(now: &Status, screen: &Screen) -> Vec<Line<'static>> {
     let uneven = imbalance(&screen.workers);
     let third = format!(
         "in {}/s  out {}/s   {:.2} CPUs  {}   imbalance {}{}",
-        bytes(rates.received),
-        bytes(rates.sent),
+        bytes(traffic.per_second(traffic.bytes_received)),
+        bytes(traffic.per_second(traffic.bytes_sent)),
         rates.cpus,
         bytes(now.node.resident_bytes as f64),
         uneven.map_or("-".to_owned(), |uneven| format!("{uneven:.2}")),
@@ -138,7 +142,7 @@ fn figure_lines(now: &Status, screen: &Screen) -> Vec<Line<'static>> {
     );
     vec![
         Line::from(first).bold(),
-        responses_line(rates),
+        responses_line(traffic),
         Line::from(third),
     ]
 }
@@ -166,17 +170,23 @@ fn cluster(members: &[Member]) -> String {
 
 fn responses_line(rates: &Rates) -> Line<'static> {
     let mut spans = vec![Span::from("responses ")];
-    for (kind, rate) in rates
-        .codes
-        .iter()
-        .enumerate()
-        .filter(|(_, rate)| **rate > 0.0)
-    {
-        let text = Span::from(format!(" {kind}xx {}/s ", count(*rate)));
-        spans.push(if kind == 5 { text.red().bold() } else { text });
+    let figure =
+        |name: &str, total| Span::from(format!(" {name} {}/s ", count(rates.per_second(total))));
+    for class in 1..=5 {
+        let statuses = rates.statuses.range(100 * class..100 * (class + 1));
+        let total = statuses.map(|(_, total)| total).sum();
+        if total > 0 {
+            spans.push(figure(&format!("{class}xx"), total));
+        }
     }
-    for (name, rate) in &rates.faults {
-        spans.push(Span::from(format!(" {name} {}/s ", count(*rate))).red());
+    let unserved = rates.ended().failures as u64;
+    if unserved > 0 {
+        spans.push(figure("unserved", unserved).red().bold());
+    }
+    let mut faults: Vec<_> = rates.faults.iter().collect();
+    faults.sort_by(|a, b| b.1.cmp(a.1));
+    for (name, total) in faults {
+        spans.push(figure(name, *total).red());
     }
     if spans.len() == 1 {
         spans.push(Span::from(" none").dim());

@@ -1,29 +1,22 @@
 //! Computes rates from two overviews.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
+use std::time::Duration;
 
 use weir_state::{Backend, Status, Worker};
+use weir_telemetry::traffic::{Rates, Reading, RequestVolume};
 
 use super::draw::is_used;
 
-/// Rates per second of a whole node between two responses; unknown values are absent.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Rates {
+/// The activity of a whole node between two responses.
+#[derive(Clone, Debug)]
+pub(super) struct NodeRates {
+    pub traffic: Rates,
+    /// Requests per second.
     pub requests: f64,
-    /// Responses by the first digit of their status.
-    pub codes: [f64; 6],
-    /// Errors by kind, the most frequent first.
-    pub faults: Vec<(String, f64)>,
-    pub received: f64,
-    pub sent: f64,
-    /// Latencies in microseconds, at the percentiles [`SHARES`].
-    pub latency: Option<[f64; SHARES.len()]>,
     /// Number of CPUs in use.
     pub cpus: f64,
 }
-
-/// The percentiles that are shown.
-pub(super) const SHARES: [f64; 4] = [0.5, 0.9, 0.99, 0.999];
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct BackendRates {
@@ -66,78 +59,23 @@ fn grown(now: u64, before: u64) -> u64 {
     now.checked_sub(before).unwrap_or(now)
 }
 
-pub(super) fn whole(now: &Status, before: &Status) -> Option<Rates> {
+pub(super) fn whole(now: &Status, before: &Status) -> Option<NodeRates> {
     let over = seconds(now, before)?;
-    let mut rates = Rates::default();
-    let mut faults = BTreeMap::<&str, u64>::new();
-    let mut buckets = BTreeMap::<u64, (u64, u64)>::new();
-    for is in &now.listeners {
-        let mut listeners = before.listeners.iter();
-        let was = listeners.find(|was| (&was.name, &was.address) == (&is.name, &is.address));
-        for (code, count) in &is.requests {
-            let known = was.and_then(|was| was.requests.get(code));
-            let more = grown(*count, known.copied().unwrap_or(0)) as f64 / over;
-            rates.codes[usize::from(code / 100).min(5)] += more;
-            rates.requests += more;
-        }
-        for (fault, count) in &is.faults {
-            let known = was.and_then(|was| was.faults.get(fault));
-            *faults.entry(&**fault).or_default() += grown(*count, known.copied().unwrap_or(0));
-        }
-        let bytes = was.map_or((0, 0), |was| (was.bytes_received, was.bytes_sent));
-        rates.received += grown(is.bytes_received, bytes.0) as f64 / over;
-        rates.sent += grown(is.bytes_sent, bytes.1) as f64 / over;
-        add_difference(
-            &mut buckets,
-            &is.buckets,
-            was.map_or(&[], |was| &was.buckets),
-        );
-    }
-    let faults = faults
-        .into_iter()
-        .filter(|(_, count)| *count > 0)
-        .map(|(name, count)| (name.to_owned(), count as f64 / over));
-    rates.faults = faults.collect();
-    rates.faults.sort_by(|a, b| b.1.total_cmp(&a.1));
-    rates.latency = percentiles(&buckets);
-    let used = now.node.cpu_seconds - before.node.cpu_seconds;
-    rates.cpus = (used / over).max(0.0);
-    Some(rates)
-}
-
-/// Adds the growth of each bucket between two responses. The lists contain three numbers for each
-/// bucket: its lowest value, its highest value, and its count.
-fn add_difference(to: &mut BTreeMap<u64, (u64, u64)>, now: &[u64], before: &[u64]) {
-    let (before, _) = before.as_chunks();
-    let known: HashMap<u64, u64> = before
-        .iter()
-        .map(|[low, _, count]| (*low, *count))
-        .collect();
-    let (now, _) = now.as_chunks();
-    for &[low, high, count] in now {
-        let more = grown(count, known.get(&low).copied().unwrap_or(0));
-        if more > 0 {
-            to.entry(low).or_insert((high, 0)).1 += more;
-        }
-    }
-}
-
-/// Returns the middle of the buckets that contain the percentiles.
-fn percentiles(buckets: &BTreeMap<u64, (u64, u64)>) -> Option<[f64; SHARES.len()]> {
-    let whole: u64 = buckets.values().map(|(_, count)| count).sum();
-    if whole == 0 {
-        return None;
-    }
-    Some(SHARES.map(|share| {
-        let mut left = ((share * whole as f64).ceil() as u64).max(1);
-        for (low, (high, count)) in buckets {
-            if *count >= left {
-                return (low + high) as f64 / 2.0;
-            }
-            left -= count;
-        }
-        0.0
-    }))
+    let start = Duration::from_millis(before.at_ms);
+    let listeners = now.listeners.iter().map(|is| {
+        let was = before
+            .listeners
+            .iter()
+            .find(|was| (&was.name, &was.address) == (&is.name, &is.address))
+            .map_or(Reading::zero(start), |was| Reading::from_status(was, start));
+        Reading::from_status(is, Duration::from_millis(now.at_ms)).since(&was)
+    });
+    let traffic: Rates = listeners.sum();
+    Some(NodeRates {
+        requests: traffic.per_second(traffic.statuses.values().sum()),
+        cpus: ((now.node.cpu_seconds - before.node.cpu_seconds) / over).max(0.0),
+        traffic,
+    })
 }
 
 pub(super) fn backends(now: &Status, before: Option<&Status>) -> Vec<BackendRates> {
@@ -154,6 +92,14 @@ pub(super) fn backends(now: &Status, before: Option<&Status>) -> Vec<BackendRate
         let over = over.unwrap_or(1.0);
         let responded = more(|of| of.response_ms.count);
         let took_ms = was.map_or(0.0, |was| total_ms(is) - total_ms(was));
+        let volume = RequestVolume {
+            requests: more(|of| of.requests.values().sum()),
+            failures: more(|of| of.unserved),
+        };
+        let attempts = volume.attempts(
+            more(|of| of.retries) as u64,
+            more(|of| of.connect_failures) as u64,
+        );
         let avoided = is.avoided.as_ref().map(|why| format!("avoided: {why}"));
         let is_hidden = is.ejected && is_used(&is.status);
         BackendRates {
@@ -171,8 +117,8 @@ pub(super) fn backends(now: &Status, before: Option<&Status>) -> Vec<BackendRate
             weight: is.weight.into(),
             in_flight: is.in_flight.into(),
             connections: is.connections,
-            requests: more(|of| of.requests.values().sum()) / over,
-            failures: more(Backend::failures) / over,
+            requests: volume.requests / over,
+            failures: attempts.failures / over,
             mean: (responded > 0.0).then(|| 1e3 * took_ms / responded),
         }
     });

@@ -8,7 +8,7 @@ use weir_cli::TopList;
 use weir_state::{AttentionItem, RankBy, Status};
 
 use super::live::{self, CloseOrder, LiveLists, LiveQueries};
-use super::rates::{self, BackendRates, Rates, WorkerRates};
+use super::rates::{self, BackendRates, NodeRates, WorkerRates};
 
 /// Number of rates kept for the throughput graph.
 const HISTORY_MAX: usize = 300;
@@ -104,7 +104,7 @@ pub(super) enum After {
 
 pub(super) struct Screen {
     pub(super) now: Option<Status>,
-    pub(super) rates: Option<Rates>,
+    pub(super) rates: Option<NodeRates>,
     pub(super) history: Vec<f64>,
     pub(super) workers: Vec<WorkerRates>,
     all: Vec<BackendRates>,

@@ -208,7 +208,7 @@ function boxOf({ box, x, y, width, height }, isDim) {
         : label;
   const words = [
     `${name}: ${count(box.requests)} per second`,
-    box.failures > 0 && `${percent(failedShare(box))} 5xx`,
+    box.failures > 0 && `${percent(failedShare(box))} unserved`,
     box.note ?? HEALTHS[box.health],
     HELP[box.kind],
   ]
@@ -261,7 +261,7 @@ function ribbonOf({ link, points, thickness }, boxes) {
       "title",
       {},
       `${labelOf(boxes[link.from])} \u2192 ${labelOf(boxes[link.to])}: ` +
-        `${rate}${failed ? `, ${percent(failedShare(link))} 5xx` : ""}`,
+        `${rate}${failed ? `, ${percent(failedShare(link))} unserved` : ""}`,
     ),
     svg("path", { class: "ribbon", fill: `url(#fade-${colour})`, d: band(points, 0, thickness) }),
     failed > 0 && svg("path", { class: "failed", d: band(points, thickness - failed, thickness) }),

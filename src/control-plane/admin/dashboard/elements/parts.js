@@ -94,11 +94,11 @@ export const shareBar = (share) =>
 /** Creates text of any length, such as a URL from a client, of which two lines are shown. */
 export const clamped = (text) => el("span", { class: "clamped", title: text }, text);
 
-/** Returns the share of 5xx in the requests of a row. */
+/** Returns the share of unserved requests in a row. */
 export const failedShare = ({ requests, failures }) =>
   requests > 0 ? Math.min(1, failures / requests) : null;
 
-/** Creates the share of 5xx of a row, which stands out unless it is zero. */
+/** Creates the share of unserved requests of a row, which stands out unless it is zero. */
 export const failures = (row) =>
   el("span", { class: row.failures > 0 ? "bad" : "quiet" }, percent(failedShare(row)));
 

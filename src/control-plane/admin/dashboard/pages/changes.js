@@ -28,6 +28,7 @@ const SIDES = [
     show: (row) => el("span", { class: row.errors > 0 && "bad" }, percent(row.errors)),
   },
   { title: "Rejected", kind: "number rare", show: (row) => percent(row.rejections) },
+  { title: "Unanswered", kind: "number rare", show: (row) => percent(row.unanswered) },
   {
     title: "Latency",
     kind: "number",

@@ -52,7 +52,7 @@ const GROUPS = [
   },
   { title: "Policy", kind: "often", show: (row) => row.policy },
   REQUESTS,
-  { title: "5xx", kind: "number", sort: "failures", show: failures },
+  { title: "Unserved", kind: "number", sort: "failures", show: failures },
   {
     title: "Waiting",
     help: "requests in the queue",
@@ -223,7 +223,7 @@ export class Group {
     patch(
       this.figures,
       figure("Requests", `${count(group.requests)} /s`, { note: scopeOf(now) }),
-      figure("5xx responses", percent(failedShare(group)), {
+      figure("Unserved requests", percent(failedShare(group)), {
         health: group.failures > 0 && "failing",
       }),
       figure("Latency, mean", millis(group.mean_ms), { note: "until the response begins" }),

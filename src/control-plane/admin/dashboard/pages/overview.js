@@ -28,7 +28,7 @@ const CHARTS = [
     series: [
       { label: "all", value: (sample) => sample.requests },
       { label: "4xx", kind: "degraded", value: (sample) => sample.client_errors },
-      { label: "5xx", kind: "failing", value: (sample) => sample.failures },
+      { label: "unserved", kind: "failing", value: (sample) => sample.failures },
     ],
   },
   {
@@ -66,7 +66,7 @@ const LISTENERS = [
     kind: "number",
     show: (row) => (row.protocol === "tcp" ? "\u2013" : count(row.requests)),
   },
-  { title: "5xx", kind: "number", show: failures },
+  { title: "Unserved", kind: "number", show: failures },
   {
     title: "Conn/s",
     help: "new connections per second",
@@ -121,7 +121,7 @@ export class Overview {
     patch(
       this.figures,
       figure("Requests", `${count(total.requests)} /s`, { note: scopeOf(now) }),
-      figure("5xx responses", percent(failedShare(total)), {
+      figure("Unserved requests", percent(failedShare(total)), {
         health: total.failures > 0 && "failing",
         note:
           `${windowOf(now)}; 4xx: ` +

@@ -39,7 +39,7 @@ const RATES = [
     sort: "requests",
     show: (row) => count(row.requests),
   },
-  { title: "5xx", kind: "number", sort: "failures", show: failures },
+  { title: "Unserved", kind: "number", sort: "failures", show: failures },
 ];
 
 const SITES = [
@@ -214,7 +214,7 @@ export class Site {
           marked(
             site.health,
             `${count(site.requests)} per second`,
-            site.failures > 0 && `, ${percent(failedShare(site))} 5xx`,
+            site.failures > 0 && `, ${percent(failedShare(site))} unserved`,
           ),
         ],
       ]),

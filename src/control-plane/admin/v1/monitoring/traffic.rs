@@ -69,7 +69,7 @@ pub(crate) async fn history(
     QueryParams(params): QueryParams<HistoryParams>,
 ) -> Response {
     let seconds = params.seconds.unwrap_or(HISTORY_SECONDS);
-    json(&sources.traffic.history(seconds))
+    json(&sources.node.monitor.traffic_history(seconds))
 }
 
 /// Makes a response from the current measurement, outside the control loop.

@@ -6,6 +6,7 @@ use weir_base::http_version::Version;
 use weir_base::id::{BackendSlot, ListenerSlot};
 
 use crate::access_log::{AccessRecord, Reached, Readers, Stickiness};
+use crate::outcome::OutcomeKind;
 
 /// Returns the record of an ordinary request.
 pub(crate) fn record() -> AccessRecord {
@@ -33,6 +34,7 @@ pub(crate) fn record() -> AccessRecord {
         stickiness: Stickiness::default(),
         epoch: Epoch::from_revision(7).0,
         fault: None,
+        outcome: OutcomeKind::Served,
         request_number: 0xabc,
     }
 }

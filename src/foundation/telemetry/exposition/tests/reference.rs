@@ -20,7 +20,10 @@ Each metric has an anchor with its name, such as [`#weir_requests_total`](#weir_
 /// The sections of the page, each with the prefixes of its metrics after `weir_`. The last one gets
 /// all other metrics.
 const SECTIONS: [(&str, &str); 10] = [
-    ("Requests and listeners", "request listener added_latency"),
+    (
+        "Requests and listeners",
+        "request listener site added_latency",
+    ),
     ("Groups", "group breaker"),
     ("Backends", "backend_"),
     (
@@ -39,9 +42,10 @@ const SECTIONS: [(&str, &str); 10] = [
 ];
 
 /// Labels whose values are fixed in this module, so that the sample has all of them.
-const CLOSED_LABELS: [&str; 6] = [
+const CLOSED_LABELS: [&str; 7] = [
     "action",
     "direction",
+    "outcome",
     "phase",
     "reason",
     "resource",

@@ -112,7 +112,8 @@ fn response(second: u64, per_second: [u64; 3]) -> Status {
             bytes_sent: 2048 * second,
             requests: [(200, total), (503, 2 * second)].into(),
             faults: [("queue_full".into(), 3 * second)].into(),
-            buckets: vec![1500, 1500, total],
+            outcomes: [("abandoned".into(), 4 * second)].into(),
+            response_buckets: vec![1500, 1500, total],
             ..Listener::default()
         }],
         shards: vec![Shard {
@@ -198,7 +199,11 @@ fn rates_are_the_difference_of_two_responses() {
         "{}",
         lines[2]
     );
-    assert!(lines[2].contains("queue_full 3/s"), "{}", lines[2]);
+    assert!(
+        lines[2].contains("unserved 4/s  queue_full 3/s"),
+        "{}",
+        lines[2]
+    );
     let third = "out 2.00 KiB/s   0.25 CPUs  50.0 MiB   imbalance 2.00   nodes 2 of 3, 1 behind";
     assert!(lines[3].contains(third), "{}", lines[3]);
     assert!(

@@ -1,0 +1,101 @@
+//! The counters from which readings are taken: the requests of a listener or site, by outcome and
+//! by client.
+//!
+//! Any client can provoke errors, so a view must know whether others have them too. Clients are
+//! hashed into a few buckets, whose counters can be added and subtracted like any others. Leaving
+//! out the worst bucket leaves out all errors of the worst client.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::OnceLock;
+
+use strum::VariantArray;
+
+use super::Rates;
+use crate::counter::{Counter, Gauge};
+use crate::outcome::OutcomeKind;
+
+pub(super) const CLIENT_BUCKETS: usize = 16;
+
+/// The bucket in which the requests of a client are counted. An IPv6 /48 is one client.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ClientBucket(u8);
+
+/// One worker's counters for the requests of a listener or site.
+#[derive(Default)]
+pub struct OutcomeCounts {
+    by_kind: [Counter; OutcomeKind::VARIANTS.len()],
+    /// Allocated with the first request, since a node may have thousands of idle sites.
+    by_client: OnceLock<Box<[BucketCounters; CLIENT_BUCKETS]>>,
+}
+
+#[derive(Default)]
+struct BucketCounters {
+    available: Counter,
+    unserved: Counter,
+    hanging: Gauge,
+}
+
+impl From<Option<SocketAddr>> for ClientBucket {
+    #[inline]
+    fn from(client: Option<SocketAddr>) -> ClientBucket {
+        let bits = match client.map(|client| client.ip().to_canonical()) {
+            Some(IpAddr::V4(address)) => u64::from(address.to_bits()),
+            Some(IpAddr::V6(address)) => (address.to_bits() >> 80) as u64,
+            None => 0,
+        };
+        // Fibonacci hashing puts neighbouring addresses into different buckets.
+        let hash = bits.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        ClientBucket((hash >> (u64::BITS - CLIENT_BUCKETS.ilog2())) as u8)
+    }
+}
+
+impl OutcomeCounts {
+    /// Counts a request that has ended. Only the owning worker may call it.
+    #[inline]
+    pub fn inc(&self, kind: OutcomeKind, client: ClientBucket) {
+        self.by_kind[kind as usize].inc();
+        let bucket = self.bucket(client);
+        if kind.is_unserved() {
+            bucket.unserved.inc();
+        } else {
+            bucket.available.inc();
+        }
+    }
+
+    /// Returns the gauge of the requests that are still waiting for an overdue response.
+    #[must_use]
+    pub fn hanging(&self, client: ClientBucket) -> &Gauge {
+        &self.bucket(client).hanging
+    }
+
+    /// Returns the number of requests that have ended in this way.
+    #[must_use]
+    pub fn read(&self, kind: OutcomeKind) -> u64 {
+        self.by_kind[kind as usize].read()
+    }
+
+    /// Reports whether nothing was ever counted.
+    #[must_use]
+    pub fn is_unused(&self) -> bool {
+        self.by_client.get().is_none()
+    }
+
+    pub(super) fn add_to(&self, totals: &mut Rates) {
+        let Some(buckets) = self.by_client.get() else {
+            return;
+        };
+        for (total, counter) in totals.outcomes.iter_mut().zip(&self.by_kind) {
+            *total += counter.read();
+        }
+        for (total, bucket) in totals.clients.iter_mut().zip(buckets.iter()) {
+            total.available += bucket.available.read();
+            total.unserved += bucket.unserved.read();
+            total.hanging += u64::from(bucket.hanging.read());
+        }
+    }
+
+    #[inline]
+    fn bucket(&self, client: ClientBucket) -> &BucketCounters {
+        &self.by_client.get_or_init(Box::default)[usize::from(client.0)]
+    }
+}
