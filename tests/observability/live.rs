@@ -89,8 +89,7 @@ fn status_names_a_high_share_of_errors_and_a_removed_backend_is_gone_at_once() {
     assert!(!ctl.run("status").contains("needs attention"));
     eventually("errors are reported", || {
         (0..10).for_each(|_| drop(client.get("/")));
-        ctl.run("status")
-            .contains("% of the responses in the last minute are 5xx")
+        ctl.run("status").contains(" s were not served (")
     });
     assert_eq!(
         ctl.json("backend list --down")["items"]
@@ -125,7 +124,7 @@ fn status_lists_what_needs_attention_with_commands_that_work() {
     wire.send("GET / HTTP/1.1\r\nHost: shop\r\n\r\n");
     let expected = [
         "[critical] group dead: no backend is up",
-        "[critical] site broken: 100.0 % of the responses",
+        "[critical] site broken: 100.0 % of ",
         "[warning] backend app/b1 hangs: 1 request",
     ];
     eventually_within(Duration::from_secs(60), "all are listed", || {

@@ -5,6 +5,7 @@ mod counts;
 mod ctl_log;
 mod failures;
 mod live;
+mod outages;
 mod routes;
 mod traces;
 mod truth;

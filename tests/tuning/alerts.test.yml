@@ -107,3 +107,28 @@ tests:
             exp_annotations:
               summary: "a reports 1 nodes as unheard"
               action: "weir ctl node list names them. If only one node reports this, check its network."
+
+  - name: a site that stays unserved pages, a burst does not, and a single client causes a ticket
+    interval: 30s
+    input_series:
+      - {series: 'weir_requests_unserved_ratio{instance="a", site="down"}', values: "1x30"}
+      - {series: 'weir_site_outcomes_total{instance="a", site="down", outcome="abandoned"}', values: "0+90x30"}
+      - {series: 'weir_requests_unserved_ratio{instance="a", site="burst"}', values: "1 0.3 0.1 stale"}
+      - {series: 'weir_site_outcomes_total{instance="a", site="crawled", outcome="served"}', values: "0+90x30"}
+      - {series: 'weir_site_outcomes_total{instance="a", site="crawled", outcome="failed"}', values: "0+90x30"}
+      - {series: 'weir_site_outcomes_total{instance="a", site="search", outcome="cancelled"}', values: "0+90x30"}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: WeirErrors
+        exp_alerts:
+          - exp_labels: {instance: a, site: down, severity: page}
+            exp_annotations:
+              summary: "down on a: 100% of the requests are not served"
+              action: "weir ctl status shows whether they fail, are shed or get no response; the dashboard shows at which backends."
+      - eval_time: 14m
+        alertname: WeirSiteDegraded
+        exp_alerts:
+          - exp_labels: {instance: a, site: crawled, severity: ticket}
+            exp_annotations:
+              summary: "crawled on a: 50% of the requests are not served"
+              action: "weir ctl top client --by errors shows which clients are affected."

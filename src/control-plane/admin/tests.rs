@@ -1,5 +1,7 @@
 //! Tests of the pages over real sockets.
 
+mod views;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 

@@ -68,7 +68,7 @@ impl Outcome {
         };
         match fault {
             Fault::ClientAborted | Fault::DeadlineExceeded if is_overdue => Outcome::Abandoned,
-            // A response has begun. Leaving is how a stream ends, and does not excuse an error page.
+            // A response has begun. Leaving is how a stream ends, and excuses no error page.
             Fault::ClientAborted if status != 0 && status != fault.status() => {
                 Outcome::from_status(status)
             }

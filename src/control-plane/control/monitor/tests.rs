@@ -1,10 +1,12 @@
 //! Compares a monitor that follows changes with one that begins with the last table.
 
+use weir_balance::route::site::{EndedRequest, RoutePosition};
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 use weir_fixtures::simulated::{SeededRng, for_seeds};
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
+use weir_telemetry::outcome::OutcomeKind;
 
 use super::*;
 use crate::tests::changing_tables::{ChangingConfig, share_unchanged};
@@ -76,4 +78,47 @@ async fn idle_node_measures_its_backends_again_after_a_connection() {
     backend.requests.inc(200);
     backend.latency.record_micros(500);
     assert_eq!([responses(), responses()], [1, 0]);
+}
+
+#[test]
+fn requests_stay_in_the_window_for_a_minute_whatever_happens_to_their_site_and_listener() {
+    let mut registry = Registry::new(1);
+    let mut table = |epoch, name: &str, port: u16| {
+        let text = format!(
+            "[[listener]]\nname = '{name}'\naddress = '127.0.0.1:{port}'\n\
+             [[site]]\nname = '{name}'\nbackends = ['127.0.0.1:8000']"
+        );
+        let config = weir_config::load(&text, "weir.toml").unwrap();
+        plan(&config, &Resolved::default(), Epoch(epoch), &mut registry).table
+    };
+    let first = table(1, "first", 80);
+    let mut readings = NodeReadings::new(Vec::new());
+    readings.adopt(&first, Moment::ZERO);
+    let request = EndedRequest {
+        route: Some(RoutePosition { site: 0, route: 0 }),
+        backend: None,
+        client: None.into(),
+        status: 503,
+        outcome: OutcomeKind::Failed,
+    };
+    for _ in 0..10 {
+        request.count(
+            first.listeners.iter().flatten().next().unwrap(),
+            WorkerId(0),
+        );
+    }
+    for second in (5..200).step_by(5) {
+        let now = Duration::from_secs(second);
+        match second {
+            20 => readings.adopt(&table(2, "second", 81), now),
+            100 => readings.adopt(&table(3, "first", 80), now),
+            _ => {}
+        }
+        readings.keep(now, 0);
+        let rates = readings.last_minute(now);
+        assert_eq!(rates.span.as_secs(), second.min(60));
+        assert_eq!(rates.availability(), (second <= 60).then_some(0.0));
+        let incidents = if second < 20 { 2 } else { 0 };
+        assert_eq!(readings.incidents(now).len(), incidents, "{second}");
+    }
 }

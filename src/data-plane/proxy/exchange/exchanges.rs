@@ -81,6 +81,12 @@ impl Exchanges {
         self.active.find(id.0).map(|exchange| &**exchange)
     }
 
+    /// Returns the exchanges from a position on, each with its position.
+    pub(crate) fn iter_from(&self, first: u32) -> impl Iterator<Item = (u32, &Exchange)> {
+        let keys = self.active.keys_from(first);
+        keys.filter_map(|key| Some((key.index(), self.peek(ExchangeId(key))?)))
+    }
+
     /// Returns up to `count` exchanges, from where the previous round has stopped.
     pub(crate) fn next_round(&mut self, count: usize) -> Vec<ExchangeId> {
         let keys = self.active.keys_from(self.next).take(count);

@@ -66,6 +66,7 @@ use self::grpc::GrpcCall;
 use self::limits::response_limits;
 use self::replay::Replay;
 use self::request_body::BodyTarget;
+use crate::transport::clock::LoopTime;
 use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{Connections, ExchangeId, Roles, SendQueue};
 use crate::upstreams::Upstreams;
@@ -270,10 +271,14 @@ impl Exchange {
     }
 
     /// Records whether the request, which is ending early, has waited unusually long.
-    pub(super) fn note_wait(&mut self, now_micros: u64) {
-        let times = self.summary.times;
-        let waited = now_micros.saturating_sub(times.uploaded.max(times.started + times.head));
-        self.summary.is_overdue = times.responded == 0 && waited >= 500_000;
+    pub(super) fn note_wait(&mut self, now: LoopTime) {
+        self.summary.is_overdue = self.is_overdue(now);
+    }
+
+    /// Reports whether the request has waited unusually long for its response.
+    pub(crate) fn is_overdue(&self, now: LoopTime) -> bool {
+        self.waiting_since()
+            .is_some_and(|since| now.micros >= since + 500_000)
     }
 
     #[inline]
@@ -334,6 +339,13 @@ impl Exchange {
     #[inline]
     pub(super) fn is_awaiting(&self) -> bool {
         !matches!(self.phase, Phase::Relaying | Phase::Done)
+    }
+
+    /// Returns when the request was complete, if a client is still waiting for its response.
+    pub(super) fn waiting_since(&self) -> Option<u64> {
+        let times = &self.summary.times;
+        let is_waiting = self.is_awaiting() && self.has_request() && !self.is_detached();
+        is_waiting.then(|| times.uploaded.max(times.started + times.head))
     }
 
     /// Whether this is a stream of events or an old gRPC call, and its end is not in sight.

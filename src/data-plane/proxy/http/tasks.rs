@@ -41,6 +41,11 @@ impl Http {
         self.exchanges.peek(id)
     }
 
+    /// Returns the exchanges from a position on, each with its position.
+    pub(crate) fn exchanges_from(&self, first: u32) -> impl Iterator<Item = (u32, &Exchange)> {
+        self.exchanges.iter_from(first)
+    }
+
     pub(crate) fn exchange_mut(&mut self, id: ExchangeId) -> Option<&mut Exchange> {
         self.exchanges.find(id)
     }

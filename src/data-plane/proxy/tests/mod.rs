@@ -51,6 +51,7 @@ mod mirrors;
 mod names;
 mod network;
 mod operations;
+mod outcomes;
 mod pages;
 mod peers;
 mod pipelining;

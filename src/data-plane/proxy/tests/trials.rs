@@ -79,6 +79,24 @@ fn failures_on_trial_are_counted_with_an_example_that_has_no_query() {
 }
 
 #[test]
+fn request_on_trial_that_hangs_is_counted_once_while_its_client_waits() {
+    let mut world = World::site(1, BEHIND_PROXY, "");
+    world.backend(2, |_, _| Vec::new());
+    let trial = publish(&mut world, &with_backend_2());
+    trial.open();
+    for request in requests(&trial) {
+        let client = world.connect();
+        world.go_on(&client, vec![send(&request)]);
+    }
+    world.run_for(millis(20_000));
+    let figures = trial.sites["default"].sample().figures();
+    assert_eq!(
+        figures.map(|side| (side.requests, side.unanswered)),
+        [(1, 1.0), (1, 0.0)]
+    );
+}
+
+#[test]
 fn access_rules_on_trial_hold_for_its_clients_alone_and_count_as_rejections() {
     let mut world = World::site(1, BEHIND_PROXY, "");
     let closed = format!("{BEHIND_PROXY}\nroute = [{{ path = \"/a\", allow = [\"10.0.0.0/8\"] }}]");

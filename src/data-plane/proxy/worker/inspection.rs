@@ -5,6 +5,7 @@
 //! [`ConnectionWalk`], so traffic goes on meanwhile.
 
 mod activity;
+mod hanging;
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use weir_runtime::driver::Driver;
 use weir_telemetry::top::shard_keys::{ShardKeyCounts, TakenKeys};
 
 use self::activity::Activity;
+use self::hanging::HangingWalk;
 use super::closing::{ClosingQueue, Forecaster};
 use super::connection_dump::list_connections;
 use super::data_plane::DataPlane;
@@ -29,6 +31,7 @@ use crate::transport::ConnectionWalk;
 pub(super) struct Inspector {
     inquiries: DumpResponder,
     scan: Option<ConnectionScan>,
+    hanging: HangingWalk,
 }
 
 /// An inquiry that needs a look at every connection.
@@ -53,17 +56,24 @@ impl Inspector {
         Inspector {
             inquiries,
             scan: None,
+            hanging: HangingWalk::default(),
         }
     }
 
     #[inline]
     pub(super) fn has_work(&self) -> bool {
-        self.scan.is_some() || self.inquiries.has_inquiry()
+        self.scan.is_some() || self.hanging.is_running() || self.inquiries.has_inquiry()
+    }
+
+    /// Begins to count the requests that hang.
+    pub(super) fn count_hanging<D: Driver>(&mut self, plane: &DataPlane<D>) {
+        self.hanging.start(plane);
     }
 
     /// Does a bounded part of the work. A reply is dropped if its receiver is gone.
     #[cold]
     pub(super) fn step<D: Driver>(&mut self, plane: &mut DataPlane<D>, closing: &mut ClosingQueue) {
+        self.hanging.step(plane);
         let Some(mut scan) = self.scan.take().or_else(|| self.begin(plane)) else {
             return;
         };

@@ -164,7 +164,6 @@ export class Backend {
 function factsOf(known) {
   const of = (name) => known[name] ?? 0;
   const responses = Object.entries(known.requests ?? {});
-  const failed = sum(responses.filter(([status]) => status >= 500).map(([, each]) => each));
   const { check, ejection, heartbeat } = known;
   return [
     [
@@ -196,8 +195,8 @@ function factsOf(known) {
     ],
     [
       "Responses",
-      `${count(sum(responses.map(([, each]) => each)))} since the start, ${count(failed)} of ` +
-        `them 5xx; ${count(of("retries"))} retried elsewhere`,
+      `${count(sum(responses.map(([, each]) => each)))} since the start; ` +
+        `${count(of("unserved"))} requests unserved, ${count(of("retries"))} retried elsewhere`,
     ],
     [
       "Percentiles",

@@ -509,7 +509,7 @@ pub(super) fn end_attempts<D: Driver>(
     if awaits_backend {
         let uploaded = exchange.summary().times.uploaded;
         let now = cx.conns.clock.now.micros;
-        exchange.note_wait(now);
+        exchange.note_wait(cx.conns.clock.now);
         exchange.placement_mut().abandoned(cx.worker, uploaded, now);
     }
     let other = exchange.attempts_mut().end_other(cx.worker);

@@ -31,6 +31,7 @@ pub(super) struct Activity<'p, D> {
     pub(super) age_micros: u64,
     label: &'p RequestLabel,
     placement: Option<&'p Placement>,
+    exchange: Option<&'p Exchange>,
     relay: Option<&'p Relay>,
 }
 
@@ -45,6 +46,7 @@ impl<'p, D: Driver> Activity<'p, D> {
             age_micros: 0,
             label: &RequestLabel::EMPTY,
             placement: None,
+            exchange: None,
             relay: None,
         };
         Some(match plane.cx.conns.find_role(key)? {
@@ -96,6 +98,7 @@ impl<'p, D: Driver> Activity<'p, D> {
         Activity {
             label: &exchange.log().label,
             placement: Some(exchange.placement()),
+            exchange: Some(exchange),
             ..self.in_phase(phase, exchange.summary().times.started)
         }
     }
@@ -170,11 +173,14 @@ impl<'p, D: Driver> Activity<'p, D> {
         Some((Arc::clone(self.group()?), self.backend().cloned()))
     }
 
-    /// Returns for how long it has waited for a backend, if that is what it does.
+    /// Returns for how long it has waited for a backend, if it does so and is not a long poll.
     pub(super) fn waited_micros(&self) -> Option<u64> {
         match self.phase? {
-            RequestPhase::Queue | RequestPhase::Connect | RequestPhase::Wait => {
-                Some(self.age_micros)
+            RequestPhase::Queue | RequestPhase::Connect => Some(self.age_micros),
+            RequestPhase::Wait => {
+                let now = self.cx.conns.clock.now;
+                let exchange = self.exchange.filter(|exchange| exchange.is_overdue(now))?;
+                Some(now.micros.saturating_sub(exchange.waiting_since()?))
             }
             _ => None,
         }

@@ -1,0 +1,62 @@
+//! What the counters of a listener show of requests that hang, streams, and clients that leave.
+
+use std::time::Duration;
+
+use weir_base::limits::WALKED_MAX;
+use weir_telemetry::outcome::OutcomeKind;
+use weir_telemetry::traffic::{Rates, Reading};
+
+use crate::tests::peers::Act;
+use crate::tests::site::{millis, reply, request, send};
+use crate::tests::world::World;
+
+#[test]
+fn requests_are_unserved_while_they_hang_and_served_if_they_get_a_response_after_all() {
+    let mut world = World::site(1, "", "");
+    world.backend(1, |_, _| vec![Act::Wait(10_000_000), reply("late")]);
+    let count = WALKED_MAX as u64 + 8;
+    for _ in 0..count {
+        begin(&mut world, "/", Vec::new());
+    }
+    world.run_for(millis(4500));
+    assert_eq!(rates(&world).availability(), None);
+    world.run_for(millis(2500));
+    assert_eq!(rates(&world).hanging(), count);
+    assert_eq!(rates(&world).availability(), Some(0.0));
+    world.run_for(millis(5000));
+    assert_eq!(rates(&world).availability(), Some(1.0));
+}
+
+#[test]
+fn stream_that_its_client_ends_is_served_and_its_latency_ends_with_its_head() {
+    let mut world = World::site(1, "", "");
+    world.backend(1, |_, _| {
+        vec![send(
+            "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: 1\n\n",
+        )]
+    });
+    begin(
+        &mut world,
+        "/events",
+        vec![Act::Wait(20_000_000), Act::Reset],
+    );
+    world.run_for(millis(15_000));
+    assert_eq!(rates(&world).hanging(), 0);
+    world.run_for(millis(10_000));
+    assert_eq!(rates(&world).count(OutcomeKind::Served), 1);
+    assert!(rates(&world).latency.quantiles().max < 10_000);
+}
+
+/// Sends a request from a new client, which then does `acts`.
+fn begin(world: &mut World, target: &str, mut acts: Vec<Act>) {
+    let client = world.connect();
+    acts.insert(0, send(&request("GET", target)));
+    world.go_on(&client, acts);
+}
+
+/// Returns all that the listener has counted.
+fn rates(world: &World) -> Rates {
+    let (_, table) = world.tables.last().unwrap();
+    let listener = table.listeners.iter().flatten().next().unwrap();
+    Reading::from_listener(&listener.stats, Duration::ZERO).since(&Reading::default())
+}

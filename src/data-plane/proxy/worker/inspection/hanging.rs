@@ -1,0 +1,121 @@
+//! Counts the requests that hang, for their listeners and sites and for a trial.
+//!
+//! Other counters see a request only when it ends, and a patient client waits until a timeout. So
+//! the worker walks through its exchanges once a second, a bounded number in each iteration. That
+//! costs a request that is served in time neither a timer nor a field.
+
+use weir_base::id::WorkerId;
+use weir_base::limits::{HANGING_AFTER, WALKED_MAX};
+use weir_runtime::driver::Driver;
+use weir_telemetry::counter::Gauge;
+use weir_telemetry::outcome::OutcomeKind;
+use weir_telemetry::stats::{ListenerStats, PerWorker, RouteStats};
+use weir_telemetry::traffic::ClientBucket;
+
+use crate::context::WorkerContext;
+use crate::exchange::Exchange;
+use crate::worker::data_plane::DataPlane;
+
+#[derive(Default)]
+pub(super) struct HangingWalk {
+    /// The position at which the walk goes on; `None` between two walks.
+    next: Option<u32>,
+    began_micros: u64,
+    previous_began_micros: u64,
+    /// The requests that this walk has found so far.
+    found: Vec<HangingRequest>,
+    /// The requests of the previous walk, which are in the gauges.
+    counted: Vec<HangingRequest>,
+}
+
+/// The counters of a request. They outlive it and its table.
+struct HangingRequest {
+    listener: PerWorker<ListenerStats>,
+    site: PerWorker<RouteStats>,
+    client: ClientBucket,
+}
+
+impl HangingWalk {
+    #[inline]
+    pub(super) fn is_running(&self) -> bool {
+        self.next.is_some()
+    }
+
+    /// Begins a walk, unless one is running.
+    pub(super) fn start<D: Driver>(&mut self, plane: &DataPlane<D>) {
+        if !self.is_running() {
+            self.previous_began_micros = self.began_micros;
+            self.began_micros = plane.cx.conns.clock.now.micros;
+            self.next = Some(0);
+            self.step(plane);
+        }
+    }
+
+    /// Looks at the next exchanges, if a walk is running.
+    pub(super) fn step<D: Driver>(&mut self, plane: &DataPlane<D>) {
+        let Some(first) = self.next else {
+            return;
+        };
+        let mut exchanges = plane.http.exchanges_from(first);
+        for (_, exchange) in exchanges.by_ref().take(WALKED_MAX) {
+            self.visit(&plane.cx, exchange);
+        }
+        self.next = exchanges.next().map(|(position, _)| position);
+        if !self.is_running() {
+            self.publish(plane.cx.worker);
+        }
+    }
+
+    fn visit<D: Driver>(&mut self, cx: &WorkerContext<D>, exchange: &Exchange) {
+        let Some(since) = exchange.waiting_since() else {
+            return;
+        };
+        let due = since + HANGING_AFTER.as_micros() as u64;
+        if due > self.began_micros {
+            return;
+        }
+        let (Some(listener), Some(site)) = (exchange.listener(), exchange.site()) else {
+            return;
+        };
+        let now = cx.conns.clock.now;
+        // A trial gets each long wait once, even a long poll, since both sides have those.
+        if let Some(trial) = &listener.trial
+            && due > self.previous_began_micros
+        {
+            let requests = &cx.journal.trial_requests;
+            requests.count(&trial.state, exchange, OutcomeKind::Abandoned, now.micros);
+        }
+        if exchange.is_overdue(now) {
+            self.found.push(HangingRequest {
+                listener: listener.stats.clone(),
+                site: site.account().stats.clone(),
+                client: exchange.log().label.client.into(),
+            });
+        }
+    }
+
+    /// Replaces the requests in the gauges one by one, because another thread may be reading them.
+    fn publish(&mut self, worker: WorkerId) {
+        for position in 0..self.found.len().max(self.counted.len()) {
+            if let Some(request) = self.counted.get(position) {
+                request.update(worker, Gauge::down);
+            }
+            if let Some(request) = self.found.get(position) {
+                request.update(worker, Gauge::up);
+            }
+        }
+        self.counted = std::mem::take(&mut self.found);
+    }
+}
+
+impl HangingRequest {
+    fn update(&self, worker: WorkerId, change: fn(&Gauge)) {
+        change(
+            self.listener
+                .for_worker(worker)
+                .outcomes
+                .hanging(self.client),
+        );
+        change(self.site.for_worker(worker).site.hanging(self.client));
+    }
+}
