@@ -279,6 +279,16 @@ pub trait SystemCalls {
         net::has_hung_up(fd)
     }
 
+    /// Calls [`net::is_disconnected`].
+    fn is_disconnected(&self, fd: BorrowedFd<'_>) -> bool {
+        net::is_disconnected(fd)
+    }
+
+    /// Calls [`net::is_unresponsive`].
+    fn is_unresponsive(&self, fd: BorrowedFd<'_>) -> bool {
+        net::is_unresponsive(fd)
+    }
+
     /// Calls [`net::has_input`].
     fn has_input(&self, fd: BorrowedFd<'_>) -> bool {
         net::has_input(fd)

@@ -217,6 +217,14 @@ pub fn has_hung_up(fd: BorrowedFd<'_>) -> bool {
     found.is_ok() && !polled[0].revents().is_empty()
 }
 
+/// Returns whether both directions of a connection have ended, as they have after a reset.
+#[must_use]
+pub(crate) fn is_disconnected(fd: BorrowedFd<'_>) -> bool {
+    let mut polled = [PollFd::from_borrowed_fd(fd, PollFlags::empty())];
+    let found = rustix::event::poll(&mut polled, Some(&Timespec::default()));
+    found.is_ok() && polled[0].revents().contains(PollFlags::HUP)
+}
+
 /// Returns whether the other end has sent data or finished sending, or reset the connection.
 #[must_use]
 pub fn has_input(fd: BorrowedFd<'_>) -> bool {
@@ -264,6 +272,35 @@ pub(crate) fn time_since_delivery(fd: BorrowedFd<'_>) -> Option<Duration> {
     let info: libc::tcp_info = unsafe { option(fd, libc::IPPROTO_TCP, libc::TCP_INFO) }?;
     let millis = info.tcpi_last_data_sent.max(info.tcpi_last_ack_recv);
     is_connected(fd).then_some(Duration::from_millis(millis.into()))
+}
+
+/// Returns whether the other end of a TCP connection has ignored retransmissions or window probes
+/// for as long as [`keep_alive`] lets it ignore keepalive probes. The kernel sends none of those
+/// while it has data to deliver, and takes 15 minutes to give up.
+///
+/// `TCP_USER_TIMEOUT` would also end the connection of a live peer that keeps its window closed.
+#[must_use]
+pub(crate) fn is_unresponsive(fd: BorrowedFd<'_>) -> bool {
+    /// Window probes can be two minutes apart, so a single lost one must not count.
+    const PROBES_MIN: u8 = 3;
+    // SAFETY: `tcp_info` consists of integers.
+    let info = unsafe { option::<libc::tcp_info>(fd, libc::IPPROTO_TCP, libc::TCP_INFO) };
+    let Some(info) = info else {
+        return false;
+    };
+    let silent_millis = info.tcpi_last_ack_recv.min(info.tcpi_last_data_recv);
+    let ignores_data = info.tcpi_retransmits > 0 && info.tcpi_last_data_sent < silent_millis;
+    (ignores_data || info.tcpi_probes >= PROBES_MIN)
+        && keepalive_timeout(fd).is_some_and(|timeout| timeout.as_millis() <= silent_millis.into())
+}
+
+/// Returns the silence after which keepalive ends a connection, if it is enabled.
+fn keepalive_timeout(fd: BorrowedFd<'_>) -> Option<Duration> {
+    if !sockopt::socket_keepalive(fd).ok()? {
+        return None;
+    }
+    let probing = sockopt::tcp_keepintvl(fd).ok()? * sockopt::tcp_keepcnt(fd).ok()?;
+    Some(sockopt::tcp_keepidle(fd).ok()? + probing)
 }
 
 /// Returns the bytes of kernel memory in both queues of a socket.

@@ -231,6 +231,10 @@ section! {
         idle: Timeout = (60 * SECOND).into();
         /// Longest silence on an upgraded connection (WebSocket).
         tunnel: Timeout = HOUR.into();
+        /// Longest silence on a TCP connection or an upgraded connection after the backend has
+        /// closed its side and the client has received everything. It does not apply to a client
+        /// that has closed its side and waits for a result.
+        half_closed: Timeout = (20 * SECOND).into();
         /// Maximum time that TCP connections, upgraded connections and streams stay open after
         /// their backend is removed. See also spread_percent of [shutdown].
         removed: Timeout = (30 * MINUTE).into();

@@ -10,6 +10,8 @@ use crate::reader::switch::Switch;
 use crate::reader::value::Value;
 use crate::sections::shard::ShardKey;
 
+const TIMEOUT: Duration = Duration::from_secs(5);
+
 section! {
     /// The queue in which requests and TCP connections wait while all their backends are at a limit
     /// of requests or connections. A free place goes to the highest priority (see site.priority),
@@ -18,15 +20,19 @@ section! {
     /// a request of the client with the most waiting ones in the lowest priority. A client that
     /// ends its connection while it waits, or only its sending half, leaves the queue.
     ///
-    /// Requests also wait while all backends refuse connections, so that a restart of the
-    /// application is a pause for its clients. One of them tries a backend every 50ms. When the
-    /// backends have refused connections for the whole timeout, further requests get 503 at once.
+    /// Requests also wait while all backends refuse connections or close them at once, so that a
+    /// restart of the application is a pause for its clients. One of them tries a backend every
+    /// 50ms.
     pub struct Queue {
         /// Maximum number of waiting requests, over all workers; 0 turns the queue off. Requests
         /// that only wait for this node's part of a shared limit do not count.
         length_max: u32 = 1024, in 0..=1_000_000;
-        /// Maximum time that a request may wait.
-        timeout: Duration = 5 * SECOND;
+        /// Maximum time that a request may wait for a free place.
+        timeout: Duration = TIMEOUT;
+        /// Maximum time that a request may wait for a restart. When all backends have refused
+        /// connections for this long, further requests get 503 at once. If timeout has been
+        /// changed, its value is the default.
+        restart_timeout: Duration = if timeout == TIMEOUT { 30 * SECOND } else { timeout };
         /// Share the backends by this key instead of the client's address; it is written like the
         /// key of a rate limit. Requests without the key, and TCP connections, count by address, an
         /// IPv6 address by its first 64 bits. A client that can choose its key can take many

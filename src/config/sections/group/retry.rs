@@ -2,6 +2,7 @@
 
 use weir_base::time::ticks::Timeout;
 
+use crate::RETRIES_MAX;
 use crate::reader::macros::{section, strings};
 use crate::reader::problem::Reader;
 use crate::reader::text::reject;
@@ -27,6 +28,9 @@ section! {
         /// whose side effects may then happen twice. Without another condition it implies "reset".
         on: Vec<RetryOn> = vec![RetryOn::ConnectFailure, RetryOn::Reset],
             like ["connect-failure", "reset"];
+        /// Maximum number of retries that follow a connection that was closed after the request had
+        /// been sent. The request may have crashed its backend, and would crash each further one.
+        after_reset_max: u32 = 1, in 1..=RETRIES_MAX;
         /// If no other backend of the group can be used, retry on the one that has failed. This
         /// does not apply to "connect-failure"; for refused connections see [group.queue].
         same_backend: bool = true;

@@ -206,7 +206,8 @@ section! {
 
 section! {
     /// Probes by the kernel on a silent connection. If none is acknowledged, because the other
-    /// machine or the network is gone, the connection ends.
+    /// machine or the network is gone, the connection ends. A connection with unacknowledged data
+    /// ends after the same silence: idle plus count times interval.
     #[derive(Copy)]
     pub struct TcpKeepalive (inline) {
         /// Silence before the first probe; "none" sends no probes.

@@ -52,6 +52,7 @@ impl ConnectionSettings {
                     connect: _,
                     response: _,
                     tunnel: _,
+                    half_closed: _,
                     removed: _,
                 },
             // Part of `http2_limits`.

@@ -410,6 +410,7 @@ fn bodies() -> Vec<Feature> {
                 "timeouts.body = '30s'\ntimeouts.response = '30s'\ntimeouts.tunnel = '30s'",
             )
             .set(Group, "timeouts.connect = '2s'\ntimeouts.response = '20s'")
+            .set(Group, "timeouts.half_closed = '10s'")
             .set(Group, "timeouts.tunnel = '20s'\ntimeouts.removed = '20s'"),
     ]
 }
@@ -518,7 +519,9 @@ fn groups() -> Vec<Feature> {
     const HTTP2: &[Protocol] = &[Protocol::Http2, Protocol::Http2Tls];
     let queue = |name, limit| {
         let feature = Feature::new(name).set(Backend, limit).with_tcp();
-        feature.set(Group, "queue.length_max = 100\nqueue.timeout = '20s'")
+        feature
+            .set(Group, "queue.length_max = 100\nqueue.timeout = '20s'")
+            .set(Group, "queue.restart_timeout = '20s'")
     };
     vec![
         queue("few requests", "requests_max = 2"),
@@ -591,6 +594,7 @@ fn groups() -> Vec<Feature> {
             "retries = 1
             retry.on = ['5xx', 'reset', 'non-idempotent']
             retry.same_backend = true
+            retry.after_reset_max = 2
             retry.per_try_timeout = '10s'
             retry.budget_percent = 100
             retry.budget_floor = 100",
