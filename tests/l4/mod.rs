@@ -9,5 +9,6 @@ mod handover;
 mod limits;
 mod placing;
 mod prompt;
+mod silence;
 mod sni;
 mod sources;

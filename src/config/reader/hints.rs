@@ -140,6 +140,7 @@ group.tls.cert_file: crt, proxy_ssl_certificate
 group.tls.insecure_skip_verify: insecure, proxy_ssl_verify, skip_verify, verify
 group.tls.server_name: auto_sni, proxy_ssl_name, sni
 group.timeouts.connect: connect_timeout, proxy_connect_timeout, timeout connect
+group.timeouts.half_closed: timeout client-fin
 group.timeouts.response: proxy_read_timeout, server, timeout, timeout server
 group.timeouts.tcp_keepalive: option srvtcpka, proxy_socket_keepalive, srvtcpka
 group.timeouts.tunnel: timeout tunnel";

@@ -82,6 +82,10 @@ pub type HealthReason = Cow<'static, str>;
 /// The reason of a failed check if the backend has refused the connection.
 pub const CONNECTION_REFUSED: &str = "connection refused";
 
+/// The reasons of a failed check if the backend has accepted the connection, but not responded.
+pub const NO_HTTP1_RESPONSE: &str = "no HTTP response";
+pub const NO_HTTP2_RESPONSE: &str = "no HTTP/2 response";
+
 /// The opinion of one source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Opinion {

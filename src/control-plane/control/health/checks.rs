@@ -21,7 +21,7 @@ use weir_base::address::Address;
 use weir_base::limits::{CHECK_BODY_BYTES_MAX, CHECK_HEAD_BYTES_MAX, REGEX_BYTES_MAX};
 use weir_cluster::shared_checks::TIMED_OUT;
 use weir_config::{Check, CheckKind, CheckTls, GroupProtocol, ProxyProtocol, StatusRange};
-use weir_health::status::{CONNECTION_REFUSED, HealthReason};
+use weir_health::status::{CONNECTION_REFUSED, HealthReason, NO_HTTP1_RESPONSE, NO_HTTP2_RESPONSE};
 use weir_host::http_client::{HttpConnection, HttpStream, next_frame};
 use weir_http::proxy_protocol::{ProxyVersion, write_proxy_header};
 use weir_tls::TlsError;
@@ -161,8 +161,8 @@ impl HealthCheck {
         let request = request.map_err(|_| "cannot build the request")?;
         let exchanged = exchange(stream, protocol, request).await;
         let (response, _connection) = exchanged.map_err(|_| match protocol {
-            GroupProtocol::Http1 => "no HTTP response",
-            GroupProtocol::Http2 => "no HTTP/2 response",
+            GroupProtocol::Http1 => NO_HTTP1_RESPONSE,
+            GroupProtocol::Http2 => NO_HTTP2_RESPONSE,
         })?;
         if check.kind == CheckKind::Grpc {
             return grpc_check::verify(response).await;

@@ -224,8 +224,8 @@ impl TrackedGroup {
         } else if pauses() {
             tracing::warn!(
                 "group {name} has no available backend: requests wait until one accepts \
-                 connections again, for at most {} (queue.timeout)",
-                weir_config::duration_text(&queue.timeout)
+                 connections again, for at most {} (queue.restart_timeout)",
+                weir_config::duration_text(&queue.restart_timeout)
             );
         } else {
             tracing::error!("group {name} has no available backend: requests fail");

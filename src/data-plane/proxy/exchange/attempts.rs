@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use weir_balance::backends::availability::ExchangeResult;
 use weir_base::cold::unlikely;
-use weir_base::id::WorkerId;
+use weir_base::id::{BackendIndex, WorkerId};
 use weir_base::slab::Key;
 use weir_base::time::ticks::{Timeout, ticks};
 
 use crate::transport::clock::LoopTime;
+use crate::upstreams::FailedAttempt;
 use crate::upstreams::placement::{PinnedTable, Placement};
 use crate::upstreams::sent_attempt::SentAttempt;
 
@@ -29,6 +30,8 @@ pub(crate) struct ExchangeAttempts {
     pub(super) hedge_due: u64,
     /// Number of times that it was sent again to the same backend, which is no retry.
     pub(super) reconnects: u8,
+    /// The backend that has closed a pooled connection after the request was sent.
+    suspect: Option<BackendIndex>,
     /// Set once the request has waited for a backend to accept connections.
     pause: Option<Pause>,
 }
@@ -50,6 +53,7 @@ impl ExchangeAttempts {
             other: None,
             hedge_due: 0,
             reconnects: 0,
+            suspect: None,
             pause: None,
         }
     }
@@ -99,6 +103,31 @@ impl ExchangeAttempts {
         if let (Some(group), Some(attempt)) = (self.placement.group(), self.placement.attempt()) {
             group.succeeded(attempt.backend(), ExchangeResult::Connected);
         }
+    }
+
+    /// Records the failure of the selected attempt, and returns whether the request may be sent
+    /// again although it may have caused that.
+    ///
+    /// A closed pooled connection was usually just stale. So if the request `reconnects`, the reset
+    /// counts only when the new connection to that backend fails as well.
+    pub(super) fn record_failure(&mut self, failed: FailedAttempt, reconnects: bool) -> bool {
+        let Some(backend) = self.placement.attempt().map(SentAttempt::backend) else {
+            return false;
+        };
+        self.reconnects += u8::from(reconnects);
+        let was_suspect = self
+            .suspect
+            .take_if(|suspect| *suspect == backend)
+            .is_some();
+        if was_suspect || failed.may_have_arrived() {
+            if reconnects {
+                self.suspect = Some(backend);
+            } else {
+                self.placement.count_reset(backend);
+            }
+        }
+        let group = self.placement.group();
+        group.is_some_and(|group| !self.placement.attempts().has_too_many_resets(group))
     }
 
     /// Commits to the selected attempt, because its response has begun; returns the connection of

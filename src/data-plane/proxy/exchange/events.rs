@@ -11,7 +11,7 @@
 //! |---|---|
 //! | the kernel took no byte of it | always |
 //! | a backend with HTTP/2 announced that it did not process it | if it is kept whole |
-//! | anything else before the first byte of a response | if it is kept whole and idempotent |
+//! | anything else before the first byte of a response | once, if it is kept whole and idempotent |
 //! | a response has begun to reach the client | never |
 //!
 //! "Kept whole" means that `Replay` has all that was sent. A group can treat all methods as
@@ -295,7 +295,9 @@ impl Exchange {
 
     fn on_failure(&mut self, failed: FailedAttempt) -> Action {
         let next = self.next_attempt(failed);
-        self.attempts.reconnects += u8::from(matches!(next, Some(NextAttempt::Reconnect(_))));
+        let reconnects =
+            matches!(next, Some(NextAttempt::Reconnect(_))) && !self.attempts.is_hedged();
+        let may_resend = self.attempts.record_failure(failed, reconnects);
         let result = match (&self.phase, next) {
             (_, Some(NextAttempt::Reconnect(_))) | (Phase::Done, _) => None,
             (Phase::Relaying, _) => Some(ExchangeResult::BrokeOff),
@@ -306,8 +308,8 @@ impl Exchange {
             return Action::DropAttempt(result);
         }
         match next {
-            Some(next) => Action::Retry(next, result),
-            None => self.give_up(failed.fault, result),
+            Some(next) if may_resend => Action::Retry(next, result),
+            _ => self.give_up(failed.fault, result),
         }
     }
 

@@ -13,7 +13,8 @@
 
 use weir_balance::backends::restart::PROBE_INTERVAL;
 use weir_base::cold::unlikely;
-use weir_base::time::ticks::{Timeout, ticks};
+use weir_base::slab::Key;
+use weir_base::time::ticks::{TICK_MILLIS, Timeout, ticks};
 use weir_runtime::driver::Driver;
 
 use super::limits::{AUTHENTICATION_WAIT, PIPELINED_BYTES_MAX};
@@ -52,6 +53,12 @@ impl Links {
             backlog_has_room: false,
         })
     }
+
+    /// Whether the client has to wait until the backend takes more of the request.
+    fn is_upload_blocked(&self) -> bool {
+        self.upstream
+            .is_some_and(|upstream| upstream.is_congested || self.client.is_in_pipe)
+    }
 }
 
 /// The progress made by an event.
@@ -61,6 +68,8 @@ pub(crate) enum Progress {
     Nothing,
     /// Bytes of the request have arrived, or a buffered request was sent on.
     Request,
+    /// The backend has taken what was queued for it while the client was paused.
+    Drained,
     /// The request was given to a backend, has begun to wait for one, or is to wait on.
     Dispatched,
     /// One of two attempts has ended.
@@ -86,11 +95,14 @@ pub(crate) enum Deadline {
 pub(crate) enum TimeoutKind {
     /// More of the request (`timeouts.body`).
     Body,
+    /// More of the request, or a backend that has to take it, whichever has less time. Which side
+    /// holds up the upload is decided when this has passed.
+    Upload,
     /// The result of an authentication, which a new table has demanded of a waiting request.
     Authentication,
     /// The end of `queue.timeout`, or the next look for a new table.
     Queue,
-    /// The end of `queue.timeout`, or the next try whether the backends accept connections again.
+    /// The end of `queue.restart_timeout`, or the next try whether a backend is back.
     Probe,
     /// The head of the response (`per_try_timeout`, or else `timeouts.response`).
     ResponseHead,
@@ -206,17 +218,21 @@ fn deadline(exchange: &Exchange, links: &Links, progress: Progress) -> Deadline 
     let kind = match (&exchange.phase, progress) {
         (_, Progress::Nothing | Progress::Compressed) => return Deadline::Keep,
         (_, Progress::Acknowledged) => return Deadline::Extend,
+        (Phase::Relaying, Progress::Drained) if is_uploading => TimeoutKind::Body,
+        (_, Progress::Drained) => return Deadline::Keep,
         (Phase::Buffering, Progress::Request) => TimeoutKind::Body,
         (Phase::Buffering, _) => return Deadline::Keep,
         (Phase::Queued(_) | Phase::Done, Progress::Request) => return Deadline::Keep,
         (Phase::Queued(waiting), _) if waiting.ticket.is_none() => TimeoutKind::Authentication,
         (Phase::Queued(_), _) if exchange.attempts.pause().is_some() => TimeoutKind::Probe,
         (Phase::Queued(_), _) => TimeoutKind::Queue,
-        (Phase::Awaiting, _) if is_uploading => TimeoutKind::Body,
+        (Phase::Awaiting, _) if is_uploading => TimeoutKind::Upload,
         (Phase::Awaiting, Progress::AttemptDropped) => TimeoutKind::RestOfResponseHead,
         (Phase::Awaiting, _) => TimeoutKind::ResponseHead,
         // While both bodies are in flight, the side that was active last is expected to continue.
-        (Phase::Relaying, Progress::Request) if is_uploading => TimeoutKind::Body,
+        (Phase::Relaying, Progress::Request) if is_uploading && !links.is_upload_blocked() => {
+            TimeoutKind::Body
+        }
         (Phase::Relaying, _) if exchange.upstream().is_some() => TimeoutKind::Response,
         (Phase::Relaying | Phase::Done, _) => TimeoutKind::ClientRead,
     };
@@ -255,7 +271,11 @@ pub(crate) fn time_for_slow_peer<D: Driver>(
             // A hedge began later than the attempt whose time is up.
             Phase::Awaiting if exchange.attempts.is_hedged() => return None,
             Phase::Awaiting if exchange.has_request() => TimeoutKind::ResponseHead,
-            Phase::Awaiting => TimeoutKind::Body,
+            Phase::Awaiting => {
+                // The other side may be the one that holds it up by then.
+                let longest = TimeoutKind::Upload.ticks(exchange, now);
+                return time_for_upload(conns, exchange, upstream).map(|left| left.min(longest));
+            }
             _ => TimeoutKind::Response,
         };
         let waits_for_body = !exchange.has_request() && !conns.has_undelivered_bytes(upstream);
@@ -267,17 +287,36 @@ pub(crate) fn time_for_slow_peer<D: Driver>(
     for_client.max(for_backend)
 }
 
+/// Returns how many ticks remain for the side that holds up an incomplete request.
+fn time_for_upload<D: Driver>(
+    conns: &Connections<D>,
+    exchange: &Exchange,
+    upstream: Key,
+) -> Option<u64> {
+    let now = conns.clock.now.micros;
+    if conns.is_established(upstream) && conns.has_undelivered_bytes(upstream) {
+        return conns.time_to_take_bytes(upstream, TimeoutKind::Response.ticks(exchange, now));
+    }
+    let timeout = TimeoutKind::Body.ticks(exchange, now);
+    let sent = exchange.placement().attempt()?.sent_micros;
+    let silence = now.saturating_sub(exchange.summary.times.uploaded.max(sent));
+    let left = timeout
+        .checked_sub(silence / (TICK_MILLIS * 1000))
+        .filter(|left| *left > 1);
+    // The client may have been paused until the backend took its last bytes.
+    left.max(conns.time_to_take_bytes(upstream, timeout))
+}
+
 impl TimeoutKind {
     /// Returns how many ticks from now an exchange may wait.
     #[inline(always)]
     pub(crate) fn ticks(self, exchange: &Exchange, now_micros: u64) -> u64 {
         let placement = exchange.placement();
         match self {
-            TimeoutKind::Body | TimeoutKind::ClientRead => {
-                let listener = exchange.listener();
-                listener.map_or(0, |listener| {
-                    listener.body_timeout(exchange.info.route).ticks()
-                })
+            TimeoutKind::Body | TimeoutKind::ClientRead => body_ticks(exchange),
+            TimeoutKind::Upload => {
+                let response = placement.response_timeout().map_or(0, Timeout::ticks);
+                body_ticks(exchange).min(response)
             }
             TimeoutKind::Authentication => ticks(AUTHENTICATION_WAIT),
             TimeoutKind::Queue => exchange
@@ -289,6 +328,13 @@ impl TimeoutKind {
             TimeoutKind::Response => placement.response_timeout().map_or(0, Timeout::ticks),
         }
     }
+}
+
+#[inline(always)]
+fn body_ticks(exchange: &Exchange) -> u64 {
+    exchange.listener().map_or(0, |listener| {
+        listener.body_timeout(exchange.info.route).ticks()
+    })
 }
 
 #[cfg(test)]

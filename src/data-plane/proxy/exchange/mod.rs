@@ -397,7 +397,7 @@ impl Exchange {
             return Duration::ZERO;
         };
         let waited = self.summary.times.queue + now_micros.saturating_sub(waiting.since_micros);
-        let timeout = group.queue.limits.timeout;
+        let timeout = group.queue.limits.restart_timeout;
         timeout.saturating_sub(Duration::from_micros(waited))
     }
 

@@ -9,7 +9,6 @@ use super::dispatch::end_attempts;
 use super::reply::Reply;
 use crate::context::WorkerContext;
 use crate::exchange::{ClientBytes, Exchange, Phase};
-use crate::upstreams::failures::is_of_backend;
 
 /// Records the result of a call whose response ends with these chunks.
 #[cold]
@@ -27,7 +26,7 @@ pub(super) fn record_end<D: Driver>(
 
 /// Ends the response to a gRPC call that has broken off, with a result in its trailers: clients do
 /// not retry a call whose stream was merely reset. Returns false if the exchange is no call, or if
-/// its backend is not to blame.
+/// its client has left or does not read.
 #[cold]
 pub(super) fn end_call<D: Driver>(
     cx: &mut WorkerContext<D>,
@@ -36,8 +35,9 @@ pub(super) fn end_call<D: Driver>(
 ) -> bool {
     let is_relaying =
         matches!(exchange.phase(), Phase::Relaying) && !exchange.response().is_verbatim();
-    let has_failed = is_of_backend(fault) || fault == Fault::DeadlineExceeded;
-    if exchange.info().grpc.is_none() || !is_relaying || !has_failed || exchange.is_detached() {
+    let is_unreachable = fault == Fault::ClientAborted
+        || fault == Fault::ClientTimeout && cx.conns.is_sending(exchange.client());
+    if exchange.info().grpc.is_none() || !is_relaying || is_unreachable || exchange.is_detached() {
         return false;
     }
     end_attempts(cx, exchange, fault);
@@ -59,7 +59,9 @@ pub(super) fn write_failure(out: &mut Vec<u8>, fault: Fault) {
 /// again, so it is not used when the backend may have processed the call.
 pub(crate) fn reply_status(reply: &Reply) -> GrpcStatus {
     match reply.fault {
-        Fault::DeadlineExceeded | Fault::UpstreamTimeout => GrpcStatus::DeadlineExceeded,
+        Fault::ClientTimeout | Fault::DeadlineExceeded | Fault::UpstreamTimeout => {
+            GrpcStatus::DeadlineExceeded
+        }
         // A gRPC client cannot follow a redirect to a login page.
         Fault::Unauthorized if reply.status < 400 => GrpcStatus::Unauthenticated,
         _ => GrpcStatus::from_http(reply.status),

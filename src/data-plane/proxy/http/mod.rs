@@ -730,7 +730,7 @@ impl Http {
         let progress = if unlikely(exchange.request().is_buffered()) {
             Progress::Request
         } else if unlikely(cx.conns.is_paused(exchange.client())) {
-            Progress::Nothing
+            Progress::Drained
         } else {
             // Nothing has waited for this, as with most requests.
             return;
@@ -808,6 +808,11 @@ impl Http {
         };
         match (upstream.exchange, upstream.is_stream) {
             (Some(id), true) => self.on_event(cx, id, Event::Expired),
+            (Some(id), false) if cx.conns.end_hold(key) => {
+                if let Some(exchange) = self.exchanges.at(id) {
+                    dispatch::restart::hold_ended(&mut cx.conns, exchange, key);
+                }
+            }
             (Some(_), false) if cx.conns.is_connected(key) => {}
             _ => self.upstream_failed(cx, key, Errno::TIMEDOUT),
         }

@@ -223,6 +223,9 @@ pub(super) fn respond<D: Driver>(
         exchange.set_rejection(cause);
     }
     if !exchange.is_awaiting() || exchange.is_detached() {
+        if grpc::end_call(cx, exchange, reply.fault) {
+            return Step::Continue(Progress::Response);
+        }
         return Step::Abort(reply.fault);
     }
     end_attempts(cx, exchange, reply.fault);

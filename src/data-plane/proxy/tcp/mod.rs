@@ -8,6 +8,7 @@
 //! taken none of them, a refused connection is retried on another backend.
 
 mod clean_end;
+mod half_closed;
 mod lost;
 pub(super) mod named_handshake;
 pub(super) mod record;
@@ -324,6 +325,9 @@ impl Relays {
                 if relay.lost.is_none() {
                     cx.conns.finish(target);
                 }
+                if !is_client && let Some(timeout) = half_closed::timeout(relay, &cx.conns) {
+                    cx.conns.set_deadline(source, timeout);
+                }
                 self.end_if_finished(cx, id);
             }
             None => self.reset(cx, id, Fault::ClientAborted),
@@ -389,6 +393,8 @@ impl Relays {
         };
         let fault = if is_client {
             Fault::ClientAborted
+        } else if error == Errno::TIMEDOUT {
+            Fault::UpstreamTimeout
         } else {
             Fault::UpstreamAborted
         };
@@ -475,7 +481,7 @@ impl Relays {
             }
             return match cx.conns.is_connected(key) {
                 true if cx.conns.establish(key) => self.connected(cx, key),
-                true => self.end_if_finished(cx, id),
+                true => self.upstream_due(cx, id, key),
                 false => self.failed(cx, key, Errno::TIMEDOUT),
             };
         }
@@ -495,6 +501,31 @@ impl Relays {
         match left.max() {
             Some(left) => cx.conns.set_deadline(key, left),
             None => self.close(cx, id, Fault::ClientTimeout),
+        }
+    }
+
+    /// Handles the deadline of an established connection to a backend.
+    fn upstream_due<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: RelayId, upstream: Key) {
+        let Some(relay) = self.at(id) else { return };
+        let Some(timeout) = half_closed::timeout(relay, &cx.conns) else {
+            return self.end_if_finished(cx, id);
+        };
+        if let Some(left) = half_closed::time_left(relay, &cx.conns, timeout) {
+            return cx.conns.set_deadline(upstream, left);
+        }
+        // Only the client's stream is incomplete. A reset could destroy what it has yet to read.
+        cx.conns.reset_on_close(upstream);
+        self.end(cx, id, Some(Fault::ClientTimeout));
+    }
+
+    /// Ends a relay whose side `key` has closed its socket, once the other side has got everything.
+    pub(super) fn disconnected<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        if let Some((id, is_client)) = cx.conns.relay_side(key).map(|side| side.position())
+            && let Some(other) = self.at(id).and_then(|relay| relay.target(is_client))
+            && cx.conns.is_finished(other)
+            && !cx.conns.has_undelivered_bytes(other)
+        {
+            self.end(cx, id, None);
         }
     }
 

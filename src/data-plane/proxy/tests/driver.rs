@@ -132,6 +132,15 @@ impl SystemCalls for SimulatedDriver {
         !link.socket.is_alive() || link.to(End::Worker).ended
     }
 
+    fn is_disconnected(&self, fd: BorrowedFd<'_>) -> bool {
+        !self.is_connected(fd)
+    }
+
+    /// The simulated network has no keepalive.
+    fn is_unresponsive(&self, _fd: BorrowedFd<'_>) -> bool {
+        false
+    }
+
     fn has_input(&self, fd: BorrowedFd<'_>) -> bool {
         let id = self.find_link(fd);
         let has_bytes = !self.network.borrow_mut().links[id]

@@ -93,7 +93,7 @@ fn client_that_is_paused_for_its_pipelined_requests_frees_its_backend_when_it_le
 
 #[test]
 fn backend_that_does_not_read_a_spliced_upload_is_to_blame() {
-    let mut world = World::site(1, "timeouts.body = '2s'", "");
+    let mut world = World::site(1, "timeouts.body = '2s'", "timeouts.response = '5s'");
     let deaf = Box::new(|_: &mut _, _: &_, _| vec![Act::Read(false)]);
     world.serve("10.0.0.1:80", Service::Early, deaf);
     let upload = request_with("PUT", "/", &"x".repeat(3_000_000));

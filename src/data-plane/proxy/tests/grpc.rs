@@ -7,7 +7,7 @@ use weir_base::id::WorkerId;
 use weir_http::h2::Http2Settings;
 
 use crate::tests::http2_end::Http2Backends;
-use crate::tests::peers::Act;
+use crate::tests::peers::{Act, Service};
 use crate::tests::site::send;
 use crate::tests::streams::{Browser, HTTP2};
 use crate::tests::world::World;
@@ -58,7 +58,7 @@ fn errors_of_weir_are_results_of_the_call() {
     world.refuse(1);
     let mut browser = Browser::connect(&mut world, Http2Settings::default());
     let id = browser.ask(&world, &call(""));
-    browser.run(&mut world, 5_100, true);
+    browser.run(&mut world, 30_100, true);
     let text = browser.text(id);
     assert!(text.starts_with("HTTP/1.1 200 OK\r\n"), "{text}");
     assert!(
@@ -89,6 +89,22 @@ fn call_that_breaks_off_has_a_result() {
         let text = browser.text(id);
         assert!(text.contains(&end), "{text}");
     }
+}
+
+#[test]
+fn quiet_bidirectional_call_ends_with_a_result() {
+    let settings = format!("timeouts.body = '100ms'\n{HTTP2}");
+    let mut world = World::site(1, &settings, "protocol = 'h2'\ntimeouts.response = '100ms'");
+    world.network().http2_backends = Some(Http2Backends::default());
+    let head = "HTTP/1.1 200 OK\r\nContent-Type: application/grpc\r\n\
+                Transfer-Encoding: chunked\r\n\r\n5\r\nworld\r\n";
+    let respond = Box::new(move |_: &mut _, _: &_, _| vec![send(head)]);
+    world.serve("10.0.0.1:80", Service::Early, respond);
+    let mut browser = Browser::connect(&mut world, Http2Settings::default());
+    let id = browser.ask(&world, call("").strip_suffix("0\r\n\r\n").unwrap());
+    browser.run(&mut world, 140, true);
+    let text = browser.text(id);
+    assert!(text.contains("world\r\n0\r\ngrpc-status: 4\r\n"), "{text}");
 }
 
 #[test]

@@ -52,11 +52,36 @@ fn server_that_speaks_first_is_heard() {
 
 #[test]
 fn client_may_receive_after_it_has_finished_sending() {
-    let late = vec![Act::Await(1), Act::Wait(50_000), send("late"), Act::Close];
+    let late = vec![
+        Act::Await(1),
+        Act::Wait(90_000_000),
+        send("late"),
+        Act::Close,
+    ];
     let mut world = relay("", late);
     let client = connect(&mut world, vec![send("x"), Act::Finish]);
-    world.run_for(millis(100));
+    world.run_for(millis(90_100));
     assert_eq!(received(&client), "late");
+}
+
+#[test]
+fn connection_that_the_backend_has_closed_ends_when_its_client_is_silent() {
+    let mut world = relay("", vec![send("bye"), Act::Finish]);
+    let client = connect(&mut world, vec![Act::Wait(15_000_000), send("more")]);
+    world.run_for(millis(34_900));
+    assert_eq!(world.open_links(), 2);
+    world.run_for(millis(300));
+    assert_eq!(world.open_links(), 0);
+    assert_eq!(ending(&client), Some(Ending::Finished));
+}
+
+#[test]
+fn slow_reader_gets_everything_from_a_backend_that_has_closed() {
+    let mut world = relay("", vec![send(&"x".repeat(150_000)), Act::Close]);
+    let acts = vec![Act::Read(false), Act::Wait(90_000_000), Act::Read(true)];
+    let client = connect(&mut world, acts);
+    world.run_for(millis(90_100));
+    assert_eq!(received(&client).len(), 150_000);
 }
 
 #[test]

@@ -136,7 +136,8 @@ fn rules_do_not_let_caches_keep_errors() {
     );
     let for_route = format!("[[site.route]]\npath_prefix = \"/\"\ngroup = \"app\"\n{rules}");
     for (listener, group) in [(&*with_return, ""), (&for_route, ""), ("", rules)] {
-        let mut world = World::site(1, listener, &format!("retries = 0\n{group}"));
+        let group = format!("retries = 0\nqueue.restart_timeout = '1s'\n{group}");
+        let mut world = World::site(1, listener, &group);
         let own = "HTTP/1.1 404 X\r\nContent-Length: 0\r\nCache-Control: no-cache\r\n\r\n";
         world.backend(1, move |request, _| match request.target() {
             "/missing" => vec![send(own)],

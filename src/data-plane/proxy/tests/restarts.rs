@@ -4,7 +4,7 @@ use rustix::io::Errno;
 
 use crate::tests::checker::check_nothing_is_left;
 use crate::tests::http2_end::Http2Backends;
-use crate::tests::peers::Act;
+use crate::tests::peers::{Act, Service};
 use crate::tests::rule::{Fate, Rule};
 use crate::tests::site::{Caller, WEB, millis, reply, request, request_with, send, site, text};
 use crate::tests::world::{World, load};
@@ -100,15 +100,15 @@ fn waiting_requests_keep_to_the_limit_of_the_backend_that_returns() {
 }
 
 #[test]
-fn after_the_timeout_of_the_queue_requests_get_503_at_once_until_the_backend_returns() {
+fn after_thirty_seconds_requests_get_503_at_once_until_the_backend_returns() {
     let mut world = stopped(1, 1, "", Fate::Refused);
     let first = post(&world, "");
-    world.run_for(millis(4_000));
+    world.run_for(millis(29_000));
     let second = post(&world, "");
     let response = world.wait_for(&first, 0).unwrap();
     assert_eq!(response.status(), 503);
     assert!(text(&response).contains("no_backend"));
-    assert!((4_900_000..5_200_000).contains(&response.at));
+    assert!((29_900_000..30_200_000).contains(&response.at));
     world.run_for(millis(100));
     let began = world.micros();
     assert_eq!(world.get("/").0, 503);
@@ -215,4 +215,60 @@ fn backend_without_a_route_causes_no_pause() {
     let mut world = stopped(1, 1, "", Fate::Impossible(Errno::HOSTUNREACH));
     assert_eq!(world.get("/").0, 502);
     assert!(world.micros() < 50_000);
+}
+
+/// Replaces a backend by a forwarder that accepts connections and ends them after a millisecond.
+fn accept_and_end(world: &mut World, number: u8, end: Act) {
+    let respond = Box::new(move |_: &mut _, _: &_, _| vec![Act::Wait(1_000), end.clone()]);
+    world.serve(&format!("10.0.0.{number}:80"), Service::Plain, respond);
+}
+
+#[test]
+fn restart_behind_a_port_that_accepts_and_closes_is_a_pause() {
+    for (count, end) in [(1, Act::Close), (1, Act::Reset), (3, Act::Close)] {
+        let mut world = World::site(count, "", "");
+        for number in 1..=count {
+            accept_and_end(&mut world, number, end.clone());
+        }
+        let mut clients = vec![world.client(WEB, vec![send(&request("GET", "/"))])];
+        // Once that has shown what the port does, no request is sent to it.
+        for _ in 0..10 {
+            world.run_for(millis(300));
+            clients.push(post(&world, ""));
+        }
+        for number in 1..=count {
+            world.backend(number, |_, _| vec![reply("")]);
+        }
+        for client in &clients {
+            assert_eq!(world.wait_for(client, 0).unwrap().status(), 200, "{count}");
+        }
+        assert!(world.micros() < 3_300_000);
+    }
+}
+
+#[test]
+fn backend_that_closes_only_further_connections_keeps_serving() {
+    let mut world = World::site(1, "", "");
+    world.backend(1, |_, _| vec![Act::Wait(20_000), reply("")]);
+    post(&world, "");
+    world.run_for(millis(5));
+    accept_and_end(&mut world, 1, Act::Close);
+    assert_eq!(world.get("/").0, 200);
+    assert!(world.micros() < 200_000);
+}
+
+#[test]
+fn request_that_makes_its_backend_close_the_connection_pauses_no_other() {
+    let mut world = World::site(1, "", "");
+    world.backend(1, |request, _| match request.target() {
+        "/bad" => vec![Act::Close],
+        _ => vec![reply("")],
+    });
+    let bad = world.client(WEB, vec![send(&request("GET", "/bad"))]);
+    for _ in 0..100 {
+        let began = world.micros();
+        assert_eq!(world.get("/").0, 200);
+        assert!(world.micros() - began < 5_000);
+    }
+    assert_eq!(world.wait_for(&bad, 0).unwrap().status(), 502);
 }

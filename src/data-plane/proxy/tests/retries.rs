@@ -255,7 +255,8 @@ fn only_backend_gets_the_retry_itself() {
 #[test]
 fn only_backend_gets_no_more_than_the_permitted_retries() {
     for (group, attempts) in [
-        ("", 3),
+        ("", 2),
+        ("retry.after_reset_max = 2", 3),
         ("retries = 0", 1),
         ("retry = { same_backend = false }", 1),
     ] {
@@ -294,4 +295,65 @@ fn post_is_not_hedged_although_it_may_be_retried() {
     }
     assert_eq!(world.fetch(&request_with("POST", "/", "pay")).0, 200);
     assert_eq!(world.seen_by(1).len() + world.seen_by(2).len(), 1);
+}
+
+#[test]
+fn request_that_crashes_its_backends_reaches_only_two() {
+    for group in ["", "hedge = '1ms'", "hedge = '8ms'"] {
+        for is_pooled in [false, true] {
+            let mut world = World::site(4, "", group);
+            for number in 1..=4 {
+                world.backend(number, |request, _| match request.target() {
+                    "/poison" => vec![Act::Wait(5_000), Act::Close],
+                    _ => vec![reply("")],
+                });
+            }
+            if is_pooled {
+                for _ in 0..4 {
+                    world.get("/");
+                }
+            }
+            let client = world.connect();
+            world.go_on(&client, vec![send(&request("GET", "/poison"))]);
+            let mut crashed = Vec::new();
+            for _ in 0..300 {
+                world.run_for(millis(1));
+                crashed = (1..=4)
+                    .filter(|number| world.seen_by(*number).contains(&"GET /poison".into()))
+                    .collect();
+                for number in &crashed {
+                    world.refuse(*number);
+                }
+            }
+            assert_eq!(crashed.len(), 2, "{group} {is_pooled}");
+            assert_eq!(world.wait_for(&client, 0).unwrap().status(), 502);
+        }
+    }
+}
+
+#[test]
+fn stale_pooled_connection_does_not_use_up_the_retry_after_a_reset() {
+    let mut world = World::site(2, "", "");
+    world.backend(1, |request, _| match request.target() {
+        "/warm" => vec![reply("")],
+        _ => vec![Act::Reset],
+    });
+    two(&mut world, &request("GET", "/warm"));
+    assert_eq!(two(&mut world, &request("GET", "/")), [200; 2]);
+}
+
+#[test]
+fn all_requests_from_one_crash_go_to_the_same_backend() {
+    let mut world = World::site(4, "", "policy = 'random'");
+    world.backend(1, |_, _| vec![Act::Wait(100_000), Act::Reset]);
+    for _ in 0..40 {
+        let client = world.connect();
+        world.go_on(&client, vec![send(&request("GET", "/"))]);
+    }
+    world.run_for(millis(5));
+    let before = [2, 3, 4].map(|number| (number, world.seen_by(number).len()));
+    world.run_for(millis(200));
+    let mut repeated = before.map(|(number, seen)| world.seen_by(number).len() - seen);
+    repeated.sort_unstable();
+    assert_eq!(repeated, [0, 0, world.seen_by(1).len()]);
 }

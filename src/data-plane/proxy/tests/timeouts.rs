@@ -23,12 +23,13 @@ fn unfinished_head_gets_408() {
 }
 
 #[test]
-fn unfinished_body_gets_408() {
-    let mut world = World::site(1, "timeouts.body = \"1s\"", "");
+fn unfinished_body_gets_408_after_the_timeout_of_the_client() {
+    let mut world = World::site(1, "timeouts.body = '1s'", "timeouts.response = '300ms'");
     let client = world.connect();
     let head = "PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\nhalf";
     let response = world.ask(&client, head).unwrap();
     assert_eq!(response.status(), 408);
+    assert!((1_000_000..1_100_000).contains(&response.at));
 }
 
 #[test]
@@ -144,6 +145,10 @@ fn timeouts_fire_on_time_at_a_backend_that_has_lost_power() {
     assert_eq!(ask_dead_backend(response, &get), (504, 5));
     let post = request_with("POST", "/", &"x".repeat(10_000));
     assert_eq!(ask_dead_backend(response, &post), (504, 5));
+    let upload = request_with("POST", "/", &"x".repeat(3_000_000));
+    assert_eq!(ask_dead_backend(response, &upload), (504, 5));
+    let head = "PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n";
+    assert_eq!(ask_dead_backend(response, head), (504, 5));
     let per_try = "retry.per_try_timeout = \"200ms\"";
     assert_eq!(ask_dead_backend(per_try, &get), (200, 2));
 }

@@ -120,6 +120,8 @@ impl ConnState {
 /// The half of a connection that sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SendingHalf {
+    /// Bytes are only queued, until it is clear that the other end keeps the new connection open.
+    Held,
     Open,
     /// It is shut down as soon as the queue is empty.
     Ending,
@@ -217,6 +219,11 @@ impl Conn {
     #[inline(always)]
     pub(super) fn establish(&mut self) -> bool {
         unlikely(!std::mem::replace(&mut self.established, true))
+    }
+
+    #[inline(always)]
+    pub(super) fn can_start_send(&self) -> bool {
+        !self.ops.sending && !self.state.is_over() && self.sending_half != SendingHalf::Held
     }
 
     /// Whether nothing is queued or being sent.

@@ -35,11 +35,11 @@ pub(super) mod quic_sockets;
 pub(super) mod read_buffer;
 mod role;
 mod send_queue;
+mod silent_peers;
 pub(super) mod spool;
 pub(super) mod streams;
 pub(super) mod tls;
 mod transfer;
-mod unix_readers;
 mod walk;
 
 use std::net::SocketAddr;
@@ -68,11 +68,12 @@ use peer::Peer;
 use quic_sockets::QuicSockets;
 pub(super) use role::{ExchangeId, Role, Roles};
 pub(super) use send_queue::SendQueue;
+pub(super) use silent_peers::LostPeer;
+use silent_peers::PeerWatch;
 use streams::WorkerStreams;
 use tls::TlsQueues;
 use transfer::Pipes;
 pub(super) use transfer::{TransferEnd, is_worth_splicing};
-use unix_readers::UnixReaders;
 pub(super) use walk::ConnectionWalk;
 
 /// Number of bytes that may wait for one side before reading from the other pauses.
@@ -94,7 +95,7 @@ pub(super) struct Connections<D> {
     deadlines: Deadlines,
     pub(super) departures: Departures,
     pipes: Pipes,
-    unix_readers: UnixReaders,
+    peer_watch: PeerWatch,
     /// Connections whose transfer by splice can continue at once, without waiting for the kernel.
     ready: Vec<Key>,
     /// Number of entries without a socket: streams, sinks and QUIC connections.
@@ -117,7 +118,7 @@ impl<D: Driver> Connections<D> {
             deadlines: Deadlines::default(),
             departures: Departures::default(),
             pipes: Pipes::default(),
-            unix_readers: UnixReaders::default(),
+            peer_watch: PeerWatch::default(),
             ready: Vec::new(),
             socketless: 0,
             tls: TlsQueues::default(),
@@ -235,8 +236,9 @@ impl<D: Driver> Connections<D> {
         }
         conn.ended |= has_ended;
         // If a send has taken the error of a refused connection, the receive ends without one.
+        let is_refused = conn.state.is_over() || conn.sending_half == SendingHalf::Held;
         OperationEnd::Plain {
-            is_first: error.is_none() && !conn.state.is_over() && conn.establish(),
+            is_first: error.is_none() && !is_refused && conn.establish(),
         }
     }
 
@@ -373,7 +375,7 @@ impl<D: Driver> Connections<D> {
         }) else {
             return self.give_back(segment);
         };
-        if unlikely(conn.ops.sending || !conn.out.is_empty() || conn.state.is_over()) {
+        if unlikely(!conn.can_start_send() || !conn.out.is_empty()) {
             if conn.out.merge(&segment) {
                 self.give_back(segment);
             } else {
@@ -402,12 +404,35 @@ impl<D: Driver> Connections<D> {
         }
     }
 
+    /// Sends nothing over a new connection for `wait` ticks; its deadline passes then. TLS and
+    /// HTTP/2 wait for a handshake anyway.
+    #[cold]
+    pub(super) fn hold(&mut self, key: Key, wait: u64) {
+        if let Some(conn) = self.conns.at_mut(key)
+            && matches!(conn.transport, Transport::Socket(_))
+        {
+            conn.sending_half = SendingHalf::Held;
+            self.set_deadline(key, wait);
+        }
+    }
+
+    /// Begins to send over a connection that is held; returns false for any other.
+    pub(super) fn end_hold(&mut self, key: Key) -> bool {
+        let conn = self.conns.at_mut(key);
+        let Some(conn) = conn.filter(|conn| conn.sending_half == SendingHalf::Held) else {
+            return false;
+        };
+        conn.sending_half = SendingHalf::Open;
+        self.send_next(key);
+        true
+    }
+
     /// Sends the next queued segment.
     pub(super) fn send_next(&mut self, key: Key) {
         let Some(conn) = self.conns.at_mut(key) else {
             return;
         };
-        if conn.ops.sending || conn.state.is_over() {
+        if !conn.can_start_send() {
             return;
         }
         if let Some(segment) = conn.out.pop() {
@@ -651,7 +676,7 @@ impl<D: Driver> Connections<D> {
 
     /// Whether bytes wait for the other end, in weir or in the kernel.
     pub(super) fn has_undelivered_bytes(&self, key: Key) -> bool {
-        !self.is_flushed(key) || self.has_unacknowledged_bytes(key)
+        !self.is_flushed(key) || self.is_sending(key) || self.has_unacknowledged_bytes(key)
     }
 
     /// Whether the other end will send nothing more, even if not all that it sent has been read.
@@ -797,7 +822,6 @@ impl<D: Driver> Connections<D> {
     /// Frees memory that only a burst needed; returns whether a burst has ended.
     pub(super) fn release_memory(&mut self) -> bool {
         self.pipes.trim();
-        self.unix_readers.forget_closed(&self.conns);
         let is_burst_over = self.driver.buffers().trim();
         self.conns.release_memory() || is_burst_over
     }

@@ -129,6 +129,11 @@ pub(crate) struct FailedAttempt {
 }
 
 impl FailedAttempt {
+    /// Reports whether the backend may have begun to process the request.
+    pub(crate) fn may_have_arrived(self) -> bool {
+        self.established && !self.untouched && !self.refused
+    }
+
     /// Reports whether the backend had accepted the TCP connection.
     pub(crate) fn was_reached(self) -> bool {
         self.established || self.may_reject_protocol() || peer_error(self.error).is_some()

@@ -117,7 +117,7 @@ impl FailureCounts {
 
     /// Counts the failed connection of the selected attempt.
     pub(crate) fn add_error(&mut self, placement: &Placement, fault: Fault, error: Errno) {
-        let is_established = fault == Fault::UpstreamAborted;
+        let is_established = matches!(fault, Fault::UpstreamAborted | Fault::UpstreamTimeout);
         self.add_attempt(placement, fault, classify_error(error, is_established));
     }
 

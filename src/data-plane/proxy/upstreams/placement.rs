@@ -466,6 +466,11 @@ impl Placement {
         self.attempts.failed(backend, fault);
     }
 
+    /// Records that `backend` was sent the request, and closed the connection without a response.
+    pub(crate) fn count_reset(&mut self, backend: BackendIndex) {
+        self.attempts.count_reset(backend);
+    }
+
     /// Records that the attempt failed with `fault`, and removes it without ending it.
     pub(crate) fn take_failed_attempt(&mut self, fault: Fault) -> Option<SentAttempt> {
         let attempt = self.attempt.take()?;

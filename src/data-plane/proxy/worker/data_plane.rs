@@ -21,7 +21,7 @@ use crate::tcp::record::note_unannounced_end;
 use crate::tcp::{Relays, open_tunnel};
 use crate::transport::quic::QuicRole;
 use crate::transport::tls::{InputEnd, TlsFailure, TlsProgress, TlsSocket};
-use crate::transport::{ConnectionWalk, Next, OperationEnd, Role, TransferEnd};
+use crate::transport::{ConnectionWalk, LostPeer, Next, OperationEnd, Role, TransferEnd};
 
 /// Time for handshakes in an iteration of the loop. It is checked only between two handshakes, so a
 /// slow one can exceed it.
@@ -108,6 +108,26 @@ impl<D: Driver> DataPlane<D> {
             let client = job.owner;
             let next = self.http.job_finished(&mut self.cx, job);
             self.continue_with(client, next);
+        }
+    }
+
+    /// Ends connections whose other end is gone, although no event has reported that.
+    #[cold]
+    pub(super) fn check_peers(&mut self) {
+        for key in self.cx.conns.next_peers_to_check() {
+            match self.cx.conns.check_peer(key) {
+                Some(LostPeer::Unresponsive) => {
+                    self.cx.conns.reset_on_close(key);
+                    self.receive_failed(key, Errno::TIMEDOUT);
+                }
+                Some(LostPeer::Disconnected) => {
+                    // An exchange has its own rules for a peer that has finished sending.
+                    if let Some(Role::Relay(_)) = self.cx.conns.role(key) {
+                        self.relays.disconnected(&mut self.cx, key);
+                    }
+                }
+                None => {}
+            }
         }
     }
 

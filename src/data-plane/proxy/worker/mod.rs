@@ -232,6 +232,8 @@ impl<D: Driver> Worker<D> {
         if is_due {
             self.housekeeping_tick = tick + HOUSEKEEPING_TICKS;
             self.clean_up();
+        } else if unlikely(cx.conns.has_peers_to_check()) {
+            self.data_plane.check_peers();
         }
     }
 

@@ -24,6 +24,7 @@
 //! dropped. While an attempt is in flight, an [`AttemptGuard`] holds them and counts it.
 
 mod guard;
+mod resets;
 
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
@@ -31,12 +32,15 @@ use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, BackendSlot, GroupSlot, WorkerId};
 
 pub use self::guard::{AttemptGuard, HeldClaim};
+use self::resets::Resets;
+pub(crate) use self::resets::Substitute;
 use super::availability::{
     ClientMark, ConsecutiveLimits, EjectionCause, ExchangeResult, HalfOpenProbe,
 };
 use super::limit::{LimitReached, Permit};
 use super::policy::{
-    AttemptedBackends, NoPick, PickRequest, PickState, TRIED_MAX, pick, pick_fewest, sticky_pick,
+    AttemptedBackends, NoPick, PickRequest, PickState, TRIED_MAX, pick, pick_fewest,
+    sticky_allowed, sticky_pick,
 };
 use super::prefix::text::MarkedText;
 use super::restart::may_accept;
@@ -167,6 +171,7 @@ struct FurtherAttempts {
     /// The backend that failed and its fault, if the next attempt is a retry.
     failure: Option<(BackendIndex, Fault)>,
     retries: u8,
+    resets: Resets,
     /// The permit for retries, if the group limits them.
     permit: Option<Permit>,
     /// True if this node could not connect for lack of a local resource, such as ports.
@@ -273,7 +278,7 @@ impl Attempts {
         request: &AttemptRequest<'_>,
         local: &mut LocalGroup,
         fault: Fault,
-        pick: impl FnMut(Kind, &AttemptedBackends, &mut LocalGroup) -> Result<BackendIndex, NoPick>,
+        mut pick: impl FnMut(Kind, &AttemptedBackends, &mut LocalGroup) -> Result<BackendIndex, NoPick>,
     ) -> Result<Attempt, Fault> {
         // If no backend is in rotation, one was tried that may have returned.
         let is_down = !request.group.backends.iter().any(Backend::is_in_rotation);
@@ -287,8 +292,12 @@ impl Attempts {
         if !self.may_retry_same(request.group) {
             self.exclude_last();
         }
+        let reset_by = self.last_reset();
         let attempt = self
-            .find(request, local, Kind::Retry, pick)
+            .find(request, local, Kind::Retry, |kind, tried, local| {
+                let picked = pick(kind, tried, local)?;
+                Ok(reset_by.map_or(picked, |failed| substitute(request, failed, picked, tried)))
+            })
             .map_err(|why| self.fault(why, fault))?;
         if self.may_repeat(request, local, attempt.backend) {
             Ok(attempt)
@@ -305,6 +314,9 @@ impl Attempts {
         request: &AttemptRequest<'_>,
         local: &mut LocalGroup,
     ) -> Option<Attempt> {
+        if self.resets() >= request.group.retry.after_reset_max {
+            return None;
+        }
         self.exclude_last();
         let attempt = self
             .find(request, local, Kind::Hedge, |kind, tried, local| {
@@ -349,6 +361,33 @@ impl Attempts {
         self.more.get_or_insert_default().failure = Some((backend, fault));
     }
 
+    /// Records that `backend` was sent the request, and closed the connection without a response.
+    #[cold]
+    pub fn count_reset(&mut self, backend: BackendIndex) {
+        let resets = &mut self.more.get_or_insert_default().resets;
+        resets.count = resets.count.saturating_add(1);
+        resets.backend = Some(backend);
+    }
+
+    /// Returns whether the request was reset too often to be sent again in any way.
+    #[must_use]
+    pub fn has_too_many_resets(&self, group: &Group) -> bool {
+        self.resets() > group.retry.after_reset_max
+    }
+
+    fn resets(&self) -> u32 {
+        self.more
+            .as_ref()
+            .map_or(0, |more| more.resets.count.into())
+    }
+
+    /// Returns the backend that has last reset the request.
+    #[inline]
+    #[must_use]
+    pub fn last_reset(&self) -> Option<BackendIndex> {
+        self.more.as_ref()?.resets.backend
+    }
+
     /// Passes over `backend`, to which this node cannot connect for lack of a resource. This does
     /// not count as a failed attempt.
     #[cold]
@@ -391,6 +430,7 @@ impl Attempts {
         if let Some(more) = &mut self.more {
             **more = FurtherAttempts {
                 retries: more.retries,
+                resets: more.resets,
                 ..FurtherAttempts::default()
             };
         }
@@ -405,6 +445,7 @@ impl Attempts {
         let Some(more) = &mut self.more else {
             return;
         };
+        more.resets.backend = more.resets.backend.and_then(&find);
         let tried = std::mem::take(&mut more.tried);
         for backend in tried.iter().filter_map(&find) {
             more.tried.insert(backend);
@@ -579,6 +620,25 @@ fn by_policy(
         local.picks.return_turn(before);
     }
     found
+}
+
+/// Returns the backend for a request that `failed` has reset: the one that got the other requests
+/// from the same crash, or else `picked`. A request with a key keeps the next backend for that key.
+fn substitute(
+    request: &AttemptRequest<'_>,
+    failed: BackendIndex,
+    picked: BackendIndex,
+    tried: &AttemptedBackends,
+) -> BackendIndex {
+    let group = request.group;
+    if request.affinity.place.is_some() || request.affinity.preferred == Some(picked) {
+        return picked;
+    }
+    let ask = PickRequest::new(tried, request.now_micros);
+    let substitute = group.backends[failed.index()].standing.substitute();
+    substitute.get_or_set(picked, request.now_micros, |index| {
+        sticky_allowed(group, index, &ask) && may_accept(&group.backends[index.index()])
+    })
 }
 
 /// Takes the permits for an attempt at a backend. The error shows whether a limit is the reason.

@@ -2,8 +2,12 @@
 //!
 //! A backend is marked when it refuses a connection of a request or of a health check, and the mark
 //! is removed when it accepts one. The state of the group follows from these marks, so there is
-//! nothing else to keep consistent. For `queue.timeout` after the last backend has begun to refuse,
-//! requests wait in the queue of the group; after that it is an outage.
+//! nothing else to keep consistent. For `queue.restart_timeout` after the last backend has begun to
+//! refuse, requests wait in the queue of the group; after that it is an outage.
+//!
+//! A forwarder in front of the application, such as the published port of a container, refuses by
+//! accepting and closing. Once a request has been sent, that looks like a crash which the request
+//! has caused. So where there is doubt, a new connection stays unused for a moment.
 
 use std::time::Duration;
 
@@ -14,12 +18,18 @@ use crate::table::{Backend, BackendState, Group};
 /// Time between two waiting requests that try whether a backend is back, over all workers.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Time for which a new connection stays unused if its backend might close it at once.
+const SHORT_HOLD: Duration = Duration::from_millis(10);
+
+/// The same if the backend has just closed another one.
+const LONG_HOLD: Duration = Duration::from_millis(100);
+
 /// Whether the backends of a group accept connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestartPhase {
     /// A backend may accept them, or none is unusable because it refuses them.
     Normal,
-    /// All usable backends refuse them, since less than the timeout of the queue.
+    /// All usable backends refuse them, since less than `queue.restart_timeout`.
     Restarting,
     /// They have refused them for longer.
     Outage,
@@ -41,7 +51,7 @@ impl RestartPhase {
         let lasted = latest.map(|since| Duration::from_micros(unix_micros.saturating_sub(since)));
         match lasted {
             None => RestartPhase::Normal,
-            Some(lasted) if lasted < group.queue.limits.timeout => RestartPhase::Restarting,
+            Some(lasted) if lasted < group.queue.limits.restart_timeout => RestartPhase::Restarting,
             Some(_) => RestartPhase::Outage,
         }
     }
@@ -50,6 +60,26 @@ impl RestartPhase {
 /// Returns whether a backend is in rotation and not known to refuse connections.
 pub(crate) fn may_accept(backend: &Backend) -> bool {
     backend.is_in_rotation() && backend.standing.refusing_since().is_none()
+}
+
+/// Returns for how long a new connection to `backend` must stay open before it is sent a request.
+/// `reset_by` is the backend that has last reset that request.
+#[inline]
+#[must_use]
+pub fn hold_time(
+    group: &Group,
+    backend: BackendIndex,
+    reset_by: Option<BackendIndex>,
+    unix_micros: u64,
+) -> Option<Duration> {
+    let standing = &group.backends[backend.index()].standing;
+    if reset_by.is_none() && standing.refusing_since().is_none() {
+        None
+    } else if reset_by == Some(backend) || standing.is_closing(unix_micros) {
+        Some(LONG_HOLD)
+    } else {
+        Some(SHORT_HOLD)
+    }
 }
 
 /// Records that a backend has accepted a connection. If it refused them before, the waiting

@@ -11,7 +11,10 @@ use std::time::Duration;
 
 use crate::Moment;
 use crate::probe::{CheckState, Probe};
-use crate::status::{CONNECTION_REFUSED, HealthReason, Opinion};
+use crate::status::{
+    CONNECTION_REFUSED, HealthReason, NO_HTTP1_RESPONSE, NO_HTTP2_RESPONSE, Opinion,
+};
+use weir_base::fault::Fault;
 use weir_cluster::shared_checks::{Finding, SharedCheckState, TIMED_OUT};
 
 use super::{StepContext, TableBackend};
@@ -58,7 +61,7 @@ impl ActiveCheck {
             is_on_demand: context.group.checks_on_demand,
             doubts: false,
             failure: None,
-            traffic: traffic_counts(entry),
+            traffic: traffic_counts(entry, context.group),
             served_before_check: served,
             served,
             served_at: None,
@@ -175,11 +178,17 @@ impl ActiveCheck {
         if context.group.check().port.is_some() {
             return;
         }
-        let is_gone = self.fails_here() && context.group.traffic_is_a_check();
+        let only_connects = context.group.traffic_is_a_check();
+        let lacks_response = matches!(
+            self.failure.as_deref(),
+            Some(NO_HTTP1_RESPONSE | NO_HTTP2_RESPONSE)
+        );
+        let is_gone = self.fails_here() && (only_connects || lacks_response);
         match &self.failure {
             Some(reason) if is_gone || reason == CONNECTION_REFUSED => {
                 entry.standing.begin_refusing(unix_micros(context.unix));
             }
+            None if only_connects && entry.standing.is_closing(unix_micros(context.unix)) => {}
             // Requests keep waiting until the backend may be used again. On demand there are none,
             // and a mark that stayed would keep the check running.
             None if self.probe.opinion() == CheckState::Up
@@ -201,7 +210,8 @@ impl ActiveCheck {
         context: StepContext<'_>,
     ) {
         let StepContext { now, group, .. } = context;
-        let (received, failures) = std::mem::replace(&mut self.traffic, traffic_counts(entry));
+        let (received, failures) =
+            std::mem::replace(&mut self.traffic, traffic_counts(entry, group));
         if self.assignment.is_some() && self.traffic.0 != received {
             let before = std::mem::replace(&mut self.served, served_requests(entry));
             if self.served > before {
@@ -312,15 +322,21 @@ fn served_requests(entry: &TableBackend) -> u64 {
         .sum()
 }
 
-/// Sums two counters of the workers. That is cheap enough for ten thousand backends in every tick.
-fn traffic_counts(entry: &TableBackend) -> (u64, u64) {
+/// Sums counters of the workers. That is cheap enough for ten thousand backends in every tick.
+fn traffic_counts(entry: &TableBackend, group: &TrackedGroup) -> (u64, u64) {
     let received = entry
         .stats
         .iter()
         .map(|worker| worker.bytes_received.read());
-    let failures = entry
-        .stats
-        .iter()
-        .map(|worker| worker.connect_failures.read());
+    let failures = entry.stats.iter().map(|worker| {
+        // Checks on demand are for relays, which time out only if the backend's machine is gone.
+        let timeouts = &worker.faults[Fault::UpstreamTimeout as usize];
+        worker.connect_failures.read()
+            + if group.checks_on_demand {
+                timeouts.read()
+            } else {
+                0
+            }
+    });
     (received.sum(), failures.sum())
 }

@@ -169,7 +169,7 @@ fn timeout_starts_again_only_with_the_progress_that_it_waits_for() {
         (sent(""), Dispatched, Restart(ResponseHead)),
         (sent(""), Progress::Response, Restart(ResponseHead)),
         (sent(""), AttemptDropped, Restart(RestOfResponseHead)),
-        (upload(10), Request, body),
+        (upload(10), Request, Restart(TimeoutKind::Upload)),
         (upload(10), Acknowledged, Extend),
         (buffering(upload(10)), Request, body),
         (buffering(upload(10)), Dispatched, Keep),
@@ -184,6 +184,8 @@ fn timeout_starts_again_only_with_the_progress_that_it_waits_for() {
         (relaying(upload(10)), Progress::Response, response),
         (done(sent("")), Progress::Response, Restart(ClientRead)),
         (done(upload(10)), Request, Keep),
+        (relaying(upload(10)), Progress::Drained, body),
+        (download(10), Progress::Drained, Keep),
     ];
     for (number, (exchange, progress, expected)) in cases.into_iter().enumerate() {
         let links = links(&exchange, IDLE, IDLE);
@@ -197,7 +199,7 @@ fn wait_for_the_response_begins_when_the_request_has_left_its_pipe() {
     let exchange = sent("");
     let links = links(&exchange, IN_PIPE, IDLE);
     let deadline = flow(&exchange, &links, Progress::Request).deadline;
-    assert_eq!(deadline, Deadline::Restart(TimeoutKind::Body));
+    assert_eq!(deadline, Deadline::Restart(TimeoutKind::Upload));
 }
 
 fn links(exchange: &Exchange, client: LinkState, upstream: LinkState) -> Links {

@@ -114,8 +114,7 @@ impl Dispatcher {
             ..Silence::default()
         };
         if let Some(key) = upstream {
-            // Bytes in a pipe are not in the queue.
-            silence.upstream_busy = !conns.is_flushed(key) || conns.is_sending(key);
+            silence.upstream_busy = conns.has_undelivered_bytes(key);
             silence.connecting = !conns.is_connected(key);
             silence.responding = conns
                 .upstream(key)
@@ -218,15 +217,19 @@ impl Dispatcher {
         };
         let mut event = Event::AttemptFailed(upstream.failure(error, is_established));
         exchange.attempts_mut().select(key);
+        let is_closed = matches!(error, Errno::CONNRESET | Errno::PIPE);
         // Some servers reset a handshake for a name or a protocol that they do not have.
-        let is_rejected = error == Errno::CONNRESET && exchange.placement().needs().is_some();
-        // While a container is being replaced, no host has its address.
+        let is_rejected = is_closed && exchange.placement().needs().is_some();
         if let Some(backend) = exchange.placement().backend()
             && !is_established
-            && (is_refusal(error) || error == Errno::HOSTUNREACH)
             && !is_rejected
         {
-            backend.standing.begin_refusing(now.unix_micros());
+            if is_closed {
+                backend.standing.begin_closing(now.unix_micros());
+            } else if is_refusal(error) || error == Errno::HOSTUNREACH {
+                // While a container is being replaced, no host has its address.
+                backend.standing.begin_refusing(now.unix_micros());
+            }
         }
         let call = exchange.info().grpc;
         if is_established && call.is_some_and(|call| call.has_expired(now.micros)) {

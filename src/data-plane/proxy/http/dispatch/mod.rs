@@ -431,7 +431,8 @@ fn may_reuse<D: Driver>(cx: &mut WorkerContext<D>, exchange: &Exchange) -> bool 
             .attempts()
             .pause()
             .is_some_and(|pause| pause.is_probe),
-    ) {
+    ) && !restart::has_closing_backend(exchange.placement(), cx.conns.clock.now)
+    {
         return false;
     }
     let group = exchange.placement().group();
@@ -479,6 +480,7 @@ fn assign_connection<D: Driver>(
             let upstream = cx
                 .upstreams
                 .open(conns, group, backend, socket, permits, needs);
+            restart::hold(conns, placement, backend, upstream);
             (upstream, false)
         }
     };

@@ -8,8 +8,13 @@
 //! attempts of a paused request are no retries, so the retry budget is intact when the backends
 //! return.
 
-use weir_balance::backends::restart::RestartPhase;
+use std::time::Duration;
+
+use weir_balance::backends::restart::{RestartPhase, accepted, hold_time};
 use weir_base::fault::Fault;
+use weir_base::id::BackendIndex;
+use weir_base::slab::Key;
+use weir_base::time::ticks::ticks;
 use weir_runtime::driver::Driver;
 
 use super::{Dispatcher, enqueue};
@@ -18,6 +23,7 @@ use crate::exchange::detached::is_given_up;
 use crate::exchange::flow::Progress;
 use crate::exchange::{DispatchReason, Exchange, Pause};
 use crate::http::step::Step;
+use crate::transport::Connections;
 use crate::transport::clock::LoopTime;
 use crate::upstreams::placement::Placement;
 
@@ -160,4 +166,62 @@ pub(super) fn due<D: Driver>(
     let resumed = dispatcher.capacity_freed(cx, exchange, None);
     exchange.attempts_mut().set_pause(pause);
     Step::dispatched(resumed)
+}
+
+/// Delays the request on the new connection `upstream`, if `backend` might close that at once.
+pub(super) fn hold<D: Driver>(
+    conns: &mut Connections<D>,
+    placement: &Placement,
+    backend: BackendIndex,
+    upstream: Key,
+) {
+    let reset_by = placement.attempts().last_reset();
+    if let Some(group) = placement.group()
+        && let Some(time) = hold_time(group, backend, reset_by, conns.clock.now.unix_micros())
+        && let Some(timeout) = placement.attempt_timeout()
+    {
+        // Most of a short timeout is left to the backend.
+        let longest = timeout.min(group.timeouts.connect).duration() / 4;
+        conns.hold(upstream, ticks(time.min(longest)));
+    }
+}
+
+/// Gives the connection `upstream`, which is no longer held, the rest of its connect timeout.
+#[cold]
+pub(crate) fn hold_ended<D: Driver>(
+    conns: &mut Connections<D>,
+    exchange: &mut Exchange,
+    upstream: Key,
+) {
+    exchange.attempts_mut().select(upstream);
+    let placement = exchange.placement();
+    if let (Some(group), Some(attempt)) = (placement.group(), placement.attempt()) {
+        let held =
+            Duration::from_micros(conns.clock.now.micros.saturating_sub(attempt.sent_micros));
+        let left = group.timeouts.connect.duration().saturating_sub(held);
+        conns.set_deadline(upstream, ticks(left));
+    }
+}
+
+/// Returns whether a backend of the group closes new connections at once. It may merely have
+/// reached a limit of its own, so a probe may use an idle connection then.
+#[cold]
+pub(super) fn has_closing_backend(placement: &Placement, now: LoopTime) -> bool {
+    let mut backends = placement
+        .group()
+        .into_iter()
+        .flat_map(|group| &group.backends);
+    backends.any(|backend| backend.standing.is_closing(now.unix_micros()))
+}
+
+/// Ends the pause if a backend that closes new connections has responded to a paused request.
+#[cold]
+pub(crate) fn responded(placement: &Placement, now: LoopTime) {
+    if let (Some(group), Some(attempt)) = (placement.group(), placement.attempt())
+        && group.backends[attempt.backend().index()]
+            .standing
+            .is_closing(now.unix_micros())
+    {
+        accepted(group, attempt.backend());
+    }
 }

@@ -18,6 +18,7 @@ use weir_runtime::driver::Driver;
 use crate::context::WorkerContext;
 use crate::exchange::grpc::status_in_head;
 use crate::exchange::{ClientBytes, Exchange};
+use crate::http::dispatch::restart;
 use crate::http::rules::{edit_response, resolve_request_id};
 use crate::http::step::Step;
 use crate::transport::Roles;
@@ -119,6 +120,9 @@ pub(super) fn begin_response<D: Driver>(
     head: &ResponseHead<'_, '_>,
 ) -> Vec<u8> {
     settle(cx, exchange);
+    if unlikely(exchange.attempts().pause().is_some()) {
+        restart::responded(exchange.placement(), cx.conns.clock.now);
+    }
     cx.journal.forwarded.responses += 1;
     cx.journal.capture(&mut exchange.log_mut().record, head);
     let worker = cx.worker;

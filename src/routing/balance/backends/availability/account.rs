@@ -11,6 +11,7 @@ use weir_base::cold::unlikely;
 use super::clients::{ClientMark, FailingClients};
 use super::group::SharedResults;
 use super::{ConsecutiveLimits, EjectionCause, ExchangeResult, GroupStanding, Results};
+use crate::backends::attempt::Substitute;
 
 /// Number of failures after which the clients of the latest failures are forgotten.
 const LATEST_MAX: u32 = 32;
@@ -46,6 +47,10 @@ pub(super) struct Account {
     pub(super) half_open_permits: AtomicU32,
     /// When the backend began to refuse connections, in microseconds since 1970; 0 if it does not.
     pub(super) refusing_since: AtomicU64,
+    /// When it last closed a new connection before any request, in the same unit; 0 if it has
+    /// accepted one since.
+    pub(super) closed_at: AtomicU64,
+    pub(super) substitute: Substitute,
     /// Rises whenever the backend may have restarted.
     pub(super) outages: AtomicU32,
 }

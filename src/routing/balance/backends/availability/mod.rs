@@ -31,6 +31,7 @@ use strum::{EnumString, IntoStaticStr};
 use weir_base::fault::Fault;
 use weir_telemetry::outcome::{FailureKind, Outcome};
 
+use crate::backends::attempt::Substitute;
 use crate::table::BackendState;
 
 /// Number of backend slots in a chunk, which has 2 KiB of words and 36 KiB of accounts.
@@ -360,6 +361,7 @@ impl AvailabilityBoard {
         cells.words.0[at].store(0, Relaxed);
         cells.accounts[at].forget();
         cells.accounts[at].refusing_since.store(0, Relaxed);
+        cells.accounts[at].closed_at.store(0, Relaxed);
         BackendAvailability { cells, at }
     }
 
@@ -531,6 +533,25 @@ impl BackendAvailability {
         }
     }
 
+    /// Records that the backend has closed a new connection before it was sent a request.
+    pub fn begin_closing(&self, unix_micros: u64) {
+        self.account().closed_at.store(unix_micros, Relaxed);
+        self.begin_refusing(unix_micros);
+    }
+
+    /// Returns whether the backend has recently refused a connection by accepting and closing it. A
+    /// successful connect then proves nothing.
+    #[must_use]
+    pub fn is_closing(&self, unix_micros: u64) -> bool {
+        const RECENT_MICROS: u64 = 10_000_000;
+        let closed_at = self.account().closed_at.load(Relaxed);
+        closed_at != 0 && closed_at.abs_diff(unix_micros) < RECENT_MICROS
+    }
+
+    pub(crate) fn substitute(&self) -> &Substitute {
+        &self.account().substitute
+    }
+
     /// Records that the backend has accepted a connection; returns true if it refused them before.
     #[inline]
     #[must_use]
@@ -538,6 +559,7 @@ impl BackendAvailability {
         let has_ended =
             self.refusing_since().is_some() && self.account().refusing_since.swap(0, Relaxed) != 0;
         if has_ended {
+            self.account().closed_at.store(0, Relaxed);
             self.count_outage();
         }
         has_ended

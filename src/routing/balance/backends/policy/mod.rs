@@ -371,7 +371,7 @@ pub fn sticky_pick(
 /// Returns whether a sticky client may use `backend`. A draining backend keeps its sticky clients
 /// until the drain time is over; a failed one does not, and neither does a backup once a regular
 /// backend is back.
-fn sticky_allowed(group: &Group, backend: BackendIndex, ask: &PickRequest<'_>) -> bool {
+pub(super) fn sticky_allowed(group: &Group, backend: BackendIndex, ask: &PickRequest<'_>) -> bool {
     let Some(found) = group.backends.get(backend.index()) else {
         return false;
     };
