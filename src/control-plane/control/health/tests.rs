@@ -600,12 +600,9 @@ fn one_that_fails_more_often_than_the_rest_is_out() {
         .collect();
     let list = backends.join(", ");
     let mut world = World::new(&format!("backends = [{list}]\n"));
-    for (at, backend) in world.group().backends.iter().enumerate() {
-        let worker = backend.stats.iter().next().unwrap();
-        for request in 0..200 {
-            let fails = at == 4 && request % 2 == 0;
-            worker.requests.inc(if fails { 500 } else { 200 });
-        }
+    for at in 0..10 {
+        world.count(at, 200, 100);
+        world.count(at, if at == 4 { 500 } else { 200 }, 100);
     }
     world.pass(11 * SECOND, |_| true);
     let out: Vec<usize> = (0..10).filter(|at| world.is_ejected(*at)).collect();

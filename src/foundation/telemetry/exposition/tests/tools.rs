@@ -47,7 +47,16 @@ fn alerts_and_dashboard_use_only_existing_metrics() {
 }
 
 /// Metrics that neither alerts nor the dashboard use, with the reason.
-const LEFT_OUT: [(&str, &[&str]); 13] = [
+const LEFT_OUT: [(&str, &[&str]); 14] = [
+    (
+        "deprecated",
+        &[
+            "weir_backend_shadow_busy_seconds_total",
+            "weir_backend_shadow_chosen_total",
+            "weir_backend_shadow_compared_total",
+            "weir_backend_shadow_differed_total",
+        ],
+    ),
     (
         "a trial needs no attention while it runs; a revert has an alert",
         &["weir_trial_running"],
@@ -60,8 +69,6 @@ const LEFT_OUT: [(&str, &[&str]); 13] = [
             "weir_backend_pace_ratio",
             "weir_backend_received_bytes_total",
             "weir_backend_sent_bytes_total",
-            "weir_backend_shadow_busy_seconds_total",
-            "weir_backend_shadow_chosen_total",
             "weir_backend_up",
             "weir_breaker_backend_state",
         ],
