@@ -90,7 +90,7 @@ impl<T> PerWorker<T> {
 }
 
 /// Requests by status code. Most backends return only 200, so the 4 KB of counters for other codes
-/// are allocated with the first of them. Also keeps the sums that health decisions use.
+/// are allocated with the first of them.
 #[derive(Default)]
 pub struct StatusCounts {
     ok: Counter,
@@ -100,7 +100,6 @@ pub struct StatusCounts {
 struct Others {
     counts: [Counter; 500],
     total: Counter,
-    failed: Counter,
     unserved: Counter,
 }
 
@@ -115,9 +114,6 @@ impl StatusCounts {
         let others = self.others();
         others.counts[index].inc();
         others.total.inc();
-        if index >= 400 {
-            others.failed.inc();
-        }
     }
 
     /// Counts a request by the status that its client got, and by whether it was served.
@@ -134,7 +130,6 @@ impl StatusCounts {
             Box::new(Others {
                 counts: std::array::from_fn(|_| Counter::default()),
                 total: Counter::default(),
-                failed: Counter::default(),
                 unserved: Counter::default(),
             })
         })
@@ -151,13 +146,6 @@ impl StatusCounts {
     pub fn total(&self) -> u64 {
         let others = self.others.get();
         self.ok.read() + others.map_or(0, |others| others.total.read())
-    }
-
-    /// Returns the number of responses with a status of 500 and above.
-    #[must_use]
-    pub fn failed(&self) -> u64 {
-        let others = self.others.get();
-        others.map_or(0, |others| others.failed.read())
     }
 
     /// Returns `(status, count)` of every status seen, in rising order.
@@ -573,6 +561,6 @@ mod tests {
         let seen: Vec<_> = counts.iter().collect();
         let expected = [(100, 1), (199, 1), (200, 2), (201, 1), (404, 1), (599, 3)];
         assert_eq!(seen, expected);
-        assert_eq!((counts.total(), counts.failed()), (9, 3));
+        assert_eq!(counts.total(), 9);
     }
 }

@@ -1,11 +1,14 @@
 //! What the counters of a listener show of requests that hang, streams, and clients that leave.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use weir_base::limits::WALKED_MAX;
+use weir_link::connection_dump::Inquiry;
 use weir_telemetry::outcome::OutcomeKind;
 use weir_telemetry::traffic::{Rates, Reading};
 
+use crate::tests::inspection::inquire;
 use crate::tests::peers::Act;
 use crate::tests::site::{millis, reply, request, send};
 use crate::tests::world::World;
@@ -45,6 +48,30 @@ fn stream_that_its_client_ends_is_served_and_its_latency_ends_with_its_head() {
     world.run_for(millis(10_000));
     assert_eq!(rates(&world).count(OutcomeKind::Served), 1);
     assert!(rates(&world).latency.quantiles().max < 10_000);
+}
+
+#[test]
+fn long_polls_and_type_ahead_neither_hang_nor_lower_the_availability() {
+    let mut world = World::site(1, "", "");
+    world.backend(1, |request, _| {
+        let is_poll = request.target() == "/poll";
+        vec![
+            Act::Wait(if is_poll { 25_000_000 } else { 200_000 }),
+            reply("ok"),
+        ]
+    });
+    for _ in 0..60 {
+        begin(&mut world, "/poll", Vec::new());
+        begin(&mut world, "/poll", vec![Act::Wait(8_000_000), Act::Reset]);
+        begin(&mut world, "/search", vec![Act::Wait(100_000), Act::Reset]);
+        begin(&mut world, "/search", Vec::new());
+        world.run_for(millis(800));
+        assert_eq!(rates(&world).availability(), Some(1.0));
+        let dump = inquire(&mut world, |reply| {
+            Inquiry::Requests(Arc::default(), 1, reply)
+        });
+        assert!(dump.hanging.is_empty(), "{dump:?}");
+    }
 }
 
 /// Sends a request from a new client, which then does `acts`.
