@@ -19,23 +19,23 @@ const CONFIG: &str = "[[listener]]\nname = 'web'\naddress = '127.0.0.1:80'\n\
 
 #[tokio::test]
 async fn views_agree_on_every_fault_before_and_after_the_head() {
-    let mut cases = JoinSet::new();
+    let mut cases = Vec::from([200, 404, 500].map(|status| (status, Outcome::from_status(status))));
     for &fault in Fault::VARIANTS {
         for (status, is_overdue) in [
             (fault.status(), false),
             (fault.status(), true),
             (200, false),
         ] {
-            cases.spawn(compare_views(
-                status,
-                Outcome::new(status, Some(fault), is_overdue),
-            ));
+            let case = (status, Outcome::new(status, Some(fault), is_overdue));
+            if !cases.contains(&case) {
+                cases.push(case);
+            }
         }
     }
-    for status in [200, 404, 500] {
-        cases.spawn(compare_views(status, Outcome::from_status(status)));
-    }
-    cases.join_all().await;
+    let comparisons = cases
+        .into_iter()
+        .map(|(status, outcome)| compare_views(status, outcome));
+    JoinSet::from_iter(comparisons).join_all().await;
 }
 
 /// Counts ten equal requests, and asks each view whether they were served.
@@ -66,6 +66,7 @@ async fn compare_views(status: u16, outcome: Outcome) {
         request.count(listener, WorkerId(1));
         monitor.measure();
     }
+    let system = monitor.system(&[]);
     // The map reuses a measurement for almost a second.
     tokio::time::sleep(Duration::from_secs(1)).await;
 
@@ -77,7 +78,7 @@ async fn compare_views(status: u16, outcome: Outcome) {
     let history = json("/v1/traffic/history").await;
     let metrics = fetch(&site, "/metrics").await.2;
     let mut views = vec![
-        ("availability", state["system"]["availability"] == 0.0),
+        ("availability", system.availability == Some(0.0)),
         (
             "attention for the site",
             attention.contains("site a: 100.0 %"),

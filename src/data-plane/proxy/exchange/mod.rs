@@ -577,9 +577,10 @@ impl Exchange {
     }
 
     /// Records that the backend has agreed to an upgrade to `protocol`.
-    pub(super) fn upgraded(&mut self, protocol: &[u8]) {
+    pub(super) fn upgraded(&mut self, protocol: &[u8], now_micros: u64) {
         self.info.is_websocket = protocol.eq_ignore_ascii_case(b"websocket");
         self.summary.status = 101;
+        self.summary.times.responded = now_micros;
     }
 
     /// Records how the tunnel after an upgrade has ended.

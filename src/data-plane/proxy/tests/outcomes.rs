@@ -31,23 +31,24 @@ fn requests_are_unserved_while_they_hang_and_served_if_they_get_a_response_after
 }
 
 #[test]
-fn stream_that_its_client_ends_is_served_and_its_latency_ends_with_its_head() {
-    let mut world = World::site(1, "", "");
-    world.backend(1, |_, _| {
-        vec![send(
-            "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: 1\n\n",
-        )]
-    });
-    begin(
-        &mut world,
-        "/events",
-        vec![Act::Wait(20_000_000), Act::Reset],
-    );
-    world.run_for(millis(15_000));
-    assert_eq!(rates(&world).hanging(), 0);
-    world.run_for(millis(10_000));
-    assert_eq!(rates(&world).count(OutcomeKind::Served), 1);
-    assert!(rates(&world).latency.quantiles().max < 10_000);
+fn stream_or_tunnel_that_its_client_ends_is_served_and_its_latency_ends_with_its_head() {
+    for (status, fields) in [
+        (200, "Content-Type: text/event-stream"),
+        (101, "Connection: upgrade\r\nUpgrade: websocket"),
+    ] {
+        let mut world = World::site(1, "", "");
+        world.backend(1, move |_, _| {
+            vec![send(&format!("HTTP/1.1 {status} OK\r\n{fields}\r\n\r\n"))]
+        });
+        let client = world.connect();
+        let request = send(&format!("GET / HTTP/1.1\r\nHost: h\r\n{fields}\r\n\r\n"));
+        world.go_on(&client, vec![request, Act::Wait(20_000_000), Act::Reset]);
+        world.run_for(millis(15_000));
+        assert_eq!(rates(&world).availability(), None, "{status}");
+        world.run_for(millis(10_000));
+        assert_eq!(rates(&world).count(OutcomeKind::Served), 1, "{status}");
+        assert!(rates(&world).latency.quantiles().max < 10_000, "{status}");
+    }
 }
 
 #[test]

@@ -68,7 +68,7 @@ pub(super) fn interim_response<D: Driver>(
         let Some(protocol) = head.upgrade() else {
             return ResponseOutcome::Bad(RejectionReason::UnwantedUpgrade);
         };
-        exchange.upgraded(protocol);
+        exchange.upgraded(protocol, cx.conns.clock.now.micros);
         let now = cx.conns.clock.now;
         let uploaded = exchange.summary().times.uploaded;
         exchange
