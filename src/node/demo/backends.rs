@@ -13,9 +13,9 @@ use tokio::net::TcpListener;
 use tokio::runtime;
 use tokio::time::sleep;
 
-use super::stage::{Incident, StageState};
+use super::stage::{StageState, StagedIncident};
 
-/// The backend that [`Incident::Sick`] slows down, and its response time then.
+/// The backend that [`StagedIncident::Sick`] slows down, and its response time then.
 pub(super) const SICK_BACKEND: &str = "gamma";
 const SICK_DELAY: Duration = Duration::from_millis(600);
 
@@ -59,7 +59,7 @@ pub(super) fn start(
                 delay: Duration::from_millis(millis),
             };
             let state = Arc::clone(state);
-            let handler = move |request| backend.respond(state.has(Incident::Sick), request);
+            let handler = move |request| backend.respond(state.has(StagedIncident::Sick), request);
             let server = axum::serve(
                 TcpListener::from_std(listener)?,
                 handler.into_make_service(),

@@ -41,7 +41,7 @@ const CERTIFICATE_LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
 /// end it in the same way as the story.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub(super) enum Incident {
+pub(super) enum StagedIncident {
     /// One backend responds slowly.
     Sick,
     /// One tenant sends more requests than its group can serve.
@@ -50,7 +50,7 @@ pub(super) enum Incident {
     Hot,
 }
 
-impl Incident {
+impl StagedIncident {
     pub(super) fn file_name(self) -> &'static str {
         self.into()
     }
@@ -59,12 +59,12 @@ impl Incident {
 /// The shared state that controls the threads of the demo.
 #[derive(Default)]
 pub(super) struct StageState {
-    incidents: [AtomicBool; Incident::VARIANTS.len()],
+    incidents: [AtomicBool; StagedIncident::VARIANTS.len()],
     is_ending: AtomicBool,
 }
 
 impl StageState {
-    pub(super) fn has(&self, incident: Incident) -> bool {
+    pub(super) fn has(&self, incident: StagedIncident) -> bool {
         self.incidents[incident as usize].load(Ordering::Relaxed)
     }
 
@@ -216,7 +216,7 @@ fn start_runtime(state: Arc<StageState>) -> io::Result<runtime::Handle> {
 async fn follow_files(directory: PathBuf, state: Arc<StageState>) {
     let log = directory.join(ACCESS_LOG);
     loop {
-        for &incident in Incident::VARIANTS {
+        for &incident in StagedIncident::VARIANTS {
             let exists = directory.join(incident.file_name()).exists();
             state.incidents[incident as usize].store(exists, Ordering::Relaxed);
         }

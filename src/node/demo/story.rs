@@ -13,7 +13,7 @@ use weir_cli::output;
 
 use super::backends::{BUGGY_GROUP, SICK_BACKEND, find_group};
 use super::shell::{CommandOutput, DemoShell};
-use super::stage::Incident;
+use super::stage::StagedIncident;
 use super::traffic::{API, DemoTraffic, FLOODING_TENANT, HOT_TENANT, SEARCH, SHOP, SeenRequest};
 
 /// Maximum time that a step waits for one condition.
@@ -51,7 +51,7 @@ type StepResult = Result<String, Setback>;
 struct StoryStep<'s> {
     title: &'static str,
     /// The incident that the step starts, and that is ended after it.
-    incident: Option<Incident>,
+    incident: Option<StagedIncident>,
     run: fn(&Story<'s>) -> StepResult,
 }
 
@@ -65,7 +65,7 @@ impl<'s> Story<'s> {
         let steps = [
             StoryStep {
                 title: "A backend of the shop becomes slow, but still passes its health check.",
-                incident: Some(Incident::Sick),
+                incident: Some(StagedIncident::Sick),
                 run: Story::sick_backend,
             },
             StoryStep {
@@ -75,12 +75,12 @@ impl<'s> Story<'s> {
             },
             StoryStep {
                 title: "One tenant floods the search with more than its backends can serve.",
-                incident: Some(Incident::Flood),
+                incident: Some(StagedIncident::Flood),
                 run: Story::flood,
             },
             StoryStep {
                 title: "One tenant of the sharded API grows, and its group gets most of the load.",
-                incident: Some(Incident::Hot),
+                incident: Some(StagedIncident::Hot),
                 run: Story::hot_key,
             },
         ];
@@ -111,7 +111,7 @@ impl<'s> Story<'s> {
 
     fn sick_backend(&self) -> StepResult {
         let before = self.sample(150, is_of_shop)?.only(is_of_shop);
-        self.start(Incident::Sick)?;
+        self.start(StagedIncident::Sick)?;
         let began = Instant::now();
         self.await_attention(&format!("web/{SICK_BACKEND} is avoided"))?;
         let seconds = began.elapsed().as_secs_f64();
@@ -161,7 +161,7 @@ impl<'s> Story<'s> {
 
     fn flood(&self) -> StepResult {
         let before = self.sample(40, is_of_others)?.only(is_of_others);
-        self.start(Incident::Flood)?;
+        self.start(StagedIncident::Flood)?;
         self.await_attention("group search is overloaded")?;
         let during = self.sample(150, is_of_others)?;
         let flood = during.only(is_of_flood);
@@ -180,7 +180,7 @@ impl<'s> Story<'s> {
     }
 
     fn hot_key(&self) -> StepResult {
-        self.start(Incident::Hot)?;
+        self.start(StagedIncident::Hot)?;
         let top = "weir ctl shard top by-tenant -n 1";
         print_lines(&self.repeat_until(top, has_hot_tenant)?, |_| true);
         let before = self.sample(300, is_of_api)?.only(is_of_api);
@@ -206,7 +206,7 @@ impl<'s> Story<'s> {
         )
     }
 
-    fn start(&self, incident: Incident) -> StepResult {
+    fn start(&self, incident: StagedIncident) -> StepResult {
         self.run(&format!("touch {}", self.shell.path(incident.file_name())))
     }
 

@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use weir_host::http_client::{HttpConnection, read_body};
 
-use super::stage::{Incident, StageState};
+use super::stage::{StageState, StagedIncident};
 
 pub(super) const SHOP: &str = "shop.example";
 pub(super) const SEARCH: &str = "search.example";
@@ -39,7 +39,7 @@ static SOURCES: [DemoSource; 18] = [
     DemoSource::tenant(SEARCH, "hooli", 3),
     DemoSource::tenant(SEARCH, "wayne", 2),
     DemoSource::tenant(SEARCH, "wonka", 2),
-    DemoSource::tenant(SEARCH, FLOODING_TENANT, 100).during(Incident::Flood),
+    DemoSource::tenant(SEARCH, FLOODING_TENANT, 100).during(StagedIncident::Flood),
     DemoSource::tenant(API, HOT_TENANT, 1),
     DemoSource::tenant(API, "globex", 3),
     DemoSource::tenant(API, "initech", 3),
@@ -48,7 +48,7 @@ static SOURCES: [DemoSource; 18] = [
     DemoSource::tenant(API, "wayne", 5),
     DemoSource::tenant(API, "wonka", 1),
     DemoSource::tenant(API, "vandelay", 1),
-    DemoSource::tenant(API, HOT_TENANT, 8).during(Incident::Hot),
+    DemoSource::tenant(API, HOT_TENANT, 8).during(StagedIncident::Hot),
 ];
 
 /// The number of addresses from which visitors come. A trial needs many.
@@ -74,7 +74,7 @@ pub(super) struct DemoSource {
     pub(super) tenant: Option<&'static str>,
     paths: &'static [&'static str],
     per_second: u32,
-    incident: Option<Incident>,
+    incident: Option<StagedIncident>,
 }
 
 impl DemoSource {
@@ -95,7 +95,7 @@ impl DemoSource {
         }
     }
 
-    const fn during(self, incident: Incident) -> Self {
+    const fn during(self, incident: StagedIncident) -> Self {
         DemoSource {
             incident: Some(incident),
             ..self
@@ -181,7 +181,9 @@ impl DemoTraffic {
             }
             let random = hasher.hash_one(number);
             let mut gap = (0.5 + (random >> 48) as f64 / 65536.0) / f64::from(source.per_second);
-            if source.incident != Some(Incident::Flood) && self.is_calm.load(Ordering::Relaxed) {
+            if source.incident != Some(StagedIncident::Flood)
+                && self.is_calm.load(Ordering::Relaxed)
+            {
                 gap *= CALM_FACTOR;
             }
             // After a pause, the requests that were due are not made up for in a burst.

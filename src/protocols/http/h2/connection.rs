@@ -43,7 +43,7 @@ pub(super) enum Side {
 
 /// The part of the protocol that the next bytes belong to.
 #[derive(Clone, Copy, Debug)]
-enum Reading {
+enum FrameInput {
     /// The preface, with the number of its bytes received so far.
     Preface(usize),
     Frame,
@@ -72,7 +72,7 @@ pub(super) enum Leaving {
 pub struct Connection {
     pub(super) side: Side,
     pub(super) settings: Http2Settings,
-    reading: Reading,
+    reading: FrameInput,
     frames: FrameReader,
     block: Option<Box<PartialBlock>>,
     decoder: Decoder,
@@ -122,8 +122,8 @@ impl Connection {
             side,
             settings,
             reading: match side {
-                Side::Server => Reading::Preface(0),
-                Side::Client(_) => Reading::Frame,
+                Side::Server => FrameInput::Preface(0),
+                Side::Client(_) => FrameInput::Frame,
             },
             frames: FrameReader::default(),
             block: None,
@@ -222,7 +222,7 @@ impl Connection {
         out: &mut Vec<u8>,
     ) -> Stepped<'i> {
         match self.reading {
-            Reading::Preface(matched) => {
+            FrameInput::Preface(matched) => {
                 let expected = &PREFACE[matched..];
                 let count = expected.len().min(input.len());
                 if input[..count] != expected[..count] {
@@ -230,23 +230,23 @@ impl Connection {
                 }
                 *input = &input[count..];
                 if count < expected.len() {
-                    self.reading = Reading::Preface(matched + count);
+                    self.reading = FrameInput::Preface(matched + count);
                     return Ok(Step::NeedsInput);
                 }
-                self.reading = Reading::Frame;
+                self.reading = FrameInput::Frame;
                 Ok(Step::Continue)
             }
-            Reading::Skipped(left) => {
+            FrameInput::Skipped(left) => {
                 let count = left.min(input.len());
                 *input = &input[count..];
                 if count < left {
-                    self.reading = Reading::Skipped(left - count);
+                    self.reading = FrameInput::Skipped(left - count);
                     return Ok(Step::NeedsInput);
                 }
-                self.reading = Reading::Frame;
+                self.reading = FrameInput::Frame;
                 Ok(Step::Continue)
             }
-            Reading::Data {
+            FrameInput::Data {
                 stream,
                 left,
                 padding,
@@ -259,8 +259,8 @@ impl Connection {
                 let (bytes, rest) = input.split_at(count);
                 *input = rest;
                 self.reading = match left - count {
-                    0 => Reading::Skipped(padding),
-                    left => Reading::Data {
+                    0 => FrameInput::Skipped(padding),
+                    left => FrameInput::Data {
                         stream,
                         left,
                         padding,
@@ -269,7 +269,7 @@ impl Connection {
                 };
                 Ok(self.content(stream, bytes, is_end && count == left, room))
             }
-            Reading::Frame => {
+            FrameInput::Frame => {
                 let Some(frame) = self.frames.next(input)? else {
                     return Ok(Step::NeedsInput);
                 };
@@ -471,7 +471,7 @@ impl Connection {
         } else {
             self.budget.data_received();
         }
-        self.reading = Reading::Skipped(header.length - payload.len());
+        self.reading = FrameInput::Skipped(header.length - payload.len());
         let error = match self.streams.find(id) {
             None => {
                 self.pass_on_bytes(header.length as u32, out);
@@ -499,7 +499,7 @@ impl Connection {
                     Some(ErrorCode::Protocol)
                 } else {
                     stream.unread += content as u32;
-                    self.reading = Reading::Data {
+                    self.reading = FrameInput::Data {
                         stream: id,
                         left: content,
                         padding,
