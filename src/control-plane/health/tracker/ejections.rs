@@ -117,7 +117,11 @@ pub(crate) fn follow_other_nodes(table: &mut TrackedTable, now: Moment) {
 /// Brings ejected backends back early if their group needs them. They get probes while the other
 /// backends are strained. If no other one responds, they are readmitted at once: they may have
 /// recovered, and there is no better choice.
-pub(crate) fn recall_needed(table: &mut TrackedTable, now: Moment) {
+pub(crate) fn recall_needed(
+    table: &mut TrackedTable,
+    strains: &mut BTreeMap<GroupSlot, GroupStrain>,
+    now: Moment,
+) {
     let mut ejected: BTreeMap<GroupSlot, Vec<BackendSlot>> = BTreeMap::new();
     for backend in table
         .agenda
@@ -132,15 +136,14 @@ pub(crate) fn recall_needed(table: &mut TrackedTable, now: Moment) {
                 .push(backend.entry.slot);
         }
     }
-    table.strains.retain(|group, _| ejected.contains_key(group));
+    strains.retain(|group, _| ejected.contains_key(group));
     for (group, slots) in ejected {
         let Some(group) = table.groups.get(&group).map(|group| &group.compiled) else {
             continue;
         };
         let others_respond =
             has_responsive_backend(group, &ConsecutiveLimits::from(&group.outlier));
-        let is_strained = table
-            .strains
+        let is_strained = strains
             .entry(group.slot)
             .or_insert_with(|| GroupStrain::new(group, now))
             .judge(group, now);

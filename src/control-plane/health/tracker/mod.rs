@@ -41,7 +41,7 @@ use weir_balance::table::{Backend, Group, Table};
 use weir_base::address::Address;
 use weir_base::drain::DrainTerms;
 use weir_base::fault::Fault;
-use weir_base::id::BackendSlot;
+use weir_base::id::{BackendSlot, GroupSlot};
 use weir_telemetry::stats::ControlStats;
 
 use crate::tracker::backend::DeclaredState;
@@ -55,6 +55,7 @@ use crate::tracker::outlier_inputs::EjectionReason;
 use crate::tracker::readiness::NodeReadiness;
 pub use crate::tracker::readiness::readiness_key;
 use crate::tracker::shared_checks::{CheckExchange, CheckSubscriptions};
+use crate::tracker::strain::GroupStrain;
 use crate::tracker::table::TrackedTable;
 
 /// Interval at which the tracker handles changes that depend only on time: missing heartbeats, the
@@ -71,6 +72,8 @@ pub struct HealthTracker {
     relay: HeartbeatRelay,
     readiness: NodeReadiness,
     failures: FailureLogs,
+    /// The traffic of the groups that have an ejected backend.
+    strains: BTreeMap<GroupSlot, GroupStrain>,
 }
 
 impl HealthTracker {
@@ -87,6 +90,7 @@ impl HealthTracker {
             relay: HeartbeatRelay::default(),
             readiness: NodeReadiness::default(),
             failures: FailureLogs::default(),
+            strains: BTreeMap::new(),
         }
     }
 
@@ -174,7 +178,7 @@ impl HealthTracker {
         table.reception.follow(expected, now);
         weights::observe_reported_latencies(table, now);
         ejections::follow_other_nodes(table, now);
-        ejections::recall_needed(table, now);
+        ejections::recall_needed(table, &mut self.strains, now);
         ejections::open_failing_circuits(table, now);
         weights::adjust(table, now);
         ejections::eject_outliers(table, now);

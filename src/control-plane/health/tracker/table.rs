@@ -22,7 +22,6 @@ use crate::tracker::group::TrackedGroup;
 use crate::tracker::heartbeats::HeartbeatReception;
 use crate::tracker::http_uses::HttpUses;
 use crate::tracker::outlier_inputs::EjectionReason;
-use crate::tracker::strain::GroupStrain;
 use crate::tracker::unix_millis;
 
 /// The backends and groups that a tick must look at, which few of thousands are.
@@ -47,8 +46,6 @@ pub struct TrackedTable {
     pub backends: BTreeMap<BackendSlot, TrackedBackend>,
     pub groups: BTreeMap<GroupSlot, TrackedGroup>,
     pub avoided: AvoidedBackends,
-    /// The traffic of the groups that have an ejected backend.
-    pub(crate) strains: BTreeMap<GroupSlot, GroupStrain>,
     /// The id, the group and the slot of each backend. All addresses of one name have the same id.
     names: BTreeSet<(Arc<str>, Arc<str>, BackendSlot)>,
     /// Indexes of the groups that have backends in maintenance.

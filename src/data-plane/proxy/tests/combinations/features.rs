@@ -33,6 +33,7 @@ pub(super) static FEATURES: LazyLock<Vec<Feature>> = LazyLock::new(|| {
         bodies(),
         listeners(),
         shards(),
+        limits(),
         groups(),
     ];
     lists.into_iter().flatten().collect()
@@ -514,9 +515,7 @@ fn shards() -> Vec<Feature> {
     ]
 }
 
-fn groups() -> Vec<Feature> {
-    const HTTP1: &[Protocol] = &[Protocol::Http1, Protocol::Http1Tls];
-    const HTTP2: &[Protocol] = &[Protocol::Http2, Protocol::Http2Tls];
+fn limits() -> Vec<Feature> {
     let queue = |name, limit| {
         let feature = Feature::new(name).set(Backend, limit).with_tcp();
         feature
@@ -542,6 +541,13 @@ fn groups() -> Vec<Feature> {
         Feature::new("automatic limit")
             .set(Group, "requests_max = 'auto'")
             .with_tcp(),
+    ]
+}
+
+fn groups() -> Vec<Feature> {
+    const HTTP1: &[Protocol] = &[Protocol::Http1, Protocol::Http1Tls];
+    const HTTP2: &[Protocol] = &[Protocol::Http2, Protocol::Http2Tls];
+    vec![
         Feature::new("labels")
             .topic("selection")
             .set(Route, "require = 'gpu'")
