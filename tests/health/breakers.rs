@@ -182,6 +182,7 @@ fn open_group_breaker_rejects_requests_with_503_and_retry_after() {
     });
     let proxy = Settings::http_to(&[&only])
         .access_log("json")
+        .group_with("retries", "0")
         .group_with(
             "breaker",
             "{ group_error_percent = 90, open_time = \"1s\", half_open_requests = 2 }",

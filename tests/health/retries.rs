@@ -36,6 +36,7 @@ fn attempts(upstreams: &[&Upstream]) -> usize {
 fn reset_get_is_retried_on_another_backend() {
     let (one, two, good) = (resetting(), resetting(), Upstream::named("good"));
     let proxy = Settings::http_to(&[&one, &two, &good])
+        .group_with("retry", "{ after_reset_max = 2 }")
         .ejecting_nobody()
         .start();
     let mut client = proxy.client();

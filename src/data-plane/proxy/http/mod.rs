@@ -695,7 +695,7 @@ impl Http {
             stats.connects.inc();
         }
         if let Some(exchange) = upstream.exchange.and_then(|id| self.exchanges.at(id)) {
-            events::connected(exchange, key, cx.conns.clock.now.micros);
+            events::connected(exchange, key, cx.conns.clock.now);
         }
     }
 
@@ -808,11 +808,7 @@ impl Http {
         };
         match (upstream.exchange, upstream.is_stream) {
             (Some(id), true) => self.on_event(cx, id, Event::Expired),
-            (Some(id), false) if cx.conns.end_hold(key) => {
-                if let Some(exchange) = self.exchanges.at(id) {
-                    dispatch::restart::hold_ended(&mut cx.conns, exchange, key);
-                }
-            }
+            (Some(id), false) if cx.conns.end_hold(key) => self.hold_ended(cx, id, key),
             (Some(_), false) if cx.conns.is_connected(key) => {}
             _ => self.upstream_failed(cx, key, Errno::TIMEDOUT),
         }

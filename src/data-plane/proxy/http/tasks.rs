@@ -15,7 +15,7 @@ use weir_runtime::driver::Driver;
 use weir_runtime::fs::buffer_files::FileJob;
 
 use super::client::resume_client;
-use super::dispatch::mirror;
+use super::dispatch::{mirror, restart};
 use super::response::slow_clients::begin_backlog;
 use super::route::incoming_request::IncomingRequest;
 use super::route::reroute;
@@ -58,6 +58,18 @@ impl Http {
     /// Frees the memory of exchanges that have ended; returns whether that was much.
     pub(crate) fn release_memory(&mut self) -> bool {
         self.exchanges.release_memory()
+    }
+
+    /// Continues an exchange whose new connection `upstream` was held and has stayed open.
+    pub(super) fn hold_ended<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        id: ExchangeId,
+        upstream: Key,
+    ) {
+        if let Some(exchange) = self.exchanges.at(id) {
+            restart::hold_ended(&mut cx.conns, exchange, upstream);
+        }
     }
 
     /// Aborts exchanges that hold a backend for a client that has left. If its connection is

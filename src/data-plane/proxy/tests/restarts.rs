@@ -272,3 +272,25 @@ fn request_that_makes_its_backend_close_the_connection_pauses_no_other() {
     }
     assert_eq!(world.wait_for(&bad, 0).unwrap().status(), 502);
 }
+
+#[test]
+fn forwarder_that_is_once_late_in_closing_does_not_end_the_pause() {
+    let mut world = World::site(1, "", "");
+    let mut count = 0;
+    let respond = Box::new(move |_: &mut _, _: &_, _| {
+        count += 1;
+        vec![
+            Act::Wait(if count == 10 { 200_000 } else { 1_000 }),
+            Act::Close,
+        ]
+    });
+    world.serve("10.0.0.1:80", Service::Plain, respond);
+    world.client(WEB, vec![send(&request("GET", "/"))]);
+    world.run_for(millis(20));
+    let clients: Vec<Caller> = (0..10).map(|_| post(&world, "")).collect();
+    world.run_for(millis(2_000));
+    let failed = clients
+        .iter()
+        .filter(|client| client.borrow().talk.whole() > 0);
+    assert!(failed.count() <= 1);
+}

@@ -278,7 +278,7 @@ impl Attempts {
         request: &AttemptRequest<'_>,
         local: &mut LocalGroup,
         fault: Fault,
-        mut pick: impl FnMut(Kind, &AttemptedBackends, &mut LocalGroup) -> Result<BackendIndex, NoPick>,
+        pick: impl FnMut(Kind, &AttemptedBackends, &mut LocalGroup) -> Result<BackendIndex, NoPick>,
     ) -> Result<Attempt, Fault> {
         // If no backend is in rotation, one was tried that may have returned.
         let is_down = !request.group.backends.iter().any(Backend::is_in_rotation);
@@ -292,6 +292,7 @@ impl Attempts {
         if !self.may_retry_same(request.group) {
             self.exclude_last();
         }
+        let mut pick = pick;
         let reset_by = self.last_reset();
         let attempt = self
             .find(request, local, Kind::Retry, |kind, tried, local| {
@@ -636,7 +637,7 @@ fn substitute(
     }
     let ask = PickRequest::new(tried, request.now_micros);
     let substitute = group.backends[failed.index()].standing.substitute();
-    substitute.get_or_set(picked, request.now_micros, |index| {
+    substitute.choose(picked, request.now_micros, |index| {
         sticky_allowed(group, index, &ask) && may_accept(&group.backends[index.index()])
     })
 }

@@ -15,6 +15,7 @@ use crate::exchange::{Action, Event, Exchange, Silence, describe_failure};
 use crate::http::grpc::end_call;
 use crate::http::route::reroute;
 use crate::http::step::Step;
+use crate::transport::clock::LoopTime;
 use crate::transport::{Next, Roles, SendQueue, is_refusal};
 
 impl Dispatcher {
@@ -264,11 +265,15 @@ fn record_event<D: Driver>(
 }
 
 /// Records that the connection `key` of an attempt is established.
-pub(crate) fn connected(exchange: &mut Exchange, key: Key, now_micros: u64) {
+pub(crate) fn connected(exchange: &mut Exchange, key: Key, now: LoopTime) {
     exchange.attempts_mut().select(key);
-    exchange.attempts_mut().connected(now_micros);
+    exchange.attempts_mut().connected(now.micros);
     let placement = exchange.placement();
     if let (Some(group), Some(attempt)) = (placement.group(), placement.attempt()) {
-        accepted(group, attempt.backend());
+        // A forwarder may only be late in closing. The other requests wait for the response.
+        let standing = &group.backends[attempt.backend().index()].standing;
+        if exchange.attempts().pause().is_none() || !standing.is_closing(now.unix_micros()) {
+            accepted(group, attempt.backend());
+        }
     }
 }

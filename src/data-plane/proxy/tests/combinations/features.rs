@@ -412,6 +412,7 @@ fn bodies() -> Vec<Feature> {
             )
             .set(Group, "timeouts.connect = '2s'\ntimeouts.response = '20s'")
             .set(Group, "timeouts.half_closed = '10s'")
+            .set(Group, "queue.restart_timeout = '20s'")
             .set(Group, "timeouts.tunnel = '20s'\ntimeouts.removed = '20s'"),
     ]
 }
@@ -518,9 +519,7 @@ fn shards() -> Vec<Feature> {
 fn limits() -> Vec<Feature> {
     let queue = |name, limit| {
         let feature = Feature::new(name).set(Backend, limit).with_tcp();
-        feature
-            .set(Group, "queue.length_max = 100\nqueue.timeout = '20s'")
-            .set(Group, "queue.restart_timeout = '20s'")
+        feature.set(Group, "queue.length_max = 100\nqueue.timeout = '20s'")
     };
     vec![
         queue("few requests", "requests_max = 2"),
@@ -598,9 +597,9 @@ fn groups() -> Vec<Feature> {
         Feature::new("retries").set(Route, "retries = 3").set(
             Group,
             "retries = 1
+            retry.after_reset_max = 2
             retry.on = ['5xx', 'reset', 'non-idempotent']
             retry.same_backend = true
-            retry.after_reset_max = 2
             retry.per_try_timeout = '10s'
             retry.budget_percent = 100
             retry.budget_floor = 100",

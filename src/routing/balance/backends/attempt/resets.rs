@@ -27,7 +27,7 @@ pub(crate) struct Substitute(AtomicU64);
 impl Substitute {
     /// Returns the substitute for the current crash. `proposed` becomes it if there is none that
     /// `is_usable`, which must also expect an index from another table.
-    pub(super) fn get_or_set(
+    pub(super) fn choose(
         &self,
         proposed: BackendIndex,
         now_micros: u64,
