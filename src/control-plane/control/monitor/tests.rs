@@ -86,7 +86,7 @@ fn requests_stay_in_the_window_for_a_minute_whatever_happens_to_their_site_and_l
     let mut table = |epoch, name: &str, port: u16| {
         let text = format!(
             "[[listener]]\nname = '{name}'\naddress = '127.0.0.1:{port}'\n\
-             [[site]]\nname = '{name}'\nbackends = ['127.0.0.1:8000']"
+             [[site]]\nname = '{name}'\nhosts = '{name}'\nbackends = ['127.0.0.1:8000']"
         );
         let config = weir_config::load(&text, "weir.toml").unwrap();
         plan(&config, &Resolved::default(), Epoch(epoch), &mut registry).table
