@@ -11,6 +11,7 @@ use std::time::Duration;
 use criterion::{Criterion, criterion_group, criterion_main};
 use weir_balance::backends::availability::{AvailabilityBoard, GroupStanding};
 use weir_balance::backends::breaker::CircuitBreaker;
+use weir_balance::backends::judgement::{GroupHistory, Norms};
 use weir_balance::backends::limit::QueueLimit;
 use weir_balance::backends::load::{BackendLoad, LoadBoard};
 use weir_balance::backends::outlier::Outlier;
@@ -20,7 +21,6 @@ use weir_balance::backends::policy::{
 use weir_balance::backends::queue::WaitQueue;
 use weir_balance::backends::queue::claim::Fairness;
 use weir_balance::backends::retry_budget::RetryAllowance;
-use weir_balance::backends::trust::Norms;
 use weir_balance::route::matcher::{Destination, PathRule, RouteRule, RouteSet};
 use weir_balance::route::shard::key::Plain;
 use weir_balance::table::{Backend, BackendState, Group, GroupTimeouts, OnDown, Reuse};
@@ -125,6 +125,7 @@ fn group(policy: PolicySettings, backends: u32) -> Group {
         policy: Policy::new(policy, &backends, &board, &standings, placements),
         backends,
         load: whole,
+        history: GroupHistory::default(),
         norm: Norms::new(WORKERS).claim(0),
         http2: None,
         proxy_protocol: None,

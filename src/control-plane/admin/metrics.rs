@@ -5,8 +5,8 @@ use std::time::SystemTime;
 
 use strum::VariantArray;
 use weir_balance::backends::breaker::Overflow;
+use weir_balance::backends::judgement::estimate;
 use weir_balance::backends::limit::Limited;
-use weir_balance::backends::policy::estimate;
 use weir_balance::table::{BackendState, Table};
 use weir_base::id::{BackendIndex, BackendSlot};
 use weir_config::Priority;

@@ -73,13 +73,6 @@ impl<D: Driver> WorkerContext<D> {
         let key = exchange.client();
         let conns = &self.conns;
         let placement = exchange.placement_mut();
-        // Only failed requests cost trust: a relay has no responses that would restore it.
-        if unlikely(!result.is_success())
-            && let Some((group, attempt)) = placement.group().zip(placement.attempt())
-        {
-            let now_micros = conns.clock.now.unix_micros();
-            group.failed(attempt.backend(), self.worker, attempt.reason(), now_micros);
-        }
         let client = || ClientMark::from(named.or_else(|| conns.address(key)));
         self.upstreams.record(placement, result, client);
     }

@@ -44,7 +44,7 @@ pub struct Backend {
     pub ejected_until_ms: Option<u64>,
     /// True if it is ejected but used, because its group is in panic mode.
     pub used_in_panic: bool,
-    /// Why the adaptive policy gives it few requests although it is up.
+    /// Why it gets few requests although it is up.
     #[serde(skip_serializing_if = "is_default")]
     pub avoided: Option<String>,
     /// Requests in flight, or connections of a tcp listener.

@@ -42,13 +42,13 @@ use crate::backends::availability::{
 };
 use crate::backends::breaker::CircuitBreaker;
 use crate::backends::connection_settings::ConnectionSettings;
+use crate::backends::judgement::{GroupHistory, GroupNorm};
 use crate::backends::limit::{LimitCounter, LimitReached, Limited, Permit, QueueLimit};
 use crate::backends::load::BackendLoad;
 use crate::backends::policy::Policy;
 use crate::backends::prefix::GroupPrefixes;
 use crate::backends::retry_budget::RetryAllowance;
 use crate::backends::sticky::Sticky;
-use crate::backends::trust::GroupNorm;
 use crate::route::handshake::{TlsBySite, WithheldHosts};
 use crate::route::hosts::HostMap;
 use crate::route::matcher::Destination;
@@ -421,6 +421,8 @@ pub struct Group {
     pub load: BackendLoad,
     /// The usual response times and errors.
     pub norm: GroupNorm,
+    /// What is normal for each URL class.
+    pub history: GroupHistory,
     /// The seed for hashing keys that place requests on backends.
     pub key_seed: u64,
     pub timeouts: GroupTimeouts,

@@ -10,9 +10,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weir_balance::backends::judgement::{Estimate, estimate};
 use weir_balance::backends::policy::{
-    AttemptedBackends, Estimate, NoPick, PickRequest, PickState, PrefixRating, estimate, pick,
-    prefix_ratings, sticky_pick,
+    AttemptedBackends, NoPick, PickRequest, PickState, PrefixRating, pick, prefix_ratings,
+    sticky_pick,
 };
 use weir_balance::backends::sticky::{affinity, affinity_of_client};
 use weir_balance::route::decision::Decided;

@@ -25,12 +25,12 @@ use weir_balance::admission::client_limits::ClientLimits;
 use weir_balance::backends::auto_limit::AutoLimit;
 use weir_balance::backends::availability::{AvailabilityBoard, BackendAvailability, GroupStanding};
 use weir_balance::backends::breaker::Overflows;
+use weir_balance::backends::judgement::{GroupHistory, GroupNorm, Norms};
 use weir_balance::backends::limit::LimitCounter;
 use weir_balance::backends::load::{BackendLoad, LoadBoard};
 use weir_balance::backends::policy::{Policy, PolicySettings};
 use weir_balance::backends::prefix::PrefixState;
 use weir_balance::backends::queue::WaitQueue;
-use weir_balance::backends::trust::{GroupNorm, Norms};
 use weir_balance::route::site::RouteAccount;
 use weir_balance::table::{Backend, Group};
 use weir_base::address::Address;
@@ -119,6 +119,7 @@ pub(super) struct GroupState {
     pub(super) load: BackendLoad,
     /// The usual latency of the group.
     pub(super) norm: GroupNorm,
+    pub(super) history: GroupHistory,
     pub(super) waiting: WaitQueue,
     pub(super) standing: GroupStanding,
     /// The permits of the group's circuit breaker.
@@ -530,6 +531,7 @@ impl Registry {
             GroupState {
                 load: loads.claim(slot),
                 norm: norms.claim(slot),
+                history: GroupHistory::default(),
                 gate: Arc::new(LimitCounter::for_group(&waiting)),
                 waiting,
                 standing: GroupStanding::new(workers),

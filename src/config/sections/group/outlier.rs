@@ -32,13 +32,15 @@ section! {
         /// Number of clients that must see failures. Those of the others, which saw most, do not
         /// count: with 3, a client that asks for URLs that always fail ejects no backend, even from
         /// two addresses. An IPv6 network of 48 bits is one client. If a proxy in front of weir is
-        /// not in trusted_proxies, all its clients are one, and only failed connects eject. Use 1
-        /// if no strangers can send requests. Failed connects always count.
+        /// not in trusted_proxies, all its clients are one, and only failed connects eject. With
+        /// fewer clients, a backend that serves none of their requests is still avoided for these
+        /// clients. Use 1 if no strangers can send requests. Failed connects always count.
         clients_min: u32 = 3, in 1..=8;
         /// Maximum percentage of backends that may be ejected at one time, rounded down. Failed
         /// connects eject a backend whatever the percentage, but never the last usable one. Envoy's
         /// default is 10, which allows no ejection in a group of fewer than ten backends unless
-        /// always_eject_one is set.
+        /// always_eject_one is set. With 0, backends are not suspended either, and only "adaptive"
+        /// takes errors into account.
         max_ejection_percent: u32 = 50, in 0..=100;
         /// Allow the ejection of one backend whatever the percentage, unless it is the only one.
         always_eject_one: bool = false;

@@ -2,7 +2,7 @@
 
 use std::cell::LazyCell;
 
-use weir_balance::backends::policy::Avoidance;
+use weir_balance::backends::judgement::Avoidance;
 use weir_balance::table::{Backend, Group};
 use weir_control::tables::metadata::TableMetadata;
 use weir_document::Family;
@@ -150,10 +150,10 @@ pub(super) fn availability(list: &mut AttentionList, group: &GroupAvailability<'
 }
 
 fn avoided(list: &mut AttentionList, group: &str, id: &str, why: Avoidance) {
-    // Errors are worse than silence, and silence is worse than slowness.
+    // A suspension is worse than some errors, and errors are worse than slowness.
     let rank = match why {
-        Avoidance::Errors(share) => (2 << 32) + (1000.0 * share) as u64,
-        Avoidance::Stalled(requests) => (1 << 32) + u64::from(requests),
+        Avoidance::Failing | Avoidance::Unresponsive => 2 << 32,
+        Avoidance::Errors(share) => (1 << 32) + (1000.0 * share) as u64,
         Avoidance::Slow(pace) => u64::from(pace as u32),
     };
     let text = format!("backend {group}/{id} is avoided: {why}");

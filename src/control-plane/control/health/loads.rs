@@ -15,7 +15,7 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
-use weir_balance::backends::policy::response_observer::ProbedLoad;
+use weir_balance::backends::judgement::ProbedLoad;
 use weir_balance::table::{Group, Table};
 use weir_base::address::Address;
 use weir_base::id::{BackendIndex, BackendSlot, GroupSlot};

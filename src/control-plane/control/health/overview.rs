@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use weir_balance::backends::policy::Avoidance;
+use weir_balance::backends::judgement::Avoidance;
 use weir_base::id::{BackendSlot, GroupSlot};
 use weir_health::Moment;
 use weir_health::status::{HealthReason, HealthSource, HealthStatus, OperatorState};

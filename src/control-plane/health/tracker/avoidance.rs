@@ -1,26 +1,25 @@
-//! Backends that are up, but that the adaptive policy avoids.
+//! Backends that are up, but avoided because of how their requests end.
 //!
-//! Workers decide that in every pick. The tracker only looks once a second, so that operators learn
-//! of it: the reason is shown with the state of the backend, and logged once.
+//! `balance/backends/judgement` decides that. The tracker has it review suspensions at every tick,
+//! and looks at the result once a second: the reason is shown with the state of the backend, and
+//! logged once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::Moment;
 use crate::status::HealthStatus;
-use weir_balance::backends::policy::Avoidance;
+use weir_balance::backends::judgement::Avoidance;
 use weir_base::id::BackendSlot;
 
 use crate::tracker::table::TrackedTable;
-use crate::tracker::unix_micros;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// A backend is reported once it has been avoided for this long.
 const REPORT_AFTER: Duration = Duration::from_secs(2);
 
-/// Minimum time between two warnings about one backend. On a quiet site, a few long polls or
-/// unfinished uploads stall a backend again and again.
+/// Minimum time between two warnings about one backend.
 const WARN_EVERY: Duration = Duration::from_secs(300);
 
 /// The backends that were avoided at the last look.
@@ -94,16 +93,18 @@ impl AvoidedBackends {
     }
 }
 
-/// Updates the avoided backends if that is due, and logs changes.
+/// Reviews suspensions, updates the avoided backends if that is due, and logs changes.
 pub(crate) fn look(table: &mut TrackedTable, now: Moment) {
+    for group in table.groups.values() {
+        group.compiled.review_suspensions();
+    }
     if now < table.avoided.next_look {
         return;
     }
     table.avoided.next_look = now + LOOK_EVERY;
-    let micros = unix_micros(table.origin + now);
     let was_avoided = |slot| table.avoided.backends.contains_key(&slot);
     let groups = table.groups.values();
-    let avoided = groups.flat_map(|group| group.compiled.avoided(was_avoided, micros));
+    let avoided = groups.flat_map(|group| group.compiled.avoided(was_avoided));
     let avoided = avoided.collect();
     for (slot, why) in table.avoided.update(avoided, now) {
         log(table, slot, why, now);
@@ -138,7 +139,7 @@ mod tests {
         let mut lines = Vec::new();
         for second in 0..1000 {
             let is_avoided = second % 10 < 5 || second > 100;
-            let avoided = is_avoided.then_some((BackendSlot(1), Avoidance::Stalled(2)));
+            let avoided = is_avoided.then_some((BackendSlot(1), Avoidance::Unresponsive));
             let logged = backends.update(Vec::from_iter(avoided), Duration::from_secs(second));
             lines.extend(logged.iter().map(|(_, why)| (second, why.is_some())));
         }

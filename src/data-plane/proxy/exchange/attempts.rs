@@ -142,13 +142,7 @@ impl ExchangeAttempts {
             && let (Some(group), Some(other)) = (self.placement.group(), &self.other)
         {
             let lasted = now.micros.saturating_sub(other.sent_micros);
-            group.overtaken(
-                other.backend(),
-                worker,
-                other.reason(),
-                lasted,
-                now.unix_micros(),
-            );
+            other.guard.overtaken(group, lasted, now.unix_micros());
         }
         self.end_other(worker)
     }

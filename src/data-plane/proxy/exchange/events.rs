@@ -23,16 +23,20 @@
 use std::time::Duration;
 
 use weir_balance::backends::availability::{BreakerState, ExchangeResult};
+use weir_balance::backends::judgement::AttemptPurpose;
 use weir_balance::failure::FailureReason;
 use weir_balance::table::Group;
 use weir_base::cold::unlikely;
+use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, WorkerId};
 use weir_http::RejectionReason;
+use weir_telemetry::outcome::Outcome;
 
 use super::detached::outlives_client;
 use super::summary::RejectionCause;
 use super::{Exchange, Phase};
+use crate::transport::clock::LoopTime;
 use crate::upstreams::FailedAttempt;
 use crate::upstreams::failures::{NO_HTTP1, NO_RESPONSE, classify_error, is_of_backend};
 use crate::upstreams::sent_attempt::SentAttempt;
@@ -79,6 +83,14 @@ impl Event {
             Event::Expired => Fault::DeadlineExceeded,
             Event::HedgeDue { .. } | Event::TimedOut(_) => Fault::UpstreamTimeout,
             Event::Responded { .. } => Fault::UpstreamAborted,
+        }
+    }
+
+    /// Returns the outcome of the attempt that ends with this event.
+    pub(crate) fn outcome(self) -> Outcome {
+        match self {
+            Event::Responded { status } => Outcome::from_status(status),
+            _ => Outcome::new(0, Some(self.fault()), false),
         }
     }
 
@@ -344,11 +356,8 @@ impl Exchange {
     #[inline(always)]
     fn on_status(&self, status: u16) -> Action {
         let is_hedged = self.attempts.other.is_some();
-        let is_failure = self.placement().group().is_some_and(|group| {
-            group.retry.retries_status(status)
-                || is_hedged && !ExchangeResult::from_status(status).is_success()
-        });
-        if !unlikely(is_failure) || !self.is_replayable() {
+        let is_error = unlikely(Outcome::from_status(status) != Outcome::Served);
+        if !is_error || !self.is_replayable() || !self.wants_other_response(status) {
             return Action::Continue;
         }
         let result = ExchangeResult::from_status(status);
@@ -357,6 +366,82 @@ impl Exchange {
         } else {
             Action::Replace(result)
         }
+    }
+
+    /// Reports whether another backend should be asked after an error with this status: because
+    /// the group says so, or because another backend is known to do better.
+    #[cold]
+    fn wants_other_response(&self, status: u16) -> bool {
+        let placement = self.placement();
+        let (Some(group), Some(attempt)) = (placement.group(), placement.attempt()) else {
+            return false;
+        };
+        let has_substitute = self.attempts.is_hedged() || self.is_repeatable_probe();
+        group.retry.retries_status(status)
+            || has_substitute && Outcome::from_status(status).is_unserved()
+            || matches!(status, 502 | 503)
+                && attempt.reason() == SelectionReason::Policy
+                && self.may_repeat_unasked()
+                && group.has_more_trusted_than(attempt.backend())
+    }
+
+    /// Reports whether the request tests a suspended backend, and its client need not pay for that.
+    #[inline]
+    fn is_repeatable_probe(&self) -> bool {
+        unlikely(self.placement().attempts().purpose() == AttemptPurpose::Probe)
+            && self.may_repeat_unasked()
+    }
+
+    /// Reports whether this is the first attempt of a GET, in a group that may send those twice.
+    fn may_repeat_unasked(&self) -> bool {
+        let placement = self.placement();
+        let attempts = placement.attempts();
+        attempts.tried() == 1
+            && attempts
+                .profile()
+                .is_some_and(|profile| profile.is_repeatable)
+            && placement.group().is_some_and(|group| {
+                group.retry.retries_after_reset() && placement.retries_max(group) > 0
+            })
+    }
+
+    /// Reports whether the request has waited unusually long, for a backend or for its response.
+    pub(crate) fn is_overdue(&self, now: LoopTime) -> bool {
+        let placement = self.placement();
+        let (Some(group), Some(profile)) = (placement.group(), placement.attempts().profile())
+        else {
+            return false;
+        };
+        let times = self.summary.times;
+        let connected = placement.attempt().and_then(SentAttempt::connected_micros);
+        let received = times.uploaded.max(times.started + times.head);
+        let unplaced = connected.unwrap_or(now.micros).saturating_sub(received);
+        // A long poll that has found its backend does not stay overdue because it was queued.
+        let is_mostly_unplaced = 2 * unplaced >= now.micros.saturating_sub(received);
+        self.awaits_response()
+            && is_mostly_unplaced
+            && group.is_overdue(None, profile, unplaced, now.unix_micros())
+            || self.is_backend_overdue(now)
+    }
+
+    /// Reports whether the backend of the selected attempt takes unusually long to respond.
+    pub(super) fn is_backend_overdue(&self, now: LoopTime) -> bool {
+        let placement = self.placement();
+        let (Some(group), Some(attempt), Some(profile)) = (
+            placement.group(),
+            placement.attempt(),
+            placement.attempts().profile(),
+        ) else {
+            return false;
+        };
+        let sent = attempt.sent_micros.max(self.summary.times.uploaded);
+        let waited = now.micros.saturating_sub(sent);
+        self.awaits_response()
+            && group.is_overdue(Some(attempt.backend()), profile, waited, now.unix_micros())
+    }
+
+    fn awaits_response(&self) -> bool {
+        self.has_request() && self.summary.times.responded == 0
     }
 
     /// Sends the response for `fault`, or closes the client's connection if a response has already
@@ -427,10 +512,15 @@ impl Exchange {
         self.request.is_kept_whole() && self.placement().may_repeat(self.info.method)
     }
 
-    /// Returns the delay of a hedge, if the group hedges and this request may be sent twice, as far
-    /// as that is known when the first attempt is sent.
+    /// Returns the delay of a hedge, if the group hedges or the request is a probe, and it may be
+    /// sent twice, as far as that is known when the first attempt is sent.
     pub(crate) fn hedge_delay(&self) -> Option<Duration> {
-        let delay = unlikely(self.placement().group()?.hedge)?;
+        let group = self.placement().group()?;
+        if self.is_repeatable_probe() {
+            let late = group.late_after(self.placement().attempts().profile()?);
+            return Some(group.hedge.map_or(late, |delay| delay.min(late)));
+        }
+        let delay = unlikely(group.hedge)?;
         let attempt = self.attempts.placement.attempt()?;
         let is_plain = !self.info.wants_upgrade && !self.info.wants_continue;
         let is_probe = attempt.guard.is_probe();

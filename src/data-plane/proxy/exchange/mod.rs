@@ -58,6 +58,7 @@ use weir_http::{
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::Readers;
+use weir_telemetry::outcome::Outcome;
 use weir_tls::ClientCertificate;
 
 use self::body_key::CONTINUE;
@@ -273,12 +274,11 @@ impl Exchange {
     /// Records whether the request, which is ending early, has waited unusually long.
     pub(super) fn note_wait(&mut self, now: LoopTime) {
         self.summary.is_overdue = self.is_overdue(now);
-    }
-
-    /// Reports whether the request has waited unusually long for its response.
-    pub(crate) fn is_overdue(&self, now: LoopTime) -> bool {
-        self.waiting_since()
-            .is_some_and(|since| now.micros >= since + 500_000)
+        if self.is_backend_overdue(now) {
+            self.attempts
+                .placement
+                .judge_attempt(Outcome::Abandoned, now);
+        }
     }
 
     #[inline]

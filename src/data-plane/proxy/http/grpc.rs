@@ -4,6 +4,7 @@ use weir_balance::backends::availability::ExchangeResult;
 use weir_base::fault::Fault;
 use weir_http::grpc::{GrpcStatus, http_status, trailing_status, write_end};
 use weir_runtime::driver::Driver;
+use weir_telemetry::outcome::Outcome;
 
 use super::dispatch::end_attempts;
 use super::reply::Reply;
@@ -20,6 +21,12 @@ pub(super) fn record_end<D: Driver>(
     if exchange.response().body().is_done() && exchange.summary().call_status.is_none() {
         let status = trailing_status(chunks).map_or(200, http_status);
         exchange.set_call_status(Some(status));
+        let outcome = Outcome::from_status(status);
+        if outcome != Outcome::Served {
+            exchange
+                .placement_mut()
+                .judge_attempt(outcome, cx.conns.clock.now);
+        }
         cx.record_result(exchange, ExchangeResult::from_status(status));
     }
 }

@@ -340,7 +340,7 @@ impl Journal {
 
 fn connect_micros(exchange: &Exchange) -> Option<u64> {
     let attempt = exchange.placement().attempt()?;
-    attempt.connect_micros.map(u64::from)
+    attempt.connect_micros().map(u64::from)
 }
 
 /// Returns the time from the dispatch to the last backend until its response, or else until now.

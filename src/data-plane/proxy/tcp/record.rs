@@ -86,7 +86,7 @@ fn record_connection<D: Driver>(
     let backend = placement.backend().map(|backend| backend.slot);
     let attempt = placement.attempt();
     let connect_micros = attempt
-        .and_then(|attempt| attempt.connect_micros)
+        .and_then(|attempt| attempt.connect_micros())
         .map(u64::from);
     let record = AccessRecord {
         backend,

@@ -1,6 +1,6 @@
 //! The conditions that every simulation must meet, whatever the network and the peers do.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -228,10 +228,8 @@ fn allows(table: &Table, group: &str, address: SocketAddr) -> bool {
 /// Checks after an iteration of a worker that the connections of each exchange are read and timed
 /// as [`flow`] says.
 pub(crate) fn check_flow<D: Driver>(plane: &DataPlane<D>) {
-    /// Tests with thousands of connections would take minutes.
-    const CHECKED_MAX: usize = 64;
     let conns = &plane.cx.conns;
-    for key in conns.keys().take(CHECKED_MAX) {
+    for key in conns.keys().take(CHECKED_MAX.get()) {
         if let Some(Role::Client(client)) = conns.find_role(key)
             && let Some(id) = client.exchange
         {
@@ -348,10 +346,14 @@ fn check_group(group: &Group, has_stopped: bool) {
     }
     for backend in &group.backends {
         assert_eq!(backend.load.in_flight(), 0, "{}: in flight", backend.id);
-        assert_eq!(backend.load.awaiting(), 0, "{}: awaiting", backend.id);
         assert_eq!(backend.long_connections(), 0, "{}: long", backend.id);
         let mut workers = backend.stats.iter();
         let is_closed = workers.all(|worker| worker.connections_open.read() == 0);
         assert!(is_closed, "{}: connections", backend.id);
     }
+}
+
+thread_local! {
+    /// Number of connections that [`check_flow`] looks at. With thousands, it would take minutes.
+    pub(super) static CHECKED_MAX: Cell<usize> = const { Cell::new(64) };
 }

@@ -328,7 +328,11 @@ impl Driver for SimulatedDriver {
         while network.step(resumed) {}
         network.clock.advance_to(resumed);
         network.inbox().wakes = false;
-        let sockets = network.links.iter().filter(|link| link.socket.is_held());
+        let sockets = network
+            .links
+            .iter()
+            .rev()
+            .filter(|link| link.socket.is_held());
         let held = self.pool.outstanding();
         let buffered = self.stats.buffering.memory_bytes.read() as usize / BUFFER_BYTES;
         let held_max = BUFFERS_MAX * (sockets.take(held).count() + network.udp.peers.len())

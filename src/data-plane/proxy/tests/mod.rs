@@ -41,6 +41,8 @@ mod http2_backends;
 mod http2_end;
 mod http3;
 mod identity;
+#[path = "../../../../tests/failures/mod.rs"]
+mod incidents;
 mod inspection;
 mod legacy;
 mod limits;

@@ -231,7 +231,8 @@ impl Network {
             servers: BTreeMap::new(),
             steps: BTreeMap::new(),
             scheduled: 0,
-            is_told: std::env::var_os("WEIR_SEED").is_some(),
+            is_told: std::env::var_os("WEIR_SEED").is_some()
+                && std::env::var_os("WEIR_SEEDS").is_none(),
         }
     }
 

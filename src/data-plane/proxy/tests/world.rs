@@ -276,6 +276,11 @@ impl World {
             .sum()
     }
 
+    /// Returns what the workers have reported about backends since the last call.
+    pub(super) fn health_reports(&mut self) -> Vec<HealthReport> {
+        self.control.take_reports()
+    }
+
     /// Returns the failed requests that the workers have reported since the last call.
     pub(super) fn failed_requests(&mut self) -> Vec<FailedRequests> {
         let reports = self.control.take_reports().into_iter();

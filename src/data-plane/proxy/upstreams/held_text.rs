@@ -9,6 +9,7 @@ use weir_balance::backends::prefix::text::MarkedText;
 use weir_balance::table::Group;
 use weir_base::id::WorkerId;
 use weir_base::slab::Key;
+use weir_telemetry::outcome::Outcome;
 
 use super::sent_attempt::SentAttempt;
 
@@ -41,7 +42,7 @@ impl HeldText {
         &mut self,
         group: &Group,
         attempt: &SentAttempt,
-        status: u16,
+        outcome: Outcome,
         worker: WorkerId,
         now_micros: u64,
     ) {
@@ -50,7 +51,7 @@ impl HeldText {
             .and_then(|upstream| self.withdraw(upstream));
         if let (Some(prefixes), Some(permit)) = (&group.prefixes, permit) {
             let micros = now_micros.saturating_sub(attempt.sent_micros);
-            prefixes.responded(permit, worker, status, micros);
+            prefixes.responded(permit, worker, outcome, micros);
         }
     }
 

@@ -10,6 +10,7 @@ use weir_balance::backends::attempt::{
 use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::backends::breaker::Overflow;
+use weir_balance::backends::judgement::RequestProfile;
 use weir_balance::backends::limit::LimitReached;
 use weir_balance::backends::prefix::text::MarkedText;
 use weir_balance::backends::queue::claim::Claim;
@@ -30,6 +31,7 @@ use weir_base::time::ticks::Timeout;
 use weir_config::{Priority, QueueOrder};
 use weir_http::Method;
 use weir_link::worker_side;
+use weir_telemetry::outcome::Outcome;
 use weir_telemetry::top::shard_keys::RoutedKey;
 
 use super::held_text::HeldText;
@@ -154,6 +156,11 @@ impl Placement {
         self.affinity = affinity;
     }
 
+    #[inline]
+    pub(crate) fn set_profile(&mut self, profile: RequestProfile) {
+        self.attempts.set_profile(profile);
+    }
+
     pub(crate) fn prefer(&mut self, backend: BackendIndex) {
         self.affinity.preferred = Some(backend);
     }
@@ -208,11 +215,17 @@ impl Placement {
 
     /// Records that the body of the response has begun, or that there is none.
     #[cold]
-    pub(crate) fn body_began(&mut self, status: u16, worker: WorkerId, now_micros: u64) {
+    pub(crate) fn body_began(&mut self, outcome: Outcome, worker: WorkerId, now_micros: u64) {
         if let (Some(held), Some(group), Some(attempt)) =
             (held_text(&mut self.rare), self.group, &self.attempt)
         {
-            held.responded(self.table.group(group), attempt, status, worker, now_micros);
+            held.responded(
+                self.table.group(group),
+                attempt,
+                outcome,
+                worker,
+                now_micros,
+            );
         }
     }
 
@@ -426,6 +439,14 @@ impl Placement {
         attempt
             .guard
             .responded(group, worker, claim, status, micros, now.unix_micros());
+    }
+
+    /// Records that the attempt in flight ends with an outcome other than a good response.
+    pub(crate) fn judge_attempt(&mut self, outcome: Outcome, now: LoopTime) {
+        if let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) {
+            let group = self.table.group(group);
+            attempt.guard.failed(group, outcome, now.unix_micros());
+        }
     }
 
     /// Records what the attempt shows about the health of its backend; see
@@ -675,7 +696,7 @@ impl Placement {
         });
         let is_same_subqueue =
             groups.is_some_and(|(before, now)| before.http2.is_some() == now.http2.is_some());
-        self.attempts = attempts;
+        self.replace_attempts(attempts);
         self.attempt = attempt;
         is_same_subqueue
     }
@@ -741,9 +762,16 @@ impl Placement {
         }
         self.set_needs(previous.needs);
         self.set_text(previous.text);
-        self.attempts = Attempts::default();
+        self.replace_attempts(Attempts::default());
         self.attempt = None;
         true
+    }
+
+    /// Replaces its attempts, and keeps the profile of the request.
+    fn replace_attempts(&mut self, attempts: Attempts) {
+        if let Some(profile) = std::mem::replace(&mut self.attempts, attempts).profile() {
+            self.set_profile(profile);
+        }
     }
 }
 

@@ -12,8 +12,9 @@ pub(crate) struct SentAttempt {
     /// The connection; `None` after the attempt has ended.
     pub(crate) upstream: Option<Key>,
     pub(crate) sent_micros: u64,
-    /// Time from the start of the attempt until its connection was established; `None` before that.
-    pub(crate) connect_micros: Option<u32>,
+    /// Valid once it `is_connected`. An `Option` would make each idle relay larger.
+    connect_micros: u32,
+    is_connected: bool,
     /// True for a hedge, until a response begins.
     is_hedge: bool,
     /// True while it counts among the long connections of its backend.
@@ -33,7 +34,8 @@ impl SentAttempt {
             guard,
             upstream: Some(upstream),
             sent_micros: now_micros,
-            connect_micros: is_connected.then_some(0),
+            connect_micros: 0,
+            is_connected,
             is_long: false,
         }
     }
@@ -62,7 +64,19 @@ impl SentAttempt {
     /// Records that its connection is established.
     pub(super) fn connected(&mut self, now_micros: u64) {
         let micros = now_micros.saturating_sub(self.sent_micros);
-        self.connect_micros = Some(u32::try_from(micros).unwrap_or(u32::MAX));
+        self.connect_micros = u32::try_from(micros).unwrap_or(u32::MAX);
+        self.is_connected = true;
+    }
+
+    /// Returns how long its connection took to establish; `None` before that.
+    #[inline]
+    pub(crate) fn connect_micros(&self) -> Option<u32> {
+        self.is_connected.then_some(self.connect_micros)
+    }
+
+    /// Returns when its connection was established.
+    pub(crate) fn connected_micros(&self) -> Option<u64> {
+        Some(self.sent_micros + u64::from(self.connect_micros()?))
     }
 
     /// Counts it among the long connections of its backend, once, unless it has ended.

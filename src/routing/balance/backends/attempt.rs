@@ -13,8 +13,8 @@
 //! 1. the circuit breaker of the group, once, and again after waiting in the queue;
 //! 2. for a retry: the number of retries;
 //! 3. the group's automatic limit, then the choice: the backend the client sticks to, else the pick
-//!    of the policy. Both pass over backends that were tried, are unavailable or are full. A
-//!    backend that has failed is tried again only if the group has no other;
+//!    of the policy. Both pass over backends that were tried, or are unavailable, suspended or full.
+//!    A backend that has failed is tried again only if the group has no other;
 //! 4. if the backend is ejected: a half-open permit, or panic mode;
 //! 5. permits for the request and, without an idle connection, for a new one;
 //! 6. for a retry or a hedge: the retry budget, then the group's limit on concurrent retries.
@@ -37,9 +37,10 @@ pub(crate) use self::resets::Substitute;
 use super::availability::{
     ClientMark, ConsecutiveLimits, EjectionCause, ExchangeResult, HalfOpenProbe,
 };
+use super::judgement::{AttemptPurpose, RequestProfile, Screen};
 use super::limit::{LimitReached, Permit};
 use super::policy::{
-    AttemptedBackends, NoPick, PickRequest, PickState, TRIED_MAX, pick, pick_fewest,
+    AttemptedBackends, Exclusion, NoPick, PickRequest, PickState, TRIED_MAX, pick, pick_fewest,
     sticky_allowed, sticky_pick,
 };
 use super::prefix::text::MarkedText;
@@ -160,6 +161,8 @@ pub struct Attempts {
     has_waited: bool,
     /// True if it may become a long connection, in a group that rebalances those.
     is_long: bool,
+    /// `None` for a relayed connection.
+    profile: Option<RequestProfile>,
 }
 
 /// The state of a request for which one attempt is not enough.
@@ -176,6 +179,7 @@ struct FurtherAttempts {
     permit: Option<Permit>,
     /// True if this node could not connect for lack of a local resource, such as ports.
     lacking: bool,
+    purpose: AttemptPurpose,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -198,30 +202,64 @@ impl Attempts {
         request: &AttemptRequest<'_>,
         local: &mut LocalGroup,
     ) -> Result<Attempt, Fault> {
-        if unlikely(self.is_long) {
-            return self.next_long(request, local);
+        let screen = Screen::new(request, self.profile);
+        if unlikely(self.is_long || screen.is_some()) {
+            return self.next_screened(request, local, screen.as_ref());
         }
         self.next_with(request, local, |kind, tried, local| {
-            by_policy(request, local, tried, kind)
+            by_policy(request, local, tried, None, kind)
         })
     }
 
-    /// Prefers the backend with the fewest long connections, unless a key or a cookie decides.
     #[cold]
-    fn next_long(
+    fn next_screened(
         &mut self,
         request: &AttemptRequest<'_>,
         local: &mut LocalGroup,
+        screen: Option<&Screen<'_>>,
     ) -> Result<Attempt, Fault> {
-        let group = request.group;
-        let is_bound = request.affinity.preferred.is_some() || group.policy.kind().needs_key();
-        self.next_with(request, local, |kind, tried, local| {
-            let ask = PickRequest::new(tried, request.now_micros);
-            let fewest = (!is_bound).then(|| pick_fewest(group, &mut local.picks, &ask));
-            fewest
-                .flatten()
-                .map_or_else(|| by_policy(request, local, tried, kind), Ok)
-        })
+        let pick = if self.is_long {
+            by_long_connections
+        } else {
+            by_policy
+        };
+        let mut purpose = self.purpose();
+        let attempt = self.next_with(request, local, |kind, tried, local| {
+            let Some(screen) = screen else {
+                return pick(request, local, tried, None, kind);
+            };
+            let is_first = kind == Kind::First;
+            let (index, found) = screen.choose(is_first, |excluded| {
+                pick(request, local, tried, excluded, kind)
+            })?;
+            if is_first {
+                purpose = found;
+            }
+            Ok(index)
+        });
+        if purpose != self.purpose() {
+            self.more.get_or_insert_default().purpose = purpose;
+        }
+        attempt
+    }
+
+    /// Records that these are the attempts of an HTTP request with this profile.
+    #[inline]
+    pub fn set_profile(&mut self, profile: RequestProfile) {
+        self.profile = Some(profile);
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn profile(&self) -> Option<RequestProfile> {
+        self.profile
+    }
+
+    /// Returns what the first attempt is meant to find out.
+    #[inline]
+    #[must_use]
+    pub fn purpose(&self) -> AttemptPurpose {
+        unlikely(self.more.as_ref()).map_or(AttemptPurpose::Ordinary, |more| more.purpose)
     }
 
     /// Records that the request may become a long connection, and that its group rebalances those.
@@ -308,7 +346,7 @@ impl Attempts {
     }
 
     /// Returns a hedge: an attempt beside the current one, at another healthy backend. `None` if
-    /// there is no such backend, not counting backups, or no retry is permitted.
+    /// there is no such backend, or no retry is permitted. Only a probe is hedged at a backup.
     #[cold]
     pub fn hedge(
         &mut self,
@@ -319,12 +357,21 @@ impl Attempts {
             return None;
         }
         self.exclude_last();
+        let screen = Screen::new(request, self.profile);
         let attempt = self
             .find(request, local, Kind::Hedge, |kind, tried, local| {
-                by_policy(request, local, tried, kind)
+                let Some(screen) = &screen else {
+                    return by_policy(request, local, tried, None, kind);
+                };
+                let (index, _) = screen.choose(false, |excluded| {
+                    by_policy(request, local, tried, excluded, kind)
+                })?;
+                Ok(index)
             })
             .ok()?;
-        if request.group.backends[attempt.backend.index()].backup {
+        if request.group.backends[attempt.backend.index()].backup
+            && self.purpose() != AttemptPurpose::Probe
+        {
             return None;
         }
         let permitted = self.may_repeat(request, local, attempt.backend);
@@ -596,6 +643,7 @@ fn by_policy(
     request: &AttemptRequest<'_>,
     local: &mut LocalGroup,
     tried: &AttemptedBackends,
+    excluded: Option<Exclusion<'_>>,
     kind: Kind,
 ) -> Result<BackendIndex, NoPick> {
     let group = request.group;
@@ -603,6 +651,7 @@ fn by_policy(
         key: request.affinity.place,
         text: request.text,
         tried,
+        excluded,
         now_micros: request.now_micros,
         has_idle: match kind {
             Kind::Retry if group.http2.is_none() => &|_| false,
@@ -640,6 +689,27 @@ fn substitute(
     substitute.choose(picked, request.now_micros, |index| {
         sticky_allowed(group, index, &ask) && may_accept(&group.backends[index.index()])
     })
+}
+
+/// Returns the backend with the fewest long connections, unless a key or a cookie decides.
+fn by_long_connections(
+    request: &AttemptRequest<'_>,
+    local: &mut LocalGroup,
+    tried: &AttemptedBackends,
+    excluded: Option<Exclusion<'_>>,
+    kind: Kind,
+) -> Result<BackendIndex, NoPick> {
+    let ask = PickRequest {
+        excluded,
+        ..PickRequest::new(tried, request.now_micros)
+    };
+    if request.affinity.preferred.is_none()
+        && !request.group.needs_key()
+        && let Some(index) = pick_fewest(request.group, &mut local.picks, &ask)
+    {
+        return Ok(index);
+    }
+    by_policy(request, local, tried, excluded, kind)
 }
 
 /// Takes the permits for an attempt at a backend. The error shows whether a limit is the reason.

@@ -1,14 +1,15 @@
 //! Chooses the backend of a group that serves a request.
 //!
-//! Each [`attempt`] asks the group's balancing [`policy`] for a backend. The policy considers the
-//! [`availability`] and the [`load`] of each one. If all have reached their [`limit`], the request
-//! waits in the group's [`queue`].
+//! Each [`attempt`] leaves out the backends that their [`availability`] or the [`judgement`] of
+//! their traffic rules out. The group's [`policy`] ranks the rest, usually by their [`load`]. If all
+//! have reached their [`limit`], the request waits in the group's [`queue`].
 
 pub mod attempt;
 pub mod auto_limit;
 pub mod availability;
 pub mod breaker;
 pub mod connection_settings;
+pub mod judgement;
 pub mod limit;
 pub mod load;
 pub mod outlier;
@@ -24,4 +25,3 @@ pub mod source_addresses;
 pub mod sticky;
 #[cfg(test)]
 mod tests;
-pub mod trust;

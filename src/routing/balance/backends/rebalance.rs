@@ -123,10 +123,11 @@ impl Backend {
         counts.fold(0, u32::wrapping_add)
     }
 
-    /// Returns whether the backend is up and ready. The connections of the others are left alone.
+    /// Returns whether the backend is up, ready and not failing. The others neither give nor
+    /// receive connections.
     fn serves(&self) -> bool {
         let word = self.standing.word();
-        word.is_up() && word.state() == BackendState::Ready
+        word.is_up() && word.state() == BackendState::Ready && !self.is_failing()
     }
 }
 
@@ -177,7 +178,7 @@ impl ConnectionRebalancer {
             return None;
         }
         let home = &group.backends[pick_by_key(group, key, now)?.index()];
-        if home.slot == held.backend.slot {
+        if home.slot == held.backend.slot || !home.serves() {
             return None;
         }
         let window = ClosingWindow::new(earliest.max(held.long_since), group.config.rebalance?);

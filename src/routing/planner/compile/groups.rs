@@ -467,6 +467,7 @@ fn plan_group(
         rules: MessageRules::new(&group.request, &group.response),
         load: state.load,
         norm: state.norm,
+        history: state.history,
         key_seed: hash_key(hash_seed, format!("group/{}", group.hash_name).as_bytes()),
         timeouts: group.timeouts,
         retries_max: group.retries,

@@ -169,6 +169,7 @@ fn compile_subset(
         backends,
         load: state.load,
         norm: state.norm,
+        history: whole.history.clone(),
         connection: Arc::clone(&whole.connection),
         http2: whole.http2,
         proxy_protocol: whole.proxy_protocol,

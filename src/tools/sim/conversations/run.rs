@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_balance::backends::attempt::{Affinity, Attempt, AttemptRequest, Attempts};
+use weir_balance::backends::availability::ClientMark;
+use weir_balance::backends::judgement::{AttemptProgress, RequestProfile, UrlClass};
 use weir_balance::backends::policy::NoPick;
-use weir_balance::backends::policy::response_observer::{AttemptProgress, ResponseSample};
 use weir_balance::backends::prefix::UnreadPermit;
 use weir_balance::backends::prefix::sharing::PrefixSharing;
 use weir_balance::backends::prefix::text::{MarkedText, ValueHasher};
 use weir_base::id::{BackendIndex, WorkerId};
 use weir_config::Config;
 use weir_hashing::hash_key;
+use weir_telemetry::outcome::Outcome;
 
 use super::CacheFigures;
 use super::server::{ModelServer, Prompt};
@@ -212,10 +214,22 @@ impl<'r> ConversationRun<'r> {
         self.nodes[node].0.enter(backend, WORKER.0);
         let group = self.nodes[node].0.group();
         let prefixes = group.prefixes.as_ref();
+        let profile = RequestProfile {
+            class: UrlClass::from(0),
+            client: ClientMark::from(0),
+            is_repeatable: false,
+        };
         let turn = Box::new(SentTurn {
             node,
+            progress: AttemptProgress::begin(
+                group,
+                backend,
+                WORKER,
+                profile,
+                attempt.reason,
+                micros,
+            ),
             attempt,
-            progress: group.sent(backend, WORKER, micros),
             unread: prefixes.map(|prefixes| prefixes.sent(backend, &text, WORKER)),
             sent_micros: micros,
             response_tokens: conversation.draw(self.settings.response_tokens),
@@ -286,14 +300,11 @@ impl<'r> ConversationRun<'r> {
     fn first_token(&mut self, conversation: Conversation, mut turn: Box<SentTurn>) {
         let backend = turn.attempt.backend;
         let group = self.nodes[turn.node].0.group();
-        let sample = ResponseSample {
-            micros: self.micros() - turn.sent_micros,
-            status: 200,
-            reason: turn.attempt.reason,
-        };
-        group.responded(backend, WORKER, &mut turn.progress, sample, self.micros());
+        let took = self.micros() - turn.sent_micros;
+        turn.progress
+            .responded(group, backend, Outcome::Served, took, self.micros());
         if let (Some(prefixes), Some(permit)) = (&group.prefixes, turn.unread.take()) {
-            prefixes.responded(permit, WORKER, sample.status, sample.micros);
+            prefixes.responded(permit, WORKER, Outcome::Served, took);
         }
         let token_time = self.settings.token_time * self.servers[backend.index()].slowdown();
         let wait = turn.response_tokens as f64 * token_time;
@@ -305,8 +316,9 @@ impl<'r> ConversationRun<'r> {
         let micros = self.micros();
         let balancer = &mut self.nodes[turn.node].0;
         let group = balancer.group();
-        group.completed(WORKER, &turn.progress, micros - turn.sent_micros, micros);
-        group.ended(backend, WORKER, &mut turn.progress);
+        turn.progress
+            .completed(group, backend, micros - turn.sent_micros, micros);
+        turn.progress.end(group, backend);
         balancer.leave(backend, WORKER.0);
         self.servers[backend.index()].in_flight -= 1;
         conversation.extend(turn.response_tokens);

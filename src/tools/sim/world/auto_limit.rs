@@ -6,6 +6,7 @@ use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_base::id::WorkerId;
 use weir_cluster::AutoLimitMessage;
 use weir_health::tracker::auto_limit::STEP_EVERY;
+use weir_telemetry::outcome::Outcome;
 
 use super::{Event, World};
 
@@ -43,10 +44,17 @@ impl World<'_> {
 
     /// Records for the limit that the response to a request is no longer awaited.
     pub(super) fn abandon_attempt(&mut self, id: u32) {
+        let now_micros = self.micros();
         let request = &mut self.requests[id as usize];
         if let Some(attempt) = &mut request.attempt {
             let group = self.balancers[request.balancer as usize].group();
             let micros = ((self.now - request.handed) * 1e6) as u64;
+            if let Some(profile) = request.attempts.profile()
+                && !request.has_head
+                && group.is_overdue(Some(attempt.backend()), profile, micros, now_micros)
+            {
+                attempt.failed(group, Outcome::Abandoned, now_micros);
+            }
             let end = AttemptEnd::Abandoned { micros };
             attempt.leave_auto_limit(group, WorkerId(request.worker), end);
         }

@@ -5,7 +5,7 @@
 //! `Group::record_probe` and `Group::record_remote_load`. Only what lies between them is simulated:
 //! a backend responds to a probe with its load at that time, and a gossip message has a delay.
 
-use weir_balance::backends::policy::response_observer::ProbedLoad;
+use weir_balance::backends::judgement::ProbedLoad;
 use weir_base::id::BackendIndex;
 use weir_health::load_probe_schedule::LoadProbeSchedule;
 

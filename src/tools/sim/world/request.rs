@@ -8,10 +8,12 @@ use weir_balance::backends::attempt::{
 };
 use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult as Shown};
+use weir_balance::backends::judgement::{RequestProfile, UrlClass};
 use weir_balance::backends::policy::NoPick;
 use weir_balance::table::Group;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, WorkerId};
+use weir_telemetry::outcome::{FailureKind, Outcome};
 
 use super::{Event, World, locate_worker};
 use crate::backend::Behaviour;
@@ -57,6 +59,8 @@ impl World<'_> {
         let balancer = self.requests[id as usize].balancer as usize;
         let table = self.balancers[balancer].table();
         let group = &table.groups[0];
+        let profile = self.profile(id);
+        self.requests[id as usize].attempts.set_profile(profile);
         loop {
             let attempt = self.next_attempt(id, group)?;
             let is_measured = self.request_kind(id).measured;
@@ -74,14 +78,19 @@ impl World<'_> {
             if self.backends[index.index()].behaviour == Behaviour::Crashed {
                 let stats = &group.backends[index.index()].stats;
                 stats.for_worker(worker).connect_failures.inc();
-                request.attempt = Some(AttemptGuard::for_connection(attempt));
+                let mut guard = AttemptGuard::for_request(attempt, group, worker, profile, micros);
+                guard.failed(group, Outcome::Failed(FailureKind::Connect), micros);
+                guard.end(group, worker, None);
+                request.attempt = Some(guard);
                 request.attempts.failed(index, Fault::ConnectFailed);
                 self.show(id, index, Shown::ConnectFailed);
                 continue;
             }
             request.backend = Some(index);
             request.handed = self.now;
-            request.attempt = Some(AttemptGuard::for_request(attempt, group, worker, micros));
+            request.attempt = Some(AttemptGuard::for_request(
+                attempt, group, worker, profile, micros,
+            ));
             if group.queue.needs_claims() {
                 let claim = HeldClaim::new(request.claim(group));
                 request.claim.insert(claim).count_in_flight(group);
@@ -90,6 +99,22 @@ impl World<'_> {
             group.succeeded(index, Shown::Connected);
             self.hand(id, index.index());
             return Ok(());
+        }
+    }
+
+    /// Returns the profile of a request. Each kind of the scenario is a URL class.
+    fn profile(&self, id: u32) -> RequestProfile {
+        let request = &self.requests[id as usize];
+        let client = match self.request_kind(id).arrivals {
+            Arrivals::Clients { .. } => !((request.kind as u64) << 32 | request.client as u64),
+            // Each request has a client of its own.
+            _ => request.number,
+        };
+        RequestProfile {
+            class: UrlClass::from(request.kind as u64),
+            client: ClientMark::from(client),
+            // The simulator sends no hedges.
+            is_repeatable: false,
         }
     }
 
@@ -204,6 +229,7 @@ impl World<'_> {
                 status,
             };
             attempt.leave_auto_limit(group, worker, end);
+            attempt.failed(group, Outcome::from_status(status), micros);
             self.leave(id);
             self.show(id, index, Shown::from_status(status));
             return self.retry(id, index, Fault::UpstreamBadResponse);
@@ -233,7 +259,7 @@ impl World<'_> {
         let took = ((self.now - request.handed) * 1e6) as u64;
         let group = self.balancers[request.balancer as usize].group();
         if let Some(attempt) = &request.attempt {
-            attempt.completed(group, WorkerId(request.worker), took, self.micros());
+            attempt.completed(group, took, self.micros());
         }
         self.leave(id);
         self.over(id, None);
@@ -242,6 +268,9 @@ impl World<'_> {
     /// Handles the timeout of an attempt.
     pub(super) fn too_late(&mut self, job: Job) {
         let id = job.request;
+        if !self.requests[id as usize].has_head {
+            self.judge_attempt(id, FailureKind::Timeout);
+        }
         self.abandon_attempt(id);
         let request = &self.requests[id as usize];
         let balancer = request.balancer as usize;
@@ -302,11 +331,20 @@ impl World<'_> {
         Some(index)
     }
 
+    /// Records for the judgement of its backend that the attempt of a request has failed.
+    pub(super) fn judge_attempt(&mut self, id: u32, kind: FailureKind) {
+        let micros = self.micros();
+        let request = &mut self.requests[id as usize];
+        if let Some(attempt) = &mut request.attempt {
+            let group = self.balancers[request.balancer as usize].group();
+            attempt.failed(group, Outcome::Failed(kind), micros);
+        }
+    }
+
     /// Records what an attempt has shown about a backend.
     pub(super) fn show(&mut self, id: u32, index: BackendIndex, shown: Shown) {
         let now = self.moment();
-        let micros = self.micros();
-        let arrivals = self.request_kind(id).arrivals;
+        let client = self.profile(id).client;
         let request = &mut self.requests[id as usize];
         let worker = WorkerId(request.worker);
         let balancer = &mut self.balancers[request.balancer as usize];
@@ -316,19 +354,11 @@ impl World<'_> {
         }
         let table = balancer.table();
         let group = &table.groups[0];
-        let client = match arrivals {
-            Arrivals::Clients { .. } => !((request.kind as u64) << 32 | request.client as u64),
-            // Each request has a client of its own.
-            _ => request.number,
-        };
         let Some(attempt) = &mut request.attempt else {
             return;
         };
-        if !shown.is_success() {
-            group.failed(index, worker, attempt.reason(), micros);
-        }
         let probe = attempt.probe_mut();
-        let report = group.record_result(index, worker, shown, || ClientMark::from(client), probe);
+        let report = group.record_result(index, worker, shown, || client, probe);
         if let Some(report) = report {
             balancer.tracker.reported(report, now);
         }

@@ -6,6 +6,7 @@ use weir_balance::backends::availability::ExchangeResult as Shown;
 use weir_base::fault::Fault;
 use weir_base::id::BackendIndex;
 use weir_health::tracker::TICK;
+use weir_telemetry::outcome::FailureKind;
 
 use super::propagation::sums;
 use super::{Event, World, balancer_count};
@@ -387,6 +388,7 @@ impl World<'_> {
             .map(|(id, _)| id)
             .collect();
         for id in lost {
+            self.judge_attempt(id, FailureKind::Broken);
             self.leave(id);
             if self.requests[id as usize].has_head {
                 self.over(id, None);

@@ -213,7 +213,11 @@ impl TrackedBackend {
             let has_returned = change.to == HealthStatus::Up;
             // After a failure or maintenance, earlier behaviour does not count.
             if has_returned && change.from != HealthStatus::Drain {
-                entry.load.reputation().forget();
+                match change.source {
+                    // The end of an ejection proves nothing, so a suspension goes on.
+                    HealthSource::Ejection => entry.load.reputation().give_another_chance(),
+                    _ => entry.load.reputation().forget(),
+                }
                 entry.standing.forget_rows();
                 self.passive.forget_traffic(entry);
             }

@@ -171,7 +171,7 @@ impl PassiveCheck {
         self.next_early_probe = context.now + EARLY_PROBE_EVERY;
         self.early_passes.get_or_insert(0);
         // A policy that still distrusts the backend would not choose it.
-        entry.load.reputation().forget();
+        entry.load.reputation().give_another_chance();
         entry.standing.permit_early_probe(true);
         context.group.compiled.queue.waiting.open();
     }

@@ -256,6 +256,9 @@ fn record_event<D: Driver>(
         event.count(group, attempt, cx.worker, cx.conns.clock.now.micros);
     }
     if let Some(result) = action.result() {
+        exchange
+            .placement_mut()
+            .judge_attempt(event.outcome(), cx.conns.clock.now);
         cx.record_result(exchange, result);
     }
     if let Some((fault, reason)) = describe_failure(exchange, event, action) {

@@ -374,7 +374,9 @@ impl Dispatcher {
             replaced.end(group, worker, None);
             let backend = replaced.backend();
             // A status below 500 that is retried is no matter of health, but it costs trust.
-            group.failed(backend, worker, replaced.reason(), now.unix_micros());
+            replaced
+                .guard
+                .failed(group, event.outcome(), now.unix_micros());
             let probe = replaced.guard.probe_mut();
             let named = exchange.info().named_client;
             let key = exchange.client();
@@ -454,6 +456,7 @@ fn assign_connection<D: Driver>(
     connection: AttemptConnection,
 ) -> Option<SentAttempt> {
     let group: &Group = placement.group()?;
+    let profile = placement.attempts().profile()?;
     let backend = attempt.backend;
     let now = cx.conns.clock.now;
     group.enter(backend, cx.worker);
@@ -488,7 +491,7 @@ fn assign_connection<D: Driver>(
     state.exchange = Some(id);
     state.untouched = true;
     state.keeps_alive = false;
-    let guard = AttemptGuard::for_request(attempt, group, cx.worker, now.unix_micros());
+    let guard = AttemptGuard::for_request(attempt, group, cx.worker, profile, now.unix_micros());
     Some(SentAttempt::new(guard, upstream, is_connected, now.micros))
 }
 

@@ -6,6 +6,7 @@
 //! backend is set if the client did not send it.
 
 use weir_balance::backends::availability::ExchangeResult;
+use weir_balance::backends::judgement::AttemptPurpose;
 use weir_balance::rules::head::HeadText;
 use weir_base::cold::unlikely;
 use weir_base::epoch::{Epoch, TEXT_BYTES_MAX};
@@ -14,6 +15,7 @@ use weir_http::{
     self as http, Framing, OwnField, RejectionReason, ResponseEdits, ResponseHead, Version,
 };
 use weir_runtime::driver::Driver;
+use weir_telemetry::outcome::Outcome;
 
 use crate::context::WorkerContext;
 use crate::exchange::grpc::status_in_head;
@@ -298,6 +300,12 @@ pub(crate) fn sticky_cookie(exchange: &Exchange) -> Option<Vec<u8>> {
     let sticky = exchange.placement().group()?.sticky.as_ref()?;
     let backend = exchange.placement().attempt()?.backend();
     if exchange.placement().affinity().preferred == Some(backend) {
+        return None;
+    }
+    // The other backend does no better, so the client keeps its own.
+    if exchange.placement().attempts().purpose() == AttemptPurpose::Comparison
+        && exchange.summary().outcome() != Outcome::Served
+    {
         return None;
     }
     // Empty lines may precede a request.

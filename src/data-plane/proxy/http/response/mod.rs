@@ -282,11 +282,11 @@ impl<D: Driver> ResponseReader<'_, D> {
         if unlikely(exchange.placement().has_text())
             && (end != ResponseEnd::Pending || exchange.response().body().bytes() > 0)
         {
-            let status = exchange.summary().status;
+            let outcome = exchange.summary().outcome();
             let now = self.cx.conns.clock.now.micros;
             exchange
                 .placement_mut()
-                .body_began(status, self.cx.worker, now);
+                .body_began(outcome, self.cx.worker, now);
         }
     }
 
@@ -301,9 +301,7 @@ impl<D: Driver> ResponseReader<'_, D> {
             group.succeeded(attempt.backend(), ExchangeResult::Whole);
             let now = cx.conns.clock.now;
             let took = now.micros.saturating_sub(attempt.sent_micros);
-            attempt
-                .guard
-                .completed(group, cx.worker, took, now.unix_micros());
+            attempt.guard.completed(group, took, now.unix_micros());
         }
         // A request that is still buffered was not sent completely.
         let is_cut = unlikely(exchange.request().is_buffered());

@@ -14,6 +14,8 @@ use std::cell::OnceCell;
 
 use weir_balance::admission::access::Denial;
 use weir_balance::backends::attempt::Affinity;
+use weir_balance::backends::availability::ClientMark;
+use weir_balance::backends::judgement::{RequestProfile, UrlClass};
 use weir_balance::backends::sticky;
 use weir_balance::route::decide;
 use weir_balance::route::decision::{Decided, Decision, MatchedBy};
@@ -101,8 +103,15 @@ pub(super) fn assign<D: Driver>(
     let serving = table.group(group);
     let preference = affinity(serving, request, cx, exchange);
     let needs = connection_needs(exchange, request, serving);
+    let info = exchange.info();
+    let profile = RequestProfile {
+        class: UrlClass::new(request.head.host(), request.head.path()),
+        client: ClientMark::from(exchange.log().label.client),
+        is_repeatable: matches!(info.method, Method::Get | Method::Head) && !info.wants_upgrade,
+    };
     let placement = exchange.placement_mut();
     placement.set_group(group);
+    placement.set_profile(profile);
     placement.set_affinity(preference);
     placement.set_needs(needs);
     if unlikely(serving.prefixes.is_some()) {

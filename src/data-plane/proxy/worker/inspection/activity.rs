@@ -135,7 +135,7 @@ impl<'p, D: Driver> Activity<'p, D> {
     fn is_connecting(&self, placement: &Placement) -> bool {
         let is_known = placement
             .attempt()
-            .is_some_and(|attempt| attempt.connect_micros.is_some());
+            .is_some_and(|attempt| attempt.connect_micros().is_some());
         let upstream = placement.upstream();
         !is_known && upstream.is_some_and(|key| !self.cx.conns.is_connected(key))
     }

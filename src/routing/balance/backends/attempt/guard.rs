@@ -1,5 +1,5 @@
 //! What an attempt counts for while it is in flight: the automatic limit, the fair queue, the
-//! adaptive policy and the permits of its backend. Workers and the simulator both count here.
+//! judgement and the permits of its backend. Workers and the simulator both count here.
 //!
 //! The order in which counts end matters. Each place that becomes free goes to a waiting request at
 //! once, by the requests in flight of each key. So the count of the key ends first.
@@ -7,11 +7,12 @@
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::id::{BackendIndex, WorkerId};
+use weir_telemetry::outcome::Outcome;
 
 use super::{Attempt, BackendPermits};
 use crate::backends::auto_limit::AttemptEnd;
 use crate::backends::availability::HalfOpenProbe;
-use crate::backends::policy::response_observer::{AttemptProgress, ResponseSample};
+use crate::backends::judgement::{AttemptProgress, RequestProfile};
 use crate::backends::queue::claim::Claim;
 use crate::backends::queue::{FreedCapacity, InFlightGuard};
 use crate::table::Group;
@@ -24,7 +25,8 @@ pub struct AttemptGuard {
     backend: BackendIndex,
     reason: SelectionReason,
     permits: BackendPermits,
-    progress: AttemptProgress,
+    /// `None` for a relayed connection.
+    progress: Option<AttemptProgress>,
     /// True while it counts against the automatic limit of its group.
     uses_auto_limit: bool,
 }
@@ -40,15 +42,29 @@ impl AttemptGuard {
     /// Begins to count an attempt of an HTTP request.
     #[inline(always)]
     #[must_use]
-    pub fn for_request(attempt: Attempt, group: &Group, worker: WorkerId, now_micros: u64) -> Self {
+    pub fn for_request(
+        attempt: Attempt,
+        group: &Group,
+        worker: WorkerId,
+        profile: RequestProfile,
+        now_micros: u64,
+    ) -> Self {
         if let Some(limit) = unlikely(group.auto_limit.as_ref()) {
             limit.enter(worker);
         }
+        let progress = AttemptProgress::begin(
+            group,
+            attempt.backend,
+            worker,
+            profile,
+            attempt.reason,
+            now_micros,
+        );
         AttemptGuard {
             backend: attempt.backend,
             reason: attempt.reason,
             permits: attempt.permits,
-            progress: group.sent(attempt.backend, worker, now_micros),
+            progress: Some(progress),
             uses_auto_limit: group.auto_limit.is_some(),
         }
     }
@@ -61,7 +77,7 @@ impl AttemptGuard {
             backend: attempt.backend,
             reason: attempt.reason,
             permits: attempt.permits,
-            progress: AttemptProgress::default(),
+            progress: None,
             uses_auto_limit: false,
         }
     }
@@ -115,14 +131,12 @@ impl AttemptGuard {
         micros: u64,
         now_micros: u64,
     ) {
-        let sample = ResponseSample {
-            micros,
-            status,
-            reason: self.reason,
-        };
-        group.responded(self.backend, worker, &mut self.progress, sample, now_micros);
-        if unlikely(status == 101) {
-            group.ended(self.backend, worker, &mut self.progress);
+        if let Some(progress) = &mut self.progress {
+            let outcome = Outcome::from_status(status);
+            progress.responded(group, self.backend, outcome, micros, now_micros);
+            if unlikely(status == 101) {
+                progress.end(group, self.backend);
+            }
         }
         if unlikely(self.uses_auto_limit) {
             // It holds no place any more, so it must not put the other requests of its key behind.
@@ -137,8 +151,24 @@ impl AttemptGuard {
 
     /// Records that the response is complete, `micros` after the attempt was sent.
     #[inline(always)]
-    pub fn completed(&self, group: &Group, worker: WorkerId, micros: u64, now_micros: u64) {
-        group.completed(worker, &self.progress, micros, now_micros);
+    pub fn completed(&self, group: &Group, micros: u64, now_micros: u64) {
+        if let Some(progress) = &self.progress {
+            progress.completed(group, self.backend, micros, now_micros);
+        }
+    }
+
+    /// Records an outcome other than a good response, unless the attempt already has one.
+    pub fn failed(&mut self, group: &Group, outcome: Outcome, now_micros: u64) {
+        if let Some(progress) = &mut self.progress {
+            progress.failed(group, self.backend, outcome, now_micros);
+        }
+    }
+
+    /// Records that a hedge has won against this attempt, which had taken `micros` by then.
+    pub fn overtaken(&self, group: &Group, micros: u64, now_micros: u64) {
+        if let Some(progress) = &self.progress {
+            progress.overtaken(group, self.backend, micros, now_micros);
+        }
     }
 
     /// Stops counting against the automatic limit, unless it has already. Call it before
@@ -161,7 +191,9 @@ impl AttemptGuard {
             claim.stop_counting();
         }
         self.leave_auto_limit(group, worker, AttemptEnd::Dropped);
-        group.ended(self.backend, worker, &mut self.progress);
+        if let Some(progress) = &mut self.progress {
+            progress.end(group, self.backend);
+        }
         // A permit notifies the queue when it is returned. There is no permit if the backend
         // reports its own capacity, or if the request began before there was a limit.
         let queue = &group.queue.waiting;

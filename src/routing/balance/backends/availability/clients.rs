@@ -20,7 +20,7 @@ const COUNT: u32 = 0xffff;
 
 /// A part of the hash of a client's address; 0 if that is unknown. An IPv6 network that one
 /// customer can have is one client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClientMark(u16);
 
 impl From<Option<SocketAddr>> for ClientMark {
@@ -35,6 +35,10 @@ impl ClientMark {
     #[must_use]
     pub fn bucket(self, count: usize) -> usize {
         usize::from(self.0 >> 1) % count
+    }
+
+    pub(crate) fn bits(self) -> u16 {
+        self.0
     }
 
     pub(super) fn is_unknown(self) -> bool {

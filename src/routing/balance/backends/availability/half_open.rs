@@ -7,14 +7,14 @@ use super::BackendAvailability;
 
 /// The half-open permit of an exchange, if it has one; returned on drop, unless it was spent.
 #[derive(Default)]
-pub struct HalfOpenProbe(Option<BackendAvailability>);
+pub struct HalfOpenProbe(Option<Box<BackendAvailability>>);
 
 impl HalfOpenProbe {
     /// Takes a permit, if one is left.
     pub(super) fn take(tested: &BackendAvailability) -> HalfOpenProbe {
         let permits = &tested.account().half_open_permits;
         let taken = permits.fetch_update(AcqRel, Acquire, |left| left.checked_sub(1));
-        HalfOpenProbe(taken.ok().map(|_| tested.clone()))
+        HalfOpenProbe(taken.ok().map(|_| Box::new(tested.clone())))
     }
 
     /// Returns whether there is a permit.

@@ -12,7 +12,7 @@
 //! worker keeps its own average, and readers use the highest, so a slow response that one worker
 //! saw counts for all.
 //!
-//! The adaptive policy counts only [`recent`] requests, and judges backends by [`super::trust`].
+//! The adaptive policy counts only [`recent`] requests.
 //! The requests in flight that other nodes have sent are in [`remote`].
 
 mod recent;
@@ -27,9 +27,9 @@ use weir_telemetry::counter::Gauge;
 pub(crate) use self::recent::Period;
 use self::recent::{RecentRequests, WHOLE};
 use self::remote::{RemoteLoad, RemoteLoads};
-use super::trust::{Reputation, Reputations, SharedReputation};
+use super::judgement::{Reputation, Reputations, SharedReputation};
 
-/// Number of backend slots in a chunk, which takes 6 KiB for each worker.
+/// Number of backend slots in a chunk, which takes 5 KiB for each worker.
 const CHUNK_SLOTS: usize = 256;
 
 /// Mean lifetime of an observed response time (Finagle's and Linkerd's default).
@@ -53,8 +53,6 @@ const HALF_TO_THE: [f32; 4] = [-0.693_069_6, 0.239_482_5, -0.053_251_63, 0.006_8
 struct WorkerCells {
     in_flight: [Gauge; CHUNK_SLOTS],
     recent: [RecentRequests; CHUNK_SLOTS],
-    /// Requests whose response has not begun, for the adaptive policy.
-    awaiting: [Gauge; CHUNK_SLOTS],
     /// The peak EWMA in microseconds as an f32 in the lower half, and the stamp of the observation
     /// in the upper half; 0 before the first one.
     cost: [AtomicU64; CHUNK_SLOTS],
@@ -65,7 +63,6 @@ impl Default for WorkerCells {
         WorkerCells {
             in_flight: std::array::from_fn(|_| Gauge::default()),
             recent: std::array::from_fn(|_| RecentRequests::default()),
-            awaiting: std::array::from_fn(|_| Gauge::default()),
             cost: std::array::from_fn(|_| AtomicU64::new(0)),
         }
     }
@@ -211,15 +208,14 @@ impl BackendLoad {
         &self.others
     }
 
-    /// Returns what the adaptive policy knows about the backend.
+    /// Returns what its requests have shown about the backend.
     #[inline]
     #[must_use]
     pub fn reputation(&self) -> &Reputation {
         self.reputation.get()
     }
 
-    /// Counts a request as recent for about `patience_micros`, and as awaiting its response. Only
-    /// `worker` itself may call it.
+    /// Counts a request as recent for about `patience_micros`. Only `worker` itself may call it.
     #[inline]
     pub(crate) fn add_recent(
         &self,
@@ -227,31 +223,13 @@ impl BackendLoad {
         now_micros: u64,
         patience_micros: u64,
     ) -> Period {
-        let cells = &self.chunk[worker.index()];
-        cells.awaiting[self.at].up();
-        cells.recent[self.at].add(now_micros, patience_micros)
+        self.chunk[worker.index()].recent[self.at].add(now_micros, patience_micros)
     }
 
     /// Removes a recent request. Only `worker` itself may call it.
     #[inline]
     pub(crate) fn remove_recent(&self, worker: WorkerId, period: Period) {
         self.chunk[worker.index()].recent[self.at].remove(period);
-    }
-
-    /// Removes a request that awaited its response. Only `worker` itself may call it.
-    #[inline]
-    pub(crate) fn remove_awaiting(&self, worker: WorkerId) {
-        self.chunk[worker.index()].awaiting[self.at].down();
-    }
-
-    /// Returns the requests whose response has not begun, over all workers.
-    #[must_use]
-    pub fn awaiting(&self) -> u32 {
-        let workers = self
-            .chunk
-            .iter()
-            .map(|worker| worker.awaiting[self.at].read());
-        workers.fold(0, u32::wrapping_add)
     }
 
     /// Records a response time of `micros`. Only `worker` itself may call it. The clock must be the

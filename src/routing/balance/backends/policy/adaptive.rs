@@ -3,7 +3,7 @@
 //!
 //! The score of a backend is one plus its load, and the least score wins. The load consists of the
 //! recent requests of this node, so idle WebSockets, long polls and relayed TCP connections are not
-//! part of it. Each pick draws one random number. A backend whose [trust](crate::backends::trust)
+//! part of it. Each pick draws one random number. A backend whose trust
 //! is below that number has its score multiplied by a handicap, and a broken one is the last
 //! resort. Since the handicap is bounded, a distrusted backend still gets requests when the others
 //! are busy; a client that manages to discredit some backends cannot overload the rest.
@@ -13,6 +13,11 @@
 //! position, and one backend is drawn from each. So the drawn backends are distinct, and all are
 //! equally likely. With unequal weights backends are drawn by weight instead, and a draw is
 //! repeated if it brings no new one. If scores are equal, the backend drawn first wins.
+//!
+//! **Weights are shares.** Least connections alone would give a canary half of two concurrent
+//! requests, because it is idle whatever its weight. So each request first falls to a backend by
+//! weight. Backends of the same weight compete for it freely. Others get it only if they have
+//! clearly less load for their weight, or if that backend is evidently worse than its group.
 //!
 //! Nodes that do not know of each other's requests each see only a part of them. The number of
 //! nodes can be configured: a node then assumes that the others have the same load. Or the node
@@ -31,16 +36,13 @@ use super::least_load::EXACT_MAX;
 use super::weighted_schedule::Cycle;
 use super::{BackendSampler, CHOICES_MAX, Choice, PickState, Policy, Rule, around};
 use crate::backends::load::stamp;
-use crate::backends::trust::Norm;
 
 /// Maximum number of draws to find an eligible backend in each part of a group.
 const DRAWS_MAX: usize = 4;
 
-/// The share of picks that ignore that a backend is stalled, to find out whether it still is.
-const STALL_PROBES: f32 = 1.0 / 32.0;
-
-/// The handicap of a broken backend, which exceeds any load.
-const LAST_RESORT: f32 = 1e12;
+/// A backend takes a request from one of another weight only if it would still have less load for
+/// its weight after taking this many. Smaller differences are mostly chance.
+const MARGIN: f32 = 1.5;
 
 /// Minimum number of recently probed backends to choose among. With fewer, the candidates come from
 /// the whole group.
@@ -117,6 +119,15 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRu
             }
         }
     }
+    let owner = match &rule.sampler {
+        BackendSampler::Uniform => None,
+        BackendSampler::Weighted(alias) => (0..DRAWS_MAX)
+            .filter_map(|_| alias.draw(state.random()))
+            .find(|index| choice.is_eligible(*index) && scorer.keeps_share(*index)),
+    };
+    if let Some(owner) = owner {
+        return Some(scorer.best_for_share(owner, found.all()));
+    }
     scorer.best(found.all()).or_else(|| {
         let start = below(state.random(), ready.len()) as u32;
         choice.first_from(start).map(|(_, index)| index)
@@ -127,7 +138,6 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &AdaptiveRu
 struct Scorer<'c> {
     choice: &'c Choice<'c>,
     rule: &'c AdaptiveRule,
-    norm: &'c Norm,
     now_micros: u64,
     /// The trust that a backend needs in this pick: a random number below 1.
     trust_needed: f32,
@@ -145,7 +155,6 @@ impl<'c> Scorer<'c> {
         Scorer {
             choice,
             rule,
-            norm: choice.group.norm.for_worker(state.worker()),
             now_micros,
             trust_needed: (state.random() >> 40) as u32 as f32 / (1 << 24) as f32,
             is_crowded: rule.outside.is_crowded(stamp(now_micros)),
@@ -168,31 +177,52 @@ impl<'c> Scorer<'c> {
         backends.get(least as u32 as usize).copied()
     }
 
-    #[inline]
-    fn score(&self, index: u32) -> f32 {
+    /// Returns the backend for a request that belongs to the share of `owner`.
+    fn best_for_share(&self, owner: u32, backends: &[u32]) -> u32 {
         let policy = self.choice.policy;
-        let slot = policy.candidates[index as usize].slot;
-        let reputation = policy.board.reputation(slot);
-        let mut own = policy.board.recent(slot, self.now_micros);
-        if reputation.is_stalled(self.norm, self.now_micros) && self.trust_needed > STALL_PROBES {
-            own = own.max(self.choice.group.backends[index as usize].load.awaiting());
+        let weight = policy.weight(owner);
+        let mut best = owner;
+        let mut least = self.score(owner);
+        for &index in backends {
+            if policy.weight(index) == weight && self.score(index) < least {
+                best = index;
+                least = self.score(index);
+            }
         }
-        let score = Self::IDLE + self.load(index, own);
-        if reputation.trust() >= self.trust_needed {
-            score
-        } else if reputation.is_broken(self.now_micros) {
-            score * LAST_RESORT
-        } else {
-            score * reputation.handicap()
+        // Trust often dips by chance, which must not move requests between different weights.
+        let margin = MARGIN * self.rule.nodes as f32;
+        least = Self::IDLE + self.load(best) - self.per_weight(best, margin);
+        for &index in backends {
+            if policy.weight(index) != weight {
+                let score = self.score(index) + self.per_weight(index, margin);
+                if score < least {
+                    best = index;
+                    least = score;
+                }
+            }
         }
+        best
     }
 
-    /// Returns the load of a backend relative to its weight, if this node has sent `own` requests.
-    /// Without reports, each other node is assumed to have as many as this one.
+    /// Reports whether a backend is entitled to the share of its weight in this pick.
+    fn keeps_share(&self, index: u32) -> bool {
+        let reputation = self.choice.policy.reputation(index);
+        reputation.trust() >= self.trust_needed || !reputation.is_evidently_worse(self.now_micros)
+    }
+
     #[inline]
-    fn load(&self, index: u32, own: u32) -> f32 {
+    fn score(&self, index: u32) -> f32 {
+        let reputation = self.choice.policy.reputation(index);
+        (Self::IDLE + self.load(index)) * reputation.handicap(self.trust_needed, self.now_micros)
+    }
+
+    /// Returns the load of a backend relative to its weight. Without reports, each other node is
+    /// assumed to have as many requests there as this one.
+    #[inline]
+    fn load(&self, index: u32) -> f32 {
         let policy = self.choice.policy;
         let slot = policy.candidates[index as usize].slot;
+        let own = policy.board.recent(slot, self.now_micros);
         let reported = self.is_crowded.then(|| {
             policy
                 .board
@@ -203,10 +233,16 @@ impl<'c> Scorer<'c> {
             Some(others) => own.saturating_add(others),
             None => own.saturating_mul(self.rule.nodes),
         };
-        let load = policy.word(index).felt(of_all_nodes) as f32;
+        self.per_weight(index, policy.word(index).felt(of_all_nodes) as f32)
+    }
+
+    #[inline]
+    fn per_weight(&self, index: u32, requests: f32) -> f32 {
         match self.rule.per_weight {
-            Some(per_weight) => load / (per_weight * f32::from(policy.weight(index))),
-            None => load,
+            Some(per_weight) => {
+                requests / (per_weight * f32::from(self.choice.policy.weight(index)))
+            }
+            None => requests,
         }
     }
 
@@ -216,8 +252,7 @@ impl<'c> Scorer<'c> {
     fn has_lone_favourite(&self, backends: &[u32]) -> bool {
         let policy = self.choice.policy;
         let mut others = backends.iter().filter(|index| {
-            let slot = policy.candidates[**index as usize].slot;
-            let reputation = policy.board.reputation(slot);
+            let reputation = policy.reputation(**index);
             reputation.trust() >= self.trust_needed || reputation.excess_errors().is_some()
         });
         backends.len() >= 3 && others.next().is_some() && others.next().is_none()
@@ -274,26 +309,28 @@ fn best_of_all(choice: &Choice<'_>, state: &mut PickState, scorer: &Scorer<'_>) 
         state.advance(turn, cycle.len());
         return scorer.best(&[backends[0], other]);
     }
-    let best = scorer.best(backends)?;
     if cycle.is_even() {
+        let best = scorer.best(backends)?;
         // Turns that were passed over are not made up for, or they would all go to the next one.
         let taken = around(turn, cycle.len()).find(|turn| ready[*turn as usize] == best);
         state.advance(taken.unwrap_or(turn), cycle.len());
         return Some(best);
     }
     state.advance(turn, cycle.len());
-    if best == from[0] {
-        return Some(best);
+    let mut owners = EligibleBackends::default();
+    for index in backends.iter().filter(|index| scorer.keeps_share(**index)) {
+        owners.add(*index);
     }
-    // The next in the list may be a light backend, which must not inherit the turns of a heavy one.
-    let least = scorer.score(best);
-    let mut equals = EligibleBackends::default();
-    let is_equal = |index: &&u32| scorer.score(**index) <= least;
-    for index in backends.iter().filter(is_equal) {
-        equals.add(*index);
+    let owner = if owners.has(from[0]) {
+        Some(from[0])
+    } else {
+        // The next in the list may be light, and must not inherit the turns of a heavy backend.
+        draw_by_weight(choice.policy, owners.all(), state.random())
+    };
+    match owner {
+        Some(owner) => Some(scorer.best_for_share(owner, backends)),
+        None => scorer.best(backends),
     }
-    // Another worker may have changed the scores meanwhile.
-    draw_by_weight(choice.policy, equals.all(), state.random()).or(Some(best))
 }
 
 /// Draws one of `backends`, each with a chance in proportion to its weight.

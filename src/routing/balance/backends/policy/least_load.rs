@@ -142,20 +142,21 @@ enum View {
     /// Only the backend's requests in flight.
     Loads,
     /// Whether the backend is eligible, and its load: its requests in flight and the reported ones
-    /// of direct clients, scaled by its ramp.
+    /// of direct clients, scaled by its ramp and its handicap.
     Whole,
 }
 
 /// Returns the position that `search` finds. The first search reads only the requests in flight.
-/// Its result is right if that backend is eligible, has its full share and reports no requests of
-/// direct clients: a smaller share and reported requests can only raise the load of the others.
-/// Usually this saves reading the availability of all others.
+/// Its result is right if that backend is eligible and trusted, has its full share and reports no
+/// requests of direct clients: each of these can only raise the load of the others. Usually this
+/// saves reading the availability of all others.
 #[inline]
 fn guessed(choice: &Choice<'_>, search: impl Fn(View) -> Option<u32>) -> Option<u32> {
     let at = search(View::Loads)?;
     let index = choice.policy.ready[at as usize];
     let word = choice.policy.word(index);
-    let is_whole = word.ramp() == RAMP_FULL && word.others() == 0;
+    let is_whole =
+        word.ramp() == RAMP_FULL && word.others() == 0 && choice.error_handicap(index) == 1.0;
     if is_whole && choice.is_eligible(index) {
         Some(at)
     } else {
@@ -187,7 +188,7 @@ fn seen(choice: &Choice<'_>, at: u32, backend: &ReadyBackend, view: View) -> Opt
         View::Loads => Some(choice.policy.board.in_flight(backend.slot)),
         View::Whole => {
             let index = choice.policy.ready[at as usize];
-            choice.is_eligible(index).then(|| choice.policy.felt(index))
+            choice.is_eligible(index).then(|| choice.load(index))
         }
     }
 }
@@ -195,8 +196,8 @@ fn seen(choice: &Choice<'_>, at: u32, backend: &ReadyBackend, view: View) -> Opt
 /// Returns whether the `left` backend has less load for its weight than the `right` one.
 pub(super) fn is_less(choice: &Choice<'_>, left: u32, right: u32) -> bool {
     let policy = choice.policy;
-    let left_load = u64::from(measure(policy.felt(left)));
-    let right_load = u64::from(measure(policy.felt(right)));
+    let left_load = u64::from(measure(choice.load(left)));
+    let right_load = u64::from(measure(choice.load(right)));
     let left_weight = u64::from(policy.weight(left));
     let right_weight = u64::from(policy.weight(right));
     left_load * right_weight < right_load * left_weight

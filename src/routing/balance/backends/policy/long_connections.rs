@@ -29,8 +29,9 @@ pub(crate) fn pick_fewest(
         .filter(|index| choice.is_eligible(*index))
         .min_by_key(|index| {
             let held = group.backends[*index as usize].long_connections();
-            (u64::from(policy.word(*index).scaled(held + 1)) << 16)
-                / u64::from(policy.weight(*index))
+            let load = policy.word(*index).scaled(held + 1) as f32 * choice.error_handicap(*index);
+            // The bits of positive floats are ordered as the numbers are.
+            (load / f32::from(policy.weight(*index))).to_bits()
         })
         .map(BackendIndex)
 }

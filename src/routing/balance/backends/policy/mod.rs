@@ -7,7 +7,7 @@
 //! its own seeded position: if all began at the first backend, each would send it a burst.
 //!
 //! A backend is eligible if it passes these checks, in this order: it is ready, has a weight and
-//! was not tried for this exchange; its agent does not request drain or maintenance; it is
+//! was not tried or excluded; its agent does not request drain or maintenance; it is
 //! available and not ejected, unless its group is in panic mode; it is below its hard limits and
 //! its reported capacity. Readiness and weight are known when the table is built. A policy that
 //! finds no eligible backend by its own rule checks all other backends, so an error means that none
@@ -25,13 +25,11 @@
 mod adaptive;
 mod alias;
 mod attempted;
-mod avoidance;
 mod external_load;
 pub(super) mod hashed;
 mod least_load;
 mod long_connections;
 mod prefix;
-pub mod response_observer;
 mod sample;
 mod settings;
 mod state;
@@ -42,12 +40,12 @@ mod weighted_schedule;
 use std::cell::Cell;
 
 pub use attempted::{AttemptedBackends, TRIED_MAX};
-pub use avoidance::{Avoidance, Estimate, estimate};
 pub use long_connections::pick_by_key;
 pub(super) use long_connections::pick_fewest;
 pub use prefix::{PrefixRating, prefix_ratings};
 pub use settings::PolicySettings;
 pub use state::PickState;
+use weir_base::cold::unlikely;
 use weir_base::id::{BackendIndex, BackendSlot};
 use weir_config::PolicyKind;
 use weir_hashing::{HashAlgorithm, PlacementCache};
@@ -59,10 +57,14 @@ use self::sample::CHOICES_MAX;
 use self::weighted_schedule::Cycle;
 use crate::backends::attempt::Affinity;
 use crate::backends::availability::{AvailabilityBits, AvailabilityBoard, RAMP_FULL};
+use crate::backends::judgement::Reputation;
 use crate::backends::load::LoadBoard;
 use crate::backends::prefix::text::MarkedText;
 use crate::backends::sticky::Sticky;
 use crate::table::{Backend, BackendState, Group};
+
+/// Returns whether a pick must pass over a backend.
+pub type Exclusion<'a> = &'a dyn Fn(BackendIndex) -> bool;
 
 /// The parameters of one pick.
 pub struct PickRequest<'a> {
@@ -72,6 +74,8 @@ pub struct PickRequest<'a> {
     pub text: Option<&'a MarkedText>,
     /// The backends that must not be chosen again.
     pub tried: &'a AttemptedBackends,
+    /// Further backends that must not be chosen, such as suspended ones.
+    pub excluded: Option<Exclusion<'a>>,
     /// The time, on a clock that all workers share.
     pub now_micros: u64,
     /// Returns whether the calling worker has an idle connection to a backend. Such a backend can
@@ -87,9 +91,16 @@ impl<'a> PickRequest<'a> {
             key: None,
             text: None,
             tried,
+            excluded: None,
             now_micros,
             has_idle: &|_| false,
         }
+    }
+
+    #[inline(always)]
+    fn rules_out(&self, index: BackendIndex) -> bool {
+        self.tried.contains(index)
+            || unlikely(self.excluded).is_some_and(|excluded| excluded(index))
     }
 }
 
@@ -220,6 +231,14 @@ impl Policy {
         &self.settings
     }
 
+    /// Reports whether the policy prefers idle backends, and therefore applies handicaps.
+    pub(crate) fn ranks_by_load(&self) -> bool {
+        !matches!(
+            self.rule,
+            Rule::Draw { choices: 1, .. } | Rule::Place(_) | Rule::RoundRobin(_)
+        )
+    }
+
     /// Returns whether the weights had to be scaled to keep the cycle short.
     #[must_use]
     pub fn has_scaled_weights(&self) -> bool {
@@ -255,6 +274,11 @@ impl Policy {
 
     fn in_flight(&self, index: u32) -> u32 {
         self.board.in_flight(self.candidates[index as usize].slot)
+    }
+
+    #[inline]
+    fn reputation(&self, index: u32) -> &Reputation {
+        self.board.reputation(self.candidates[index as usize].slot)
     }
 
     fn word(&self, index: u32) -> AvailabilityBits {
@@ -386,7 +410,7 @@ pub(super) fn sticky_allowed(group: &Group, backend: BackendIndex, ask: &PickReq
     }
     word.state() != BackendState::Maint
         && !word.is_drain_over()
-        && !ask.tried.contains(backend)
+        && !ask.rules_out(backend)
         && group.is_usable(word)
         && !found.is_full(ask.has_idle)
 }
@@ -481,7 +505,7 @@ fn pick_among(
     }
     let choice = Choice::new(group, policy, state, ask);
     let mut found = choice.by_rule(state);
-    if choice.thinned.get() {
+    if choice.has_drawn.get() {
         state.random();
         if found.is_none() {
             choice.thins.set(false);
@@ -504,9 +528,11 @@ struct Choice<'c> {
     full: Cell<bool>,
     /// True if backends in slow start may be skipped.
     thins: Cell<bool>,
-    /// True if chance (`dice`) or the key has decided whether to skip a backend in slow start.
-    thinned: Cell<bool>,
+    /// True if chance or the key has had a say, so the next pick needs other random numbers.
+    has_drawn: Cell<bool>,
     dice: Cell<u64>,
+    /// Determines the trust that a backend needs in this pick.
+    trust_seed: u64,
 }
 
 impl<'c> Choice<'c> {
@@ -523,8 +549,9 @@ impl<'c> Choice<'c> {
             ask,
             full: Cell::new(false),
             thins: Cell::new(true),
-            thinned: Cell::new(false),
+            has_drawn: Cell::new(false),
             dice: Cell::new(state.dice()),
+            trust_seed: state.dice(),
         }
     }
 
@@ -550,7 +577,7 @@ impl<'c> Choice<'c> {
     /// Returns whether a ready backend is eligible now.
     #[inline(always)]
     fn is_eligible(&self, index: u32) -> bool {
-        if self.ask.tried.contains(BackendIndex(index)) {
+        if self.ask.rules_out(BackendIndex(index)) {
             return false;
         }
         let word = self.policy.word(index);
@@ -582,10 +609,32 @@ impl<'c> Choice<'c> {
             || self.lot_at(backend) < u64::from(word.ramp())
     }
 
+    /// Returns the factor on the load of a backend that has more errors than its group; else 1.
+    #[inline]
+    fn error_handicap(&self, index: u32) -> f32 {
+        let reputation = self.policy.reputation(index);
+        if unlikely(reputation.excess_errors()).is_none() {
+            return 1.0;
+        }
+        self.has_drawn.set(true);
+        let trust_needed = (state::lot(self.trust_seed) as f32 + 0.5) / 100.0;
+        reputation.handicap(trust_needed, self.ask.now_micros)
+    }
+
+    /// Returns the load of a backend with its handicap, so a failing one does not look idle.
+    #[inline]
+    fn load(&self, index: u32) -> u32 {
+        let load = self.policy.felt(index);
+        match self.error_handicap(index) {
+            1.0 => load,
+            handicap => ((load as f32 + 1.0) * handicap - 1.0) as u32,
+        }
+    }
+
     /// Returns a number below 100. With a key it is always the same for this key and backend,
     /// otherwise it is random.
     fn lot_at(&self, backend: &Backend) -> u64 {
-        self.thinned.set(true);
+        self.has_drawn.set(true);
         if let Some(key) = self.ask.key {
             return state::lot(key ^ backend.identity);
         }

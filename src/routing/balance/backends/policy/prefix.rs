@@ -3,7 +3,7 @@
 //! The lowest score wins, and of equal ones the backend that has waited longest for a request:
 //!
 //! ```text
-//! (4 x new + unread) x (requests in flight + 2) / weight
+//! (4 x new + unread) x (requests in flight + 2) x handicap / weight
 //! ```
 //!
 //! `new` is the part of the text that the backend lacks, and `unread` the new text of its requests
@@ -138,12 +138,15 @@ fn pick_for_text(
         if !policy.candidates[index as usize].ready || !choice.is_eligible(index) {
             return;
         }
-        let rating = PrefixRating::new(policy, prefixes, &matches, index);
+        let handicap = choice.error_handicap(index);
+        let mut rating = PrefixRating::new(policy, prefixes, &matches, index);
+        rating.score *= f64::from(handicap);
         if best.is_none_or(|(_, best)| rating.is_better_than(&best)) {
             best = Some((index, rating));
         }
         let turns_missed = rating.passed_over * u64::from(policy.weight(index)) / rule.weight_total;
         if turns_missed >= TURNS_MISSED_MAX
+            && handicap == 1.0
             && starved.is_none_or(|(_, starved)| rating.is_better_than(&starved))
         {
             starved = Some((index, rating));

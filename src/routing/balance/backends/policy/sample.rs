@@ -86,8 +86,8 @@ pub(super) fn pick_fastest(
             .board
             .cost(policy.candidates[right as usize].slot, now_micros);
         seen.set([left_cost, right_cost]);
-        let left_load = policy.felt(left);
-        let right_load = policy.felt(right);
+        let left_load = choice.load(left);
+        let right_load = choice.load(right);
         let left_wait = left_cost.unwrap_or(typical) * (left_load as f32 + 1.0);
         let right_wait = right_cost.unwrap_or(typical) * (right_load as f32 + 1.0);
         if left_load == 0 && right_load == 0 {

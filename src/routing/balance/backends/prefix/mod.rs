@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use weir_base::id::{BackendIndex, WorkerId};
 use weir_config::GroupConfig;
 use weir_hashing::hash_key;
+use weir_telemetry::outcome::Outcome;
 use weir_telemetry::prefix::PrefixStats;
 use weir_telemetry::stats::PerWorker;
 
@@ -234,14 +235,17 @@ impl GroupPrefixes {
         UnreadPermit {
             cache: Arc::clone(&member.cache),
             bytes,
+            text: Arc::clone(text),
+            cached,
         }
     }
 
     /// Records that the body of a response has begun, `micros` after its request was sent. A
-    /// rejected request does not advance the clock, or any client could make the group forget.
+    /// rejected request does not advance the clock, or any client could make the group forget. Its
+    /// new marks are removed, or they would lead its retries to the same backend.
     #[cold]
-    pub fn responded(&self, permit: UnreadPermit, worker: WorkerId, status: u16, micros: u64) {
-        if status < 400 {
+    pub fn responded(&self, permit: UnreadPermit, worker: WorkerId, outcome: Outcome, micros: u64) {
+        if outcome == Outcome::Served {
             let bytes = permit.bytes.min(self.memory / REQUEST_SHARE);
             permit.cache.clock.fetch_add(bytes, Relaxed);
             if self.state.is_shared.load(Relaxed) {
@@ -252,6 +256,11 @@ impl GroupPrefixes {
                 .for_worker(worker)
                 .first_byte
                 .record_micros(micros);
+        } else if let Some(table) = self.state.table.get() {
+            let marks = permit.text.marks().iter();
+            for mark in marks.filter(|mark| mark.length > permit.cached) {
+                table.remove(mark.hash, permit.cache.id);
+            }
         }
     }
 
@@ -392,6 +401,9 @@ impl PrefixMatches {
 pub struct UnreadPermit {
     cache: Arc<BackendCache>,
     bytes: u64,
+    text: Arc<MarkedText>,
+    /// The length of the text that the backend had before.
+    cached: u64,
 }
 
 impl Drop for UnreadPermit {

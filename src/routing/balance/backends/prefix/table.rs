@@ -77,6 +77,16 @@ impl MarkTable {
         }
     }
 
+    /// Removes the entry of a backend for a mark.
+    pub(super) fn remove(&self, mark: u64, id: u32) {
+        for word in self.select_set(mark) {
+            let value = word.load(Relaxed);
+            if has_tag(value, mark) && MarkEntry::unpack(value).id == id {
+                word.store(0, Relaxed);
+            }
+        }
+    }
+
     fn select_set(&self, mark: u64) -> &[AtomicU64] {
         &self.0[mark as usize % SETS].0
     }

@@ -45,7 +45,7 @@ fn text(topic: u8, bytes: usize) -> Arc<MarkedText> {
 
 fn serve(prefixes: &GroupPrefixes, backend: u32, text: &Arc<MarkedText>, status: u16) {
     let permit = prefixes.sent(BackendIndex(backend), text, WORKER);
-    prefixes.responded(permit, WORKER, status, 1);
+    prefixes.responded(permit, WORKER, Outcome::from_status(status), 1);
 }
 
 fn cached(prefixes: &GroupPrefixes, backend: u32, text: &MarkedText) -> u64 {

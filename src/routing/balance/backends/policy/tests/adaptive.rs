@@ -1,9 +1,13 @@
 //! The rules of the adaptive policy, one by one. The simulator tests them together.
 
 use weir_base::decision::SelectionReason;
+use weir_telemetry::outcome::Outcome;
 
 use super::*;
-use crate::backends::policy::response_observer::{AttemptProgress, ProbedLoad, ResponseSample};
+use crate::backends::availability::ClientMark;
+use crate::backends::judgement::{
+    AttemptProgress, Avoidance, ProbedLoad, RequestProfile, UrlClass,
+};
 
 const SECOND: u64 = 1_000_000;
 const WORKER: WorkerId = WorkerId(0);
@@ -29,28 +33,34 @@ impl Bench {
     }
 
     fn send(&self, backend: u32, count: usize) -> Vec<AttemptProgress> {
-        let send = |_| self.group.sent(BackendIndex(backend), WORKER, self.now);
+        let profile = RequestProfile {
+            class: UrlClass::from(0),
+            client: ClientMark::from(0),
+            is_repeatable: true,
+        };
+        let index = BackendIndex(backend);
+        let send =
+            |_| AttemptProgress::begin(&self.group, index, WORKER, profile, self.reason, self.now);
         (0..count).map(send).collect()
     }
 
     fn respond(&self, backend: u32, progress: &mut AttemptProgress, status: u16, micros: u64) {
-        let sample = ResponseSample {
+        let outcome = Outcome::from_status(status);
+        progress.responded(
+            &self.group,
+            BackendIndex(backend),
+            outcome,
             micros,
-            status,
-            reason: self.reason,
-        };
-        let index = BackendIndex(backend);
-        self.group
-            .responded(index, WORKER, progress, sample, self.now);
+            self.now,
+        );
     }
 
     fn exchange(&mut self, backend: u32, status: u16, micros: u64) {
         let mut progress = self.send(backend, 1).remove(0);
         self.now += 2000;
         self.respond(backend, &mut progress, status, micros);
-        self.group.completed(WORKER, &progress, micros, self.now);
-        self.group
-            .ended(BackendIndex(backend), WORKER, &mut progress);
+        progress.completed(&self.group, BackendIndex(backend), micros, self.now);
+        progress.end(&self.group, BackendIndex(backend));
     }
 
     /// Lets each backend respond a hundred times with this status, after this many milliseconds.
@@ -72,7 +82,7 @@ impl Bench {
     }
 
     fn avoided(&self) -> Vec<(BackendSlot, Avoidance)> {
-        self.group.avoided(|_| false, self.now)
+        self.group.avoided(|_| false)
     }
 }
 
@@ -196,15 +206,52 @@ fn streams_stop_counting_when_they_are_old() {
 }
 
 #[test]
-fn old_requests_count_until_their_backend_responds_to_another() {
-    let mut bench = Bench::new(2);
-    let _polls = bench.send(0, 50);
-    bench.now += 3 * SECOND;
-    assert!((1..=5).contains(&bench.shares()[0]), "{:?}", bench.shares());
-    assert_eq!(bench.avoided(), [(BackendSlot(0), Avoidance::Stalled(50))]);
-    bench.exchange(0, 200, 1000);
-    assert_eq!(bench.shares(), [50, 50]);
-    assert_eq!(bench.avoided(), []);
+fn backend_that_fails_quickly_does_not_look_idle_to_any_policy() {
+    for policy in policies() {
+        let mut bench = Bench::with(even(policy, 3));
+        if bench.group.policy.ranks_by_load() {
+            bench.teach(&[(200, 20), (404, 0), (200, 20)]);
+            load(&bench.group, 0, 50);
+            load(&bench.group, 2, 50);
+            assert!(bench.shares()[1] <= 2, "{policy:?}: {:?}", bench.shares());
+        }
+    }
+}
+
+/// Each client sends its next request when the last one ends. The durations are exponential.
+#[test]
+fn weights_are_shares_at_any_concurrency() {
+    const REQUESTS: usize = 4000;
+    let large: Vec<u16> = [5].into_iter().chain([3, 7].repeat(9)).chain([5]).collect();
+    for weights in [&[5, 95][..], &[30, 70], &large] {
+        for clients in [1, 2, 10, 30, 100] {
+            let mut bench = Bench::with(weighted(PolicyKind::Adaptive, weights));
+            let mut state = seeded(clients as u64);
+            let mut in_flight = std::collections::BTreeMap::new();
+            let mut count = 0;
+            for number in 0..REQUESTS {
+                let ask = PickRequest::new(&AttemptedBackends::NONE, bench.now);
+                let index = pick(&bench.group, &mut state, &ask).unwrap();
+                count += usize::from(index.0 == 0);
+                let micros = (-50e3 * (state.random() as f64 / u64::MAX as f64).ln()) as u64;
+                let progress = bench.send(index.0, 1).remove(0);
+                in_flight.insert((bench.now + micros, number), (index, progress, micros));
+                if in_flight.len() == clients {
+                    let ((end, _), (index, mut progress, micros)) = in_flight.pop_first().unwrap();
+                    bench.now = end;
+                    bench.respond(index.0, &mut progress, 200, micros);
+                    progress.completed(&bench.group, index, micros, end);
+                    progress.end(&bench.group, index);
+                }
+            }
+            let percent = 100.0 * count as f64 / REQUESTS as f64;
+            let weight = f64::from(weights[0]);
+            assert!(
+                (percent - weight).abs() <= f64::max(1.0, weight / 10.0),
+                "{weights:?}, {clients} clients: {percent:.1} %"
+            );
+        }
+    }
 }
 
 #[test]
@@ -296,7 +343,7 @@ fn busy_backend_is_avoided_although_it_has_most_of_the_weight() {
             (72..=80).contains(&bench.shares()[0]),
             "idle, of {backends}"
         );
-        let _busy = bench.send(0, 1);
+        let _busy = bench.send(0, 100);
         assert_eq!(bench.shares()[0], 0, "busy, of {backends}");
     }
 }

@@ -1,7 +1,7 @@
 //! Backup backends get nothing while another backend can be used.
 
 use super::*;
-use crate::backends::policy::response_observer::ProbedLoad;
+use crate::backends::judgement::ProbedLoad;
 
 /// Creates a group of two ordinary backends and two backup ones.
 fn with_backups(policy: PolicySettings) -> Group {

@@ -11,12 +11,12 @@ use weir_telemetry::stats::PerWorker;
 use super::*;
 use crate::backends::availability::{Availability, GroupStanding};
 use crate::backends::breaker::CircuitBreaker;
+use crate::backends::judgement::{GroupHistory, Norms};
 use crate::backends::limit::{Limited, QueueLimit};
 use crate::backends::outlier::Outlier;
 use crate::backends::queue::WaitQueue;
 use crate::backends::queue::claim::Fairness;
 use crate::backends::retry_budget::RetryAllowance;
-use crate::backends::trust::Norms;
 use crate::table::{Backend, GroupTimeouts, OnDown, Reuse};
 
 mod adaptive;
@@ -119,6 +119,7 @@ fn group_of(
         ),
         backends,
         load: LoadBoard::new(WORKERS).claim(0),
+        history: GroupHistory::default(),
         norm: Norms::new(WORKERS).claim(0),
         connection: Arc::default(),
         http2: None,

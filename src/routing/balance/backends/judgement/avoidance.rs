@@ -1,10 +1,10 @@
-//! What operators see of the adaptive policy: its estimates, and why it avoids a backend.
+//! What operators see of the judgement: why a backend is avoided, and the estimates of `adaptive`.
 
 use std::fmt::{self, Display, Formatter};
 
 use weir_base::id::{BackendIndex, BackendSlot};
-use weir_config::PolicyKind;
 
+use super::suspension::Suspension;
 use crate::table::{Backend, Group};
 
 /// A backend counts as avoided below the first trust, and then until it is above the second.
@@ -39,15 +39,17 @@ pub fn estimate(group: &Group, index: BackendIndex) -> Option<Estimate> {
     })
 }
 
-/// Why the adaptive policy gives a backend much less than its share.
+/// Why a backend gets much less than its share.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Avoidance {
     /// Its share of failures and of statuses from 400 exceeds that of its group by this.
     Errors(f32),
     /// It takes this many times as long as its group.
     Slow(f32),
-    /// It is stalled, with this many requests that await a response.
-    Stalled(u32),
+    /// It is suspended, because its requests get no response.
+    Unresponsive,
+    /// It is suspended, because its requests fail.
+    Failing,
 }
 
 impl Display for Avoidance {
@@ -65,55 +67,55 @@ impl Display for Avoidance {
                 let digits = usize::from(pace < 10.0);
                 write!(f, "it takes {pace:.digits$} times as long as its group")
             }
-            Avoidance::Stalled(requests) => {
-                write!(f, "it has not responded to {requests} requests")
+            Avoidance::Unresponsive => {
+                f.write_str("it does not respond to requests that other backends serve")
             }
+            Avoidance::Failing => f.write_str("it fails requests that other backends serve"),
         }
     }
 }
 
 impl Group {
-    /// Returns the backends that the serving policy avoids in favour of others. `was_avoided` gives
+    /// Returns the backends that are avoided in favour of others. `was_avoided` gives
     /// the previous result, so that a backend near the threshold does not change back and forth.
     #[must_use]
     pub fn avoided(
         &self,
         was_avoided: impl Fn(BackendSlot) -> bool,
-        now_micros: u64,
     ) -> Vec<(BackendSlot, Avoidance)> {
         let mut avoided = Vec::new();
-        if self.policy.kind() != PolicyKind::Adaptive {
-            return avoided;
-        }
-        let norm = self.norm.busiest();
-        let mut has_alternative = false;
-        let is_used = |backend: &&Backend| !backend.backup && backend.is_in_rotation();
-        for backend in self.backends.iter().filter(is_used) {
+        let is_trusted = |backend: &Backend| {
+            let trust = backend.load.reputation().trust();
+            trust >= TRUSTED_ABOVE || trust >= AVOIDED_BELOW && !was_avoided(backend.slot)
+        };
+        let in_rotation = self
+            .backends
+            .iter()
+            .filter(|backend| backend.is_in_rotation());
+        let uses_trust = self.policy.ranks_by_load()
+            && in_rotation
+                .clone()
+                .any(|backend| !backend.backup && is_trusted(backend));
+        for backend in in_rotation {
             let reputation = backend.load.reputation();
-            let trust = reputation.trust();
-            let is_distrusted =
-                trust < AVOIDED_BELOW || trust < TRUSTED_ABOVE && was_avoided(backend.slot);
-            // One request that takes long is common on a quiet site.
-            let stalled = reputation
-                .is_stalled(norm, now_micros)
-                .then(|| backend.load.awaiting())
-                .filter(|requests| *requests > 1);
-            let why = if let Some(requests) = stalled {
-                Avoidance::Stalled(requests)
-            } else if !is_distrusted {
-                has_alternative = true;
+            let why = if self.history.is_screening()
+                && let Some(why) = backend.suspension().and_then(Suspension::reason)
+            {
+                why
+            } else if !uses_trust || backend.backup || is_trusted(backend) {
                 continue;
-            } else if reputation.is_mainly_failing() {
+            } else if reputation.is_mainly_failing()
+                && (reputation.is_evidently_failing() || was_avoided(backend.slot))
+            {
                 Avoidance::Errors(reputation.excess_errors().unwrap_or_default())
-            } else if reputation.is_evidently_slow() || was_avoided(backend.slot) {
+            } else if self.is_adaptive()
+                && (reputation.is_evidently_slow() || was_avoided(backend.slot))
+            {
                 Avoidance::Slow(reputation.pace())
             } else {
                 continue;
             };
             avoided.push((backend.slot, why));
-        }
-        if !has_alternative {
-            avoided.clear();
         }
         avoided
     }

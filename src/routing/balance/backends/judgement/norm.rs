@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use weir_base::id::{BackendSlot, WorkerId};
 
-use super::{AtomicF32, DEVIATION_MAX};
-use crate::backends::load::stamp;
+use super::atomics::{AtomicF32, AtomicStamp, Stamp};
+use super::trust::{DEVIATION_MAX, VARIANCE_TOLERATED};
 
 /// Number of group slots in a chunk, which takes 2 KiB for each worker.
 const CHUNK_SLOTS: usize = 64;
@@ -20,9 +20,9 @@ const PEER_STEP: f32 = 1.0 / 8.0;
 /// Weight of one exchange in the usual duration, and in the variance of times.
 const SLOW_STEP: f32 = 1.0 / 32.0;
 
-/// A request is overdue after this many usual durations, but not before [`PATIENCE_MIN_MICROS`].
+/// A request is old after this many usual durations, but not before [`PATIENCE_MIN_MICROS`].
 const PATIENCE_DURATIONS: f32 = 20.0;
-pub(super) const PATIENCE_MIN_MICROS: u64 = 1_000_000;
+const PATIENCE_MIN_MICROS: u64 = 1_000_000;
 
 /// Added to each response time before it is compared. Schedulers cause differences of this size.
 const NOISE_MICROS: f32 = 1000.0;
@@ -33,7 +33,7 @@ const NOISE_OF_DURATION: f32 = 1.0 / 8.0;
 
 /// The usual values of one group, as one worker sees them.
 #[derive(Default)]
-pub(crate) struct Norm {
+pub(super) struct Norm {
     /// Mean logarithm of the time to the head plus noise, in microseconds; 0 before the first.
     log_time: AtomicF32,
     /// Mean square of the bounded deviations from `log_time`.
@@ -42,8 +42,7 @@ pub(crate) struct Norm {
     errors: AtomicF32,
     /// Geometric mean of the duration of good exchanges in microseconds; 0 before the first.
     duration: AtomicF32,
-    /// The stamp of the last update of `duration`.
-    duration_stamp: AtomicU32,
+    duration_updated: AtomicStamp,
     /// One more than the slot of the backend that was observed last.
     last_backend: AtomicU32,
     /// Number of responses; wraps around.
@@ -52,37 +51,46 @@ pub(crate) struct Norm {
 
 /// The deviation of one result from the usual results.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ResultDeviation {
+pub(super) struct ResultDeviation {
     /// From -1 for a good result while all others are bad, to 1 for the opposite.
     pub(super) errors: f32,
-    /// The logarithm of the ratio of its time to the usual one; `None` for a bad result.
+    /// The logarithm of the ratio of its time to the usual one; `None` if it has no time.
     pub(super) time: Option<f32>,
     /// The usual square of `time`.
     pub(super) variance: f32,
+    /// True if the previous result came from the same backend. Both are compared with the same
+    /// usual values, which may be off by chance, so the second is weaker evidence.
+    pub(super) is_consecutive: bool,
+}
+
+/// What a result has been counted for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Observation {
+    Skipped,
+    Backend,
+    BackendAndGroup,
 }
 
 impl Norm {
-    /// Returns the age in microseconds from which a request is overdue.
+    /// Returns the age in microseconds from which a request is too old to count as load.
     #[inline]
-    pub(crate) fn patience_micros(&self) -> u64 {
+    pub(super) fn patience_micros(&self) -> u64 {
         u64::from((self.duration.get() * PATIENCE_DURATIONS) as u32).max(PATIENCE_MIN_MICROS)
     }
 
     /// Counts a response.
     #[inline]
-    pub(crate) fn count_response(&self) {
+    pub(super) fn count_response(&self) {
         self.responses
             .store(self.responses.load(Relaxed).wrapping_add(1), Relaxed);
     }
 
     /// Records the duration of a good exchange, at most once in a millisecond.
     #[inline]
-    pub(crate) fn observe_duration(&self, micros: u64, now_micros: u64) {
-        let now = stamp(now_micros);
-        if self.duration_stamp.load(Relaxed) == now {
+    pub(super) fn observe_duration(&self, micros: u64, now: Stamp) {
+        if !self.duration_updated.renew(now, 1) {
             return;
         }
-        self.duration_stamp.store(now, Relaxed);
         let took = micros.max(1) as f32;
         self.duration.set(match self.duration.get() {
             0.0 => took,
@@ -94,25 +102,34 @@ impl Norm {
     }
 
     /// Compares a result with the usual ones, and then moves those towards it. `good_micros` is the
-    /// time to the head of a good response, and `None` for a bad result.
+    /// time to the head of a good response, if that is to be compared.
     ///
     /// Of consecutive results of one backend only the first moves the usual values. Otherwise a
     /// backend that attracts all requests by failing fast would define what is usual.
-    pub(crate) fn compare(
+    pub(super) fn compare(
         &self,
         backend: BackendSlot,
+        is_error: bool,
         good_micros: Option<u64>,
-    ) -> ResultDeviation {
+    ) -> (ResultDeviation, Observation) {
         let mark = backend.0.wrapping_add(1);
         let is_same = self.last_backend.load(Relaxed) == mark;
         self.last_backend.store(mark, Relaxed);
-        let step = if is_same { 0.0 } else { PEER_STEP };
+        let (step, observation) = if is_same {
+            (0.0, Observation::Backend)
+        } else {
+            (PEER_STEP, Observation::BackendAndGroup)
+        };
 
         let usual_errors = self.errors.get();
-        let errors = f32::from(good_micros.is_none()) - usual_errors;
+        let errors = f32::from(is_error) - usual_errors;
         self.errors.set(usual_errors + errors * step);
 
-        let variance = self.variance.get();
+        // The first time is a poor estimate of the usual one.
+        let variance = match self.log_time.get() {
+            0.0 => VARIANCE_TOLERATED,
+            _ => self.variance.get(),
+        };
         let time = good_micros.map(|micros| {
             let log_time = self.log_time(micros);
             let usual = match self.log_time.get() {
@@ -126,22 +143,31 @@ impl Norm {
                 .set(variance + (bounded * bounded - variance) * SLOW_STEP);
             deviation
         });
-        ResultDeviation {
+        let deviation = ResultDeviation {
             errors,
             time,
             variance,
+            is_consecutive: is_same,
+        };
+        (deviation, observation)
+    }
+
+    /// Turns a good result that was compared a moment ago into an error.
+    pub(super) fn amend(&self, observation: Observation) {
+        if observation == Observation::BackendAndGroup {
+            self.errors.set((self.errors.get() + PEER_STEP).min(1.0));
         }
     }
 
     /// Returns the ratio of this time to the usual one; `None` before the first good response.
-    pub(crate) fn relative_pace(&self, micros: u64) -> Option<f32> {
+    pub(super) fn relative_pace(&self, micros: u64) -> Option<f32> {
         let usual = self.log_time.get();
         (usual != 0.0).then(|| (self.log_time(micros) - usual).exp())
     }
 
     /// Returns the time to the head of a backend with this pace, in microseconds; `None` before the
     /// first good response.
-    pub(crate) fn micros_at(&self, pace: f32) -> Option<f32> {
+    pub(super) fn micros_at(&self, pace: f32) -> Option<f32> {
         let usual = self.log_time.get();
         (usual != 0.0).then(|| (usual.exp() * pace - self.noise_micros()).max(0.0))
     }
@@ -222,12 +248,12 @@ pub struct GroupNorm {
 impl GroupNorm {
     /// Returns the values of `worker`. Only that worker may change them.
     #[inline]
-    pub(crate) fn for_worker(&self, worker: WorkerId) -> &Norm {
+    pub(super) fn for_worker(&self, worker: WorkerId) -> &Norm {
         &self.chunk[worker.index()].0[self.at]
     }
 
     /// Returns the values of the worker that has seen the most responses.
-    pub(crate) fn busiest(&self) -> &Norm {
+    pub(super) fn busiest(&self) -> &Norm {
         let busiest = self.all().max_by_key(|norm| norm.responses.load(Relaxed));
         busiest.expect("a node has a worker")
     }

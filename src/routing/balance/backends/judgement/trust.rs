@@ -1,4 +1,4 @@
-//! How far the adaptive policy trusts each backend, judged by comparison with its group.
+//! How far each backend is trusted, judged by comparison with its group.
 //!
 //! *Trust* is the share of picks in which a backend competes without a handicap. It falls if the
 //! backend is slower than its peers or returns more errors, but never below [`TRUST_MIN`], so that
@@ -6,23 +6,17 @@
 //! one. Times are compared by their logarithms, and one observation has a bounded effect, so a slow
 //! URL does not make a slow backend.
 //!
-//! A backend is *stalled* if a request is overdue and no prompt response has begun since it was
-//! sent. Only another request shows whether it hangs or holds long polls.
+//! Every policy that ranks by load applies the handicap for errors, because a backend that fails
+//! quickly looks idle. Only `adaptive` compares times.
 //!
 //! All workers share one cache line for each backend. Each value in it is written about once in a
-//! millisecond at most, with relaxed stores: if two workers write at the same moment, one
-//! observation is lost.
+//! millisecond at most.
 
-mod norm;
+use std::sync::{Arc, OnceLock};
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-
-pub(crate) use norm::Norm;
-pub use norm::{GroupNorm, Norms};
-use norm::{PATIENCE_MIN_MICROS, ResultDeviation};
-
-use super::load::{STAMP_MICROS, stamp};
+use super::atomics::{AtomicF32, AtomicStamp, Stamp};
+use super::history::BackendHistory;
+use super::norm::ResultDeviation;
 
 /// Number of backend slots in a chunk, which takes 16 KiB.
 const CHUNK_SLOTS: usize = 256;
@@ -40,7 +34,7 @@ const ERRORS_SLOPE: f32 = 16.0;
 const SLOWNESS_MAX: f32 = 0.7;
 
 /// One time counts as at most e^2, about seven, times longer or shorter than the usual one.
-const DEVIATION_MAX: f32 = 2.0;
+pub(super) const DEVIATION_MAX: f32 = 2.0;
 
 /// Weight of one observation of a fully trusted backend. Observations of the others are rarer, and
 /// so weigh more, up to [`STEP_MAX`].
@@ -49,11 +43,11 @@ const STEP_MAX: f32 = 1.0 / 4.0;
 
 /// If the logarithms of a group's times have a greater variance than this, each weighs less in
 /// proportion. Otherwise a site with both fast and slow pages would distrust backends by chance.
-const VARIANCE_TOLERATED: f32 = 0.45;
+pub(super) const VARIANCE_TOLERATED: f32 = 0.45;
 
 /// A time weighs at least its distance from the previous observation, divided by this. Each of many
 /// nodes sees few responses, and must not need minutes to notice a change.
-const MEMORY_MICROS: f32 = 16e6;
+const MEMORY_MILLIS: f32 = 16_000.0;
 
 /// Trust reacts quickly, and on a quiet site often to chance. To report a backend as slow takes
 /// evidence: a cumulative sum (Page's CUSUM) of the deviations of its times, in standard
@@ -64,7 +58,13 @@ const EVIDENCE_STEP_MAX: f32 = 2.5;
 const EVIDENCE_NEEDED: f32 = 8.0;
 const EVIDENCE_MAX: f32 = 12.0;
 
-/// The least variance assumed for that sum, and the one assumed for reported times.
+/// The same test for errors, whose deviations are at most 1.
+const ERROR_ALLOWANCE: f32 = 0.2;
+const CONSECUTIVE_ERROR_ALLOWANCE: f32 = 0.6;
+const ERROR_EVIDENCE_NEEDED: f32 = 5.0;
+const ERROR_EVIDENCE_MAX: f32 = 7.0;
+
+/// The least variance assumed for the sum of times, and the one assumed for reported times.
 const VARIANCE_MIN: f32 = 0.04;
 
 /// The factor on the load of a distrusted backend without errors.
@@ -74,22 +74,13 @@ const HANDICAP: f32 = 4.0;
 const ERRORS_HANDICAP_MAX: f32 = 16.0;
 
 /// A backend with errors is broken if it has had no good response for this long.
-const BROKEN_AFTER_MICROS: u64 = 250_000;
+const BROKEN_AFTER_MILLIS: u32 = 250;
 
-#[derive(Default)]
-struct AtomicF32(AtomicU32);
+/// For how long a failure counts as recent.
+const RECENT_MILLIS: u32 = 2000;
 
-impl AtomicF32 {
-    #[inline]
-    fn get(&self) -> f32 {
-        f32::from_bits(self.0.load(Relaxed))
-    }
-
-    #[inline]
-    fn set(&self, value: f32) {
-        self.0.store(value.to_bits(), Relaxed);
-    }
-}
+/// The handicap of a broken backend, which exceeds any load.
+const LAST_RESORT: f32 = 1e12;
 
 /// The observed behavior of one backend. The default is full trust.
 #[derive(Default)]
@@ -105,14 +96,14 @@ pub struct Reputation {
     evidence: AtomicF32,
     /// Its share of bad results minus the usual share.
     errors: AtomicF32,
-    /// The stamp of the last observation; 0 before the first.
-    observed: AtomicU32,
-    /// The stamp of the last good response.
-    last_good: AtomicU32,
-    /// The stamp of the last prompt response.
-    last_prompt: AtomicU32,
-    /// The stamp of the first request since then; 0 if there was none.
-    silent_since: AtomicU32,
+    /// The evidence that it has more errors than its group.
+    error_evidence: AtomicF32,
+    observed: AtomicStamp,
+    last_good: AtomicStamp,
+    last_failure: AtomicStamp,
+    /// When a good response last began before its request was old.
+    last_prompt: AtomicStamp,
+    history: OnceLock<Box<BackendHistory>>,
 }
 
 impl Reputation {
@@ -133,23 +124,45 @@ impl Reputation {
     pub fn observe_pace(&self, pace: f32, now_micros: u64) {
         // The logarithm of 0 is infinite, and would never leave the averages.
         let deviation = pace.clamp(1e-6, 1e6).ln();
-        self.observe_time(deviation, VARIANCE_MIN, now_micros);
-        self.conclude(now_micros);
+        let now = Stamp::from_micros(now_micros);
+        self.observe_time(deviation, VARIANCE_MIN, now);
+        self.weigh_time(deviation, VARIANCE_MIN);
+        self.conclude(now);
     }
 
-    /// Restores full trust.
+    /// Restores full trust, and ends a suspension. Workers must not call it.
     pub fn forget(&self) {
-        for value in [
-            &self.distrust,
-            &self.slowness,
-            &self.log_pace,
-            &self.evidence,
-            &self.errors,
-        ] {
+        self.give_another_chance();
+        if let Some(history) = self.history() {
+            history.forget();
+        }
+    }
+
+    /// Restores full trust. If the backend is suspended, its next probe is due at once.
+    pub fn give_another_chance(&self) {
+        if let Some(history) = self.history() {
+            history.suspension.hasten_probe();
+        }
+        for value in [&self.slowness, &self.log_pace, &self.evidence] {
             value.set(0.0);
         }
-        self.observed.store(0, Relaxed);
-        self.silent_since.store(0, Relaxed);
+        self.forget_errors();
+    }
+
+    pub(super) fn forget_errors(&self) {
+        self.errors.set(0.0);
+        self.error_evidence.set(0.0);
+        self.conclude(Stamp::NEVER);
+    }
+
+    /// Returns `None` if the backend has had no request.
+    pub(super) fn history(&self) -> Option<&BackendHistory> {
+        self.history.get().map(Box::as_ref)
+    }
+
+    #[inline]
+    pub(super) fn history_or_new(&self) -> &BackendHistory {
+        self.history.get_or_init(Box::default)
     }
 
     /// Returns the amount by which the backend's error rate exceeds the usual rate, unless chance
@@ -170,68 +183,101 @@ impl Reputation {
         self.evidence.get() >= EVIDENCE_NEEDED
     }
 
-    /// Returns the factor on the backend's load in picks in which it is not trusted.
-    pub(crate) fn handicap(&self) -> f32 {
-        HANDICAP / (1.0 - self.errors.get()).clamp(1.0 / ERRORS_HANDICAP_MAX, 1.0)
-    }
-
-    /// Returns whether the backend has returned nothing but errors lately.
-    pub(crate) fn is_broken(&self, now_micros: u64) -> bool {
-        self.excess_errors().is_some()
-            && distance_micros(self.last_good.load(Relaxed), now_micros) > BROKEN_AFTER_MICROS
-    }
-
-    /// Returns whether a request is overdue, and no prompt response has begun since it was sent.
+    /// Returns whether chance cannot explain how many errors the backend has had.
     #[inline]
-    pub(crate) fn is_stalled(&self, norm: &Norm, now_micros: u64) -> bool {
-        let silent_since = self.silent_since.load(Relaxed);
-        let silence = distance_micros(silent_since, now_micros);
-        silent_since != 0 && silence > PATIENCE_MIN_MICROS && silence > norm.patience_micros()
+    pub(crate) fn is_evidently_failing(&self) -> bool {
+        self.error_evidence.get() >= ERROR_EVIDENCE_NEEDED && self.excess_errors().is_some()
     }
 
-    /// Records that a request is sent to the backend.
+    /// Returns the factor on the backend's load in a pick that needs this much trust. A backend
+    /// that has returned nothing but errors lately is the last resort.
     #[inline]
-    pub(crate) fn note_request(&self, now_micros: u64) {
-        let now = stamp(now_micros);
-        if self.silent_since.load(Relaxed) == 0 && self.last_prompt.load(Relaxed) != now {
-            self.silent_since.store(now, Relaxed);
+    pub(crate) fn handicap(&self, trust_needed: f32, now_micros: u64) -> f32 {
+        if self.trust() >= trust_needed {
+            1.0
+        } else if self.excess_errors().is_some()
+            && self.last_good.age(Stamp::from_micros(now_micros)) > BROKEN_AFTER_MILLIS
+        {
+            LAST_RESORT
+        } else {
+            HANDICAP / (1.0 - self.errors.get()).clamp(1.0 / ERRORS_HANDICAP_MAX, 1.0)
         }
     }
 
-    /// Records that a response has begun before its request was overdue.
     #[inline]
-    pub(crate) fn note_prompt_response(&self, now_micros: u64) {
-        update(&self.silent_since, 0);
-        update(&self.last_prompt, stamp(now_micros));
-    }
-
-    #[inline]
-    pub(crate) fn note_good_response(&self, now_micros: u64) {
-        update(&self.last_good, stamp(now_micros));
-    }
-
-    /// Returns the time since the last observation, in microseconds; 0 within the same stamp.
-    #[inline]
-    pub(crate) fn unobserved_micros(&self, now_micros: u64) -> u64 {
-        match self.observed.load(Relaxed) {
-            0 => STAMP_MICROS,
-            observed => distance_micros(observed, now_micros),
+    pub(super) fn note_good_response(&self, is_prompt: bool, now: Stamp) {
+        self.last_good.set(now);
+        if is_prompt {
+            self.last_prompt.set(now);
         }
     }
 
-    /// Records how a result differs from the usual ones.
-    pub(crate) fn observe(&self, deviation: ResultDeviation, now_micros: u64) {
+    pub(super) fn note_failure(&self, now: Stamp) {
+        self.last_failure.set(now);
+    }
+
+    /// Reports whether the backend is slower than its group or has more errors, and that is not
+    /// just the luck of the requests that it got.
+    pub(crate) fn is_evidently_worse(&self, now_micros: u64) -> bool {
+        let has_failed = self.last_failure.age(Stamp::from_micros(now_micros)) < RECENT_MILLIS;
+        self.is_evidently_slow()
+            || self.is_evidently_failing()
+            || has_failed && self.excess_errors().is_some()
+    }
+
+    /// Reports whether the backend has fewer errors than another, and no recent failure.
+    pub(super) fn is_more_reliable_than(&self, other: &Reputation, now: Stamp) -> bool {
+        self.errors.get() + TOLERANCE < other.errors.get()
+            && self.last_failure.age(now) >= RECENT_MILLIS
+    }
+
+    pub(super) fn was_prompt_since(&self, earliest: Stamp, now: Stamp) -> bool {
+        self.last_prompt.age(now) < earliest.age(now)
+    }
+
+    /// Returns the time since the last observation; 1 before the first.
+    #[inline]
+    pub(super) fn unobserved_millis(&self, now: Stamp) -> u32 {
+        match self.observed.get() {
+            Stamp::NEVER => 1,
+            observed => observed.age(now),
+        }
+    }
+
+    /// Records how a result differs from the usual ones. `class_pace` compares its time with its URL
+    /// class, because a run of slow URLs is no evidence against a backend.
+    pub(super) fn observe(&self, deviation: ResultDeviation, class_pace: f32, now: Stamp) {
         let errors = self.errors.get();
         self.errors
             .set(errors + (deviation.errors - errors) * self.step());
+        let allowance = if deviation.is_consecutive {
+            CONSECUTIVE_ERROR_ALLOWANCE
+        } else {
+            ERROR_ALLOWANCE
+        };
+        // The sum is cut at 0 before a step instead of after it, so that `amend` is exact.
+        let evidence = self.error_evidence.get().clamp(0.0, ERROR_EVIDENCE_MAX);
+        self.error_evidence
+            .set(evidence + deviation.errors - allowance);
         if let Some(time) = deviation.time {
-            self.observe_time(time, deviation.variance, now_micros);
+            self.observe_time(time, deviation.variance, now);
+            if !deviation.is_consecutive {
+                self.weigh_time(time.min(class_pace.ln()), deviation.variance);
+            }
         }
-        self.conclude(now_micros);
+        self.conclude(now);
     }
 
-    fn observe_time(&self, deviation: f32, variance: f32, now_micros: u64) {
-        let by_age = self.unobserved_micros(now_micros) as f32 / MEMORY_MICROS;
+    /// Turns a good result that was observed a moment ago into an error.
+    pub(super) fn amend(&self, now: Stamp) {
+        self.errors.set((self.errors.get() + self.step()).min(1.0));
+        self.error_evidence.set(self.error_evidence.get() + 1.0);
+        self.last_good.set(Stamp::NEVER);
+        self.conclude(now);
+    }
+
+    fn observe_time(&self, deviation: f32, variance: f32, now: Stamp) {
+        let by_age = self.unobserved_millis(now) as f32 / MEMORY_MILLIS;
         let damping = VARIANCE_TOLERATED / variance.max(VARIANCE_TOLERATED);
         let step = (self.step() * damping).max(by_age.min(STEP_MAX));
         let slowness = self.slowness.get();
@@ -240,6 +286,11 @@ impl Reputation {
             .set((slowness + (bounded - slowness) * step).min(SLOWNESS_MAX));
         let log_pace = self.log_pace.get();
         self.log_pace.set(log_pace + (deviation - log_pace) * step);
+    }
+
+    /// Adds a time to the evidence that the backend is slow.
+    fn weigh_time(&self, deviation: f32, variance: f32) {
+        let bounded = deviation.clamp(-DEVIATION_MAX, DEVIATION_MAX);
         let standard = (bounded / variance.max(VARIANCE_MIN).sqrt()).min(EVIDENCE_STEP_MAX);
         let evidence = self.evidence.get() + standard - EVIDENCE_ALLOWANCE;
         self.evidence.set(evidence.clamp(0.0, EVIDENCE_MAX));
@@ -259,41 +310,25 @@ impl Reputation {
     }
 
     /// Ends an observation by deriving the trust.
-    fn conclude(&self, now_micros: u64) {
+    fn conclude(&self, now: Stamp) {
         let (slowness, errors) = self.penalties();
         self.distrust.set(match slowness + errors {
             0.0 => 0.0,
             penalty => 1.0 - (-penalty).exp().max(TRUST_MIN),
         });
-        self.observed.store(stamp(now_micros), Relaxed);
+        self.observed.set(now);
     }
-}
-
-/// Stores a value only if it differs, so that other workers keep the line in their caches.
-#[inline]
-fn update(place: &AtomicU32, value: u32) {
-    if place.load(Relaxed) != value {
-        place.store(value, Relaxed);
-    }
-}
-
-/// Returns the time between a stamp and now. The stamp may be ahead, because the clocks of two
-/// workers differ a little.
-#[inline]
-fn distance_micros(then: u32, now_micros: u64) -> u64 {
-    let stamps = stamp(now_micros).wrapping_sub(then).cast_signed();
-    u64::from(stamps.unsigned_abs()) * STAMP_MICROS
 }
 
 type Chunk = Arc<[Reputation]>;
 
 /// The reputations of all backend slots. A clone shares them.
 #[derive(Clone, Default)]
-pub(super) struct Reputations(Arc<[Chunk]>);
+pub(crate) struct Reputations(Arc<[Chunk]>);
 
 impl Reputations {
     /// Returns the handle of `slot` and clears its observations. The board grows to hold it.
-    pub(super) fn claim(&mut self, slot: u32) -> SharedReputation {
+    pub(crate) fn claim(&mut self, slot: u32) -> SharedReputation {
         let chunk = slot as usize / CHUNK_SLOTS;
         let at = slot as usize % CHUNK_SLOTS;
         if chunk >= self.0.len() {
@@ -308,28 +343,28 @@ impl Reputations {
         SharedReputation { chunk, at }
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let chunk_bytes: usize = self.0.iter().map(|chunk| size_of_val(&**chunk)).sum();
         chunk_bytes + self.0.len() * size_of::<Chunk>()
     }
 
     /// Returns the reputation of a slot that was claimed.
     #[inline]
-    pub(super) fn for_slot(&self, slot: u32) -> &Reputation {
+    pub(crate) fn for_slot(&self, slot: u32) -> &Reputation {
         &self.0[slot as usize / CHUNK_SLOTS][slot as usize % CHUNK_SLOTS]
     }
 }
 
 /// The reputation of one slot. A clone refers to the same slot.
 #[derive(Clone)]
-pub(super) struct SharedReputation {
+pub(crate) struct SharedReputation {
     chunk: Chunk,
     at: usize,
 }
 
 impl SharedReputation {
     #[inline]
-    pub(super) fn get(&self) -> &Reputation {
+    pub(crate) fn get(&self) -> &Reputation {
         &self.chunk[self.at]
     }
 }

@@ -1,0 +1,316 @@
+//! When each backend last responded, and which requests it has not served since.
+//!
+//! An ordinary request only updates a few times, each at most once in a millisecond. Once a backend
+//! has left a class without a response for a moment, some of its further requests are noted as
+//! *strikes*. They stay when their clients leave, and become void with the next response of that
+//! class. The health tracker weighs them in [`super::suspension`].
+//!
+//! The tables are allocated with the first request, so idle groups and backends have none.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{Mutex, MutexGuard};
+
+use super::atomics::{AtomicStamp, Stamp};
+use super::suspension::Suspension;
+use super::url_class::{CLASSES, ClassHistory, RequestProfile, UrlClass};
+
+/// Requests become strikes once an earlier one has been without a response for this long.
+const GRACE_MILLIS: u32 = 250;
+
+/// Minimum time between two strikes of a class. A burst of requests is a single piece of evidence.
+const STRIKE_INTERVAL_MILLIS: u32 = 100;
+
+/// A backend with this many strikes takes further ones only for classes that have fewer than
+/// [`CLASS_STRIKES_MIN`], so that long polls or a broken URL cannot crowd out the others.
+pub(super) const STRIKES_MAX: usize = 128;
+const CLASS_STRIKES_MIN: usize = 16;
+
+/// The points at which a response shows that its backend works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Milestone {
+    /// The head has arrived, and is no server error.
+    Head,
+    /// The response is complete.
+    End,
+}
+
+/// A request that a backend has not served so far.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Strike {
+    pub(super) profile: RequestProfile,
+    pub(super) kind: StrikeKind,
+    /// When the request was sent, or when its response failed after the head.
+    pub(super) time: Stamp,
+    /// When another backend was first seen to have served a later request of the class.
+    pub(super) confirmed: Option<Stamp>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StrikeKind {
+    /// There is no response yet. It counts once that is late.
+    Outstanding,
+    /// The client or a timeout has ended the wait.
+    GivenUp,
+    /// The attempt has failed before this milestone.
+    Failed(Milestone),
+}
+
+impl StrikeKind {
+    /// Returns the milestone that the backend must reach to refute it.
+    pub(super) fn milestone(self) -> Milestone {
+        match self {
+            StrikeKind::Outstanding | StrikeKind::GivenUp => Milestone::Head,
+            StrikeKind::Failed(milestone) => milestone,
+        }
+    }
+}
+
+/// The history of a group, which its subsets share. A clone refers to the same group.
+#[derive(Clone, Default)]
+pub struct GroupHistory(Arc<SharedGroupHistory>);
+
+#[derive(Default)]
+struct SharedGroupHistory {
+    classes: OnceLock<Box<[ClassHistory; CLASSES]>>,
+    /// When a backend last responded.
+    responded: AtomicStamp,
+    /// The time of the latest event. Reviews use it as their clock, so they agree with the workers
+    /// even after the system's time was set.
+    clock: AtomicStamp,
+    reviewed: AtomicStamp,
+    needs_review: AtomicBool,
+    is_screening: AtomicBool,
+}
+
+impl GroupHistory {
+    #[inline]
+    pub(super) fn class(&self, class: UrlClass) -> &ClassHistory {
+        let create = || Box::new(std::array::from_fn(|_| ClassHistory::default()));
+        &self.0.classes.get_or_init(create)[class.index()]
+    }
+
+    /// Records the time of an event, and returns it.
+    #[inline]
+    pub(super) fn advance(&self, now_micros: u64) -> Stamp {
+        let now = Stamp::from_micros(now_micros);
+        self.0.clock.renew(now, 1);
+        now
+    }
+
+    /// Returns the time of the latest event.
+    pub(super) fn now(&self) -> Stamp {
+        self.0.clock.get()
+    }
+
+    #[inline]
+    pub(super) fn note_response(&self, now: Stamp) {
+        self.0.responded.set(now);
+    }
+
+    /// Returns the milliseconds since any backend has responded.
+    pub(super) fn silence_millis(&self, now: Stamp) -> u32 {
+        self.0.responded.age(now)
+    }
+
+    pub(super) fn request_review(&self) {
+        self.0.needs_review.store(true, Relaxed);
+    }
+
+    /// Returns the time for a review, if one was requested and the clock has moved since the last.
+    pub(super) fn begin_review(&self) -> Option<Stamp> {
+        let now = self.now();
+        if !self.0.needs_review.load(Relaxed) || self.0.reviewed.get() == now {
+            return None;
+        }
+        self.0.needs_review.store(false, Relaxed);
+        self.0.reviewed.set(now);
+        Some(now)
+    }
+
+    /// Reports whether picks have to look at suspensions.
+    #[inline]
+    pub(super) fn is_screening(&self) -> bool {
+        self.0.is_screening.load(Relaxed)
+    }
+
+    pub(super) fn set_screening(&self, is_screening: bool) {
+        self.0.is_screening.store(is_screening, Relaxed);
+    }
+}
+
+/// The history of one backend.
+pub(super) struct BackendHistory {
+    classes: [ClassProgress; CLASSES],
+    /// When a response last failed after its head.
+    broke_off: AtomicStamp,
+    /// Workers never wait for this lock. If it is taken, they leave their strike out.
+    strikes: Mutex<Vec<Strike>>,
+    pub(super) suspension: Suspension,
+}
+
+/// The responses of one backend to one class.
+#[derive(Default)]
+pub(super) struct ClassProgress {
+    /// When each milestone was last reached.
+    reached: [AtomicStamp; 2],
+    /// When a head last arrived in time.
+    prompt: AtomicStamp,
+    /// When the first request after the last head was sent.
+    waiting: AtomicStamp,
+    last_strike: AtomicStamp,
+    /// Number of strikes since `waiting`, including those for which there was no room.
+    strikes: AtomicU32,
+}
+
+impl Default for BackendHistory {
+    fn default() -> BackendHistory {
+        BackendHistory {
+            classes: std::array::from_fn(|_| ClassProgress::default()),
+            broke_off: AtomicStamp::default(),
+            strikes: Mutex::default(),
+            suspension: Suspension::default(),
+        }
+    }
+}
+
+impl BackendHistory {
+    #[inline]
+    pub(super) fn class(&self, class: UrlClass) -> &ClassProgress {
+        &self.classes[class.index()]
+    }
+
+    /// Returns the milliseconds since a milestone was reached in `class`, or in any class.
+    pub(super) fn age(&self, milestone: Milestone, class: Option<UrlClass>, now: Stamp) -> u32 {
+        let age = |progress: &ClassProgress| progress.reached[milestone as usize].age(now);
+        match class {
+            Some(class) => age(self.class(class)),
+            None => self.classes.iter().map(age).fold(u32::MAX, u32::min),
+        }
+    }
+
+    pub(super) fn note_broken_response(&self, now: Stamp) {
+        self.broke_off.set(now);
+    }
+
+    pub(super) fn broken_response_age(&self, now: Stamp) -> u32 {
+        self.broke_off.age(now)
+    }
+
+    /// Notes a strike, unless its class has had one a moment ago. Returns whether it was noted.
+    #[cold]
+    pub(super) fn add_strike(
+        &self,
+        profile: RequestProfile,
+        kind: StrikeKind,
+        time: Stamp,
+        now: Stamp,
+    ) -> bool {
+        let progress = self.class(profile.class);
+        if !progress.last_strike.renew(now, STRIKE_INTERVAL_MILLIS) {
+            return false;
+        }
+        progress.strikes.fetch_add(1, Relaxed);
+        let Some(mut strikes) = self.strikes.try_lock() else {
+            return false;
+        };
+        let similar = strikes
+            .iter()
+            .filter(|strike| strike.profile.class == profile.class);
+        let has_room = strikes.len() < STRIKES_MAX || similar.count() < CLASS_STRIKES_MIN;
+        if has_room {
+            strikes.push(Strike {
+                profile,
+                kind,
+                time,
+                confirmed: None,
+            });
+        }
+        has_room
+    }
+
+    /// Changes the kind of the strike of a request, or removes the strike if `kind` is `None`.
+    pub(super) fn settle_strike(&self, class: UrlClass, sent: Stamp, kind: Option<StrikeKind>) {
+        let Some(mut strikes) = self.strikes.try_lock() else {
+            return;
+        };
+        let position = strikes
+            .iter()
+            .rposition(|strike| strike.time == sent && strike.profile.class == class);
+        match (position, kind) {
+            (Some(position), Some(kind)) => strikes[position].kind = kind,
+            (Some(position), None) => _ = strikes.remove(position),
+            (None, _) => {}
+        }
+    }
+
+    /// Locks the strikes. Workers must not call it.
+    pub(super) fn strikes(&self) -> MutexGuard<'_, Vec<Strike>> {
+        self.strikes.lock()
+    }
+
+    /// Drops all evidence against the backend, and ends its suspension. Workers must not call it.
+    pub(super) fn forget(&self) {
+        *self.strikes() = Vec::new();
+        self.suspension.lift();
+        for progress in &self.classes {
+            progress.waiting.set(Stamp::NEVER);
+        }
+    }
+}
+
+impl ClassProgress {
+    /// Records that a request is sent. Returns true if it is the first after a prompt response, or
+    /// the very first, so that nothing suggests that the backend is in trouble.
+    #[inline]
+    pub(super) fn sent(&self, now: Stamp) -> bool {
+        let head = self.reached[Milestone::Head as usize].get();
+        if self.waiting.get() != Stamp::NEVER {
+            return false;
+        }
+        // On a busy backend, this would otherwise be written for every request.
+        if head != now {
+            self.waiting.set(now);
+            self.strikes.store(0, Relaxed);
+        }
+        head == self.prompt.get()
+    }
+
+    #[inline]
+    pub(super) fn responded(&self, is_prompt: bool, now: Stamp) {
+        self.waiting.set(Stamp::NEVER);
+        self.reached[Milestone::Head as usize].set(now);
+        if is_prompt {
+            self.prompt.set(now);
+        }
+    }
+
+    #[inline]
+    pub(super) fn completed(&self, now: Stamp) {
+        self.reached[Milestone::End as usize].set(now);
+    }
+
+    /// Returns for how long the backend has owed a response.
+    #[inline]
+    pub(super) fn silence_millis(&self, now: Stamp) -> u32 {
+        match self.waiting.get() {
+            Stamp::NEVER => 0,
+            waiting => waiting.age(now),
+        }
+    }
+
+    /// Reports whether a request that is sent now is a strike.
+    #[inline]
+    pub(super) fn is_behind(&self, now: Stamp) -> bool {
+        self.silence_millis(now) >= GRACE_MILLIS
+    }
+
+    pub(super) fn strike_count(&self) -> u32 {
+        self.strikes.load(Relaxed)
+    }
+
+    pub(super) fn prompt_response_age(&self, now: Stamp) -> u32 {
+        self.prompt.age(now)
+    }
+}

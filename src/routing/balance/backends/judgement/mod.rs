@@ -1,0 +1,36 @@
+//! Judges backends by the outcomes of their requests, before any policy ranks them.
+//!
+//! Every judgement compares a backend with the rest of its group, because a fault that all of them
+//! share is no reason to avoid one. There are three, from the mildest to the most severe:
+//!
+//! | judgement | evidence | effect |
+//! |---|---|---|
+//! | less [`trust`] | more errors, or slower | a handicap in policies that rank by load |
+//! | [`suspension`] | serves none of the requests that others serve | gets only probes |
+//! | ejection ([`outlier`]) | a run of failures of several clients | is down for a while |
+//!
+//! Workers report each attempt to [`observer`], which updates the [`history`] of its backend and of
+//! its [`url_class`]. [`screen`] applies suspensions to a pick, and [`avoidance`] explains the
+//! result to operators. README.md has the decisions.
+
+mod atomics;
+mod avoidance;
+mod history;
+mod norm;
+mod observer;
+mod screen;
+mod suspension;
+#[cfg(test)]
+mod tests;
+mod trust;
+mod url_class;
+
+pub use avoidance::{Avoidance, Estimate, estimate};
+pub use history::GroupHistory;
+pub use norm::{GroupNorm, Norms};
+pub use observer::{AttemptProgress, ProbedLoad};
+pub use screen::AttemptPurpose;
+pub(super) use screen::Screen;
+pub use trust::Reputation;
+pub(super) use trust::{Reputations, SharedReputation};
+pub use url_class::{RequestProfile, UrlClass};

@@ -1,0 +1,410 @@
+//! Records the course of each attempt: for trust, for suspensions, and for the policy's load.
+
+use weir_base::cold::unlikely;
+use weir_base::decision::SelectionReason;
+use weir_base::id::{BackendIndex, WorkerId};
+use weir_config::{Adaptive, PolicyKind};
+use weir_telemetry::outcome::{FailureKind, Outcome};
+
+use super::atomics::Stamp;
+use super::history::{Milestone, StrikeKind};
+use super::norm::Observation;
+use super::suspension::Measure;
+use super::url_class::{LATE_MILLIS_MIN, RequestProfile};
+use crate::backends::availability::AvailabilityBits;
+use crate::backends::load::Period;
+use crate::table::{Backend, Group};
+
+/// A shorter wait for a backend may be the time that it takes to connect.
+const CONNECT_MILLIS: u32 = 100;
+
+/// Requests that are cancelled early count as overdue once their strikes weigh this much, each at
+/// least [`SURPRISE_MIN`]. Type-ahead has short runs of such requests all the time.
+const STUCK: f32 = 6.0;
+const SURPRISE_MIN: f32 = 0.5;
+
+/// The time that a probed backend reports is used only if this node has not observed the backend
+/// for this long. Its own observations are better, because a report derives from few requests.
+const SELDOM_MILLIS: u32 = 100;
+
+/// The course of one attempt of an HTTP request. Only the worker that has sent it may use it, and
+/// must call [`end`](Self::end).
+#[derive(Debug)]
+pub struct AttemptProgress {
+    profile: RequestProfile,
+    worker: WorkerId,
+    sent: Stamp,
+    stage: ResponseStage,
+    /// Set while it counts as load for the adaptive policy.
+    period: Option<Period>,
+    /// False if the client has chosen the backend, and so could discredit any of them.
+    affects_trust: bool,
+    /// True if it is the sample of its class.
+    is_sample: bool,
+    is_strike: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ResponseStage {
+    Awaiting,
+    /// A good response has begun.
+    Responding(Observation),
+    /// The outcome is recorded.
+    Concluded,
+}
+
+/// The load that a backend reports when it is probed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProbedLoad {
+    /// The backend's requests in flight.
+    pub in_flight: u32,
+    /// The expected response time of one more request, if the backend knows it.
+    pub latency_micros: Option<u64>,
+}
+
+impl AttemptProgress {
+    /// Records that `worker` sends a request to a backend.
+    #[inline(always)]
+    #[must_use]
+    pub fn begin(
+        group: &Group,
+        index: BackendIndex,
+        worker: WorkerId,
+        profile: RequestProfile,
+        reason: SelectionReason,
+        now_micros: u64,
+    ) -> AttemptProgress {
+        let now = group.history.advance(now_micros);
+        let load = &group.backends[index.index()].load;
+        let history = load.reputation().history_or_new();
+        let progress = history.class(profile.class);
+        let is_sample = progress.sent(now) && group.history.class(profile.class).begin_sample(now);
+        let is_strike = unlikely(progress.is_behind(now))
+            && history.add_strike(profile, StrikeKind::Outstanding, now, now);
+        if is_strike {
+            group.history.request_review();
+        }
+        let period = group.is_adaptive().then(|| {
+            let patience = group.norm.for_worker(worker).patience_micros();
+            load.add_recent(worker, now_micros, patience)
+        });
+        AttemptProgress {
+            profile,
+            worker,
+            sent: now,
+            stage: ResponseStage::Awaiting,
+            period,
+            affects_trust: reason != SelectionReason::Sticky
+                && (group.is_adaptive() || !group.needs_key() && group.judges_backends()),
+            is_sample,
+            is_strike,
+        }
+    }
+
+    /// Records the head of a response, for which the backend has taken `micros`.
+    #[inline(always)]
+    pub fn responded(
+        &mut self,
+        group: &Group,
+        index: BackendIndex,
+        outcome: Outcome,
+        micros: u64,
+        now_micros: u64,
+    ) {
+        let backend = &group.backends[index.index()];
+        self.observe_peak(group, backend, micros, now_micros);
+        let norm = group.norm.for_worker(self.worker);
+        norm.count_response();
+        if unlikely(outcome != Outcome::Served) {
+            return self.failed(group, index, outcome, now_micros);
+        }
+        let now = group.history.advance(now_micros);
+        let class = group.history.class(self.profile.class);
+        class.observe_time(micros, now);
+        class.served(Milestone::Head, self.profile.client, self.sent, now);
+        let is_in_time = self.note_head(group, backend, now);
+
+        let reputation = backend.load.reputation();
+        let is_prompt = micros <= norm.patience_micros();
+        reputation.note_good_response(is_prompt, now);
+        // Otherwise it was a long poll or a slow URL, which says nothing about the backend's speed.
+        let shows_speed = is_prompt
+            || !is_in_time && class.is_prompt() && !reputation.was_prompt_since(self.sent, now);
+        let time = (shows_speed && group.is_adaptive()).then_some(micros);
+        self.stage = ResponseStage::Responding(self.observe(group, backend, false, time, now));
+    }
+
+    /// Records that the backend is responsive, and returns whether it has responded in time.
+    #[inline(always)]
+    fn note_head(&mut self, group: &Group, backend: &Backend, now: Stamp) -> bool {
+        let class = group.history.class(self.profile.class);
+        let is_in_time = self.sent.age(now) < class.late_millis();
+        if unlikely(self.is_sample) {
+            class.end_sample(self.sent, is_in_time);
+            self.is_sample = is_in_time;
+        }
+        let history = backend.load.reputation().history_or_new();
+        history.class(self.profile.class).responded(is_in_time, now);
+        group.history.note_response(now);
+        is_in_time
+    }
+
+    /// Records an outcome other than a good response, unless the attempt already has one. A 4xx
+    /// status costs trust like a failure, but shows that the backend is responsive.
+    #[cold]
+    pub fn failed(
+        &mut self,
+        group: &Group,
+        index: BackendIndex,
+        outcome: Outcome,
+        now_micros: u64,
+    ) {
+        let backend = &group.backends[index.index()];
+        let now = group.history.advance(now_micros);
+        let stage = std::mem::replace(&mut self.stage, ResponseStage::Concluded);
+        let late = group.history.class(self.profile.class).late_millis();
+        match stage {
+            ResponseStage::Concluded => return,
+            // An early error replaces the observation of the head. A later one is an observation of
+            // its own, so that many streams that break together count only once.
+            ResponseStage::Responding(observation) if self.sent.age(now) < late => {
+                if observation != Observation::Skipped {
+                    group.norm.for_worker(self.worker).amend(observation);
+                    backend.load.reputation().amend(now);
+                }
+            }
+            _ => _ = self.observe(group, backend, true, None, now),
+        }
+        if outcome.is_unserved() {
+            backend.load.reputation().note_failure(now);
+        }
+        match (stage, outcome.is_unserved()) {
+            (ResponseStage::Awaiting, true) => self.miss_head(group, backend, outcome, now),
+            (ResponseStage::Awaiting, false) => _ = self.note_head(group, backend, now),
+            (_, true) => self.miss_end(group, backend, now),
+            (_, false) => {}
+        }
+    }
+
+    fn miss_head(&self, group: &Group, backend: &Backend, outcome: Outcome, now: Stamp) {
+        let class = group.history.class(self.profile.class);
+        if self.is_sample {
+            class.end_sample(self.sent, false);
+        }
+        if outcome == Outcome::Abandoned {
+            class.note_abandoned(now);
+        }
+        let kind = match outcome {
+            // Ejection and checks deal with these, and notice sooner when the backend is back.
+            Outcome::Failed(FailureKind::Connect) => None,
+            Outcome::Failed(FailureKind::ServerError) if group.outlier.consecutive_5xx == 0 => None,
+            Outcome::Abandoned | Outcome::Failed(FailureKind::Timeout) => Some(StrikeKind::GivenUp),
+            _ => Some(StrikeKind::Failed(Milestone::Head)),
+        };
+        let history = backend.load.reputation().history_or_new();
+        if self.is_strike {
+            history.settle_strike(self.profile.class, self.sent, kind);
+        } else if let Some(kind) = kind
+            && history.add_strike(self.profile, kind, self.sent, now)
+        {
+            group.history.request_review();
+        }
+    }
+
+    fn miss_end(&self, group: &Group, backend: &Backend, now: Stamp) {
+        let history = backend.load.reputation().history_or_new();
+        // Like other misses, it shows what is normal only if the backend has worked until now.
+        let completed_age = history.age(Milestone::End, Some(self.profile.class), now);
+        if self.is_sample && completed_age <= history.broken_response_age(now) {
+            group.history.class(self.profile.class).retract_hit();
+        }
+        history.note_broken_response(now);
+        let kind = StrikeKind::Failed(Milestone::End);
+        if group.outlier.consecutive_broken_responses > 0
+            && history.add_strike(self.profile, kind, now, now)
+        {
+            group.history.request_review();
+        }
+    }
+
+    /// Records that a hedge has won against this attempt, which had taken `micros` by then.
+    #[cold]
+    pub fn overtaken(&self, group: &Group, index: BackendIndex, micros: u64, now_micros: u64) {
+        let backend = &group.backends[index.index()];
+        self.observe_peak(group, backend, micros, now_micros);
+        if group.is_adaptive() {
+            let now = Stamp::from_micros(now_micros);
+            self.observe(group, backend, false, Some(micros), now);
+        }
+    }
+
+    /// Records that the response is complete, `micros` after its request was sent.
+    #[inline(always)]
+    pub fn completed(&self, group: &Group, index: BackendIndex, micros: u64, now_micros: u64) {
+        if !matches!(self.stage, ResponseStage::Responding(_)) {
+            return;
+        }
+        let now = group.history.advance(now_micros);
+        let RequestProfile { class, client, .. } = self.profile;
+        let reputation = group.backends[index.index()].load.reputation();
+        reputation.history_or_new().class(class).completed(now);
+        let class = group.history.class(class);
+        class.served(Milestone::End, client, self.sent, now);
+        if group.is_adaptive() {
+            let norm = group.norm.for_worker(self.worker);
+            norm.observe_duration(micros, now);
+        }
+    }
+
+    /// Stops counting the attempt as load, because it has ended or its connection was upgraded.
+    #[inline(always)]
+    pub fn end(&mut self, group: &Group, index: BackendIndex) {
+        if let Some(period) = self.period.take() {
+            let load = &group.backends[index.index()].load;
+            load.remove_recent(self.worker, period);
+        }
+    }
+
+    #[inline(always)]
+    fn observe_peak(&self, group: &Group, backend: &Backend, micros: u64, now_micros: u64) {
+        if group.policy.kind() == PolicyKind::PeakEwma {
+            backend.load.observe(self.worker, micros, now_micros);
+        }
+    }
+
+    /// Compares a result with those of the group, unless the backend was observed in this
+    /// millisecond.
+    #[inline]
+    fn observe(
+        &self,
+        group: &Group,
+        backend: &Backend,
+        is_error: bool,
+        micros: Option<u64>,
+        now: Stamp,
+    ) -> Observation {
+        let reputation = backend.load.reputation();
+        if !self.affects_trust || reputation.unobserved_millis(now) == 0 {
+            return Observation::Skipped;
+        }
+        // Its quick heads may be followed by errors, and must not make the others look slow.
+        let micros = if reputation.is_evidently_failing() {
+            None
+        } else {
+            micros
+        };
+        let norm = group.norm.for_worker(self.worker);
+        let (deviation, observation) = norm.compare(backend.slot, is_error, micros);
+        let class = group.history.class(self.profile.class);
+        reputation.observe(
+            deviation,
+            micros.map_or(1.0, |micros| class.pace(micros)),
+            now,
+        );
+        observation
+    }
+}
+
+impl Group {
+    /// Returns whether a backend with this availability may be used, possibly only by panic mode.
+    #[inline]
+    #[must_use]
+    pub fn is_usable(&self, word: AvailabilityBits) -> bool {
+        word.is_up() || self.standing.is_panicking() && word.is_usable_in_panic()
+    }
+
+    /// Returns whether the policy places by a key.
+    #[inline]
+    #[must_use]
+    pub fn needs_key(&self) -> bool {
+        self.policy.kind().needs_key()
+    }
+
+    /// Returns the parameters of the adaptive policy, if the group has it.
+    #[must_use]
+    pub fn adaptive(&self) -> Option<Adaptive> {
+        self.is_adaptive().then(|| self.policy.settings().adaptive)
+    }
+
+    /// Returns whether the policy is adaptive.
+    #[inline]
+    pub(super) fn is_adaptive(&self) -> bool {
+        self.policy.kind() == PolicyKind::Adaptive
+    }
+
+    /// Reports whether the outcomes of requests may take traffic from a backend.
+    #[inline]
+    pub(super) fn judges_backends(&self) -> bool {
+        self.outlier.max_ejection_percent > 0
+    }
+
+    /// Reports whether it is unusual that a request has waited for `micros`: for its response from
+    /// `backend`, or without one, for any backend to take it.
+    #[must_use]
+    pub fn is_overdue(
+        &self,
+        backend: Option<BackendIndex>,
+        profile: RequestProfile,
+        micros: u64,
+        now_micros: u64,
+    ) -> bool {
+        let now = Stamp::from_micros(now_micros);
+        let waited = u32::try_from(micros / 1000).unwrap_or(u32::MAX);
+        let class = self.history.class(profile.class);
+        let late = class.late_millis();
+        let is_longer_than_usual = waited > class.usual_millis();
+        let Some(backend) = backend else {
+            return waited >= LATE_MILLIS_MIN
+                || waited >= CONNECT_MILLIS
+                    && is_longer_than_usual
+                    && self.history.silence_millis(now) >= late;
+        };
+        let reputation = self.backends[backend.index()].load.reputation();
+        let history = reputation.history_or_new();
+        let progress = history.class(profile.class);
+        // With short deadlines no single request is late, but the backend is.
+        let is_stuck = is_longer_than_usual
+            && progress.silence_millis(now) >= late
+            && progress.strike_count() as f32 * class.surprise().max(SURPRISE_MIN) >= STUCK;
+        if waited < late && !is_stuck {
+            false
+        } else if class.is_prompt() {
+            // A request that similar ones have overtaken is a long poll among them.
+            progress.prompt_response_age(now) > waited.saturating_sub(class.usual_millis())
+        } else {
+            self.history.silence_millis(now) >= waited.max(late)
+                || history.suspension.applies(Measure::Avoid, profile)
+        }
+    }
+
+    /// Records the load a probed backend reports. Workers must not call it.
+    pub fn record_probe(&self, index: BackendIndex, load: ProbedLoad, now_micros: u64) {
+        let Some(backend) = self.backends.get(index.index()) else {
+            return;
+        };
+        let others = load.in_flight.saturating_sub(backend.load.in_flight());
+        self.record_others(index, others, true, now_micros);
+        let reputation = backend.load.reputation();
+        if let Some(micros) = load.latency_micros
+            && reputation.unobserved_millis(Stamp::from_micros(now_micros)) >= SELDOM_MILLIS
+            && let Some(pace) = self.norm.busiest().relative_pace(micros)
+        {
+            reputation.observe_pace(pace, now_micros);
+        }
+    }
+
+    /// Records the requests in flight at a backend from other nodes, as those nodes report them.
+    /// Workers must not call it.
+    pub fn record_remote_load(&self, index: BackendIndex, others: u32, now_micros: u64) {
+        self.record_others(index, others, false, now_micros);
+    }
+
+    fn record_others(&self, index: BackendIndex, others: u32, probed: bool, now_micros: u64) {
+        if let Some(backend) = self.backends.get(index.index()) {
+            backend.load.others().set(others, now_micros);
+            let own = backend.load.in_flight();
+            self.policy
+                .record_load(index, own, others, probed, now_micros);
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Applies [suspensions](super::suspension) to the choice of a backend, whatever the policy.
+
+use std::time::Duration;
+
+use weir_base::cold::unlikely;
+use weir_base::id::BackendIndex;
+
+use super::atomics::Stamp;
+use super::suspension::{Measure, Suspension};
+use super::url_class::RequestProfile;
+use crate::backends::attempt::AttemptRequest;
+use crate::backends::policy::{Exclusion, NoPick};
+use crate::backends::sticky::Sticky;
+use crate::table::{Backend, Group};
+
+/// What the first attempt of a request is meant to find out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AttemptPurpose {
+    #[default]
+    Ordinary,
+    /// Whether a suspended backend works again.
+    Probe,
+    /// Whether another backend serves what the client's own backend does not.
+    Comparison,
+}
+
+/// The suspensions of a group, as they apply to one request.
+pub(in crate::backends) struct Screen<'s> {
+    request: &'s AttemptRequest<'s>,
+    profile: RequestProfile,
+    now: Stamp,
+}
+
+impl<'s> Screen<'s> {
+    /// Returns `None` if no backend is suspended, or for a relayed connection.
+    #[inline]
+    pub(in crate::backends) fn new(
+        request: &'s AttemptRequest<'s>,
+        profile: Option<RequestProfile>,
+    ) -> Option<Screen<'s>> {
+        if !unlikely(request.group.history.is_screening()) {
+            return None;
+        }
+        Some(Screen {
+            request,
+            profile: profile?,
+            now: Stamp::from_micros(request.now_micros),
+        })
+    }
+
+    /// Calls `pick` without the suspended backends, and with them if no other is left. Only the
+    /// first attempt of a request can be a probe or a comparison.
+    pub(in crate::backends) fn choose(
+        &self,
+        is_first: bool,
+        mut pick: impl FnMut(Option<Exclusion<'_>>) -> Result<BackendIndex, NoPick>,
+    ) -> Result<(BackendIndex, AttemptPurpose), NoPick> {
+        let Screen { profile, now, .. } = *self;
+        let backends = &self.request.group.backends;
+        let is_excluded = |index| {
+            self.suspension(index)
+                .is_some_and(|suspension| !is_first || !suspension.is_probe_due(profile, now))
+        };
+        let chosen = match pick(Some(&is_excluded)) {
+            Ok(chosen) => chosen,
+            Err(NoPick::Nobody) => return Ok((pick(None)?, AttemptPurpose::Ordinary)),
+            Err(NoPick::Full) => return Err(NoPick::Full),
+        };
+        if let Some(suspension) = self.suspension(chosen) {
+            suspension.note_probe(now);
+            return Ok((chosen, AttemptPurpose::Probe));
+        }
+        let is_no_better = |index: BackendIndex| {
+            let suspension = backends[index.index()].suspension();
+            index == chosen
+                || suspension.is_some_and(|suspension| suspension.was_in_trouble(now))
+                || is_excluded(index)
+        };
+        if is_first
+            && let Some(suspension) = backends[chosen.index()].suspension()
+            && suspension.take_comparison(profile, now)
+            && let Ok(other) = pick(Some(&is_no_better))
+        {
+            return Ok((other, AttemptPurpose::Comparison));
+        }
+        Ok((chosen, AttemptPurpose::Ordinary))
+    }
+
+    /// Returns the suspension of a backend, if it applies to this request.
+    fn suspension(&self, index: BackendIndex) -> Option<&Suspension> {
+        let AttemptRequest {
+            group, affinity, ..
+        } = self.request;
+        let suspension = group.backends[index.index()].suspension()?;
+        let is_hashed = group.needs_key() || matches!(group.sticky, Some(Sticky::Source(_)));
+        let is_tied = affinity.preferred == Some(index) || is_hashed && affinity.place.is_some();
+        let measure = if is_tied {
+            Measure::Move
+        } else {
+            Measure::Avoid
+        };
+        suspension
+            .applies(measure, self.profile)
+            .then_some(suspension)
+    }
+}
+
+impl Backend {
+    pub(super) fn suspension(&self) -> Option<&Suspension> {
+        Some(&self.load.reputation().history()?.suspension)
+    }
+
+    /// Reports whether the backend has lately served none of its requests.
+    pub(super) fn is_in_trouble(&self) -> bool {
+        self.suspension().is_some_and(Suspension::is_in_trouble)
+    }
+
+    /// Reports whether the backend is suspended, or evidently has more errors than its group.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        self.suspension().and_then(Suspension::reason).is_some()
+            || self.load.reputation().is_evidently_failing()
+    }
+}
+
+impl Group {
+    /// Returns the time after which the response to a request is late.
+    #[must_use]
+    pub fn late_after(&self, profile: RequestProfile) -> Duration {
+        Duration::from_millis(self.history.class(profile.class).late_millis().into())
+    }
+
+    /// Reports whether another backend is likely to serve what this one has just failed.
+    #[must_use]
+    pub fn has_more_trusted_than(&self, index: BackendIndex) -> bool {
+        let failed = self.backends[index.index()].load.reputation();
+        self.judges_backends()
+            && self.backends.iter().any(|other| {
+                other
+                    .load
+                    .reputation()
+                    .is_more_reliable_than(failed, self.history.now())
+                    && !other.backup
+                    && other.is_in_rotation()
+                    && !other.is_failing()
+            })
+    }
+}

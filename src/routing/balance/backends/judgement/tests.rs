@@ -1,0 +1,40 @@
+//! The small parts. `tests/failures` has the judgement as a whole, as clients experience it.
+
+use super::atomics::Stamp;
+use super::history::{BackendHistory, STRIKES_MAX, StrikeKind};
+use super::{RequestProfile, UrlClass};
+
+#[test]
+fn ids_and_later_segments_do_not_change_the_class() {
+    let class = |path: &str| UrlClass::new(b"h", path.as_bytes());
+    assert_eq!(class("/api/v1/users/17"), class("/api//users/anna/orders"));
+    assert_ne!(class("/api/v1/users"), class("/api/v1/events"));
+}
+
+#[test]
+fn ages_survive_the_wrap_and_a_clock_that_is_set_back() {
+    let at = |millis: u64| Stamp::from_micros(millis * 1000);
+    assert_eq!(at((1 << 32) - 5).age(at((1 << 32) + 5)), 10);
+    assert_eq!(at(5010).age(at(5000)), 0);
+    assert!(at(3_600_000).age(at(5000)) > 1 << 31);
+    assert_eq!(Stamp::NEVER.age(at(5000)), u32::MAX);
+}
+
+#[test]
+fn strikes_are_bounded_and_one_class_cannot_crowd_out_another() {
+    let history = BackendHistory::default();
+    let add = |class: u64, second: u64| {
+        let profile = RequestProfile {
+            class: class.into(),
+            client: second.into(),
+            is_repeatable: true,
+        };
+        let now = Stamp::from_micros(second * 1_000_000);
+        history.add_strike(profile, StrikeKind::Outstanding, now, now)
+    };
+    assert_eq!(
+        (1..1000).filter(|second| add(0, *second)).count(),
+        STRIKES_MAX
+    );
+    assert!(add(1, 1000));
+}

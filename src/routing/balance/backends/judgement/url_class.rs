@@ -1,0 +1,252 @@
+//! URL classes: which requests are similar, and what is normal for them.
+//!
+//! Ten seconds without a response are an outage for a page, and routine for a long poll. So a group
+//! learns two things about each class: how long its responses usually take, and how often a working
+//! backend *misses*, which means that it fails a request or does not respond in time.
+//!
+//! Misses are sampled, one request of a class at a time. A sample that is late is a miss even if it
+//! never ends, so long polls are recognized before the first of them returns, and without timers.
+
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
+
+use weir_hashing::hash_key;
+
+use super::atomics::{AtomicF32, AtomicStamp, Stamp};
+use super::history::Milestone;
+use crate::backends::availability::ClientMark;
+
+/// Number of classes in a group. URLs that share one by chance are judged as their mixture.
+pub(super) const CLASSES: usize = 64;
+
+/// A response is late after this many usual times, but not before [`LATE_MILLIS_MIN`].
+const LATE_FACTOR: f32 = 4.0;
+pub(super) const LATE_MILLIS_MIN: u32 = 500;
+
+/// The time after which a response is late while its class has no usual time.
+const LATE_MILLIS_UNKNOWN: u32 = 1000;
+
+/// Minimum time between two samples of a class, which bounds the writes that workers share.
+const SAMPLE_INTERVAL_MILLIS: u32 = 10;
+
+/// Number of samples over which misses are averaged.
+const SAMPLES_MAX: f32 = 32.0;
+
+/// A class with at most this share of misses is expected to be prompt, given enough samples.
+const PROMPT_SAMPLES_MIN: f32 = 5.0;
+const PROMPT_MISSES_MAX: f32 = 0.25;
+
+/// The usual time is the mean of this many first responses. Later it follows within about
+/// [`MEMORY_MILLIS`], and no response weighs more than one of the first.
+const FIRST_RESPONSES: u16 = 8;
+const MEMORY_MILLIS: f32 = 30_000.0;
+
+/// The usual time does not rise for this long after a client has given up. Otherwise an incident
+/// that lasts would become the norm.
+const FROZEN_MILLIS: u32 = 5000;
+
+/// A set of similar requests: those with the same host and the same first two segments of the path,
+/// not counting segments with a digit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UrlClass(u8);
+
+impl UrlClass {
+    #[inline]
+    #[must_use]
+    pub fn new(host: &[u8], path: &[u8]) -> UrlClass {
+        let hash = path
+            .split(|byte| *byte == b'/')
+            .filter(|segment| !segment.is_empty() && !segment.iter().any(u8::is_ascii_digit))
+            .take(2)
+            .fold(hash_key(0, host), hash_key);
+        UrlClass::from(hash)
+    }
+
+    #[inline]
+    pub(super) fn index(self) -> usize {
+        usize::from(self.0) % CLASSES
+    }
+}
+
+impl From<u64> for UrlClass {
+    #[inline]
+    fn from(number: u64) -> UrlClass {
+        UrlClass((number % CLASSES as u64) as u8)
+    }
+}
+
+/// The properties of a request by which its outcome is weighed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestProfile {
+    pub class: UrlClass,
+    pub client: ClientMark,
+    /// True for a plain GET or HEAD, which another backend can take over if this one fails.
+    pub is_repeatable: bool,
+}
+
+/// What a group has learned about one class.
+#[derive(Default)]
+pub(super) struct ClassHistory {
+    /// The geometric mean of the time to the head, in milliseconds; 0 before the first response.
+    usual: AtomicF32,
+    usual_updated: AtomicStamp,
+    /// Number of responses in `usual`, up to [`FIRST_RESPONSES`].
+    responses: AtomicU16,
+    /// Decaying counts of the samples, and of the misses among them.
+    samples: AtomicF32,
+    misses: AtomicF32,
+    /// When the latest sample was sent.
+    sampled: AtomicStamp,
+    is_sample_open: AtomicBool,
+    /// Whether misses were rare at the time of the last hit. An outage leaves it unchanged.
+    is_prompt: AtomicBool,
+    /// When the newest request was sent that was served up to each milestone.
+    served: [AtomicStamp; 2],
+    /// The client of that request.
+    served_client: AtomicU16,
+    abandoned: AtomicStamp,
+}
+
+impl ClassHistory {
+    /// Returns the usual time to the head in milliseconds; 0 if it is unknown.
+    pub(super) fn usual_millis(&self) -> u32 {
+        self.usual.get().ceil() as u32
+    }
+
+    /// Returns the time after which a response is late.
+    #[inline]
+    pub(super) fn late_millis(&self) -> u32 {
+        match self.usual.get() {
+            0.0 => LATE_MILLIS_UNKNOWN,
+            usual => ((usual * LATE_FACTOR) as u32).max(LATE_MILLIS_MIN),
+        }
+    }
+
+    /// Reports whether working backends nearly always respond in time.
+    pub(super) fn is_prompt(&self) -> bool {
+        self.is_prompt.load(Relaxed)
+    }
+
+    /// Returns the ratio of a time to the usual one; 1 if the times vary too much to tell.
+    pub(super) fn pace(&self, micros: u64) -> f32 {
+        if self.is_prompt() {
+            micros as f32 / 1000.0 / self.usual.get().max(1.0)
+        } else {
+            1.0
+        }
+    }
+
+    /// Returns how surprising a miss is: the negative logarithm of its probability. One more miss
+    /// is assumed, so the result is 0 without samples.
+    pub(super) fn surprise(&self) -> f32 {
+        let odds = (self.samples.get() + 1.0) / (self.misses.get() + 1.0);
+        odds.ln().max(0.0)
+    }
+
+    /// Reports whether a backend has served a request that was sent at `earliest` or later.
+    pub(super) fn was_served_since(
+        &self,
+        milestone: Milestone,
+        earliest: Stamp,
+        now: Stamp,
+    ) -> bool {
+        self.served[milestone as usize].age(now) <= earliest.age(now)
+    }
+
+    pub(super) fn was_last_served_to(&self, client: ClientMark) -> bool {
+        self.served_client.load(Relaxed) == client.bits()
+    }
+
+    /// Offers a request to a working backend as a sample, and returns whether it is taken.
+    #[inline]
+    pub(super) fn begin_sample(&self, now: Stamp) -> bool {
+        let is_open = self.is_sample_open.load(Relaxed);
+        let interval = if is_open {
+            self.late_millis()
+        } else {
+            SAMPLE_INTERVAL_MILLIS
+        };
+        if !self.sampled.renew(now, interval) {
+            return false;
+        }
+        if is_open {
+            self.count_sample(false);
+        }
+        self.is_sample_open.store(true, Relaxed);
+        true
+    }
+
+    /// Ends the sample that was `sent` at this time, unless it was already counted as late.
+    #[cold]
+    pub(super) fn end_sample(&self, sent: Stamp, is_hit: bool) {
+        if self.sampled.get() == sent && self.is_sample_open.swap(false, Relaxed) {
+            self.count_sample(is_hit);
+        }
+    }
+
+    /// Turns a hit into a miss, because its response has failed after the head.
+    pub(super) fn retract_hit(&self) {
+        self.misses
+            .set((self.misses.get() + 1.0).min(self.samples.get()));
+    }
+
+    #[cold]
+    fn count_sample(&self, is_hit: bool) {
+        const KEPT: f32 = 1.0 - 1.0 / SAMPLES_MAX;
+        let samples = self.samples.get() * KEPT + 1.0;
+        let misses = self.misses.get() * KEPT + f32::from(!is_hit);
+        self.samples.set(samples);
+        self.misses.set(misses);
+        if is_hit {
+            self.is_prompt.store(
+                samples >= PROMPT_SAMPLES_MIN && misses <= samples * PROMPT_MISSES_MAX,
+                Relaxed,
+            );
+        }
+    }
+
+    /// Records that a request was served up to a milestone.
+    #[inline]
+    pub(super) fn served(&self, milestone: Milestone, client: ClientMark, sent: Stamp, now: Stamp) {
+        let newest = &self.served[milestone as usize];
+        if sent.age(now) < newest.age(now) {
+            newest.set(sent);
+            self.served_client.store(client.bits(), Relaxed);
+        }
+    }
+
+    /// Records the time to the head of a good response.
+    #[inline]
+    pub(super) fn observe_time(&self, micros: u64, now: Stamp) {
+        if self.usual_updated.age(now) >= SAMPLE_INTERVAL_MILLIS {
+            self.update_usual((micros as f32 / 1000.0).max(1.0), now);
+        }
+    }
+
+    /// Only longer times are capped. So if a class has both quick requests and long polls, the
+    /// usual time stays near that of the quick ones, and a hung backend is still noticed soon.
+    #[cold]
+    fn update_usual(&self, millis: f32, now: Stamp) {
+        let elapsed = self.usual_updated.age(now) as f32;
+        self.usual_updated.set(now);
+        let usual = match self.usual.get() {
+            0.0 => millis,
+            usual => usual,
+        };
+        if millis > usual && self.is_prompt() && self.abandoned.age(now) < FROZEN_MILLIS {
+            return;
+        }
+        let responses = self.responses.load(Relaxed);
+        let step = if responses < FIRST_RESPONSES {
+            self.responses.store(responses + 1, Relaxed);
+            1.0 / f32::from(responses + 1)
+        } else {
+            (elapsed / MEMORY_MILLIS).min(1.0 / f32::from(FIRST_RESPONSES))
+        };
+        self.usual
+            .set(usual * (millis / usual).min(LATE_FACTOR).powf(step));
+    }
+
+    pub(super) fn note_abandoned(&self, now: Stamp) {
+        self.abandoned.set(now);
+    }
+}

@@ -1,0 +1,157 @@
+//! Situations in which a backend must lose its traffic, and similar ones in which it must not.
+
+use weir_fixtures::simulated::SeededRng;
+
+use super::clients::{Call, Visit};
+use super::node::{Node, STICKY};
+use super::servers::Failure;
+use super::{MILLI, SECOND};
+use crate::tests::site::site;
+use crate::tests::world::load;
+
+const USERS: u8 = 18;
+
+/// Creates a node with three backends and `round_robin`, at which each user has asked for a page.
+fn node(group: &str) -> Node {
+    let mut node = Node::new(0, &load(&site(3, "", group)), &[16; 3]);
+    for user in 1..=USERS {
+        node.plan_call(u64::from(user) * 50 * MILLI, Call::page(user));
+    }
+    node.run_until(SECOND);
+    node
+}
+
+fn page(rng: &mut SeededRng) -> Call {
+    Call::page(1 + rng.below(USERS.into()) as u8)
+}
+
+#[test]
+fn hung_backend_is_probed_at_no_cost_and_returns_when_it_responds() {
+    let mut node = node("");
+    node.plan(15, SECOND..25 * SECOND, page);
+    node.fail(0, Failure::Hangs, "");
+    node.run_until(15 * SECOND);
+    node.fail(0, Failure::None, "");
+    node.run_until(26 * SECOND);
+    assert_eq!(
+        node.percent(6 * SECOND..25 * SECOND, Visit::is_served),
+        100.0
+    );
+    assert!(node.percent(20 * SECOND..25 * SECOND, |visit| visit.backend == Some(0)) > 30.0);
+    assert_eq!(
+        Vec::from_iter(node.avoided),
+        ["it does not respond to requests that other backends serve"]
+    );
+}
+
+#[test]
+fn backend_whose_application_hangs_keeps_only_its_static_files() {
+    let mut node = node("");
+    node.plan(15, SECOND..14 * SECOND, page);
+    node.plan(15, SECOND..14 * SECOND, |rng| Call {
+        path: "/app",
+        ..page(rng)
+    });
+    node.fail(0, Failure::Hangs, "/app");
+    node.run_until(16 * SECOND);
+    let settled = 8 * SECOND..14 * SECOND;
+    assert_eq!(node.percent(settled.clone(), Visit::is_served), 100.0);
+    assert!(node.percent(settled, |visit| visit.backend == Some(0)) > 10.0);
+}
+
+#[test]
+fn short_deadlines_hide_neither_a_hung_backend_nor_an_outage() {
+    let mut node = node("");
+    node.plan(20, SECOND..15 * SECOND, |rng| Call {
+        patience: 200 * MILLI,
+        ..page(rng)
+    });
+    node.fail(0, Failure::Hangs, "");
+    node.run_until(10 * SECOND);
+    assert!(node.percent(5 * SECOND..9 * SECOND, Visit::is_served) > 95.0);
+    (1..3).for_each(|backend| node.fail(backend, Failure::Hangs, ""));
+    node.run_until(12 * SECOND);
+    let before = node.reading();
+    node.run_until(15 * SECOND);
+    assert_eq!(node.reading().since(&before).availability(), Some(0.0));
+}
+
+#[test]
+fn sessions_outlast_a_pause_and_an_outage_of_all_backends() {
+    let mut node = node(STICKY);
+    node.plan(20, SECOND..24 * SECOND, page);
+    node.fail(0, Failure::Hangs, "");
+    node.run_until(5 * SECOND);
+    node.fail(0, Failure::None, "");
+    node.run_until(8 * SECOND);
+    (0..3).for_each(|backend| node.fail(backend, Failure::Hangs, ""));
+    for backend in 0..3 {
+        node.run_until(20 * SECOND + backend as u64 * 500 * MILLI);
+        node.fail(backend, Failure::None, "");
+    }
+    node.run_until(25 * SECOND);
+    assert_eq!(node.clients().moves, [].into());
+}
+
+#[test]
+fn client_that_provokes_errors_or_leaves_moves_no_other_client() {
+    for (status, wait) in [(500, 0), (200, 100 * SECOND)] {
+        let mut node = node(STICKY);
+        // It has sessions at two backends, and only one of them gets the bad requests.
+        node.plan(10, SECOND..15 * SECOND, |_| Call {
+            status,
+            wait,
+            ..Call::page(1)
+        });
+        node.plan(5, SECOND..15 * SECOND, |_| Call {
+            address: 1,
+            ..Call::page(2)
+        });
+        for user in 3..=USERS {
+            node.plan_call(12 * SECOND, Call::page(user));
+        }
+        node.run_until(15 * SECOND);
+        assert!(node.clients().moves.keys().all(|user| *user <= 2));
+    }
+}
+
+#[test]
+fn polls_that_share_their_url_with_quick_requests_move_no_session() {
+    let mut node = node(STICKY);
+    // After a broadcast, all clients poll again. Only one backend gets further quick requests.
+    for user in 1..=USERS {
+        let poll = Call {
+            wait: 25 * SECOND,
+            patience: 30 * SECOND,
+            ..Call::page(user)
+        };
+        node.plan_call(2 * SECOND + u64::from(user) * 40 * MILLI, poll);
+        node.plan_call(20 * SECOND, Call::page(user));
+    }
+    node.plan(3, SECOND..20 * SECOND, |_| Call::page(1));
+    node.run_until(30 * SECOND);
+    assert_eq!(node.clients().moves, [].into());
+}
+
+#[test]
+fn unavailable_response_is_replaced_only_if_another_backend_does_better() {
+    let mut node = node("");
+    node.plan(40, SECOND..10 * SECOND, |rng| {
+        let path = if rng.percent(40) { "/1" } else { "/2" };
+        Call { path, ..page(rng) }
+    });
+    node.fail(0, Failure::Unavailable, "/1");
+    node.run_until(11 * SECOND);
+    assert!(node.percent(5 * SECOND..10 * SECOND, Visit::is_served) >= 99.0);
+
+    let mut node = self::node("");
+    node.plan(40, SECOND..5 * SECOND, page);
+    (0..3).for_each(|backend| node.fail(backend, Failure::Unavailable, ""));
+    node.run_until(6 * SECOND);
+    let attempts: usize = node
+        .servers
+        .iter()
+        .map(|server| server.borrow().requests)
+        .sum();
+    assert_eq!(attempts, node.clients().visits.len());
+}
