@@ -11,10 +11,10 @@ use std::time::Duration;
 use criterion::{Criterion, criterion_group, criterion_main};
 use weir_balance::backends::availability::{AvailabilityBoard, GroupStanding};
 use weir_balance::backends::breaker::CircuitBreaker;
+use weir_balance::backends::judgement::outlier::Outlier;
 use weir_balance::backends::judgement::{GroupHistory, Norms};
 use weir_balance::backends::limit::QueueLimit;
 use weir_balance::backends::load::{BackendLoad, LoadBoard};
-use weir_balance::backends::outlier::Outlier;
 use weir_balance::backends::policy::{
     AttemptedBackends, PickRequest, PickState, Policy, PolicySettings, pick,
 };

@@ -8,7 +8,7 @@ use crate::circuit::CircuitEvent;
 use crate::outlier::outliers;
 use crate::status::HealthSource;
 use weir_balance::backends::availability::{ConsecutiveLimits, EjectionCause};
-use weir_balance::backends::outlier::EjectionResult;
+use weir_balance::backends::judgement::outlier::EjectionResult;
 use weir_balance::table::Group;
 use weir_base::id::{BackendIndex, BackendSlot, GroupSlot};
 

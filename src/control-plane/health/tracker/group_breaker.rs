@@ -12,7 +12,7 @@ use crate::Moment;
 use crate::circuit::{Circuit, CircuitEvent, CircuitState, ErrorRate};
 use crate::ejection::{EjectionTimes, Growth};
 use weir_balance::backends::availability::{BreakerState, ConsecutiveLimits, Results, Return};
-use weir_balance::backends::outlier::Outlier;
+use weir_balance::backends::judgement::outlier::Outlier;
 use weir_balance::table::Group;
 use weir_config::BreakerConfig;
 use weir_telemetry::stats::HealthStats;

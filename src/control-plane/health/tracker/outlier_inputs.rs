@@ -6,7 +6,7 @@ use crate::outlier::BackendSample;
 use crate::probe::CheckInterval;
 use serde::{Deserialize, Serialize};
 use weir_balance::backends::availability::{ConsecutiveLimits, EjectionCause};
-use weir_balance::backends::outlier::Outlier;
+use weir_balance::backends::judgement::outlier::Outlier;
 use weir_balance::table::Group;
 use weir_config::{Check, CheckKind};
 use weir_telemetry::stats::{BackendStats, PerWorker};

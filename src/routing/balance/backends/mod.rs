@@ -12,7 +12,6 @@ pub mod connection_settings;
 pub mod judgement;
 pub mod limit;
 pub mod load;
-pub mod outlier;
 pub mod policy;
 pub mod prefix;
 pub mod queue;

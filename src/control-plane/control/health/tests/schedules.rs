@@ -182,7 +182,7 @@ impl Model {
                 // only if it is not ejected yet.
                 let group = self.world.group();
                 let done = group.eject(weir_base::id::BackendIndex(MEMBER as u32));
-                if done == weir_balance::backends::outlier::EjectionResult::Done {
+                if done == weir_balance::backends::judgement::outlier::EjectionResult::Done {
                     self.world.eject(MEMBER, cause);
                 }
             }

@@ -18,6 +18,7 @@ mod avoidance;
 mod history;
 mod norm;
 mod observer;
+pub mod outlier;
 mod screen;
 mod suspension;
 #[cfg(test)]

@@ -13,7 +13,7 @@ use weir_base::cold::unlikely;
 use weir_base::id::{BackendIndex, WorkerId};
 pub use weir_config::Outlier;
 
-use super::availability::{
+use crate::backends::availability::{
     ClientMark, ConsecutiveLimits, EjectionCause, ExchangeResult, FailureRun, Results,
 };
 use crate::table::{Backend, Group};
