@@ -6,7 +6,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | [`table`] | the table of failures: every pair of failure, extent, choice, traffic and clients |
+//! | [`table`] | every pair of failure, extent, choice, traffic and clients |
 //! | [`no_harm`] | generated traffic without failures, which the protections must leave alone |
 //! | [`suspensions`] | single situations in which a backend must lose its traffic, or must not |
 

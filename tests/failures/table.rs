@@ -1,7 +1,8 @@
 //! The table of failures. Its rows cover every pair of values that can occur together, and each is
 //! checked against the first three guarantees of the manual.
 //!
-//! A seed selects a row. Seeds beyond the table draw further rows: `WEIR_SEEDS=1000` runs that many.
+//! A seed selects a row. Seeds beyond the table draw further rows: `WEIR_SEEDS=1000` runs that
+//! many.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -283,7 +283,7 @@ const UNSAFE_FILES: [&str; 1] = [
 const TUPLE_PARAMETERS_MAX: usize = 49;
 
 /// The number of type names that several types have, such as `Entry`; it may only fall.
-const SHARED_TYPE_NAMES_MAX: usize = 25;
+const SHARED_TYPE_NAMES_MAX: usize = 23;
 
 /// Parts of names that carry no meaning.
 const BANNED_PARTS: [&str; 7] = [
@@ -749,6 +749,13 @@ fn every_file_is_compiled() {
         for name in source.code.lines().filter_map(module_line) {
             open.push(format!("{folder}{name}.rs"));
             open.push(format!("{folder}{name}/mod.rs"));
+        }
+        // A `path` attribute leads up to the root of the repository, and from there to its file.
+        for line in source.text.lines() {
+            let named = line
+                .strip_prefix("#[path = \"")
+                .and_then(|rest| rest.strip_suffix("\"]"));
+            open.extend(named.map(|named| named.trim_start_matches("../").to_owned()));
         }
         assert!(reached.insert(path), "a file belongs to two modules");
     }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::replay::{self, Replay};
 use crate::scenario::{self, Conversations, KeyScenario, Scenario};
 use crate::summary::{self, Row};
-use crate::{Entrant, Outcome, RunSettings, conversations, plot, rebalancing};
+use crate::{Entrant, RunResult, RunSettings, conversations, plot, rebalancing};
 use weir_cli::{Exit, Sim, output, stderr};
 use weir_config::Config;
 
@@ -260,7 +260,7 @@ fn compare(
 fn one_by_one(
     runs: &[RunSettings<'_>],
     csv: &mut BufWriter<File>,
-) -> Result<Vec<Outcome>, SimulationFailure> {
+) -> Result<Vec<RunResult>, SimulationFailure> {
     let mut outcomes = Vec::with_capacity(runs.len());
     for run in runs {
         let mut written = Ok(());
@@ -275,7 +275,7 @@ fn one_by_one(
     Ok(outcomes)
 }
 
-fn side_by_side(runs: &[RunSettings<'_>], jobs: Option<usize>) -> Vec<Outcome> {
+fn side_by_side(runs: &[RunSettings<'_>], jobs: Option<usize>) -> Vec<RunResult> {
     let threads = jobs
         .unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from))
         .clamp(1, runs.len().max(1));
@@ -313,7 +313,7 @@ fn report(sim: &Sim, scenario: &Scenario, rows: &[Row]) -> Result<(), Simulation
         let about = &scenario.about;
         let first = rows.first().and_then(|row| row.outcomes.first());
         let requests = first.map_or(0, |outcome| outcome.requests);
-        let used = first.map_or(0.0, Outcome::utilisation_mean) * 100.0;
+        let used = first.map_or(0.0, RunResult::utilisation_mean) * 100.0;
         format!(
             "{name}: {about}\n{} backends, {} nodes, {} seeds from {}, {requests} requests per \
              seed in {} s, {used:.1} % utilisation\n{}\n",

@@ -27,7 +27,7 @@ pub mod summary;
 mod tests;
 mod world;
 
-pub use outcome::{Failed, FinishedRequest, KindOutcome, Outcome};
+pub use outcome::{Failed, FinishedRequest, KindOutcome, RunResult};
 pub use rng::Work;
 pub use scenario::{Entrant, Scenario};
 pub use server::Discipline;

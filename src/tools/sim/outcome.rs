@@ -107,7 +107,7 @@ impl KindOutcome {
 }
 
 /// The results of a run. Except for `kinds`, they cover only the kinds that are measured.
-pub struct Outcome {
+pub struct RunResult {
     pub seed: u64,
     /// Requests in the measured interval.
     pub requests: u64,
@@ -154,9 +154,9 @@ fn micros(seconds: f64) -> u64 {
     (seconds * 1e6).round().max(1.0) as u64
 }
 
-impl Outcome {
-    pub(super) fn new(seed: u64, seconds: f64, weights: Vec<u16>) -> Outcome {
-        Outcome {
+impl RunResult {
+    pub(super) fn new(seed: u64, seconds: f64, weights: Vec<u16>) -> RunResult {
+        RunResult {
             seed,
             requests: 0,
             responded: 0,

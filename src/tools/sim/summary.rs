@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use serde_json::{Map, Value, json};
 use strum::VariantArray;
 
-use super::outcome::{Failed, FinishedRequest, Outcome};
+use super::outcome::{Failed, FinishedRequest, RunResult};
 
 /// A mean over seeds with its confidence interval (95 percent, Student's t).
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -51,13 +51,13 @@ fn student(freedom: usize) -> f64 {
 pub struct Row {
     pub name: String,
     /// In the order of the seeds.
-    pub outcomes: Vec<Outcome>,
+    pub outcomes: Vec<RunResult>,
 }
 
 impl Row {
     /// Returns the mean of a value over the seeds.
     #[must_use]
-    fn figure(&self, of: impl Fn(&Outcome) -> f64) -> Figure {
+    fn figure(&self, of: impl Fn(&RunResult) -> f64) -> Figure {
         Figure::from_values(self.outcomes.iter().map(of))
     }
 
@@ -100,7 +100,7 @@ pub fn table(rows: &[Row]) -> String {
     for row in rows {
         let versus = rows.first().map(|first| row.against(first, 0.99));
         let retried = row.figure(|outcome| outcome.retries as f64 / outcome.requests.max(1) as f64);
-        let available = row.figure(Outcome::availability).mean * 100.0;
+        let available = row.figure(RunResult::availability).mean * 100.0;
         lines.push(vec![
             row.name.clone(),
             shown(row.millis(0.5)),
@@ -112,15 +112,18 @@ pub fn table(rows: &[Row]) -> String {
             versus.map_or_else(String::new, |ratio| {
                 format!("{:.3} +-{:.3}", ratio.mean, ratio.half)
             }),
-            format!("{:.0}", row.figure(Outcome::throughput).mean),
+            format!("{:.0}", row.figure(RunResult::throughput).mean),
             format!("{available:.4}%"),
-            format!("{:.1}%", row.figure(Outcome::utilisation_max).mean * 100.0),
+            format!(
+                "{:.1}%",
+                row.figure(RunResult::utilisation_max).mean * 100.0
+            ),
             format!(
                 "{:.2}-{:.2}",
-                row.figure(Outcome::share_min).mean,
-                row.figure(Outcome::imbalance).mean
+                row.figure(RunResult::share_min).mean,
+                row.figure(RunResult::imbalance).mean
             ),
-            format!("{:.1}%", row.figure(Outcome::lopsided).mean * 100.0),
+            format!("{:.1}%", row.figure(RunResult::lopsided).mean * 100.0),
             format!("{:.2}%", retried.mean * 100.0),
         ]);
     }
@@ -218,7 +221,7 @@ fn cell(row: &Row) -> String {
     let p95 = row.millis(0.95).mean;
     let p99 = row.millis(0.99);
     let mut text = format!("{p95:.0}/{:.0} +-{:.0}", p99.mean, p99.half);
-    let available = row.figure(Outcome::availability).mean * 100.0;
+    let available = row.figure(RunResult::availability).mean * 100.0;
     if available < 99.995 {
         let _ = write!(text, ", {available:.2}%");
     }
@@ -250,7 +253,7 @@ const QUANTILES: [(&str, f64); 5] = [
     ("p999_ms", 0.999),
 ];
 
-fn run_json(outcome: &Outcome) -> Map<String, Value> {
+fn run_json(outcome: &RunResult) -> Map<String, Value> {
     let failed: Map<String, Value> = Failed::VARIANTS
         .iter()
         .copied()
@@ -298,7 +301,7 @@ fn summary_json(scenario: &str, row: &Row, first: Option<&Row>) -> Value {
         "policy": row.name,
         "seeds": row.outcomes.len(),
         "mean_ms": figure_json(row.figure(|outcome| outcome.mean() * 1000.0)),
-        "availability": figure_json(row.figure(Outcome::availability)),
+        "availability": figure_json(row.figure(RunResult::availability)),
     });
     for (key, share) in QUANTILES {
         line[key] = figure_json(row.millis(share));
@@ -346,7 +349,7 @@ mod tests {
     fn a_markdown_table_has_a_row_for_each_scenario_and_a_column_for_each_policy() {
         let row = |name: &str, millis: [u32; 2], failed: Option<Failed>| {
             let outcome = |millis: u32| {
-                let mut outcome = Outcome::new(1, 2.0, vec![1]);
+                let mut outcome = RunResult::new(1, 2.0, vec![1]);
                 (0..3).for_each(|_| outcome.note(f64::from(millis) / 1000.0, None));
                 outcome.note(f64::from(millis) / 1000.0, failed);
                 outcome

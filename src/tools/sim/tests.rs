@@ -11,17 +11,17 @@ mod target;
 mod telling;
 
 use super::scenario::{self, Scenario};
-use super::{Entrant, Failed, FinishedRequest, Outcome, RunSettings};
+use super::{Entrant, Failed, FinishedRequest, RunResult, RunSettings};
 
 fn load(text: &str) -> Scenario {
     scenario::load(text, "test.toml").unwrap_or_else(|errors| panic!("{errors}"))
 }
 
-fn run(scenario: &Scenario, entrant: &Entrant, seed: u64) -> Outcome {
+fn run(scenario: &Scenario, entrant: &Entrant, seed: u64) -> RunResult {
     seen(scenario, entrant, seed).0
 }
 
-fn seen(scenario: &Scenario, entrant: &Entrant, seed: u64) -> (Outcome, Vec<FinishedRequest>) {
+fn seen(scenario: &Scenario, entrant: &Entrant, seed: u64) -> (RunResult, Vec<FinishedRequest>) {
     let config = scenario.config_for(entrant).unwrap();
     let mut all = Vec::new();
     let mut watch = |seen: &FinishedRequest| all.push(*seen);
@@ -229,7 +229,7 @@ fn a26_a_sinkhole_is_closed_after_a_few_failures() {
     let off = "outlier = { consecutive_5xx = 0, success_rate_stdev_factor = 0 }";
     unguarded.group = off.parse().unwrap();
     let bad = run(&scenario, &unguarded, 1);
-    let share = |outcome: &Outcome| outcome.shares().nth(3).unwrap_or_default();
+    let share = |outcome: &RunResult| outcome.shares().nth(3).unwrap_or_default();
     assert!(share(&bad) > 4.0, "{}", share(&bad));
     for policy in ["least_connections", "least_request", "peak_ewma"] {
         let good = run(&scenario, &weir(&scenario, policy), 1);

@@ -24,7 +24,7 @@ use self::propagation::Prober;
 use super::backend::SimulatedBackend;
 use super::balancer::Balancer;
 use super::event_queue::{EventQueue, Moments};
-use super::outcome::{FinishedRequest, KindOutcome, Outcome};
+use super::outcome::{FinishedRequest, KindOutcome, RunResult};
 use super::reports::Reports;
 use super::rng::{Purpose, Rng};
 use super::scenario::{Entrant, LoadView, RequestKind, Scenario};
@@ -164,7 +164,7 @@ struct World<'s> {
     /// Measured requests that have not finished.
     missing: u64,
     measuring: bool,
-    outcome: Outcome,
+    outcome: RunResult,
     watch: Option<&'s mut dyn FnMut(&FinishedRequest)>,
     /// Replayed requests, instead of random ones.
     replayed: Option<std::slice::Iter<'s, ReplayedRequest>>,
@@ -194,7 +194,7 @@ pub struct RunSettings<'s> {
 impl<'s> RunSettings<'s> {
     /// Executes the run; `watch` is called with every measured request when it has finished.
     #[must_use]
-    pub fn run(&self, watch: Option<&'s mut dyn FnMut(&FinishedRequest)>) -> Outcome {
+    pub fn run(&self, watch: Option<&'s mut dyn FnMut(&FinishedRequest)>) -> RunResult {
         let mut world = World::new(self, watch);
         world.begin();
         while world.step() {}
@@ -221,7 +221,7 @@ impl<'s> World<'s> {
         let timeout = group.attempt_timeout().duration().as_secs_f64();
         let weights = group.backends.iter().map(|one| one.weight).collect();
         let probes = run.config.groups[0].probe.is_some();
-        let mut outcome = Outcome::new(seed, scenario.duration, weights);
+        let mut outcome = RunResult::new(seed, scenario.duration, weights);
         let kinds = scenario.traffic.kinds.iter();
         outcome.kinds = kinds.map(|kind| KindOutcome::new(&kind.name)).collect();
         World {

@@ -28,13 +28,13 @@ pub(crate) struct FailureLogs {
 /// The kinds of failures that were logged lately.
 #[derive(Default)]
 struct FailureLog {
-    kinds: Vec<FailureKind>,
+    kinds: Vec<FailureTopic>,
     /// True if there were more than [`KINDS_MAX`] kinds, and that was not logged.
     exceeded: bool,
     exceeded_throttle: Throttle<Moment>,
 }
 
-struct FailureKind {
+struct FailureTopic {
     /// The most recent failures; `count` is the number since the last warning.
     last: FailedRequests,
     /// The time of the most recent failures.
@@ -50,7 +50,7 @@ impl FailureLog {
             kind.last = FailedRequests { count, ..failed };
             kind.at = now;
         } else if self.kinds.len() < KINDS_MAX {
-            self.kinds.push(FailureKind {
+            self.kinds.push(FailureTopic {
                 last: failed,
                 at: now,
                 throttle: Throttle::default(),

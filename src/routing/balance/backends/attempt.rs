@@ -13,8 +13,8 @@
 //! 1. the circuit breaker of the group, once, and again after waiting in the queue;
 //! 2. for a retry: the number of retries;
 //! 3. the group's automatic limit, then the choice: the backend the client sticks to, else the pick
-//!    of the policy. Both pass over backends that were tried, or are unavailable, suspended or full.
-//!    A backend that has failed is tried again only if the group has no other;
+//!    of the policy. Both pass over backends that were tried, or are unavailable, suspended or
+//!    full. A backend that has failed is tried again only if the group has no other;
 //! 4. if the backend is ejected: a half-open permit, or panic mode;
 //! 5. permits for the request and, without an idle connection, for a new one;
 //! 6. for a retry or a hedge: the retry budget, then the group's limit on concurrent retries.
@@ -37,7 +37,7 @@ pub(crate) use self::resets::Substitute;
 use super::availability::{
     ClientMark, ConsecutiveLimits, EjectionCause, ExchangeResult, HalfOpenProbe,
 };
-use super::judgement::{AttemptPurpose, RequestProfile, Screen};
+use super::judgement::{AttemptPurpose, RequestProfile, SuspensionFilter};
 use super::limit::{LimitReached, Permit};
 use super::policy::{
     AttemptedBackends, Exclusion, NoPick, PickRequest, PickState, TRIED_MAX, pick, pick_fewest,
@@ -202,9 +202,9 @@ impl Attempts {
         request: &AttemptRequest<'_>,
         local: &mut LocalGroup,
     ) -> Result<Attempt, Fault> {
-        let screen = Screen::new(request, self.profile);
-        if unlikely(self.is_long || screen.is_some()) {
-            return self.next_screened(request, local, screen.as_ref());
+        let filter = SuspensionFilter::new(request, self.profile);
+        if unlikely(self.is_long || filter.is_some()) {
+            return self.next_filtered(request, local, filter.as_ref());
         }
         self.next_with(request, local, |kind, tried, local| {
             by_policy(request, local, tried, None, kind)
@@ -212,11 +212,11 @@ impl Attempts {
     }
 
     #[cold]
-    fn next_screened(
+    fn next_filtered(
         &mut self,
         request: &AttemptRequest<'_>,
         local: &mut LocalGroup,
-        screen: Option<&Screen<'_>>,
+        filter: Option<&SuspensionFilter<'_>>,
     ) -> Result<Attempt, Fault> {
         let pick = if self.is_long {
             by_long_connections
@@ -225,11 +225,11 @@ impl Attempts {
         };
         let mut purpose = self.purpose();
         let attempt = self.next_with(request, local, |kind, tried, local| {
-            let Some(screen) = screen else {
+            let Some(filter) = filter else {
                 return pick(request, local, tried, None, kind);
             };
             let is_first = kind == Kind::First;
-            let (index, found) = screen.choose(is_first, |excluded| {
+            let (index, found) = filter.choose(is_first, |excluded| {
                 pick(request, local, tried, excluded, kind)
             })?;
             if is_first {
@@ -357,13 +357,13 @@ impl Attempts {
             return None;
         }
         self.exclude_last();
-        let screen = Screen::new(request, self.profile);
+        let filter = SuspensionFilter::new(request, self.profile);
         let attempt = self
             .find(request, local, Kind::Hedge, |kind, tried, local| {
-                let Some(screen) = &screen else {
+                let Some(filter) = &filter else {
                     return by_policy(request, local, tried, None, kind);
                 };
-                let (index, _) = screen.choose(false, |excluded| {
+                let (index, _) = filter.choose(false, |excluded| {
                     by_policy(request, local, tried, excluded, kind)
                 })?;
                 Ok(index)
@@ -687,7 +687,9 @@ fn substitute(
     let ask = PickRequest::new(tried, request.now_micros);
     let substitute = group.backends[failed.index()].standing.substitute();
     substitute.choose(picked, request.now_micros, |index| {
-        sticky_allowed(group, index, &ask) && may_accept(&group.backends[index.index()])
+        sticky_allowed(group, index, &ask)
+            && may_accept(&group.backends[index.index()])
+            && !group.backends[index.index()].is_failing()
     })
 }
 

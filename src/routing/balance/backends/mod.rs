@@ -1,8 +1,8 @@
 //! Chooses the backend of a group that serves a request.
 //!
 //! Each [`attempt`] leaves out the backends that their [`availability`] or the [`judgement`] of
-//! their traffic rules out. The group's [`policy`] ranks the rest, usually by their [`load`]. If all
-//! have reached their [`limit`], the request waits in the group's [`queue`].
+//! their traffic rules out. The group's [`policy`] ranks the rest, usually by their [`load`]. If
+//! all have reached their [`limit`], the request waits in the group's [`queue`].
 
 pub mod attempt;
 pub mod auto_limit;

@@ -17,7 +17,7 @@ use weir_planner::registry::Registry;
 use super::*;
 
 /// Runs 20 requests a second that take 50 ms, beside the `kinds`. Clients leave after a second.
-fn served(warmup: u32, workers: u32, kinds: &str, more: &str) -> Outcome {
+fn served(warmup: u32, workers: u32, kinds: &str, more: &str) -> RunResult {
     let scenario = load(&format!(
         "warmup = \"{warmup}s\"\nduration = \"15s\"\n\
          [traffic]\nrate = 20\npatience = \"1s\"\nkind = [{kinds}]\n\

@@ -7,13 +7,13 @@ fn breaker_rejects_while_all_fail_and_closes_after_recovery() {
     let scenario = load(include_str!("../../../../benches/scenarios/breaker.toml"));
     let [without, with] = [0, 1].map(|at| seen(&scenario, &scenario.entrants[at], 3));
     let rejected =
-        |(outcome, _): &(Outcome, Vec<FinishedRequest>)| outcome.failed[Failed::Closed as usize];
+        |(outcome, _): &(RunResult, Vec<FinishedRequest>)| outcome.failed[Failed::Closed as usize];
     assert_eq!(rejected(&without), 0);
     // The breaker is open for about six of fifteen seconds with 600 requests each: it opens once
     // the first requests have timed out, and each half-open request takes a second to fail.
     assert!(rejected(&with) > 3000, "{}", rejected(&with));
     // Failing backends get a few half-open requests instead of all requests and their retries.
-    let tries = |(outcome, _): &(Outcome, Vec<FinishedRequest>)| outcome.attempts;
+    let tries = |(outcome, _): &(RunResult, Vec<FinishedRequest>)| outcome.attempts;
     assert!(
         tries(&with) + 3000 < tries(&without),
         "{} {}",

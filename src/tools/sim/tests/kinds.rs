@@ -3,7 +3,7 @@
 use super::*;
 
 /// Runs one backend with one core, on which each ordinary request takes 100 ms.
-fn one_core(traffic: &str, more: &str) -> (Outcome, Vec<FinishedRequest>) {
+fn one_core(traffic: &str, more: &str) -> (RunResult, Vec<FinishedRequest>) {
     let scenario = load(&format!(
         "warmup = \"0s\"\nduration = \"20s\"\n[traffic]\n{traffic}\n\
          [work]\ndistribution = \"constant\"\nmean = \"100ms\"\n\
@@ -78,7 +78,7 @@ fn kind_that_is_not_measured_has_only_its_own_figures() {
 
 #[test]
 fn backends_that_take_all_traffic_in_turns_are_lopsided() {
-    let mut outcome = Outcome::new(1, 1.0, vec![1, 1]);
+    let mut outcome = RunResult::new(1, 1.0, vec![1, 1]);
     (0..180).for_each(|attempt| outcome.count_attempt(attempt / 90));
     (0..180).for_each(|attempt| outcome.count_attempt(attempt % 2));
     assert_eq!((outcome.imbalance(), outcome.lopsided()), (1.0, 0.5));

@@ -15,17 +15,17 @@ macro_rules! mixed {
     };
 }
 
-fn run_whole(scenario: &Scenario, policy: &str) -> Outcome {
+fn run_whole(scenario: &Scenario, policy: &str) -> RunResult {
     run(scenario, &weir(scenario, policy), 1)
 }
 
-fn run_briefly(mut scenario: Scenario, policy: &str) -> Outcome {
+fn run_briefly(mut scenario: Scenario, policy: &str) -> RunResult {
     scenario.duration = scenario.duration.min(SECONDS);
     run_whole(&scenario, policy)
 }
 
 /// Returns the share of each backend in percent.
-fn percents(outcome: &Outcome) -> Vec<f64> {
+fn percents(outcome: &RunResult) -> Vec<f64> {
     let percent = |picks: &u64| 100.0 * *picks as f64 / outcome.attempts as f64;
     outcome.picks.iter().map(percent).collect()
 }

@@ -10,20 +10,20 @@ const SKEW_MILLIS_MAX: u32 = 10_000;
 
 /// A time in milliseconds, which wraps around after seven weeks. The default means "never".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Stamp(u32);
+pub(super) struct MilliStamp(u32);
 
-impl Stamp {
-    pub(super) const NEVER: Stamp = Stamp(0);
+impl MilliStamp {
+    pub(super) const NEVER: MilliStamp = MilliStamp(0);
 
     #[inline]
-    pub(super) fn from_micros(micros: u64) -> Stamp {
-        Stamp(((micros / 1000) as u32).max(1))
+    pub(super) fn from_micros(micros: u64) -> MilliStamp {
+        MilliStamp(((micros / 1000) as u32).max(1))
     }
 
     /// Returns the milliseconds from this time until `now`; `u32::MAX` for "never".
     #[inline]
-    pub(super) fn age(self, now: Stamp) -> u32 {
-        if self == Stamp::NEVER {
+    pub(super) fn age(self, now: MilliStamp) -> u32 {
+        if self == MilliStamp::NEVER {
             u32::MAX
         } else if self.0.wrapping_sub(now.0) <= SKEW_MILLIS_MAX {
             0
@@ -38,26 +38,26 @@ pub(super) struct AtomicStamp(AtomicU32);
 
 impl AtomicStamp {
     #[inline]
-    pub(super) fn get(&self) -> Stamp {
-        Stamp(self.0.load(Relaxed))
+    pub(super) fn get(&self) -> MilliStamp {
+        MilliStamp(self.0.load(Relaxed))
     }
 
     /// Stores a time only if it differs, so that other workers keep the line in their caches.
     #[inline]
-    pub(super) fn set(&self, stamp: Stamp) {
+    pub(super) fn set(&self, stamp: MilliStamp) {
         if self.get() != stamp {
             self.0.store(stamp.0, Relaxed);
         }
     }
 
     #[inline]
-    pub(super) fn age(&self, now: Stamp) -> u32 {
+    pub(super) fn age(&self, now: MilliStamp) -> u32 {
         self.get().age(now)
     }
 
     /// Stores `now` and returns true if at least `interval_millis` have passed since the last time.
     #[inline]
-    pub(super) fn renew(&self, now: Stamp, interval_millis: u32) -> bool {
+    pub(super) fn renew(&self, now: MilliStamp, interval_millis: u32) -> bool {
         let is_due = self.age(now) >= interval_millis;
         if is_due {
             self.0.store(now.0, Relaxed);

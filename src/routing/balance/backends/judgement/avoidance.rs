@@ -98,7 +98,7 @@ impl Group {
                 .any(|backend| !backend.backup && is_trusted(backend));
         for backend in in_rotation {
             let reputation = backend.load.reputation();
-            let why = if self.history.is_screening()
+            let why = if self.history.is_filtering()
                 && let Some(why) = backend.suspension().and_then(Suspension::reason)
             {
                 why

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::atomics::{AtomicStamp, Stamp};
+use super::atomics::{AtomicStamp, MilliStamp};
 use super::suspension::Suspension;
 use super::url_class::{CLASSES, ClassHistory, RequestProfile, UrlClass};
 
@@ -42,9 +42,9 @@ pub(super) struct Strike {
     pub(super) profile: RequestProfile,
     pub(super) kind: StrikeKind,
     /// When the request was sent, or when its response failed after the head.
-    pub(super) time: Stamp,
+    pub(super) time: MilliStamp,
     /// When another backend was first seen to have served a later request of the class.
-    pub(super) confirmed: Option<Stamp>,
+    pub(super) confirmed: Option<MilliStamp>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +81,7 @@ struct SharedGroupHistory {
     clock: AtomicStamp,
     reviewed: AtomicStamp,
     needs_review: AtomicBool,
-    is_screening: AtomicBool,
+    is_filtering: AtomicBool,
 }
 
 impl GroupHistory {
@@ -93,24 +93,24 @@ impl GroupHistory {
 
     /// Records the time of an event, and returns it.
     #[inline]
-    pub(super) fn advance(&self, now_micros: u64) -> Stamp {
-        let now = Stamp::from_micros(now_micros);
+    pub(super) fn advance(&self, now_micros: u64) -> MilliStamp {
+        let now = MilliStamp::from_micros(now_micros);
         self.0.clock.renew(now, 1);
         now
     }
 
     /// Returns the time of the latest event.
-    pub(super) fn now(&self) -> Stamp {
+    pub(super) fn now(&self) -> MilliStamp {
         self.0.clock.get()
     }
 
     #[inline]
-    pub(super) fn note_response(&self, now: Stamp) {
+    pub(super) fn note_response(&self, now: MilliStamp) {
         self.0.responded.set(now);
     }
 
     /// Returns the milliseconds since any backend has responded.
-    pub(super) fn silence_millis(&self, now: Stamp) -> u32 {
+    pub(super) fn silence_millis(&self, now: MilliStamp) -> u32 {
         self.0.responded.age(now)
     }
 
@@ -119,7 +119,7 @@ impl GroupHistory {
     }
 
     /// Returns the time for a review, if one was requested and the clock has moved since the last.
-    pub(super) fn begin_review(&self) -> Option<Stamp> {
+    pub(super) fn begin_review(&self) -> Option<MilliStamp> {
         let now = self.now();
         if !self.0.needs_review.load(Relaxed) || self.0.reviewed.get() == now {
             return None;
@@ -131,12 +131,12 @@ impl GroupHistory {
 
     /// Reports whether picks have to look at suspensions.
     #[inline]
-    pub(super) fn is_screening(&self) -> bool {
-        self.0.is_screening.load(Relaxed)
+    pub(super) fn is_filtering(&self) -> bool {
+        self.0.is_filtering.load(Relaxed)
     }
 
-    pub(super) fn set_screening(&self, is_screening: bool) {
-        self.0.is_screening.store(is_screening, Relaxed);
+    pub(super) fn set_filtering(&self, is_filtering: bool) {
+        self.0.is_filtering.store(is_filtering, Relaxed);
     }
 }
 
@@ -182,7 +182,12 @@ impl BackendHistory {
     }
 
     /// Returns the milliseconds since a milestone was reached in `class`, or in any class.
-    pub(super) fn age(&self, milestone: Milestone, class: Option<UrlClass>, now: Stamp) -> u32 {
+    pub(super) fn age(
+        &self,
+        milestone: Milestone,
+        class: Option<UrlClass>,
+        now: MilliStamp,
+    ) -> u32 {
         let age = |progress: &ClassProgress| progress.reached[milestone as usize].age(now);
         match class {
             Some(class) => age(self.class(class)),
@@ -190,11 +195,11 @@ impl BackendHistory {
         }
     }
 
-    pub(super) fn note_broken_response(&self, now: Stamp) {
+    pub(super) fn note_broken_response(&self, now: MilliStamp) {
         self.broke_off.set(now);
     }
 
-    pub(super) fn broken_response_age(&self, now: Stamp) -> u32 {
+    pub(super) fn broken_response_age(&self, now: MilliStamp) -> u32 {
         self.broke_off.age(now)
     }
 
@@ -204,8 +209,8 @@ impl BackendHistory {
         &self,
         profile: RequestProfile,
         kind: StrikeKind,
-        time: Stamp,
-        now: Stamp,
+        time: MilliStamp,
+        now: MilliStamp,
     ) -> bool {
         let progress = self.class(profile.class);
         if !progress.last_strike.renew(now, STRIKE_INTERVAL_MILLIS) {
@@ -231,7 +236,12 @@ impl BackendHistory {
     }
 
     /// Changes the kind of the strike of a request, or removes the strike if `kind` is `None`.
-    pub(super) fn settle_strike(&self, class: UrlClass, sent: Stamp, kind: Option<StrikeKind>) {
+    pub(super) fn settle_strike(
+        &self,
+        class: UrlClass,
+        sent: MilliStamp,
+        kind: Option<StrikeKind>,
+    ) {
         let Some(mut strikes) = self.strikes.try_lock() else {
             return;
         };
@@ -255,7 +265,7 @@ impl BackendHistory {
         *self.strikes() = Vec::new();
         self.suspension.lift();
         for progress in &self.classes {
-            progress.waiting.set(Stamp::NEVER);
+            progress.waiting.set(MilliStamp::NEVER);
         }
     }
 }
@@ -264,9 +274,9 @@ impl ClassProgress {
     /// Records that a request is sent. Returns true if it is the first after a prompt response, or
     /// the very first, so that nothing suggests that the backend is in trouble.
     #[inline]
-    pub(super) fn sent(&self, now: Stamp) -> bool {
+    pub(super) fn sent(&self, now: MilliStamp) -> bool {
         let head = self.reached[Milestone::Head as usize].get();
-        if self.waiting.get() != Stamp::NEVER {
+        if self.waiting.get() != MilliStamp::NEVER {
             return false;
         }
         // On a busy backend, this would otherwise be written for every request.
@@ -278,8 +288,8 @@ impl ClassProgress {
     }
 
     #[inline]
-    pub(super) fn responded(&self, is_prompt: bool, now: Stamp) {
-        self.waiting.set(Stamp::NEVER);
+    pub(super) fn responded(&self, is_prompt: bool, now: MilliStamp) {
+        self.waiting.set(MilliStamp::NEVER);
         self.reached[Milestone::Head as usize].set(now);
         if is_prompt {
             self.prompt.set(now);
@@ -287,22 +297,22 @@ impl ClassProgress {
     }
 
     #[inline]
-    pub(super) fn completed(&self, now: Stamp) {
+    pub(super) fn completed(&self, now: MilliStamp) {
         self.reached[Milestone::End as usize].set(now);
     }
 
     /// Returns for how long the backend has owed a response.
     #[inline]
-    pub(super) fn silence_millis(&self, now: Stamp) -> u32 {
+    pub(super) fn silence_millis(&self, now: MilliStamp) -> u32 {
         match self.waiting.get() {
-            Stamp::NEVER => 0,
+            MilliStamp::NEVER => 0,
             waiting => waiting.age(now),
         }
     }
 
     /// Reports whether a request that is sent now is a strike.
     #[inline]
-    pub(super) fn is_behind(&self, now: Stamp) -> bool {
+    pub(super) fn is_behind(&self, now: MilliStamp) -> bool {
         self.silence_millis(now) >= GRACE_MILLIS
     }
 
@@ -310,7 +320,7 @@ impl ClassProgress {
         self.strikes.load(Relaxed)
     }
 
-    pub(super) fn prompt_response_age(&self, now: Stamp) -> u32 {
+    pub(super) fn prompt_response_age(&self, now: MilliStamp) -> u32 {
         self.prompt.age(now)
     }
 }

@@ -10,16 +10,16 @@
 //! | ejection ([`outlier`]) | a run of failures of several clients | is down for a while |
 //!
 //! Workers report each attempt to [`observer`], which updates the [`history`] of its backend and of
-//! its [`url_class`]. [`screen`] applies suspensions to a pick, and [`avoidance`] explains the
+//! its [`url_class`]. [`filter`] applies suspensions to a pick, and [`avoidance`] explains the
 //! result to operators. README.md has the decisions.
 
 mod atomics;
 mod avoidance;
+mod filter;
 mod history;
 mod norm;
 mod observer;
 pub mod outlier;
-mod screen;
 mod suspension;
 #[cfg(test)]
 mod tests;
@@ -27,11 +27,11 @@ mod trust;
 mod url_class;
 
 pub use avoidance::{Avoidance, Estimate, estimate};
+pub use filter::AttemptPurpose;
+pub(super) use filter::SuspensionFilter;
 pub use history::GroupHistory;
 pub use norm::{GroupNorm, Norms};
 pub use observer::{AttemptProgress, ProbedLoad};
-pub use screen::AttemptPurpose;
-pub(super) use screen::Screen;
 pub use trust::Reputation;
 pub(super) use trust::{Reputations, SharedReputation};
 pub use url_class::{RequestProfile, UrlClass};

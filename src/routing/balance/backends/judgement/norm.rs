@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use weir_base::id::{BackendSlot, WorkerId};
 
-use super::atomics::{AtomicF32, AtomicStamp, Stamp};
+use super::atomics::{AtomicF32, AtomicStamp, MilliStamp};
 use super::trust::{DEVIATION_MAX, VARIANCE_TOLERATED};
 
 /// Number of group slots in a chunk, which takes 2 KiB for each worker.
@@ -87,7 +87,7 @@ impl Norm {
 
     /// Records the duration of a good exchange, at most once in a millisecond.
     #[inline]
-    pub(super) fn observe_duration(&self, micros: u64, now: Stamp) {
+    pub(super) fn observe_duration(&self, micros: u64, now: MilliStamp) {
         if !self.duration_updated.renew(now, 1) {
             return;
         }

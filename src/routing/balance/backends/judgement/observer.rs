@@ -6,7 +6,7 @@ use weir_base::id::{BackendIndex, WorkerId};
 use weir_config::{Adaptive, PolicyKind};
 use weir_telemetry::outcome::{FailureKind, Outcome};
 
-use super::atomics::Stamp;
+use super::atomics::MilliStamp;
 use super::history::{Milestone, StrikeKind};
 use super::norm::Observation;
 use super::suspension::Measure;
@@ -33,7 +33,7 @@ const SELDOM_MILLIS: u32 = 100;
 pub struct AttemptProgress {
     profile: RequestProfile,
     worker: WorkerId,
-    sent: Stamp,
+    sent: MilliStamp,
     stage: ResponseStage,
     /// Set while it counts as load for the adaptive policy.
     period: Option<Period>,
@@ -136,7 +136,7 @@ impl AttemptProgress {
 
     /// Records that the backend is responsive, and returns whether it has responded in time.
     #[inline(always)]
-    fn note_head(&mut self, group: &Group, backend: &Backend, now: Stamp) -> bool {
+    fn note_head(&mut self, group: &Group, backend: &Backend, now: MilliStamp) -> bool {
         let class = group.history.class(self.profile.class);
         let is_in_time = self.sent.age(now) < class.late_millis();
         if unlikely(self.is_sample) {
@@ -186,7 +186,7 @@ impl AttemptProgress {
         }
     }
 
-    fn miss_head(&self, group: &Group, backend: &Backend, outcome: Outcome, now: Stamp) {
+    fn miss_head(&self, group: &Group, backend: &Backend, outcome: Outcome, now: MilliStamp) {
         let class = group.history.class(self.profile.class);
         if self.is_sample {
             class.end_sample(self.sent, false);
@@ -211,7 +211,7 @@ impl AttemptProgress {
         }
     }
 
-    fn miss_end(&self, group: &Group, backend: &Backend, now: Stamp) {
+    fn miss_end(&self, group: &Group, backend: &Backend, now: MilliStamp) {
         let history = backend.load.reputation().history_or_new();
         // Like other misses, it shows what is normal only if the backend has worked until now.
         let completed_age = history.age(Milestone::End, Some(self.profile.class), now);
@@ -233,7 +233,7 @@ impl AttemptProgress {
         let backend = &group.backends[index.index()];
         self.observe_peak(group, backend, micros, now_micros);
         if group.is_adaptive() {
-            let now = Stamp::from_micros(now_micros);
+            let now = MilliStamp::from_micros(now_micros);
             self.observe(group, backend, false, Some(micros), now);
         }
     }
@@ -281,7 +281,7 @@ impl AttemptProgress {
         backend: &Backend,
         is_error: bool,
         micros: Option<u64>,
-        now: Stamp,
+        now: MilliStamp,
     ) -> Observation {
         let reputation = backend.load.reputation();
         if !self.affects_trust || reputation.unobserved_millis(now) == 0 {
@@ -348,7 +348,7 @@ impl Group {
         micros: u64,
         now_micros: u64,
     ) -> bool {
-        let now = Stamp::from_micros(now_micros);
+        let now = MilliStamp::from_micros(now_micros);
         let waited = u32::try_from(micros / 1000).unwrap_or(u32::MAX);
         let class = self.history.class(profile.class);
         let late = class.late_millis();
@@ -386,7 +386,7 @@ impl Group {
         self.record_others(index, others, true, now_micros);
         let reputation = backend.load.reputation();
         if let Some(micros) = load.latency_micros
-            && reputation.unobserved_millis(Stamp::from_micros(now_micros)) >= SELDOM_MILLIS
+            && reputation.unobserved_millis(MilliStamp::from_micros(now_micros)) >= SELDOM_MILLIS
             && let Some(pace) = self.norm.busiest().relative_pace(micros)
         {
             reputation.observe_pace(pace, now_micros);

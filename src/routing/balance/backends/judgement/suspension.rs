@@ -1,11 +1,11 @@
 //! Suspends a backend that serves none of the requests that other backends serve.
 //!
 //! A hung backend accepts connections and passes the default check, and its clients leave before
-//! any timeout. What gives it away is its [strikes](super::history). A strike counts once it is late
-//! or has failed, and another backend has served a later request of its class. It weighs as much as
-//! a miss is surprising in that class, so the sum is the negative logarithm of the probability that
-//! the strikes are chance (a sequential test, as in Wald, 1945). Long polls and broken URLs weigh
-//! nothing.
+//! any timeout. What gives it away is its [strikes](super::history). A strike counts once it is
+//! late or has failed, and another backend has served a later request of its class. It weighs as
+//! much as a miss is surprising in that class, so the sum is the negative logarithm of the
+//! probability that the strikes are chance (a sequential test, as in Wald, 1945). Long polls and
+//! broken URLs weigh nothing.
 //!
 //! A finding reaches only as far as its evidence: to one class while the backend serves others, and
 //! to one client until `outlier.clients_min` clients agree. So a client can move only its own
@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use arc_swap::ArcSwapOption;
 
-use super::atomics::{AtomicStamp, Stamp};
+use super::atomics::{AtomicStamp, MilliStamp};
 use super::avoidance::Avoidance;
 use super::history::{BackendHistory, Milestone, STRIKES_MAX, Strike, StrikeKind};
 use super::url_class::{RequestProfile, UrlClass};
@@ -93,7 +93,7 @@ impl Measure {
 
 /// The conclusion that a backend does not serve certain requests.
 #[derive(Clone, Copy, Debug)]
-struct Finding {
+struct BackendFinding {
     measure: Measure,
     /// `None` for all classes.
     class: Option<UrlClass>,
@@ -101,10 +101,10 @@ struct Finding {
     client: Option<ClientMark>,
     /// The kind and time of the latest strike behind it.
     kind: StrikeKind,
-    time: Stamp,
+    time: MilliStamp,
 }
 
-impl Finding {
+impl BackendFinding {
     fn covers(
         &self,
         measure: Measure,
@@ -116,7 +116,7 @@ impl Finding {
             && (self.client.is_none() || self.client == client)
     }
 
-    fn is_refuted(&self, history: &BackendHistory, now: Stamp) -> bool {
+    fn is_refuted(&self, history: &BackendHistory, now: MilliStamp) -> bool {
         let head_age = history.age(Milestone::Head, self.class, now);
         let is_streaming = self.kind.milestone() == Milestone::End
             && (STREAM_MILLIS..history.broken_response_age(now)).contains(&head_age);
@@ -127,7 +127,7 @@ impl Finding {
 /// The findings about one backend. The health tracker writes them, and picks read them.
 #[derive(Default)]
 pub(super) struct Suspension {
-    findings: ArcSwapOption<Vec<Finding>>,
+    findings: ArcSwapOption<Vec<BackendFinding>>,
     is_in_trouble: AtomicBool,
     last_trouble: AtomicStamp,
     began: AtomicStamp,
@@ -149,9 +149,9 @@ impl Suspension {
         self.is_in_trouble.load(Relaxed)
     }
 
-    /// Reports whether the backend is in trouble, or has only just recovered. Others may be about to
-    /// recover as well, so it is too early for a comparison.
-    pub(super) fn was_in_trouble(&self, now: Stamp) -> bool {
+    /// Reports whether the backend is in trouble, or has only just recovered. Others may be about
+    /// to recover as well, so it is too early for a comparison.
+    pub(super) fn was_in_trouble(&self, now: MilliStamp) -> bool {
         self.is_in_trouble() || self.last_trouble.age(now) < SETTLE_MILLIS
     }
 
@@ -166,36 +166,36 @@ impl Suspension {
 
     /// Reports whether this request may be the next probe. A request that cannot be repeated is
     /// lost if the probe fails, so it is used only if no other has come for twice as long.
-    pub(super) fn is_probe_due(&self, profile: RequestProfile, now: Stamp) -> bool {
+    pub(super) fn is_probe_due(&self, profile: RequestProfile, now: MilliStamp) -> bool {
         let interval = (self.began.age(now) / 2).clamp(PROBE_MILLIS_MIN, PROBE_MILLIS_MAX);
         let factor = if profile.is_repeatable { 1 } else { 2 };
         self.probed.age(now) >= interval * factor
     }
 
     pub(super) fn hasten_probe(&self) {
-        self.probed.set(Stamp::NEVER);
+        self.probed.set(MilliStamp::NEVER);
     }
 
-    pub(super) fn note_probe(&self, now: Stamp) {
+    pub(super) fn note_probe(&self, now: MilliStamp) {
         self.probed.set(now);
     }
 
     /// Returns whether this request is to be diverted for a comparison, and records that it is.
-    pub(super) fn take_comparison(&self, profile: RequestProfile, now: Stamp) -> bool {
+    pub(super) fn take_comparison(&self, profile: RequestProfile, now: MilliStamp) -> bool {
         self.applies(Measure::Compare, profile) && self.compared.renew(now, COMPARISON_MILLIS)
     }
 
     pub(super) fn lift(&self) {
-        self.began.set(Stamp::NEVER);
+        self.began.set(MilliStamp::NEVER);
         self.findings.store(None);
         self.is_in_trouble.store(false, Relaxed);
     }
 
     fn has_findings(&self) -> bool {
-        self.began.get() != Stamp::NEVER
+        self.began.get() != MilliStamp::NEVER
     }
 
-    fn find(&self, matches: impl Fn(&Finding) -> bool) -> Option<Finding> {
+    fn find(&self, matches: impl Fn(&BackendFinding) -> bool) -> Option<BackendFinding> {
         if !self.has_findings() {
             return None;
         }
@@ -203,7 +203,7 @@ impl Suspension {
     }
 
     /// Adds a finding, unless an earlier one covers it.
-    fn add(&self, new: Finding, now: Stamp) {
+    fn add(&self, new: BackendFinding, now: MilliStamp) {
         let known = self.find(|finding| finding.covers(new.measure, new.class, new.client));
         if known.is_some() {
             return;
@@ -243,7 +243,7 @@ impl Group {
         }
         let works = |backend: &Backend| backend.is_in_rotation() && !backend.is_in_trouble();
         self.history
-            .set_screening(has_findings && self.backends.iter().any(works));
+            .set_filtering(has_findings && self.backends.iter().any(works));
     }
 }
 
@@ -252,7 +252,7 @@ struct BackendReview<'r> {
     group: &'r Group,
     backend: &'r Backend,
     history: &'r BackendHistory,
-    now: Stamp,
+    now: MilliStamp,
 }
 
 impl BackendReview<'_> {
@@ -379,7 +379,7 @@ impl BackendReview<'_> {
         let next = by_client.get(self.group.outlier.clients_min as usize - 1);
         let most = next.map_or(0.0, |(_, weight)| *weight);
         let shared: f32 = by_client.iter().map(|(_, weight)| weight.min(most)).sum();
-        let finding = Finding {
+        let finding = BackendFinding {
             measure,
             class,
             client: None,
@@ -395,7 +395,7 @@ impl BackendReview<'_> {
                 && (measure != Measure::Move || self.is_served_elsewhere(client, strikes))
             {
                 let client = Some(client);
-                let finding = Finding { client, ..finding };
+                let finding = BackendFinding { client, ..finding };
                 self.history.suspension.add(finding, now);
             }
         }

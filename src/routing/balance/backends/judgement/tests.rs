@@ -1,6 +1,6 @@
 //! The small parts. `tests/failures` has the judgement as a whole, as clients experience it.
 
-use super::atomics::Stamp;
+use super::atomics::MilliStamp;
 use super::history::{BackendHistory, STRIKES_MAX, StrikeKind};
 use super::{RequestProfile, UrlClass};
 
@@ -13,11 +13,11 @@ fn ids_and_later_segments_do_not_change_the_class() {
 
 #[test]
 fn ages_survive_the_wrap_and_a_clock_that_is_set_back() {
-    let at = |millis: u64| Stamp::from_micros(millis * 1000);
+    let at = |millis: u64| MilliStamp::from_micros(millis * 1000);
     assert_eq!(at((1 << 32) - 5).age(at((1 << 32) + 5)), 10);
     assert_eq!(at(5010).age(at(5000)), 0);
     assert!(at(3_600_000).age(at(5000)) > 1 << 31);
-    assert_eq!(Stamp::NEVER.age(at(5000)), u32::MAX);
+    assert_eq!(MilliStamp::NEVER.age(at(5000)), u32::MAX);
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn strikes_are_bounded_and_one_class_cannot_crowd_out_another() {
             client: second.into(),
             is_repeatable: true,
         };
-        let now = Stamp::from_micros(second * 1_000_000);
+        let now = MilliStamp::from_micros(second * 1_000_000);
         history.add_strike(profile, StrikeKind::Outstanding, now, now)
     };
     assert_eq!(

@@ -14,7 +14,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use super::atomics::{AtomicF32, AtomicStamp, Stamp};
+use super::atomics::{AtomicF32, AtomicStamp, MilliStamp};
 use super::history::BackendHistory;
 use super::norm::ResultDeviation;
 
@@ -124,7 +124,7 @@ impl Reputation {
     pub fn observe_pace(&self, pace: f32, now_micros: u64) {
         // The logarithm of 0 is infinite, and would never leave the averages.
         let deviation = pace.clamp(1e-6, 1e6).ln();
-        let now = Stamp::from_micros(now_micros);
+        let now = MilliStamp::from_micros(now_micros);
         self.observe_time(deviation, VARIANCE_MIN, now);
         self.weigh_time(deviation, VARIANCE_MIN);
         self.conclude(now);
@@ -152,7 +152,7 @@ impl Reputation {
     pub(super) fn forget_errors(&self) {
         self.errors.set(0.0);
         self.error_evidence.set(0.0);
-        self.conclude(Stamp::NEVER);
+        self.conclude(MilliStamp::NEVER);
     }
 
     /// Returns `None` if the backend has had no request.
@@ -196,7 +196,7 @@ impl Reputation {
         if self.trust() >= trust_needed {
             1.0
         } else if self.excess_errors().is_some()
-            && self.last_good.age(Stamp::from_micros(now_micros)) > BROKEN_AFTER_MILLIS
+            && self.last_good.age(MilliStamp::from_micros(now_micros)) > BROKEN_AFTER_MILLIS
         {
             LAST_RESORT
         } else {
@@ -205,48 +205,48 @@ impl Reputation {
     }
 
     #[inline]
-    pub(super) fn note_good_response(&self, is_prompt: bool, now: Stamp) {
+    pub(super) fn note_good_response(&self, is_prompt: bool, now: MilliStamp) {
         self.last_good.set(now);
         if is_prompt {
             self.last_prompt.set(now);
         }
     }
 
-    pub(super) fn note_failure(&self, now: Stamp) {
+    pub(super) fn note_failure(&self, now: MilliStamp) {
         self.last_failure.set(now);
     }
 
     /// Reports whether the backend is slower than its group or has more errors, and that is not
     /// just the luck of the requests that it got.
     pub(crate) fn is_evidently_worse(&self, now_micros: u64) -> bool {
-        let has_failed = self.last_failure.age(Stamp::from_micros(now_micros)) < RECENT_MILLIS;
+        let has_failed = self.last_failure.age(MilliStamp::from_micros(now_micros)) < RECENT_MILLIS;
         self.is_evidently_slow()
             || self.is_evidently_failing()
             || has_failed && self.excess_errors().is_some()
     }
 
     /// Reports whether the backend has fewer errors than another, and no recent failure.
-    pub(super) fn is_more_reliable_than(&self, other: &Reputation, now: Stamp) -> bool {
+    pub(super) fn is_more_reliable_than(&self, other: &Reputation, now: MilliStamp) -> bool {
         self.errors.get() + TOLERANCE < other.errors.get()
             && self.last_failure.age(now) >= RECENT_MILLIS
     }
 
-    pub(super) fn was_prompt_since(&self, earliest: Stamp, now: Stamp) -> bool {
+    pub(super) fn was_prompt_since(&self, earliest: MilliStamp, now: MilliStamp) -> bool {
         self.last_prompt.age(now) < earliest.age(now)
     }
 
     /// Returns the time since the last observation; 1 before the first.
     #[inline]
-    pub(super) fn unobserved_millis(&self, now: Stamp) -> u32 {
+    pub(super) fn unobserved_millis(&self, now: MilliStamp) -> u32 {
         match self.observed.get() {
-            Stamp::NEVER => 1,
+            MilliStamp::NEVER => 1,
             observed => observed.age(now),
         }
     }
 
-    /// Records how a result differs from the usual ones. `class_pace` compares its time with its URL
-    /// class, because a run of slow URLs is no evidence against a backend.
-    pub(super) fn observe(&self, deviation: ResultDeviation, class_pace: f32, now: Stamp) {
+    /// Records how a result differs from the usual ones. `class_pace` compares its time with its
+    /// URL class, because a run of slow URLs is no evidence against a backend.
+    pub(super) fn observe(&self, deviation: ResultDeviation, class_pace: f32, now: MilliStamp) {
         let errors = self.errors.get();
         self.errors
             .set(errors + (deviation.errors - errors) * self.step());
@@ -269,14 +269,14 @@ impl Reputation {
     }
 
     /// Turns a good result that was observed a moment ago into an error.
-    pub(super) fn amend(&self, now: Stamp) {
+    pub(super) fn amend(&self, now: MilliStamp) {
         self.errors.set((self.errors.get() + self.step()).min(1.0));
         self.error_evidence.set(self.error_evidence.get() + 1.0);
-        self.last_good.set(Stamp::NEVER);
+        self.last_good.set(MilliStamp::NEVER);
         self.conclude(now);
     }
 
-    fn observe_time(&self, deviation: f32, variance: f32, now: Stamp) {
+    fn observe_time(&self, deviation: f32, variance: f32, now: MilliStamp) {
         let by_age = self.unobserved_millis(now) as f32 / MEMORY_MILLIS;
         let damping = VARIANCE_TOLERATED / variance.max(VARIANCE_TOLERATED);
         let step = (self.step() * damping).max(by_age.min(STEP_MAX));
@@ -310,7 +310,7 @@ impl Reputation {
     }
 
     /// Ends an observation by deriving the trust.
-    fn conclude(&self, now: Stamp) {
+    fn conclude(&self, now: MilliStamp) {
         let (slowness, errors) = self.penalties();
         self.distrust.set(match slowness + errors {
             0.0 => 0.0,

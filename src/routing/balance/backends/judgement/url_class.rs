@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
 
 use weir_hashing::hash_key;
 
-use super::atomics::{AtomicF32, AtomicStamp, Stamp};
+use super::atomics::{AtomicF32, AtomicStamp, MilliStamp};
 use super::history::Milestone;
 use crate::backends::availability::ClientMark;
 
@@ -146,8 +146,8 @@ impl ClassHistory {
     pub(super) fn was_served_since(
         &self,
         milestone: Milestone,
-        earliest: Stamp,
-        now: Stamp,
+        earliest: MilliStamp,
+        now: MilliStamp,
     ) -> bool {
         self.served[milestone as usize].age(now) <= earliest.age(now)
     }
@@ -158,7 +158,7 @@ impl ClassHistory {
 
     /// Offers a request to a working backend as a sample, and returns whether it is taken.
     #[inline]
-    pub(super) fn begin_sample(&self, now: Stamp) -> bool {
+    pub(super) fn begin_sample(&self, now: MilliStamp) -> bool {
         let is_open = self.is_sample_open.load(Relaxed);
         let interval = if is_open {
             self.late_millis()
@@ -177,7 +177,7 @@ impl ClassHistory {
 
     /// Ends the sample that was `sent` at this time, unless it was already counted as late.
     #[cold]
-    pub(super) fn end_sample(&self, sent: Stamp, is_hit: bool) {
+    pub(super) fn end_sample(&self, sent: MilliStamp, is_hit: bool) {
         if self.sampled.get() == sent && self.is_sample_open.swap(false, Relaxed) {
             self.count_sample(is_hit);
         }
@@ -206,7 +206,13 @@ impl ClassHistory {
 
     /// Records that a request was served up to a milestone.
     #[inline]
-    pub(super) fn served(&self, milestone: Milestone, client: ClientMark, sent: Stamp, now: Stamp) {
+    pub(super) fn served(
+        &self,
+        milestone: Milestone,
+        client: ClientMark,
+        sent: MilliStamp,
+        now: MilliStamp,
+    ) {
         let newest = &self.served[milestone as usize];
         if sent.age(now) < newest.age(now) {
             newest.set(sent);
@@ -216,7 +222,7 @@ impl ClassHistory {
 
     /// Records the time to the head of a good response.
     #[inline]
-    pub(super) fn observe_time(&self, micros: u64, now: Stamp) {
+    pub(super) fn observe_time(&self, micros: u64, now: MilliStamp) {
         if self.usual_updated.age(now) >= SAMPLE_INTERVAL_MILLIS {
             self.update_usual((micros as f32 / 1000.0).max(1.0), now);
         }
@@ -225,7 +231,7 @@ impl ClassHistory {
     /// Only longer times are capped. So if a class has both quick requests and long polls, the
     /// usual time stays near that of the quick ones, and a hung backend is still noticed soon.
     #[cold]
-    fn update_usual(&self, millis: f32, now: Stamp) {
+    fn update_usual(&self, millis: f32, now: MilliStamp) {
         let elapsed = self.usual_updated.age(now) as f32;
         self.usual_updated.set(now);
         let usual = match self.usual.get() {
@@ -246,7 +252,7 @@ impl ClassHistory {
             .set(usual * (millis / usual).min(LATE_FACTOR).powf(step));
     }
 
-    pub(super) fn note_abandoned(&self, now: Stamp) {
+    pub(super) fn note_abandoned(&self, now: MilliStamp) {
         self.abandoned.set(now);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use weir_base::cold::unlikely;
 use weir_base::id::BackendIndex;
 
-use super::atomics::Stamp;
+use super::atomics::MilliStamp;
 use super::suspension::{Measure, Suspension};
 use super::url_class::RequestProfile;
 use crate::backends::attempt::AttemptRequest;
@@ -25,26 +25,26 @@ pub enum AttemptPurpose {
 }
 
 /// The suspensions of a group, as they apply to one request.
-pub(in crate::backends) struct Screen<'s> {
+pub(in crate::backends) struct SuspensionFilter<'s> {
     request: &'s AttemptRequest<'s>,
     profile: RequestProfile,
-    now: Stamp,
+    now: MilliStamp,
 }
 
-impl<'s> Screen<'s> {
+impl<'s> SuspensionFilter<'s> {
     /// Returns `None` if no backend is suspended, or for a relayed connection.
     #[inline]
     pub(in crate::backends) fn new(
         request: &'s AttemptRequest<'s>,
         profile: Option<RequestProfile>,
-    ) -> Option<Screen<'s>> {
-        if !unlikely(request.group.history.is_screening()) {
+    ) -> Option<SuspensionFilter<'s>> {
+        if !unlikely(request.group.history.is_filtering()) {
             return None;
         }
-        Some(Screen {
+        Some(SuspensionFilter {
             request,
             profile: profile?,
-            now: Stamp::from_micros(request.now_micros),
+            now: MilliStamp::from_micros(request.now_micros),
         })
     }
 
@@ -55,7 +55,7 @@ impl<'s> Screen<'s> {
         is_first: bool,
         mut pick: impl FnMut(Option<Exclusion<'_>>) -> Result<BackendIndex, NoPick>,
     ) -> Result<(BackendIndex, AttemptPurpose), NoPick> {
-        let Screen { profile, now, .. } = *self;
+        let SuspensionFilter { profile, now, .. } = *self;
         let backends = &self.request.group.backends;
         let is_excluded = |index| {
             self.suspension(index)
