@@ -212,7 +212,8 @@ name = "g"
 backends = ["127.0.0.1:{backend}"]
 source = ["{source}"]
 timeouts = {{ connect = "60s" }}
-breaker = {{ requests_max = 1000000, connections_max = 1000000 }}
+requests_max = 1000000
+breaker = {{ connections_max = 1000000 }}
 """
 HAPROXY = """global
     nbthread 1
