@@ -2,8 +2,8 @@
 
 use weir_fixtures::simulated::SeededRng;
 
-use super::clients::{Call, Visit};
-use super::node::{Node, STICKY};
+use super::clients::{Call, Shape, Visit};
+use super::node::{Node, STICKY, backends};
 use super::servers::Failure;
 use super::{MILLI, SECOND};
 use crate::tests::site::site;
@@ -13,7 +13,13 @@ const USERS: u8 = 18;
 
 /// Creates a node with three backends and `round_robin`, at which each user has asked for a page.
 fn node(group: &str) -> Node {
-    let mut node = Node::new(0, &load(&site(3, "", group)), &[16; 3]);
+    node_with(group, ["", "", ""])
+}
+
+/// Does the same with further keys for each backend.
+fn node_with(group: &str, keys: [&str; 3]) -> Node {
+    let group = format!("{group}\n{}", backends(keys.map(str::to_owned)));
+    let mut node = Node::new(0, &load(&site(0, "", &group)), &[16; 3]);
     for user in 1..=USERS {
         node.plan_call(u64::from(user) * 50 * MILLI, Call::page(user));
     }
@@ -154,4 +160,88 @@ fn unavailable_response_is_replaced_only_if_another_backend_does_better() {
         .map(|server| server.borrow().requests)
         .sum();
     assert_eq!(attempts, node.clients().visits.len());
+}
+
+#[test]
+fn sessions_leave_a_backend_that_serves_only_static_files_beside_many_urls() {
+    let paths = Vec::from_iter(('a'..='p').map(|letter| &*format!("/app/{letter}").leak()));
+    let mut node = node(STICKY);
+    node.plan(5, SECOND..30 * SECOND, page);
+    node.plan(30, SECOND..30 * SECOND, |rng| Call {
+        path: paths[rng.below(16) as usize],
+        ..page(rng)
+    });
+    node.run_until(8 * SECOND);
+    node.fail(0, Failure::Hangs, "/app");
+    node.run_until(32 * SECOND);
+    let served = node.percent(18 * SECOND..30 * SECOND, Visit::is_served);
+    assert!(served >= 99.0, "{served}");
+}
+
+#[test]
+fn backups_take_over_from_a_hung_backend_and_keep_their_sessions() {
+    for (limit, path) in [("", "/app"), ("requests_max = 4,", "")] {
+        let mut node = node_with(STICKY, [limit, "backup = true,", "backup = true,"]);
+        let patient = |rng: &mut SeededRng| Call {
+            patience: 100 * SECOND,
+            ..page(rng)
+        };
+        node.plan(3, SECOND..20 * SECOND, patient);
+        node.plan(12, SECOND..20 * SECOND, |rng| Call {
+            path: "/app",
+            ..patient(rng)
+        });
+        node.run_until(3 * SECOND);
+        node.fail(0, Failure::Hangs, path);
+        node.run_until(14 * SECOND);
+        let before = node.clients().moves.clone();
+        node.run_until(22 * SECOND);
+        assert_eq!(
+            node.percent(13 * SECOND..20 * SECOND, Visit::is_served),
+            100.0,
+            "{limit}"
+        );
+        let moves = &node.clients().moves;
+        assert!(
+            before.iter().all(|(user, count)| moves[user] == *count),
+            "{limit}"
+        );
+    }
+}
+
+#[test]
+fn uploads_and_errors_of_three_clients_cost_no_bystander_its_session() {
+    for (shape, status) in [(Shape::Post(100 * SECOND), 200), (Shape::Get, 500)] {
+        // Without ejection, which three clients can cause.
+        let mut node = node(&format!("{STICKY}\noutlier.consecutive_5xx = 1000"));
+        for user in [1, 4, 7] {
+            node.plan(3, SECOND..14 * SECOND, |_| Call {
+                shape,
+                status,
+                ..Call::page(user)
+            });
+        }
+        node.plan(5, SECOND..14 * SECOND, |_| Call::page(2));
+        for user in 8..=USERS {
+            node.plan_call(12 * SECOND + u64::from(user) * 50 * MILLI, Call::page(user));
+        }
+        node.run_until(15 * SECOND);
+        assert!(
+            node.clients().moves.keys().all(|user| *user < 8),
+            "{shape:?}"
+        );
+    }
+}
+
+#[test]
+fn url_that_has_never_responded_is_reported_if_its_clients_give_up() {
+    let mut node = node("");
+    (0..3).for_each(|backend| node.fail(backend, Failure::Hangs, "/app"));
+    node.plan(5, SECOND..12 * SECOND, page);
+    node.plan(10, SECOND..12 * SECOND, |rng| Call {
+        path: "/app",
+        ..page(rng)
+    });
+    node.run_until(12 * SECOND);
+    assert!(node.alarm.is_some());
 }

@@ -229,6 +229,9 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
     ),
 ];
 
+/// The tests that the data plane includes by a `path` attribute, since they need both planes.
+const FAILURES: &str = "tests/failures/mod.rs";
+
 const COLUMNS_MAX: usize = 100;
 const FOLDER_ENTRIES_MAX: usize = 24;
 const FILE_LINES_MAX: usize = 750;
@@ -750,12 +753,8 @@ fn every_file_is_compiled() {
             open.push(format!("{folder}{name}.rs"));
             open.push(format!("{folder}{name}/mod.rs"));
         }
-        // A `path` attribute leads up to the root of the repository, and from there to its file.
-        for line in source.text.lines() {
-            let named = line
-                .strip_prefix("#[path = \"")
-                .and_then(|rest| rest.strip_suffix("\"]"));
-            open.extend(named.map(|named| named.trim_start_matches("../").to_owned()));
+        if source.text.contains(&format!("../{FAILURES}\"]\nmod ")) {
+            open.push(FAILURES.to_owned());
         }
         assert!(reached.insert(path), "a file belongs to two modules");
     }

@@ -405,6 +405,23 @@ impl Exchange {
             })
     }
 
+    /// Starts the wait for the backend's response once the whole request has arrived.
+    #[inline(always)]
+    pub(crate) fn note_progress(&mut self, now: LoopTime) {
+        if self.is_awaiting() && self.has_request() {
+            self.attempts.placement.await_response(now);
+        }
+    }
+
+    /// Records whether the request, which is ending early, has waited unusually long.
+    pub(crate) fn note_wait(&mut self, now: LoopTime) {
+        self.summary.is_overdue = self.is_overdue(now);
+        if self.awaits_response() {
+            let outcome = Outcome::new(0, Some(Fault::ClientAborted), self.is_backend_overdue(now));
+            self.attempts.placement.judge_attempt(outcome, now);
+        }
+    }
+
     /// Reports whether the request has waited unusually long, for a backend or for its response.
     pub(crate) fn is_overdue(&self, now: LoopTime) -> bool {
         let placement = self.placement();
@@ -425,7 +442,7 @@ impl Exchange {
     }
 
     /// Reports whether the backend of the selected attempt takes unusually long to respond.
-    pub(super) fn is_backend_overdue(&self, now: LoopTime) -> bool {
+    fn is_backend_overdue(&self, now: LoopTime) -> bool {
         let placement = self.placement();
         let (Some(group), Some(attempt), Some(profile)) = (
             placement.group(),

@@ -58,7 +58,6 @@ use weir_http::{
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::Readers;
-use weir_telemetry::outcome::Outcome;
 use weir_tls::ClientCertificate;
 
 use self::body_key::CONTINUE;
@@ -67,7 +66,6 @@ use self::grpc::GrpcCall;
 use self::limits::response_limits;
 use self::replay::Replay;
 use self::request_body::BodyTarget;
-use crate::transport::clock::LoopTime;
 use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{Connections, ExchangeId, Roles, SendQueue};
 use crate::upstreams::Upstreams;
@@ -269,16 +267,6 @@ impl Exchange {
     #[inline]
     pub(super) fn summary(&self) -> &ExchangeSummary {
         &self.summary
-    }
-
-    /// Records whether the request, which is ending early, has waited unusually long.
-    pub(super) fn note_wait(&mut self, now: LoopTime) {
-        self.summary.is_overdue = self.is_overdue(now);
-        if self.is_backend_overdue(now) {
-            self.attempts
-                .placement
-                .judge_attempt(Outcome::Abandoned, now);
-        }
     }
 
     #[inline]

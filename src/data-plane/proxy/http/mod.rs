@@ -136,6 +136,7 @@ impl Http {
         if unlikely(exchange.request().is_buffered()) {
             exchange.send_buffered(conns, &cx.upstreams);
         }
+        exchange.note_progress(conns.clock.now);
         let Some(mut links) = Links::look_up(conns, exchange) else {
             return;
         };

@@ -420,6 +420,16 @@ impl Placement {
         has_won
     }
 
+    /// Records that the backend owes a response from now on, unless it already does.
+    #[inline(always)]
+    pub(crate) fn await_response(&mut self, now: LoopTime) {
+        if let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) {
+            attempt
+                .guard
+                .await_response(self.table.group(group), now.unix_micros());
+        }
+    }
+
     /// Records that the response to the attempt has begun. The time until `uploaded` is not
     /// measured, because the client has spent it.
     #[inline(always)]
@@ -601,6 +611,7 @@ impl Placement {
         now_micros: u64,
     ) -> Result<Ticket, LimitReached> {
         let group = self.group().ok_or(LimitReached)?;
+        group.note_waiting(now_micros);
         let needs_new = !pooled || self.needs_http1() || self.attempts.has_failed();
         let queue = &group.queue;
         // A connection may last long, so it is no loss if some clients do not wait for one.

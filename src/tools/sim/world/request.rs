@@ -88,9 +88,8 @@ impl World<'_> {
             }
             request.backend = Some(index);
             request.handed = self.now;
-            request.attempt = Some(AttemptGuard::for_request(
-                attempt, group, worker, profile, micros,
-            ));
+            let guard = AttemptGuard::for_request(attempt, group, worker, profile, micros);
+            request.attempt.insert(guard).await_response(group, micros);
             if group.queue.needs_claims() {
                 let claim = HeldClaim::new(request.claim(group));
                 request.claim.insert(claim).count_in_flight(group);

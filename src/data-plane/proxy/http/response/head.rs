@@ -15,7 +15,6 @@ use weir_http::{
     self as http, Framing, OwnField, RejectionReason, ResponseEdits, ResponseHead, Version,
 };
 use weir_runtime::driver::Driver;
-use weir_telemetry::outcome::Outcome;
 
 use crate::context::WorkerContext;
 use crate::exchange::grpc::status_in_head;
@@ -302,10 +301,8 @@ pub(crate) fn sticky_cookie(exchange: &Exchange) -> Option<Vec<u8>> {
     if exchange.placement().affinity().preferred == Some(backend) {
         return None;
     }
-    // The other backend does no better, so the client keeps its own.
-    if exchange.placement().attempts().purpose() == AttemptPurpose::Comparison
-        && exchange.summary().outcome() != Outcome::Served
-    {
+    // The client keeps its own backend until that is suspended.
+    if exchange.placement().attempts().purpose() == AttemptPurpose::Comparison {
         return None;
     }
     // Empty lines may precede a request.

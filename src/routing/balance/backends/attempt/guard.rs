@@ -119,6 +119,14 @@ impl AttemptGuard {
         self.backend = backend;
     }
 
+    /// Records that the whole request has arrived from the client. Further calls have no effect.
+    #[inline(always)]
+    pub fn await_response(&mut self, group: &Group, now_micros: u64) {
+        if let Some(progress) = &mut self.progress {
+            progress.await_response(group, self.backend, now_micros);
+        }
+    }
+
     /// Records the head of a response that took `micros`. An upgraded connection is no load for the
     /// policies from here on.
     #[inline(always)]

@@ -58,8 +58,12 @@ impl<'s> SuspensionFilter<'s> {
         let SuspensionFilter { profile, now, .. } = *self;
         let backends = &self.request.group.backends;
         let is_excluded = |index| {
-            self.suspension(index)
-                .is_some_and(|suspension| !is_first || !suspension.is_probe_due(profile, now))
+            // No request waits in the queue in order to be a probe.
+            self.suspension(index).is_some_and(|suspension| {
+                !is_first
+                    || !suspension.is_probe_due(profile, now)
+                    || backends[index.index()].is_full(self.request.has_idle)
+            })
         };
         let chosen = match pick(Some(&is_excluded)) {
             Ok(chosen) => chosen,
@@ -67,18 +71,18 @@ impl<'s> SuspensionFilter<'s> {
             Err(NoPick::Full) => return Err(NoPick::Full),
         };
         if let Some(suspension) = self.suspension(chosen) {
-            suspension.note_probe(now);
+            suspension.note_probe(profile.client, now);
             return Ok((chosen, AttemptPurpose::Probe));
         }
         let is_no_better = |index: BackendIndex| {
-            let suspension = backends[index.index()].suspension();
+            let history = backends[index.index()].load.reputation().history();
             index == chosen
-                || suspension.is_some_and(|suspension| suspension.was_in_trouble(now))
+                || history.is_some_and(|history| !history.may_serve(profile.class, now))
                 || is_excluded(index)
         };
         if is_first
-            && let Some(suspension) = backends[chosen.index()].suspension()
-            && suspension.take_comparison(profile, now)
+            && let Some(history) = backends[chosen.index()].load.reputation().history()
+            && history.take_comparison(profile, now)
             && let Ok(other) = pick(Some(&is_no_better))
         {
             return Ok((other, AttemptPurpose::Comparison));
@@ -91,7 +95,7 @@ impl<'s> SuspensionFilter<'s> {
         let AttemptRequest {
             group, affinity, ..
         } = self.request;
-        let suspension = group.backends[index.index()].suspension()?;
+        let history = group.backends[index.index()].load.reputation().history()?;
         let is_hashed = group.needs_key() || matches!(group.sticky, Some(Sticky::Source(_)));
         let is_tied = affinity.preferred == Some(index) || is_hashed && affinity.place.is_some();
         let measure = if is_tied {
@@ -99,9 +103,9 @@ impl<'s> SuspensionFilter<'s> {
         } else {
             Measure::Avoid
         };
-        suspension
-            .applies(measure, self.profile)
-            .then_some(suspension)
+        history
+            .is_subject_to(measure, self.profile, self.now)
+            .then_some(&history.suspension)
     }
 }
 
@@ -115,11 +119,14 @@ impl Backend {
         self.suspension().is_some_and(Suspension::is_in_trouble)
     }
 
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.suspension().and_then(Suspension::reason).is_some()
+    }
+
     /// Reports whether the backend is suspended, or evidently has more errors than its group.
     #[must_use]
     pub fn is_failing(&self) -> bool {
-        self.suspension().and_then(Suspension::reason).is_some()
-            || self.load.reputation().is_evidently_failing()
+        self.is_suspended() || self.load.reputation().is_evidently_failing()
     }
 }
 

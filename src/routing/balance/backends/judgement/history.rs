@@ -27,6 +27,9 @@ const STRIKE_INTERVAL_MILLIS: u32 = 100;
 pub(super) const STRIKES_MAX: usize = 128;
 const CLASS_STRIKES_MIN: usize = 16;
 
+/// Fewer clients that leave show nothing about a class.
+const DESERTED_MIN: u32 = 3;
+
 /// The points at which a response shows that its backend works.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Milestone {
@@ -162,6 +165,8 @@ pub(super) struct ClassProgress {
     last_strike: AtomicStamp,
     /// Number of strikes since `waiting`, including those for which there was no room.
     strikes: AtomicU32,
+    /// Number of those whose clients have left after the response was late.
+    deserted: AtomicU32,
 }
 
 impl Default for BackendHistory {
@@ -283,6 +288,7 @@ impl ClassProgress {
         if head != now {
             self.waiting.set(now);
             self.strikes.store(0, Relaxed);
+            self.deserted.store(0, Relaxed);
         }
         head == self.prompt.get()
     }
@@ -314,6 +320,23 @@ impl ClassProgress {
     #[inline]
     pub(super) fn is_behind(&self, now: MilliStamp) -> bool {
         self.silence_millis(now) >= GRACE_MILLIS
+    }
+
+    /// Records that the client of a strike has left after the response was late.
+    pub(super) fn note_departure(&self, sent: MilliStamp, now: MilliStamp) {
+        if sent.age(now) <= self.silence_millis(now) {
+            self.deserted.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Reports whether most clients give up. Those of long polls mostly wait for their responses.
+    pub(super) fn is_deserted(&self, now: MilliStamp) -> bool {
+        let deserted = self.deserted.load(Relaxed);
+        self.is_behind(now) && deserted >= DESERTED_MIN && 2 * deserted > self.strike_count()
+    }
+
+    pub(super) fn strike_age(&self, now: MilliStamp) -> u32 {
+        self.last_strike.age(now)
     }
 
     pub(super) fn strike_count(&self) -> u32 {

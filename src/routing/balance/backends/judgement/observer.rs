@@ -10,7 +10,7 @@ use super::atomics::MilliStamp;
 use super::history::{Milestone, StrikeKind};
 use super::norm::Observation;
 use super::suspension::Measure;
-use super::url_class::{LATE_MILLIS_MIN, RequestProfile};
+use super::url_class::{LATE_MILLIS_MIN, RequestProfile, SampleResult};
 use crate::backends::availability::AvailabilityBits;
 use crate::backends::load::Period;
 use crate::table::{Backend, Group};
@@ -46,6 +46,8 @@ pub struct AttemptProgress {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ResponseStage {
+    /// The client is still sending, so the backend owes no response yet.
+    Sending,
     Awaiting,
     /// A good response has begun.
     Responding(Observation),
@@ -74,16 +76,8 @@ impl AttemptProgress {
         reason: SelectionReason,
         now_micros: u64,
     ) -> AttemptProgress {
-        let now = group.history.advance(now_micros);
+        let now = MilliStamp::from_micros(now_micros);
         let load = &group.backends[index.index()].load;
-        let history = load.reputation().history_or_new();
-        let progress = history.class(profile.class);
-        let is_sample = progress.sent(now) && group.history.class(profile.class).begin_sample(now);
-        let is_strike = unlikely(progress.is_behind(now))
-            && history.add_strike(profile, StrikeKind::Outstanding, now, now);
-        if is_strike {
-            group.history.request_review();
-        }
         let period = group.is_adaptive().then(|| {
             let patience = group.norm.for_worker(worker).patience_micros();
             load.add_recent(worker, now_micros, patience)
@@ -92,12 +86,35 @@ impl AttemptProgress {
             profile,
             worker,
             sent: now,
-            stage: ResponseStage::Awaiting,
+            stage: ResponseStage::Sending,
             period,
             affects_trust: reason != SelectionReason::Sticky
                 && (group.is_adaptive() || !group.needs_key() && group.judges_backends()),
-            is_sample,
-            is_strike,
+            is_sample: false,
+            is_strike: false,
+        }
+    }
+
+    /// Records that the whole request has arrived from the client. Further calls have no effect.
+    #[inline(always)]
+    pub fn await_response(&mut self, group: &Group, index: BackendIndex, now_micros: u64) {
+        if self.stage != ResponseStage::Sending {
+            return;
+        }
+        let now = group.history.advance(now_micros);
+        self.stage = ResponseStage::Awaiting;
+        self.sent = now;
+        let class = self.profile.class;
+        let history = group.backends[index.index()]
+            .load
+            .reputation()
+            .history_or_new();
+        let progress = history.class(class);
+        self.is_sample = progress.sent(now) && group.history.class(class).begin_sample(now);
+        self.is_strike = unlikely(progress.is_behind(now))
+            && history.add_strike(self.profile, StrikeKind::Outstanding, now, now);
+        if self.is_strike {
+            group.history.request_review();
         }
     }
 
@@ -140,7 +157,12 @@ impl AttemptProgress {
         let class = group.history.class(self.profile.class);
         let is_in_time = self.sent.age(now) < class.late_millis();
         if unlikely(self.is_sample) {
-            class.end_sample(self.sent, is_in_time);
+            let result = if is_in_time {
+                SampleResult::Hit
+            } else {
+                SampleResult::Late
+            };
+            class.end_sample(self.sent, result);
             self.is_sample = is_in_time;
         }
         let history = backend.load.reputation().history_or_new();
@@ -163,6 +185,16 @@ impl AttemptProgress {
         let now = group.history.advance(now_micros);
         let stage = std::mem::replace(&mut self.stage, ResponseStage::Concluded);
         let late = group.history.class(self.profile.class).late_millis();
+        let has_left = matches!(outcome, Outcome::Abandoned | Outcome::Cancelled);
+        if has_left && self.is_strike && self.sent.age(now) >= late {
+            let history = backend.load.reputation().history_or_new();
+            history
+                .class(self.profile.class)
+                .note_departure(self.sent, now);
+        }
+        if outcome == Outcome::Cancelled {
+            return;
+        }
         match stage {
             ResponseStage::Concluded => return,
             // An early error replaces the observation of the head. A later one is an observation of
@@ -179,17 +211,22 @@ impl AttemptProgress {
             backend.load.reputation().note_failure(now);
         }
         match (stage, outcome.is_unserved()) {
-            (ResponseStage::Awaiting, true) => self.miss_head(group, backend, outcome, now),
-            (ResponseStage::Awaiting, false) => _ = self.note_head(group, backend, now),
-            (_, true) => self.miss_end(group, backend, now),
-            (_, false) => {}
+            (ResponseStage::Responding(_), true) => self.miss_end(group, backend, now),
+            (ResponseStage::Responding(_), false) => {}
+            (_, true) => self.miss_head(group, backend, outcome, now),
+            (_, false) => _ = self.note_head(group, backend, now),
         }
     }
 
     fn miss_head(&self, group: &Group, backend: &Backend, outcome: Outcome, now: MilliStamp) {
         let class = group.history.class(self.profile.class);
         if self.is_sample {
-            class.end_sample(self.sent, false);
+            let result = if self.sent.age(now) < class.late_millis() {
+                SampleResult::Failed
+            } else {
+                SampleResult::Late
+            };
+            class.end_sample(self.sent, result);
         }
         if outcome == Outcome::Abandoned {
             class.note_abandoned(now);
@@ -338,6 +375,14 @@ impl Group {
         self.outlier.max_ejection_percent > 0
     }
 
+    /// Records that a request has to wait, because no backend has room for it.
+    pub fn note_waiting(&self, now_micros: u64) {
+        if self.policy.has_backups() {
+            self.history.advance(now_micros);
+            self.history.request_review();
+        }
+    }
+
     /// Reports whether it is unusual that a request has waited for `micros`: for its response from
     /// `backend`, or without one, for any backend to take it.
     #[must_use]
@@ -373,7 +418,8 @@ impl Group {
             progress.prompt_response_age(now) > waited.saturating_sub(class.usual_millis())
         } else {
             self.history.silence_millis(now) >= waited.max(late)
-                || history.suspension.applies(Measure::Avoid, profile)
+                || progress.is_deserted(now)
+                || history.is_subject_to(Measure::Avoid, profile, now)
         }
     }
 

@@ -7,8 +7,8 @@
 //! probability that the strikes are chance (a sequential test, as in Wald, 1945). Long polls and
 //! broken URLs weigh nothing.
 //!
-//! A finding reaches only as far as its evidence: to one class while the backend serves others, and
-//! to one client until `outlier.clients_min` clients agree. So a client can move only its own
+//! A finding reaches only as far as its evidence: to some classes while the backend serves others,
+//! and to one client until `outlier.clients_min` clients agree. So a client can move only its own
 //! requests, and traffic that all comes from one address is still protected.
 //!
 //! The first response that contradicts a finding ends the suspension. Suspensions have no effect
@@ -16,19 +16,32 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use arc_swap::ArcSwapOption;
 
 use super::atomics::{AtomicStamp, MilliStamp};
 use super::avoidance::Avoidance;
 use super::history::{BackendHistory, Milestone, STRIKES_MAX, Strike, StrikeKind};
-use super::url_class::{RequestProfile, UrlClass};
+use super::url_class::{CLASSES, ClassSet, RequestProfile, UrlClass};
 use crate::backends::availability::ClientMark;
 use crate::table::{Backend, Group};
 
 /// The greatest weight of one strike, however rare misses have been.
 const WEIGHT_MAX: f32 = 2.5;
+
+/// Subtracted from the weight of each class. Among many classes, some have just had a miss by
+/// chance.
+const CLASS_ALLOWANCE: f32 = 2.0;
+
+/// Strikes in this many classes speak against all classes that the backend has not served since.
+const CLASSES_MIN: usize = 3;
+
+/// A client with this many strikes could have provoked a finding.
+const WITNESS_STRIKES: usize = 3;
+
+/// Findings end if no further strike has come due for this long.
+const EXPIRY_MILLIS: u32 = 30_000;
 
 /// A backend is in trouble if the weights of its recent strikes, confirmed or not, add up to this.
 const TROUBLE: f32 = 4.0;
@@ -79,9 +92,9 @@ impl Measure {
     /// A pause of a few seconds must not cost clients their sessions, so moving them takes more.
     fn threshold(self) -> Threshold {
         let (weight, age_millis, lag_millis) = match self {
-            Measure::Avoid => (12.0, 500, Some(0)),
-            Measure::Move => (25.0, 5000, Some(1000)),
-            Measure::Compare => (15.0, 5000, None),
+            Measure::Avoid => (10.0, 500, Some(0)),
+            Measure::Move => (20.0, 5000, Some(1000)),
+            Measure::Compare => (12.0, 5000, None),
         };
         Threshold {
             weight,
@@ -92,35 +105,59 @@ impl Measure {
 }
 
 /// The conclusion that a backend does not serve certain requests.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 struct BackendFinding {
     measure: Measure,
-    /// `None` for all classes.
-    class: Option<UrlClass>,
     /// `None` for all clients.
     client: Option<ClientMark>,
-    /// The kind and time of the latest strike behind it.
+    /// It applies to these classes, to each until the backend serves that class again.
+    classes: ClassSet,
+    /// The classes of its strikes. A good response to one of them refutes it.
+    struck: ClassSet,
+    /// The kind and time of the latest of its strikes.
     kind: StrikeKind,
     time: MilliStamp,
 }
 
 impl BackendFinding {
-    fn covers(
-        &self,
-        measure: Measure,
-        class: Option<UrlClass>,
-        client: Option<ClientMark>,
-    ) -> bool {
-        self.measure == measure
-            && (self.class.is_none() || self.class == class)
-            && (self.client.is_none() || self.client == client)
-    }
-
-    fn is_refuted(&self, history: &BackendHistory, now: MilliStamp) -> bool {
-        let head_age = history.age(Milestone::Head, self.class, now);
+    fn is_refuted_in(&self, class: UrlClass, history: &BackendHistory, now: MilliStamp) -> bool {
+        let head_age = history.age(Milestone::Head, Some(class), now);
         let is_streaming = self.kind.milestone() == Milestone::End
             && (STREAM_MILLIS..history.broken_response_age(now)).contains(&head_age);
-        is_streaming || history.age(self.kind.milestone(), self.class, now) <= self.time.age(now)
+        is_streaming || history.age(self.kind.milestone(), Some(class), now) <= self.time.age(now)
+    }
+}
+
+impl BackendHistory {
+    /// Reports whether a measure applies to a request for this backend.
+    pub(super) fn is_subject_to(
+        &self,
+        measure: Measure,
+        profile: RequestProfile,
+        now: MilliStamp,
+    ) -> bool {
+        let applies = |finding: &BackendFinding| {
+            finding.measure == measure
+                && finding.client.is_none_or(|client| client == profile.client)
+                && finding.classes.contains(profile.class)
+                && !finding.is_refuted_in(profile.class, self, now)
+        };
+        self.suspension.find(applies).is_some()
+    }
+
+    /// Returns whether this request is to be diverted for a comparison, and records that it is.
+    /// Between two comparisons, the backend itself must have had a request.
+    pub(super) fn take_comparison(&self, profile: RequestProfile, now: MilliStamp) -> bool {
+        let compared = &self.suspension.compared;
+        self.is_subject_to(Measure::Compare, profile, now)
+            && self.class(profile.class).strike_age(now) < compared.age(now)
+            && compared.renew(now, COMPARISON_MILLIS)
+    }
+
+    /// Reports whether the backend is worth a comparison. If it has only just recovered, the others
+    /// may be about to recover as well.
+    pub(super) fn may_serve(&self, class: UrlClass, now: MilliStamp) -> bool {
+        !self.suspension.is_in_trouble() && self.class(class).strike_age(now) >= SETTLE_MILLIS
     }
 }
 
@@ -129,30 +166,19 @@ impl BackendFinding {
 pub(super) struct Suspension {
     findings: ArcSwapOption<Vec<BackendFinding>>,
     is_in_trouble: AtomicBool,
-    last_trouble: AtomicStamp,
     began: AtomicStamp,
     probed: AtomicStamp,
+    /// A bit for each client that could have provoked the findings, and when one of these clients
+    /// last sent a probe. They must not use up the probes by which others would clear the backend.
+    witnesses: AtomicU64,
+    probed_by_witness: AtomicStamp,
     compared: AtomicStamp,
 }
 
 impl Suspension {
-    /// Reports whether a measure applies to a request.
-    pub(super) fn applies(&self, measure: Measure, profile: RequestProfile) -> bool {
-        let class = Some(profile.class);
-        let client = Some(profile.client);
-        self.find(|finding| finding.covers(measure, class, client))
-            .is_some()
-    }
-
     /// Reports whether the backend has lately served nothing, whatever the others do.
     pub(super) fn is_in_trouble(&self) -> bool {
         self.is_in_trouble.load(Relaxed)
-    }
-
-    /// Reports whether the backend is in trouble, or has only just recovered. Others may be about
-    /// to recover as well, so it is too early for a comparison.
-    pub(super) fn was_in_trouble(&self, now: MilliStamp) -> bool {
-        self.is_in_trouble() || self.last_trouble.age(now) < SETTLE_MILLIS
     }
 
     /// Returns why the backend is suspended, if it is.
@@ -169,25 +195,34 @@ impl Suspension {
     pub(super) fn is_probe_due(&self, profile: RequestProfile, now: MilliStamp) -> bool {
         let interval = (self.began.age(now) / 2).clamp(PROBE_MILLIS_MIN, PROBE_MILLIS_MAX);
         let factor = if profile.is_repeatable { 1 } else { 2 };
-        self.probed.age(now) >= interval * factor
+        let age = self
+            .probed
+            .age(now)
+            .min(self.last_probe(profile.client).age(now));
+        age >= interval * factor
     }
 
     pub(super) fn hasten_probe(&self) {
         self.probed.set(MilliStamp::NEVER);
+        self.probed_by_witness.set(MilliStamp::NEVER);
     }
 
-    pub(super) fn note_probe(&self, now: MilliStamp) {
-        self.probed.set(now);
+    pub(super) fn note_probe(&self, client: ClientMark, now: MilliStamp) {
+        self.last_probe(client).set(now);
     }
 
-    /// Returns whether this request is to be diverted for a comparison, and records that it is.
-    pub(super) fn take_comparison(&self, profile: RequestProfile, now: MilliStamp) -> bool {
-        self.applies(Measure::Compare, profile) && self.compared.renew(now, COMPARISON_MILLIS)
+    fn last_probe(&self, client: ClientMark) -> &AtomicStamp {
+        if self.witnesses.load(Relaxed) & witness_bit(client) == 0 {
+            &self.probed
+        } else {
+            &self.probed_by_witness
+        }
     }
 
     pub(super) fn lift(&self) {
         self.began.set(MilliStamp::NEVER);
         self.findings.store(None);
+        self.witnesses.store(0, Relaxed);
         self.is_in_trouble.store(false, Relaxed);
     }
 
@@ -202,23 +237,38 @@ impl Suspension {
         self.findings.load().as_ref()?.iter().copied().find(matches)
     }
 
-    /// Adds a finding, unless an earlier one covers it.
+    /// Adds a finding, or widens the one with the same measure and client.
     fn add(&self, new: BackendFinding, now: MilliStamp) {
-        let known = self.find(|finding| finding.covers(new.measure, new.class, new.client));
-        if known.is_some() {
-            return;
+        let before = self.findings.load_full().unwrap_or_default();
+        let mut findings = Vec::clone(&before);
+        let known = findings
+            .iter_mut()
+            .find(|known| known.measure == new.measure && known.client == new.client);
+        if let Some(known) = known {
+            let struck = known.struck.union(new.struck);
+            if struck != known.struck {
+                *known = BackendFinding {
+                    struck,
+                    classes: new.classes.union(struck),
+                    ..new
+                };
+            }
+        } else if new.client.is_none() || before.len() < CLIENT_FINDINGS_MAX {
+            findings.push(new);
         }
-        let mut findings = Arc::unwrap_or_clone(self.findings.load_full().unwrap_or_default());
-        if new.client.is_some() && findings.len() >= CLIENT_FINDINGS_MAX {
-            return;
-        }
-        if findings.is_empty() {
+        if before.is_empty() {
             self.began.set(now);
-            self.probed.set(now);
+            self.probed.set(MilliStamp::NEVER);
+            self.probed_by_witness.set(now);
         }
-        findings.push(new);
-        self.findings.store(Some(Arc::new(findings)));
+        if findings != *before {
+            self.findings.store(Some(Arc::new(findings)));
+        }
     }
+}
+
+fn witness_bit(client: ClientMark) -> u64 {
+    1 << client.bucket(u64::BITS as usize)
 }
 
 impl Group {
@@ -242,8 +292,13 @@ impl Group {
             }
         }
         let works = |backend: &Backend| backend.is_in_rotation() && !backend.is_in_trouble();
+        let was_filtering = self.history.is_filtering();
         self.history
             .set_filtering(has_findings && self.backends.iter().any(works));
+        if was_filtering || has_findings {
+            // Requests that wait for room may have other backends to choose from now.
+            self.queue.waiting.open();
+        }
     }
 }
 
@@ -259,45 +314,87 @@ impl BackendReview<'_> {
     fn run(&self) {
         let BackendReview { history, now, .. } = *self;
         let suspension = &history.suspension;
-        let refuted = suspension.find(|finding| finding.is_refuted(history, now));
+        let refuted = suspension.find(|finding| {
+            finding
+                .struck
+                .iter()
+                .any(|class| finding.is_refuted_in(class, history, now))
+        });
         if refuted.is_some() {
             self.backend.load.reputation().forget_errors();
         }
         if refuted.is_some() || !self.group.judges_backends() {
             return history.forget();
         }
-        let mut strikes = self.due_strikes();
-
-        // These show that the backend serves nothing at all.
-        let head_age = history.age(Milestone::Head, None, now);
-        let end_age = history.age(Milestone::End, None, now);
-        let mut run = strikes.clone();
-        run.retain(|strike| match strike.kind.milestone() {
-            Milestone::Head => strike.time.age(now) < head_age,
-            Milestone::End => strike.time.age(now) < end_age,
-        });
-        for measure in [Measure::Avoid, Measure::Move, Measure::Compare] {
-            self.conclude(measure, None, &run);
-        }
-        strikes.sort_by_key(|strike| strike.profile.class);
-        for similar in strikes.chunk_by(|left, right| left.profile.class == right.profile.class) {
-            for measure in [Measure::Avoid, Measure::Move] {
-                self.conclude(measure, Some(similar[0].profile.class), similar);
-            }
-        }
-
-        run.retain(|strike| self.due_millis(strike) < Some(RECENT_MILLIS));
-        let weights = run
+        let strikes = self.due_strikes();
+        if self.is_clogged() {
+            self.suspend_entirely();
+        } else if strikes
             .iter()
-            .map(|strike| self.weight(Measure::Compare, strike));
-        let is_out = suspension.find(|finding| finding.covers(Measure::Avoid, None, None));
-        let is_in_trouble = is_out.is_some() || weights.sum::<f32>() >= TROUBLE;
-        suspension.is_in_trouble.store(is_in_trouble, Relaxed);
-        if is_in_trouble {
-            suspension.last_trouble.set(now);
+            .any(|strike| self.due_millis(strike) < Some(EXPIRY_MILLIS))
+        {
+            for measure in [Measure::Avoid, Measure::Move, Measure::Compare] {
+                self.conclude(measure, &strikes);
+            }
+        } else if suspension.has_findings() && suspension.began.age(now) >= EXPIRY_MILLIS {
+            suspension.lift();
         }
+        suspension
+            .is_in_trouble
+            .store(self.is_in_trouble(&strikes), Relaxed);
         if suspension.has_findings() {
             self.group.history.request_review();
+        }
+    }
+
+    /// Reports whether the backend seems to serve nothing at all.
+    fn is_in_trouble(&self, strikes: &[Strike]) -> bool {
+        if strikes.is_empty() {
+            return false;
+        }
+        let is_suspended = self.history.suspension.reason().is_some();
+        let head_age = self.history.age(Milestone::Head, None, self.now);
+        let end_age = self.history.age(Milestone::End, None, self.now);
+        let weights = strikes
+            .iter()
+            .filter(|strike| match strike.kind.milestone() {
+                Milestone::Head => strike.time.age(self.now) < head_age,
+                Milestone::End => strike.time.age(self.now) < end_age,
+            })
+            .filter(|strike| is_suspended || self.due_millis(strike) < Some(RECENT_MILLIS))
+            .map(|strike| self.weight(Measure::Compare, strike));
+        weights.sum::<f32>() >= TROUBLE
+    }
+
+    /// Reports whether requests that hang fill the backend's limit, in a group with backups. It
+    /// then gets no further strikes, and requests would wait for it while the backups are idle.
+    fn is_clogged(&self) -> bool {
+        let least = Measure::Move.threshold().age_millis;
+        let hangs = |class| {
+            let usual = self.group.history.class(class);
+            usual.is_prompt()
+                && self.history.class(class).silence_millis(self.now)
+                    >= least.max(usual.late_millis())
+        };
+        self.group.policy.has_backups()
+            && self.history.age(Milestone::Head, None, self.now) >= least
+            && self
+                .backend
+                .is_full(&|_| self.backend.load.in_flight() == 0)
+            && ClassSet::ALL.iter().any(hangs)
+    }
+
+    fn suspend_entirely(&self) {
+        for measure in [Measure::Avoid, Measure::Move] {
+            let finding = BackendFinding {
+                measure,
+                client: None,
+                classes: ClassSet::ALL,
+                struck: ClassSet::ALL,
+                kind: StrikeKind::Outstanding,
+                time: self.now,
+            };
+            self.history.suspension.add(finding, self.now);
         }
     }
 
@@ -354,60 +451,111 @@ impl BackendReview<'_> {
     }
 
     /// Adds the findings that these strikes justify: one for all clients, or some for single ones.
-    fn conclude(&self, measure: Measure, class: Option<UrlClass>, strikes: &[Strike]) {
+    fn conclude(&self, measure: Measure, strikes: &[Strike]) {
+        // Most reviews end here.
+        if self.weigh(measure, strikes, |_| 1.0).is_none() {
+            return;
+        }
+        let mut by_client = BTreeMap::<ClientMark, (f32, Vec<Strike>)>::new();
+        for strike in strikes {
+            let (weight, own) = by_client.entry(strike.profile.client).or_default();
+            *weight += self.weight(measure, strike);
+            own.push(*strike);
+        }
+        let suspension = &self.history.suspension;
+        for (client, (_, own)) in &by_client {
+            if own.len() >= WITNESS_STRIKES {
+                suspension.witnesses.fetch_or(witness_bit(*client), Relaxed);
+            }
+        }
+
+        // The few clients with most strikes count only as much as the next one.
+        let mut weights = Vec::from_iter(by_client.values().map(|(weight, _)| *weight));
+        weights.sort_by(|left, right| right.total_cmp(left));
+        let next = weights.get(self.group.outlier.clients_min as usize - 1);
+        let most = next.copied().unwrap_or(0.0);
+        let factor = |client| (most / by_client[&client].0).min(1.0);
+        if let Some(finding) = self.weigh(measure, strikes, factor) {
+            return suspension.add(finding, self.now);
+        }
+        for (client, (_, own)) in by_client {
+            // A session is not given up because of requests that might fail anywhere.
+            if let Some(finding) = self.weigh(measure, &own, |_| 1.0)
+                && (measure != Measure::Move || self.is_served_elsewhere(client, &own))
+            {
+                let client = Some(client);
+                suspension.add(BackendFinding { client, ..finding }, self.now);
+            }
+        }
+    }
+
+    /// Returns a finding if these strikes reach the threshold of a measure. Those of each client
+    /// are multiplied by its `factor`.
+    fn weigh(
+        &self,
+        measure: Measure,
+        strikes: &[Strike],
+        factor: impl Fn(ClientMark) -> f32,
+    ) -> Option<BackendFinding> {
         let now = self.now;
         let threshold = measure.threshold();
-        let Some(latest) = strikes.iter().min_by_key(|strike| strike.time.age(now)) else {
-            return;
-        };
+        let mut all = [-CLASS_ALLOWANCE; CLASSES];
+        let mut old = [-CLASS_ALLOWANCE; CLASSES];
+        for strike in strikes {
+            let weight = self.weight(measure, strike) * factor(strike.profile.client);
+            all[strike.profile.class.index()] += weight;
+            if strike.time.age(now) >= threshold.age_millis {
+                old[strike.profile.class.index()] += weight;
+            }
+        }
+        if old.iter().map(|weight| weight.max(0.0)).sum::<f32>() < threshold.weight {
+            return None;
+        }
+        let struck: ClassSet = ClassSet::ALL
+            .iter()
+            .filter(|class| all[class.index()] > 0.0)
+            .collect();
+        let mut strikes = Vec::from_iter(
+            strikes
+                .iter()
+                .filter(|strike| struck.contains(strike.profile.class)),
+        );
+        strikes.sort_by_key(|strike| strike.time.age(now));
+        let latest = strikes.first()?;
         if let Some(lag) = threshold.lag_millis {
             let mut confirmations = strikes.iter().filter_map(|strike| strike.confirmed);
             if !confirmations.any(|time| time.age(now) > latest.time.age(now) + lag) {
-                return;
+                return None;
             }
         }
-        let mut by_client = BTreeMap::<ClientMark, f32>::new();
-        for strike in strikes {
-            if strike.time.age(now) >= threshold.age_millis {
-                *by_client.entry(strike.profile.client).or_default() +=
-                    self.weight(measure, strike);
-            }
-        }
-        let mut by_client = Vec::from_iter(by_client);
-        by_client.sort_by(|left, right| right.1.total_cmp(&left.1));
-        // The few clients with most strikes count only as much as the next one.
-        let next = by_client.get(self.group.outlier.clients_min as usize - 1);
-        let most = next.map_or(0.0, |(_, weight)| *weight);
-        let shared: f32 = by_client.iter().map(|(_, weight)| weight.min(most)).sum();
-        let finding = BackendFinding {
+        let median_age = strikes[strikes.len() / 2].time.age(now);
+        let unserved: ClassSet = ClassSet::ALL
+            .iter()
+            .filter(|class| {
+                self.history.age(latest.kind.milestone(), Some(*class), now) > median_age
+            })
+            .collect();
+        let is_general = measure != Measure::Compare
+            && (unserved == ClassSet::ALL || struck.iter().count() >= CLASSES_MIN);
+        Some(BackendFinding {
             measure,
-            class,
             client: None,
+            classes: if is_general {
+                struck.union(unserved)
+            } else {
+                struck
+            },
+            struck,
             kind: latest.kind,
             time: latest.time,
-        };
-        if shared >= threshold.weight {
-            return self.history.suspension.add(finding, now);
-        }
-        for (client, weight) in by_client {
-            // A session is not given up because of requests that might fail anywhere.
-            if weight >= threshold.weight
-                && (measure != Measure::Move || self.is_served_elsewhere(client, strikes))
-            {
-                let client = Some(client);
-                let finding = BackendFinding { client, ..finding };
-                self.history.suspension.add(finding, now);
-            }
-        }
+        })
     }
 
     /// Reports whether another backend has just served `client` a request like one of its strikes.
     fn is_served_elsewhere(&self, client: ClientMark, strikes: &[Strike]) -> bool {
         strikes.iter().any(|strike| {
             let class = self.group.history.class(strike.profile.class);
-            strike.profile.client == client
-                && strike.confirmed.is_some()
-                && class.was_last_served_to(client)
+            strike.confirmed.is_some() && class.was_last_served_to(client)
         })
     }
 }

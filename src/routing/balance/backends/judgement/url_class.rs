@@ -16,7 +16,7 @@ use super::history::Milestone;
 use crate::backends::availability::ClientMark;
 
 /// Number of classes in a group. URLs that share one by chance are judged as their mixture.
-pub(super) const CLASSES: usize = 64;
+pub(super) const CLASSES: usize = u64::BITS as usize;
 
 /// A response is late after this many usual times, but not before [`LATE_MILLIS_MIN`].
 const LATE_FACTOR: f32 = 4.0;
@@ -31,9 +31,9 @@ const SAMPLE_INTERVAL_MILLIS: u32 = 10;
 /// Number of samples over which misses are averaged.
 const SAMPLES_MAX: f32 = 32.0;
 
-/// A class with at most this share of misses is expected to be prompt, given enough samples.
+/// A class with at most this share of late samples is expected to be prompt, given enough samples.
 const PROMPT_SAMPLES_MIN: f32 = 5.0;
-const PROMPT_MISSES_MAX: f32 = 0.25;
+const PROMPT_LATE_MAX: f32 = 0.25;
 
 /// The usual time is the mean of this many first responses. Later it follows within about
 /// [`MEMORY_MILLIS`], and no response weighs more than one of the first.
@@ -67,6 +67,38 @@ impl UrlClass {
     }
 }
 
+/// A set of URL classes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ClassSet(u64);
+
+impl ClassSet {
+    pub(super) const ALL: ClassSet = ClassSet(u64::MAX);
+
+    pub(super) fn contains(self, class: UrlClass) -> bool {
+        self.0 >> class.index() & 1 == 1
+    }
+
+    pub(super) fn union(self, other: ClassSet) -> ClassSet {
+        ClassSet(self.0 | other.0)
+    }
+
+    pub(super) fn iter(self) -> impl Iterator<Item = UrlClass> {
+        (0..CLASSES as u8)
+            .map(UrlClass)
+            .filter(move |class| self.contains(*class))
+    }
+}
+
+impl FromIterator<UrlClass> for ClassSet {
+    fn from_iter<I: IntoIterator<Item = UrlClass>>(classes: I) -> ClassSet {
+        ClassSet(
+            classes
+                .into_iter()
+                .fold(0, |set, class| set | 1 << class.index()),
+        )
+    }
+}
+
 impl From<u64> for UrlClass {
     #[inline]
     fn from(number: u64) -> UrlClass {
@@ -83,6 +115,13 @@ pub struct RequestProfile {
     pub is_repeatable: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SampleResult {
+    Hit,
+    Failed,
+    Late,
+}
+
 /// What a group has learned about one class.
 #[derive(Default)]
 pub(super) struct ClassHistory {
@@ -91,13 +130,14 @@ pub(super) struct ClassHistory {
     usual_updated: AtomicStamp,
     /// Number of responses in `usual`, up to [`FIRST_RESPONSES`].
     responses: AtomicU16,
-    /// Decaying counts of the samples, and of the misses among them.
+    /// Decaying counts of the samples, of the misses among them, and of the late ones among those.
     samples: AtomicF32,
     misses: AtomicF32,
+    late: AtomicF32,
     /// When the latest sample was sent.
     sampled: AtomicStamp,
     is_sample_open: AtomicBool,
-    /// Whether misses were rare at the time of the last hit. An outage leaves it unchanged.
+    /// Whether late samples were rare at the last hit. An outage leaves it unchanged.
     is_prompt: AtomicBool,
     /// When the newest request was sent that was served up to each milestone.
     served: [AtomicStamp; 2],
@@ -169,7 +209,7 @@ impl ClassHistory {
             return false;
         }
         if is_open {
-            self.count_sample(false);
+            self.count_sample(SampleResult::Late);
         }
         self.is_sample_open.store(true, Relaxed);
         true
@@ -177,9 +217,9 @@ impl ClassHistory {
 
     /// Ends the sample that was `sent` at this time, unless it was already counted as late.
     #[cold]
-    pub(super) fn end_sample(&self, sent: MilliStamp, is_hit: bool) {
+    pub(super) fn end_sample(&self, sent: MilliStamp, result: SampleResult) {
         if self.sampled.get() == sent && self.is_sample_open.swap(false, Relaxed) {
-            self.count_sample(is_hit);
+            self.count_sample(result);
         }
     }
 
@@ -190,15 +230,17 @@ impl ClassHistory {
     }
 
     #[cold]
-    fn count_sample(&self, is_hit: bool) {
+    fn count_sample(&self, result: SampleResult) {
         const KEPT: f32 = 1.0 - 1.0 / SAMPLES_MAX;
         let samples = self.samples.get() * KEPT + 1.0;
-        let misses = self.misses.get() * KEPT + f32::from(!is_hit);
+        let misses = self.misses.get() * KEPT + f32::from(result != SampleResult::Hit);
+        let late = self.late.get() * KEPT + f32::from(result == SampleResult::Late);
+        self.late.set(late);
         self.samples.set(samples);
         self.misses.set(misses);
-        if is_hit {
+        if result == SampleResult::Hit {
             self.is_prompt.store(
-                samples >= PROMPT_SAMPLES_MIN && misses <= samples * PROMPT_MISSES_MAX,
+                samples >= PROMPT_SAMPLES_MIN && late <= samples * PROMPT_LATE_MAX,
                 Relaxed,
             );
         }

@@ -231,6 +231,10 @@ impl Policy {
         &self.settings
     }
 
+    pub(crate) fn has_backups(&self) -> bool {
+        self.backups.is_some()
+    }
+
     /// Reports whether the policy prefers idle backends, and therefore applies handicaps.
     pub(crate) fn ranks_by_load(&self) -> bool {
         !matches!(
@@ -404,7 +408,7 @@ pub(super) fn sticky_allowed(group: &Group, backend: BackendIndex, ask: &PickReq
         && group
             .backends
             .iter()
-            .any(|other| !other.backup && other.is_in_rotation())
+            .any(|other| !other.backup && other.is_in_rotation() && !other.is_suspended())
     {
         return false;
     }

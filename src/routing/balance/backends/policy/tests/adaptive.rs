@@ -39,8 +39,12 @@ impl Bench {
             is_repeatable: true,
         };
         let index = BackendIndex(backend);
-        let send =
-            |_| AttemptProgress::begin(&self.group, index, WORKER, profile, self.reason, self.now);
+        let send = |_| {
+            let mut progress =
+                AttemptProgress::begin(&self.group, index, WORKER, profile, self.reason, self.now);
+            progress.await_response(&self.group, index, self.now);
+            progress
+        };
         (0..count).map(send).collect()
     }
 
