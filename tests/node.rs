@@ -397,7 +397,7 @@ fn log_that_nobody_reads_and_a_full_disk_neither_end_nor_block_weir() {
         // An unused group is a warning, which is printed before the log begins.
         let config = format!(
             "{}[[group]]\nname = \"b\"\nbackends = [\"127.0.0.1:9\"]\n",
-            valid()
+            valid().replace("[[group]]\n", "[[group]]\nqueue.length_max = 0\n")
         );
         let address = config
             .split('"')

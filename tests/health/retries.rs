@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{ServerResponse, Settings, Upstream, closed_port, full_backlog};
+use crate::support::{ServerResponse, Settings, Upstream, closed_port, eventually, full_backlog};
 
 /// Starts an upstream that reads a request and resets the connection.
 fn resetting() -> Upstream {
@@ -160,11 +160,13 @@ fn silent_backend_is_abandoned_after_per_try_timeout() {
     let failures = hole.request_count();
     assert!(
         (5..=12).contains(&failures),
-        "then it is ejected: {failures}"
+        "then it is suspended: {failures}"
     );
     let took = started.elapsed();
     assert!(took > Duration::from_secs(5), "{took:?}");
-    proxy.wait_for_metric("weir_backend_ejections_total", &[], 1.0);
+    eventually("the backend is reported", || {
+        proxy.stderr().contains("is avoided: it does not respond")
+    });
     proxy.wait_for_metric("weir_backend_in_flight", &[], 0.0);
 }
 

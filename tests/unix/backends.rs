@@ -132,6 +132,8 @@ fn no_path_leads_to_a_socket_of_weir_itself() {
     let proxy = settings("http", &app)
         .admin_with("unix = \"DIRECTORY/admin.sock\"")
         .section("[upgrade]\nsocket = \"DIRECTORY/upgrade.sock\"")
+        // A socket that accepts and closes looks like a restart, for which requests would wait.
+        .group_with("queue", "{ length_max = 0 }")
         .ejecting_nobody()
         .start();
     assert_eq!(proxy.client().get("/").text(), "here");

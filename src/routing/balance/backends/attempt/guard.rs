@@ -143,7 +143,7 @@ impl AttemptGuard {
             let outcome = Outcome::from_status(status);
             progress.responded(group, self.backend, outcome, micros, now_micros);
             if unlikely(status == 101) {
-                progress.end(group, self.backend);
+                progress.upgraded(group, self.backend, now_micros);
             }
         }
         if unlikely(self.uses_auto_limit) {

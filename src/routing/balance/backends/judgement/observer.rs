@@ -282,18 +282,31 @@ impl AttemptProgress {
             return;
         }
         let now = group.history.advance(now_micros);
-        let RequestProfile { class, client, .. } = self.profile;
-        let reputation = group.backends[index.index()].load.reputation();
-        reputation.history_or_new().class(class).completed(now);
-        let class = group.history.class(class);
-        class.served(Milestone::End, client, self.sent, now);
+        self.note_end(group, index, now);
         if group.is_adaptive() {
             let norm = group.norm.for_worker(self.worker);
             norm.observe_duration(micros, now);
         }
     }
 
-    /// Stops counting the attempt as load, because it has ended or its connection was upgraded.
+    /// Records that the connection is a tunnel now, which completes the response and is no load.
+    pub fn upgraded(&mut self, group: &Group, index: BackendIndex, now_micros: u64) {
+        self.note_end(group, index, MilliStamp::from_micros(now_micros));
+        self.end(group, index);
+    }
+
+    #[inline(always)]
+    fn note_end(&self, group: &Group, index: BackendIndex, now: MilliStamp) {
+        let RequestProfile { class, client, .. } = self.profile;
+        let reputation = group.backends[index.index()].load.reputation();
+        reputation.history_or_new().class(class).completed(now);
+        group
+            .history
+            .class(class)
+            .served(Milestone::End, client, self.sent, now);
+    }
+
+    /// Stops counting the attempt as load.
     #[inline(always)]
     pub fn end(&mut self, group: &Group, index: BackendIndex) {
         if let Some(period) = self.period.take() {

@@ -11,8 +11,8 @@
 //! and to one client until `outlier.clients_min` clients agree. So a client can move only its own
 //! requests, and traffic that all comes from one address is still protected.
 //!
-//! The first response that contradicts a finding ends the suspension. Suspensions have no effect
-//! while every backend of the group is in trouble.
+//! A class returns with its first good response, and the suspension ends when a few have returned.
+//! Suspensions have no effect while every backend of the group is in trouble.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,17 +30,21 @@ use crate::table::{Backend, Group};
 /// The greatest weight of one strike, however rare misses have been.
 const WEIGHT_MAX: f32 = 2.5;
 
-/// Subtracted from the weight of each class. Among many classes, some have just had a miss by
-/// chance.
+/// The weight that each class may have for free while the backend serves others. Among many
+/// classes, some have just had a miss by chance.
 const CLASS_ALLOWANCE: f32 = 2.0;
 
 /// Strikes in this many classes speak against all classes that the backend has not served since.
 const CLASSES_MIN: usize = 3;
 
+/// A suspension ends when half of the classes with strikes are served again, or this many. One is
+/// not enough, because it may mix static files with a URL that hangs.
+const RECOVERED_CLASSES: usize = 5;
+
 /// A client with this many strikes could have provoked a finding.
 const WITNESS_STRIKES: usize = 3;
 
-/// Findings end if no further strike has come due for this long.
+/// Findings about a backend that serves other requests end after this long without a strike.
 const EXPIRY_MILLIS: u32 = 30_000;
 
 /// A backend is in trouble if the weights of its recent strikes, confirmed or not, add up to this.
@@ -92,7 +96,7 @@ impl Measure {
     /// A pause of a few seconds must not cost clients their sessions, so moving them takes more.
     fn threshold(self) -> Threshold {
         let (weight, age_millis, lag_millis) = match self {
-            Measure::Avoid => (10.0, 500, Some(0)),
+            Measure::Avoid => (11.0, 500, Some(0)),
             Measure::Move => (20.0, 5000, Some(1000)),
             Measure::Compare => (12.0, 5000, None),
         };
@@ -112,7 +116,7 @@ struct BackendFinding {
     client: Option<ClientMark>,
     /// It applies to these classes, to each until the backend serves that class again.
     classes: ClassSet,
-    /// The classes of its strikes. A good response to one of them refutes it.
+    /// The classes of its strikes.
     struck: ClassSet,
     /// The kind and time of the latest of its strikes.
     kind: StrikeKind,
@@ -129,6 +133,44 @@ impl BackendFinding {
 }
 
 impl BackendHistory {
+    /// Removes from the findings the classes that are served again, and has the others probed at
+    /// once. Returns whether the backend has recovered.
+    fn release_served_classes(&self, now: MilliStamp) -> bool {
+        let Some(before) = self.suspension.findings.load_full() else {
+            return false;
+        };
+        let mut findings = Vec::clone(&before);
+        let mut has_recovered = false;
+        for finding in &mut findings {
+            let classes = finding.classes.iter();
+            finding.classes = classes
+                .filter(|class| !finding.is_refuted_in(*class, self, now))
+                .collect();
+            let served = finding
+                .struck
+                .iter()
+                .filter(|class| !finding.classes.contains(*class));
+            has_recovered |= served.count()
+                >= finding
+                    .struck
+                    .iter()
+                    .count()
+                    .div_ceil(2)
+                    .min(RECOVERED_CLASSES);
+        }
+        if findings != *before {
+            self.suspension.findings.store(Some(Arc::new(findings)));
+            self.suspension.hasten_probe();
+        }
+        has_recovered
+    }
+
+    fn needs_review(&self) -> bool {
+        self.suspension.has_findings()
+            || self.suspension.is_in_trouble()
+            || !self.strikes().is_empty()
+    }
+
     /// Reports whether a measure applies to a request for this backend.
     pub(super) fn is_subject_to(
         &self,
@@ -249,7 +291,7 @@ impl Suspension {
             if struck != known.struck {
                 *known = BackendFinding {
                     struck,
-                    classes: new.classes.union(struck),
+                    classes: new.classes.union(known.classes),
                     ..new
                 };
             }
@@ -280,12 +322,18 @@ impl Group {
         };
         let mut has_findings = false;
         for backend in &self.backends {
-            if let Some(history) = backend.load.reputation().history() {
+            if let Some(history) = backend.load.reputation().history()
+                && (self.policy.has_backups() || history.needs_review())
+            {
                 let review = BackendReview {
                     group: self,
                     backend,
                     history,
                     now,
+                    ages: [
+                        history.age(Milestone::Head, None, now),
+                        history.age(Milestone::End, None, now),
+                    ],
                 };
                 review.run();
                 has_findings |= history.suspension.has_findings();
@@ -308,27 +356,24 @@ struct BackendReview<'r> {
     backend: &'r Backend,
     history: &'r BackendHistory,
     now: MilliStamp,
+    /// The milliseconds since the backend has reached each milestone in any class.
+    ages: [u32; 2],
 }
 
 impl BackendReview<'_> {
     fn run(&self) {
         let BackendReview { history, now, .. } = *self;
         let suspension = &history.suspension;
-        let refuted = suspension.find(|finding| {
-            finding
-                .struck
-                .iter()
-                .any(|class| finding.is_refuted_in(class, history, now))
-        });
-        if refuted.is_some() {
+        let has_recovered = history.release_served_classes(now);
+        if has_recovered {
             self.backend.load.reputation().forget_errors();
         }
-        if refuted.is_some() || !self.group.judges_backends() {
+        if has_recovered || !self.group.judges_backends() {
             return history.forget();
         }
         let strikes = self.due_strikes();
-        if self.is_clogged() {
-            self.suspend_entirely();
+        if let Some(struck) = self.clogging_classes() {
+            self.suspend_entirely(struck);
         } else if strikes
             .iter()
             .any(|strike| self.due_millis(strike) < Some(EXPIRY_MILLIS))
@@ -336,7 +381,9 @@ impl BackendReview<'_> {
             for measure in [Measure::Avoid, Measure::Move, Measure::Compare] {
                 self.conclude(measure, &strikes);
             }
-        } else if suspension.has_findings() && suspension.began.age(now) >= EXPIRY_MILLIS {
+        } else if suspension.has_findings()
+            && (strikes.is_empty() || self.ages[Milestone::End as usize] < EXPIRY_MILLIS)
+        {
             suspension.lift();
         }
         suspension
@@ -347,50 +394,51 @@ impl BackendReview<'_> {
         }
     }
 
+    fn has_served_nothing_since(&self, strike: &Strike) -> bool {
+        strike.time.age(self.now) < self.ages[strike.kind.milestone() as usize]
+    }
+
     /// Reports whether the backend seems to serve nothing at all.
     fn is_in_trouble(&self, strikes: &[Strike]) -> bool {
-        if strikes.is_empty() {
-            return false;
-        }
         let is_suspended = self.history.suspension.reason().is_some();
-        let head_age = self.history.age(Milestone::Head, None, self.now);
-        let end_age = self.history.age(Milestone::End, None, self.now);
         let weights = strikes
             .iter()
-            .filter(|strike| match strike.kind.milestone() {
-                Milestone::Head => strike.time.age(self.now) < head_age,
-                Milestone::End => strike.time.age(self.now) < end_age,
-            })
+            .filter(|strike| self.has_served_nothing_since(strike))
             .filter(|strike| is_suspended || self.due_millis(strike) < Some(RECENT_MILLIS))
             .map(|strike| self.weight(Measure::Compare, strike));
         weights.sum::<f32>() >= TROUBLE
     }
 
-    /// Reports whether requests that hang fill the backend's limit, in a group with backups. It
-    /// then gets no further strikes, and requests would wait for it while the backups are idle.
-    fn is_clogged(&self) -> bool {
+    /// Returns the classes whose hanging requests fill the backend's limit, in a group with
+    /// backups. It then gets no further strikes, and requests would wait for it while the backups
+    /// are idle.
+    fn clogging_classes(&self) -> Option<ClassSet> {
         let least = Measure::Move.threshold().age_millis;
-        let hangs = |class| {
+        let hangs = |&class: &UrlClass| {
             let usual = self.group.history.class(class);
             usual.is_prompt()
                 && self.history.class(class).silence_millis(self.now)
                     >= least.max(usual.late_millis())
         };
-        self.group.policy.has_backups()
-            && self.history.age(Milestone::Head, None, self.now) >= least
+        let is_clogged = self.group.policy.has_backups()
+            && self.ages[Milestone::Head as usize] >= least
             && self
                 .backend
-                .is_full(&|_| self.backend.load.in_flight() == 0)
-            && ClassSet::ALL.iter().any(hangs)
+                .is_full(&|_| self.backend.load.in_flight() == 0);
+        if !is_clogged {
+            return None;
+        }
+        let classes: ClassSet = ClassSet::ALL.iter().filter(hangs).collect();
+        (classes != ClassSet::default()).then_some(classes)
     }
 
-    fn suspend_entirely(&self) {
+    fn suspend_entirely(&self, struck: ClassSet) {
         for measure in [Measure::Avoid, Measure::Move] {
             let finding = BackendFinding {
                 measure,
                 client: None,
                 classes: ClassSet::ALL,
-                struck: ClassSet::ALL,
+                struck,
                 kind: StrikeKind::Outstanding,
                 time: self.now,
             };
@@ -499,22 +547,27 @@ impl BackendReview<'_> {
     ) -> Option<BackendFinding> {
         let now = self.now;
         let threshold = measure.threshold();
-        let mut all = [-CLASS_ALLOWANCE; CLASSES];
-        let mut old = [-CLASS_ALLOWANCE; CLASSES];
+        let mut allowances = [CLASS_ALLOWANCE; CLASSES];
+        let mut struck = ClassSet::default();
+        let mut sum = 0.0;
         for strike in strikes {
-            let weight = self.weight(measure, strike) * factor(strike.profile.client);
-            all[strike.profile.class.index()] += weight;
+            let mut weight = self.weight(measure, strike) * factor(strike.profile.client);
+            if !self.has_served_nothing_since(strike) {
+                let allowance = &mut allowances[strike.profile.class.index()];
+                let free = weight.min(*allowance);
+                *allowance -= free;
+                weight -= free;
+            }
+            if weight > 0.0 {
+                struck = struck.with(strike.profile.class);
+            }
             if strike.time.age(now) >= threshold.age_millis {
-                old[strike.profile.class.index()] += weight;
+                sum += weight;
             }
         }
-        if old.iter().map(|weight| weight.max(0.0)).sum::<f32>() < threshold.weight {
+        if sum < threshold.weight {
             return None;
         }
-        let struck: ClassSet = ClassSet::ALL
-            .iter()
-            .filter(|class| all[class.index()] > 0.0)
-            .collect();
         let mut strikes = Vec::from_iter(
             strikes
                 .iter()

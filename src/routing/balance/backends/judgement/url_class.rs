@@ -68,7 +68,7 @@ impl UrlClass {
 }
 
 /// A set of URL classes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClassSet(u64);
 
 impl ClassSet {
@@ -76,6 +76,10 @@ impl ClassSet {
 
     pub(super) fn contains(self, class: UrlClass) -> bool {
         self.0 >> class.index() & 1 == 1
+    }
+
+    pub(super) fn with(self, class: UrlClass) -> ClassSet {
+        ClassSet(self.0 | 1 << class.index())
     }
 
     pub(super) fn union(self, other: ClassSet) -> ClassSet {
@@ -91,11 +95,9 @@ impl ClassSet {
 
 impl FromIterator<UrlClass> for ClassSet {
     fn from_iter<I: IntoIterator<Item = UrlClass>>(classes: I) -> ClassSet {
-        ClassSet(
-            classes
-                .into_iter()
-                .fold(0, |set, class| set | 1 << class.index()),
-        )
+        classes
+            .into_iter()
+            .fold(ClassSet::default(), ClassSet::with)
     }
 }
 
