@@ -50,7 +50,7 @@ const EXPIRY_MILLIS: u32 = 30_000;
 /// A backend is in trouble if the weights of its recent strikes, confirmed or not, add up to this.
 const TROUBLE: f32 = 4.0;
 
-/// For how long a strike is recent after it is due. Only quiet backends keep it any longer.
+/// For how long a strike is recent after it is due. After that, it makes room for new ones.
 const RECENT_MILLIS: u32 = 7000;
 const KEPT_MILLIS: u32 = 300_000;
 
@@ -237,11 +237,12 @@ impl Suspension {
     pub(super) fn is_probe_due(&self, profile: RequestProfile, now: MilliStamp) -> bool {
         let interval = (self.began.age(now) / 2).clamp(PROBE_MILLIS_MIN, PROBE_MILLIS_MAX);
         let factor = if profile.is_repeatable { 1 } else { 2 };
-        let age = self
-            .probed
-            .age(now)
-            .min(self.last_probe(profile.client).age(now));
-        age >= interval * factor
+        if !self.is_witness(profile.client) {
+            return self.probed.age(now) >= interval * factor;
+        }
+        // Other clients go first, so that there is usually only one probe.
+        self.probed.age(now).min(self.probed_by_witness.age(now))
+            >= interval * factor + interval / 4
     }
 
     pub(super) fn hasten_probe(&self) {
@@ -250,15 +251,15 @@ impl Suspension {
     }
 
     pub(super) fn note_probe(&self, client: ClientMark, now: MilliStamp) {
-        self.last_probe(client).set(now);
+        if self.is_witness(client) {
+            self.probed_by_witness.set(now);
+        } else {
+            self.probed.set(now);
+        }
     }
 
-    fn last_probe(&self, client: ClientMark) -> &AtomicStamp {
-        if self.witnesses.load(Relaxed) & witness_bit(client) == 0 {
-            &self.probed
-        } else {
-            &self.probed_by_witness
-        }
+    fn is_witness(&self, client: ClientMark) -> bool {
+        self.witnesses.load(Relaxed) & witness_bit(client) != 0
     }
 
     pub(super) fn lift(&self) {
@@ -450,16 +451,16 @@ impl BackendReview<'_> {
     fn due_strikes(&self) -> Vec<Strike> {
         let now = self.now;
         let mut strikes = self.history.strikes();
-        let kept_millis = if strikes.len() > STRIKES_MAX / 2 {
-            RECENT_MILLIS
-        } else {
-            KEPT_MILLIS
-        };
         strikes.retain(|strike| {
             let class = Some(strike.profile.class);
             strike.time.age(now) < self.history.age(strike.kind.milestone(), class, now)
-                && self.due_millis(strike) < Some(kept_millis)
+                && self.due_millis(strike) < Some(KEPT_MILLIS)
         });
+        let surplus = strikes.len().saturating_sub(STRIKES_MAX / 2);
+        strikes
+            .extract_if(.., |strike| self.due_millis(strike) >= Some(RECENT_MILLIS))
+            .take(surplus)
+            .for_each(drop);
         if strikes.is_empty() {
             strikes.shrink_to_fit();
             return Vec::new();
