@@ -233,16 +233,19 @@ impl Suspension {
     }
 
     /// Reports whether this request may be the next probe. A request that cannot be repeated is
-    /// lost if the probe fails, so it is used only if no other has come for twice as long.
+    /// lost if the probe fails, so it is used only if no other has come for much longer.
     pub(super) fn is_probe_due(&self, profile: RequestProfile, now: MilliStamp) -> bool {
         let interval = (self.began.age(now) / 2).clamp(PROBE_MILLIS_MIN, PROBE_MILLIS_MAX);
-        let factor = if profile.is_repeatable { 1 } else { 2 };
+        let wait = if profile.is_repeatable {
+            interval
+        } else {
+            interval * 5 / 2
+        };
         if !self.is_witness(profile.client) {
-            return self.probed.age(now) >= interval * factor;
+            return self.probed.age(now) >= wait;
         }
         // Other clients go first, so that there is usually only one probe.
-        self.probed.age(now).min(self.probed_by_witness.age(now))
-            >= interval * factor + interval / 4
+        self.probed.age(now).min(self.probed_by_witness.age(now)) >= wait + interval / 4
     }
 
     pub(super) fn hasten_probe(&self) {
