@@ -156,13 +156,12 @@ impl Http {
                 .plan(conns, exchange, flow.upstream, links.client);
         }
         let now = conns.clock.now.micros;
-        match flow.deadline {
-            Deadline::Keep => {}
-            Deadline::Restart(kind) => conns.set_deadline(client, kind.ticks(exchange, now)),
-            Deadline::Extend => {
-                conns.set_deadline(client, time_for_slow_peer(conns, exchange).unwrap_or(0))
-            }
-        }
+        let ticks = match flow.deadline {
+            Deadline::Keep => return,
+            Deadline::Restart(kind) => kind.ticks(exchange, now),
+            Deadline::Extend => time_for_slow_peer(conns, exchange).unwrap_or(0),
+        };
+        conns.set_deadline(client, ticks);
     }
 
     /// Records the exchange whose response was sent, then starts the next one or closes the
