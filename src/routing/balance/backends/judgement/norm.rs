@@ -252,6 +252,12 @@ impl GroupNorm {
         &self.chunk[worker.index()].0[self.at]
     }
 
+    /// Returns the age in microseconds from which `worker` regards a request as old.
+    #[inline]
+    pub(crate) fn patience_micros(&self, worker: WorkerId) -> u64 {
+        self.for_worker(worker).patience_micros()
+    }
+
     /// Returns the values of the worker that has seen the most responses.
     pub(super) fn busiest(&self) -> &Norm {
         let busiest = self.all().max_by_key(|norm| norm.responses.load(Relaxed));

@@ -105,10 +105,11 @@ impl AttemptProgress {
         self.stage = ResponseStage::Awaiting;
         self.sent = now;
         let class = self.profile.class;
-        let history = group.backends[index.index()]
-            .load
-            .reputation()
-            .history_or_new();
+        let reputation = group.backends[index.index()].load.reputation();
+        if group.history.class(class).is_prompt() {
+            reputation.expect_prompt_response(now);
+        }
+        let history = reputation.history_or_new();
         let progress = history.class(class);
         self.is_sample = progress.sent(now) && group.history.class(class).begin_sample(now);
         self.is_strike = unlikely(progress.is_behind(now))
@@ -145,8 +146,8 @@ impl AttemptProgress {
         let is_prompt = micros <= norm.patience_micros();
         reputation.note_good_response(is_prompt, now);
         // Otherwise it was a long poll or a slow URL, which says nothing about the backend's speed.
-        let shows_speed = is_prompt
-            || !is_in_time && class.is_prompt() && !reputation.was_prompt_since(self.sent, now);
+        let shows_speed =
+            is_prompt || !is_in_time && reputation.is_lagging(norm.patience_micros(), now_micros);
         let time = (shows_speed && group.is_adaptive()).then_some(micros);
         self.stage = ResponseStage::Responding(self.observe(group, backend, false, time, now));
     }

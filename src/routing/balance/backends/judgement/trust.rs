@@ -103,6 +103,8 @@ pub struct Reputation {
     last_failure: AtomicStamp,
     /// When a good response last began before its request was old.
     last_prompt: AtomicStamp,
+    /// When the first request since then was sent, not counting long polls.
+    owed: AtomicStamp,
     history: OnceLock<Box<BackendHistory>>,
 }
 
@@ -146,6 +148,7 @@ impl Reputation {
         for value in [&self.slowness, &self.log_pace, &self.evidence] {
             value.set(0.0);
         }
+        self.owed.set(MilliStamp::NEVER);
         self.forget_errors();
     }
 
@@ -209,6 +212,7 @@ impl Reputation {
         self.last_good.set(now);
         if is_prompt {
             self.last_prompt.set(now);
+            self.owed.set(MilliStamp::NEVER);
         }
     }
 
@@ -231,8 +235,21 @@ impl Reputation {
             && self.last_failure.age(now) >= RECENT_MILLIS
     }
 
-    pub(super) fn was_prompt_since(&self, earliest: MilliStamp, now: MilliStamp) -> bool {
-        self.last_prompt.age(now) < earliest.age(now)
+    /// Records that the backend has a request which is usually quick.
+    #[inline]
+    pub(super) fn expect_prompt_response(&self, now: MilliStamp) {
+        if self.owed.get() == MilliStamp::NEVER && self.last_prompt.get() != now {
+            self.owed.set(now);
+        }
+    }
+
+    /// Reports whether such a request has become old, and no prompt response has come since. That
+    /// is too little for a suspension, but each of many nodes sees no more of a slow backend.
+    #[inline]
+    pub(crate) fn is_lagging(&self, patience_micros: u64, now_micros: u64) -> bool {
+        let owed = self.owed.get();
+        owed != MilliStamp::NEVER
+            && u64::from(owed.age(MilliStamp::from_micros(now_micros))) * 1000 > patience_micros
     }
 
     /// Returns the time since the last observation; 1 before the first.

@@ -44,6 +44,13 @@ const DRAWS_MAX: usize = 4;
 /// its weight after taking this many. Smaller differences are mostly chance.
 const MARGIN: f32 = 1.5;
 
+/// While a backend lags, up to this many of its old requests count as load. The rest may be idle
+/// WebSockets.
+const OLD_REQUESTS_MAX: u32 = 2;
+
+/// The share of picks that ignore a lag, to find out whether it is over.
+const LAG_PROBES: f32 = 1.0 / 8.0;
+
 /// Minimum number of recently probed backends to choose among. With fewer, the candidates come from
 /// the whole group.
 const PROBED_LEAST: usize = 2;
@@ -139,6 +146,8 @@ struct Scorer<'c> {
     choice: &'c Choice<'c>,
     rule: &'c AdaptiveRule,
     now_micros: u64,
+    /// The age from which a request is old.
+    patience_micros: u64,
     /// The trust that a backend needs in this pick: a random number below 1.
     trust_needed: f32,
     /// True if the requests in flight of other nodes are taken into account.
@@ -156,6 +165,7 @@ impl<'c> Scorer<'c> {
             choice,
             rule,
             now_micros,
+            patience_micros: choice.group.norm.patience_micros(state.worker()),
             trust_needed: (state.random() >> 40) as u32 as f32 / (1 << 24) as f32,
             is_crowded: rule.outside.is_crowded(stamp(now_micros)),
         }
@@ -222,7 +232,15 @@ impl<'c> Scorer<'c> {
     fn load(&self, index: u32) -> f32 {
         let policy = self.choice.policy;
         let slot = policy.candidates[index as usize].slot;
-        let own = policy.board.recent(slot, self.now_micros);
+        let mut own = policy.board.recent(slot, self.now_micros);
+        if unlikely(
+            policy
+                .reputation(index)
+                .is_lagging(self.patience_micros, self.now_micros),
+        ) && self.trust_needed > LAG_PROBES
+        {
+            own = own.max(policy.in_flight(index).min(OLD_REQUESTS_MAX));
+        }
         let reported = self.is_crowded.then(|| {
             policy
                 .board

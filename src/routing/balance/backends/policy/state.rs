@@ -18,6 +18,8 @@ const MEDIAN_STEP: f32 = 1.03;
 pub struct PickState {
     /// The next turn; reduced modulo the number of turns when it is used.
     cursor: u32,
+    /// The worker that keeps this state.
+    worker: WorkerId,
     /// The running median of recent response times; 0 before the first.
     median_micros: f32,
     /// The last state of the random generator.
@@ -28,6 +30,7 @@ impl Default for PickState {
     fn default() -> Self {
         PickState {
             cursor: 0,
+            worker: WorkerId(0),
             median_micros: 0.0,
             random: STEP,
         }
@@ -42,6 +45,7 @@ impl PickState {
         let mixed = mix(seed ^ mix(place.wrapping_add(STEP)));
         PickState {
             cursor: (mixed >> 32) as u32,
+            worker,
             random: mixed,
             ..PickState::default()
         }
@@ -52,6 +56,12 @@ impl PickState {
     /// and the other one only the retries.
     pub(crate) fn return_turn(&mut self, before: PickState) {
         self.cursor = before.cursor;
+    }
+
+    /// Returns the worker that keeps this state.
+    #[inline]
+    pub(super) fn worker(&self) -> WorkerId {
+        self.worker
     }
 
     /// Returns the cursor as a position below `count`.
