@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{EnvFilter, reload};
-use weir_authentication::{AuthService, LookUp};
+use weir_authentication::AuthService;
 use weir_base::address::Address;
 use weir_base::id::WorkerId;
 use weir_cli::{ConfigCommand, Exit, Export, Start, output, stderr};
@@ -687,14 +687,13 @@ struct Started {
 
 impl Started {
     fn new() -> Started {
-        let look_up: LookUp = |service| Box::pin(weir_control::discovery::look_up(service));
         Started {
             workers: Vec::new(),
             ends: Vec::new(),
             dump_requesters: Vec::new(),
             stats: Vec::new(),
             shared_pool: Arc::default(),
-            authenticator: Arc::new(AuthService::new(look_up)),
+            authenticator: Arc::default(),
         }
     }
 

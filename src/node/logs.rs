@@ -36,8 +36,8 @@ pub(super) fn start(config: &Config, workers: usize) -> io::Result<Logs> {
     let (handle, senders) = weir_access_log::start(wanted, workers)?;
     Ok(Logs {
         collecting: tracing.map(|tracing| SpanExporter {
-            authority: tracing.otlp.authority.to_string(),
-            path: tracing.otlp.path.to_string(),
+            url: tracing.otlp.clone(),
+            ca_file: tracing.ca_file.clone(),
             batches: spans,
             stats: handle.stats().clone(),
         }),

@@ -1,6 +1,6 @@
 //! Authentication by a running node, with real password hashes and a service for `forward_auth`.
 
-use crate::support::{ServerResponse, Settings, Upstream, closed_port};
+use crate::support::{ServerResponse, Settings, Upstream};
 
 /// The password of all users is "open sesame", in the formats of `htpasswd -B`, `-5` and `-m`.
 const USERS: &str = "alice:$2y$04$abcdefghijklmnopqrstuu/LVz6MZlItEy42I2juLihZ66HnQx/cy\n\
@@ -67,15 +67,15 @@ fn forward_auth_decides_over_kept_connections_and_fails_closed() {
             "path_prefix = \"{path}\"\ngroup = \"app\"\n\
              response.remove_header = \"cache-control\"\n\
              forward_auth = {{ url = \"http://{address}/verify?a=b\", \
-             set_header = \"remote-user\" }}"
+             set_header = \"remote-user\", share_connections = true }}"
         )
     };
     let by_name = format!("localhost:{}", judge.address().port());
-    let gone = closed_port();
+    let broken = Upstream::http(|_| ServerResponse::new(500, "", b""));
     let proxy = Settings::http_to(&[&upstream])
         .with("trusted_proxies", "\"127.0.0.1\"")
         .route(&route("/app", &by_name))
-        .route(&route("/gone", &gone.address().to_string()))
+        .route(&route("/broken", &broken.address().to_string()))
         .start();
     let mut client = proxy.client();
     for _ in 0..3 {
@@ -94,7 +94,7 @@ fn forward_auth_decides_over_kept_connections_and_fails_closed() {
         (302, Some("/login"))
     );
     assert_eq!(rejected.text(), "please log in");
-    assert_eq!(client.get("/gone").status(), 503);
+    assert_eq!(client.get("/broken").status(), 503);
     let asked = judge.requests();
     assert_eq!(
         (asked[0].method(), asked[0].target()),

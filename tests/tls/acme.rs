@@ -23,6 +23,9 @@ const PUBLIC: &str = "shop.weir-tests.net";
 /// The same, but the CA rejects it.
 const REJECTED: &str = "refused.weir-tests.net";
 
+/// The key for external account binding, which the CA of these tests requires.
+const HMAC_KEY: &str = "YSBrZXkgdGhhdCBvbmx5IHRoZXNlIHRlc3RzIHVzZSE_";
+
 /// An ACME CA; dropping it stops it.
 pub struct Pebble {
     child: Child,
@@ -61,6 +64,8 @@ impl Pebble {
             "privateKey": file("localhost.key"),
             "httpPort": http,
             "tlsPort": https,
+            "externalAccountBindingRequired": true,
+            "externalAccountMACKeys": {"kid-1": HMAC_KEY},
             "domainBlocklist": ["blocked.test", REJECTED],
         }});
         let config = own.file("pebble.json", &config.to_string());
@@ -95,7 +100,8 @@ impl Pebble {
         let port = self.directory.address().port();
         format!(
             "[acme]\nemail = \"a@example.org\"\ndirectory = \"https://localhost:{port}/dir\"\n\
-             ca_file = \"{ca}\"\nstorage = \"DIRECTORY/acme.json\"\n"
+             ca_file = \"{ca}\"\nstorage = \"DIRECTORY/acme.json\"\n\
+             external_account = {{ key_id = \"kid-1\", hmac_key = \"{HMAC_KEY}\" }}\n"
         )
     }
 

@@ -8,6 +8,7 @@ mod client_auth;
 mod http;
 mod http3;
 mod relay;
+mod services;
 mod sites;
 mod tools;
 

@@ -27,9 +27,9 @@ use crate::sections::group::{self, GroupConfig};
 use crate::sections::listener::{DestinationRef, ListenerConfig};
 use crate::sections::shard::map::MapChanges;
 use crate::sections::shard::{ShardConfig, ShardFunction};
-use crate::sections::site::SiteConfig;
 use crate::sections::site::certificate::SiteCertificate;
 use crate::sections::site::unreachable_routes::LOOKUPS_MAX;
+use crate::sections::site::{SiteConfig, login_groups};
 use crate::validate::identity::has_closed_shards;
 use crate::validate::index::{ObjectIndex, site_destinations};
 use crate::validate::own_interfaces::OwnInterfaces;
@@ -428,7 +428,7 @@ impl ChangedConfig<'_> {
             }
         }
         for (keys, position) in written.iter().zip(&positions) {
-            let site = Arc::new(SiteConfig::read(keys, None, reader)?);
+            let mut site = Arc::new(SiteConfig::read(keys, None, reader)?);
             sites::check_with_others(&site, &self.config, &self.index.chains, keys, reader);
             if !self.has_certificate(&site)
                 || !self.has_own_hosts(&site)
@@ -437,11 +437,38 @@ impl ChangedConfig<'_> {
                 return None;
             }
             let at = position.unwrap_or(self.config.sites.end());
+            self.add_login_groups(&mut site);
             self.touch_site_groups(&site);
             self.index.add_site(at, &site, &self.config);
             self.config.sites.put(at, site);
         }
+        self.remove_unused_login_groups();
         Some(())
+    }
+
+    fn add_login_groups(&mut self, site: &mut Arc<SiteConfig>) {
+        let groups = &mut self.config.groups;
+        let first_new = groups.end();
+        login_groups::link(site, groups, &mut self.index.positions.login_groups);
+        for at in first_new..groups.end() {
+            self.index.set_group(at, &groups[at]);
+            self.resized.insert(GroupRef(at));
+        }
+    }
+
+    fn remove_unused_login_groups(&mut self) {
+        for destination in &self.touched {
+            if let DestinationRef::Group(at) = *destination
+                && !self.index.is_used(*destination)
+                && let Some(group) = self.config.groups.get(at.0)
+                && group.is_for_login_url()
+            {
+                self.index.positions.login_groups.remove(&group.name);
+                self.index.forget_group(at.0);
+                self.config.groups.vacate(at.0);
+                self.resized.insert(at);
+            }
+        }
     }
 
     fn touch_site_groups(&mut self, site: &SiteConfig) {

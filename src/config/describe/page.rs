@@ -261,7 +261,7 @@ fn type_name(key: &Key, forms: &[ValueForm]) -> String {
             ValueForm::Number(min, max) => names.push(format!("number from {min} to {max}")),
             ValueForm::Size => names.push(format!("size{range}")),
             ValueForm::String => names.push("string".to_owned()),
-            ValueForm::Table(_) => names.push("table".to_owned()),
+            ValueForm::Map | ValueForm::Table(_) => names.push("table".to_owned()),
             ValueForm::Words(words) => {
                 names.extend(words.iter().map(|(word, _)| format!("`{word:?}`")))
             }

@@ -109,6 +109,10 @@ impl Definitions {
                     }
                 }
                 ValueForm::List(elements) => schema["items"] = self.value(elements),
+                ValueForm::Map => {
+                    let types = ["boolean", "integer", "string"];
+                    schema["additionalProperties"] = json!({"type": types});
+                }
                 ValueForm::Number(min, max) => {
                     schema["minimum"] = json!(min);
                     schema["maximum"] = json!(max);
@@ -161,7 +165,7 @@ fn types(form: &ValueForm) -> &'static [&'static str] {
         ValueForm::List(_) => &["array"],
         ValueForm::Number(..) => &["number"],
         ValueForm::Size => &["integer", "string"],
-        ValueForm::Table(_) => &["object"],
+        ValueForm::Map | ValueForm::Table(_) => &["object"],
     }
 }
 

@@ -51,20 +51,61 @@ pub struct Network {
     pub bits: u8,
 }
 
-/// A URL without TLS: `http://host:port/path`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// A URL such as `http://host:port/path` or `https://host/path`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HttpUrl {
-    /// Host and port.
+    pub is_tls: bool,
+    /// The host, with the port if one was written.
     pub authority: Arc<str>,
     pub path: Arc<str>,
 }
 
 strings! {
     Address: listen_address, Address::to_string, SocketAddr::from(([0; 4], 0)).into();
-    HttpUrl: http_url, |url| format!("http://{}{}", url.authority, url.path), HttpUrl::default();
+    HttpUrl: http_url, HttpUrl::to_string, HttpUrl::default();
     HostAddress: host_address, HostAddress::to_string,
         HostAddress::Socket(SocketAddr::from(([0; 4], 0)).into());
     Network: network, Network::to_string, Network { address: IpAddr::from([0; 4]), bits: 32 };
+}
+
+impl HttpUrl {
+    /// Returns `None` unless the string is a URL with a host and a path. Only one with `https` may
+    /// omit the port.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<HttpUrl> {
+        let (scheme, rest) = text.split_once("://")?;
+        let (authority, path) = rest.split_at(rest.find('/')?);
+        let url = HttpUrl {
+            is_tls: scheme == "https",
+            authority: authority.into(),
+            path: path.into(),
+        };
+        let (host, port) = url.host_and_port();
+        let has_host = !host.is_empty() && !host.contains('@');
+        let is_visible = rest.bytes().all(|byte| byte.is_ascii_graphic());
+        (scheme == url.scheme() && port > 0 && has_host && is_visible).then_some(url)
+    }
+
+    #[must_use]
+    pub fn scheme(&self) -> &'static str {
+        if self.is_tls { "https" } else { "http" }
+    }
+
+    /// Returns the host, without the brackets of an IPv6 address, and the port.
+    #[must_use]
+    pub fn host_and_port(&self) -> (&str, u16) {
+        let (host, port) = match self.authority.rsplit_once(':') {
+            Some((host, port)) if !port.ends_with(']') => (host, port.parse().unwrap_or(0)),
+            _ => (&*self.authority, if self.is_tls { 443 } else { 0 }),
+        };
+        (host.trim_matches(['[', ']']), port)
+    }
+}
+
+impl fmt::Display for HttpUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}{}", self.scheme(), self.authority, self.path)
+    }
 }
 
 impl Network {
@@ -149,21 +190,7 @@ pub(crate) fn receiver(text: &str) -> Result<SocketAddr, Complaint> {
 
 fn http_url(text: &str) -> Result<HttpUrl, Complaint> {
     let fix = "write it with its port and path, such as \"http://127.0.0.1:4318/v1/traces\"";
-    split_http_url(text).map_or_else(|| reject("is not an http URL", fix), Ok)
-}
-
-/// Returns `None` if the text is not the URL of a host with a port and a path.
-fn split_http_url(text: &str) -> Option<HttpUrl> {
-    let rest = text.strip_prefix("http://")?;
-    let (authority, path) = rest.split_at(rest.find('/')?);
-    let (host, port) = authority.rsplit_once(':')?;
-    let has_port = port.parse::<u16>().is_ok_and(|port| port > 0);
-    let has_host = !host.is_empty() && !host.contains('@');
-    let is_visible = rest.bytes().all(|byte| byte.is_ascii_graphic());
-    (has_port && has_host && is_visible).then(|| HttpUrl {
-        authority: authority.into(),
-        path: path.into(),
-    })
+    HttpUrl::parse(text).map_or_else(|| reject("is not an http URL", fix), Ok)
 }
 
 /// Parses the name of the SRV records that define backends. It need not begin with underscores:

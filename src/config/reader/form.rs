@@ -14,6 +14,8 @@ pub(crate) enum ValueForm {
     Integer(i64, i64),
     /// A list, each element of which has one of these forms.
     List(Vec<ValueForm>),
+    /// A table with any keys, whose values are strings, integers or booleans.
+    Map,
     /// A number between two bounds, which may have a fraction.
     Number(f64, f64),
     Size,

@@ -42,6 +42,8 @@ struct KnownObjects<'v> {
 pub(crate) struct Positions {
     pub certificates: imbl::HashMap<Arc<str>, usize>,
     pub groups: imbl::HashMap<Arc<str>, usize>,
+    /// The groups that were made for the URLs of logins. No key can refer to them.
+    pub login_groups: imbl::HashMap<Arc<str>, usize>,
     pub listeners: imbl::HashMap<Arc<str>, usize>,
     pub shards: imbl::HashMap<Arc<str>, usize>,
 }
@@ -59,6 +61,7 @@ impl<'v> References<'v> {
         Positions {
             certificates: imbl::HashMap::new(),
             groups: self.groups.positions.clone(),
+            login_groups: imbl::HashMap::new(),
             listeners: self.listeners.positions.clone(),
             shards: self.shards.positions.clone(),
         }

@@ -16,11 +16,13 @@ use crate::Config;
 /// Uses of keys that 0.9 has, but for which it rejects these values.
 const FIXED_REQUESTS_MAX: &str = "group.requests_max = NUMBER";
 const ADAPTIVE_CHOICES: &str = "group.choices with the adaptive policy";
+const LOGIN_OVER_TLS: &str = "forward_auth.url with https";
 
 /// Returns all terms of this version.
 #[must_use]
 pub fn vocabulary() -> BTreeSet<String> {
     let mut terms = BTreeSet::from([FIXED_REQUESTS_MAX.to_owned(), ADAPTIVE_CHOICES.to_owned()]);
+    terms.insert(LOGIN_OVER_TLS.to_owned());
     visit_keys(Config::KEYS, "", &mut |path, key| {
         terms.insert(path.to_owned());
         terms.extend(key_words(key).map(|word| word_term(path, word)));
@@ -70,6 +72,12 @@ fn add_table(
 ) {
     if section == "group" {
         add_widened_group_keys(table, terms);
+    }
+    if section.ends_with(".forward_auth")
+        && let Some(Value::String(url)) = table.get("url")
+        && url.starts_with("https:")
+    {
+        terms.insert(LOGIN_OVER_TLS.to_owned());
     }
     for (name, value) in table {
         if let Some(key) = find_key(keys, name) {
@@ -154,6 +162,8 @@ mod tests {
         let site = json!({"compression": {"algorithms": ["gzip"]}});
         let terms = used_terms("site", site.as_object().unwrap());
         assert!(terms.contains("site.compression.algorithms = \"gzip\""));
+        let route = json!({"forward_auth": {"url": "https://a/"}});
+        assert!(used_terms("site.route", route.as_object().unwrap()).contains(LOGIN_OVER_TLS));
         let backend = json!({"weight": 2});
         let terms = used_terms("group.backend", backend.as_object().unwrap());
         assert_eq!(Vec::from_iter(terms), ["group.backend.weight"]);

@@ -328,7 +328,13 @@ impl Config {
                 .collect(),
             shards: self.shards.iter().map(|shard| &*shard.name).collect(),
         };
-        let mut keys = self.shown(&names);
+        let mut written = self.clone();
+        for (at, group) in self.groups.positioned() {
+            if group.is_for_login_url() {
+                written.groups.vacate(at);
+            }
+        }
+        let mut keys = written.shown(&names);
         if self.site_defaults != SiteDefaults::default()
             && let Some((_, Shown::Tables(sites))) = keys.iter_mut().find(|(key, _)| key == "site")
         {

@@ -196,10 +196,7 @@ pub(super) fn key_hint(config: &Config) -> Option<String> {
 }
 
 fn login_headers(site: &SiteConfig) -> impl Iterator<Item = Arc<str>> {
-    let logins = site.routes.iter().flat_map(|route| &route.authentication);
-    logins
-        .chain(&site.authentication)
-        .flat_map(Authentication::headers)
+    site.logins().flat_map(Authentication::headers)
 }
 
 /// Returns the headers in the keys of a site's rate limits and shard rules, and of the groups that

@@ -12,6 +12,7 @@ use crate::reader::references::{GroupRef, Positions};
 use crate::sections::group::GroupConfig;
 use crate::sections::listener::DestinationRef;
 use crate::sections::site::SiteConfig;
+use crate::sections::site::authentication::ForwardAuth;
 use crate::sections::site::defaults::KnownDefaults;
 use crate::sections::site::route::{HostPattern, RouteAction};
 use crate::sections::site::unreachable_routes::LOOKUPS_MAX;
@@ -92,6 +93,12 @@ impl ObjectIndex {
         }
         for (at, group) in config.groups.positioned() {
             index.set_group(at, group);
+            if group.is_for_login_url() {
+                index
+                    .positions
+                    .login_groups
+                    .insert(Arc::clone(&group.name), at);
+            }
         }
         for (at, site) in config.sites.positioned() {
             index.add_site(at, site, config);
@@ -207,8 +214,12 @@ impl ObjectIndex {
 pub(crate) fn site_destinations(site: &SiteConfig) -> impl Iterator<Item = DestinationRef> {
     let of_routes = site.routes.iter().filter_map(|route| route.action.as_ref());
     let all = site.action.iter().chain(of_routes);
-    let mirrors = site.mirror_groups().map(DestinationRef::Group);
-    all.filter_map(RouteAction::destination).chain(mirrors)
+    let logins = site.login_services().filter_map(ForwardAuth::asked_group);
+    let groups = site
+        .mirror_groups()
+        .chain(logins)
+        .map(DestinationRef::Group);
+    all.filter_map(RouteAction::destination).chain(groups)
 }
 
 /// Returns every group that a site names, once for each time.

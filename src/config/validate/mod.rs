@@ -20,6 +20,7 @@ use crate::reader::references::unique;
 use crate::reader::value::Value;
 use crate::sections::Derived;
 use crate::sections::node::{kubernetes, process};
+use crate::sections::site::login_groups;
 use crate::validate::index::ObjectIndex;
 
 /// Maximum number of listeners. Each has its own socket on each worker.
@@ -74,6 +75,10 @@ pub(crate) fn check(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'
     rate_zones::check_all(config, root, reader);
     own_interfaces::check(config, root, reader);
     if !reader.noted(root.place) {
+        let mut positions = imbl::HashMap::new();
+        for site in config.sites.iter_mut() {
+            login_groups::link(site, &mut config.groups, &mut positions);
+        }
         let room = table_space::check(config, root, reader);
         if !reader.reads_files() {
             config.index = Derived(ObjectIndex::new(config, chains, room, reader));

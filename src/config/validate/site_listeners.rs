@@ -157,7 +157,7 @@ pub(super) fn check_relaying(
 ) {
     const HTTP: &str = "route redirect return error_page basic_auth forward_auth limits request \
                         response timeouts request_buffering response_buffering compression cors \
-                        mirror ignore_client_abort";
+                        mirror ignore_client_abort jwt";
     let defaults = &config.site_defaults;
     let without_idle = SiteConfig {
         // A printed site has the keys of the defaults as well.

@@ -1,14 +1,11 @@
-//! Decides for the workers which requests may pass: verifies passwords, and asks other services.
+//! Verifies passwords for the workers.
 //!
-//! Both take too long for a worker, so workers send questions to a thread, which starts with the
+//! That takes too long for a worker, so workers send questions to a thread, which starts with the
 //! first question. Passwords are hashed on further threads with a low priority. Every queue has a
 //! limit: beyond it questions fail at once, and a request whose question fails does not pass.
-//! Passwords and each service have separate limits, so neither a flood of wrong passwords nor a
-//! service that hangs stops `forward_auth` by another service.
 
 mod md5_crypt;
 mod passwords;
-mod services;
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -18,39 +15,24 @@ use rustix::process::getpid;
 use rustix::thread::{sched_getaffinity, sched_setaffinity};
 use tokio::runtime::Builder;
 use tokio::sync::mpsc;
-use weir_balance::admission::authentication::AuthResult;
-use weir_config::Authentication;
-use weir_link::authentication::{AuthQuestion, Authenticator, Evidence};
+use weir_link::authentication::{AuthQuestion, Authenticator};
 use weir_runtime::cpu::priority::lower_priority;
 
 use self::passwords::{HASHES_MAX, PasswordQueues};
-pub use self::services::LookUp;
-use self::services::Services;
 
 /// Maximum number of questions that wait for the thread.
 const QUESTIONS_MAX: usize = 1024;
 
 /// Responds to the questions of the workers.
+#[derive(Default)]
 pub struct AuthService {
-    look_up: LookUp,
     /// `None` if the thread could not be started.
     questions: OnceLock<Option<mpsc::Sender<AuthQuestion>>>,
 }
 
-impl AuthService {
-    /// Creates a service that finds the hosts in the URLs of `forward_auth` with `look_up`.
-    #[must_use]
-    pub fn new(look_up: LookUp) -> AuthService {
-        AuthService {
-            look_up,
-            questions: OnceLock::new(),
-        }
-    }
-}
-
 impl Authenticator for AuthService {
     fn ask(&self, question: AuthQuestion) -> bool {
-        let questions = self.questions.get_or_init(|| match start(self.look_up) {
+        let questions = self.questions.get_or_init(|| match start() {
             Ok(questions) => Some(questions),
             Err(error) => {
                 tracing::error!(%error, "cannot authenticate clients: no thread for it");
@@ -62,7 +44,7 @@ impl Authenticator for AuthService {
     }
 }
 
-fn start(look_up: LookUp) -> io::Result<mpsc::Sender<AuthQuestion>> {
+fn start() -> io::Result<mpsc::Sender<AuthQuestion>> {
     let runtime = Builder::new_current_thread()
         .enable_all()
         .max_blocking_threads(PasswordQueues::COUNT * HASHES_MAX)
@@ -78,34 +60,25 @@ fn start(look_up: LookUp) -> io::Result<mpsc::Sender<AuthQuestion>> {
         // Give it the CPUs of the main thread instead.
         let cpus = sched_getaffinity(Some(getpid()));
         let _ = cpus.and_then(|cpus| sched_setaffinity(None, &cpus));
-        runtime.block_on(serve_all(questions, look_up));
+        runtime.block_on(serve_all(questions));
     })?;
     Ok(sender)
 }
 
-async fn serve_all(mut questions: mpsc::Receiver<AuthQuestion>, look_up: LookUp) {
-    let responding = Arc::new((PasswordQueues::new(), Services::new(look_up)));
+async fn serve_all(mut questions: mpsc::Receiver<AuthQuestion>) {
+    let queues = Arc::new(PasswordQueues::new());
     while let Some(question) = questions.recv().await {
-        let responding = Arc::clone(&responding);
+        let queues = Arc::clone(&queues);
         tokio::spawn(async move {
-            let (queues, services) = &*responding;
             let AuthQuestion {
                 rules,
-                evidence,
+                attempt,
                 replies,
                 id,
             } = question;
-            let result = match (evidence, &rules.method) {
-                (Evidence::Request(request), Authentication::Forward(forward)) => {
-                    services.ask(&rules, forward, &request).await
-                }
-                (Evidence::Password(attempt), _) => {
-                    let (hash, _) = rules.password_hash(&attempt.credentials.name);
-                    let passwords = queues.for_hash(hash);
-                    passwords.verify(Arc::clone(&rules), attempt).await
-                }
-                (Evidence::Request(_), Authentication::Basic(_)) => AuthResult::Failed,
-            };
+            let (hash, _) = rules.password_hash(&attempt.credentials.name);
+            let passwords = queues.for_hash(hash);
+            let result = passwords.verify(Arc::clone(&rules), attempt).await;
             replies.push(id, result);
         });
     }
@@ -123,7 +96,7 @@ mod tests {
     use weir_balance::admission::authentication::{AuthRules, Credentials, PasswordAttempt};
     use weir_balance::admission::client_limits::ClientLimits;
     use weir_base::slab::Key;
-    use weir_config::BasicAuth;
+    use weir_config::{Authentication, BasicAuth};
     use weir_link::authentication::AuthReplies;
 
     /// Returns the CPUs of the threads with this name.
@@ -147,15 +120,15 @@ mod tests {
         let limits = Arc::new(ClientLimits::new(1));
         let method = Authentication::Basic(BasicAuth::default());
         let question = AuthQuestion {
-            rules: Arc::new(AuthRules::new(&method, &limits)),
-            evidence: Evidence::Password(PasswordAttempt {
+            rules: Arc::new(AuthRules::new(&method, &limits, &Default::default())),
+            attempt: PasswordAttempt {
                 credentials: Credentials {
                     name: "a".to_owned(),
                     password: Vec::new(),
                 },
                 client: [192, 0, 2, 1].into(),
                 unix_micros: 1,
-            }),
+            },
             replies: replies.clone(),
             id: (Key::new(0, 0), 1),
         };
@@ -164,7 +137,7 @@ mod tests {
             let is_allowed = |cpu: &usize| all.is_set(*cpu);
             first.set((0..CpuSet::MAX_CPU).find(is_allowed).unwrap());
             sched_setaffinity(None, &first).unwrap();
-            let service = AuthService::new(|_| Box::pin(std::future::pending()));
+            let service = AuthService::default();
             assert!(service.ask(question));
             let began = Instant::now();
             while replies.is_empty() {

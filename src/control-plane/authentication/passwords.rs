@@ -244,7 +244,11 @@ mod tests {
             ..BasicAuth::default()
         };
         let limits = Arc::new(ClientLimits::new(1));
-        Arc::new(AuthRules::new(&Authentication::Basic(basic), &limits))
+        Arc::new(AuthRules::new(
+            &Authentication::Basic(basic),
+            &limits,
+            &Default::default(),
+        ))
     }
 
     #[tokio::test]

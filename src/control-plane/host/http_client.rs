@@ -1,5 +1,5 @@
 //! The HTTP client for weir's own requests: health checks, load probes, ACME, trace export, the
-//! Kubernetes API and `weir ctl`.
+//! keys of tokens, the Kubernetes API and `weir ctl`.
 //!
 //! The caller opens the stream, because each needs something else first: TLS, a PROXY protocol
 //! header, keepalive probes or the address of the peer. The caller also sets the time limit.

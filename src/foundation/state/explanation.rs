@@ -20,7 +20,7 @@ pub struct Explanation {
     pub depends_on_client: Vec<String>,
     /// The rate limits of the request, with their zones and exemptions.
     pub rate_limits: Vec<String>,
-    /// `basic_auth` or `forward_auth`.
+    /// `basic_auth`, `forward_auth` or `jwt`.
     pub authentication: Option<Word>,
     /// True if the client gets the cookies that the service of `forward_auth` sets.
     pub passes_cookies: bool,

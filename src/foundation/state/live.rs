@@ -28,7 +28,7 @@ use strum::{EnumString, IntoStaticStr, VariantArray};
 pub enum RequestPhase {
     /// The client sends the head, or the bytes that decide the route.
     Head,
-    /// Its password is verified, or the service of `forward_auth` is asked.
+    /// Its password or token is verified, or the service of `forward_auth` is asked.
     Auth,
     /// It waits until a backend has capacity, or accepts connections again.
     Queue,

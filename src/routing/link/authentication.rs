@@ -1,5 +1,5 @@
-//! Authentication for the workers. A worker asks whether a request may pass, and later gets the
-//! result. Other threads verify the passwords and ask external services.
+//! The verification of passwords for the workers. A worker asks whether a request may pass, and
+//! later gets the result from another thread.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,16 +18,9 @@ pub trait Authenticator: Send + Sync {
 /// A question about one request.
 pub struct AuthQuestion {
     pub rules: Arc<AuthRules>,
-    pub evidence: Evidence,
+    pub attempt: PasswordAttempt,
     pub replies: AuthReplies,
     pub id: AuthId,
-}
-
-/// The data on which the response to a question depends.
-pub enum Evidence {
-    Password(PasswordAttempt),
-    /// The request to the service that decides.
-    Request(Vec<u8>),
 }
 
 /// The client that a question is about, and the number of the question.

@@ -8,7 +8,6 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use weir_balance::backends::judgement::{Estimate, estimate};
 use weir_balance::backends::policy::{
@@ -16,7 +15,7 @@ use weir_balance::backends::policy::{
     sticky_pick,
 };
 use weir_balance::backends::sticky::{affinity, affinity_of_client};
-use weir_balance::route::decision::Decided;
+use weir_balance::route::decision::{Decided, Decision};
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::body::BodyKey;
 use weir_balance::route::shard::chain::PreviousGroup;
@@ -267,7 +266,7 @@ pub fn explain(
     now_micros: u64,
 ) -> Explanation {
     let mut explanation = explain_destination(table, listener, sketch, now_micros);
-    let visible = identity::on_route(listener, explanation.route, sketch);
+    let visible = identity::on_route(listener, explanation.route, sketch, now_micros);
     if let RouteOutcome::Group(group) = explanation.outcome {
         let group = table.group(group);
         let protocol = listener.config.protocol;
@@ -288,11 +287,11 @@ pub fn explain_destination(
     sketch: &HypotheticalRequest,
     now_micros: u64,
 ) -> Explanation {
-    let now = Duration::from_micros(now_micros);
-    let Decided { decision, matched } = gate::dry_decision(table, listener, sketch, now);
+    let Decided { decision, matched } = gate::dry_decision(table, listener, sketch, now_micros);
     let route = matched.route;
     let outcome = RouteOutcome::from(decision);
-    let sketch = &identity::on_route(listener, route, sketch);
+    let login = identity::describe_login(listener, route, sketch, now_micros);
+    let sketch = &identity::on_route(listener, route, sketch, now_micros);
     let destination = route.map_or(listener.relay_to, |at| listener.route(at).destination);
     let rulings = match (destination, matched.shard) {
         (Some(Destination::Shard(first)), Some(_)) => follow_shard_rules(table, first, sketch),
@@ -309,10 +308,10 @@ pub fn explain_destination(
         changes: Vec::new(),
         handling: handling::explain(table, listener, route, outcome, sketch),
     };
-    explanation
-        .handling
-        .extend(identity::assumption(listener, route));
-    if outcome == RouteOutcome::Local {
+    explanation.handling.extend(login);
+    if let Decision::Rejected(gate::DryRejection::Token(status)) = decision {
+        explanation.response = Some((status, None));
+    } else if outcome == RouteOutcome::Local {
         explanation.response = Some(local_response(route.map(|at| listener.route(at)), sketch));
     }
     explanation

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use imbl::HashMap;
 use weir_balance::admission::client_limits::ClientLimits;
+use weir_balance::admission::token::Issuers;
 use weir_balance::backends::auto_limit::AutoLimit;
 use weir_balance::backends::availability::{AvailabilityBoard, BackendAvailability, GroupStanding};
 use weir_balance::backends::breaker::Overflows;
@@ -98,6 +99,8 @@ pub struct Registry {
     handovers: BTreeMap<(Arc<str>, Duration), PerWorker<HandoverStats>>,
     /// The clients' usage of their limits.
     pub(super) client_limits: Arc<ClientLimits>,
+    /// The keys that verify tokens.
+    pub issuers: Arc<Issuers>,
     /// True if other nodes count the same rate limits.
     pub(super) is_in_cluster: bool,
     /// The last known addresses of each name, by host and port.
@@ -264,6 +267,7 @@ impl Registry {
             placements: PlacementCache::default(),
             handovers: BTreeMap::new(),
             client_limits: Arc::new(ClientLimits::new(0)),
+            issuers: Arc::default(),
             is_in_cluster: false,
             known: HashMap::new(),
         }

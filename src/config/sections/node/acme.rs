@@ -3,9 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
 use crate::reader::fields::Secret;
 use crate::reader::macros::section;
-use crate::reader::text::checked;
+use crate::reader::text::{checked, reject};
 use crate::reader::units::Complaint;
 
 section! {
@@ -24,12 +27,48 @@ section! {
         /// those that the system trusts. With this key, or if the directory's own host is not
         /// public, weir also orders for hosts below private domains such as .internal and .lan.
         ca_file: Option<PathBuf>, like "/etc/weir/private-ca.pem";
+        /// Binds the account that weir registers to one that you have at the CA (external account
+        /// binding, EAB). Some CAs require that, and give you both values.
+        external_account: Option<ExternalAccount>, like {
+            key_id = "kid-1", hmac_key = "${file:/etc/weir/eab.key}"
+        };
         /// File that keeps the certificates and their private keys. A new [store] is filled from
         /// it, and then keeps them instead.
         storage: PathBuf = "/var/lib/weir/acme.json".into();
         /// The account at the CA, with its key. weir writes it when it registers.
         account: Option<Secret>, like "{}";
     }
+}
+
+section! {
+    /// The credentials for external account binding (RFC 8555 section 7.3.4).
+    pub struct ExternalAccount (inline) {
+        /// The identifier of the key.
+        key_id: Arc<str>, like "kid-1";
+        /// The key, in base64url.
+        hmac_key: Secret, as check_hmac_key, like "${file:/etc/weir/eab.key}";
+    }
+}
+
+impl ExternalAccount {
+    /// Returns the bytes of the key.
+    #[must_use]
+    pub fn key(&self) -> Vec<u8> {
+        decode_key(&self.hmac_key.0)
+    }
+}
+
+/// Returns no bytes for an invalid key.
+fn decode_key(text: &str) -> Vec<u8> {
+    let unpadded = text.trim().trim_end_matches('=');
+    URL_SAFE_NO_PAD.decode(unpadded).unwrap_or_default()
+}
+
+fn check_hmac_key(text: &str) -> Result<(), Complaint> {
+    if decode_key(text).is_empty() {
+        return reject("is not in base64url", "write the key as the CA shows it");
+    }
+    Ok(())
 }
 
 fn email(text: &str) -> Result<Arc<str>, Complaint> {

@@ -1,16 +1,20 @@
-//! Authentication of clients: by a name and a password, or by another service.
+//! Authentication of clients: by a name and a password, by another service, or by a token.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::jwt::JwtAuth;
 use crate::reader::address::HttpUrl;
+use crate::reader::declare::{Field, Names, Section as _, Shape, Shown};
 use crate::reader::fields::{DAY, MINUTE, SECOND, Secret};
 use crate::reader::macros::{choices, one_of, section, strings};
 use crate::reader::problem::Reader;
+use crate::reader::references::GroupRef;
 use crate::reader::text::{checked, field_name, reject};
 use crate::reader::units::Complaint;
-use crate::reader::value::Value;
+use crate::reader::value::{Place, Value};
 use crate::sections::rules::template::Template;
 use crate::sections::rules::{HeaderLine, changeable, reject_response_variables, request_header};
 
@@ -24,6 +28,9 @@ one_of! {
         Forward(ForwardAuth) = "forward_auth", like {
             url = "http://127.0.0.1:9091/verify", set_header = ["remote-user"]
         };
+        /// Clients need a JSON web token in "Authorization: Bearer" (RFC 6750), with a valid
+        /// signature and an exp in the future. Others get 401.
+        Jwt(JwtAuth) = "jwt", like { issuer = "https://login.example.org", audience = "shop" };
     }
 }
 
@@ -59,14 +66,28 @@ section! {
         /// admits the request. Any other response goes to the client, but if the service responds
         /// with 5xx or not at all, the client gets 503. The target is as the client sent it, so a
         /// service that decides by path must decode it. Paths with a ".." segment or a leading "//"
-        /// get 400.
-        url: HttpUrl, like "http://127.0.0.1:9091/verify";
+        /// get 400. This is the short form for a group with one backend and default settings.
+        url: Option<HttpUrl>, like "http://127.0.0.1:9091/verify";
+        /// PEM file with the CA certificates for a url with https. Default: those that the system
+        /// trusts.
+        ca_file: Option<PathBuf>, like "/etc/weir/ca.pem";
+        /// Instead of url: the group of the service. Its policy, checks, retries, TLS, queue and
+        /// request rules apply. The Host is the name of the group, unless it has request.host.
+        group: Option<GroupRef>, like "login";
+        /// With group: the path and query at which the service is asked.
+        path: Arc<str> = "/".into(), as service_path, like "/verify";
+        /// Let an HTTP/1.1 connection to the service serve all clients. Without this, it serves one
+        /// connection of a client, or one request from trusted_proxies. Sharing saves connections,
+        /// but if the service ever responds twice to one request, clients are admitted as other
+        /// users. HTTP/2 has no such risk, and its connections are always shared.
+        share_connections: bool = false;
         /// With "ext_authz", the service is asked as by Envoy over HTTP: with the method and host
-        /// of the request, and its target after the path of url. Only 200 admits it. Without
+        /// of the request, and its target after the configured path. Only 200 admits it. Without
         /// set_header, all headers of that response are copied, except those that describe it.
         /// weir then cannot remove a forged header that the response lacks, and warns about that.
         protocol: AuthProtocol = AuthProtocol::AuthRequest;
-        /// Maximum time until the response of the service is complete.
+        /// Maximum time that a backend of the service may take to respond, unless its group has
+        /// retry.per_try_timeout. With the queue and restarts, a request waits for at most 30s.
         timeout: Duration = 2 * SECOND;
         /// Further headers for the service, written like request.set_header. The request has no
         /// {request_id}, {group} or {shard} yet.
@@ -87,6 +108,7 @@ section! {
         /// If the service admits a request and sets cookies, such as a renewed session, add them to
         /// the response for the client, with Cache-Control: private.
         pass_cookies: bool = true;
+        url_group: UrlGroup;
     }
     then check_service
 }
@@ -99,6 +121,10 @@ choices! {
         ExtAuthz = "ext_authz",
     }
 }
+
+/// The group that was made for `url`. It is neither read nor printed.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct UrlGroup(pub(crate) Option<GroupRef>);
 
 /// A header that is copied from the response of a service to the request for the backend.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -120,6 +146,42 @@ pub enum Login {
 strings! {
     CopiedHeader: copied_header, CopiedHeader::to_string, CopiedHeader::default();
     Login: login, Login::to_string, Login::OfService;
+}
+
+impl Field for UrlGroup {
+    type Rule = ();
+
+    const SHAPE: Shape = Shape::Flat;
+
+    fn read(_: &Value<'_>, _: Option<&()>, _: &mut Reader<'_>) -> Option<Self> {
+        Some(UrlGroup(None))
+    }
+
+    fn show(&self, _: &Names<'_>) -> Option<Shown> {
+        None
+    }
+
+    fn placeholder() -> Self {
+        UrlGroup(None)
+    }
+
+    fn omitted(_: Place, _: &mut Reader<'_>) -> Option<Self> {
+        Some(UrlGroup(None))
+    }
+}
+
+impl ForwardAuth {
+    /// Returns the group that is asked, whether it is named or was made for `url`.
+    #[must_use]
+    pub fn asked_group(&self) -> Option<GroupRef> {
+        self.group.or(self.url_group.0)
+    }
+
+    /// Returns the path and query at which the service is asked.
+    #[must_use]
+    pub fn asked_path(&self) -> &str {
+        self.url.as_ref().map_or(&self.path, |url| &url.path)
+    }
 }
 
 impl fmt::Display for CopiedHeader {
@@ -151,6 +213,19 @@ impl Authentication {
                 let copied = forward.set_header.iter();
                 copied.map(|header| Arc::clone(&header.name)).collect()
             }
+            Authentication::Jwt(jwt) => {
+                let claims = jwt.set_header.iter();
+                claims.map(|header| Arc::clone(&header.name)).collect()
+            }
+        }
+    }
+
+    /// Returns its settings if it is `forward_auth`.
+    #[must_use]
+    pub fn service(&self) -> Option<&ForwardAuth> {
+        match self {
+            Authentication::Forward(service) => Some(service),
+            Authentication::Basic(_) | Authentication::Jwt(_) => None,
         }
     }
 }
@@ -182,7 +257,35 @@ fn login(text: &str) -> Result<Login, Complaint> {
     }
 }
 
+fn service_path(text: &str) -> Result<Arc<str>, Complaint> {
+    let is_path = text.starts_with('/') && text.bytes().all(|byte| byte.is_ascii_graphic());
+    checked(text, is_path, "is not a path", "write it like \"/verify\"")
+}
+
 fn check_service(service: &mut ForwardAuth, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if keys.get("url").is_some() {
+        let fix = "write either url, or group and path";
+        service.reject(
+            "group path",
+            keys,
+            "cannot be combined with url",
+            fix,
+            reader,
+        );
+    } else if keys.get("group").is_none() {
+        let fix = "add url = \"http://127.0.0.1:9091/verify\", or group and path";
+        reader.missing(keys.place, "url", fix);
+    }
+    if !service.url.as_ref().is_some_and(|url| url.is_tls) {
+        let fix = "remove it; a group has tls.ca_file";
+        service.reject(
+            "ca_file",
+            keys,
+            "applies only to a url with https",
+            fix,
+            reader,
+        );
+    }
     if service.protocol == AuthProtocol::ExtAuthz && service.set_header.is_empty() {
         let what = "clients can forge the headers of this service, because their names are unknown";
         let fix = "list them in set_header, such as set_header = [\"x-user\"]";
@@ -198,7 +301,7 @@ pub(super) fn check(
     reader: &mut Reader<'_>,
 ) {
     if let (Some(written), false, Some(_)) = (keys.get("authentication"), is_needed, method) {
-        let what = "cannot be combined with basic_auth or forward_auth";
+        let what = "cannot be combined with basic_auth, forward_auth or jwt";
         reader.error(written.place, what, "remove one of the two");
     }
 }

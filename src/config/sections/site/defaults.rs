@@ -385,7 +385,9 @@ impl KnownDefaults {
 }
 
 fn authentication_place(keys: &Value<'_>) -> Option<Place> {
-    Some(keys.get("basic_auth").or(keys.get("forward_auth"))?.place)
+    ["basic_auth", "forward_auth", "jwt"]
+        .iter()
+        .find_map(|key| Some(keys.get(key)?.place))
 }
 
 /// Appends to a site's list the elements of the defaults that none of its own replaces. An empty

@@ -49,10 +49,7 @@ impl SharedIdentityHeaders {
 impl IdentityHeaders {
     #[must_use]
     pub fn new(site: &SiteConfig, shared: &SharedIdentityHeaders) -> IdentityHeaders {
-        let logins = site.routes.iter().flat_map(|route| &route.authentication);
-        let of_logins = logins
-            .chain(&site.authentication)
-            .flat_map(Authentication::headers);
+        let of_logins = site.logins().flat_map(Authentication::headers);
         let rules = site.routes.iter().map(|route| &route.request);
         let of_groups = shared
             .of_groups

@@ -13,6 +13,8 @@ pub(crate) mod compression;
 pub(crate) mod cors;
 pub(crate) mod defaults;
 pub(crate) mod identity;
+pub(crate) mod jwt;
+pub(crate) mod login_groups;
 pub(crate) mod mirror;
 pub(crate) mod replies;
 pub(crate) mod route;
@@ -39,7 +41,7 @@ use crate::reader::switch::Switch;
 use crate::reader::text::site_name;
 use crate::reader::value::Value;
 use access_log::SiteAccessLog;
-use authentication::Authentication;
+use authentication::{Authentication, ForwardAuth};
 use certificate::SiteCertificate;
 use compression::Compression;
 use cors::Cors;
@@ -126,7 +128,7 @@ section! {
         /// As for a group, and instead of the value of the group.
         response_buffering: Option<BufferLimit>, like "32MiB";
         /// With false, the authentication of [site_defaults] does not apply. Clients then need
-        /// none, unless the site has its own basic_auth or forward_auth.
+        /// none, unless the site has its own basic_auth, forward_auth or jwt.
         needs_authentication["authentication"]: bool = true;
         authentication: Option<Authentication>;
         timeouts: SiteTimeouts;
@@ -204,6 +206,27 @@ impl SiteConfig {
         let of_routes = self.routes.iter().flat_map(|route| &route.mirror);
         let mirrors = self.mirror.iter().chain(of_routes);
         mirrors.filter_map(|mirror| mirror.group)
+    }
+
+    /// Returns the logins of the site and of its routes.
+    pub fn logins(&self) -> impl Iterator<Item = &Authentication> {
+        let of_routes = self.routes.iter().flat_map(|route| &route.authentication);
+        of_routes.chain(&self.authentication)
+    }
+
+    pub(crate) fn login_services(&self) -> impl Iterator<Item = &ForwardAuth> {
+        self.logins().filter_map(Authentication::service)
+    }
+
+    pub(crate) fn login_services_mut(&mut self) -> impl Iterator<Item = &mut ForwardAuth> {
+        self.routes
+            .iter_mut()
+            .flat_map(|route| &mut route.authentication)
+            .chain(&mut self.authentication)
+            .filter_map(|login| match login {
+                Authentication::Forward(service) => Some(service),
+                Authentication::Basic(_) | Authentication::Jwt(_) => None,
+            })
     }
 }
 

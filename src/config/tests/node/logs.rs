@@ -108,6 +108,7 @@ fn tracing_has_defaults() {
     let config = load(&format!("{section}\n{LISTENER}{GROUP}"), "weir.toml").unwrap();
     let tracing = config.tracing.unwrap();
     let collector = HttpUrl {
+        is_tls: false,
         authority: "c:4318".into(),
         path: "/v1/traces".into(),
     };
@@ -125,8 +126,8 @@ fn tracing_errors_are_reported() {
             "tracing.otlp: is missing; fix: add otlp = ",
         ),
         (
-            "[tracing]\notlp = \"https://c:4318/v1/traces\"",
-            "tracing.otlp: \"https://c:4318/v1/traces\" is not an http URL; \
+            "[tracing]\notlp = \"ftp://c:4318/v1/traces\"",
+            "tracing.otlp: \"ftp://c:4318/v1/traces\" is not an http URL; \
              fix: write",
         ),
         (

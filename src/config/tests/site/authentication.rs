@@ -52,8 +52,34 @@ fn errors_of_authentication_have_a_fix() {
             "cannot be a realm",
         ),
         (
-            "forward_auth = { url = \"https://auth.internal/\" }",
+            "forward_auth = { url = \"https://auth.internal:x/\" }",
             "is not an http URL",
+        ),
+        ("forward_auth.path = '/a'", "url: is missing"),
+        (
+            "forward_auth = { url = 'http://a:1/', group = 'app' }",
+            "cannot be combined with url",
+        ),
+        (
+            "forward_auth = { url = 'http://a:1/', ca_file = '/a' }",
+            "only to a url with https",
+        ),
+        ("jwt.issuer = 'https://a'", "audience: is missing"),
+        (
+            "jwt = { issuer = 'a', audience = 'b' }",
+            "add keys_url or keys",
+        ),
+        (
+            "jwt = { issuer = 'a', audience = 'b', keys = 'secret' }",
+            "is not a JSON Web Key Set",
+        ),
+        (
+            "jwt = { issuer = 'https://a', audience = 'b', set_header = 'X-User' }",
+            "has no claim",
+        ),
+        (
+            "jwt = { issuer = 'https://a', audience = 'b', require.a = [] }",
+            "expected a string",
         ),
         (
             "forward_auth = { url = \"http://a:1/\", set_header = \"content-length\" }",

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use instant_acme::{
     Account, AccountCredentials, AuthorizationStatus, Authorizations, ChallengeType, Error,
-    Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
+    ExternalAccountKey, Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
 };
 use serde_json::{Value, json};
 use weir_config::GroupTls;
@@ -190,7 +190,11 @@ impl<'a> OrderAttempt<'a> {
         };
         let directory = settings.directory.to_string();
         let builder = Account::builder_with_http(Box::new(self.client.clone()));
-        let (account, credentials) = builder.create(&asked, directory, None).await?;
+        let binding = settings
+            .external_account
+            .as_ref()
+            .map(|account| ExternalAccountKey::new(account.key_id.to_string(), &account.key()));
+        let (account, credentials) = builder.create(&asked, directory, binding.as_ref()).await?;
         self.records
             .write_account(json!(credentials).to_string())
             .await?;

@@ -727,6 +727,12 @@ fn certificate_source(file: &KnownFile<Arc<Certificate>>) -> CertificateSource {
     }
 }
 
+/// Reads the CAs in a file, or those of the system.
+pub(crate) fn read_trusted_cas(file: &Option<PathBuf>) -> Result<CaBundle, String> {
+    let path = ca_file_or_default(file);
+    read_ca_bundle(&pair_paths(&path, None)).map_err(|why| format!("{}: {why}", path.display()))
+}
+
 fn read_ca_bundle(paths: &Paths) -> Result<CaBundle, String> {
     let path = &paths[0];
     if path == Path::new(SYSTEM_CA_BUNDLES[0]) && !path.exists() {

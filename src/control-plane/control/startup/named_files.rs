@@ -1,11 +1,13 @@
 //! Reads every file that a configuration names, so that `weir check` finds what is missing or
 //! unusable before a start or a reload does.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use weir_balance::admission::token::KeySet;
 use weir_cluster::ClusterKeys;
-use weir_config::{Config, LogDestination, Password, SiteAccessLog, TokenSource};
+use weir_config::{Authentication, Config, LogDestination, Password, SiteAccessLog, TokenSource};
 use weir_runtime::clock::unix_time;
 use weir_runtime::fs::files::{READ_WITHIN, SECRET_BYTES_MAX, is_exposed, read_now, within};
 use weir_tls::{CaBundle, Certificate, Revocations};
@@ -55,6 +57,7 @@ pub fn errors(config: &Config) -> Vec<String> {
             }
         }
     }
+    files.token_keys(config);
     files.others(config);
     files.0
 }
@@ -176,6 +179,13 @@ impl NamedFiles {
         if let Some(TokenSource::File(path)) = token {
             self.open("admin.token_file", path);
         }
+        if let Some(path) = config
+            .tracing
+            .as_ref()
+            .and_then(|tracing| tracing.ca_file.as_ref())
+        {
+            self.ca_bundles("tracing.ca_file", path);
+        }
         if let Some(store) = &config.store {
             self.place("store.path", &store.path);
             if let Some(Password::File(path)) = &store.password {
@@ -186,6 +196,35 @@ impl NamedFiles {
             }
             if let Some(path) = &store.cert_file {
                 self.certificate("store.cert_file", path, store.key_file.as_deref());
+            }
+        }
+    }
+
+    fn token_keys(&mut self, config: &Config) {
+        // Sites share the login of the defaults.
+        let mut seen = BTreeSet::new();
+        for site in &config.sites {
+            for login in site.logins() {
+                let Authentication::Jwt(jwt) = login else {
+                    continue;
+                };
+                let text = jwt.key_set.as_ref().map(|text| &*text.0);
+                if !seen.insert((text, &jwt.ca_file)) {
+                    continue;
+                }
+                let place = format!("site {}: jwt", site.name);
+                if let Some(path) = &jwt.ca_file {
+                    self.ca_bundles(&format!("{place}.ca_file"), path);
+                }
+                if text
+                    .and_then(KeySet::parse)
+                    .is_some_and(|set| set.is_empty())
+                {
+                    self.0.push(format!(
+                        "{place}.keys: no key is usable; use RSA with at least 2048 bits, P-256, \
+                         P-384, Ed25519, or a secret of at least 32 bytes"
+                    ));
+                }
             }
         }
     }

@@ -31,6 +31,7 @@ use crate::interfaces::admin_interface::{
     AdminSockets, ControlState, LogState, OpenAdmin, StoreState,
 };
 use crate::interfaces::collector::collect;
+use crate::interfaces::token_keys;
 use crate::monitor::Monitor;
 use crate::process::housekeeping::Housekeeping;
 use crate::process::notify::Notifier;
@@ -142,6 +143,7 @@ pub(crate) async fn start(
         supervisor.services.leave_cluster().await;
         return Err(error);
     }
+    changes.tables.borrow().planner.issuers().forget_inherited();
     supervisor.services.trials = Some(trials.start());
     tokio::spawn(changes.tables.borrow().limits.automatic().clone().run());
     Ok((changes, supervisor))
@@ -360,5 +362,8 @@ async fn create_planner(
     });
     let mut planner = TablePlanner::new(publisher.workers(), seed, own, store, listeners);
     planner.quic = QuicPorts::inherit(&handed.state.quic, std::mem::take(&mut handed.quic));
+    planner.set_issuers(token_keys::start(std::mem::take(
+        &mut handed.state.token_keys,
+    )));
     Ok(planner)
 }

@@ -378,6 +378,7 @@ impl Supervisor {
                     .as_ref()
                     .and_then(|path| absolute(path).ok()),
                 unsaved: UnsavedChanges::new(&snapshot),
+                token_keys: tables.planner.issuers().fetched_sets(),
                 recovered: None,
             },
         })

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 use weir_access_log::LogHandle;
+use weir_balance::admission::token::Issuers;
 use weir_balance::table::{Group, Table};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
@@ -181,6 +182,15 @@ impl TablePlanner {
             quic: QuicPorts::default(),
             listens: true,
         }
+    }
+
+    /// Returns the keys that verify tokens.
+    pub(crate) fn issuers(&self) -> &Issuers {
+        &self.registry.issuers
+    }
+
+    pub(crate) fn set_issuers(&mut self, issuers: Arc<Issuers>) {
+        self.registry.issuers = issuers;
     }
 
     /// Opens no sockets for further tables, because another process accepts new connections.

@@ -129,6 +129,9 @@ pub struct HandedState {
     /// The changes that the old process has only in memory, because it has no store.
     #[serde(default)]
     pub unsaved: Option<UnsavedChanges>,
+    /// The keys that were fetched from the issuers of tokens, by URL.
+    #[serde(default)]
+    pub token_keys: BTreeMap<String, String>,
     /// The objects of weir 0.9.0, as far as the new process has recovered them; see `legacy`.
     #[serde(skip)]
     pub recovered: Option<Document>,

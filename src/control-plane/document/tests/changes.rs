@@ -163,11 +163,15 @@ fn site() -> impl Strategy<Value = Value> {
             "mirror",
             json!([null, null, null, null, null, false, {"group": "g2"}, {"group": "g3"}]),
         ),
+        key(
+            "forward_auth",
+            json!([null, null, null, {"url": "http://a:1/"}, {"url": "http://a:1/b"}]),
+        ),
         prop::collection::vec(route(), 0..3),
     );
-    keys.prop_map(|(a, b, c, d, e, f, g, routes)| {
+    keys.prop_map(|(a, b, c, d, e, f, g, h, routes)| {
         let routes = Section::from_iter([("route".to_owned(), routes.into())]);
-        joined([a, b, c, d, e, f, g, routes])
+        joined([a, b, c, d, e, f, g, h, routes])
     })
 }
 
@@ -339,8 +343,10 @@ fn place(table: &Table, rule: &ShardRule, key: &str) -> Option<String> {
 
 /// Returns where a table leads requests, whatever positions its objects have.
 fn routing(table: &Table) -> BTreeSet<String> {
-    let groups: Vec<_> = table
-        .groups
+    let mut groups: Vec<_> = table.groups.iter().collect();
+    // The groups for the URLs of logins have no order.
+    groups.sort_by_key(|group| group.config.is_for_login_url().then_some(&group.name));
+    let groups: Vec<_> = groups
         .iter()
         .map(|group| (&group.name, &group.required))
         .collect();
@@ -353,10 +359,14 @@ fn routing(table: &Table) -> BTreeSet<String> {
                 Destination::Local => None,
             });
             let routes: Vec<_> = routes.collect();
+            let logins = site.routes.iter().flat_map(|route| &route.authentication);
+            let logins: Vec<_> = logins
+                .filter_map(|login| Some(&table.group(login.service_group()?).name))
+                .collect();
             let tls = listener.tls_by_site.as_ref().map(|tls| tls.sites[at]);
             let name = site.name();
             found.insert(format!(
-                "{} {name} {routes:?} {tls:?} {:?}",
+                "{} {name} {routes:?} {logins:?} {tls:?} {:?}",
                 listener.address, site.path_guard
             ));
         }

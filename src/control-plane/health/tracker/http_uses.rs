@@ -137,9 +137,12 @@ fn site_targets(site: &Site) -> impl Iterator<Item = ShardTarget> {
             Some(Destination::Shard(rule)) => Some(ShardTarget::Rule(rule)),
             Some(Destination::Local) | None => None,
         };
+        let login = route.authentication.as_ref();
         let mirrors = route.mirrors.iter();
         mirrors
-            .map(|mirror| ShardTarget::Group(mirror.group))
+            .map(|mirror| mirror.group)
+            .chain(login.and_then(|login| login.service_group()))
+            .map(ShardTarget::Group)
             .chain(destination)
     })
 }

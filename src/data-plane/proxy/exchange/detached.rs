@@ -18,6 +18,7 @@ use weir_base::limits::{ABANDONED_MAX, DROPPED_RESPONSE_BYTES_MAX, MIRRORED_MAX}
 use weir_runtime::driver::Driver;
 
 use crate::exchange::Exchange;
+use crate::exchange::question::LoginQuestion;
 use crate::transport::{Connections, ExchangeId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,9 +30,15 @@ pub(crate) enum DetachedKind {
 }
 
 /// The state of a detached exchange.
-pub(crate) struct Detached {
-    pub(crate) kind: DetachedKind,
-    _permit: ExchangePermit,
+pub(crate) enum Detached {
+    /// Its response is dropped.
+    Unread {
+        kind: DetachedKind,
+        _permit: ExchangePermit,
+    },
+    /// It asks a login service. It needs no permit, because it ends with the request that waits for
+    /// it.
+    Question(Box<LoginQuestion>),
 }
 
 /// Counts the detached exchanges of a worker, and the copies that will become such exchanges.
@@ -77,7 +84,7 @@ impl DetachedCounts {
         id: ExchangeId,
     ) -> (Detached, Option<ExchangeId>) {
         let (_permit, displaced) = self.permits(kind).take(client, id);
-        (Detached { kind, _permit }, displaced)
+        (Detached::Unread { kind, _permit }, displaced)
     }
 
     pub(crate) fn has_abandoned(&self) -> bool {
@@ -130,6 +137,9 @@ pub(crate) fn ignores_abort(exchange: &Exchange) -> bool {
 /// Asks the kernel whether the client of a request has left, which a connection that is not read
 /// does not show. Returns false if the request goes on without it.
 pub(crate) fn is_given_up<D: Driver>(conns: &Connections<D>, exchange: &Exchange) -> bool {
+    if exchange.question().is_some() {
+        return false;
+    }
     // The rest of a waiting request may still be in the kernel, in front of the client's FIN.
     let may_be_complete = exchange.has_request() || !conns.has_ended(exchange.client);
     !(may_be_complete && ignores_abort(exchange)) && conns.has_left(exchange.client)
@@ -137,8 +147,13 @@ pub(crate) fn is_given_up<D: Driver>(conns: &Connections<D>, exchange: &Exchange
 
 /// Returns whether an exchange is a copy for a mirror.
 pub(crate) fn is_mirrored(exchange: &Exchange) -> bool {
-    let detached = exchange.detached.as_ref();
-    detached.is_some_and(|detached| detached.kind == DetachedKind::Mirrored)
+    matches!(
+        exchange.detached,
+        Some(Detached::Unread {
+            kind: DetachedKind::Mirrored,
+            ..
+        })
+    )
 }
 
 /// Returns whether the rest of a response that is dropped is not worth reading. It may be endless.

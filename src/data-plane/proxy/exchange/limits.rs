@@ -15,8 +15,8 @@ const TRAILER_BYTES_MAX: usize = 8 * 1024;
 /// Number of bytes of pipelined requests that are buffered before reading from the client pauses.
 pub(super) const PIPELINED_BYTES_MAX: usize = BUFFER_BYTES;
 
-/// Longest wait for the result of an authentication. The `timeout` of `forward_auth` is
-/// usually shorter.
+/// Longest wait for the result of an authentication, including the queue and the restart of a
+/// login service.
 pub(crate) const AUTHENTICATION_WAIT: Duration = Duration::from_secs(30);
 
 pub(crate) fn head_limits(limits: &ListenerLimits) -> HeadLimits {
@@ -50,7 +50,7 @@ pub(super) fn response_limits() -> BodyLimits {
     }
 }
 
-pub(super) fn empty_body() -> Body {
+pub(crate) fn empty_body() -> Body {
     Body::new(Framing::Empty, BodyFraming::Raw, response_limits())
 }
 

@@ -35,6 +35,7 @@ mod limits;
 mod log;
 mod original;
 mod persistence;
+pub(super) mod question;
 mod replay;
 mod request_body;
 mod response_body;
@@ -64,6 +65,7 @@ use self::body_key::CONTINUE;
 use self::detached::Detached;
 use self::grpc::GrpcCall;
 use self::limits::response_limits;
+use self::question::LoginQuestion;
 use self::replay::Replay;
 use self::request_body::BodyTarget;
 use crate::transport::read_buffer::{Input, ReadBuffer};
@@ -81,8 +83,8 @@ pub(super) use exchanges::Exchanges;
 pub(super) use facts::{HeadCopy, RequestFacts};
 pub(super) use info::RequestInfo;
 pub(super) use limits::{
-    AUTHENTICATION_WAIT, END_WAIT, LONG_AFTER, has_lasted_long, head_limits, is_trickling,
-    request_limits, response_head_limits,
+    AUTHENTICATION_WAIT, END_WAIT, LONG_AFTER, empty_body, has_lasted_long, head_limits,
+    is_trickling, request_limits, response_head_limits,
 };
 pub(super) use log::{RequestLabel, RequestLog};
 pub(super) use original::OriginalRequest;
@@ -264,6 +266,22 @@ impl Exchange {
         self.detached.is_some()
     }
 
+    /// Returns its question, if it asks a login service.
+    pub(super) fn question(&self) -> Option<&LoginQuestion> {
+        match &self.detached {
+            Some(Detached::Question(question)) => Some(question),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn question_mut(&mut self) -> Option<&mut LoginQuestion> {
+        match unlikely(self.detached.as_mut()) {
+            Some(Detached::Question(question)) => Some(question),
+            _ => None,
+        }
+    }
+
     #[inline]
     pub(super) fn summary(&self) -> &ExchangeSummary {
         &self.summary
@@ -413,7 +431,7 @@ impl Exchange {
         self.summary.bytes_received = head.len() as u64;
     }
 
-    /// Makes this the exchange of a complete copy for a mirror, which is not logged.
+    /// Makes this the exchange of a complete request for a mirror or a login. It is not logged.
     pub(super) fn describe_copy(
         &mut self,
         placement: Placement,

@@ -132,9 +132,9 @@ impl Client {
         }
     }
 
-    /// Returns how long the request may wait for its authentication; `None` if it does not wait.
-    pub(crate) fn waits_for_authentication(&self) -> Option<Duration> {
-        unlikely(self.authentication.as_ref())?.timeout()
+    /// Returns until when the request may wait for its authentication; `None` if it does not wait.
+    pub(crate) fn waits_for_authentication(&self) -> Option<u64> {
+        unlikely(self.authentication.as_ref())?.deadline_micros()
     }
 
     /// Reports whether its request is being authenticated, and goes on if the client leaves.
@@ -146,6 +146,11 @@ impl Client {
     /// Reports whether its current request has been routed before, and has waited since.
     pub(super) fn has_routed_request(&self) -> bool {
         self.exchange.is_some() || self.scan.is_some() || self.authentication.is_some()
+    }
+
+    /// Buffers a further part of a request that has no exchange. Returns whether to parse it again.
+    pub(super) fn append_to_request(&mut self, piece: &[u8], head_max: usize) -> bool {
+        self.stash.append_to_head(piece, head_max) || self.has_routed_request()
     }
 
     /// Discards the authentication of the current request, so that it cannot count for the next.
@@ -190,12 +195,18 @@ pub(super) fn keep_partial<D: Driver>(cx: &mut WorkerContext<D>, key: Key, input
     };
     let is_new = client.began_micros.is_none();
     client.began_micros = client.began_micros.or(NonZeroU64::new(now));
-    let timeout = client.waits_for_authentication();
+    let deadline = client.waits_for_authentication();
+    let login = client.authentication.as_ref();
+    // Any further bytes pause the client, so that they cannot pile up.
+    let is_read = is_new && login.is_some_and(|login| login.watches_client());
     let body_timeout = client.scan.as_ref().map(|scan| scan.body_timeout);
     let timeouts = cx.listeners.timeouts(client.listener);
-    if let Some(timeout) = timeout {
-        cx.conns.pause_reading(key);
-        cx.conns.set_deadline(key, ticks(timeout));
+    if let Some(deadline) = deadline {
+        if !is_read {
+            cx.conns.pause_reading(key);
+        }
+        let left = Duration::from_micros(deadline.saturating_sub(now));
+        cx.conns.set_deadline(key, ticks(left));
     } else if let Some(timeout) = body_timeout {
         cx.conns.set_deadline(key, timeout.ticks());
     } else if is_new && let Some(timeouts) = timeouts {

@@ -478,7 +478,7 @@ impl Http {
         if let Some(client) = cx.conns.client(key) {
             let listener = cx.listeners.listener(client.listener);
             let head_max = listener.map_or(0, |listener| listener.config.limits.head_bytes.size());
-            if client.stash.append_to_head(segment.bytes(), head_max) || client.scan.is_some() {
+            if client.append_to_request(segment.bytes(), head_max) {
                 let stash = client.stash.take();
                 self.read_head(cx, key, Input::Gathered(stash));
             }
@@ -553,7 +553,7 @@ impl Http {
             None if client.waits_for_authentication().is_some()
                 && client.has_request_that_outlives_it() => {}
             None => {
-                let fault = client.scan.is_some().then_some(Fault::ClientAborted);
+                let fault = client.has_routed_request().then_some(Fault::ClientAborted);
                 cx.close_client(key, fault);
             }
         }

@@ -45,7 +45,7 @@ use crate::upstreams::header_for;
 use crate::upstreams::placement::PinnedTable;
 
 /// Number of bytes reserved for the fields that weir adds to a head.
-const ADDED_BYTES: usize = 256;
+pub(super) const ADDED_BYTES: usize = 256;
 
 /// Parses the head of a request over HTTP/1.1, or over a `stream` of this version.
 #[inline(always)]

@@ -17,6 +17,7 @@ use weir_runtime::fs::buffer_files::FileJob;
 use super::client::resume_client;
 use super::dispatch::{mirror, restart};
 use super::response::slow_clients::begin_backlog;
+use super::route::authentication::LoginTask;
 use super::route::incoming_request::IncomingRequest;
 use super::route::reroute;
 use super::step::Step;
@@ -153,12 +154,15 @@ impl Http {
     /// Returns the time until the next task is due, at most `most`.
     #[inline]
     pub(crate) fn time_to_next_task(&mut self, now_micros: u64, most: Duration) -> Duration {
-        if self.authentications.has_results() || self.compressor.has_work() {
+        if self.compressor.has_work() {
             return Duration::ZERO;
         }
         let mut most = self
             .slow_clients
             .time_to_next(&mut self.exchanges, now_micros, most);
+        if unlikely(self.authentications.is_waiting()) {
+            most = most.min(self.authentications.time_to_next_task());
+        }
         if let Some((due, ..)) = unlikely(self.ending.front()) {
             most = most.min(Duration::from_micros(due.saturating_sub(now_micros)));
         }
@@ -231,11 +235,23 @@ impl Http {
         }
     }
 
-    /// Continues with the requests whose authentication has got a result.
+    /// Begins and ends questions to login services, and continues the requests that have waited.
     #[cold]
     fn take_authentications<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {
-        while let Some(client) = self.authentications.next_completed(&mut cx.conns) {
-            self.authenticated(cx, client);
+        self.authentications.begin_turn();
+        while let Some(task) = self.authentications.next_task(&mut cx.conns) {
+            match task {
+                LoginTask::Ask(question) => {
+                    let (id, step) = question.send(cx, &mut self.exchanges, &mut self.dispatcher);
+                    self.conclude(cx, id, step);
+                }
+                LoginTask::Cancel(id) => {
+                    if self.exchanges.peek(id).is_some() {
+                        self.on_event(cx, id, Event::ClientFailed);
+                    }
+                }
+                LoginTask::Resume(client) => self.authenticated(cx, client),
+            }
         }
     }
 
@@ -259,7 +275,10 @@ impl Http {
             return self.conclude(cx, id, Step::Reroute);
         }
         let stash = client.stash.take();
-        if !client.has_request_that_outlives_it() && cx.conns.has_left(key) {
+        if !client.has_request_that_outlives_it()
+            && cx.conns.is_paused(key)
+            && cx.conns.has_left(key)
+        {
             return cx.close_client(key, Some(Fault::ClientAborted));
         }
         self.read_head(cx, key, Input::Gathered(stash));
@@ -476,7 +495,7 @@ impl Http {
                 cx.conns.stats.mirror.overload.inc();
                 continue;
             }
-            let id = mirror::open_exchange(cx, &mut self.exchanges, &copy);
+            let id = mirror::open_exchange(cx, &mut self.exchanges, &copy.placement);
             self.detach(cx, id, DetachedKind::Mirrored, sender);
             if let Some(exchange) = self.exchanges.at(id) {
                 exchange.describe_copy(copy.placement, copy.body, method, grpc);

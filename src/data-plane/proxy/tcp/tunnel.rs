@@ -8,6 +8,7 @@ use super::{Origin, Relay, RelayId, RelaySide, Relays};
 use crate::context::WorkerContext;
 use crate::exchange::{Exchange, Switched, head_limits};
 use crate::transport::{Role, Roles};
+use crate::upstreams::private;
 
 /// The request that has opened a tunnel.
 pub(crate) struct UpgradedRequest {
@@ -56,6 +57,7 @@ pub(crate) fn open_tunnel<D: Driver>(
         ahead,
         early,
     } = switched;
+    private::leave(&mut cx.upstreams, &mut cx.conns, client);
     let listener = exchange.info().listener;
     let accepted_by = cx
         .conns

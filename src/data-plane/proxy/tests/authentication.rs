@@ -1,67 +1,61 @@
 //! Authentication: which responses clients get, and which headers backends get.
 
 use weir_balance::admission::authentication::AuthResult;
-use weir_config::HeaderLine;
 use weir_http::h2::Http2Settings;
-use weir_link::authentication::{AuthQuestion, Authenticator, Evidence};
+use weir_link::authentication::{AuthQuestion, Authenticator};
 
+use crate::tests::message::Message;
 use crate::tests::peers::Act;
 use crate::tests::site::{WEB, millis, reply, request_with, send, text};
 use crate::tests::streams::{Browser, HTTP2};
 use crate::tests::world::World;
 
-/// Decides at once. Each user's password is the user's name. As a service it admits requests with
-/// the cookie `good`, renews the cookie `old`, has no room for `/busy`, and never responds to
-/// `/lost`. It exchanges the token `outer` for `inner`, and repeats that one.
+/// Decides at once. Each user's password is the user's name.
 pub(super) struct Judge;
 
 impl Authenticator for Judge {
     fn ask(&self, question: AuthQuestion) -> bool {
-        let rules = &question.rules;
-        let result = match question.evidence {
-            Evidence::Password(attempt) => match rules.check_attempt(&attempt) {
-                Ok(()) => {
-                    let credentials = &attempt.credentials;
-                    rules.judge(
-                        &attempt,
-                        credentials.name.as_bytes() == credentials.password,
-                    )
-                }
-                Err(denial) => AuthResult::Denied(denial),
-            },
-            Evidence::Request(request) => {
-                let request = String::from_utf8(request).expect("ASCII");
-                if request.contains("X-Forwarded-Uri: /busy\r\n") {
-                    return false;
-                }
-                if request.contains("X-Forwarded-Uri: /lost\r\n") {
-                    return true;
-                }
-                // Some services believe the headers that they set themselves.
-                assert!(!request.to_lowercase().contains("\nremote-user:"));
-                let mut user = vec![HeaderLine::new("Remote-User", "alice")];
-                if request.contains("\r\nAuthorization: outer\r\n")
-                    || request.contains("\r\nAuthorization: inner\r\n")
-                {
-                    user.push(HeaderLine::new("Authorization", "inner"));
-                }
-                if request.to_lowercase().contains("\r\ncookie: good\r\n") {
-                    rules.admit(user, Vec::new())
-                } else if request.contains("\r\nCookie: old\r\n") {
-                    rules.admit(user, vec![HeaderLine::new("Set-Cookie", "good")])
-                } else if request.starts_with("PUT /v/a?b HTTP/1.1\r\nHost: h:81\r\n") {
-                    rules.admit(user, Vec::new())
-                } else if request.contains("X-Original: PUT http://h:81/a?b=1&c\r\n") {
-                    assert!(!request.contains("forged"));
-                    rules.reject(401, None, vec![HeaderLine::new("Location", "/own")])
-                } else {
-                    rules.reject(302, None, vec![HeaderLine::new("Location", "/in")])
-                }
-            }
+        let AuthQuestion { rules, attempt, .. } = &question;
+        let is_right = attempt.credentials.name.as_bytes() == attempt.credentials.password;
+        let result = match rules.check_attempt(attempt) {
+            Ok(()) => rules.judge(attempt, is_right),
+            Err(denial) => AuthResult::Denied(denial),
         };
         question.replies.push(question.id, result);
         true
     }
+}
+
+/// A login service. It admits requests with the cookie `good`, renews the cookie `old`, fails for
+/// `/busy`, and never responds to `/lost`. It exchanges the token `outer` for `inner`, and repeats
+/// that one.
+pub(super) fn login_service(question: &Message) -> Vec<Act> {
+    // Some services believe the headers that they set themselves.
+    assert_eq!(question.field("remote-user"), None);
+    let has = |name, value| question.field(name) == Some(value);
+    let mut head = if has("x-forwarded-uri", "/lost") {
+        return Vec::new();
+    } else if has("x-forwarded-uri", "/busy") {
+        "503 X"
+    } else if has("cookie", "good")
+        || question.start == "PUT /v/a?b HTTP/1.1" && has("host", "h:81")
+    {
+        "200 X\r\nRemote-User: alice"
+    } else if has("cookie", "old") {
+        "200 X\r\nRemote-User: alice\r\nSet-Cookie: good"
+    } else if has("x-original", "PUT http://h:81/a?b=1&c") {
+        assert!(!format!("{question:?}").contains("forged"));
+        "401 X\r\nLocation: /own"
+    } else {
+        "302 X\r\nLocation: /in"
+    }
+    .to_owned();
+    if has("authorization", "outer") || has("authorization", "inner") {
+        head += "\r\nAuthorization: inner";
+    }
+    vec![send(&format!(
+        "HTTP/1.1 {head}\r\nContent-Length: 0\r\n\r\n"
+    ))]
 }
 
 const BASIC: &str = "[[site.route]]\npath_prefix = \"/\"\ngroup = \"app\"\n\
@@ -226,20 +220,9 @@ fn renewed_cookie_reaches_only_its_client_whoever_responds() {
 fn request_without_a_decision_gets_503() {
     let mut world = World::site(1, FORWARD, "");
     assert_eq!(world.get("/busy").0, 503);
-    let client = world.connect();
     let began = world.micros();
-    let lost = "GET /lost HTTP/1.1\r\nHost: h\r\n\r\n";
-    world.go_on(&client, vec![send(lost)]);
-    world.run_for(millis(31_000));
-    let status = client
-        .borrow()
-        .talk
-        .reader
-        .messages
-        .first()
-        .map(|it| it.status());
-    assert_eq!(status, Some(503));
-    assert!(world.micros() - began > 30_000_000);
+    assert_eq!(world.get("/lost").0, 503);
+    assert!((2_000_000..2_200_000).contains(&(world.micros() - began)));
     assert_eq!(world.seen_by(1).len(), 0);
 }
 

@@ -158,7 +158,7 @@ fn variable_cannot_pass_on_a_header_that_connection_hides_from_conditions() {
 
 #[test]
 fn unlisted_header_that_the_service_repeats_is_counted_once() {
-    let settings = "forward_auth.url = 'http://10.0.0.9:80/v'\n\
+    let settings = "forward_auth = { url = 'http://10.0.0.9:80/v', protocol = 'ext_authz' }\n\
         rate_limit = { requests = 2, per = '1h', key.header = 'authorization' }";
     let mut world = World::site(1, settings, "");
     for status in [200, 200, 429] {

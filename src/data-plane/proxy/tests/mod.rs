@@ -46,6 +46,7 @@ mod incidents;
 mod inspection;
 mod legacy;
 mod limits;
+mod login_service;
 mod long_connections;
 mod memory;
 mod message;

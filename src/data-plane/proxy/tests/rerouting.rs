@@ -109,7 +109,7 @@ fn wait_through(wait: Wait, before: &str, after: &str) -> (Message, Option<(u8, 
     world.run_for(Duration::from_secs(4));
     assert_eq!((world.buffers(), world.tables_held()), (0, 1), "{wait:?}");
     let mut received = Vec::new();
-    for (number, backend) in (1..).zip(world.backends.values()) {
+    for (number, backend) in (1..=2).zip(world.backends.values()) {
         let backend = backend.borrow();
         let uploads = backend
             .requests()

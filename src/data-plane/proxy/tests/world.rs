@@ -27,7 +27,7 @@ use weir_runtime::process::resource_usage::ResourceSampler;
 use weir_telemetry::stats::{ListenerStats, WorkerStats};
 use weir_tls::SharedTls;
 
-use crate::tests::authentication::Judge;
+use crate::tests::authentication::{Judge, login_service};
 use crate::tests::disk::Disk;
 use crate::tests::driver::SimulatedDriver;
 use crate::tests::network::{Descriptor, Listening, Network};
@@ -144,6 +144,7 @@ impl World {
             share_unchanged(&mut plan.table, before);
         }
         plan.table.apply_configured_states();
+        self.serve_logins(&plan.table);
         let mut network = self.network.borrow_mut();
         let mut listen = |worker, open: &OpenListener| {
             let fd = network.descriptor(Descriptor::Listener);
@@ -171,6 +172,21 @@ impl World {
         drop(network);
         let published = self.control.publish(&plan.table, sockets);
         published.expect("a worker that reads its messages");
+    }
+
+    /// Creates a login service at each `url` of `forward_auth`, and for a group named `login`,
+    /// unless the test has its own there.
+    fn serve_logins(&mut self, table: &Table) {
+        let groups = table.groups.iter();
+        let logins =
+            groups.filter(|group| group.config.is_for_login_url() || &*group.name == "login");
+        for backend in logins.flat_map(|group| &group.backends) {
+            let address = backend.address.socket_addr().expect("a port");
+            if !self.backends.contains_key(&address) {
+                let respond: Responder = Box::new(|_, question, _| login_service(question));
+                self.serve(&address.to_string(), Service::Whole, respond);
+            }
+        }
     }
 
     pub(super) fn drain(&mut self, within: Duration, drain_idle_timeout: Duration) {

@@ -18,6 +18,7 @@ mod new_table;
 pub(super) mod placement;
 mod pool;
 pub(super) mod private;
+pub(super) mod reserved;
 pub(crate) mod sent_attempt;
 pub mod shared_pool;
 pub(crate) mod wait_end;
@@ -46,6 +47,7 @@ use weir_tls::VerifiedName;
 
 use self::failures::{FailureCounts, classify_error};
 use self::placement::{BackendSearch, Placement};
+use self::reserved::Reservation;
 use self::shared_pool::{SharedConnection, SharedPool};
 use crate::transport::clock::LoopTime;
 use crate::transport::pooling::{ConnectionNeeds, hold};
@@ -143,6 +145,16 @@ impl Upstreams {
         pooled: bool,
         mut admitted: Option<Attempt>,
     ) -> Result<(Attempt, AttemptConnection), Fault> {
+        let reservation = placement.reservation();
+        // After a failure, a reserved connection could be as stale as the one before it.
+        let owner = match reservation {
+            Some(Reservation::Client(owner))
+                if pooled && admitted.is_none() && !placement.attempts().has_failed() =>
+            {
+                Some(owner)
+            }
+            _ => None,
+        };
         let BackendSearch {
             group,
             attempts,
@@ -152,8 +164,10 @@ impl Upstreams {
             retries_max,
         } = placement.search().ok_or(Fault::NoRoute)?;
         // A connection with a PROXY header serves one client.
-        let pooled =
-            pooled && group.proxy_protocol.is_none() && !needs.is_some_and(|needs| needs.is_http1);
+        let pooled = pooled
+            && reservation.is_none()
+            && group.proxy_protocol.is_none()
+            && !needs.is_some_and(|needs| needs.is_http1);
         let host = needs.and_then(|needs| needs.server_name.as_ref());
         loop {
             let pools = &self.pools;
@@ -175,6 +189,10 @@ impl Upstreams {
             };
             let idle = if unlikely(group.http2.is_some() && pooled) {
                 self.take_place(conns, group, &mut attempt, host)?
+            } else if let Some(owner) = unlikely(owner) {
+                let wanted = group.backends[attempt.backend.index()].slot;
+                let reserved = self.private.reserved.take(owner, |slot, _| slot == wanted);
+                reserved.map(AttemptConnection::Idle)
             } else {
                 self.take_idle(conns, group, &mut attempt, host)?
             };
@@ -198,6 +216,7 @@ impl Upstreams {
         placement: &mut Placement,
         pooled: bool,
     ) -> Option<(Attempt, AttemptConnection)> {
+        let pooled = pooled && placement.reservation().is_none();
         let search = placement.search()?;
         let group = search.group;
         if !group.queue.waiting.is_empty() {
@@ -456,6 +475,9 @@ impl Upstreams {
         let is_limited = pool.queue.is_some();
         let timeout = upstream.idle_ticks(group.map_or(0, |group| group.timeouts.idle.ticks()));
         let slot = upstream.slot;
+        if let Some(reservation) = placement.reservation() {
+            return private::keep_reserved(self, conns, key, reservation, timeout, idle_max);
+        }
         if let Some(owner) = unlikely(upstream.owner) {
             return private::keep(self, conns, owner, key, timeout, is_limited);
         }

@@ -35,6 +35,7 @@ use weir_telemetry::outcome::Outcome;
 use weir_telemetry::top::shard_keys::RoutedKey;
 
 use super::held_text::HeldText;
+use super::reserved::Reservation;
 use super::sent_attempt::SentAttempt;
 use crate::transport::clock::LoopTime;
 use crate::transport::pooling::ConnectionNeeds;
@@ -65,6 +66,7 @@ struct RarePlacement {
     text: Option<Box<HeldText>>,
     /// Its shard keys, if it has to follow them.
     keys: Option<KeptKeys>,
+    reservation: Option<Reservation>,
 }
 
 /// Where a request or a relayed connection goes: its group, and its attempts there.
@@ -186,6 +188,16 @@ impl Placement {
     #[inline]
     pub(crate) fn shard_key(&self) -> Option<&RoutedKey> {
         unlikely(self.rare.as_ref())?.shard_key.as_ref()
+    }
+
+    /// Returns whose requests may share its connection; `None` if all may.
+    #[inline]
+    pub(crate) fn reservation(&self) -> Option<Reservation> {
+        unlikely(self.rare.as_ref())?.reservation
+    }
+
+    pub(crate) fn reserve(&mut self, reservation: Reservation) {
+        self.rare.get_or_insert_default().reservation = Some(reservation);
     }
 
     pub(crate) fn set_shard_key(&mut self, key: RoutedKey) {
@@ -612,7 +624,10 @@ impl Placement {
     ) -> Result<Ticket, LimitReached> {
         let group = self.group().ok_or(LimitReached)?;
         group.note_waiting(now_micros);
-        let needs_new = !pooled || self.needs_http1() || self.attempts.has_failed();
+        let needs_new = !pooled
+            || self.needs_http1()
+            || self.reservation().is_some()
+            || self.attempts.has_failed();
         let queue = &group.queue;
         // A connection may last long, so it is no loss if some clients do not wait for one.
         let default_order = if pooled {

@@ -15,6 +15,7 @@ use weir_http::ResponseHead;
 use weir_runtime::driver::Driver;
 
 use super::placement::Placement;
+use super::reserved::{Reservation, ReservedConnections};
 use super::{AttemptConnection, Upstreams};
 use crate::transport::{Connections, Roles};
 
@@ -23,18 +24,23 @@ const IDLE_MAX_IF_LIMITED: Duration = Duration::from_secs(1);
 
 /// The idle connections, each by the client that it belongs to.
 #[derive(Default)]
-pub(super) struct PrivateConnections(BTreeMap<Key, Key>);
+pub(super) struct PrivateConnections {
+    authenticated: BTreeMap<Key, Key>,
+    pub(super) reserved: ReservedConnections,
+}
 
 impl PrivateConnections {
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.authenticated.is_empty() && self.reserved.is_empty()
     }
 
     /// Removes a connection that is being closed.
     pub(super) fn remove(&mut self, owner: Key, key: Key) {
-        if self.0.get(&owner) == Some(&key) {
-            self.0.remove(&owner);
+        if self.authenticated.get(&owner) == Some(&key) {
+            self.authenticated.remove(&owner);
         }
+        self.reserved.take(owner, |_, idle| idle == key);
     }
 }
 
@@ -59,7 +65,7 @@ pub(crate) fn is_of_connection(value: &[u8]) -> bool {
 /// Whether any client has a connection of its own.
 #[inline]
 pub(crate) fn is_in_use(upstreams: &Upstreams) -> bool {
-    !upstreams.private.0.is_empty()
+    !upstreams.private.is_empty()
 }
 
 /// Keeps an idle connection for its owner, for up to `timeout` ticks.
@@ -72,7 +78,7 @@ pub(super) fn keep<D: Driver>(
     timeout: u64,
     is_limited: bool,
 ) {
-    let before = upstreams.private.0.insert(owner, key);
+    let before = upstreams.private.authenticated.insert(owner, key);
     if let Some(before) = before {
         upstreams.close(conns, before);
     }
@@ -87,6 +93,33 @@ pub(super) fn keep<D: Driver>(
     };
     conns.set_deadline(key, timeout.min(timeout_max));
     conns.resume_reading(key);
+}
+
+/// Keeps an idle connection to a login service for its client, for up to `timeout` ticks. If
+/// connections to its backend are limited, it is closed, because no other client could use it.
+#[inline(never)]
+pub(super) fn keep_reserved<D: Driver>(
+    upstreams: &mut Upstreams,
+    conns: &mut Connections<D>,
+    key: Key,
+    reservation: Reservation,
+    timeout: u64,
+    idle_max: u32,
+) {
+    let reserved = &mut upstreams.private.reserved;
+    if let Reservation::Client(owner) = reservation
+        && conns.find_role(owner).is_some()
+        && let Some(upstream) = conns.upstream(key)
+        && upstreams.pools[upstream.slot.index()].queue.is_none()
+        && reserved.count(upstream.slot) < idle_max
+    {
+        upstream.owner = Some(owner);
+        reserved.insert(owner, upstream.slot, key);
+        conns.set_deadline(key, timeout);
+        conns.resume_reading(key);
+    } else {
+        upstreams.close(conns, key);
+    }
 }
 
 /// A private connection that is in the pool for one attempt of its owner.
@@ -106,7 +139,7 @@ pub(crate) fn lend<D: Driver>(
     owner: Key,
     placement: &mut Placement,
 ) -> Option<LentConnection> {
-    let key = upstreams.private.0.get(&owner).copied()?;
+    let key = upstreams.private.authenticated.get(&owner).copied()?;
     let slot = conns.upstream(key)?.slot;
     let group = placement.group()?;
     let index = group
@@ -132,7 +165,8 @@ pub(super) fn close_unused<D: Driver>(
     conns: &mut Connections<D>,
     slots: &[bool],
 ) {
-    let keys: Vec<Key> = upstreams.private.0.values().copied().collect();
+    let mut keys: Vec<Key> = upstreams.private.authenticated.values().copied().collect();
+    keys.extend(upstreams.private.reserved.keys());
     for key in keys {
         let slot = conns.upstream(key).map(|upstream| upstream.slot.index());
         if slot.is_some_and(|slot| slots[slot]) {
@@ -157,16 +191,19 @@ pub(crate) fn end_loan<D: Driver>(
         return;
     };
     idle.remove(at);
-    upstreams.private.0.insert(owner, key);
+    upstreams.private.authenticated.insert(owner, key);
     if !matches!(chosen, Err(Fault::GroupFull)) {
         upstreams.close(conns, key);
     }
 }
 
-/// Closes the connection that belonged to a client, because the client has left.
+/// Closes the connections that belonged to a client, because it sends no more requests.
 #[cold]
 pub(crate) fn leave<D: Driver>(upstreams: &mut Upstreams, conns: &mut Connections<D>, owner: Key) {
-    if let Some(key) = upstreams.private.0.get(&owner).copied() {
+    if let Some(key) = upstreams.private.authenticated.get(&owner).copied() {
+        upstreams.close(conns, key);
+    }
+    while let Some(key) = upstreams.private.reserved.take(owner, |_, _| true) {
         upstreams.close(conns, key);
     }
 }

@@ -1,7 +1,7 @@
 //! The authentication that a route requires, and its result for a request.
 //!
-//! Verifying a password or asking another service takes from milliseconds to seconds, so workers
-//! leave it to other threads. A worker caches correct passwords for some time, as keyed hashes.
+//! Verifying a password takes from milliseconds to seconds, so workers leave it to other threads.
+//! A worker caches correct passwords for some time, as keyed hashes.
 //!
 //! A cache in front of a limit reveals to a locked-out client which guess is correct. So a password
 //! is cached only for the address that sent it. That keeps a user logged in while another client
@@ -15,11 +15,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
+use weir_base::id::GroupIndex;
 use weir_config::{Authentication, HeaderLine, Login, RateLimit, Template, users_in};
 use weir_hashing::hash_key;
 
 use super::access::{ClientRate, Denial};
 use super::client_limits::{ClientLimits, hash_of_client};
+use super::token::{Issuers, TokenVerifier};
 use crate::rules::{FieldChanges, RequestChanges, RuleError, Variables, edit_request};
 
 /// The authentication of a route.
@@ -35,6 +37,7 @@ pub struct AuthRules {
     cache_misses: Option<ClientRate>,
     /// A hash of the users. If it changes, cached passwords are void.
     id: u64,
+    verifier: Option<TokenVerifier>,
 }
 
 /// A name and a password.
@@ -89,7 +92,11 @@ pub struct AuthRejection {
 impl AuthRules {
     /// Compiles the authentication of a route.
     #[must_use]
-    pub fn new(method: &Authentication, limits: &Arc<ClientLimits>) -> AuthRules {
+    pub fn new(
+        method: &Authentication,
+        limits: &Arc<ClientLimits>,
+        issuers: &Issuers,
+    ) -> AuthRules {
         let mut rules = AuthRules {
             method: method.clone(),
             headers: method.headers(),
@@ -97,11 +104,15 @@ impl AuthRules {
             attempts: None,
             cache_misses: None,
             id: 0,
+            verifier: None,
         };
+        if let Authentication::Jwt(jwt) = method {
+            rules.verifier = Some(TokenVerifier::new(jwt, issuers));
+        }
         if let Authentication::Basic(basic) = method {
             let users = users_in(&basic.users.0).map(|(name, hash)| (name.into(), hash.into()));
             rules.users = users.collect();
-            rules.id = id_of_users(&basic.users.0);
+            rules.id = digest_id(&basic.users.0);
             // Routes with the same users share the limits.
             let name = format!("passwords/{}", rules.id);
             rules.attempts = Some(per_minute(basic.attempts_max, &name, limits));
@@ -111,6 +122,25 @@ impl AuthRules {
             }
         }
         rules
+    }
+
+    /// Reports whether both have the same settings.
+    #[must_use]
+    pub fn is_same(&self, other: &AuthRules) -> bool {
+        std::ptr::eq(self, other) || self.method == other.method
+    }
+
+    /// Returns the verifier if the method is `jwt`.
+    #[must_use]
+    pub fn verifier(&self) -> Option<&TokenVerifier> {
+        self.verifier.as_ref()
+    }
+
+    /// Returns the group of the service if the method is `forward_auth`.
+    #[must_use]
+    pub fn service_group(&self) -> Option<GroupIndex> {
+        let group = self.method.service()?.asked_group()?;
+        u32::try_from(group.0).ok().map(GroupIndex)
     }
 
     /// Returns the hash of a user's password, and whether the user exists. For an unknown name it
@@ -242,7 +272,7 @@ impl AuthRules {
     pub fn ask_for_password(&self) -> AuthResult {
         let realm = match &self.method {
             Authentication::Basic(basic) => &*basic.realm,
-            Authentication::Forward(_) => "",
+            Authentication::Forward(_) | Authentication::Jwt(_) => "",
         };
         let challenge = format!("Basic realm=\"{realm}\", charset=\"UTF-8\"");
         let line = HeaderLine::new("WWW-Authenticate", &challenge);
@@ -264,10 +294,10 @@ pub fn with_headers(
     edit_request(question, &[&changes], variables)
 }
 
-/// The hash is cryptographic. A tenant that could give its own users the same id as another
-/// tenant's users would have its cached passwords accepted by that tenant.
-fn id_of_users(users: &str) -> u64 {
-    let digest = <Sha256 as Digest>::digest(users);
+/// The hash is cryptographic. A tenant that could give its own users or keys the same id as another
+/// tenant's would have its cached passwords or tokens accepted by that tenant.
+pub(super) fn digest_id(text: &str) -> u64 {
+    let digest = <Sha256 as Digest>::digest(text);
     digest
         .first_chunk()
         .map_or(0, |bytes| u64::from_be_bytes(*bytes))
@@ -432,7 +462,7 @@ mod tests {
             ..BasicAuth::default()
         };
         let limits = Arc::new(ClientLimits::new(1));
-        AuthRules::new(&Authentication::Basic(basic), &limits)
+        AuthRules::new(&Authentication::Basic(basic), &limits, &Issuers::default())
     }
 
     fn credentials(name: &str, password: &str) -> Credentials {

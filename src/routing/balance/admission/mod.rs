@@ -14,3 +14,4 @@ pub mod own_rates;
 pub mod rate_reports;
 mod rate_table;
 pub mod shared_capacity;
+pub mod token;

@@ -481,7 +481,8 @@ fn compile_route(
         request_buffering: route.request_buffering.or(site.request_buffering),
         response_buffering: route.response_buffering.or(site.response_buffering),
         access: access::for_route(site, route, &name, account.serial, registry),
-        authentication: authentication.map(|method| Arc::new(AuthRules::new(method, shared))),
+        authentication: authentication
+            .map(|method| Arc::new(AuthRules::new(method, shared, &registry.issuers))),
         account,
         name: name.shown,
     }

@@ -46,6 +46,7 @@ pub(super) fn explain(
         explanation.authentication = rules.map(|rules| match rules.method {
             Authentication::Basic(_) => "basic_auth",
             Authentication::Forward(_) => "forward_auth",
+            Authentication::Jwt(_) => "jwt",
         });
         explanation.passes_cookies = rules.is_some_and(
             |rules| matches!(&rules.method, Authentication::Forward(it) if it.pass_cookies),

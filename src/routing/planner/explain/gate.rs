@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use weir_balance::admission::token::TokenError;
 use weir_balance::route::decide;
 use weir_balance::route::decision::{Decided, Decision, Passage, RouteGate, follow_destination};
 use weir_balance::route::shard::Reject;
@@ -13,13 +14,19 @@ use weir_base::id::ShardIndex;
 
 use super::{HypotheticalRequest, RouteOutcome, identity};
 
-/// The only rejection that can be predicted: the rules do not admit the address of the client.
-pub(super) struct AddressDenied;
+/// The rejections that can be predicted.
+#[derive(Clone, Copy)]
+pub(super) enum DryRejection {
+    /// The rules do not admit the address of the client.
+    Address,
+    /// The request gets this status because of its token.
+    Token(u16),
+}
 
 struct DryGate<'a> {
     listener: &'a Listener,
     sent: &'a HypotheticalRequest,
-    now: Duration,
+    now_micros: u64,
     /// The site of the request, once that is known.
     site: Option<u32>,
     /// The route of the request, once it has passed its login.
@@ -31,12 +38,12 @@ pub(super) fn dry_decision(
     table: &Table,
     listener: &Listener,
     sent: &HypotheticalRequest,
-    now: Duration,
-) -> Decided<AddressDenied> {
+    now_micros: u64,
+) -> Decided<DryRejection> {
     let mut gate = DryGate {
         listener,
         sent,
-        now,
+        now_micros,
         site: None,
         login: None,
     };
@@ -57,14 +64,20 @@ pub(super) fn dry_decision(
 }
 
 impl RouteGate for DryGate<'_> {
-    type Rejection = AddressDenied;
+    type Rejection = DryRejection;
 
     fn view(&self) -> impl RequestView {
-        identity::visible(self.listener, self.site, self.login, self.sent)
+        identity::visible(
+            self.listener,
+            self.site,
+            self.login,
+            self.sent,
+            self.now_micros,
+        )
     }
 
     fn unix_time(&self) -> Duration {
-        self.now
+        Duration::from_micros(self.now_micros)
     }
 
     fn site_on_trial(&mut self, site: u32) -> Option<u32> {
@@ -85,17 +98,20 @@ impl RouteGate for DryGate<'_> {
     }
 
     /// Admits a request that has no client.
-    fn check_access(&mut self, route: Option<RoutePosition>) -> Result<(), AddressDenied> {
+    fn check_access(&mut self, route: Option<RoutePosition>) -> Result<(), DryRejection> {
         let client = self.sent.client;
         if client.is_some() && !self.listener.admits_address(client, route) {
-            return Err(AddressDenied);
+            return Err(DryRejection::Address);
         }
         Ok(())
     }
 
-    fn authenticate(&mut self, route: Option<RoutePosition>) -> Passage<AddressDenied> {
+    fn authenticate(&mut self, route: Option<RoutePosition>) -> Passage<DryRejection> {
         self.login = route;
-        Passage::Passes
+        match identity::verify_token(self.listener, route, self.sent, self.now_micros) {
+            Ok(_) | Err(TokenError::Missing) => Passage::Passes,
+            Err(error) => Passage::Rejected(DryRejection::Token(error.status())),
+        }
     }
 
     /// A hypothetical request has its whole body, so a key that was not found there is missing.
@@ -103,23 +119,23 @@ impl RouteGate for DryGate<'_> {
         &mut self,
         route: Option<RoutePosition>,
         first: ShardIndex,
-    ) -> Option<Decided<AddressDenied>> {
+    ) -> Option<Decided<DryRejection>> {
         let mut decided = Decided::new(Decision::BadKey(first, Reject::Missing), route);
         decided.matched.shard = Some(first);
         Some(decided)
     }
 }
 
-impl From<Decision<AddressDenied>> for RouteOutcome {
-    fn from(decision: Decision<AddressDenied>) -> RouteOutcome {
+impl From<Decision<DryRejection>> for RouteOutcome {
+    fn from(decision: Decision<DryRejection>) -> RouteOutcome {
         match decision {
             Decision::Group(group) => RouteOutcome::Group(group),
-            Decision::Local => RouteOutcome::Local,
+            Decision::Local | Decision::Rejected(DryRejection::Token(_)) => RouteOutcome::Local,
             Decision::Misdirected => RouteOutcome::Misdirected,
             Decision::NoRoute => RouteOutcome::NoRoute,
             Decision::Ambiguous | Decision::Misspelled => RouteOutcome::Ambiguous,
             Decision::BadKey(_, reject) => RouteOutcome::Rejected(reject),
-            Decision::Rejected(AddressDenied) => RouteOutcome::Denied,
+            Decision::Rejected(DryRejection::Address) => RouteOutcome::Denied,
         }
     }
 }

@@ -1,11 +1,14 @@
 //! The headers of a hypothetical request that rules can see.
 //!
 //! No login is asked. If the login of its route sets a header, the request's value stands for that
-//! of the login, because there would be no other way to ask where a tenant goes.
+//! of the login, because there would be no other way to ask where a tenant goes. A token is
+//! verified, though, if the request has one.
 
 use std::sync::Arc;
 
 use weir_balance::admission::identity::HeaderFilter;
+use weir_balance::admission::token::{TokenError, VerifiedToken, bearer_token};
+use weir_balance::route::shard::key::RequestView as _;
 use weir_balance::route::site::RoutePosition;
 use weir_balance::table::Listener;
 
@@ -16,8 +19,9 @@ pub(super) fn on_route(
     listener: &Listener,
     route: Option<RoutePosition>,
     sent: &HypotheticalRequest,
+    now_micros: u64,
 ) -> HypotheticalRequest {
-    visible(listener, route.map(|at| at.site), route, sent)
+    visible(listener, route.map(|at| at.site), route, sent, now_micros)
 }
 
 /// Returns a request as rules see it in `site`, after it has passed the login of the route `login`.
@@ -26,6 +30,7 @@ pub(super) fn visible(
     site: Option<u32>,
     login: Option<RoutePosition>,
     sent: &HypotheticalRequest,
+    now_micros: u64,
 ) -> HypotheticalRequest {
     let proxies = &listener.trusted_proxies;
     let filter = HeaderFilter {
@@ -38,14 +43,57 @@ pub(super) fn visible(
     };
     let granted = login_headers(listener, login);
     let mut request = sent.clone();
+    if let Ok(token) = verify_token(listener, login, sent, now_micros) {
+        request.fields.retain(|(name, _)| !filter.hides(name));
+        for (name, value) in token.headers() {
+            let claim = String::from_utf8_lossy(value).into_owned();
+            request.fields.push((name.to_owned(), claim));
+        }
+        return request;
+    }
     request.fields.retain(|(name, _)| {
         !filter.hides(name) || granted.iter().any(|known| known.eq_ignore_ascii_case(name))
     });
     request
 }
 
-/// Returns a sentence about the headers that the login of a route sets, if it sets any.
-pub(super) fn assumption(listener: &Listener, route: Option<RoutePosition>) -> Option<String> {
+/// Verifies the token of a request. On a route without `jwt`, it counts as missing.
+pub(super) fn verify_token(
+    listener: &Listener,
+    route: Option<RoutePosition>,
+    sent: &HypotheticalRequest,
+    now_micros: u64,
+) -> Result<VerifiedToken, TokenError> {
+    let verifier = route
+        .and_then(|at| listener.route(at).authentication.as_ref()?.verifier())
+        .ok_or(TokenError::Missing)?;
+    verifier.verify(
+        bearer_token(sent.fields_named("authorization"))?,
+        now_micros,
+    )
+}
+
+/// Returns a sentence about the token of a request, or about the headers that its login sets.
+pub(super) fn describe_login(
+    listener: &Listener,
+    route: Option<RoutePosition>,
+    sent: &HypotheticalRequest,
+    now_micros: u64,
+) -> Option<String> {
+    match verify_token(listener, route, sent, now_micros) {
+        Ok(token) => {
+            let mut sentence = "jwt: the token is valid".to_owned();
+            for (name, value) in token.headers() {
+                sentence += &format!("; {name}: {}", String::from_utf8_lossy(value));
+            }
+            Some(sentence)
+        }
+        Err(TokenError::Missing) => assumption(listener, route),
+        Err(error) => Some(format!("jwt: {error}")),
+    }
+}
+
+fn assumption(listener: &Listener, route: Option<RoutePosition>) -> Option<String> {
     let names = login_headers(listener, route).join(", ");
     (!names.is_empty()).then(|| {
         format!(

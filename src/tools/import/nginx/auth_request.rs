@@ -154,7 +154,7 @@ fn question<'a>(
     let target = PassTarget::parse(&url, "http").ok_or(UNCLEAR)?;
     let own_path = target.path.constant().ok_or(UNCLEAR)?;
     if target.scheme.is_tls() || location.block.children("return").next().is_some() {
-        return Err("weir asks only services that speak plain HTTP");
+        return Err("only services that speak plain HTTP are imported");
     }
     let new_path = match own_path {
         "" => path.to_owned(),

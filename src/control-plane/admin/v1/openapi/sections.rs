@@ -153,6 +153,10 @@ fn branch(schema: &Value, json_type: &Value) -> Value {
             &["maxItems"]
         }
         "boolean" => &["not"],
+        "object" if schema.get("additionalProperties").is_some() => {
+            branch["additionalProperties"] = value(&schema["additionalProperties"]);
+            &[]
+        }
         "object" => {
             let target = schema["allOf"][0]["$ref"].as_str().unwrap_or_default();
             let name = target.trim_start_matches("#/definitions/");

@@ -577,7 +577,7 @@ impl<'t> HostPlanner<'t> {
             section(json!({"forward_auth": keys}))
         });
         let found = found.ok_or_else(|| {
-            let why = "weir asks no service by https, and its namespace has no open path there";
+            let why = "an Ingress cannot ask by https, and its namespace has no open path there";
             format!("auth-url: {why}; write http://SERVICE.NAMESPACE.svc:PORT/PATH")
         });
         self.authentications.insert(member, found.clone());

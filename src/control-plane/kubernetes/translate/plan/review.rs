@@ -133,6 +133,16 @@ impl<'r> CostMeter<'r> {
 
     pub(crate) fn add_keys(&mut self, keys: &Section, copies: usize) -> Result<(), Unfit> {
         self.add(Commodity::Bytes, json_size(keys) * copies)?;
+        // The node makes a group for each URL of a login.
+        if let Some(url) = keys
+            .get("forward_auth")
+            .and_then(|login| login["url"].as_str())
+        {
+            let usage = Usage::new(Commodity::Groups, 1);
+            self.cost
+                .shared
+                .insert(ObjectPath::Group(url.into()), usage);
+        }
         if variables_in(keys) > VARIABLES_MAX {
             let why = format!("a path has more than {VARIABLES_MAX} variables");
             return Err(Unfit::Invalid(why));
@@ -325,6 +335,18 @@ fn measure_object(path: &ObjectPath, object: &PlannedObject) -> Usage {
 mod tests {
     use super::*;
     use crate::budget::Ledger;
+
+    #[test]
+    fn each_url_of_a_login_counts_as_one_group() {
+        let sizes = RegexSizes::default();
+        let mut meter = CostMeter::new(&sizes, Usage::new(Commodity::Bytes, 1000));
+        for url in ["http://a:1/a", "http://a:1/b", "http://a:1/a"] {
+            let keys = json!({"forward_auth": {"url": url}});
+            meter.add_keys(keys.as_object().unwrap(), 1).unwrap();
+        }
+        let costs = meter.cost.shared.values();
+        assert_eq!(costs.map(|cost| cost[Commodity::Groups]).sum::<usize>(), 2);
+    }
 
     #[test]
     fn node_has_tables_for_all_groups_with_prefixes_that_fit_into_the_budgets() {

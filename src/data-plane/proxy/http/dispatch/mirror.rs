@@ -30,7 +30,7 @@ use crate::journal::trace::Trace;
 use crate::transport::{ExchangeId, Role, Roles};
 use crate::upstreams::placement::{PinnedTable, Placement};
 
-/// The listener of all copies. No table has it, so no listener or route counts them.
+/// The listener of copies and of questions to logins. No table has it, so no route counts them.
 pub(crate) const NO_LISTENER: ListenerSlot = ListenerSlot(u32::MAX);
 
 /// Begins the copy of a request, if it is among those that the mirror gets. Returns the exchange
@@ -150,11 +150,11 @@ pub(crate) fn copy_body<D: Driver>(
     complete
 }
 
-/// Begins the exchange of a complete copy, whose client is a connection without another end.
+/// Begins an exchange whose client is a connection without another end.
 pub(crate) fn open_exchange<D: Driver>(
     cx: &mut WorkerContext<D>,
     exchanges: &mut Exchanges,
-    copy: &MirrorCopy,
+    placement: &Placement,
 ) -> ExchangeId {
     let client = Client {
         // With `reuse = "safe"`, a first request would never use an idle connection.
@@ -162,7 +162,7 @@ pub(crate) fn open_exchange<D: Driver>(
         ..Client::for_stream(NO_LISTENER, false)
     };
     let key = cx.conns.open_sink(Role::Client(client));
-    let table = PinnedTable::clone(copy.placement.table());
+    let table = PinnedTable::clone(placement.table());
     let now = cx.conns.clock.now.micros;
     let id = exchanges.begin(key, table, NO_LISTENER, now, now);
     if let Some(client) = cx.conns.client(key) {

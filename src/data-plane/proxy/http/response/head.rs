@@ -18,7 +18,7 @@ use weir_runtime::driver::Driver;
 
 use crate::context::WorkerContext;
 use crate::exchange::grpc::status_in_head;
-use crate::exchange::{ClientBytes, Exchange};
+use crate::exchange::{BodyFilter, ClientBytes, Exchange};
 use crate::http::dispatch::restart;
 use crate::http::rules::{edit_response, resolve_request_id};
 use crate::http::step::Step;
@@ -176,6 +176,11 @@ pub(super) fn begin_response<D: Driver>(
         if unlikely(asks || exchange.info().authenticates) {
             upstream.owner = Some(exchange.client());
         }
+    }
+    if let Some(question) = exchange.question_mut() {
+        question.read_head(head);
+        exchange.response_mut().set_filter(BodyFilter::Unchanged);
+        return Vec::new();
     }
     let date = cx.conns.clock.date();
     write_head(exchange, head, false, &date)

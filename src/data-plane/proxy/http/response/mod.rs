@@ -194,7 +194,7 @@ impl<D: Driver> ResponseReader<'_, D> {
         if unlikely(self.exchange.info().grpc.is_some()) {
             record_end(self.cx, self.exchange, &out);
         }
-        self.send(ClientBytes::Bytes(&out));
+        self.deliver(&out);
         match (result, unlikely(self.exchange.response().due_end())) {
             (Ok(_), Some(fault)) => self.end_early(fault),
             (Ok(end), None) => self.advance(end),
@@ -253,7 +253,7 @@ impl<D: Driver> ResponseReader<'_, D> {
         }
         let mut last = Vec::new();
         let result = self.exchange.response_mut().end(&mut last);
-        self.send(ClientBytes::Bytes(&last));
+        self.deliver(&last);
         match result {
             Ok(()) => self.release_backend(false),
             Err(_) => self.on_event(Event::BrokeOff(Fault::UpstreamAborted)),
@@ -340,6 +340,15 @@ impl<D: Driver> ResponseReader<'_, D> {
 
     fn on_event(&mut self, event: Event) -> Step {
         self.dispatcher.on_event(self.cx, self.exchange, event)
+    }
+
+    /// Passes on the output of the filter: to the client, or to the question of a login.
+    fn deliver(&mut self, bytes: &[u8]) {
+        let is_last = self.exchange.response().body().is_done();
+        match self.exchange.question_mut() {
+            Some(question) => question.read_body(bytes, is_last),
+            None => self.send(ClientBytes::Bytes(bytes)),
+        }
     }
 
     #[inline(always)]

@@ -1,10 +1,10 @@
-//! Authentication in a worker: keeps a request waiting until there is a result, and writes the
-//! request to the service of `forward_auth`.
+//! Authentication in a worker: keeps a request waiting until there is a result.
 //!
-//! While a request waits, its head stays in the buffer of its client, and nothing more is read from
-//! that client. Once there is a result, the head is parsed and routed again. The result counts only
-//! if the route still has the authentication that was asked.
+//! While a request waits, its head stays in the buffer of its client. Once there is a result, the
+//! head is parsed and routed again. The result counts only if the route still has the
+//! authentication that was asked.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -12,108 +12,225 @@ use std::time::Duration;
 use weir_balance::admission::access::Denial;
 use weir_balance::admission::authentication::{
     AuthGrant, AuthResult, AuthRules, Credentials, PasswordAttempt, PasswordCache, PasswordId,
-    with_headers,
 };
-use weir_balance::admission::identity::is_credential;
+use weir_balance::admission::token::bearer_token;
 use weir_balance::route::decision::Passage;
 use weir_balance::route::shard::key::RequestView as _;
 use weir_balance::route::site::RoutePosition;
-use weir_balance::rules::head::HeadText;
-use weir_balance::rules::{RuleError, Variables, is_same};
+use weir_balance::table::Table;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
+use weir_base::id::GroupSlot;
 use weir_base::slab::Key;
-use weir_config::{AuthProtocol, Authentication, ForwardAuth};
-use weir_http::{self as http, Forwarding, RequestEdits};
-use weir_link::authentication::{AuthQuestion, AuthReplies, Authenticator, Evidence};
+use weir_config::{Authentication, Priority};
+use weir_link::authentication::{AuthId, AuthQuestion, AuthReplies, Authenticator};
 use weir_runtime::driver::Driver;
-use weir_telemetry::access_log::line_buffer::IP_BYTES_MAX;
 
 use super::RouteRejection;
 use super::incoming_request::{HeadView, IncomingRequest};
+use super::login_service::PreparedQuestion;
+use super::tokens::{TokenChecks, TokenRequest};
 use crate::context::WorkerContext;
+use crate::exchange::question::{LoginQuestion, QuestionEvent, QuestionEvents, QuestionGuard};
 use crate::exchange::{AUTHENTICATION_WAIT, Exchange};
-use crate::http::request::address_text;
-use crate::transport::{Connections, Role, Roles};
+use crate::transport::{Connections, ExchangeId, Role, Roles};
 
-/// The pending questions of a worker, and the passwords that it has found to be correct.
+/// The logins that are in progress in a worker, and the credentials that it has found to be valid.
 pub(crate) struct Authentications {
-    service: Arc<dyn Authenticator>,
+    /// Verifies passwords on another thread.
+    authenticator: Arc<dyn Authenticator>,
     replies: AuthReplies,
-    /// The number of questions without a result.
-    pending: u32,
-    last_number: u64,
+    pending_passwords: u32,
     passwords: PasswordCache,
+    tokens: TokenChecks,
+    unsent: VecDeque<Box<PreparedQuestion>>,
+    events: QuestionEvents,
+    last_number: u64,
+}
+
+pub(crate) enum LoginTask {
+    /// Send a question to a login service.
+    Ask(Box<PreparedQuestion>),
+    /// End the exchange of a question, unless it has ended.
+    Cancel(ExchangeId),
+    /// Route the request of this client again.
+    Resume(Key),
 }
 
 /// The authentication of a request that has not begun.
 pub(crate) struct PendingAuthentication {
     /// The rules that were asked.
     rules: Arc<AuthRules>,
+    /// The group of their service. The rules have only its position, which another group may take.
+    service: Option<GroupSlot>,
     number: u64,
+    stage: LoginStage,
+    deadline_micros: u64,
     /// The entry to cache if the password is correct.
-    password: Option<(Arc<AuthRules>, PasswordId)>,
-    /// `None` while the request waits.
-    result: Option<AuthResult>,
+    password: Option<PasswordId>,
+    question: Option<QuestionGuard>,
     /// Whether its route has `ignore_client_abort`.
     outlives_client: bool,
     /// Whether the rate limits that follow the login have counted the request.
     is_counted: bool,
 }
 
+enum LoginStage {
+    New,
+    Waiting,
+    /// The request has waited, and is checked once more when it is routed.
+    Repeated,
+    Decided(AuthResult),
+}
+
 impl Authentications {
-    pub(crate) fn new(service: Arc<dyn Authenticator>, waker: Waker, seed: u64) -> Self {
+    pub(crate) fn new(authenticator: Arc<dyn Authenticator>, waker: Waker, seed: u64) -> Self {
         Authentications {
-            service,
+            authenticator,
             replies: AuthReplies::new(waker),
-            pending: 0,
-            last_number: 0,
+            pending_passwords: 0,
             passwords: PasswordCache::new(seed),
+            tokens: TokenChecks::new(seed),
+            unsent: VecDeque::new(),
+            events: QuestionEvents::default(),
+            last_number: 0,
         }
     }
 
-    /// Whether requests wait for results.
+    /// Whether there are tasks, or may be some soon.
     #[inline]
     pub(crate) fn is_waiting(&self) -> bool {
-        self.pending > 0
+        self.pending_passwords > 0 || self.has_question_tasks() || self.tokens.is_active()
     }
 
-    /// Whether there are results.
     #[inline]
-    pub(crate) fn has_results(&self) -> bool {
-        self.pending > 0 && !self.replies.is_empty()
+    fn has_question_tasks(&self) -> bool {
+        !self.unsent.is_empty() || !self.events.is_empty()
     }
 
-    /// Stores the next result with the client that waits for it, and returns that client.
-    pub(crate) fn next_completed<D: Driver>(&mut self, conns: &mut Connections<D>) -> Option<Key> {
+    pub(crate) fn time_to_next_task(&self) -> Duration {
+        if self.has_question_tasks() || self.pending_passwords > 0 && !self.replies.is_empty() {
+            Duration::ZERO
+        } else {
+            self.tokens.time_to_next_task()
+        }
+    }
+
+    /// Prepares the tasks of an iteration of the worker's loop.
+    pub(crate) fn begin_turn(&mut self) {
+        self.tokens.begin_turn();
+    }
+
+    /// Returns the next task. A result is stored with the request that waits for it.
+    pub(crate) fn next_task<D: Driver>(&mut self, conns: &mut Connections<D>) -> Option<LoginTask> {
         loop {
-            let ((key, number), result) = self.replies.pop()?;
-            self.pending = self.pending.saturating_sub(1);
-            let now = conns.clock.now.unix_micros();
-            if matches!(conns.find_role(key), Some(Role::Client(_)))
-                && let Some(client) = conns.client(key)
-                && let Some(pending) = &mut client.authentication
-                && pending.finish(number, result, &mut self.passwords, now)
+            let (id, stage) = if let Some(event) = self.events.pop() {
+                match event {
+                    QuestionEvent::Decided(id, result) => (id, LoginStage::Decided(result)),
+                    QuestionEvent::Outdated(id) => (id, LoginStage::Repeated),
+                    QuestionEvent::Unwanted(exchange) => return Some(LoginTask::Cancel(exchange)),
+                }
+            } else if let Some(question) = self.unsent.pop_front() {
+                if waiting_request(conns, question.id()).is_none() {
+                    continue;
+                }
+                return Some(LoginTask::Ask(question));
+            } else if self.pending_passwords > 0
+                && let Some((id, result)) = self.replies.pop()
             {
-                return Some(key);
+                self.pending_passwords -= 1;
+                (id, LoginStage::Decided(result))
+            } else {
+                (self.tokens.next()?, LoginStage::Repeated)
+            };
+            let now = conns.clock.now.unix_micros();
+            if let Some(request) = waiting_request(conns, id) {
+                if let (LoginStage::Decided(AuthResult::Admitted(_)), Some(password)) =
+                    (&stage, request.password)
+                {
+                    self.passwords.insert(&request.rules, password, now);
+                }
+                request.stage = stage;
+                return Some(LoginTask::Resume(id.0));
             }
         }
     }
 
-    /// Asks for a result. Returns `Failed` at once if there are too many questions.
-    fn ask(&mut self, rules: &Arc<AuthRules>, key: Key, evidence: Evidence) -> Option<AuthResult> {
+    /// Returns the result for a request if it is known at once; otherwise the request waits.
+    fn decide<D: Driver>(
+        &mut self,
+        conns: &Connections<D>,
+        request: &IncomingRequest<'_, '_, '_>,
+        login: &mut PendingAuthentication,
+        priority: Priority,
+    ) -> Option<AuthResult> {
+        self.last_number += 1;
+        login.number = self.last_number;
+        let id = (request.client, login.number);
+        let rules = &login.rules;
+        if let Some(verifier) = rules.verifier() {
+            let token = match bearer_token(request.head.fields_named("authorization")) {
+                Ok(token) => token,
+                Err(error) => return Some(error.into()),
+            };
+            let waiter = TokenRequest {
+                id,
+                client: HeadView::new(request, conns).client(),
+                has_turn: matches!(login.stage, LoginStage::Repeated),
+            };
+            self.tokens
+                .check(verifier, token, waiter, conns.clock.now.unix_micros())
+        } else if let Authentication::Basic(_) = rules.method {
+            self.check_password(conns, request, login)
+        } else {
+            let listener = request.listener.slot;
+            let question = LoginQuestion::new(id, listener, Arc::clone(rules), self.events.clone());
+            let prepared = PreparedQuestion::new(conns, request, rules, priority, question);
+            self.unsent.extend(prepared.map(Box::new));
+            None
+        }
+    }
+
+    /// Returns the result for a name and a password, if it is known; otherwise asks for it.
+    fn check_password<D: Driver>(
+        &mut self,
+        conns: &Connections<D>,
+        request: &IncomingRequest<'_, '_, '_>,
+        login: &mut PendingAuthentication,
+    ) -> Option<AuthResult> {
+        let rules = &login.rules;
+        let mut values = request.head.fields_named("authorization");
+        let credentials = match (values.next(), values.next()) {
+            (Some(value), None) => Credentials::parse(value),
+            _ => None,
+        };
+        let Some(credentials) = credentials else {
+            return Some(rules.ask_for_password());
+        };
+        let Some(client) = HeadView::new(request, conns).client() else {
+            // The connection has already ended.
+            return Some(AuthResult::Denied(Denial::Address));
+        };
+        let attempt = PasswordAttempt {
+            credentials,
+            client,
+            unix_micros: conns.clock.now.unix_micros(),
+        };
+        if let Some(result) = self.passwords.decide(rules, &attempt) {
+            return Some(result);
+        }
+        login.password = Some(self.passwords.id_at_address(rules, &attempt));
         let question = AuthQuestion {
             rules: Arc::clone(rules),
-            evidence,
+            attempt,
             replies: self.replies.clone(),
-            id: (key, self.last_number),
+            id: (request.client, login.number),
         };
-        if self.service.ask(question) {
-            self.pending += 1;
-            None
-        } else {
-            Some(AuthResult::Failed)
+        if !self.authenticator.ask(question) {
+            return Some(AuthResult::Failed);
         }
+        self.pending_passwords += 1;
+        None
     }
 }
 
@@ -122,14 +239,27 @@ impl PendingAuthentication {
     pub(super) fn passed_by(exchange: &Exchange) -> Option<Box<PendingAuthentication>> {
         let route = exchange.matched_route()?;
         let grant = exchange.facts()?.grant()?;
+        let rules = route.authentication.as_ref()?;
         Some(Box::new(PendingAuthentication {
-            rules: Arc::clone(route.authentication.as_ref()?),
-            number: 0,
-            password: None,
-            result: Some(AuthResult::Admitted(Arc::clone(grant))),
+            stage: LoginStage::Decided(AuthResult::Admitted(Arc::clone(grant))),
             outlives_client: route.ignores_client_abort,
             is_counted: true,
+            ..PendingAuthentication::new(rules, exchange.placement().table(), 0)
         }))
+    }
+
+    fn new(rules: &Arc<AuthRules>, table: &Table, now_micros: u64) -> PendingAuthentication {
+        PendingAuthentication {
+            rules: Arc::clone(rules),
+            service: service_slot(rules, table),
+            number: 0,
+            stage: LoginStage::New,
+            deadline_micros: now_micros + AUTHENTICATION_WAIT.as_micros() as u64,
+            password: None,
+            question: None,
+            outlives_client: false,
+            is_counted: false,
+        }
     }
 
     /// Records that the rate limits that follow the login count the request. Returns false if they
@@ -138,9 +268,18 @@ impl PendingAuthentication {
         !std::mem::replace(&mut self.is_counted, true)
     }
 
-    /// Returns the longest time that the request may wait; `None` if it has a result.
-    pub(crate) fn timeout(&self) -> Option<Duration> {
-        self.result.is_none().then_some(AUTHENTICATION_WAIT)
+    /// Returns until when the request may wait; `None` if it has a result.
+    pub(crate) fn deadline_micros(&self) -> Option<u64> {
+        self.result().is_none().then_some(self.deadline_micros)
+    }
+
+    /// Reports whether its client should be read, so that the question ends when the client leaves.
+    pub(crate) fn watches_client(&self) -> bool {
+        self.service.is_some() && !self.outlives_client
+    }
+
+    pub(super) fn wait_for(&mut self, question: QuestionGuard) {
+        self.question = Some(question);
     }
 
     /// Reports whether the request goes on if its client has left meanwhile.
@@ -150,40 +289,33 @@ impl PendingAuthentication {
 
     /// Reports whether the request may not pass, and gets the response of the authentication.
     pub(crate) fn is_rejected(&self) -> bool {
-        matches!(self.result, Some(AuthResult::Rejected(_)))
+        matches!(self.result(), Some(AuthResult::Rejected(_)))
     }
 
     /// Rejects the request, because it has waited too long.
     pub(crate) fn give_up(&mut self) {
-        self.result.get_or_insert(AuthResult::Failed);
+        if self.result().is_none() {
+            self.stage = LoginStage::Decided(AuthResult::Failed);
+        }
     }
 
-    /// Stores the result of question `number`; returns false if the request does not wait for it.
-    fn finish(
-        &mut self,
-        number: u64,
-        result: AuthResult,
-        passwords: &mut PasswordCache,
-        now_micros: u64,
-    ) -> bool {
-        if self.number != number || self.result.is_some() {
-            return false;
+    fn result(&self) -> Option<&AuthResult> {
+        match &self.stage {
+            LoginStage::Decided(result) => Some(result),
+            LoginStage::New | LoginStage::Waiting | LoginStage::Repeated => None,
         }
-        if let (AuthResult::Admitted(_), Some((rules, id))) = (&result, self.password.take()) {
-            passwords.insert(&rules, id, now_micros);
-        }
-        self.result = Some(result);
-        true
     }
 
     /// Returns the result, if it is that of these rules.
     pub(crate) fn into_result_for(self, rules: &AuthRules) -> Option<AuthResult> {
-        let result = self.result?;
-        (self.rules.method == rules.method).then_some(result)
+        match self.stage {
+            LoginStage::Decided(result) if self.rules.is_same(rules) => Some(result),
+            _ => None,
+        }
     }
 
     fn passage(&self) -> Passage<RouteRejection> {
-        match &self.result {
+        match self.result() {
             None => Passage::Waits,
             Some(AuthResult::Admitted(_)) => Passage::Passes,
             Some(AuthResult::Rejected(_)) => rejected(Fault::Unauthorized),
@@ -206,44 +338,54 @@ pub(crate) fn check<D: Driver>(
     request: &IncomingRequest<'_, '_, '_>,
     route: Option<RoutePosition>,
 ) -> Passage<RouteRejection> {
-    let rules = route.and_then(|at| request.listener.route(at).authentication.as_ref());
+    let now = cx.conns.clock.now.micros;
     let Some(client) = cx.conns.client(request.client) else {
         return rejected(Fault::AuthUnavailable);
     };
-    client
-        .authentication
-        .take_if(|begun| rules.is_none_or(|rules| rules.method != begun.rules.method));
-    let Some(rules) = rules else {
+    let begun = client.authentication.take();
+    let Some(route) = route.map(|at| request.listener.route(at)) else {
         return Passage::Passes;
     };
-    if let Some(begun) = &client.authentication {
-        return begun.passage();
+    let Some(rules) = &route.authentication else {
+        return Passage::Passes;
+    };
+    let mut login = begun
+        .filter(|begun| {
+            begun.rules.is_same(rules) && begun.service == service_slot(rules, request.table)
+        })
+        .unwrap_or_else(|| {
+            Box::new(PendingAuthentication {
+                outlives_client: route.ignores_client_abort,
+                is_counted: client.exchange.is_some(),
+                ..PendingAuthentication::new(rules, request.table, now)
+            })
+        });
+    if matches!(login.stage, LoginStage::New | LoginStage::Repeated) {
+        let result = authentications.decide(&cx.conns, request, &mut login, route.priority);
+        login.stage = result.map_or(LoginStage::Waiting, LoginStage::Decided);
     }
-    let is_counted = client.exchange.is_some();
-    authentications.last_number += 1;
-    let mut password = None;
-    let result = match &rules.method {
-        Authentication::Basic(_) => {
-            check_password(cx, authentications, request, rules, &mut password)
-        }
-        Authentication::Forward(forward) => match write_question(cx, request, forward) {
-            Ok(question) => authentications.ask(rules, request.client, Evidence::Request(question)),
-            Err(RuleError) => Some(AuthResult::Failed),
-        },
-    };
-    let authentication = PendingAuthentication {
-        rules: Arc::clone(rules),
-        number: authentications.last_number,
-        password,
-        result,
-        is_counted,
-        outlives_client: route.is_some_and(|at| request.listener.route(at).ignores_client_abort),
-    };
-    let passage = authentication.passage();
+    let passage = login.passage();
     if let Some(client) = cx.conns.client(request.client) {
-        client.authentication = Some(Box::new(authentication));
+        client.authentication = Some(login);
     }
     passage
+}
+
+/// Returns the authentication with this id, if its request still waits for it.
+pub(super) fn waiting_request<D: Driver>(
+    conns: &mut Connections<D>,
+    id: AuthId,
+) -> Option<&mut PendingAuthentication> {
+    let (key, number) = id;
+    if !matches!(conns.find_role(key), Some(Role::Client(_))) {
+        return None;
+    }
+    let login = conns.client(key)?.authentication.as_deref_mut()?;
+    (login.number == number && matches!(login.stage, LoginStage::Waiting)).then_some(login)
+}
+
+fn service_slot(rules: &AuthRules, table: &Table) -> Option<GroupSlot> {
+    Some(table.group(rules.service_group()?).slot)
 }
 
 /// Returns the result of the login of this route, if the request has passed it.
@@ -258,169 +400,10 @@ pub(crate) fn grant<D: Driver>(
     }
     let rules = request.listener.route(route?).authentication.as_ref()?;
     let pending = cx.conns.client(request.client)?.authentication.as_ref()?;
-    match &pending.result {
-        Some(AuthResult::Admitted(grant)) if pending.rules.method == rules.method => {
+    match pending.result() {
+        Some(AuthResult::Admitted(grant)) if pending.rules.is_same(rules) => {
             Some(Arc::clone(grant))
         }
         _ => None,
     }
-}
-
-/// Returns the result for a name and a password, if it is known; otherwise asks for it.
-fn check_password<D: Driver>(
-    cx: &mut WorkerContext<D>,
-    authentications: &mut Authentications,
-    request: &IncomingRequest<'_, '_, '_>,
-    rules: &Arc<AuthRules>,
-    password: &mut Option<(Arc<AuthRules>, PasswordId)>,
-) -> Option<AuthResult> {
-    let mut values = request.head.fields_named("authorization");
-    let credentials = match (values.next(), values.next()) {
-        (Some(value), None) => Credentials::parse(value),
-        _ => None,
-    };
-    let Some(credentials) = credentials else {
-        return Some(rules.ask_for_password());
-    };
-    let Some(client) = HeadView::new(request, &cx.conns).client() else {
-        // The connection has already ended.
-        return Some(AuthResult::Denied(Denial::Address));
-    };
-    let attempt = PasswordAttempt {
-        credentials,
-        client,
-        unix_micros: cx.conns.clock.now.unix_micros(),
-    };
-    let passwords = &mut authentications.passwords;
-    if let Some(result) = passwords.decide(rules, &attempt) {
-        return Some(result);
-    }
-    *password = Some((Arc::clone(rules), passwords.id_at_address(rules, &attempt)));
-    authentications.ask(rules, request.client, Evidence::Password(attempt))
-}
-
-/// Fields that are not sent to the service that decides: they frame the request, make the response
-/// conditional or compressed, or could contradict the fields that weir adds. Some services prefer
-/// the `X-Original-*` fields, which nginx sets, to weir's.
-const LEFT_OUT: [&str; 23] = [
-    "accept-encoding",
-    "connection",
-    "content-length",
-    "expect",
-    "host",
-    "if-match",
-    "if-modified-since",
-    "if-none-match",
-    "if-range",
-    "if-unmodified-since",
-    "max-forwards",
-    "range",
-    "trailer",
-    "transfer-encoding",
-    "upgrade",
-    "x-forwarded-host",
-    "x-forwarded-method",
-    "x-forwarded-uri",
-    "x-original-host",
-    "x-original-method",
-    "x-original-uri",
-    "x-original-url",
-    "x-rewrite-url",
-];
-
-/// Reports whether the service may see the client's header of this name.
-fn is_visible_to_service(request: &IncomingRequest<'_, '_, '_>, name: &str) -> bool {
-    is_credential(name) || !request.filter().hides(name)
-}
-
-/// Reports whether the service gets this line of a head that weir has written.
-fn is_for_service(request: &IncomingRequest<'_, '_, '_>, line: &[u8]) -> bool {
-    let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
-    let is_own = matches!(name, b"X-Forwarded-For" | b"X-Forwarded-Proto");
-    is_own
-        || !LEFT_OUT.iter().any(|known| is_same(name, known.as_bytes()))
-            && str::from_utf8(name).is_ok_and(|name| is_visible_to_service(request, name))
-}
-
-/// Returns the request that asks the service of `forward_auth` whether `request` may pass.
-fn write_question<D: Driver>(
-    cx: &mut WorkerContext<D>,
-    request: &IncomingRequest<'_, '_, '_>,
-    forward: &ForwardAuth,
-) -> Result<Vec<u8>, RuleError> {
-    let IncomingRequest {
-        source,
-        listener,
-        head,
-        ..
-    } = *request;
-    let client = source
-        .client
-        .or_else(|| cx.conns.remember_address(request.client));
-    let has_proxies = !listener.trusted_proxies.is_empty();
-    let mut text = [0; IP_BYTES_MAX];
-    let edits = RequestEdits {
-        host: "",
-        forwarding: Forwarding::XForwarded,
-        // The service gets only the address that weir has found, without what the client itself
-        // wrote in `X-Forwarded-For`.
-        trust_forwarded: false,
-        client_header: has_proxies.then_some(&listener.config.client_address_header),
-        client: address_text(client, &mut text),
-        named_client: "",
-        proto: source.scheme(head),
-        client_certificate: None,
-        via: None,
-        request_id: None,
-        trace: None,
-    };
-    let mut canonical = Vec::with_capacity(head.head_len());
-    http::write_request(&mut canonical, head, &edits);
-    let mut lines = canonical.split_inclusive(|byte| *byte == b'\n');
-    let start = lines.next().unwrap_or_default();
-    let target = start.split(|byte| *byte == b' ').nth(1).unwrap_or_default();
-    let url = &forward.url;
-    let mut question = match forward.protocol {
-        AuthProtocol::AuthRequest => {
-            format!("GET {} HTTP/1.1\r\nHost: {}\r\n", url.path, url.authority).into_bytes()
-        }
-        AuthProtocol::ExtAuthz => [
-            head.method_text(),
-            b" ",
-            url.path.trim_end_matches('/').as_bytes(),
-            target,
-            b" HTTP/1.1\r\nHost: ",
-            head.authority(),
-            b"\r\nContent-Length: 0\r\n",
-        ]
-        .concat(),
-    };
-    for (name, value) in [
-        ("X-Forwarded-Method", head.method_text()),
-        ("X-Forwarded-Host", head.authority()),
-        ("X-Forwarded-Uri", target),
-    ] {
-        question.extend_from_slice(name.as_bytes());
-        question.extend_from_slice(b": ");
-        question.extend_from_slice(value);
-        question.extend_from_slice(b"\r\n");
-    }
-    for line in lines.filter(|line| is_for_service(request, line)) {
-        question.extend_from_slice(line);
-    }
-    if forward.send_header.is_empty() {
-        return Ok(question);
-    }
-    let view = HeadView::new(request, &cx.conns);
-    let copy = request.head_with(head.fields_where(|name| is_visible_to_service(request, name)));
-    let variables = Variables {
-        client,
-        certificate: view.client_certificate(),
-        scheme: source.scheme(head),
-        host: head.host(),
-        public_port: listener.config.public_port_for(&listener.address),
-        request: HeadText(&copy),
-        ..Variables::default()
-    };
-    with_headers(&question, &forward.send_header, &variables)
 }

@@ -8,7 +8,9 @@ pub(super) mod body_key;
 mod connection_needs;
 mod gate;
 pub(crate) mod incoming_request;
+mod login_service;
 pub(crate) mod reroute;
+mod tokens;
 
 use std::cell::OnceCell;
 

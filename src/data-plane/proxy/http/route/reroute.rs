@@ -33,6 +33,7 @@ use weir_runtime::driver::Driver;
 
 use super::authentication::{self, Authentications, PendingAuthentication};
 use super::incoming_request::{HeadView, IncomingRequest, RequestSource};
+use super::login_service::has_outdated_group;
 use super::{RouteDecision, Routed, route_request};
 use crate::context::WorkerContext;
 use crate::exchange::detached::is_given_up;
@@ -63,6 +64,9 @@ enum Rerouted {
 
 /// Reports whether there is a newer table than the one that has routed a request.
 pub(crate) fn is_outdated<D>(cx: &WorkerContext<D>, exchange: &Exchange) -> bool {
+    if exchange.question().is_some() {
+        return has_outdated_group(cx, exchange);
+    }
     exchange.info().listener != NO_LISTENER
         && exchange.info().original.epoch() < cx.listeners.epoch()
 }
@@ -92,6 +96,11 @@ pub(crate) fn route_again<D: Driver>(
 ) -> Step {
     if !exchange.is_buffering() && !exchange.is_queued() {
         return Step::Continue(Progress::Nothing);
+    }
+    if let Some(question) = exchange.question_mut() {
+        // The request that waits for it is routed again, and asks again.
+        question.set_outdated();
+        return Step::Abort(Fault::NoRoute);
     }
     let client = exchange.client();
     if !cx.conns.has_lost_parent(client)

@@ -97,6 +97,17 @@ fn tls() -> Vec<Feature> {
     ]
 }
 
+const SERVICE_GROUP: &str = "forward_auth.group = 'login'
+    forward_auth.path = '/verify'
+    forward_auth.share_connections = true
+    forward_auth.set_header = 'remote-user'";
+
+const TOKEN: &str = "jwt.issuer = 'https://login.test'
+    jwt.audience = 'shop'
+    jwt.keys = 'KEY_SET'
+    jwt.require = { sub = 'alice' }
+    jwt.set_header = 'remote-user: /sub'";
+
 fn access() -> Vec<Feature> {
     const NETWORKS: &str = "allow = ['198.51.100.0/24', '203.0.0.0/16']\ndeny = '203.0.113.0/24'";
     const RATE: &str = "rate_limit.requests = 14
@@ -159,7 +170,8 @@ fn access() -> Vec<Feature> {
             )
             .vouches_for(&["remote-user"]),
         login("password of route", Route, PASSWORD).vouches_for(&["x-user"]),
-        login("service of route", Route, SERVICE).vouches_for(&["remote-user"]),
+        login("service of route", Route, SERVICE_GROUP).vouches_for(&["remote-user"]),
+        login("token of route", Route, TOKEN).vouches_for(&["remote-user"]),
     ]
 }
 
@@ -186,6 +198,17 @@ fn identities() -> Vec<Feature> {
                 OwnRoute,
                 "header = { name = 'forwarded', present = true }\nreturn.status = 403",
             ),
+        Feature::new("claim of a token in keys")
+            .topic("login")
+            .topic("selection")
+            .topic("fairness")
+            .set(Site, TOKEN)
+            .set(Site, "shard = 'rule'")
+            .set(Shard, "name = 'rule'\nkey = { header = 'remote-user' }")
+            .set(Shard, "map = [{ key = 'alice', group = 'GROUP' }]")
+            .set(Group, "queue.fair_by = { header = 'remote-user' }")
+            .rejects(|access| access.lacks_credentials())
+            .vouches_for(&["remote-user"]),
         Feature::new("user of a login in keys")
             .topic("login")
             .topic("selection")

@@ -49,7 +49,9 @@ const OUTSIDE: [(&str, &str); 7] = [
          group.tls.certificate group.tls.private_key site.error_page.intercept \
          site.response.replace_location.prefix site.response.rule.remove_header \
          site.response.rule.add_header site.response.rule.replace_header \
-         site.request.replace_header.prefix",
+         site.request.replace_header.prefix site.forward_auth.group site.forward_auth.path \
+         site.forward_auth.share_connections site.forward_auth.ca_file site.jwt.keys_url \
+         site.jwt.ca_file",
     ),
 ];
 

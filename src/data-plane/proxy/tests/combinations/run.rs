@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use weir_fixtures::simulated::SeededRng;
+use weir_fixtures::tokens::TokenKey;
 
 use super::backend::{Arrival, Pool, Purpose, Server};
 use super::certificates::{CERTIFICATES, Issuer};
@@ -53,6 +54,8 @@ struct Run {
     visitors: Vec<Visitor>,
     servers: Vec<Server>,
     last_id: u64,
+    /// True if clients send tokens instead of passwords.
+    has_tokens: bool,
 }
 
 pub(super) fn run(seed: u64, row: &Row) -> Vec<Violation> {
@@ -146,6 +149,7 @@ impl Run {
             Visitor::new(role, number, is_proxied, keeps_alive)
         });
         let servers = start_servers(&world, &settings, row.event());
+        let has_tokens = settings.has(Section::Site, "jwt") || settings.has(Section::Route, "jwt");
         if row.event().restricts() {
             settings
                 .features
@@ -153,6 +157,7 @@ impl Run {
         }
         let mut run = Run {
             world,
+            has_tokens,
             last_id: rng.below(1000),
             rng,
             event: row.event(),
@@ -295,7 +300,15 @@ impl Run {
 
     fn request(&mut self, role: Role, kind: Kind, target: &str, pause: u64) -> Message {
         self.last_id += 1;
-        messages::request(self.last_id, role.persona, kind, target, pause)
+        let mut request = messages::request(self.last_id, role.persona, kind, target, pause);
+        if self.has_tokens {
+            let key = TokenKey(if role.persona.has_credentials { 1 } else { 2 });
+            // Some tokens are new, and others are cached.
+            let token = key.token(serde_json::json!({"jti": self.last_id / 2}));
+            request.fields.retain(|(name, _)| name != "authorization");
+            add(&mut request, "authorization", format!("Bearer {token}"));
+        }
+        request
     }
 
     /// Returns the pause in an interrupted exchange. If its client leaves, the backend stays

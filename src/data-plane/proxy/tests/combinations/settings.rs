@@ -4,6 +4,8 @@
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use weir_fixtures::tokens::TokenKey;
+
 use super::backend::{Pool, Purpose};
 use super::certificates::Issuer;
 use super::feature::{Feature, Section};
@@ -97,6 +99,10 @@ impl Settings {
             let group = format!("name = 'mirror'\nbackends = '{}'", MIRROR.address(1));
             write_section(&mut text, "[[group]]", &[&group, "timeouts.idle = '2s'"]);
         }
+        if text.contains("'login'") {
+            let group = "name = 'login'\nbackends = ['10.8.0.1:80', '10.8.0.2:80']";
+            write_section(&mut text, "[[group]]", &[group, "timeouts.idle = '2s'"]);
+        }
         if self.has_renamed_listeners {
             for name in ["plain", "web", "tcp"] {
                 text = text.replace(&format!("'on-{name}'"), &format!("'new-{name}'"));
@@ -110,6 +116,7 @@ impl Settings {
             .replace("NEIGHBOUR", &self.group_name(Tenant::Second, Purpose::Tcp))
             .replace("OTHER_AUTHORITY", &format!("/{other:?}"))
             .replace("AUTHORITY", &format!("/{:?}", self.ca))
+            .replace("KEY_SET", &TokenKey(1).key_set())
     }
 
     fn write_listeners(&self, text: &mut String) {

@@ -1,0 +1,171 @@
+//! Which tokens are accepted, how long they are cached, and when keys are fetched.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+use weir_config::Authentication;
+use weir_fixtures::tokens::{ISSUER, TokenKey};
+
+use super::*;
+
+const SECOND: u64 = 1_000_000;
+const NOW: u64 = 1000 * SECOND;
+const KEY: TokenKey = TokenKey(1);
+
+#[test]
+fn tokens_of_another_library_are_verified() {
+    let text = include_str!("pyjwt.json");
+    let verifier = verifier(&format!("keys = '''{text}'''"), &Issuers::default());
+    let vectors: Value = serde_json::from_str(text).unwrap();
+    let forged = KEY.token(json!({}));
+    for token in members(&vectors["tokens"]).iter().filter_map(Value::as_str) {
+        assert_eq!(error(&verifier, token), None, "{token}");
+        let mut parts: Vec<_> = token.split('.').collect();
+        parts[1] = forged.split('.').nth(1).unwrap();
+        assert_eq!(
+            error(&verifier, &parts.join(".")),
+            Some(TokenError::Signature)
+        );
+        assert!((0..token.len()).all(|end| error(&verifier, &token[..end]).is_some()));
+    }
+    let only_secret = json!({"keys": [vectors["keys"][5]]}).to_string();
+    assert!(!KeySet::parse(&only_secret).unwrap().is_empty());
+    assert!(KeySet::parse_published(&only_secret).is_none());
+}
+
+#[test]
+fn token_chooses_neither_its_algorithm_nor_its_key() {
+    let verifier = fetched("");
+    let own: Value = serde_json::from_str(&TokenKey(2).key_set()).unwrap();
+    for (key, header, expected) in [
+        (1, json!({"kid": null}), None),
+        (1, json!({"alg": "none"}), Some(TokenError::Algorithm)),
+        (1, json!({"alg": "HS256"}), Some(TokenError::Algorithm)),
+        (1, json!({"crit": ["b64"]}), Some(TokenError::Malformed)),
+        (2, json!({"kid": "1"}), Some(TokenError::Signature)),
+        (
+            2,
+            json!({"jwk": own["keys"][0]}),
+            Some(TokenError::UnknownKey),
+        ),
+    ] {
+        let token = TokenKey(key).token_with(header.clone(), json!({}));
+        assert_eq!(error(&verifier, &token), expected, "{header}");
+    }
+}
+
+#[test]
+fn claims_must_be_valid() {
+    let verifier = fetched("set_header = 'X-User: /sub'");
+    let unusable = Some(TokenError::UnusableClaim("/sub".into()));
+    for (claims, expected) in [
+        (json!({"aud": ["a", "shop"], "nbf": 1060}), None),
+        (json!({"aud": "shops"}), Some(TokenError::Audience)),
+        (json!({"aud": null}), Some(TokenError::Audience)),
+        (json!({"iss": [ISSUER]}), Some(TokenError::Issuer)),
+        (json!({"exp": null}), Some(TokenError::NoExpiry)),
+        (json!({"exp": "2000"}), Some(TokenError::NoExpiry)),
+        (json!({"exp": 1000}), Some(TokenError::Expired)),
+        (json!({"nbf": 1061}), Some(TokenError::Premature)),
+        (json!({"nbf": "2000"}), Some(TokenError::Malformed)),
+        (json!({"sub": "a\r\nb: c"}), unusable.clone()),
+        (json!({"sub": "root "}), unusable.clone()),
+        (json!({"sub": 1e30}), unusable),
+    ] {
+        assert_eq!(
+            error(&verifier, &KEY.token(claims.clone())),
+            expected,
+            "{claims}"
+        );
+    }
+}
+
+#[test]
+fn required_value_is_equal_or_a_member() {
+    for (required, claims, passes) in [
+        ("scope = 'b'", json!({"scope": "a b"}), true),
+        ("scope = 'b'", json!({"scope": "ab"}), false),
+        ("scope = 'b'", json!({}), false),
+        ("role = 'b'", json!({"role": "a b"}), false),
+        (
+            "'/a/roles' = 'b'",
+            json!({"a": {"roles": ["a", "b"]}}),
+            true,
+        ),
+        ("verified = true", json!({"verified": "true"}), false),
+    ] {
+        let verifier = fetched(&format!("require.{required}"));
+        let status = error(&verifier, &KEY.token(claims)).map(|error| error.status());
+        assert_eq!(status, (!passes).then_some(403), "{required}");
+    }
+}
+
+#[test]
+fn cached_token_ends_with_its_expiry_its_section_and_its_key() {
+    let verifier = fetched("");
+    let token = KEY.token(json!({"exp": 1001})).into_bytes();
+    let mut cache = TokenCache::new(1);
+    cache.insert(&token, verifier.verify(&token, NOW).unwrap());
+    assert!(cache.get(&fetched(""), &token, NOW).is_some());
+    assert!(cache.get(&verifier, &token, NOW + SECOND).is_none());
+    assert!(cache.get(&fetched("require.a = 1"), &token, NOW).is_none());
+    verifier
+        .keys
+        .end_fetch(KeySet::parse(&TokenKey(2).key_set()), NOW);
+    assert!(cache.get(&verifier, &token, NOW).is_none());
+}
+
+#[test]
+fn invented_keys_cause_one_fetch_in_thirty_seconds() {
+    let keys = fetched("").keys;
+    let mut fetches = Vec::new();
+    for millis in 0..40_000 {
+        let now = NOW + 1000 * millis;
+        let waits = keys.demand_fetch(keys.version(), now);
+        assert_eq!(keys.begin_fetch(now), waits);
+        if waits {
+            keys.end_fetch(KeySet::parse(&KEY.key_set()), now);
+            fetches.push(millis);
+        }
+    }
+    assert_eq!(fetches, [0, 30_000]);
+    assert!(keys.begin_fetch(NOW + 330 * SECOND));
+}
+
+#[test]
+fn failed_fetch_keeps_the_last_keys_and_without_any_is_repeated_soon() {
+    let verifier = verifier("", &Issuers::new(BTreeMap::new(), || ()));
+    let keys = verifier.keys();
+    let token = KEY.token(json!({}));
+    assert!(keys.demand_fetch(keys.version(), NOW));
+    keys.end_fetch(None, NOW);
+    assert_eq!(error(&verifier, &token), Some(TokenError::NoKeys));
+    assert!(!keys.demand_fetch(keys.version(), NOW));
+    assert!(keys.begin_fetch(NOW + 2 * SECOND));
+    keys.end_fetch(KeySet::parse(&KEY.key_set()), NOW);
+    keys.end_fetch(None, NOW);
+    assert_eq!(error(&verifier, &token), None);
+}
+
+fn verifier(keys: &str, issuers: &Issuers) -> TokenVerifier {
+    let text = format!(
+        "[[site]]\nbackends = '10.0.0.1:80'\n\
+         [site.jwt]\nissuer = '{ISSUER}'\naudience = 'shop'\n{keys}"
+    );
+    let config = weir_config::load(&text, "weir.toml").unwrap();
+    let Some(Authentication::Jwt(jwt)) = &config.sites[0].authentication else {
+        panic!("no jwt");
+    };
+    TokenVerifier::new(jwt, issuers)
+}
+
+/// Returns a verifier for which [`KEY`] has been fetched.
+fn fetched(keys: &str) -> TokenVerifier {
+    let verifier = verifier(keys, &Issuers::new(BTreeMap::new(), || ()));
+    verifier.keys.end_fetch(KeySet::parse(&KEY.key_set()), NOW);
+    verifier
+}
+
+fn error(verifier: &TokenVerifier, token: &str) -> Option<TokenError> {
+    verifier.verify(token.as_bytes(), NOW).err()
+}
