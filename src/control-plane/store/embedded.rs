@@ -5,7 +5,8 @@
 //! the disk (`Durability::Immediate`), on a blocking thread. Only one process can have the file
 //! open, and only its owner can read it, because a configuration may contain secrets.
 
-use std::fs::File;
+use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::sleep;
@@ -16,7 +17,8 @@ use redb::{
     Database, DatabaseError, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase,
     ReadableTable, TableDefinition,
 };
-use rustix::fs::OFlags;
+use rustix::fs::{FlockOperation, OFlags, flock};
+use rustix::io::Errno;
 use weir_cluster::Formats;
 use weir_runtime::fs::files::open_own;
 
@@ -87,27 +89,12 @@ impl Embedded {
     }
 
     fn try_open(path: &Path) -> Result<Embedded, StoreError> {
-        let file = open_own(path, OFlags::RDWR | OFlags::CREATE).map_err(failed)?;
-        let is_new = file.metadata().map_err(failed)?.len() == 0;
-        let backend = FileBackend::new(file).map_err(not_opened)?;
-        let database = Database::builder()
-            .create_with_backend(backend)
-            .map_err(not_opened)?;
-        // A new file is durable only once its directory is synced.
-        if let Some(folder) = path.parent()
-            && is_new
-        {
-            let folder = if folder.as_os_str().is_empty() {
-                Path::new(".")
-            } else {
-                folder
-            };
-            File::open(folder)
-                .and_then(|folder| folder.sync_all())
-                .map_err(failed)?;
+        if is_missing(path) {
+            create(path)?;
         }
+        let file = open_own(path, OFlags::RDWR | OFlags::CREATE).map_err(failed)?;
         let store = Embedded {
-            database: Arc::new(database),
+            database: Arc::new(database_in(file)?),
         };
         store.revision()?;
         Ok(store)
@@ -325,6 +312,40 @@ fn revision(reading: &ReadTransaction) -> Result<Option<Revision>, StoreError> {
             is_forged: false,
         }),
     }
+}
+
+fn is_missing(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+}
+
+/// Creates an empty store. redb cannot open a file whose creation was interrupted, so the file gets
+/// its name only when it is complete. It is renamed, because a kill could leave a second hard link,
+/// which `open_own` rejects.
+fn create(path: &Path) -> Result<(), StoreError> {
+    let draft = path.with_added_extension("creating");
+    let file = open_own(&draft, OFlags::RDWR | OFlags::CREATE).map_err(failed)?;
+    flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
+        Errno::WOULDBLOCK => StoreError::Busy,
+        other => failed(other),
+    })?;
+    if !is_missing(path) {
+        // Another process had the lock first.
+        let _ = fs::remove_file(&draft);
+        return Ok(());
+    }
+    file.set_len(0).map_err(failed)?;
+    let _locked = database_in(file)?;
+    fs::rename(&draft, path).map_err(failed)?;
+    // A new file is durable only once its directory is synced.
+    let folder = File::open(path.with_file_name(".")).map_err(failed)?;
+    folder.sync_all().map_err(failed)
+}
+
+fn database_in(file: File) -> Result<Database, StoreError> {
+    let backend = FileBackend::new(file).map_err(not_opened)?;
+    Database::builder()
+        .create_with_backend(backend)
+        .map_err(not_opened)
 }
 
 fn not_opened(error: DatabaseError) -> StoreError {

@@ -122,3 +122,12 @@ fn the_file_is_its_owners_alone() {
     let mode = std::fs::metadata(&path).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 }
+
+#[test]
+fn store_whose_creation_was_interrupted_is_created_again() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("store.creating"), [0; 4096]).unwrap();
+    let store = Embedded::open(&folder.path().join("store")).unwrap();
+    assert_eq!(store.read_all(), Ok(Content::default()));
+    assert_eq!(folder.path().read_dir().unwrap().count(), 1);
+}
