@@ -38,7 +38,7 @@ pub use reader::source::{Opened, Source};
 pub use reader::switch::Switch;
 pub use reader::units::duration_text;
 pub use reader::value::{self, Object};
-pub use reader::vocabulary::{deprecated_keys, used_terms, vocabulary};
+pub use reader::vocabulary::{deprecated_keys, has_default, used_terms, vocabulary};
 pub use sections::certificate::{CertificateConfig, default_certificate_name};
 pub use sections::group::agent::AgentConfig;
 pub use sections::group::backend::{BACKENDS_MAX, BackendConfig, BackendState, Backends, Time};
@@ -71,7 +71,9 @@ pub use sections::node::access_log::{
     AccessLog, AccessLogFormat, Facility, LogDestination, LogReceiver,
 };
 pub use sections::node::acme::AcmeConfig;
-pub use sections::node::admin::{Admin, AdminSocket, MetricsDetail, TokenSource};
+pub use sections::node::admin::{
+    Admin, AdminRole, AdminSocket, AdminTls, AdminUser, MetricsDetail, TokenSource,
+};
 pub use sections::node::buffer::{BufferConfig, BufferLimit};
 pub use sections::node::cluster::Cluster;
 pub use sections::node::dns::{Dns, DnsResolver};

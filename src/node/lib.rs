@@ -183,6 +183,7 @@ pub fn export(export: &Export) -> Exit {
         (None, None, admin) => export::from_node(
             admin.as_deref(),
             export.token_file.as_deref(),
+            export.ca_file.as_deref(),
             export.with_secrets,
         ),
     };

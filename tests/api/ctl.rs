@@ -52,7 +52,7 @@ fn traffic_follows_backends_added_drained_and_removed_by_ctl() {
         weighted.contains("second has the weight 0, epoch"),
         "{weighted}"
     );
-    let log = "API: groups/app/backends/second (weight 3 to 0)";
+    let log = "admin token: groups/app/backends/second (weight 3 -> 0)";
     assert!(proxy.stderr().contains(log), "{}", proxy.stderr());
     assert!(ctl.run("backend show app second").contains("weight = 0\n"));
     ctl.run("backend remove app second --wait");

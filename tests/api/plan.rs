@@ -37,7 +37,9 @@ fn plan_predicts_the_effect_of_the_change() {
     assert_eq!(planned.epoch(), 1);
     assert_eq!(
         plan["changes"],
-        json!([{"path": "shards/by-tenant", "change": "changed", "keys": ["map"]}])
+        json!([{"path": "shards/by-tenant", "change": "changed", "keys": ["map"], "values": [
+            {"key": "map.k3", "before": r#"{"group":"a"}"#, "after": r#"{"group":"b"}"#},
+        ]}])
     );
     let rule = &plan["shards"][0];
     assert_eq!(

@@ -6,6 +6,7 @@ mod changes;
 mod contradicting;
 mod failing;
 mod health;
+mod history;
 mod hostile;
 mod limits;
 mod meeting;

@@ -129,8 +129,9 @@ fn write_shared(description: &Value, text: &mut String) {
 fn write_endpoint(endpoint: &Endpoint<'_>, components: &Value, text: &mut String) {
     let operation = endpoint.operation;
     let purpose = [sentence(string(&operation["summary"])), about(operation)].join(" ");
+    let role = string(&operation["x-role"]);
     *text += &format!(
-        "\n<a id=\"op.{}\"></a>\n\n### `{}`\n\n{}\n",
+        "\n<a id=\"op.{}\"></a>\n\n### `{}`\n\n{} Role: `{role}`.\n",
         string(&operation["operationId"]),
         endpoint.name,
         purpose.trim_end()

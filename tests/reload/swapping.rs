@@ -54,7 +54,7 @@ fn log_says_what_a_reload_has_changed() {
     for line in [
         format!("listener web no longer serves {old}"),
         format!("listener web serves {new}"),
-        "configuration reloaded: listeners/web (address)".to_owned(),
+        format!("configuration reloaded: listeners/web (address \"{old}\" -> \"{new}\")"),
     ] {
         eventually(&line, || proxy.stderr().contains(&line));
     }

@@ -54,6 +54,16 @@ pub fn used_terms(section: &str, object: &Map<String, Value>) -> BTreeSet<String
     terms
 }
 
+/// Reports whether the key at a path such as `group.retry.on` declares a default.
+#[must_use]
+pub fn has_default(path: &str) -> bool {
+    let mut found = false;
+    visit_keys(Config::KEYS, "", &mut |known, key| {
+        found |= known == path && key.has_default;
+    });
+    found
+}
+
 fn visit_keys(keys: &'static [Key], section: &str, visit: &mut dyn FnMut(&str, &Key)) {
     for key in plain(keys) {
         let path = key_path(section, key);

@@ -31,7 +31,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::{AbortHandle, yield_now};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use super::ClientAddress;
+use super::AdminPeer;
+use super::access::AdminCertificate;
 
 /// Time limit for a complete request head, from the end of the previous response.
 const HEAD_MAX: Duration = Duration::from_secs(10);
@@ -55,10 +56,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 pub(super) async fn accept<L: Listener>(
     mut listener: L,
     router: Router,
+    tls: Option<AdminCertificate>,
     places: Arc<Semaphore>,
     mut open: watch::Receiver<()>,
 ) where
-    L::Addr: Into<ClientAddress>,
+    L::Addr: Into<AdminPeer>,
 {
     let mut connections = AdminConnections::default();
     loop {
@@ -67,7 +69,8 @@ pub(super) async fn accept<L: Listener>(
             _ = open.changed() => return,
             accepted = listener.accept() => accepted,
         };
-        let peer: ClientAddress = address.into();
+        let peer: AdminPeer = address.into();
+        let network = peer.address.network();
         let place = connections.place(&places).await;
         let waits = PeerWait::default();
         waits.begin();
@@ -78,9 +81,16 @@ pub(super) async fn accept<L: Listener>(
             places: Arc::clone(&places),
             open: open.clone(),
         };
-        let task = tokio::spawn(served.serve(stream, place));
+        let task = match tls.as_ref().map(AdminCertificate::acceptor) {
+            Some(acceptor) => tokio::spawn(async move {
+                if let Ok(Ok(stream)) = timeout(HEAD_MAX, acceptor.accept(stream)).await {
+                    served.serve(stream, place).await;
+                }
+            }),
+            None => tokio::spawn(served.serve(stream, place)),
+        };
         connections.0.push(AdminConnection {
-            network: peer.network(),
+            network,
             waits,
             task: task.abort_handle(),
         });
@@ -161,7 +171,7 @@ impl AdminConnections {
 /// The context in which a connection is served.
 struct ServedConnection {
     router: Router,
-    peer: ClientAddress,
+    peer: AdminPeer,
     waits: PeerWait,
     places: Arc<Semaphore>,
     open: watch::Receiver<()>,
@@ -179,7 +189,8 @@ impl ServedConnection {
         let service = service_fn(|mut request: hyper::Request<Incoming>| {
             waits.end();
             let extensions = request.extensions_mut();
-            extensions.insert(ConnectInfo(self.peer));
+            extensions.insert(ConnectInfo(self.peer.address));
+            extensions.insert(self.peer.clone());
             extensions.insert(waits.clone());
             let response = router.call(request);
             async move {
@@ -338,7 +349,7 @@ mod tests {
         let places = Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX));
         let (_going_on, open) = watch::channel(());
         let listener = UnixListener::bind(&path).unwrap();
-        tokio::spawn(accept(listener, router, places, open));
+        tokio::spawn(accept(listener, router, None, places, open));
         let ask = async |page: &str| {
             let mut stream = UnixStream::connect(&path).await.unwrap();
             let head = format!("GET {page} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
@@ -369,6 +380,7 @@ mod tests {
         tokio::spawn(accept(
             UnixListener::bind(&path).unwrap(),
             router,
+            None,
             places,
             open,
         ));

@@ -25,11 +25,9 @@ use weir_host::admin_paths;
 use weir_runtime::process::user::UserAccount;
 use weir_telemetry::exposition::BackendDetail;
 
-use super::access::Access;
-use super::sessions::Sessions;
+use super::access::{Access, AdminCertificate, AdminCredentials};
 use super::{
-    ApiContext, ClientAddress, change_log, connection_limit, health_router, listeners, recent,
-    router, token, traffic,
+    AdminPeer, ApiContext, connection_limit, health_router, listeners, recent, router, traffic,
 };
 
 /// Opens the sockets, reusing those in `handed` that have the same address. No request is served
@@ -48,7 +46,7 @@ pub fn open(
 #[derive(Default)]
 struct Interface {
     address: Option<SocketAddr>,
-    sessions: Sessions,
+    credentials: AdminCredentials,
     /// True if the unix socket rejects the user of this process, unless that is root.
     is_only_for_root: bool,
     /// Duplicates of the listening sockets, to be passed to another process.
@@ -84,7 +82,8 @@ impl ActiveListener {
 
 struct UnservedListeners {
     sources: Arc<ApiContext>,
-    tcp: Vec<(TcpListener, Router)>,
+    tcp: Option<(TcpListener, Router)>,
+    health: Option<(TcpListener, Router)>,
     unix: Option<(UnixListener, Router)>,
 }
 
@@ -109,14 +108,17 @@ impl Interface {
         let health = interface.listen(admin.health_address, &mut handed)?;
         // Create the token only once the sockets are bound: if another process has the address, its
         // token must not be replaced.
+        interface.credentials = AdminCredentials::read(admin, is_taken_over)?;
         let access = Access {
             has_signed_heartbeats: sources.node.handle.health().heartbeats().need_signature(),
-            ..interface.access(admin, is_taken_over)?
+            is_socket: false,
+            host_names: admin.host_names.clone(),
+            sessions: interface.credentials.sessions(),
         };
         sources
             .node
             .reloads
-            .set_token_holder(Arc::new(interface.sessions.clone()));
+            .set_credential_holder(Arc::new(interface.credentials.clone()));
         let for_socket = Arc::new(Access {
             is_socket: true,
             ..access.clone()
@@ -127,30 +129,11 @@ impl Interface {
             health.map(|listener| (listener, health_router(Arc::clone(&sources), &access)));
         interface.waiting = Some(UnservedListeners {
             unix: unix.map(|listener| (listener, router(Arc::clone(&sources), &for_socket))),
-            tcp: tcp.into_iter().chain(health).collect(),
+            tcp,
+            health,
             sources,
         });
         Ok(interface)
-    }
-
-    fn access(&self, admin: &Admin, is_taken_over: bool) -> io::Result<Access> {
-        let token = match (&admin.token, admin.address) {
-            (Some(token), _) => Some(token::read(token)?),
-            (None, Some(address)) => {
-                let file = admin_paths::token_file(address)?;
-                Some(token::generate(&file, is_taken_over)?)
-            }
-            (None, None) => None,
-        };
-        if let Some(token) = token {
-            self.sessions.set_token(token);
-        }
-        Ok(Access {
-            is_socket: false,
-            has_signed_heartbeats: false,
-            host_names: admin.host_names.clone(),
-            sessions: self.sessions.clone(),
-        })
     }
 
     /// Listens on an address, with the socket that was handed over for it if there is one.
@@ -219,7 +202,13 @@ impl AdminInterface for Interface {
 
     fn login_link(&self) -> Option<String> {
         let address = self.address?;
-        Some(format!("http://{address}{}", self.sessions.link().ok()?))
+        let scheme = if self.credentials.certificate().is_some() {
+            "https"
+        } else {
+            "http"
+        };
+        let path = self.credentials.sessions().link().ok()?;
+        Some(format!("{scheme}://{address}{path}"))
     }
 
     fn duplicates(&self) -> io::Result<AdminSockets> {
@@ -239,10 +228,14 @@ impl AdminInterface for Interface {
         let Some(waiting) = self.waiting.take() else {
             return;
         };
-        let UnservedListeners { sources, tcp, unix } = waiting;
+        let UnservedListeners {
+            sources,
+            tcp,
+            health,
+            unix,
+        } = waiting;
         self.following = Some(tokio::spawn(async move {
             tokio::join!(
-                change_log::follow(Arc::clone(&sources)),
                 traffic::free_unused(Arc::clone(&sources)),
                 recent::follow(sources)
             );
@@ -251,10 +244,16 @@ impl AdminInterface for Interface {
         self.going_on = Some(going_on);
         if let Some((listener, router)) = unix {
             let listener = listeners::OperatorSocket::new(listener, self.is_only_for_root);
-            self.responding.push(serve(listener, router, over.clone()));
+            self.responding
+                .push(serve(listener, router, None, over.clone()));
         }
-        for (listener, router) in tcp {
-            self.responding.push(serve(listener, router, over.clone()));
+        if let Some((listener, router)) = tcp {
+            let tls = self.credentials.certificate();
+            self.responding
+                .push(serve(listener, router, tls, over.clone()));
+        }
+        if let Some((listener, router)) = health {
+            self.responding.push(serve(listener, router, None, over));
         }
     }
 
@@ -285,15 +284,21 @@ fn runs_as_configured_user(config: &Config) -> bool {
 }
 
 /// Serves the pages on `listener`, in tasks, until the sender of `open` is dropped.
-pub(super) fn serve<L>(listener: L, router: Router, open: watch::Receiver<()>) -> ActiveListener
+pub(super) fn serve<L>(
+    listener: L,
+    router: Router,
+    tls: Option<AdminCertificate>,
+    open: watch::Receiver<()>,
+) -> ActiveListener
 where
     L: Listener,
-    L::Addr: Into<ClientAddress>,
+    L::Addr: Into<AdminPeer>,
 {
     let places = Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX));
     tokio::spawn(connection_limit::accept(
         listener,
         router,
+        tls,
         Arc::clone(&places),
         open,
     ));

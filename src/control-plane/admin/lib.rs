@@ -18,7 +18,6 @@
 
 mod access;
 mod attention;
-mod change_log;
 mod clients;
 mod connection_limit;
 mod dashboard;
@@ -28,11 +27,9 @@ mod listeners;
 mod metrics;
 mod problem;
 mod recent;
-mod sessions;
 mod site_selection;
 mod status;
 mod streaming_body;
-mod token;
 mod traffic;
 mod v1;
 
@@ -41,6 +38,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+pub use access::random_token;
 pub use attention::quoted;
 use axum::Router;
 use axum::extract::{ConnectInfo, State};
@@ -49,7 +47,6 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 pub use interface::open;
-pub use token::random_token;
 pub use v1::description;
 use weir_balance::table::Table;
 use weir_control::interfaces::admin_interface::ControlState;
@@ -67,7 +64,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The state that the pages are made from.
 struct ApiContext {
     node: ControlState,
-    changes: change_log::ChangeLog,
+    unsaved: attention::UnsavedObjects,
     traffic: traffic::TrafficMeter,
     /// Whether metrics are per backend, group or listener.
     detail: BackendDetail,
@@ -87,7 +84,7 @@ impl ApiContext {
     fn new(node: ControlState, detail: BackendDetail) -> ApiContext {
         ApiContext {
             node,
-            changes: change_log::ChangeLog::default(),
+            unsaved: attention::UnsavedObjects::default(),
             traffic: traffic::TrafficMeter::default(),
             detail,
             pages: Arc::default(),
@@ -150,22 +147,33 @@ impl ClientAddress {
     }
 }
 
-impl From<SocketAddr> for ClientAddress {
+/// The other end of a connection.
+#[derive(Clone, Debug, Default)]
+struct AdminPeer {
+    address: ClientAddress,
+    /// The user at a unix socket.
+    user: Option<Arc<str>>,
+}
+
+impl From<SocketAddr> for AdminPeer {
     fn from(address: SocketAddr) -> Self {
-        ClientAddress(Some(address.ip().to_canonical()))
+        AdminPeer {
+            address: ClientAddress(Some(address.ip().to_canonical())),
+            user: None,
+        }
     }
 }
 
-impl From<tokio::net::unix::SocketAddr> for ClientAddress {
+impl From<tokio::net::unix::SocketAddr> for AdminPeer {
     fn from(_: tokio::net::unix::SocketAddr) -> Self {
-        ClientAddress(None)
+        AdminPeer::default()
     }
 }
 
 /// Returns all routes.
 fn router(sources: Arc<ApiContext>, access: &Arc<Access>) -> Router {
     let admission = from_fn_with_state(Arc::clone(&sources.large_bodies), v1::large_body::admit);
-    let routes = access::guard(v1::router().route_layer(admission), access)
+    let routes = access::guard(v1::router().route_layer(admission))
         .merge(access::login(access))
         .merge(dashboard::router())
         .merge(health_routes());

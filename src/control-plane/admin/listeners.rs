@@ -6,8 +6,11 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 
 use axum::serve::Listener;
-use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream, unix};
+use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream};
 use weir_control::interfaces::private_socket::{BACKLOG, comes_from_here};
+use weir_runtime::process::user::{login_user, user_name};
+
+use crate::AdminPeer;
 
 pub(super) fn tcp(address: SocketAddr) -> io::Result<TcpListener> {
     bind_tcp(address).map_err(|error| {
@@ -62,13 +65,17 @@ impl OperatorSocket {
 
 impl Listener for OperatorSocket {
     type Io = UnixStream;
-    type Addr = unix::SocketAddr;
+    type Addr = AdminPeer;
 
-    async fn accept(&mut self) -> (UnixStream, unix::SocketAddr) {
+    async fn accept(&mut self) -> (UnixStream, AdminPeer) {
         loop {
-            let accepted = Listener::accept(&mut self.listener).await;
-            let Some(reason) = self.reason_to_reject(&accepted.0) else {
-                return accepted;
+            let (stream, _) = Listener::accept(&mut self.listener).await;
+            let Some(reason) = self.reason_to_reject(&stream) else {
+                let peer = AdminPeer {
+                    user: peer_user(&stream).map(Into::into),
+                    ..AdminPeer::default()
+                };
+                return (stream, peer);
             };
             if self.logged.insert(reason) {
                 tracing::warn!("rejected a client at the admin socket: {reason}");
@@ -76,7 +83,17 @@ impl Listener for OperatorSocket {
         }
     }
 
-    fn local_addr(&self) -> io::Result<unix::SocketAddr> {
-        self.listener.local_addr()
+    fn local_addr(&self) -> io::Result<AdminPeer> {
+        self.listener.local_addr().map(AdminPeer::from)
     }
+}
+
+/// Returns the user at the other end, such as `root`, or `ann as root` after `sudo`.
+fn peer_user(stream: &UnixStream) -> Option<String> {
+    let peer = stream.peer_cred().ok()?;
+    let name = user_name(peer.uid());
+    Some(match peer.pid().and_then(login_user) {
+        Some(login) if login != peer.uid() => format!("{} as {name}", user_name(login)),
+        _ => name,
+    })
 }

@@ -106,7 +106,9 @@ pub(super) fn rejected(rejection: &ChangeError, removed: &[ObjectPath]) -> Respo
         ChangeError::Conflict(_)
         | ChangeError::Listen { .. }
         | ChangeError::Machine(_)
-        | ChangeError::Trial(_) => StatusCode::CONFLICT,
+        | ChangeError::Trial(_)
+        | ChangeError::Undo(_) => StatusCode::CONFLICT,
+        ChangeError::Forbidden(_) => StatusCode::FORBIDDEN,
         ChangeError::Exists(_) | ChangeError::NotAt(_) => StatusCode::PRECONDITION_FAILED,
         ChangeError::Busy
         | ChangeError::Ending

@@ -24,7 +24,7 @@ use weir_link::control_side::{WorkerProgress, WorkerState};
 use weir_store::{Following, Revision, StoreFeed, UnservedRevision};
 use weir_telemetry::stats::StoreStats;
 
-use super::sessions::Sessions;
+use super::access::sessions::Sessions;
 use super::streaming_body::PAGES_MAX;
 use super::*;
 
@@ -108,7 +108,7 @@ async fn site_with(change: impl FnOnce(&mut ApiContext)) -> Site {
     Site {
         address,
         progress,
-        responding: interface::serve(listener, router(Arc::new(sources), &access), open),
+        responding: interface::serve(listener, router(Arc::new(sources), &access), None, open),
         going_on: Some(going_on),
         changes,
     }

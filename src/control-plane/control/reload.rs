@@ -1,41 +1,42 @@
 //! Reads the configuration file again, and finds changes that a reload cannot apply.
 
-use std::io;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use weir_config::{Config, TokenSource};
-use weir_document::Split;
+use weir_config::{Admin, Config};
+use weir_document::{ChangeAuthor, Split};
 use weir_host::config_file;
 
 /// The warnings of a reload, or the reason why the configuration stays as it is.
 pub(crate) type ReloadResult = Result<Vec<String>, String>;
 
-/// The part of the admin interface that knows its token.
-pub trait TokenHolder: std::fmt::Debug + Send + Sync {
-    /// Reads the token again. If it has changed, the previous one and its sessions become invalid.
-    ///
-    /// # Errors
-    /// If the file has no valid token; then nothing changes.
-    fn reload(&self, source: &TokenSource) -> io::Result<()>;
+/// The part of the admin interface that knows its tokens and its certificate.
+pub trait CredentialHolder: std::fmt::Debug + Send + Sync {
+    /// Reads them again, and returns a warning for each that cannot be used. A token that has
+    /// changed becomes invalid, with its sessions.
+    fn reload(&self, admin: &Admin) -> Vec<String>;
 }
 
 /// Requests from the admin interface to reload the file, and their results.
 #[derive(Debug)]
 pub struct ReloadRequests {
     requested: Notify,
+    /// The user who has requested the reload in progress.
+    requester: Mutex<Option<Arc<str>>>,
     /// The result of the last reload.
     done: watch::Sender<ReloadResult>,
-    token_holder: OnceLock<Arc<dyn TokenHolder>>,
+    credential_holder: OnceLock<Arc<dyn CredentialHolder>>,
 }
 
 impl Default for ReloadRequests {
     fn default() -> ReloadRequests {
         ReloadRequests {
             requested: Notify::new(),
+            requester: Mutex::default(),
             done: watch::Sender::new(Ok(Vec::new())),
-            token_holder: OnceLock::new(),
+            credential_holder: OnceLock::new(),
         }
     }
 }
@@ -45,12 +46,22 @@ impl ReloadRequests {
     ///
     /// # Errors
     /// The reason why the configuration stays as it is.
-    pub async fn request(&self) -> ReloadResult {
+    pub async fn request(&self, user: Arc<str>) -> ReloadResult {
+        *self.requester.lock() = Some(user);
         let mut done = self.done.subscribe();
         self.requested.notify_one();
         // This cannot fail: the sender is a part of `self`.
         let _ = done.changed().await;
         done.borrow().clone()
+    }
+
+    /// Returns the author of the reload in progress.
+    pub(crate) fn author(&self) -> ChangeAuthor {
+        let requester = self.requester.lock();
+        ChangeAuthor::user(format!(
+            "reload by {}",
+            requester.as_deref().unwrap_or("signal")
+        ))
     }
 
     /// Returns why the last reload was rejected, if it was.
@@ -59,13 +70,13 @@ impl ReloadRequests {
         self.done.borrow().as_ref().err().cloned()
     }
 
-    /// Sets the receiver of the admin token of each reload. A process has only one.
-    pub fn set_token_holder(&self, holder: Arc<dyn TokenHolder>) {
-        self.token_holder.get_or_init(|| holder);
+    /// Sets the receiver of the `[admin]` section of each reload. A process has only one.
+    pub fn set_credential_holder(&self, holder: Arc<dyn CredentialHolder>) {
+        self.credential_holder.get_or_init(|| holder);
     }
 
-    pub(crate) fn token_holder(&self) -> Option<&dyn TokenHolder> {
-        self.token_holder.get().map(Arc::as_ref)
+    pub(crate) fn credential_holder(&self) -> Option<&dyn CredentialHolder> {
+        self.credential_holder.get().map(Arc::as_ref)
     }
 
     /// Waits for the next request.
@@ -75,6 +86,7 @@ impl ReloadRequests {
 
     /// Reports the result of a reload.
     pub fn report(&self, result: ReloadResult) {
+        *self.requester.lock() = None;
         self.done.send_modify(|done| *done = result);
     }
 }

@@ -14,7 +14,7 @@ use super::merge::merged;
 use super::path::{Family, ObjectPath, is_name};
 use super::validate::ObjectError;
 use super::{Document, Entry, LISTS, PROCESS_KEYS, SEED_KEY, Section, Split, TrialEnd, child_list};
-use super::{secrets, unnamed};
+use super::{history, list_edits, secrets, unnamed};
 use crate::shards::{handover, kept_entries, map_entries};
 
 /// A change to one object, or to all objects of a merged file.
@@ -31,7 +31,7 @@ pub enum Operation {
     /// Merges into an existing object.
     Patch {
         path: ObjectPath,
-        /// Keys to set; null removes a key.
+        /// Keys to set; null removes a key. `KEY+` adds to a list, and `KEY-` removes from it.
         value: Section,
     },
     /// Creates an object or replaces it, including the objects in it.
@@ -53,15 +53,19 @@ pub enum Operation {
     },
     /// Ends the trial with this id, and keeps or drops its change.
     EndTrial { id: u64, end: TrialEnd },
+    /// Takes back the change with this id in the history; by default the last one of a person.
+    Undo { change: Option<String> },
 }
 
 impl Operation {
-    /// Returns the path of the object that the operation changes; for a merged file or a trial,
-    /// that of the settings.
+    /// Returns the path of the object that the operation changes; for a merged file, a trial or
+    /// an undo, that of the settings.
     #[must_use]
     pub fn path(&self) -> &ObjectPath {
         match self {
-            Operation::Merge { .. } | Operation::EndTrial { .. } => &ObjectPath::Settings,
+            Operation::Merge { .. } | Operation::EndTrial { .. } | Operation::Undo { .. } => {
+                &ObjectPath::Settings
+            }
             Operation::Delete { path }
             | Operation::Patch { path, .. }
             | Operation::Put { path, .. }
@@ -101,6 +105,9 @@ pub enum OperationError {
     /// The trial that is running prevents the change, or the one to be ended is not running.
     #[error("{0}")]
     Trial(String),
+    /// The change cannot be undone.
+    #[error("{0}")]
+    Undo(String),
 }
 
 pub(super) fn apply(document: &Document, ops: &[Operation]) -> Result<Document, OperationError> {
@@ -126,6 +133,13 @@ pub(super) fn apply(document: &Document, ops: &[Operation]) -> Result<Document, 
                 destination,
             } => map_entries::set_map_entry(&mut next, path, key, destination.as_ref())?,
             Operation::EndTrial { id, end } => next = next.with_trial_ended(*id, end)?,
+            Operation::Undo { .. } if ops.len() > 1 => {
+                let why = "an undo must be the only operation of its transaction";
+                return Err(OperationError::Undo(why.to_owned()));
+            }
+            Operation::Undo { change } => {
+                next = history::undo(document, change.as_deref()).map_err(OperationError::Undo)?;
+            }
         }
         if let (ObjectPath::Shard(_), Some(old)) = (op.path(), old)
             && let Some(rule) = next.entries.get_mut(op.path())
@@ -178,6 +192,7 @@ fn inherit_seed(
         Operation::Delete { .. }
         | Operation::AbortHandover { .. }
         | Operation::EndTrial { .. }
+        | Operation::Undo { .. }
         | Operation::SetMapEntry { .. } => None,
     };
     if said.is_some_and(|said| said != seed.unwrap_or(&Value::from(0))) {
@@ -218,7 +233,7 @@ fn patch(
     if !document.contains(path) {
         return Err(OperationError::Absent(path.clone()));
     }
-    let mut patch = patch.clone();
+    let mut patch = list_edits::resolved(document, path, patch)?;
     let parts = take_parts(path, &mut patch)?;
     take_name(path, &mut patch)?;
     let (order, mut value) = match document.entries.get(path) {
@@ -456,7 +471,7 @@ fn take_name(path: &ObjectPath, value: &mut Section) -> Result<(), OperationErro
 }
 
 /// Rejects keys of the settings that are objects of their own, or belong to the process.
-fn check_settings(path: &ObjectPath, value: &Section) -> Result<(), OperationError> {
+pub(super) fn check_settings(path: &ObjectPath, value: &Section) -> Result<(), OperationError> {
     if *path != ObjectPath::Settings {
         return Ok(());
     }

@@ -1,12 +1,31 @@
-//! The differences between two documents.
+//! The differences between two documents, key by key. Plans, the log, trials and the history all
+//! show them by [`ChangedObject::describe`], and an undo takes back the same edits.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use weir_config::BackendConfig;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use weir_config::{BackendConfig, HIDDEN};
+use weir_state::{ObjectChange, ValueChange};
 
-use super::{Entry, ObjectPath, Section};
+use super::shards::map_entries::KeyMapping;
+use super::shards::moved_keys;
+use super::{DRAIN_KEYS, Entry, HANDOVER_KEY, MAP_KEY, ObjectPath, Section, without_secrets};
+
+/// Maximum number of values of an object that are described.
+const VALUES_MAX: usize = 50;
+
+/// Maximum length of a key or value in a description.
+const TEXT_BYTES_MAX: usize = 160;
+
+/// Length of the unchanged text that is shown around the difference between two long values.
+const CONTEXT_BYTES: usize = 20;
+
+/// Maximum number of changed entries of a map that are compared. Each takes a kilobyte as JSON.
+const ENTRIES_MAX: usize = 20_000;
 
 /// An object that differs: its path, its old entry, and its new one.
 pub(super) type Difference<'d> = (
@@ -15,31 +34,277 @@ pub(super) type Difference<'d> = (
     Option<&'d Arc<Entry>>,
 );
 
-/// A change to an object, formatted for the log. Only weights are shown with their values, because
-/// other values may be secret.
-pub struct ObjectChange<'d>(pub(super) Difference<'d>);
+/// An object that was added, changed, moved or removed.
+pub struct ChangedObject<'d> {
+    pub(super) path: &'d ObjectPath,
+    pub(super) before: Option<&'d Entry>,
+    pub(super) after: Option<&'d Entry>,
+}
 
-impl fmt::Display for ObjectChange<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (path, before, now) = self.0;
-        let (Some(before), Some(now)) = (before, now) else {
-            let what = if now.is_some() { "added" } else { "removed" };
-            return write!(f, "{path} {what}");
-        };
-        let before = &before.value;
-        let now = &now.value;
-        let changed: Vec<String> = changed_keys(before, now)
-            .map(|key| match key {
-                "weight" => format!("weight {} to {}", weight_text(before), weight_text(now)),
-                key => key.to_owned(),
-            })
-            .collect();
-        if changed.is_empty() {
-            write!(f, "{path} moved")
-        } else {
-            write!(f, "{path} ({})", changed.join(", "))
+/// The change of one value, with its secrets.
+#[derive(Deserialize, Serialize)]
+pub(super) struct KeyEdit {
+    /// The sections that lead to the key, and the key.
+    pub(super) key: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) before: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) after: Option<Value>,
+    /// The number of those sections that existed before.
+    pub(super) depth: usize,
+}
+
+/// The changed values of an object.
+#[derive(Default, Deserialize, Serialize)]
+pub(super) struct ObjectEdits {
+    pub(super) settings: Vec<KeyEdit>,
+    /// The entries of a shard rule that keeps its function, each with the key `["map", KEY]`.
+    /// Without this list, any entries are among the settings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) entries: Option<Vec<KeyEdit>>,
+}
+
+impl<'d> From<Difference<'d>> for ChangedObject<'d> {
+    fn from(difference: Difference<'d>) -> Self {
+        let (path, before, after) = difference;
+        ChangedObject {
+            path,
+            before: before.map(Arc::as_ref),
+            after: after.map(Arc::as_ref),
         }
     }
+}
+
+impl ChangedObject<'_> {
+    /// Describes the change with old and new values, and without secrets.
+    #[must_use]
+    pub fn describe(&self) -> ObjectChange {
+        let (change, keys) = match (self.before, self.after) {
+            (_, None) => ("removed", Vec::new()),
+            (None, _) => ("added", Vec::new()),
+            (Some(old), Some(new)) if old.value == new.value => ("moved", Vec::new()),
+            (Some(old), Some(new)) => (
+                "changed",
+                changed_keys(&old.value, &new.value)
+                    .map(str::to_owned)
+                    .collect(),
+            ),
+        };
+        let edits = self.edits().unwrap_or_else(|| ObjectEdits {
+            settings: self.compare(|entry| Cow::Borrowed(&entry.value)),
+            entries: None,
+        });
+        // A drain begins with its change.
+        let mut shown = edits.iter().filter(|edit| edit.key != [DRAIN_KEYS[0]]);
+        let values = shown.by_ref().take(VALUES_MAX).map(|edit| self.show(edit));
+        ObjectChange {
+            path: self.path.to_string(),
+            change: change.into(),
+            keys,
+            values: values.collect(),
+            left_out: shown.count(),
+        }
+    }
+
+    pub(super) fn is_only_moved(&self) -> bool {
+        self.before
+            .zip(self.after)
+            .is_some_and(|(old, new)| old.value == new.value)
+    }
+
+    /// Returns the changed values; `None` if too many entries of a map differ.
+    pub(super) fn edits(&self) -> Option<ObjectEdits> {
+        let changed_entries = match (
+            self.before.and_then(Entry::map),
+            self.after.and_then(Entry::map),
+        ) {
+            (Some(old), Some(new)) => old.differences(new).count(),
+            (old, new) => old.or(new).map_or(0, |map| map.len()),
+        };
+        if changed_entries > ENTRIES_MAX {
+            return None;
+        }
+        let entries = self.entry_edits();
+        let settings = self.compare(|entry| settings(self.path, entry, entries.is_none()));
+        Some(ObjectEdits { settings, entries })
+    }
+
+    fn compare(&self, view: impl Fn(&Entry) -> Cow<'_, Section>) -> Vec<KeyEdit> {
+        let before = self.before.map(&view).unwrap_or_default();
+        let after = self.after.map(&view).unwrap_or_default();
+        section_edits(&before, &after, &[], 0)
+    }
+
+    fn entry_edits(&self) -> Option<Vec<KeyEdit>> {
+        let ObjectPath::Shard(_) = self.path else {
+            return None;
+        };
+        let before = KeyMapping::current(self.before?);
+        let after = KeyMapping::current(self.after?);
+        if !before.has_same_function(&after) {
+            return None;
+        }
+        let mut previous = before.changes_since(&after);
+        let edits = after
+            .changes_since(&before)
+            .into_iter()
+            .map(|(key, destination)| KeyEdit {
+                before: previous.remove(&key).flatten().map(Value::from),
+                after: destination.map(Value::from),
+                key: vec![MAP_KEY.to_owned(), key],
+                depth: 0,
+            });
+        Some(edits.collect())
+    }
+
+    fn show(&self, edit: &KeyEdit) -> ValueChange {
+        let before = self.text(edit, edit.before.as_ref());
+        let after = self.text(edit, edit.after.as_ref());
+        ValueChange {
+            key: edit.label(self.has_secret_keys()),
+            before: before
+                .as_deref()
+                .map(|text| excerpt(text, after.as_deref())),
+            after: after
+                .as_deref()
+                .map(|text| excerpt(text, before.as_deref())),
+        }
+    }
+
+    /// Formats one of the two values of an edit without its secrets.
+    fn text(&self, edit: &KeyEdit, value: Option<&Value>) -> Option<String> {
+        let name = edit.key.last()?;
+        let is_backend = matches!(self.path, ObjectPath::Backend { .. });
+        let exists = self.before.is_some() && self.after.is_some();
+        let shown = match (value, name.as_str()) {
+            (None, "weight") if is_backend && exists => json!(BackendConfig::default().weight),
+            (None, "state") if is_backend && exists => json!("ready"),
+            (None, _) => return None,
+            (Some(_), "moved") if self.has_secret_keys() => json!(HIDDEN),
+            (Some(value), _) => {
+                without_secrets(&Section::from_iter([(name.clone(), value.clone())]))
+                    .remove(name)?
+            }
+        };
+        Some(shown.to_string())
+    }
+
+    /// Reports whether this is a shard rule whose moved keys may be credentials.
+    pub(super) fn has_secret_keys(&self) -> bool {
+        let mut versions = self.before.into_iter().chain(self.after);
+        versions
+            .any(|rule| moved_keys::is_hash(&rule.value) && moved_keys::may_be_secret(&rule.value))
+    }
+}
+
+impl fmt::Display for ChangedObject<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.describe().fmt(f)
+    }
+}
+
+impl ObjectEdits {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &KeyEdit> {
+        self.settings.iter().chain(self.entries.iter().flatten())
+    }
+}
+
+impl KeyEdit {
+    /// Returns the key as it is shown, such as `timeouts.response`.
+    pub(super) fn label(&self, hides_shard_key: bool) -> String {
+        match &self.key[..] {
+            [first, _] if first == MAP_KEY && hides_shard_key => format!("{MAP_KEY}.{HIDDEN}"),
+            key => shortened(&key.join(".").escape_debug().to_string(), TEXT_BYTES_MAX),
+        }
+    }
+}
+
+/// Returns the values of an object that are compared. They exclude the handover of a shard rule,
+/// which follows from its changes.
+pub(super) fn settings<'e>(
+    path: &ObjectPath,
+    entry: &'e Entry,
+    with_entries: bool,
+) -> Cow<'e, Section> {
+    let ObjectPath::Shard(_) = path else {
+        return Cow::Borrowed(&entry.value);
+    };
+    let mut value = entry.value.clone();
+    value.remove(HANDOVER_KEY);
+    if with_entries {
+        value.extend(entry.map().map(|map| (MAP_KEY.to_owned(), map.to_list())));
+    } else {
+        value.remove(MAP_KEY);
+        moved_keys::replace(&mut value, Vec::new());
+    }
+    Cow::Owned(value)
+}
+
+/// Compares two sections below these `parents`, of which the first `depth` existed before.
+fn section_edits(
+    before: &Section,
+    after: &Section,
+    parents: &[String],
+    depth: usize,
+) -> Vec<KeyEdit> {
+    let empty = Section::new();
+    let edits = changed_keys(before, after).flat_map(|name| {
+        let key = [parents, &[name.to_owned()]].concat();
+        match (before.get(name), after.get(name)) {
+            (Some(Value::Object(old)), Some(Value::Object(new))) => {
+                section_edits(old, new, &key, depth + 1)
+            }
+            (Some(Value::Object(old)), None) if !old.is_empty() => {
+                section_edits(old, &empty, &key, depth + 1)
+            }
+            (None, Some(Value::Object(new))) if !new.is_empty() => {
+                section_edits(&empty, new, &key, depth)
+            }
+            (old, new) => vec![KeyEdit {
+                key,
+                before: old.cloned(),
+                after: new.cloned(),
+                depth,
+            }],
+        }
+    });
+    edits.collect()
+}
+
+/// Returns the value of a key, which begins with its sections.
+pub(super) fn value_at<'s>(section: &'s Section, key: &[impl AsRef<str>]) -> Option<&'s Value> {
+    let (first, rest) = key.split_first()?;
+    rest.iter()
+        .try_fold(section.get(first.as_ref())?, |value, name| {
+            value.get(name.as_ref())
+        })
+        .filter(|value| !value.is_null())
+}
+
+/// Shortens a long value to the part in which it differs from the `other`.
+fn excerpt(text: &str, other: Option<&str>) -> String {
+    let Some(other) = other.filter(|other| other.len().max(text.len()) > TEXT_BYTES_MAX) else {
+        return shortened(text, TEXT_BYTES_MAX);
+    };
+    let pairs = text.bytes().zip(other.bytes());
+    let prefix = pairs.take_while(|(ours, theirs)| ours == theirs).count();
+    let from_end = text
+        .bytes()
+        .skip(prefix)
+        .rev()
+        .zip(other.bytes().skip(prefix).rev());
+    let suffix = from_end.take_while(|(ours, theirs)| ours == theirs).count();
+    let start = text.floor_char_boundary(prefix.saturating_sub(CONTEXT_BYTES));
+    let length = text.len() - suffix - start + CONTEXT_BYTES;
+    let dots = if start > 0 { "..." } else { "" };
+    dots.to_owned() + &shortened(&text[start..], length.min(TEXT_BYTES_MAX))
+}
+
+pub(super) fn shortened(text: &str, bytes_max: usize) -> String {
+    if text.len() <= bytes_max {
+        return text.to_owned();
+    }
+    format!("{}...", &text[..text.floor_char_boundary(bytes_max)])
 }
 
 /// Returns the keys whose values differ.
@@ -51,26 +316,18 @@ pub fn changed_keys<'k>(before: &'k Section, now: &'k Section) -> impl Iterator<
     changed.map(String::as_str)
 }
 
-fn weight_text(backend: &Section) -> String {
-    backend.get("weight").map_or_else(
-        || BackendConfig::default().weight.to_string(),
-        |weight| weight.to_string(),
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use crate::Document;
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
-    use serde_json::json;
 
     use super::*;
 
     #[test]
-    fn change_of_a_weight_is_described_with_both_values_and_others_without() {
-        let document = |backend: serde_json::Value| {
+    fn change_is_described_with_both_values_and_without_secrets() {
+        let document = |backend: Value| {
             let mut document = Document::default();
             let value = backend.as_object().unwrap().clone();
             let entry = Entry::new(0, value);
@@ -87,10 +344,37 @@ mod tests {
                 .join(";")
         };
         let path = path(1);
-        assert_eq!(described(&none, &plain), format!("{path} added"));
-        assert_eq!(described(&plain, &none), format!("{path} removed"));
-        let changed = format!("{path} (address, weight 1 to 0)");
+        assert_eq!(
+            described(&none, &plain),
+            format!(r#"{path} added (address "a:1")"#)
+        );
+        assert_eq!(
+            described(&plain, &none),
+            format!(r#"{path} removed (address "a:1")"#)
+        );
+        let changed = format!(r#"{path} (address "a:1" -> "a:2", weight 1 -> 0)"#);
         assert_eq!(described(&plain, &drained), changed);
+
+        let with_secret = |text: &str| {
+            let header = format!("Authorization: {text}");
+            document(json!({"sticky": {"secret": text}, "request": {"set_header": [header]}}))
+        };
+        for before in [&none, &plain, &with_secret("sesame-1")] {
+            let text = described(before, &with_secret("sesame-2"));
+            assert!(
+                text.contains("sticky.secret") && !text.contains("sesame"),
+                "{text}"
+            );
+        }
+
+        let mut list: Vec<u32> = (1000..2000).collect();
+        let long = document(json!({"deny": list}));
+        list[500] = 7;
+        let text = described(&long, &document(json!({"deny": list})));
+        assert!(
+            text.contains(",1500,") && text.contains(",7,") && text.len() < 200,
+            "{text}"
+        );
     }
 
     /// The weights of a group's backends, by backend number.

@@ -15,9 +15,12 @@ mod apply;
 mod difference;
 mod drains;
 mod file_places;
+mod history;
+mod list_edits;
 mod merge;
 mod new_terms;
 mod path;
+mod permissions;
 mod renames;
 mod render;
 mod secrets;
@@ -41,7 +44,7 @@ use serde_json::{Map, Value};
 use weir_config::HIDDEN;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use self::difference::{Difference, ObjectChange};
+use self::difference::{ChangedObject, Difference};
 use self::file_places::FilePlaces;
 use self::renames::Renames;
 use self::secrets::NONCE_BYTES;
@@ -56,8 +59,10 @@ pub use apply::{Operation, OperationError, SiblingPosition};
 pub use difference::changed_keys;
 pub use drains::{DRAIN_KEYS, closing_drain_value, drain_value};
 pub use file_places::{FileVersion, FileVersions, SetKey, keys_set_by};
+pub use history::{ChangeAuthor, ChangeHistory, ChangeStamp};
 pub use merge::BackendStates;
 pub use path::{Family, InvalidPath, ObjectPath, is_name};
+pub use permissions::{needs_admin, probes_secrets};
 pub use renames::PREVIOUS_NAMES_KEY;
 pub use render::{to_movable_toml, to_toml};
 pub use secrets::{NotOpened, Vault, without_secrets};
@@ -124,6 +129,7 @@ pub struct Document {
     unnamed: OrdSet<ObjectPath>,
     /// The change on trial, whose objects are not among the entries.
     trial: TrialRecords,
+    history: ChangeHistory,
 }
 
 /// Documents are equal if their objects are.
@@ -178,7 +184,10 @@ impl Document {
                 document.applied = hashes.unwrap_or_default().into();
                 continue;
             }
-            if document.trial.write(key, record)? || rules.write(key, record, &document.entries)? {
+            if document.history.write(key, record)
+                || document.trial.write(key, record)?
+                || rules.write(key, record, &document.entries)?
+            {
                 continue;
             }
             let path: ObjectPath = key.parse().map_err(|_| CorruptRecord::new(key))?;
@@ -236,6 +245,7 @@ impl Document {
         writes
             .chain(self.applied_since(before))
             .chain(for_trial)
+            .chain(self.history.writes_since(&before.history, &mut |_, _| None))
             .collect()
     }
 
@@ -415,12 +425,37 @@ impl Document {
         })
     }
 
-    /// Returns what was added, changed or removed since `before`.
+    /// Returns what was added, changed or removed since `before`, and then what has only moved.
     pub fn changes_since<'d>(
         &'d self,
         before: &'d Document,
-    ) -> impl Iterator<Item = ObjectChange<'d>> {
-        self.differences_from(before).map(ObjectChange)
+    ) -> impl Iterator<Item = ChangedObject<'d>> {
+        let mut changes: Vec<_> = self
+            .differences_from(before)
+            .map(ChangedObject::from)
+            .collect();
+        changes.sort_by_cached_key(ChangedObject::is_only_moved);
+        changes.into_iter()
+    }
+
+    #[must_use]
+    pub fn history(&self) -> &ChangeHistory {
+        &self.history
+    }
+
+    /// Returns the document with the history of `before`, and a record of the change that `ops`
+    /// have made since.
+    #[must_use]
+    pub fn recorded(mut self, before: &Document, ops: &[Operation], stamp: ChangeStamp) -> Self {
+        self.history = history::with_record(before, &self, ops, stamp);
+        self
+    }
+
+    /// Returns the objects that people have changed since `file` was read, apart from the states of
+    /// backends.
+    #[must_use]
+    pub fn edited_since(&self, file: &Document) -> Vec<ObjectPath> {
+        merge::edited_since(self, file)
     }
 
     /// Returns the paths of the objects that were added, changed or removed since `before`.

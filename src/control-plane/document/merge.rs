@@ -22,7 +22,7 @@ pub type BackendStates = BTreeMap<String, Section>;
 
 /// The keys of a backend that are changed in a running system, and stay when the file is read
 /// again.
-const STATE_KEYS: [&str; 5] = [
+pub(super) const STATE_KEYS: [&str; 5] = [
     "state",
     DRAIN_KEYS[0],
     DRAIN_KEYS[1],
@@ -181,6 +181,35 @@ pub(super) fn undone_by(document: &Document, next: &Document, file: &Document) -
         is_undone && !differ_in_order_state(*old, *now)
     });
     undone.map(|(path, ..)| path.clone()).collect()
+}
+
+pub(super) fn edited_since(document: &Document, file: &Document) -> Vec<ObjectPath> {
+    let mut is_reordered = BTreeMap::new();
+    let edited =
+        document
+            .differences_from(file)
+            .filter(|(path, old, now)| match (path, old, now) {
+                (ObjectPath::Backend { .. }, Some(old), Some(now)) => {
+                    changed_keys(&old.value, &now.value).any(|key| !STATE_KEYS.contains(&key))
+                }
+                (ObjectPath::Shard(_), Some(old), Some(now)) => {
+                    kept_entries::is_undone(old, now, old)
+                }
+                (ObjectPath::Route { .. }, Some(old), Some(now)) if old.value == now.value => {
+                    *is_reordered
+                        .entry(path.family())
+                        .or_insert_with_key(|routes| {
+                            document.members(routes) != file.members(routes)
+                        })
+                }
+                (_, _, Some(now)) if now.is_automatic() => false,
+                _ => !differ_in_order_state(*old, *now),
+            });
+    let paths = edited.map(|(path, ..)| path);
+    paths
+        .filter(|path| !path.is_from_kubernetes())
+        .cloned()
+        .collect()
 }
 
 /// Returns the families of all objects, each once.

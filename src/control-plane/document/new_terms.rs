@@ -21,17 +21,7 @@ pub(super) fn find(after: &Document, before: &Document) -> BTreeMap<String, Obje
 }
 
 fn terms(path: &ObjectPath, entry: &Entry) -> BTreeSet<String> {
-    let section = match path {
-        ObjectPath::Backend { .. } => "group.backend",
-        ObjectPath::Certificate(_) => "certificate",
-        ObjectPath::Group(_) => "group",
-        ObjectPath::Listener(_) => "listener",
-        ObjectPath::Route { .. } => "site.route",
-        ObjectPath::Settings => "",
-        ObjectPath::Shard(_) => "shard",
-        ObjectPath::Site(_) => "site",
-    };
-    weir_config::used_terms(section, &entry.value)
+    weir_config::used_terms(path.section(), &entry.value)
 }
 
 #[cfg(test)]

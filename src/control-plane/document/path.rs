@@ -123,6 +123,20 @@ impl ObjectPath {
         name.is_some_and(|name| name.starts_with(KUBERNETES_PREFIX))
     }
 
+    /// Returns the section of a file that has objects of this kind, such as `site.route`.
+    pub(crate) fn section(&self) -> &'static str {
+        match self {
+            ObjectPath::Backend { .. } => "group.backend",
+            ObjectPath::Certificate(_) => "certificate",
+            ObjectPath::Group(_) => "group",
+            ObjectPath::Listener(_) => "listener",
+            ObjectPath::Route { .. } => "site.route",
+            ObjectPath::Settings => "",
+            ObjectPath::Shard(_) => "shard",
+            ObjectPath::Site(_) => "site",
+        }
+    }
+
     /// Returns the key that holds the name in a section.
     #[must_use]
     pub(crate) fn name_key(&self) -> &'static str {

@@ -25,6 +25,9 @@ const SEALED: &str = "sealed:1:";
 
 pub(super) const NONCE_BYTES: usize = 24;
 
+/// Changes a secret at a place, or returns `None` to leave it as it is.
+pub(super) type SecretChange<'c> = dyn FnMut(&str, &str) -> Option<String> + 'c;
+
 /// The keys that seal secrets for a store and open them; without keys, secrets stay as they are.
 #[derive(Clone, Default)]
 pub struct Vault {
@@ -65,7 +68,7 @@ impl Vault {
         Some(format!("{SEALED}{}", STANDARD.encode(whole)))
     }
 
-    fn open(&self, place: &str, text: &str) -> Option<String> {
+    pub(super) fn open(&self, place: &str, text: &str) -> Option<String> {
         let whole = STANDARD.decode(text.strip_prefix(SEALED)?).ok()?;
         let (nonce, sealed) = whole.split_first_chunk::<NONCE_BYTES>()?;
         let opened = self.ciphers.iter().find_map(|cipher| {
@@ -90,6 +93,7 @@ pub(super) fn sealed_records_since(
 ) -> Vec<(String, Option<Vec<u8>>)> {
     let seal = &mut |place: &str, text: &str| vault.seal(place, text, nonce());
     let for_trial = document.trial.writes_since(&before.trial, seal);
+    let for_history = document.history.writes_since(&before.history, seal);
     let writes = document
         .differences_from(before)
         .flat_map(|(path, old, now)| {
@@ -100,6 +104,7 @@ pub(super) fn sealed_records_since(
     writes
         .chain(document.applied_since(before))
         .chain(for_trial)
+        .chain(for_history)
         .collect()
 }
 
@@ -124,6 +129,7 @@ pub(super) fn opened_since(
         });
     document.insert_entries(opened.collect());
     document.trial.change_secrets_since(&before.trial, open);
+    document.history.open_since(&before.history, vault);
     match closed {
         Some(place) => Err(NotOpened { place }),
         None => Ok(document),
@@ -156,6 +162,7 @@ pub(super) fn with_each_secret(
     mut change: impl FnMut(&str, &str) -> Option<String>,
 ) -> Document {
     let mut document = document.clone();
+    document.history = Default::default();
     let changed = document.entries.iter().filter_map(|(path, entry)| {
         let entry = entry.with_secrets(path, &mut change)?;
         Some((path.clone(), Arc::new(entry)))
@@ -221,7 +228,7 @@ fn changed(
             change(&format!("{place}/{key}"), text).map(Value::String)
         } else if let Value::Object(inner) = value {
             changed(inner, &format!("{place}/{key}"), change).map(Value::Object)
-        } else if HEADER_KEYS.contains(&key.as_str()) {
+        } else if HEADER_KEYS.contains(&key.trim_end_matches(['+', '-'])) {
             changed_headers(value, &format!("{place}/{key}"), change)
         } else if let Value::Array(tables) = value {
             changed_tables(tables, &format!("{place}/{key}"), change)

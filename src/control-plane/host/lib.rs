@@ -3,6 +3,7 @@
 //! depending on the control thread.
 
 pub mod admin_paths;
+pub mod admin_tls;
 pub mod config_file;
 pub mod http_client;
 pub mod listen;

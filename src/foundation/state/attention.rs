@@ -79,6 +79,7 @@ pub enum AttentionKind {
     ClientDominant,
     ClientLimited,
     ConfigIgnored,
+    UnsavedChanges,
     TrialRunning,
     TrialReverted,
     GroupLimited,

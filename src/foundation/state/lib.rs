@@ -28,7 +28,9 @@ pub use backend::{
     CheckState, DrainState, EjectionState, Heartbeat, LoadFigures, Observer, Observers, Opinion,
     Pollers, Transition,
 };
-pub use change::{Change, Reload};
+pub use change::{
+    Change, IdleBackend, ObjectChange, RecentChange, RecentChanges, Reload, ValueChange,
+};
 pub use explanation::{
     Candidate, Choice, Estimate, Explanation, LocalResponse, PickedBackend, PrefixScore,
     PreviousGroup, RuleLines, ShardStep,
@@ -48,14 +50,13 @@ pub use objects::{
     ObjectResponse, ResponseSummary, RouteSummary, ShardSummary, SiteSummary,
 };
 pub use plan::{
-    EndedConnections, GroupPlan, Handover, HandoverWindow, MovedKeys, ObjectChange, Plan,
-    RoutePlan, ShardPlan, Share, Sides, Target, Unserved,
+    EndedConnections, GroupPlan, Handover, HandoverWindow, MovedKeys, Plan, RoutePlan, ShardPlan,
+    Share, Sides, Target, Unserved,
 };
 pub use problem::{ApiProblem, FieldError, MissingNode};
 pub use rates::{
-    ListenerTraffic, MapBox, MapKind, MapLink, RecentChange, RecentChanges, RouteTarget,
-    RowDetails, Traffic, TrafficHealth, TrafficHistory, TrafficList, TrafficMap, TrafficRow,
-    TrafficSample,
+    ListenerTraffic, MapBox, MapKind, MapLink, RouteTarget, RowDetails, Traffic, TrafficHealth,
+    TrafficHistory, TrafficList, TrafficMap, TrafficRow, TrafficSample,
 };
 pub use shard_load::{
     LoadFigure, LoadScope, ProposedMove, RebalanceProposal, RebalancedGroup, ShardGroupLoad,

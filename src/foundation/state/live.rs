@@ -61,6 +61,9 @@ pub struct RequestList {
     pub phases: BTreeMap<String, u64>,
     /// Workers that did not respond, whose requests are missing.
     pub silent_workers: Vec<usize>,
+    /// True if a process from before an upgrade may have further requests, which are not listed.
+    #[serde(default)]
+    pub old_process: bool,
 }
 
 /// A request in progress, or a connection of a tcp listener.

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Word;
+use crate::{ObjectChange, RecentChange, Word};
 
 /// The response of `/v1/plan`.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
@@ -30,15 +30,12 @@ pub struct Plan {
     /// Names that are not resolved yet.
     pub unknown_names: Vec<String>,
     pub warnings: Vec<String>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
-pub struct ObjectChange {
-    pub path: String,
-    /// `added`, `changed`, `moved` or `removed`.
-    pub change: Word,
-    /// The keys that change.
-    pub keys: Vec<String>,
+    /// True if the change would not be saved, because the node has no store.
+    #[serde(default)]
+    pub unsaved: bool,
+    /// For an undo: the change that it takes back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undoes: Option<RecentChange>,
 }
 
 /// Long connections that a change ends for one reason.

@@ -1,4 +1,4 @@
-//! The traffic of one node in the last seconds, and its recent changes.
+//! The traffic of one node in the last seconds.
 //!
 //! Unlike other responses, these contain rates: all figures are per second unless their names say
 //! otherwise. Only the node can rank thousands of sites by rate without sending all of them.
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{ObjectChange, Word};
+use crate::Word;
 
 /// The response of `/v1/traffic`.
 #[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
@@ -207,25 +207,4 @@ pub struct TrafficHistory {
     pub interval: u64,
     /// The oldest first.
     pub samples: Vec<TrafficSample>,
-}
-
-/// The response of `/v1/changes`.
-#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
-pub struct RecentChanges {
-    /// The newest first.
-    pub items: Vec<RecentChange>,
-}
-
-/// The changes of the configuration within one second.
-#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
-pub struct RecentChange {
-    /// Time in milliseconds since 1970.
-    pub at_ms: u64,
-    pub epoch: u64,
-    /// The first of the objects that changed.
-    pub objects: Vec<ObjectChange>,
-    /// The number of further objects.
-    pub left_out: usize,
-    /// `started` or `ended`, if a trial did.
-    pub trial: Option<Word>,
 }

@@ -76,6 +76,9 @@ pub struct ShardKeyLoad {
     pub load: ShardLoad,
     /// `moved` or `pinned`, if the hash does not decide its group.
     pub placed: Option<Word>,
+    /// The group that it is moved or pinned to. Its previous group still lists its earlier load.
+    #[serde(default)]
+    pub placed_in: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]

@@ -5,18 +5,18 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::SignatureAlgorithm;
 use rustls::crypto::aws_lc_rs::sign::any_ecdsa_type;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::{CertifiedKey, SigningKey};
+use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
+use rustls::{ServerConfig, SignatureAlgorithm};
 use sha2::{Digest as _, Sha256};
 use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
-use crate::server::provider;
+use crate::server::{PROVIDER, provider};
 
 /// Maximum number of certificates in a chain.
 const CHAIN_MAX: usize = 16;
@@ -92,6 +92,20 @@ impl Certificate {
             .iter()
             .map(|certificate| certificate.len())
             .sum()
+    }
+
+    /// Returns the settings of a server of the control plane that has only this certificate.
+    ///
+    /// # Panics
+    /// If the library supports no version with our algorithms, which a test excludes.
+    #[must_use]
+    pub fn server_config(&self) -> Arc<ServerConfig> {
+        let config = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
+            .with_safe_default_protocol_versions()
+            .expect("each version has cipher suites and groups")
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.key))));
+        Arc::new(config)
     }
 
     fn new(

@@ -467,6 +467,12 @@ impl Backend {
         let now = self.standing.word().standing();
         !now.available || now.state == BackendState::Maint
     }
+
+    /// Reports whether the backend is draining or in maintenance.
+    #[must_use]
+    pub fn is_withdrawn(&self) -> bool {
+        self.standing.word().standing().state != BackendState::Ready
+    }
 }
 
 impl Group {

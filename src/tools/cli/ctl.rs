@@ -6,6 +6,7 @@
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::Shell;
@@ -24,8 +25,8 @@ Exit codes:
 /// The node to connect to, and the output format.
 #[derive(Args, Clone, Debug)]
 pub struct NodeOptions {
-    /// Admin interface of the node: address and port, or unix:PATH for a socket [default: the
-    /// socket of the node on this machine, /run/weir/admin.sock]
+    /// Admin interface of the node: address and port, an https URL, or unix:PATH for a socket
+    /// [default: the socket of the node on this machine, /run/weir/admin.sock]
     #[arg(long, global = true, env = "WEIR_ADMIN", value_name = "ADDRESS")]
     #[arg(help_heading = "Node")]
     pub admin: Option<AdminAddress>,
@@ -37,6 +38,15 @@ pub struct NodeOptions {
     /// File with the API token in its first line; overrides --token
     #[arg(long, global = true, value_name = "FILE", help_heading = "Node")]
     pub token_file: Option<PathBuf>,
+    /// PEM file with the CA certificates for an https address [default: those of the system]
+    #[arg(
+        long,
+        global = true,
+        env = "WEIR_CA_FILE",
+        value_name = "FILE",
+        help_heading = "Node"
+    )]
+    pub ca_file: Option<PathBuf>,
     /// Print the response as JSON, including errors
     #[arg(long, global = true, help_heading = "Node")]
     pub json: bool,
@@ -47,6 +57,8 @@ pub struct NodeOptions {
 pub enum AdminAddress {
     /// An address and port, or a name and port.
     Address(String),
+    /// The same with TLS.
+    Https(String),
     /// A unix socket.
     Socket(PathBuf),
 }
@@ -55,6 +67,9 @@ impl FromStr for AdminAddress {
     type Err = Infallible;
 
     fn from_str(text: &str) -> Result<Self, Infallible> {
+        if let Some(rest) = text.strip_prefix("https://") {
+            return Ok(AdminAddress::Https(rest.trim_end_matches('/').to_owned()));
+        }
         let address = text.strip_prefix("http://").map(|rest| {
             let rest = rest.strip_suffix('/').unwrap_or(rest);
             AdminAddress::Address(rest.to_owned())
@@ -143,6 +158,15 @@ pub enum CtlCommand {
     /// Manage groups of interchangeable backends
     #[command(subcommand)]
     Group(GroupCommand),
+    /// Show the last changes with their time, author, and old and new values
+    History {
+        /// Maximum number of changes
+        #[arg(short = 'n', long, default_value_t = 20, value_name = "COUNT")]
+        lines: u16,
+        /// Leave out what weir has changed by itself, such as renewals of certificates
+        #[arg(long)]
+        manual: bool,
+    },
     /// Manage listeners: the addresses that accept connections
     #[command(subcommand)]
     Listener(ListenerCommand),
@@ -191,6 +215,19 @@ pub enum CtlCommand {
     /// Show or end the change that --trial has given to a share of the clients
     #[command(subcommand)]
     Trial(TrialCommand),
+    /// Take back a change: show what that would do, ask, then make it as a new change
+    Undo {
+        /// The epoch of the change in the history [default: the last change of a person that is
+        /// not undone yet]
+        #[arg(value_name = "EPOCH")]
+        change: Option<String>,
+        /// Do not ask; required if there is no terminal
+        #[arg(short, long)]
+        yes: bool,
+        /// List every change, even if there are many
+        #[arg(short, long)]
+        verbose: bool,
+    },
     #[command(flatten)]
     Live(LiveCommand),
 }
@@ -199,7 +236,7 @@ pub enum CtlCommand {
 #[derive(Args, Clone, Debug)]
 pub struct SettingArgs {
     /// Settings with the keys of the configuration file, such as retries=1 or timeouts.idle=5s;
-    /// null restores the default
+    /// null restores the default. KEY+=VALUE adds to a list, and KEY-=VALUE removes from it
     #[arg(value_name = "KEY=VALUE", required = true)]
     pub keys: Vec<KeyAssignment>,
 }
@@ -286,6 +323,10 @@ pub enum BackendCommand {
         /// Close its WebSockets, streams and TCP connections, spread over this time, such as 10m
         #[arg(long, value_name = "TIME", conflicts_with_all = ["this_node", "timeout"])]
         close_within: Option<String>,
+        /// Wait until no node has a request or a tunnel there; fail after this time, such as 2m
+        #[arg(long, value_name = "TIME", value_parser = weir_config::duration)]
+        #[arg(conflicts_with = "this_node")]
+        until_idle: Option<Duration>,
         /// Where the change applies
         #[command(flatten)]
         scope: StateScope,

@@ -232,6 +232,9 @@ pub struct Export {
     /// File with the API token, for --admin
     #[arg(long, value_name = "FILE", conflicts_with_all = ["config", "store"])]
     pub token_file: Option<PathBuf>,
+    /// PEM file with the CA certificates for an https address [default: those of the system]
+    #[arg(long, env = "WEIR_CA_FILE", value_name = "FILE")]
+    pub ca_file: Option<PathBuf>,
     /// Include passwords, tokens and other secrets, which are otherwise "(hidden)"
     #[arg(long)]
     pub with_secrets: bool,

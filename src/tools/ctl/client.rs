@@ -15,6 +15,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use weir_cli::{AdminAddress, NodeOptions};
 use weir_host::admin_paths;
+use weir_host::admin_tls::AdminConnector;
 use weir_host::http_client::{HttpConnection, HttpStream, read_body};
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
@@ -59,13 +60,18 @@ pub(super) fn ask(asking: &NodeOptions, request: &ApiRequest) -> io::Result<ApiR
         .clone()
         .unwrap_or_else(|| AdminAddress::Socket(admin_paths::socket_of_node()))
     {
-        AdminAddress::Address(address) => {
+        admin @ (AdminAddress::Address(address) | AdminAddress::Https(address)) => {
             let exchanged = async {
                 let connect = TcpStream::connect(admin_paths::address_of_node(address));
                 let stream = within(CONNECT_MAX, "connect", connect).await?;
                 let peer = stream.peer_addr()?;
                 let own = stream.local_addr()?;
                 let token = token.or_else(|| admin_paths::token_of_node(peer, own));
+                if let AdminAddress::Https(_) = admin {
+                    let connector = AdminConnector::new(address, asking.ca_file.as_deref())?;
+                    let stream = within(CONNECT_MAX, "TLS", connector.connect(stream)).await?;
+                    return exchange(stream, address, token, request).await;
+                }
                 exchange(stream, address, token, request).await
             };
             (address.clone(), runtime.block_on(exchanged))
@@ -121,7 +127,11 @@ async fn exchange(
     request: &ApiRequest,
 ) -> io::Result<ApiReply> {
     let request = http_request(host, token, request)?;
-    let not_admin = |error| io::Error::other(format!("not an admin interface: {error}"));
+    let not_admin = |error| {
+        io::Error::other(format!(
+            "not an admin interface, or one that needs https://: {error}"
+        ))
+    };
     let exchanged = async {
         let mut connection = HttpConnection::http1(stream).await.map_err(not_admin)?;
         let response = connection.send(request).await.map_err(not_admin)?;

@@ -5,6 +5,7 @@
 
 mod client;
 mod format;
+mod idle;
 mod log;
 mod man;
 mod plan_explain;
@@ -25,7 +26,8 @@ use serde_json::{Map, Value, json};
 pub use top::run as top;
 use weir_cli::output::print;
 use weir_cli::{
-    CertificateCommand, Ctl, CtlCommand, Exit, Explain, NodeOptions, PlanArgs, TrialCommand, stderr,
+    BackendCommand, CertificateCommand, Ctl, CtlCommand, Exit, Explain, NodeOptions, PlanArgs,
+    TrialCommand, stderr,
 };
 use weir_document::PROCESS_KEYS;
 use weir_host::config_file;
@@ -75,6 +77,15 @@ pub fn run(ctl: &Ctl) -> CtlExit {
             Ok(operations) => Some(operations),
             Err(ending) => return ending,
         },
+        CtlCommand::Undo {
+            change,
+            yes,
+            verbose,
+        } => match confirmed_plan(ctl, undoing(&json!(change)), *yes, *verbose) {
+            // By its id, because another change may have become the last one meanwhile.
+            Ok(plan) => Some(undoing(&plan["undoes"]["id"])),
+            Err(ending) => return ending,
+        },
         CtlCommand::Transaction { file } => match read(file) {
             Ok(value) => Some(value),
             Err(error) => return failed(&error),
@@ -90,7 +101,17 @@ pub fn run(ctl: &Ctl) -> CtlExit {
         _ => None,
     };
     match request::build_request(ctl, operations) {
-        Ok(Some((request, shape))) => send(&ctl.node, &request, shape),
+        Ok(Some((request, shape))) => match (send(&ctl.node, &request, shape), &ctl.command) {
+            (
+                CtlExit::Done,
+                CtlCommand::Backend(BackendCommand::Drain {
+                    backend,
+                    until_idle: Some(within),
+                    ..
+                }),
+            ) => idle::wait(&ctl.node, backend, *within),
+            (ending, _) => ending,
+        },
         Ok(None) => CtlExit::Done,
         Err(error) => {
             stderr::print_line(format_args!("weir: {error}"));
@@ -109,7 +130,23 @@ fn applied(
     verbose: bool,
 ) -> Result<Value, CtlExit> {
     let operations = merging(file, prune, false).map_err(|error| failed(&error))?;
-    let mut request = plan_explain::plan(operations.clone(), KEYS_DEFAULT, ctl.if_epoch);
+    confirmed_plan(ctl, operations.clone(), yes, verbose)?;
+    Ok(operations)
+}
+
+fn undoing(change: &Value) -> Value {
+    json!({"operations": [{"op": "undo", "change": change}]})
+}
+
+/// Shows the plan of a transaction, and asks for confirmation. Returns the plan, or the exit code
+/// if there is nothing to apply.
+fn confirmed_plan(
+    ctl: &Ctl,
+    operations: Value,
+    yes: bool,
+    verbose: bool,
+) -> Result<Value, CtlExit> {
+    let mut request = plan_explain::plan(operations, KEYS_DEFAULT, ctl.if_epoch);
     request.target = trial::with_terms(request.target, &ctl.trial);
     let reply = ask(&ctl.node, &request).map_err(|error| failed(&error))?;
     if !reply.done {
@@ -125,11 +162,14 @@ fn applied(
         stderr::print_line("weir: nothing was changed: there is no terminal to ask, so add --yes");
         return Err(CtlExit::Rejected);
     }
+    if !yes && reply.body["unsaved"] == true {
+        stderr::print_line("Without [store], these changes will not be saved.");
+    }
     if !yes && !confirmed() {
         stderr::print_line("weir: nothing was changed");
         return Err(CtlExit::Rejected);
     }
-    Ok(operations)
+    Ok(reply.body)
 }
 
 fn confirmed() -> bool {

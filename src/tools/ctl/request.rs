@@ -26,10 +26,10 @@ pub(super) fn build_request(
 ) -> Result<Option<(ApiRequest, ResponseFormat)>, String> {
     let (method, target, body, shape) = match &ctl.command {
         CtlCommand::Completion { .. } | CtlCommand::Log(_) => return Ok(None),
-        CtlCommand::Apply { .. } | CtlCommand::Transaction { .. } => {
+        CtlCommand::Apply { .. } | CtlCommand::Transaction { .. } | CtlCommand::Undo { .. } => {
             let target = "/v1/transaction".to_owned();
             let shape = match ctl.command {
-                CtlCommand::Apply { .. } => ResponseFormat::Applied,
+                CtlCommand::Apply { .. } | CtlCommand::Undo { .. } => ResponseFormat::Applied,
                 _ => ResponseFormat::Change("applied"),
             };
             (Method::POST, target, operations, shape)
@@ -38,6 +38,10 @@ pub(super) fn build_request(
         CtlCommand::Certificate(verb) => certificate(verb, operations)?,
         CtlCommand::Epoch => read("/v1/status", ResponseFormat::Epoch),
         CtlCommand::Group(verb) => group(verb)?,
+        CtlCommand::History { lines, manual } => {
+            let query = json!({"limit": lines, "automatic": !manual});
+            read(&with_query("/v1/changes", &query), ResponseFormat::History)
+        }
         CtlCommand::Listener(verb) => listener(verb)?,
         CtlCommand::Live(command) => live::build_request(command),
         CtlCommand::Node(NodeCommand::List) => read("/v1/status", ResponseFormat::Nodes),
@@ -131,6 +135,7 @@ fn backend(verb: &BackendCommand) -> Result<RequestParts, String> {
             timeout,
             close_within,
             scope,
+            ..
         } => {
             let here = "is draining on this node only";
             let (method, target, body, shape) =
@@ -172,7 +177,7 @@ fn backend(verb: &BackendCommand) -> Result<RequestParts, String> {
     })
 }
 
-fn backend_path(BackendName { group, id }: &BackendName, rest: &[&str]) -> String {
+pub(super) fn backend_path(BackendName { group, id }: &BackendName, rest: &[&str]) -> String {
     path(&[&["groups", group, "backends", id], rest].concat())
 }
 
@@ -443,6 +448,16 @@ fn insert(section: &mut Map<String, Value>, key: &str, value: Value) -> Result<(
 /// Adds a value to a section, and joins tables at any depth. Returns false if a key already has
 /// another value.
 fn merge(section: &mut Map<String, Value>, key: String, value: Value) -> bool {
+    if key.ends_with(['+', '-']) {
+        // Edits of a list add up.
+        match (section.entry(key).or_insert(json!([])), value) {
+            (Value::Array(known), Value::Array(more)) => known.extend(more),
+            (Value::Array(known), item) => known.push(item),
+            (known, Value::Array(more)) => *known = [vec![known.take()], more].concat().into(),
+            (known, item) => *known = json!([known.take(), item]),
+        }
+        return true;
+    }
     match (section.get_mut(&key), value) {
         (Some(Value::Object(known)), Value::Object(more)) => more
             .into_iter()

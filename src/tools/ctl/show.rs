@@ -7,10 +7,11 @@ use serde_json::{Map, Value};
 use weir_base::time::date::time_text;
 use weir_state::{
     ApiProblem, Backend, Backends, Certificate, Certificates, Change, Explanation, FieldError,
-    Handover, ListedObjects, ObjectResponse, Plan, RebalanceProposal, Reload, ShardTop, Status,
-    Trial,
+    Handover, IdleBackend, ListedObjects, ObjectResponse, Plan, RebalanceProposal, RecentChanges,
+    Reload, ShardTop, Status, Trial,
 };
 
+mod history;
 pub(super) mod live;
 mod nodes;
 mod objects;
@@ -40,6 +41,8 @@ pub(super) enum ResponseFormat {
     Explain,
     Groups,
     Handover,
+    History,
+    Idle,
     Listeners,
     Live(live::LiveFormat),
     Nodes,
@@ -80,6 +83,8 @@ pub(super) fn render(shape: ResponseFormat, body: &Value) -> Result<String, serd
         ResponseFormat::Explain => plan_explain::explain(&Explanation::deserialize(body)?),
         ResponseFormat::Groups => objects::groups(&ListedObjects::deserialize(body)?),
         ResponseFormat::Handover => plan_explain::handover(&Handover::deserialize(body)?),
+        ResponseFormat::History => history::list(&RecentChanges::deserialize(body)?),
+        ResponseFormat::Idle => idle(&IdleBackend::deserialize(body)?),
         ResponseFormat::Listeners => objects::listeners(&ListedObjects::deserialize(body)?),
         ResponseFormat::Live(format) => live::render(format, body)?,
         ResponseFormat::Nodes => nodes::member_table(&Status::deserialize(body)?.cluster),
@@ -204,6 +209,17 @@ fn certificates(certificates: &[Certificate]) -> String {
         ]);
     }
     table.render()
+}
+
+fn idle(backend: &IdleBackend) -> String {
+    let mut out = format!("{} is idle\n", in_one_line(&backend.path));
+    if !backend.not_waited_for.is_empty() {
+        let nodes = joined(&backend.not_waited_for);
+        out.push_str(&format!(
+            "  not counted (stopped or unreachable): {nodes}\n"
+        ));
+    }
+    out
 }
 
 fn reloaded(reload: &Reload) -> String {

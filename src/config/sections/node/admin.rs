@@ -10,7 +10,8 @@ use crate::reader::fields::Secret;
 use crate::reader::form::ValueForm;
 use crate::reader::macros::{choices, one_of, section};
 use crate::reader::problem::Reader;
-use crate::reader::text::{host, reject, token};
+use crate::reader::references::unique;
+use crate::reader::text::{self, host, reject, token};
 use crate::reader::units::Complaint;
 use crate::reader::value::{Data, Value};
 
@@ -39,6 +40,62 @@ section! {
         /// Detail of the backend metrics in /metrics. With "backend" and ten thousand backends, the
         /// page has a size of 23 MB.
         metrics_detail: MetricsDetail = MetricsDetail::Backend;
+        tls: Option<AdminTls>;
+        users["user"]: Vec<AdminUser>;
+    }
+    then check
+}
+
+section! {
+    /// TLS for the admin address, which then accepts only HTTPS. It does not apply to
+    /// health_address. A reload reads the files again.
+    pub struct AdminTls {
+        /// A PEM file with the certificate, followed by the intermediate certificates.
+        cert_file: PathBuf, like "/etc/weir/admin.pem";
+        /// A PEM file with the private key. Default: cert_file.
+        key_file: Option<PathBuf>, like "/etc/weir/admin.key";
+    }
+}
+
+section! {
+    /// A person or program with a token of its own. The token of [admin] stays valid, with the role
+    /// admin. A reload adds, changes and removes users.
+    pub struct AdminUser {
+        /// The author of its changes in the history and the log.
+        name: Arc<str>, as text::name, like "deploy";
+        /// The permissions of the user.
+        role: AdminRole = AdminRole::Viewer;
+        /// A file with the token in its first line: 16 to 512 visible ASCII characters.
+        token_file: PathBuf, like "/etc/weir/deploy.token";
+    }
+}
+
+choices! {
+    /// The permissions of a user. Each role includes those before it.
+    pub enum AdminRole {
+        /// May read everything except secrets, and plan changes.
+        Viewer = "viewer",
+        /// May also change the state and weight of backends, and close connections.
+        Operator = "operator",
+        /// May do everything.
+        Admin = "admin",
+    }
+}
+
+impl AdminRole {
+    /// Reports whether this role has all permissions of another.
+    #[must_use]
+    pub fn includes(self, other: AdminRole) -> bool {
+        self as u8 >= other as u8
+    }
+}
+
+fn check(_: &mut Admin, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if let Some(users) = keys.get("user") {
+        unique(users, "name", "user", reader);
+    }
+    if keys.get("tls").is_some() && keys.get("address").is_none() {
+        reader.missing(keys.place, "address", "add address = \"0.0.0.0:9901\"");
     }
 }
 
@@ -106,7 +163,7 @@ one_of! {
         /// at each start and writes it to /run/weir/ADDRESS.token, where weir ctl finds it.
         Text(Secret) = "token", as token, like "a-long-random-text";
         /// Instead of token: a file with the token in its first line. A reload applies a new token
-        /// from either key, and ends all sessions of the dashboard.
+        /// from either key, and ends its sessions of the dashboard.
         File(PathBuf) = "token_file", like "/etc/weir/token";
     }
 }

@@ -9,12 +9,14 @@ mod routes;
 #[cfg(test)]
 mod tests;
 mod traffic;
+mod unsaved;
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 pub(crate) use hanging::{HangingScan, scan_for_hanging};
+pub(crate) use unsaved::UnsavedObjects;
 use weir_control::tables::metadata::TableMetadata;
 use weir_state::{AttentionItem, AttentionKind, AttentionSubject, Severity, Status};
 
@@ -42,6 +44,7 @@ pub(crate) fn list(
 ) -> Vec<AttentionItem> {
     let mut list = AttentionList::default();
     node::find(&mut list, sources, status);
+    unsaved::find(&mut list, sources);
     if let Some(view) = view {
         groups::find(&mut list, sources, view, status);
         hanging::find(&mut list, sources, view);
@@ -176,6 +179,10 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
         Kind::ClientDominant => ("clients send most requests", "weir ctl top client"),
         Kind::ClientLimited => ("clients often get 429", "weir ctl rate-limit list"),
         Kind::ConfigIgnored => ("files are ignored", "apply the file with weir ctl apply"),
+        Kind::UnsavedChanges => (
+            "changes are not saved",
+            "make the changes in the file too, or add [store]",
+        ),
         Kind::TrialRunning | Kind::TrialReverted => ("trials", "weir ctl trial show"),
         Kind::GroupLimited => (
             "groups are limited by requests_max = \"auto\"",

@@ -178,7 +178,14 @@ fn selected(sources: &ApiContext, filter: &BackendFilter) -> Vec<Backend> {
     let snapshot = sources.node.handle.snapshot();
     let health = sources.node.handle.health();
     let view = view.as_ref();
-    view.map_or_else(Vec::new, |view| backends(view, &snapshot, health, filter))
+    let mut selected = view.map_or_else(Vec::new, |view| backends(view, &snapshot, health, filter));
+    let old = sources.node.monitor.old_requests();
+    // They are counted by id, so the first address of each backend shows them.
+    for rows in selected.chunk_by_mut(|a, b| a.id == b.id && a.group == b.group) {
+        let more = old.at(&rows[0].group, &rows[0].id).unwrap_or(0);
+        rows[0].in_flight = rows[0].in_flight.saturating_add(more);
+    }
+    selected
 }
 
 pub(super) async fn heartbeat(

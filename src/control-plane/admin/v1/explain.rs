@@ -389,11 +389,10 @@ fn why(policy: &PolicySettings, choice: &BackendChoice) -> String {
 /// Explains the choice of a policy.
 fn explain_choice(policy: &PolicySettings, choice: &BackendChoice) -> String {
     match policy.kind {
-        PolicyKind::Adaptive => format!(
-            "fewest recent requests of {} backends drawn, or of all in a small group, with a \
-             handicap for slow or failing ones; equal ones take turns",
-            policy.choices
-        ),
+        PolicyKind::Adaptive => {
+            "fewest recent requests for its weight, with a handicap for slow or failing backends"
+                .to_owned()
+        }
         PolicyKind::LeastConnections => "fewest requests in flight for its weight".to_owned(),
         PolicyKind::LeastRequest => format!(
             "least loaded of {} drawn by weight; each worker draws its own",

@@ -18,7 +18,8 @@ use weir_base::epoch::Epoch;
 use weir_base::limits::{ADMIN_BODY_BYTES_MAX, HEARTBEAT_BYTES_MAX};
 use weir_control::changes::request::{AppliedChange, ChangeConditions, ChangeError};
 use weir_document::{
-    Family, ObjectPath, Operation, Section, SiblingPosition, TrialTerms, is_name, keys_set_by,
+    ChangeAuthor, Family, ObjectPath, Operation, Section, SiblingPosition, TrialTerms, is_name,
+    keys_set_by,
 };
 use weir_host::config_file::CONFIG_BYTES_MAX;
 use weir_trial::PERCENT_MAX;
@@ -27,6 +28,7 @@ use super::large_body::{LargeBodyPermit, UPLOAD_TIMEOUT};
 use super::trial;
 use super::waiting::{self, Made};
 use crate::ApiContext;
+use crate::access::ApiUser;
 use crate::connection_limit::{PeerWait, WAIT_SECONDS_MAX};
 use crate::problem::{bad_request, problem, rejected};
 
@@ -44,6 +46,7 @@ pub(super) struct CollectionPathParam(pub(super) Family);
 
 /// The conditions of a change, and whether to wait for it.
 pub(super) struct ChangeParams {
+    user: ApiUser,
     matching: Matching,
     /// The workers to wait for, and the timeout.
     wait: Option<(WaitFor, Duration)>,
@@ -205,7 +208,10 @@ impl FromRequestParts<Arc<ApiContext>> for ChangeParams {
         let trial = trial::terms(duration, parameters.share, if_unsure)
             .map_err(|detail| bad_request(&format!("query: {detail}")))?;
         let matching = matching(&parts.headers).map_err(|detail| bad_request(&detail))?;
+        let user = parts.extensions.get::<ApiUser>().cloned();
         Ok(ChangeParams {
+            user: user
+                .ok_or_else(|| problem(StatusCode::UNAUTHORIZED, "the request has no user"))?,
             matching,
             wait: whom.map(|whom| (whom, time)),
             place,
@@ -256,6 +262,8 @@ impl ChangeParams {
     pub(super) fn conditions(&self, paths: &[ObjectPath]) -> ChangeConditions {
         let mut conditions = ChangeConditions {
             trial: self.trial,
+            author: Some(ChangeAuthor::user(&*self.user.name)),
+            role: Some(self.user.role),
             ..ChangeConditions::default()
         };
         match &self.matching {
@@ -291,6 +299,12 @@ impl ChangeParams {
         ops: Vec<Operation>,
         conditions: ChangeConditions,
     ) -> Result<Made, Response> {
+        if self.trial.is_some() {
+            let document = &sources.node.handle.snapshot().document;
+            conditions
+                .check_secrets(document, &ops)
+                .map_err(|why| rejected(&why, &[]))?;
+        }
         self.check_trial(sources, &ops).await?;
         let removed = removed_by(&ops);
         let set_keys = keys_set_by(&ops);

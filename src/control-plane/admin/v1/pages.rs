@@ -12,11 +12,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use weir_base::epoch::Epoch;
+use weir_config::AdminRole;
 use weir_control::interfaces::export::from_document;
 
 use super::backends::BackendParams;
+use super::extract::QueryParams;
 use super::objects::tag;
-use crate::access::FullAccess;
+use crate::access::ApiUser;
 use crate::problem::problem;
 use crate::{ApiContext, respond, status};
 
@@ -35,14 +37,36 @@ pub(super) async fn status(
     json(&status)
 }
 
-pub(super) async fn changes(State(sources): State<Arc<ApiContext>>) -> Response {
-    json(&sources.changes.recent())
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ChangeListParams {
+    /// The number of changes; default all.
+    limit: Option<u16>,
+    /// With false, changes that weir has made by itself are left out.
+    automatic: Option<bool>,
+}
+
+pub(super) async fn changes(
+    State(sources): State<Arc<ApiContext>>,
+    QueryParams(params): QueryParams<ChangeListParams>,
+) -> Response {
+    let snapshot = sources.node.handle.snapshot();
+    let mut changes = snapshot.document.history().list(snapshot.revision.0);
+    if params.automatic == Some(false) {
+        changes
+            .items
+            .retain(|change| !change.automatic || change.trial.is_some() || change.unrecorded > 0);
+    }
+    changes
+        .items
+        .truncate(params.limit.map_or(usize::MAX, usize::from));
+    json(&changes)
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Wanted {
-    /// Include secrets in plain text.
+    /// Include secrets in plain text. Needs the role admin.
     #[serde(default)]
     secrets: bool,
 }
@@ -50,14 +74,19 @@ pub(super) struct Wanted {
 /// Returns the configuration as a file, with secrets if requested.
 pub(super) async fn export(
     State(sources): State<Arc<ApiContext>>,
-    full_access: Option<Extension<FullAccess>>,
+    Extension(user): Extension<ApiUser>,
     wanted: Result<Query<Wanted>, QueryRejection>,
 ) -> Response {
     let wanted = match wanted {
         Ok(Query(wanted)) => wanted,
         Err(error) => return problem(StatusCode::BAD_REQUEST, &error.body_text()),
     };
-    if wanted.secrets && full_access.is_none() {
+    if wanted.secrets
+        && let Some(rejection) = user.rejection(AdminRole::Admin)
+    {
+        return rejection;
+    }
+    if wanted.secrets && user.is_session {
         return problem(
             StatusCode::FORBIDDEN,
             "a session cannot export secrets; use the token",

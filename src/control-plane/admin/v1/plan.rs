@@ -31,7 +31,6 @@ use weir_state::{
 use super::extract::{ChangeParams, JsonObject, removed_by};
 use super::{forecast, pages, transaction, trial};
 use crate::ApiContext;
-use crate::change_log::object_change;
 use crate::problem::{invalid, problem, rejected};
 use crate::v1::shards::handover::handover_window;
 
@@ -69,7 +68,10 @@ pub(super) async fn run(
         }
         _ => None,
     };
-    let store_warning = store_warning(&snapshot, &ops);
+    let mut warnings = replacement_warnings(&snapshot.document, &ops);
+    warnings.extend(store_warning(&snapshot, &ops));
+    let unsaved = snapshot.store_path.is_none() && reloaded.is_none();
+    let undoes = snapshot.document.history().undone_by(&ops);
     let removed = removed_by(&ops);
     let conditions = params.conditions(&transaction::paths(&ops));
     let Ok(_place) = PLACES.acquire().await else {
@@ -103,10 +105,12 @@ pub(super) async fn run(
     match tried {
         Ok(Ok((mut plan, table))) => {
             forecast::add_to(&mut plan, &sources, &table).await;
-            plan.warnings.extend(store_warning);
+            plan.warnings.extend(warnings);
             let plan = Plan {
                 epoch: epoch.revision(),
                 kept,
+                unsaved,
+                undoes,
                 ..plan
             };
             pages::json_with_etag(epoch, &plan)
@@ -114,6 +118,23 @@ pub(super) async fn run(
         Ok(Err(errors)) => rejected(&ChangeError::Invalid(errors), &removed),
         Err(_) => problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"),
     }
+}
+
+/// Warns of backends that are replaced by another server, which may be meant as an addition.
+fn replacement_warnings(current: &Document, ops: &[Operation]) -> Vec<String> {
+    let warnings = ops.iter().filter_map(|op| {
+        let Operation::Put {
+            path: path @ ObjectPath::Backend { .. },
+            value,
+            ..
+        } = op
+        else {
+            return None;
+        };
+        (current.value(path)?.get("address") != value.get("address"))
+            .then(|| format!("{path} already exists with another address, and would be replaced"))
+    });
+    warnings.collect()
 }
 
 /// Returns what the plan cannot show of a file that adds a store, because it depends on how the
@@ -148,6 +169,7 @@ fn changed(
 ) -> Result<Document, ChangeError> {
     let current = &snapshot.document;
     conditions.check(snapshot, current)?;
+    conditions.check_secrets(current, ops)?;
     let changed = match reloaded {
         Some(document) => document.preserve_trial(current)?,
         None => current.changed(ops, unix_time())?,
@@ -263,9 +285,9 @@ fn tried(
 }
 
 fn changes<'d>(before: &'d Document, after: &'d Document) -> Vec<ObjectChange> {
-    let paths = after.changed_paths(before);
-    paths
-        .map(|path| object_change(path, before, after))
+    after
+        .changes_since(before)
+        .map(|change| change.describe())
         .collect()
 }
 

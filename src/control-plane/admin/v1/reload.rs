@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::json;
@@ -20,9 +20,14 @@ use super::extract::WAIT_DEFAULT;
 use super::pages;
 use super::trial::NoTrial;
 use crate::ApiContext;
+use crate::access::ApiUser;
 use crate::problem::{problem, problem_with};
 
-pub(super) async fn run(State(sources): State<Arc<ApiContext>>, _: NoTrial) -> Response {
+pub(super) async fn run(
+    State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
+    _: NoTrial,
+) -> Response {
     // The file is validated here first, because the response must contain its errors and the
     // control loop only logs them.
     let path = sources.node.config_path.clone();
@@ -32,7 +37,7 @@ pub(super) async fn run(State(sources): State<Arc<ApiContext>>, _: NoTrial) -> R
         Ok(Err(errors)) => return config_problems(&errors),
         Err(_) => Vec::new(),
     };
-    match timeout(WAIT_DEFAULT, sources.node.reloads.request()).await {
+    match timeout(WAIT_DEFAULT, sources.node.reloads.request(user.name)).await {
         Ok(Ok(more)) => {
             warnings.extend(more);
             pages::json(&Reload {

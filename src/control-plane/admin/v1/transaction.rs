@@ -56,6 +56,12 @@ pub(super) enum OperationBody {
         before: Option<String>,
         after: Option<String>,
     },
+    /// Takes back a change of the history. It must be the only operation.
+    Undo {
+        /// The id in /v1/changes. Default: the last change that is not automatic, not undone and no
+        /// undo itself.
+        change: Option<String>,
+    },
 }
 
 #[derive(JsonSchema, Serialize)]
@@ -73,10 +79,20 @@ pub(super) async fn run(
         Ok(ops) => ops,
         Err(field_error) => return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[field_error]),
     };
-    let paths = paths(&ops);
+    let is_undo = matches!(ops[..], [Operation::Undo { .. }]);
+    let mut paths = paths(&ops);
     let conditions = params.conditions(&paths);
     match params.change(&sources, ops, conditions).await {
         Ok(made) => {
+            if is_undo {
+                paths = made
+                    .done
+                    .after
+                    .document
+                    .changed_paths(&made.done.before)
+                    .cloned()
+                    .collect();
+            }
             let paths = paths.iter().map(ToString::to_string).collect();
             made.respond(StatusCode::OK, &CommittedPaths { paths })
         }
@@ -133,6 +149,7 @@ fn read_operation(operation: OperationBody, number: usize) -> Result<Operation, 
                 .map_err(|problem| field_error(&format!("{field}.value"), problem))?,
             prune,
         },
+        OperationBody::Undo { change } => Operation::Undo { change },
         OperationBody::Patch { path, value } => Operation::Patch {
             path: read_path(&path, &field)?,
             value,
@@ -170,7 +187,7 @@ fn field_error(field: &str, problem: String) -> ObjectError {
         problem,
         fix:
             "write {\"operations\": [{\"op\": \"put\", \"path\": \"groups/app\", \"value\": {}}]} \
-              with op put, patch, delete or merge"
+              with op put, patch, delete, merge or undo"
                 .to_owned(),
         missing: None,
     }

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use tokio::task::spawn_blocking;
-use weir_config::duration_text;
+use weir_config::{AdminRole, duration_text};
 use weir_document::{Operation, TrialEnd, TrialResult, TrialTerms};
 use weir_host::config_file;
 use weir_runtime::clock::unix_time;
@@ -156,6 +156,7 @@ async fn end(sources: &Arc<ApiContext>, params: &ChangeParams, result: TrialResu
         Err(rejection) => {
             // A full disk must not keep clients on a bad change. The node stores the end later.
             if !result.is_kept()
+                && params.conditions(&[]).role == Some(AdminRole::Admin)
                 && rejection.status() == StatusCode::SERVICE_UNAVAILABLE
                 && let Some(live) = handle.live_trial(trial.id)
             {

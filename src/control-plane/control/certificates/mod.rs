@@ -32,6 +32,7 @@ use stored::{StoredCache, check_certificates};
 pub(super) use stored::{StoredCertificate, written_certificates};
 pub use watch::CertificateWatch;
 use weir_config::{CertificateConfig, Config};
+use weir_host::admin_tls::SYSTEM_CA_BUNDLES;
 use weir_runtime::fs::watch::ChangedNames;
 use weir_tls::{
     CaBundle, Certificate, CertificateOrigin, CertificateSource, Challenge, Challenges,
@@ -51,14 +52,6 @@ const DIRECTORY_MAX: usize = 100_000;
 
 /// Maximum number of changed files that are looked up one by one.
 const LOOKUPS_MAX: usize = 100;
-
-/// The files in which Linux distributions keep their trusted CA certificates.
-const SYSTEM_CA_BUNDLES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/cert.pem",
-    "/etc/ssl/ca-bundle.pem",
-];
 
 /// A certificate of the configuration.
 #[derive(Clone, Debug, PartialEq)]

@@ -5,17 +5,17 @@
 //! before it. If a lookup, a listener or the store prevents a batch, its requests are repeated in
 //! halves, until the one that is the reason is alone. So it delays the others only by a few tables.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weir_document::{Document, require_effect, require_open_routes, validate_change};
+use weir_document::{ChangeAuthor, Document, require_effect, require_open_routes, validate_change};
 use weir_runtime::clock::unix_time;
 use weir_runtime::cpu::yield_cpu::yield_to_workers;
+use weir_store::Revision;
 use weir_telemetry::stats::ControlStats;
 
-use super::ValidConfig;
+use super::{ValidConfig, stamp};
 use crate::changes::request::{AppliedChange, Change, ChangeError, ChangeQueue, Snapshot};
 
 /// Time after which further requests are left to the next batch, because signals wait meanwhile.
@@ -40,15 +40,6 @@ impl ChangeBatch {
         self.requests.len()
     }
 
-    /// Returns the authors of the changes, for the log.
-    pub(super) fn authors(&self) -> String {
-        let requests = self.requests.iter();
-        let authors: BTreeSet<&str> = requests
-            .map(|request| request.conditions.author.unwrap_or("weir ctl or the API"))
-            .collect();
-        Vec::from_iter(authors).join(" and by ")
-    }
-
     /// Returns the requests, to evaluate them again.
     pub(super) fn into_requests(self) -> Vec<Change> {
         self.requests
@@ -59,6 +50,7 @@ impl ChangeBatch {
     pub(super) fn evaluate(
         &mut self,
         current: &ValidConfig,
+        revision: Revision,
         snapshot: &Snapshot,
         queue: &mut ChangeQueue,
     ) -> Option<ValidConfig> {
@@ -74,7 +66,7 @@ impl ChangeBatch {
             let before: &ValidConfig = next.as_ref().unwrap_or(current);
             let document = before.document.clone();
             self.results
-                .push(evaluate(request, before, snapshot).map(|after| {
+                .push(evaluate(request, before, revision, snapshot).map(|after| {
                     next = after.or(next.take());
                     document
                 }));
@@ -121,10 +113,15 @@ impl ChangeBatch {
 fn evaluate(
     request: &Change,
     before: &ValidConfig,
+    revision: Revision,
     snapshot: &Snapshot,
 ) -> Result<Option<ValidConfig>, ChangeError> {
     request.conditions.check(snapshot, &before.document)?;
+    request
+        .conditions
+        .check_secrets(&before.document, &request.ops)?;
     let mut changed = before.document.changed(&request.ops, unix_time())?;
+    request.conditions.check_role(&before.document, &changed)?;
     if let Some(terms) = request.conditions.trial {
         // Other errors are reported below, as those of the trial.
         if let Ok(accepted) =
@@ -138,7 +135,14 @@ fn evaluate(
     if changed.records_since(&before.document).is_empty() {
         return Ok(None);
     }
-    let after = before.followed_by(before.process.clone(), changed);
+    let author = request
+        .conditions
+        .author
+        .clone()
+        .unwrap_or_else(|| ChangeAuthor::user("the library"));
+    let stamp = stamp(author, &before.config, Revision(revision.0 + 1));
+    let recorded = changed.recorded(&before.document, &request.ops, stamp);
+    let after = before.followed_by(before.process.clone(), recorded);
     yield_to_workers();
     let after = after.map_err(ChangeError::Invalid)?;
     require_open_routes(&before.config, &after.config).map_err(ChangeError::Invalid)?;

@@ -52,9 +52,9 @@ impl ReloadedFile {
         self.split = split;
         self.warn_if_ignored(current);
         let logs = self.change_logs(&config);
-        let token = self.change_token(&config);
+        let credentials = self.change_credentials(&config);
         self.report([
-            token,
+            credentials,
             logs,
             self.restart_warning(&config),
             self.surplus_warning(current),
@@ -69,9 +69,9 @@ impl ReloadedFile {
     /// Reports a reload that has replaced the configuration `before` by the `current` one.
     pub(super) fn reloaded(&mut self, before: &Snapshot, current: &ValidConfig) {
         let logs = self.change_logs(&current.config);
-        let token = self.change_token(&current.config);
+        let credentials = self.change_credentials(&current.config);
         self.report([
-            token,
+            credentials,
             logs,
             undone_warning(&before.document, &current.document, &before.file),
             self.restart_warning(&current.config),
@@ -98,18 +98,24 @@ impl ReloadedFile {
         None
     }
 
-    /// Applies the admin token of the file. Returns a warning if the previous one stays valid.
-    fn change_token(&mut self, config: &Config) -> Option<String> {
-        let current = &mut self.started_with.admin.as_mut()?.token;
-        let Some(source) = config.admin.as_ref().and_then(|admin| admin.token.as_ref()) else {
+    /// Applies the tokens and the certificate of the admin interface. Returns a warning about those
+    /// that stay as they were, or cannot be used.
+    fn change_credentials(&mut self, config: &Config) -> Option<String> {
+        let current = self.started_with.admin.as_mut()?;
+        let next = config.admin.clone().unwrap_or_default();
+        let mut warnings = self.reloads.credential_holder()?.reload(&next);
+        if next.token.is_some() {
+            current.token = next.token;
+        } else if current.token.is_some() {
             let warning = "the previous admin token stays valid, because the file has no new one";
-            return current.is_some().then(|| warning.to_owned());
-        };
-        if let Err(error) = self.reloads.token_holder()?.reload(source) {
-            return Some(format!("the previous admin token stays valid: {error}"));
+            warnings.push(warning.to_owned());
         }
-        *current = Some(source.clone());
-        None
+        current.users = next.users;
+        // Turning TLS on or off needs a restart.
+        if current.tls.is_some() && next.tls.is_some() {
+            current.tls = next.tls;
+        }
+        (!warnings.is_empty()).then(|| warnings.join("; "))
     }
 
     pub(super) fn reload_failed(&self, why: &dyn Display) {

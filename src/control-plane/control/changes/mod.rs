@@ -25,14 +25,18 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use weir_base::epoch::Epoch;
 use weir_config::Config;
-use weir_document::{Document, Family, ObjectError, ObjectPath, Section, Split};
+use weir_document::{
+    ChangeAuthor, ChangeStamp, Document, Family, ObjectError, ObjectPath, Section, Split,
+};
 use weir_document::{validate, validate_change, validate_trial};
 use weir_planner::discovered::Resolved;
+use weir_runtime::clock::unix_time;
 use weir_runtime::cpu::yield_cpu::yield_to_workers;
 use weir_store::{Content, Revision, StoreError};
 
 use crate::certificates::written_certificates;
 use crate::changes::request::{Change, ChangeError, ChangeQueue, Snapshot};
+use crate::cluster::local_node_name;
 use crate::discovery::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
 use crate::handle::Handle;
 use crate::tables::NodeTables;
@@ -166,11 +170,16 @@ impl Changes {
                     return Err(rejection);
                 }
                 let snapshot = self.handle.snapshot();
-                Ok(batch.evaluate(&self.current, &snapshot, &mut self.queue))
+                Ok(batch.evaluate(&self.current, self.revision, &snapshot, &mut self.queue))
             }
             ChangeOrigin::Reload(split) => {
-                let document = self.current.document.reloaded(self.file.document(), split);
-                let document = document.preserve_trial(&self.current.document)?;
+                let before = &self.current.document;
+                let revision = Revision(self.revision.0 + 1);
+                let stamp = stamp(self.file.reloads.author(), &self.current.config, revision);
+                let document = before
+                    .reloaded(self.file.document(), split)
+                    .preserve_trial(before)?
+                    .recorded(before, &[], stamp);
                 let next = self.current.followed_by(split.process.clone(), document);
                 next.map(Some).map_err(ChangeError::Invalid)
             }
@@ -373,31 +382,31 @@ impl Changes {
         let after = self.handle.snapshot();
         let epoch = after.epoch;
         let document = &after.document;
-        let changes = listed(document.changes_since(&before.document));
         match origin {
             ChangeOrigin::Api(batch) => {
-                let mut paths = document.changed_paths(&before.document);
-                match changes {
-                    Some(changes) if paths.all(ObjectPath::is_from_kubernetes) => {
-                        tracing::debug!(%epoch, "changed by Kubernetes: {changes}");
+                for (author, changes) in recorded_changes(&before.document, document) {
+                    let mut paths = document.changed_paths(&before.document).peekable();
+                    if paths.peek().is_some() && paths.all(ObjectPath::is_from_kubernetes) {
+                        tracing::debug!(%epoch, "changed by {author}: {changes}");
+                    } else {
+                        tracing::info!(%epoch, "changed by {author}: {changes}");
                     }
-                    Some(changes) => {
-                        tracing::info!(%epoch, "changed by {}: {changes}", batch.authors());
-                    }
-                    None => {}
                 }
                 batch.reply(&after, &self.tables.borrow().stats);
             }
             ChangeOrigin::Reload(_) => {
                 self.file.reloaded(before, &self.current);
-                let changes = changes.unwrap_or_else(|| "nothing has changed".to_owned());
+                let changes = listed(document.changes_since(&before.document))
+                    .unwrap_or_else(|| "nothing has changed".to_owned());
                 tracing::info!(%epoch, "configuration reloaded: {changes}");
             }
             ChangeOrigin::Store(_) => {
                 // At once: a node that dies before this begins with an earlier revision.
                 self.store.all_served(self.revision);
-                if let Some(changes) = changes {
-                    tracing::info!(%epoch, "changed by another node: {changes}");
+                if let Some(changes) = listed(document.changes_since(&before.document)) {
+                    let records = document.history().since(before.document.history());
+                    let author = listed(records.map(|record| record.author));
+                    tracing::info!(%epoch, author, "changed by another node: {changes}");
                 }
             }
             ChangeOrigin::Successor(next) => {
@@ -550,6 +559,32 @@ impl From<PlanError> for ChangeError {
             PlanError::Publish(_) => ChangeError::Stuck(why),
         }
     }
+}
+
+/// Returns the circumstances of a change that this node makes now.
+pub(crate) fn stamp(author: ChangeAuthor, config: &Config, revision: Revision) -> ChangeStamp {
+    ChangeStamp {
+        author,
+        node: local_node_name(config.cluster.as_ref()),
+        epoch: revision.0,
+        at: unix_time(),
+    }
+}
+
+/// Returns the author and the description of each change between two documents.
+fn recorded_changes(before: &Document, after: &Document) -> impl Iterator<Item = (String, String)> {
+    after
+        .history()
+        .since(before.history())
+        .filter_map(|record| {
+            let mut parts: Vec<String> = record.objects.iter().map(ToString::to_string).collect();
+            if record.left_out > 0 {
+                parts.push(format!("{} more", record.left_out));
+            }
+            parts.extend(record.undoes.map(|id| format!("which undoes change {id}")));
+            parts.extend(record.trial.map(|event| format!("trial {event}")));
+            (!record.objects.is_empty()).then(|| (record.author, parts.join(", ")))
+        })
 }
 
 /// Logs the warnings that a change has added to the configuration.

@@ -9,8 +9,10 @@ use std::time::Instant;
 use tokio::sync::{mpsc, oneshot};
 use weir_base::epoch::Epoch;
 use weir_base::limits::CHANGES_MAX;
+use weir_config::AdminRole;
 use weir_document::{
-    Document, ObjectError, ObjectPath, Operation, OperationError, Section, TrialTerms,
+    ChangeAuthor, Document, ObjectError, ObjectPath, Operation, OperationError, Section,
+    TrialTerms, needs_admin, probes_secrets,
 };
 use weir_planner::discovered::Discovered;
 use weir_store::Revision;
@@ -161,8 +163,10 @@ pub struct ChangeConditions {
     pub current: Vec<ObjectPath>,
     /// The trial that the change must pass before it applies to all clients.
     pub trial: Option<TrialTerms>,
-    /// The part of the node that asks for the change, for the log; `None` for the API.
-    pub author: Option<&'static str>,
+    /// The author for the history; `None` for a program that embeds weir.
+    pub author: Option<ChangeAuthor>,
+    /// The role of the author; `None` if everything is permitted.
+    pub role: Option<AdminRole>,
 }
 
 /// A change that was stored and published.
@@ -193,6 +197,9 @@ pub enum ChangeError {
     /// An object exists already.
     #[error("{0} already exists")]
     Exists(ObjectPath),
+    /// The role of the author does not permit the change.
+    #[error("{0}")]
+    Forbidden(String),
     /// Another process is taking over, or a takeover has just failed.
     #[error("another process is taking over; retry")]
     HandingOver,
@@ -231,6 +238,9 @@ pub enum ChangeError {
     /// A trial prevents the change, or the trial to be ended is not running.
     #[error("{0}")]
     Trial(String),
+    /// The history does not have the change, or that cannot be undone.
+    #[error("{0}")]
+    Undo(String),
 }
 
 fn summary(errors: &[ObjectError]) -> String {
@@ -267,6 +277,7 @@ impl ChangeError {
         match self {
             ChangeError::Absent(_)
             | ChangeError::Exists(_)
+            | ChangeError::Forbidden(_)
             | ChangeError::Invalid(_)
             | ChangeError::Listen { .. }
             | ChangeError::Machine(_)
@@ -274,7 +285,8 @@ impl ChangeError {
             | ChangeError::NoHandover(_)
             | ChangeError::NoMapEntry(..)
             | ChangeError::NotAt(_)
-            | ChangeError::Trial(_) => true,
+            | ChangeError::Trial(_)
+            | ChangeError::Undo(_) => true,
             ChangeError::Busy
             | ChangeError::Conflict(_)
             | ChangeError::Ending
@@ -294,6 +306,7 @@ impl From<OperationError> for ChangeError {
             OperationError::Shape(problem) => ChangeError::Invalid(vec![problem]),
             OperationError::NotForTrial(errors) => ChangeError::Invalid(errors),
             OperationError::Trial(why) => ChangeError::Trial(why),
+            OperationError::Undo(why) => ChangeError::Undo(why),
         }
     }
 }
@@ -359,10 +372,18 @@ impl Snapshot {
         })
     }
 
-    /// Returns the hash of the document's content.
+    /// Returns the hash of the document's content. It covers the history only if nodes share that.
     #[must_use]
     pub fn content_hash(&self) -> u64 {
-        *self.hash.get_or_init(|| self.document.content_hash())
+        let hash = *self.hash.get_or_init(|| self.document.content_hash());
+        match self
+            .process
+            .get("store")
+            .and_then(|store| store.get("etcd"))
+        {
+            Some(_) => hash.wrapping_add(self.document.history().hash()),
+            None => hash,
+        }
     }
 }
 
@@ -371,9 +392,50 @@ impl ChangeConditions {
     #[must_use]
     pub fn by(author: &'static str) -> ChangeConditions {
         ChangeConditions {
-            author: Some(author),
+            author: Some(ChangeAuthor::automatic(author)),
             ..ChangeConditions::default()
         }
+    }
+
+    /// Reports whether the change is to be made whatever the configuration is.
+    pub(crate) fn is_unconditional(&self) -> bool {
+        self.epochs.is_none()
+            && self.absent.is_empty()
+            && self.current.is_empty()
+            && self.trial.is_none()
+    }
+
+    /// Checks that the author may learn what these operations would do to a document.
+    ///
+    /// # Errors
+    /// If that could reveal a secret to a user who is no admin.
+    pub fn check_secrets(&self, document: &Document, ops: &[Operation]) -> Result<(), ChangeError> {
+        if self.is_restricted() && ops.iter().any(|op| probes_secrets(document, op)) {
+            let why = "a change that contains or concerns secrets needs the role admin";
+            return Err(ChangeError::Forbidden(why.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Checks that the author may make the change between two documents. Viewers never get here.
+    pub(crate) fn check_role(
+        &self,
+        before: &Document,
+        after: &Document,
+    ) -> Result<(), ChangeError> {
+        if self.is_restricted()
+            && let Some(path) = needs_admin(before, after)
+        {
+            return Err(ChangeError::Forbidden(format!(
+                "this change of {path} needs the role admin; an operator may change only the state \
+                 and weight of backends"
+            )));
+        }
+        Ok(())
+    }
+
+    fn is_restricted(&self) -> bool {
+        self.role.is_some_and(|role| role != AdminRole::Admin)
     }
 
     /// Checks the conditions. `document` has the objects of the snapshot, and the changes that are

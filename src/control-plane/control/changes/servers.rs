@@ -149,7 +149,7 @@ impl Handle {
         conditions: ChangeConditions,
     ) -> Result<AppliedChange, ChangeError> {
         let op = health_patch(path, passed);
-        let result = if conditions == ChangeConditions::default() {
+        let result = if conditions.is_unconditional() {
             // Do this before the change, or the previous result could be repeated and undo it.
             if self.snapshot().document.contains(path) {
                 self.shared_results.report(path, passed);

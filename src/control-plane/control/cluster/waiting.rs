@@ -78,6 +78,15 @@ impl ClusterView {
         missing.chain(unheard).collect()
     }
 
+    /// Returns the names of the other nodes that may serve clients.
+    pub fn awaited_names(&self) -> Vec<Arc<str>> {
+        let heard = self.waited_for().map(|peer| &peer.member.name);
+        heard
+            .chain(self.unheard().map(|other| &other.node))
+            .cloned()
+            .collect()
+    }
+
     /// Returns the nodes that were heard from and may serve.
     fn waited_for(&self) -> impl Iterator<Item = &Peer> {
         self.peers.iter().filter(|peer| self.may_serve(peer))
@@ -86,7 +95,7 @@ impl ClusterView {
     /// Returns the nodes that are not waited for, because they have stopped or are dead, and are no
     /// longer registered. Such a node may serve an older revision: while it is cut off, or when it
     /// starts with its copy and cannot reach the store.
-    pub(crate) fn given_up(&self) -> impl Iterator<Item = &Peer> {
+    pub fn given_up(&self) -> impl Iterator<Item = &Peer> {
         self.peers.iter().filter(|peer| !self.may_serve(peer))
     }
 

@@ -146,7 +146,12 @@ impl ExternalHealthBatch {
     }
 
     async fn change(&self, ops: Vec<Operation>) -> Result<AppliedChange, ChangeError> {
-        Change::request(&self.0.changes, ops, ChangeConditions::default()).await
+        Change::request(
+            &self.0.changes,
+            ops,
+            ChangeConditions::by("external health checks"),
+        )
+        .await
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {

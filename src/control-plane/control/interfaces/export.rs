@@ -14,6 +14,7 @@ use std::time::Duration;
 use weir_config::Config;
 use weir_document::{Document, Section, Split, Vault, to_movable_toml, to_toml, without_secrets};
 use weir_host::admin_paths;
+use weir_host::admin_tls::AdminConnector;
 use weir_runtime::clock::unix_time;
 use weir_store::{Embedded, StoreError};
 
@@ -104,6 +105,7 @@ fn error_at(path: &Path, error: &dyn std::fmt::Display) -> io::Error {
 pub fn from_node(
     admin: Option<&str>,
     token_file: Option<&Path>,
+    ca_file: Option<&Path>,
     with_secrets: bool,
 ) -> io::Result<String> {
     let place = admin
@@ -115,7 +117,7 @@ pub fn from_node(
         Some(path) => Some(read_token(path)?),
         None => env::var("WEIR_TOKEN").ok(),
     };
-    fetch(admin, token, with_secrets)
+    fetch(admin, token, ca_file, with_secrets)
 }
 
 pub(crate) fn read_token(path: &Path) -> io::Result<String> {
@@ -124,18 +126,31 @@ pub(crate) fn read_token(path: &Path) -> io::Result<String> {
 }
 
 /// Requests the export from the admin interface at an address or a path.
-pub(crate) fn fetch(admin: &str, token: Option<String>, with_secrets: bool) -> io::Result<String> {
-    let response = if admin.contains('/') {
+pub(crate) fn fetch(
+    admin: &str,
+    token: Option<String>,
+    ca_file: Option<&Path>,
+    with_secrets: bool,
+) -> io::Result<String> {
+    let (scheme, address) = admin
+        .trim_end_matches('/')
+        .split_once("://")
+        .unwrap_or(("", admin));
+    let response = if address.contains('/') {
         UnixStream::connect(admin).and_then(|stream| {
             stream.set_read_timeout(Some(PATIENCE))?;
             request(stream, token, with_secrets)
         })
     } else {
-        connect(admin).and_then(|stream| {
+        connect(address).and_then(|stream| {
             stream.set_read_timeout(Some(PATIENCE))?;
             let peer = stream.peer_addr()?;
             let own = stream.local_addr()?;
             let token = token.or_else(|| admin_paths::token_of_node(peer, own));
+            if scheme.eq_ignore_ascii_case("https") {
+                let stream = AdminConnector::new(address, ca_file)?.wrap(stream)?;
+                return request(stream, token, with_secrets);
+            }
             request(stream, token, with_secrets)
         })
     }
@@ -147,6 +162,9 @@ pub(crate) fn fetch(admin: &str, token: Option<String>, with_secrets: bool) -> i
             io::Error::other(format!("{admin}: the response is incomplete")),
         ),
         "200" => Ok(body.to_owned()),
+        "403" if with_secrets => Err(io::Error::other(format!(
+            "{admin}: an export with secrets needs the role admin"
+        ))),
         "401" => Err(io::Error::other(format!(
             "{admin}: token missing or wrong, use --token-file FILE"
         ))),
@@ -218,7 +236,7 @@ pub(crate) mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("admin.sock");
         serve_once(&path, "workers = 1\n", 100);
-        let error = fetch(path.to_str().unwrap(), None, true).unwrap_err();
+        let error = fetch(path.to_str().unwrap(), None, None, true).unwrap_err();
         assert!(error.to_string().contains("incomplete"), "{error}");
     }
 }

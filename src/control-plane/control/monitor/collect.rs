@@ -15,7 +15,7 @@ use weir_runtime::cpu::yield_cpu::yielding;
 use weir_telemetry::stats::{BackendStats, ListenerStats, PerWorker, WorkerStats};
 
 use super::history::{BackendPlace, MonitorHistory};
-use super::process;
+use super::{OldRequests, process};
 use crate::cluster::backend_key;
 
 /// A backend with the counters of this node.
@@ -84,6 +84,7 @@ pub(super) struct Sampler {
     /// Backends by slot. Keeps their keys, because computing a key formats and hashes a string.
     known: Vec<Option<KnownBackend>>,
     pub(super) table: Option<Arc<Table>>,
+    pub(super) old_requests: OldRequests,
     listeners: Vec<PerWorker<ListenerStats>>,
     /// True if some backend reported about itself at the last measurement.
     had_claims: bool,
@@ -102,6 +103,7 @@ impl Sampler {
             backends: BTreeMap::new(),
             known: Vec::new(),
             table: None,
+            old_requests: OldRequests::default(),
             listeners: Vec::new(),
             had_claims: false,
             idle_at: None,
@@ -200,6 +202,25 @@ impl Sampler {
     pub(super) fn find_backend(&self, key: u64) -> Option<&BackendPlace> {
         let slot = self.backends.get(&key)?.slot;
         Some(&self.known[slot.index()].as_ref()?.place)
+    }
+
+    /// Reports whether a backend is draining or in maintenance.
+    pub(super) fn is_withdrawn(&self, counted: &CountedBackend) -> bool {
+        let (group, index) = counted.place;
+        let table = self.table.as_ref();
+        table.is_some_and(|table| table.groups[group].backends[index.index()].is_withdrawn())
+    }
+
+    /// Returns the requests of all processes of this node at a backend.
+    pub(super) fn in_flight(&self, key: u64) -> Option<u32> {
+        let counted = self.backends.get(&key)?;
+        let place = self.find_backend(key)?;
+        // Messages cannot say "unknown", and a drain must not take that for idle.
+        let old = self
+            .old_requests
+            .at(&place.group, &place.id)
+            .unwrap_or_else(|| self.is_withdrawn(counted).into());
+        Some(counted.load.in_flight().saturating_add(old))
     }
 
     /// Records which backends report their load. Returns those for which that has changed.

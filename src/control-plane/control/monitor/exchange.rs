@@ -39,6 +39,8 @@ pub(super) struct StatsExchange {
     /// Backends that are sent often.
     pub(super) quick: SendingOrder,
     pub(super) slow: SendingOrder,
+    /// Backends for which a drain may be waiting. They get further turns if the others are many.
+    withdrawn: SendingOrder,
     /// The measurements of this node, which are sent in the next round.
     pub(super) node: Option<NodeStats>,
     /// The backends for which another node has sent statistics.
@@ -128,11 +130,19 @@ impl StatsExchange {
         let mut keys = self.quick.take(MESSAGES_MAX * BACKENDS_MAX);
         if self.turns.is_multiple_of(SLOW_EVERY) {
             keys.extend(self.slow.take(BACKENDS_MAX));
+            if keys.len() < measuring.backends.len() {
+                let withdrawn = measuring
+                    .backends
+                    .iter()
+                    .filter(|(_, counted)| measuring.is_withdrawn(counted));
+                self.withdrawn.keys = withdrawn.map(|(key, _)| *key).collect();
+                keys.extend(self.withdrawn.take(BACKENDS_MAX));
+            }
         }
         keys.iter()
             .filter_map(|key| {
                 let mut figures = book.backends.get(key)?.own;
-                let under_way = measuring.backends.get(key)?.load.in_flight();
+                let under_way = measuring.in_flight(*key)?;
                 figures.in_flight = u16::try_from(under_way).unwrap_or(u16::MAX);
                 Some(Measurement::Backend(figures))
             })

@@ -80,6 +80,12 @@ impl BackendStatistics {
         each.reduce(u32::saturating_add)
     }
 
+    /// Returns the requests in flight from one node, if it has reported them `since` then.
+    pub(super) fn in_flight_at(&self, node: &str, since: Moment) -> Option<u32> {
+        let (figures, at) = self.elsewhere.get(node)?;
+        (*at >= since).then_some(figures.in_flight.into())
+    }
+
     /// Returns the sum of the other nodes' recent peaks of requests in flight; `None` if fewer than
     /// `nodes` of them have reported lately.
     pub(super) fn most_elsewhere(&self, nodes: usize, now: Moment) -> Option<u32> {

@@ -13,6 +13,7 @@
 mod collect;
 mod exchange;
 mod history;
+mod in_flight;
 mod page;
 mod readings;
 mod scraping;
@@ -25,6 +26,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) use exchange::TELL_EVERY;
+pub use in_flight::OldRequests;
 pub use page::MonitorQuery;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};

@@ -11,13 +11,14 @@
 use std::hash::{BuildHasher as _, RandomState};
 
 use weir_config::{Config, ShardFunction, ShardKeySource};
-use weir_document::{Document, ObjectPath, Section, Split, validate};
+use weir_document::{ChangeAuthor, Document, ObjectPath, Section, Split, validate};
 use weir_runtime::clock::unix_time;
+use weir_store::Revision;
 
 use super::bootstrap::InitialConfigError;
 use crate::acme;
 use crate::certificates::CertificateReader;
-use crate::changes::listed;
+use crate::changes::{listed, stamp};
 use crate::upgrade::HandedState;
 
 /// Returns a hint for `weir check` if this file would not fill its store without an upgrade.
@@ -77,10 +78,25 @@ fn from_file(
     before: &HandedState,
 ) -> Result<Document, InitialConfigError> {
     let restored = with_states(&file.process, &file.document, before)?;
-    if let Some(unsaved) = &before.unsaved {
-        unsaved.warn_of_loss();
-    }
-    Ok(with_ordered_certificates(&file.process, &restored, config))
+    let document = with_ordered_certificates(&file.process, &restored, config);
+    let Some(unsaved) = &before.unsaved else {
+        return Ok(document);
+    };
+    unsaved.warn_of_loss();
+    let Some(served) = unsaved.served(&file.document) else {
+        return Ok(document);
+    };
+    let previous = if config.store.is_some() {
+        0
+    } else {
+        before.epoch.revision()
+    };
+    let stamp = stamp(
+        ChangeAuthor::automatic("upgrade"),
+        config,
+        Revision(previous + 1),
+    );
+    Ok(document.recorded(&served, &[], stamp))
 }
 
 /// Chooses the seed for a document that has none.

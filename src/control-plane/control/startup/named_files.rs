@@ -107,7 +107,7 @@ pub fn exposed(config: &Config) -> Vec<String> {
         _ => None,
     };
     let key = store.and_then(|store| store.key_file.as_ref());
-    let named = [
+    let mut named = [
         ("admin.token_file", token),
         (
             "cluster.key_file",
@@ -116,7 +116,19 @@ pub fn exposed(config: &Config) -> Vec<String> {
         ("store.password_file", password),
         ("store.key_file", key),
     ]
-    .map(|(key, path)| Some((key, path?.clone())));
+    .map(|(key, path)| Some((key, path?.clone())))
+    .to_vec();
+    if let Some(admin) = &config.admin {
+        for user in &admin.users {
+            named.push(Some(("admin.user.token_file", user.token_file.clone())));
+        }
+        named.push(
+            admin
+                .tls
+                .clone()
+                .map(|tls| ("admin.tls.key_file", tls.key_file.unwrap_or(tls.cert_file))),
+        );
+    }
     // A file system that does not respond is reported where the file is read.
     within(READ_WITHIN, move || {
         let exposed = named
@@ -185,6 +197,16 @@ impl NamedFiles {
             .and_then(|tracing| tracing.ca_file.as_ref())
         {
             self.ca_bundles("tracing.ca_file", path);
+        }
+        for user in config.admin.iter().flat_map(|admin| &admin.users) {
+            self.open("admin.user.token_file", &user.token_file);
+        }
+        if let Some(tls) = config.admin.as_ref().and_then(|admin| admin.tls.as_ref()) {
+            self.certificate(
+                "admin.tls.cert_file",
+                &tls.cert_file,
+                tls.key_file.as_deref(),
+            );
         }
         if let Some(store) = &config.store {
             self.place("store.path", &store.path);

@@ -28,7 +28,13 @@ use crate::interfaces::admin_interface::{AdminInterface, AdminSockets, ControlSt
 use crate::startup::bootstrap::InitialConfig;
 use crate::startup::setup::{ControlSetup, run};
 use crate::tests::fake_worker::{self, WorkerBehaviour};
+use crate::upgrade::NewProcess;
 use crate::upgrade::{HandedState, Handoff, UpgradeOutbox, UpgradeStep};
+
+const NEW_PROCESS: NewProcess = NewProcess {
+    pid: 1,
+    reads_requests: false,
+};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -431,7 +437,10 @@ async fn change_that_waits_at_a_takeover_is_rejected() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     // The loop that would have made the change no longer runs.
-    supervisor.step_upgrade(UpgradeStep::Given(Ok((1, UpgradeOutbox::unsent().0))));
+    supervisor.step_upgrade(UpgradeStep::Given(Ok((
+        NEW_PROCESS,
+        UpgradeOutbox::unsent().0,
+    ))));
     assert!(supervisor.step().await.unwrap().is_none());
     changes.close();
     let outcome = supervisor.end(ExitOutcome::Ended { cut: 0 }).await;
@@ -447,7 +456,10 @@ async fn health_checks_end_when_another_process_gets_all_requests() {
     let text = text(admin, &[("web", web)], more);
     let (mut supervisor, _changes, _workers) = by_steps(dir.path(), &text).await;
     supervisor.start_checks(HealthThread::start().unwrap());
-    supervisor.step_upgrade(UpgradeStep::Given(Ok((1, UpgradeOutbox::unsent().0))));
+    supervisor.step_upgrade(UpgradeStep::Given(Ok((
+        NEW_PROCESS,
+        UpgradeOutbox::unsent().0,
+    ))));
     assert!(supervisor.step().await.unwrap().is_none());
     assert!(supervisor.services.health_thread.is_none());
 }
@@ -459,7 +471,10 @@ async fn drain_signal_to_both_processes_of_an_upgrade_aborts_no_connections() {
         let dir = tempfile::tempdir().unwrap();
         let text = text(admin, &[("web", web)], "");
         let (mut supervisor, _changes, _workers) = by_steps(dir.path(), &text).await;
-        supervisor.step_upgrade(UpgradeStep::Given(Ok((1, UpgradeOutbox::unsent().0))));
+        supervisor.step_upgrade(UpgradeStep::Given(Ok((
+            NEW_PROCESS,
+            UpgradeOutbox::unsent().0,
+        ))));
         for is_passed in [is_passed_first, !is_passed_first] {
             if is_passed {
                 supervisor.step_upgrade(UpgradeStep::Signal(ControlSignal::Drain));

@@ -21,11 +21,12 @@ use super::predecessor::{Predecessor, adopted_hash};
 use super::{GRACE, ShutdownProgress, Supervisor};
 use crate::changes::store_sync::ReachabilityLog;
 use crate::changes::supervision::ChangeMode;
+use crate::monitor::OldRequests;
 use crate::process::signals::ControlSignal;
 use crate::tables::publisher::PublishProgress;
 use crate::upgrade::{
-    self, HandedState, Handoff, TakeoverClaim, UnsavedChanges, UpgradeChannel, UpgradeOutbox,
-    UpgradeSocket, UpgradeStep, conclude, spawn,
+    self, HandedState, Handoff, NewProcess, TakeoverClaim, UnsavedChanges, UpgradeChannel,
+    UpgradeOutbox, UpgradeSocket, UpgradeStep, conclude, spawn,
 };
 
 /// Maximum number of queued steps.
@@ -34,6 +35,9 @@ const STEPS_MAX: usize = 8;
 /// Time after which the main process steers the packets of HTTP/3 to itself again. A process whose
 /// takeover has failed may have steered them away at any moment before it ended.
 const STEERING_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Minimum time between two reports of the requests that remain in a replaced process.
+const REPORT_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The state of a handover or takeover.
 pub(crate) struct UpgradeState {
@@ -79,6 +83,8 @@ struct Successor {
     outbox: UpgradeOutbox,
     /// The last of its epochs that this process has confirmed.
     confirmed: Option<Epoch>,
+    /// The time of the next report of requests; `None` if it reads none.
+    report_at: Option<Instant>,
 }
 
 impl UpgradeState {
@@ -241,7 +247,7 @@ impl Supervisor {
             }
             // Dropping the sender rejects the request.
             UpgradeStep::Freeze(_) | UpgradeStep::Yield { .. } => {}
-            UpgradeStep::Given(Ok((pid, outbox))) => self.given(pid, outbox),
+            UpgradeStep::Given(Ok((process, outbox))) => self.given(process, outbox),
             UpgradeStep::Given(Err(why)) => self.not_given(&why),
             UpgradeStep::Concluded(Ok(reload)) => self.taken(reload),
             UpgradeStep::Concluded(Err(why)) => self.not_taken(why),
@@ -250,7 +256,14 @@ impl Supervisor {
                 directives.send_modify(|directives| directives.successor = Some(config.into()));
             }
             UpgradeStep::PredecessorServes(epoch) => self.predecessor_serves(epoch),
+            UpgradeStep::PredecessorRequests(requests) => {
+                self.tables.borrow().monitor.set_old_requests(requests);
+            }
             UpgradeStep::PredecessorEnded => {
+                self.tables
+                    .borrow()
+                    .monitor
+                    .set_old_requests(OldRequests::default());
                 self.upgrade.predecessor = None;
                 self.upgrade.due.steer_at = Instant::now();
                 self.tables.borrow_mut().publisher.set_predecessor(None);
@@ -303,10 +316,22 @@ impl Supervisor {
             return;
         };
         let status = self.changes.status.borrow();
-        if let Some((epoch, own)) = status.followed
-            && progress.is_adopted(own)
-            && successor.confirmed.replace(epoch) != Some(epoch)
+        let adopted = status.followed.filter(|(epoch, own)| {
+            progress.is_adopted(*own) && successor.confirmed != Some(*epoch)
+        });
+        // A report precedes each confirmation, so that a drain never reads one from before it.
+        let now = Instant::now();
+        if successor
+            .report_at
+            .is_some_and(|at| at <= now || adopted.is_some())
         {
+            successor.report_at = Some(now + REPORT_INTERVAL);
+            successor
+                .outbox
+                .requests(self.tables.borrow().monitor.remaining_requests());
+        }
+        if let Some((epoch, _)) = adopted {
+            successor.confirmed = Some(epoch);
             successor.outbox.serves(epoch);
         }
         let failure = status.failure.clone();
@@ -385,9 +410,9 @@ impl Supervisor {
     }
 
     /// Handles a completed handover: the other process serves in place of this one.
-    fn given(&mut self, pid: u32, outbox: UpgradeOutbox) {
+    fn given(&mut self, process: NewProcess, outbox: UpgradeOutbox) {
         tracing::info!(
-            new_pid = pid,
+            new_pid = process.pid,
             old_pid = std::process::id(),
             "the new process serves, the old one finishes open requests"
         );
@@ -405,6 +430,7 @@ impl Supervisor {
             self.upgrade.successor = Some(Successor {
                 outbox,
                 confirmed: None,
+                report_at: process.reads_requests.then(Instant::now),
             });
         }
     }
@@ -448,6 +474,10 @@ impl Supervisor {
                     .publisher
                     .set_predecessor(Some(predecessor.first_epoch()));
                 self.upgrade.predecessor = Some(predecessor);
+                self.tables
+                    .borrow()
+                    .monitor
+                    .set_old_requests(OldRequests::unknown());
             }
             // The channel closes without a message, so the other process continues.
             Err(error) => self.not_taken(error.to_string()),

@@ -63,7 +63,7 @@ impl InheritedState {
     /// Uses only sockets that were handed over, because another node may own those in the file.
     fn export(&self, config: &Config) -> io::Result<Split> {
         let mut text = match &self.admin_unix {
-            Some((path, _)) => export::fetch(&absolute(path)?.to_string_lossy(), None, false),
+            Some((path, _)) => export::fetch(&absolute(path)?.to_string_lossy(), None, None, false),
             None => Err(io::Error::other("it has no admin socket")),
         };
         if text.is_err()
@@ -75,7 +75,7 @@ impl InheritedState {
                 Some(TokenSource::File(path)) => Some(export::read_token(path)?),
                 None => None,
             };
-            text = export::fetch(&address.to_string(), token, false);
+            text = export::fetch(&address.to_string(), token, None, false);
         }
         split(&text?).map_err(io::Error::other)
     }

@@ -42,7 +42,7 @@ use std::path::PathBuf;
 
 pub use channel::UpgradeChannel;
 pub use outbox::UpgradeOutbox;
-pub use predecessor::{Handoff, UpgradeStep, give};
+pub use predecessor::{Handoff, NewProcess, UpgradeStep, give};
 pub use protocol::{FollowedConfig, HandedState};
 pub use successor::{TakeoverClaim, TakeoverError, claim, conclude};
 pub use unsaved::UnsavedChanges;

@@ -12,6 +12,7 @@ use weir_base::epoch::Epoch;
 use super::channel::UpgradeChannel;
 use super::protocol::{FollowedConfig, UpgradeMessage};
 use crate::cluster::LimitSharing;
+use crate::monitor::OldRequests;
 use crate::process::signals::ControlSignal;
 
 /// Maximum number of messages that wait to be sent: one configuration, one report or reply about
@@ -96,6 +97,11 @@ impl UpgradeOutbox {
     /// Sends the old process a configuration to serve.
     pub(crate) fn config(&self, config: FollowedConfig) {
         self.send(UpgradeMessage::Config(Box::new(config)));
+    }
+
+    /// Reports the remaining requests to the new process.
+    pub(crate) fn requests(&self, requests: OldRequests) {
+        self.send(UpgradeMessage::Requests(requests));
     }
 
     /// Confirms to the new process that this one serves a configuration.

@@ -20,6 +20,7 @@ use super::channel::{DESCRIPTORS_MAX, UpgradeChannel};
 use super::outbox::{LimitReports, UpgradeOutbox};
 use super::protocol::{FollowedConfig, HandedState, SocketId, UpgradeMessage};
 use crate::cluster::{HandedLimits, LimitSharing};
+use crate::monitor::OldRequests;
 use crate::process::signals::ControlSignal;
 
 /// Time that a new process has to exit after a failure before it is killed.
@@ -38,9 +39,9 @@ pub enum UpgradeStep {
         /// Receives whether the new process must read its configuration again, and the limits.
         reply: oneshot::Sender<(bool, HandedLimits)>,
     },
-    /// The handover has ended, with the id of the new process and the channel to it, or the reason
-    /// why it failed.
-    Given(Result<(u32, UpgradeOutbox), String>),
+    /// The handover has ended, with the new process and the channel to it, or the reason why it
+    /// failed.
+    Given(Result<(NewProcess, UpgradeOutbox), String>),
     /// The new process has sent a configuration to serve.
     Config(Box<FollowedConfig>),
     /// The new process has passed on this signal.
@@ -52,8 +53,18 @@ pub enum UpgradeStep {
     Concluded(Result<bool, String>),
     /// The old process serves the configuration of this epoch.
     PredecessorServes(Epoch),
+    /// The old process still has these requests.
+    PredecessorRequests(OldRequests),
     /// The old process has ended, some time after the takeover.
     PredecessorEnded,
+}
+
+/// The process that has taken over.
+#[derive(Clone, Copy)]
+pub struct NewProcess {
+    pub(crate) pid: u32,
+    /// True if it wants to know the requests that remain in this one.
+    pub(crate) reads_requests: bool,
 }
 
 /// The sockets and state that are handed over.
@@ -99,9 +110,9 @@ pub fn give(
     let outbox = UpgradeOutbox::open(&channel, Some(reports.clone()))?;
     thread.spawn(move || {
         match converse(&channel, deadline, &steps) {
-            Ok(pid) => {
+            Ok(process) => {
                 reports.has_replied.store(true, Ordering::Release);
-                let given = UpgradeStep::Given(Ok((pid, outbox)));
+                let given = UpgradeStep::Given(Ok((process, outbox)));
                 follow(&channel, &reports, given, &steps);
             }
             Err(why) => {
@@ -158,13 +169,14 @@ fn converse(
     channel: &UpgradeChannel,
     deadline: Instant,
     steps: &mpsc::Sender<UpgradeStep>,
-) -> Result<u32, String> {
-    let pid = match hear(channel, deadline)? {
+) -> Result<NewProcess, String> {
+    let process = match hear(channel, deadline)? {
         UpgradeMessage::Ask {
             protocol,
             newest_protocol,
             pid,
             version,
+            reads_requests,
         } => {
             let formats = Formats::new(protocol, newest_protocol.unwrap_or(protocol));
             if UPGRADE_FORMATS.newest_for(&[Some(formats)]).is_none() {
@@ -174,7 +186,10 @@ fn converse(
                 ));
             }
             tracing::info!(pid, version, "a new process is taking over");
-            pid
+            NewProcess {
+                pid,
+                reads_requests,
+            }
         }
         other => return Err(format!("the new process sent {other:?} first")),
     };
@@ -187,11 +202,14 @@ fn converse(
         }
         other => return Err(format!("the new process sent {other:?} instead of serving")),
     }
-    let (reload, limits) = ask(steps, |reply| UpgradeStep::Yield { pid, reply })?;
+    let (reload, limits) = ask(steps, |reply| UpgradeStep::Yield {
+        pid: process.pid,
+        reply,
+    })?;
     channel
         .send(&UpgradeMessage::Yours { limits, reload }, &[])
         .map_err(|error| format!("the new process exited at the last moment: {error}"))?;
-    Ok(pid)
+    Ok(process)
 }
 
 fn hear(channel: &UpgradeChannel, deadline: Instant) -> Result<UpgradeMessage, String> {

@@ -1,6 +1,6 @@
 //! The messages between the two processes, as JSON. Either process may have the older version, and
-//! ignores fields that it does not know. A new field needs a default; a new message or a new
-//! meaning needs a new format in `UPGRADE_FORMATS`.
+//! ignores fields that it does not know. A new field needs a default; a new meaning, or a new
+//! message that the other process has not asked for, needs a new format in `UPGRADE_FORMATS`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,6 +16,7 @@ use weir_document::{BackendStates, Document, Section};
 use super::UnsavedChanges;
 use crate::cluster::HandedLimits;
 use crate::health::BackendSnapshot;
+use crate::monitor::OldRequests;
 use crate::process::signals::ControlSignal;
 use crate::quic_ports::PortLayout;
 
@@ -33,6 +34,9 @@ pub(super) enum UpgradeMessage {
         pid: u32,
         /// The version of weir.
         version: String,
+        /// True if it reads [`UpgradeMessage::Requests`].
+        #[serde(default)]
+        reads_requests: bool,
     },
     /// A configuration that the old process is to serve as well, after [`UpgradeMessage::Yours`].
     /// The next one is sent when it has responded with [`UpgradeMessage::Serves`].
@@ -41,6 +45,8 @@ pub(super) enum UpgradeMessage {
     Granted(BTreeMap<u64, SlotGrant>),
     /// The old process continues; the new one must end. Either of them may decide that.
     Keep { why: String },
+    /// The requests left in the old process, sent repeatedly after [`UpgradeMessage::Yours`].
+    Requests(OldRequests),
     /// The old process, and all before it, serve the configuration of this epoch.
     Serves(u64),
     /// Every worker of the new process serves.

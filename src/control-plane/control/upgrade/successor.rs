@@ -95,6 +95,7 @@ pub fn claim(
         newest_protocol: Some(UPGRADE_FORMATS.newest),
         pid: std::process::id(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        reads_requests: true,
     };
     channel.send(&ask, &[]).map_err(broken)?;
     let mut handed = InheritedState::default();
@@ -194,6 +195,9 @@ pub fn conclude(
                 match claim.channel.receive() {
                     Ok(Some((UpgradeMessage::Serves(epoch), _))) => {
                         break UpgradeStep::PredecessorServes(Epoch(epoch));
+                    }
+                    Ok(Some((UpgradeMessage::Requests(requests), _))) => {
+                        break UpgradeStep::PredecessorRequests(requests);
                     }
                     Ok(Some((UpgradeMessage::Uses(uses), _))) => {
                         replies.send(UpgradeMessage::Granted(limits.lend(&uses)));

@@ -62,6 +62,17 @@ impl UnsavedChanges {
         Some(with_records(&previous, &self.writes)?.upgraded(&previous, file))
     }
 
+    /// Returns what the old process serves, if it has sent its file or that equals `file`.
+    pub(crate) fn served(&self, file: &Document) -> Option<Document> {
+        if self.file.is_empty() {
+            return self.apply_to(file);
+        }
+        with_records(
+            &with_records(&Document::default(), &self.file)?,
+            &self.writes,
+        )
+    }
+
     pub(crate) fn warn_of_loss(&self) {
         if let Some(objects) = &self.objects {
             tracing::warn!(

@@ -18,6 +18,7 @@ use weir_base::time::date::time_text;
 use weir_config::Config;
 
 pub(super) use self::records::TrialRecords;
+use super::difference::shortened;
 use super::{
     APPLIED_MAX, Document, Entry, ObjectError, ObjectPath, OperationError, Section, Split,
     changed_keys, validate_change,
@@ -25,6 +26,9 @@ use super::{
 
 /// Maximum number of objects that the record of a trial, or a rejection, names.
 const NAMED_MAX: usize = 10;
+
+/// Maximum length of the description of each, because the size of the record is limited.
+const CHANGE_BYTES_MAX: usize = 600;
 
 /// The settings of a trial.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
@@ -181,7 +185,9 @@ impl Document {
         let trial = Trial {
             id: after_last.max(u64::try_from(now.as_millis()).unwrap_or(u64::MAX)),
             terms,
-            changes: changes.map(|change| change.to_string()).collect(),
+            changes: changes
+                .map(|change| shortened(&change.to_string(), CHANGE_BYTES_MAX))
+                .collect(),
             applied: applied
                 .filter(|hash| !self.applied.contains(hash))
                 .collect(),

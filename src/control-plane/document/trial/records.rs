@@ -8,6 +8,7 @@ use imbl::ordmap::DiffItem;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Trial, not_for_trial};
+use crate::secrets::SecretChange;
 use crate::{CorruptRecord, Entry, ObjectPath};
 
 const TRIAL_KEY: &str = "trial";
@@ -16,9 +17,6 @@ const REMOVED: &[u8] = b"null";
 
 /// Maximum size of the record of a trial, in bytes.
 const RECORD_BYTES_MAX: usize = 64 * 1024;
-
-/// Changes a secret at a place, or returns `None` to leave it as it is.
-type SecretChange<'c> = dyn FnMut(&str, &str) -> Option<String> + 'c;
 
 /// The last trial, with its objects while it is running.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -112,7 +112,10 @@ fn objects_change_only_if_the_trial_ends_with_keeping_them() {
         let ended = ended(&running, result);
         assert_eq!(ended, *expected);
         assert!(ended.on_trial().is_none());
-        assert_eq!(ended.last_trial().unwrap().changes, ["sites/shop (group)"]);
+        assert_eq!(
+            ended.last_trial().unwrap().changes,
+            [r#"sites/shop (group "blue" -> "green")"#]
+        );
         assert_eq!(ended.changed_states(&running), None);
     }
 }

@@ -210,8 +210,20 @@ pub fn ignores_file_capabilities() -> bool {
 /// Returns the name of the user of the process, or its number if it has no name.
 #[must_use]
 pub fn name() -> String {
-    let number = geteuid().as_raw().to_string();
+    user_name(geteuid().as_raw())
+}
+
+/// Returns the name of a user, or its number if it has no name.
+#[must_use]
+pub fn user_name(uid: u32) -> String {
+    let number = uid.to_string();
     find(USERS, &number).map_or(number, |entry| entry.name)
+}
+
+/// Returns the user whose login a process belongs to. `sudo` and `su` do not change it.
+#[must_use]
+pub fn login_user(pid: i32) -> Option<u32> {
+    parse_id(&fs::read_to_string(format!("/proc/{pid}/loginuid")).ok()?)
 }
 
 /// Returns the id of a user that is given by name or number.

@@ -113,9 +113,15 @@ pub(crate) fn request_counts(list: &RequestList) -> String {
         };
         Some(format!("{count} {name}{hint}"))
     });
-    match list.phases.values().sum::<u64>() {
+    let counts = match list.phases.values().sum::<u64>() {
+        0 if list.old_process => "0 in progress".to_owned(),
         0 => "no matching request in progress".to_owned(),
         all => format!("{all} in progress: {}", each.collect::<Vec<_>>().join(", ")),
+    };
+    if list.old_process {
+        counts + "; those of the process from before the upgrade are not listed"
+    } else {
+        counts
     }
 }
 

@@ -11,20 +11,12 @@ use weir_state::{
 
 use super::status::panic_line;
 use super::table::{Table, in_one_line};
-use super::{joined, or_dash};
+use super::{history, joined, or_dash};
 
 /// Formats `/v1/plan`.
 pub(super) fn plan(plan: &Plan) -> String {
-    let mut out = format!("changes to epoch {}:\n", plan.epoch);
-    for change in &plan.changes {
-        let keys = if change.keys.is_empty() {
-            String::new()
-        } else {
-            format!(" ({})", change.keys.join(", "))
-        };
-        let path = in_one_line(&change.path);
-        out.push_str(&format!("  {} {path}{keys}\n", change.change));
-    }
+    let mut out = heading(plan);
+    out.extend(plan.changes.iter().map(history::object));
     if plan.changes.is_empty() {
         out.push_str("  no changes\n");
     }
@@ -47,19 +39,34 @@ pub(super) fn plan(plan: &Plan) -> String {
     }
     out.extend(plan.shards.iter().map(shard_rule));
     for group in &plan.groups {
-        let before = or_dash(group.policy.before.as_deref());
-        let after = or_dash(group.policy.after.as_deref());
-        let policy = if before == after {
-            before
-        } else {
-            format!("{before} -> {after}")
+        let policy = match (&group.policy.before, &group.policy.after) {
+            // The list of changes says that it is removed.
+            (_, None) => continue,
+            (Some(before), Some(after)) if before != after => format!("{before} -> {after}"),
+            (_, Some(after)) => after.to_string(),
         };
         let name = required(&group.name, &group.require);
         out.push_str(&format!("\ngroup {name}, {policy}"));
         out.push_str(&moved(group.moved));
-        out.push_str(&shares("BACKEND", &group.backends, "no backend"));
+        let mut backends = group.backends.clone();
+        if group.policy.before.is_none() {
+            backends.retain(|share| share.name.is_some() || share.after > 0.0);
+        }
+        out.push_str(&shares("BACKEND", &backends, "no backend"));
     }
     out + &problems(plan)
+}
+
+fn heading(plan: &Plan) -> String {
+    let undo = plan
+        .undoes
+        .as_ref()
+        .map(|change| format!("undo of {}\n", history::headline(change)));
+    format!(
+        "{}changes to epoch {}:\n",
+        undo.unwrap_or_default(),
+        plan.epoch
+    )
 }
 
 /// Formats `/v1/plan` with the number of changes instead of a list.
@@ -74,7 +81,7 @@ pub(super) fn summary(plan: &Plan) -> String {
             _ => counts.changed += 1,
         }
     }
-    let mut out = format!("changes to epoch {}:\n", plan.epoch);
+    let mut out = heading(plan);
     for (kind, counts) in kinds {
         let added = with_commas(counts.added);
         let changed = with_commas(counts.changed);

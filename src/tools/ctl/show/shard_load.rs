@@ -14,7 +14,10 @@ pub(super) fn top(top: &ShardTop) -> String {
         table.row(names.into_iter().chain(figures(&group.load)));
         for key in &group.keys {
             let names = [String::new(), in_one_line(&key.key)];
-            let placed = key.placed.as_deref().map(in_one_line);
+            let placed = key.placed.as_deref().map(|how| match &key.placed_in {
+                Some(other) if *other != group.name => in_one_line(&format!("{how} to {other}")),
+                _ => in_one_line(how),
+            });
             table.row(names.into_iter().chain(figures(&key.load)).chain(placed));
         }
     }

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -17,6 +17,7 @@ use weir_link::connection_dump::{Inquiry, RequestFilter};
 use weir_state::{ClosedConnections, RejectedMessage, RejectedMessages, RequestList, RequestPhase};
 
 use crate::ApiContext;
+use crate::access::ApiUser;
 use crate::inquiries::WorkerReplies;
 use crate::problem::bad_request;
 use crate::v1::extract::{JsonObject, QueryParams};
@@ -101,6 +102,11 @@ pub(crate) async fn list(
     .await;
     let mut list = RequestList {
         silent_workers: replies.silent(),
+        old_process: sources.node.monitor.old_requests().may_exist(|group, id| {
+            let backend = filter.backend.as_deref();
+            filter.group.as_deref().is_none_or(|name| name == group)
+                && backend.is_none_or(|name| name == id || name == format!("{group}/{id}"))
+        }),
         ..RequestList::default()
     };
     for dump in replies.received() {
@@ -118,6 +124,7 @@ pub(crate) async fn list(
 pub(crate) async fn close(
     _: NoTrial,
     State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
     JsonObject(mut body): JsonObject,
 ) -> Response {
     let within_ms = match body.remove("within_ms") {
@@ -147,7 +154,12 @@ pub(crate) async fn close(
     .await;
     let silent_workers = replies.silent();
     let closed: u64 = replies.received().sum();
-    tracing::info!(closed, within_ms, "connections closed by an operator");
+    tracing::info!(
+        closed,
+        within_ms,
+        user = &*user.name,
+        "connections closed by an operator"
+    );
     json(&ClosedConnections {
         closed,
         within_ms,

@@ -38,7 +38,8 @@ pub(crate) struct SignatureHeader {
     signature: String,
 }
 
-/// JSON Merge Patch (RFC 7386): keys to set; null removes a key.
+/// JSON Merge Patch (RFC 7386): keys to set; null removes a key. KEY+ adds an item or a list of
+/// items to the list KEY, and KEY- removes them.
 #[derive(JsonSchema)]
 #[schemars(rename = "Patch")]
 pub(crate) struct MergePatch(Section);

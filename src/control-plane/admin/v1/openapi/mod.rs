@@ -12,8 +12,10 @@ use std::borrow::Cow;
 use std::marker::PhantomData;
 
 use schemars::generate::SchemaSettings;
+use schemars::transform::RecursiveTransform;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
+use weir_config::AdminRole;
 
 use self::bodies::{
     ConditionHeaders, MergePatch, ObjectBody, ObjectKeys, ObjectListBody, ProblemBody,
@@ -25,7 +27,7 @@ use crate::traffic::ListKind;
 const JSON: &str = "application/json";
 
 /// The status, name and meaning of each error response.
-const ERRORS: [(u16, &str, &str); 11] = [
+const ERRORS: [(u16, &str, &str); 12] = [
     (
         400,
         "BadRequest",
@@ -35,14 +37,15 @@ const ERRORS: [(u16, &str, &str); 11] = [
     (
         403,
         "Forbidden",
-        "The request comes from a web page and has no token.",
+        "The role of the user does not permit this, or a web page has sent no token.",
     ),
     (404, "NotFound", "The object does not exist."),
     (
         409,
         "Conflict",
         "The change conflicts with the current state: the removed object is still referenced, \
-         an address is in use, an object is on trial, or another client changed the store.",
+         an address is in use, an object is on trial, a change cannot be undone, or another \
+         client changed the store.",
     ),
     (
         412,
@@ -56,6 +59,11 @@ const ERRORS: [(u16, &str, &str); 11] = [
         "Unprocessable",
         "The resulting configuration would be invalid; every error is listed with its object \
          and field.",
+    ),
+    (
+        429,
+        "TooManyFailures",
+        "Too many wrong tokens have come from this address.",
     ),
     (
         503,
@@ -83,6 +91,9 @@ impl ApiDescription {
         let settings = SchemaSettings::draft2020_12().with(|settings| {
             settings.definitions_path = "/components/schemas".into();
             settings.inline_subschemas = true;
+            settings
+                .transforms
+                .push(Box::new(RecursiveTransform(join_words)));
         });
         ApiDescription {
             tags: Vec::new(),
@@ -102,6 +113,7 @@ impl ApiDescription {
         method: &str,
         path: &str,
         id: &str,
+        role: AdminRole,
         comment: &[&str],
     ) -> EndpointDescription<'_> {
         let parameters: Vec<Value> = path
@@ -111,14 +123,15 @@ impl ApiDescription {
             .collect();
         let item = &mut self.paths[path];
         let errors: &[u16] = if parameters.is_empty() {
-            &[401, 403]
+            &[401, 403, 429]
         } else {
             item["parameters"] = parameters.into();
-            &[401, 403, 404]
+            &[401, 403, 404, 429]
         };
         let paragraphs = comment.split(|line| line.is_empty()).map(<[_]>::concat);
         let operation = &mut item[method];
         operation["operationId"] = id.into();
+        operation["x-role"] = role.name().into();
         operation["tags"] = json!([self.tags.last().map(|tag| &tag["name"])]);
         for (key, paragraph) in ["summary", "description"].into_iter().zip(paragraphs) {
             operation[key] = paragraph.trim().into();
@@ -166,7 +179,8 @@ impl ApiDescription {
                 "securitySchemes": {"token": {
                     "type": "http",
                     "scheme": "bearer",
-                    "description": "Required over TCP; not needed on the unix socket.",
+                    "description": "Required over TCP; not needed on the unix socket. x-role is \
+                        the least role that an operation needs.",
                 }},
             },
         })
@@ -416,6 +430,18 @@ pub(super) fn optional_word(schema: &mut Schema) {
         "enum": values,
         "description": description,
     });
+}
+
+/// Does the same for any enum of words, because generated clients try only the first branch.
+fn join_words(schema: &mut Schema) {
+    if let Some(Value::Array(branches)) = schema.get("oneOf")
+        && branches.iter().all(|branch| !words(branch).is_empty())
+    {
+        let values = words(schema.as_value());
+        schema.remove("oneOf");
+        schema.insert("type".into(), "string".into());
+        schema.insert("enum".into(), values.into());
+    }
 }
 
 /// Returns the values of an enum. Its schema has a branch for each variant with a comment.

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use schemars::JsonSchema;
@@ -13,6 +13,7 @@ use weir_balance::route::shard::ShardRule;
 use weir_balance::table::Table;
 use weir_base::epoch::Epoch;
 use weir_base::key_load::{KeyUsage, shown_key};
+use weir_config::AdminRole;
 use weir_config::HIDDEN;
 use weir_control::changes::request::ChangeError;
 use weir_control::shard_keys::operations;
@@ -24,6 +25,7 @@ use weir_state::{
 };
 
 use crate::ApiContext;
+use crate::access::ApiUser;
 use crate::problem::{bad_request, problem, rejected};
 use crate::v1::extract::{ChangeParams, JsonObject, ObjectPathParam, QueryParams};
 use crate::v1::pages::json;
@@ -41,7 +43,7 @@ pub(crate) struct ShardTopParams {
     group: Option<String>,
     /// The number of keys of each group; default 5. At most 32 are known.
     limit: Option<usize>,
-    /// Also show keys that may be credentials, such as cookies.
+    /// Also show keys that may be credentials, such as cookies. Needs the role admin.
     #[serde(default)]
     secrets: bool,
 }
@@ -66,7 +68,13 @@ pub(crate) async fn top(
     State(sources): State<Arc<ApiContext>>,
     ObjectPathParam(path): ObjectPathParam,
     QueryParams(params): QueryParams<ShardTopParams>,
+    Extension(user): Extension<ApiUser>,
 ) -> Response {
+    if params.secrets
+        && let Some(rejection) = user.rejection(AdminRole::Admin)
+    {
+        return rejection;
+    }
     if let Some(group) = params.group.as_deref()
         && sources.table().group_named(group).is_none()
     {
@@ -222,6 +230,7 @@ impl MeasuredRule {
                 },
                 load: shown(*usage),
                 placed: self.placed(key).map(Into::into),
+                placed_in: self.placed_in(key),
             });
             ShardGroupLoad {
                 name: name.to_string(),
@@ -237,6 +246,11 @@ impl MeasuredRule {
             groups: groups.collect(),
             attention: attention.unwrap_or_default(),
         }
+    }
+
+    fn placed_in(&self, key: &[u8]) -> Option<String> {
+        let entry = self.rule.function.hashed()?.exception(key)?;
+        Some(self.table.group(entry.group).name.to_string())
     }
 
     fn placed(&self, key: &[u8]) -> Option<&'static str> {

@@ -10,22 +10,33 @@
 //! was sent to a host name that is not accepted (DNS rebinding), or passed through a proxy. Only
 //! signed heartbeats are exempt. The proxy may be weir itself, with a backend that resolves to this
 //! interface. These checks apply to the unix socket as well: browsers reach it through `ssh -L`.
+//!
+//! Each token has a user with a role, and each endpoint declares the role that it needs. The
+//! control loop then judges a change by the keys that it touches.
+
+mod credentials;
+mod failed_logins;
+pub(super) mod sessions;
+mod token;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
-use axum::routing::post;
+use axum::routing::{MethodRouter, post};
 use serde_json::json;
+use weir_config::AdminRole;
 
+pub(super) use self::credentials::{AdminCertificate, AdminCredentials};
+use self::sessions::Sessions;
+pub use self::token::random_token;
 use super::problem::problem;
-use super::respond;
-use super::sessions::Sessions;
+use super::{AdminPeer, respond};
 
 /// The access rules of one admin listener.
 #[derive(Clone)]
@@ -40,10 +51,53 @@ pub(super) struct Access {
     pub(super) sessions: Sessions,
 }
 
-/// Marks a request that has the token or uses the unix socket. Only those may export secrets,
-/// because a session could outlive itself with the token that is among them.
-#[derive(Clone, Copy)]
-pub(super) struct FullAccess;
+/// The user of a request to `/v1`.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct ApiUser {
+    pub(super) name: Arc<str>,
+    pub(super) role: AdminRole,
+    /// True in a session. That may not export secrets, because it could outlive itself with the
+    /// token that is among them.
+    pub(super) is_session: bool,
+}
+
+/// The users of a request, which are determined once, so that a wrong token counts once.
+#[derive(Clone)]
+struct RequestUsers {
+    /// The owner of its token or session.
+    bearer: Result<ApiUser, AccessRejection>,
+    /// The same, or else the user that needs no token.
+    effective: Result<ApiUser, AccessRejection>,
+}
+
+impl ApiUser {
+    fn new(name: &str, role: AdminRole) -> ApiUser {
+        ApiUser {
+            name: name.into(),
+            role,
+            is_session: false,
+        }
+    }
+
+    /// Returns the user of the token in `[admin]`. No configured user can have its name.
+    fn main() -> ApiUser {
+        ApiUser::new("admin token", AdminRole::Admin)
+    }
+
+    /// Returns the response to a request that needs a role, unless the user has it.
+    pub(super) fn rejection(&self, needed: AdminRole) -> Option<Response> {
+        if self.role.includes(needed) {
+            return None;
+        }
+        let detail = format!(
+            "this needs the role {}, and {} has the role {}",
+            needed.name(),
+            self.name,
+            self.role.name()
+        );
+        Some(problem(StatusCode::FORBIDDEN, &detail))
+    }
+}
 
 /// The status and reason of a rejection.
 type AccessRejection = (StatusCode, &'static str);
@@ -56,6 +110,10 @@ const NO_TOKEN: AccessRejection = (
 const WRONG_TOKEN: AccessRejection = (
     StatusCode::UNAUTHORIZED,
     "the token is wrong: weir ctl reads it from --token-file FILE",
+);
+const TOO_MANY_FAILURES: AccessRejection = (
+    StatusCode::TOO_MANY_REQUESTS,
+    "too many wrong tokens from this address: wait a minute, or use the unix socket",
 );
 const OTHER_SITE: AccessRejection = (
     StatusCode::FORBIDDEN,
@@ -79,17 +137,26 @@ pub(super) fn guard_all(routes: Router, access: &Arc<Access>) -> Router {
 }
 
 /// Restricts routes to clients that have the token or a session, or use the unix socket.
-pub(super) fn guard<S: Clone + Send + Sync + 'static>(
-    routes: Router<S>,
-    access: &Arc<Access>,
-) -> Router<S> {
-    routes.route_layer(from_fn_with_state(Arc::clone(access), authorize))
+pub(super) fn guard<S: Clone + Send + Sync + 'static>(routes: Router<S>) -> Router<S> {
+    routes.route_layer(from_fn(authorize))
+}
+
+/// Restricts an endpoint behind [`guard`] to the users that have a role.
+pub(super) fn for_role<S: Clone + Send + Sync + 'static>(
+    role: AdminRole,
+    endpoint: MethodRouter<S>,
+) -> MethodRouter<S> {
+    endpoint.route_layer(from_fn_with_state(role, check_role))
 }
 
 /// Returns the route that starts a session in exchange for the token or the code of a login link.
 pub(super) fn login<S: Clone + Send + Sync + 'static>(access: &Arc<Access>) -> Router<S> {
     let access = Arc::clone(access);
-    let login = post(async move |headers: HeaderMap| access.log_in(&headers));
+    let login = post(
+        async move |Extension(users): Extension<RequestUsers>, headers: HeaderMap| {
+            access.log_in(&headers, users.bearer)
+        },
+    );
     Router::new().route("/login", login)
 }
 
@@ -104,25 +171,45 @@ async fn keep_to_own_site(mut response: Response) -> Response {
     response
 }
 
-async fn screen(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
-    match access.screen(&request) {
-        Ok(()) => next.run(request).await,
+async fn screen(
+    State(access): State<Arc<Access>>,
+    Extension(peer): Extension<AdminPeer>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let users = access.users(&request, &peer);
+    if users.bearer.is_err()
+        && let Err(rejection) = access.screen(&request)
+    {
+        return reject(rejection);
+    }
+    request.extensions_mut().insert(users);
+    next.run(request).await
+}
+
+async fn authorize(
+    Extension(users): Extension<RequestUsers>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    match users.effective {
+        Ok(user) => {
+            request.extensions_mut().insert(user);
+            next.run(request).await
+        }
         Err(rejection) => reject(rejection),
     }
 }
 
-async fn authorize(
-    State(access): State<Arc<Access>>,
-    mut request: Request,
+async fn check_role(
+    State(role): State<AdminRole>,
+    Extension(user): Extension<ApiUser>,
+    request: Request,
     next: Next,
 ) -> Response {
-    let secret = secret_in(request.headers());
-    if access.is_socket || secret.is_some_and(|secret| access.sessions.is_token(secret)) {
-        request.extensions_mut().insert(FullAccess);
-    }
-    match access.authorize(request.headers()) {
-        Err(rejection) if !access.is_signed(&request) => reject(rejection),
-        _ => next.run(request).await,
+    match user.rejection(role) {
+        Some(rejection) => rejection,
+        None => next.run(request).await,
     }
 }
 
@@ -131,16 +218,19 @@ fn reject((status, what): AccessRejection) -> Response {
     if status == StatusCode::UNAUTHORIZED {
         let asks = HeaderValue::from_static("Bearer");
         respond.headers_mut().insert(header::WWW_AUTHENTICATE, asks);
+    } else if status == StatusCode::TOO_MANY_REQUESTS {
+        respond
+            .headers_mut()
+            .insert(header::RETRY_AFTER, failed_logins::PERIOD.as_secs().into());
     }
     respond
 }
 
 impl Access {
-    /// Rejects requests that another site or a proxy may have caused, unless they have the token.
+    /// Rejects requests without a valid token that another site or a proxy may have caused.
     fn screen<B>(&self, request: &axum::http::Request<B>) -> Result<(), AccessRejection> {
         let headers = request.headers();
-        if secret_in(headers).is_some_and(|secret| self.is_known(secret)) || self.is_signed(request)
-        {
+        if self.is_signed(request) {
             return Ok(());
         }
         let site = one(headers, "sec-fetch-site");
@@ -169,33 +259,39 @@ impl Access {
         self.has_signed_heartbeats && request.uri().path() == "/v1/heartbeat"
     }
 
-    /// Rejects clients without the token or a session. On the unix socket they are accepted, unless
-    /// the request comes from a page of another site.
-    fn authorize(&self, headers: &HeaderMap) -> Result<(), AccessRejection> {
-        let secret = secret_in(headers);
-        if secret.is_some_and(|secret| self.is_known(secret)) {
-            return Ok(());
-        }
-        if self.is_socket {
-            let is_own = !headers.contains_key(header::ORIGIN) || self.is_own_page(headers);
-            return is_own.then_some(()).ok_or(OTHER_SITE);
-        }
-        match secret {
-            Some(_) => Err(WRONG_TOKEN),
-            None => Err(NO_TOKEN),
-        }
+    /// Identifies the client. On the unix socket it needs no token, unless the request comes from a
+    /// page of another site.
+    fn users<B>(&self, request: &axum::http::Request<B>, peer: &AdminPeer) -> RequestUsers {
+        let headers = request.headers();
+        let bearer = secret_in(headers)
+            .ok_or(NO_TOKEN)
+            .and_then(|secret| self.sessions.identify(secret, peer.address));
+        let effective = if self.is_signed(request) {
+            Ok(ApiUser::new("a backend", AdminRole::Operator))
+        } else if bearer.is_ok() || !self.is_socket {
+            bearer.clone()
+        } else if headers.contains_key(header::ORIGIN) && !self.is_own_page(headers) {
+            Err(OTHER_SITE)
+        } else {
+            Ok(ApiUser::new(
+                peer.user.as_deref().unwrap_or("unix socket"),
+                AdminRole::Admin,
+            ))
+        };
+        RequestUsers { bearer, effective }
     }
 
     /// Starts a session if the request has the token or a login code, and responds with the
     /// session's secret. A session cannot start a new session, or it could be extended forever.
-    fn log_in(&self, headers: &HeaderMap) -> Response {
-        let Some(secret) = secret_in(headers) else {
-            return reject(NO_TOKEN);
+    fn log_in(&self, headers: &HeaderMap, bearer: Result<ApiUser, AccessRejection>) -> Response {
+        let has_code = secret_in(headers).is_some_and(|code| self.sessions.redeem(code));
+        let user = match bearer {
+            Ok(user) if user.is_session => return reject(WRONG_TOKEN),
+            Ok(user) => user,
+            Err(rejection) if !has_code => return reject(rejection),
+            Err(_) => ApiUser::main(),
         };
-        if !self.sessions.is_token(secret) && !self.sessions.redeem(secret) {
-            return reject(WRONG_TOKEN);
-        }
-        match self.sessions.begin() {
+        match self.sessions.begin(user) {
             Ok(session) => {
                 let body = json!({"session": session}).to_string();
                 respond(StatusCode::OK, "application/json", body)
@@ -204,17 +300,11 @@ impl Access {
         }
     }
 
-    /// Reports whether `secret` is the token or the secret of a session.
-    fn is_known(&self, secret: &str) -> bool {
-        self.sessions.is_token(secret) || self.sessions.has(secret)
-    }
-
     /// Reports whether the request was sent by a page of this interface.
     fn is_own_page(&self, headers: &HeaderMap) -> bool {
         let (Some(origin), Some(host)) = (one(headers, "origin"), one(headers, "host")) else {
             return false;
         };
-        // The page may use https, if a proxy in front of this interface terminates TLS.
         let own = ["http://", "https://"].map(|scheme| origin.strip_prefix(scheme));
         own.contains(&Some(host)) && self.is_own_host(host)
     }
@@ -320,10 +410,13 @@ mod tests {
     #[test]
     fn session_is_as_good_as_the_token_and_not_in_a_cookie() {
         let access = access();
-        let session = access.sessions.begin().unwrap();
+        let session = access.sessions.begin(ApiUser::main()).unwrap();
         let judge = |name: &str, value: String| {
             let request = request("GET", &[(name, &value)]);
-            access.authorize(request.headers())
+            access
+                .users(&request, &AdminPeer::default())
+                .effective
+                .map(drop)
         };
         assert_eq!(judge("authorization", format!("Bearer {session}")), Ok(()));
         let other = judge("authorization", "Bearer 0".to_owned());

@@ -13,8 +13,11 @@ use weir_config::token_error;
 use weir_runtime::fs::files::{SECRET_BYTES_MAX, read_text};
 use weir_runtime::process::user::Permission;
 
-/// The token of an address.
-#[derive(PartialEq)]
+/// Length from which a random token cannot be guessed at any rate.
+const UNGUESSABLE_BYTES: usize = 32;
+
+/// The token of an address or a user.
+#[derive(Clone, PartialEq)]
 pub(super) struct Token(Arc<str>);
 
 impl std::fmt::Debug for Token {
@@ -24,6 +27,11 @@ impl std::fmt::Debug for Token {
 }
 
 impl Token {
+    /// Reports whether the token is so short that guesses must be limited.
+    pub(super) fn is_short(&self) -> bool {
+        self.0.len() < UNGUESSABLE_BYTES
+    }
+
     /// Reports whether `shown` is this token.
     pub(super) fn is(&self, shown: &[u8]) -> bool {
         same(shown, self.0.as_bytes())
@@ -38,7 +46,7 @@ pub(super) fn read(token: &weir_config::TokenSource) -> io::Result<Token> {
     }
 }
 
-fn token_from_file(path: &Path) -> io::Result<Token> {
+pub(super) fn token_from_file(path: &Path) -> io::Result<Token> {
     let name = path.display();
     let text = read_text(path, SECRET_BYTES_MAX)
         .map_err(|error| io::Error::new(error.kind(), format!("token file {name}: {error}")))?;

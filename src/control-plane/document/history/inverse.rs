@@ -1,0 +1,373 @@
+//! The inverse of a change: the previous value of each key that it has touched.
+//!
+//! It is applied key by key, so later changes of other keys stay, and so do later entries of a
+//! shard rule. Rejected: keeping whole objects, with which one edit of a site would block the undo
+//! of all earlier ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::acme_records::ORDER_KEYS;
+use crate::apply::check_settings;
+use crate::difference::{ChangedObject, KeyEdit, ObjectEdits, settings, value_at};
+use crate::shards::map_entries::{Destinations, KeyMapping};
+use crate::shards::shared_map::SharedMap;
+use crate::shards::{handover, moved_keys};
+use crate::{DRAIN_KEYS, Document, Entry, Family, HEALTH_KEY, MAP_KEY, ObjectPath, Section};
+
+/// Maximum number of positions that are kept only to restore an order without meaning. A new site
+/// at the top of a file moves all others.
+const POSITIONS_MAX: usize = 1000;
+
+/// Maximum number of sections around a key, which limits the recursion for a forged record.
+const DEPTH_MAX: usize = 16;
+
+/// The changed objects by path.
+#[derive(Deserialize)]
+pub(super) struct InverseChange(BTreeMap<String, InverseObject>);
+
+#[derive(Deserialize, Serialize)]
+struct InverseObject {
+    /// The position among its siblings; `None` if the object did not exist.
+    before: Option<u32>,
+    after: Option<u32>,
+    edits: ObjectEdits,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    layout: Option<EntryLayout>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_secret_keys: bool,
+}
+
+/// The previous order and grouping of the entries of a shard rule. It is restored if no entry has
+/// changed since, so that the rule equals its file again.
+#[derive(Deserialize, Serialize)]
+struct EntryLayout {
+    /// The fingerprint of the entries after the change.
+    fingerprint: Value,
+    length: usize,
+    entries: BTreeMap<usize, Value>,
+}
+
+/// Returns the inverse of these changes as JSON, unless it is larger than `bytes_max`.
+pub(super) fn encode(changes: &[ChangedObject<'_>], bytes_max: usize) -> Option<String> {
+    let is_shifted = |change: &&ChangedObject<'_>| {
+        matches!(change.path, ObjectPath::Group(_) | ObjectPath::Site(_)) && change.is_only_moved()
+    };
+    let keeps_shifts = changes.iter().filter(is_shifted).count() <= POSITIONS_MAX;
+    let mut members = Vec::new();
+    let mut bytes = 0;
+    for change in changes
+        .iter()
+        .filter(|change| keeps_shifts || !is_shifted(change))
+    {
+        let path = Value::from(change.path.to_string());
+        let member = format!(
+            "{path}:{}",
+            serde_json::to_string(&InverseObject::new(change)?).ok()?
+        );
+        bytes += member.len();
+        if bytes > bytes_max {
+            return None;
+        }
+        members.push(member);
+    }
+    Some(format!("{{{}}}", members.join(",")))
+}
+
+impl InverseChange {
+    /// Returns an object or key that both this change and a later one have touched.
+    pub(super) fn overlap(&self, later: &InverseChange) -> Option<String> {
+        later.0.iter().find_map(|(name, theirs)| {
+            let path: ObjectPath = name.parse().ok()?;
+            if let Some(parent) = path.parent()
+                && self
+                    .0
+                    .get(&parent.to_string())
+                    .is_some_and(|ours| ours.before.is_none())
+                && theirs.before.is_none()
+            {
+                return Some(name.clone());
+            }
+            if let ObjectPath::Route { site, .. } = &path
+                && theirs.is_moved()
+                && self.restores_position(&format!("sites/{site}/routes/"))
+            {
+                return Some(format!("the order of the routes of site {site}"));
+            }
+            self.0.get(name)?.overlap(&path, theirs)
+        })
+    }
+
+    /// Reports whether an object whose path has this prefix returns to an earlier position.
+    fn restores_position(&self, prefix: &str) -> bool {
+        self.0
+            .range(prefix.to_owned()..)
+            .take_while(|(path, _)| path.starts_with(prefix))
+            .any(|(_, object)| object.before.is_some() && object.before != object.after)
+    }
+
+    /// Returns the document with the previous values. The error is an object or key that is no
+    /// longer as the change has left it.
+    pub(super) fn apply(&self, document: &Document) -> Result<Document, String> {
+        let mut next = document.clone();
+        let mut placed = BTreeSet::new();
+        for (name, object) in &self.0 {
+            let path: ObjectPath = name.parse().map_err(|_| name.clone())?;
+            let current = document.entries.get(&path).map(Arc::as_ref);
+            match object.restore(&path, current)? {
+                Some(entry) => next.insert(path.clone(), Arc::new(entry)),
+                None => drop(next.entries.remove(&path)),
+            }
+            if object.before != object.after {
+                placed.insert(path);
+            }
+        }
+        if let Some(orphan) = placed.iter().find_map(|path| next.find_orphan(path)) {
+            return Err(orphan.parent().as_ref().unwrap_or(orphan).to_string());
+        }
+        for family in placed
+            .iter()
+            .map(ObjectPath::family)
+            .collect::<BTreeSet<_>>()
+        {
+            separate_positions(&mut next, &family, &placed);
+        }
+        Ok(next)
+    }
+}
+
+impl InverseObject {
+    fn new(change: &ChangedObject<'_>) -> Option<InverseObject> {
+        let edits = change.edits()?;
+        let layout = match (change.before, change.after, &edits.entries) {
+            (Some(before), Some(after), Some(_)) => EntryLayout::new(before, after),
+            _ => None,
+        };
+        Some(InverseObject {
+            before: change.before.map(|entry| entry.order),
+            after: change.after.map(|entry| entry.order),
+            edits,
+            layout,
+            has_secret_keys: change.has_secret_keys(),
+        })
+    }
+
+    fn is_moved(&self) -> bool {
+        self.before
+            .zip(self.after)
+            .is_some_and(|(before, after)| before != after)
+    }
+
+    /// Reports whether the change has added or removed the object as a whole.
+    fn is_whole(&self, path: &ObjectPath) -> bool {
+        (self.before.is_none() || self.after.is_none()) && !always_exists(path)
+    }
+
+    fn overlap(&self, path: &ObjectPath, later: &InverseObject) -> Option<String> {
+        let keys: BTreeSet<&[String]> = self.edits.iter().map(|edit| &edit.key[..]).collect();
+        if later.is_whole(path) {
+            return (self.is_whole(path) || !keys.is_empty()).then(|| path.to_string());
+        }
+        let mut edits = later
+            .edits
+            .iter()
+            .filter(|edit| !self.ignores(path, &edit.key));
+        let common = edits.find(|edit| {
+            let key = &edit.key[..];
+            self.is_whole(path)
+                || (1..key.len()).any(|length| keys.contains(&key[..length]))
+                || keys
+                    .range::<&[String], _>(key..)
+                    .next()
+                    .is_some_and(|ours| ours.starts_with(key))
+        })?;
+        Some(later.place(path, common))
+    }
+
+    /// Reports whether weir itself maintains a key, so that a new value is no conflict.
+    fn ignores(&self, path: &ObjectPath, key: &[String]) -> bool {
+        let name = key.first().map_or("", String::as_str);
+        let is_added = self.before.is_none();
+        match path {
+            ObjectPath::Backend { .. } => name == DRAIN_KEYS[0] || is_added && name == HEALTH_KEY,
+            ObjectPath::Certificate(_) => {
+                let is_ordered = self.edits.iter().any(|edit| edit.key == ["names"]);
+                is_added && is_ordered && ORDER_KEYS.contains(&name)
+            }
+            _ => false,
+        }
+    }
+
+    fn place(&self, path: &ObjectPath, edit: &KeyEdit) -> String {
+        format!("{path} {}", edit.label(self.has_secret_keys))
+    }
+
+    /// Returns the object without the change; `None` if it does not exist then.
+    fn restore(&self, path: &ObjectPath, current: Option<&Entry>) -> Result<Option<Entry>, String> {
+        if current.is_some() != self.after.is_some() && !always_exists(path) {
+            let is_only_moved = self.is_moved() && self.edits.iter().next().is_none();
+            return if is_only_moved {
+                Ok(None)
+            } else {
+                Err(path.to_string())
+            };
+        }
+        let with_entries = self.edits.entries.is_none();
+        let mut value = current
+            .map(|entry| settings(path, entry, with_entries).into_owned())
+            .unwrap_or_default();
+        for edit in &self.edits.settings {
+            let has_changed = value_at(&value, &edit.key) != edit.after.as_ref();
+            if has_changed && !self.ignores(path, &edit.key)
+                || edit.key.len() > DEPTH_MAX
+                || !restore_key(&mut value, &edit.key, edit.before.as_ref(), edit.depth)
+            {
+                return Err(self.place(path, edit));
+            }
+        }
+        check_settings(path, &value).map_err(|_| path.to_string())?;
+        if self.before.is_none() {
+            let mut keys = value.keys();
+            match keys.find(|key| !self.ignores(path, std::slice::from_ref(key))) {
+                None => return Ok(None),
+                Some(key) if !always_exists(path) => return Err(format!("{path} {key}")),
+                Some(_) => {}
+            }
+        }
+        let position = current.map(|entry| entry.order);
+        let order = if position == self.after {
+            self.before.or(position)
+        } else {
+            position
+        };
+        let order = order.unwrap_or_default();
+        let (ObjectPath::Shard(_), Some(current)) = (path, current) else {
+            return Ok(Some(Entry::at(path, order, value, [])));
+        };
+        let rule = match &self.edits.entries {
+            Some(edits) => self
+                .with_previous_entries(path, current, edits, value)?
+                .moved_to(order),
+            None => Entry::rule(order, value, []),
+        };
+        Ok(Some(handover::carried_over(current, &rule)))
+    }
+
+    /// Returns a rule with these settings, and the `current` entries without the `edits`.
+    fn with_previous_entries(
+        &self,
+        path: &ObjectPath,
+        current: &Entry,
+        edits: &[KeyEdit],
+        mut settings: Section,
+    ) -> Result<Entry, String> {
+        let mut mapping = KeyMapping::current(current);
+        let mut previous = Destinations::new();
+        for edit in edits {
+            let key = edit.key.last().cloned().unwrap_or_default();
+            if !mapping.takes_entries() || mapping.get(&key).map(Value::from) != edit.after {
+                return Err(self.place(path, edit));
+            }
+            previous.insert(
+                key,
+                edit.before.as_ref().and_then(Value::as_object).cloned(),
+            );
+        }
+        mapping.set(&previous);
+        let entries = self
+            .layout
+            .as_ref()
+            .and_then(|layout| layout.restore(&listed_entries(current)))
+            .unwrap_or_else(|| listed_entries(&mapping.into_rule(current)));
+        if current.map().is_some() {
+            settings.insert(MAP_KEY.to_owned(), entries.fingerprint());
+        } else {
+            let list = (0..entries.len()).map(|position| entries.entry(position));
+            moved_keys::replace(&mut settings, list.collect());
+        }
+        Ok(Entry::rule(current.order, settings, [&entries]))
+    }
+}
+
+impl EntryLayout {
+    fn new(before: &Entry, after: &Entry) -> Option<EntryLayout> {
+        let before = listed_entries(before);
+        let after = listed_entries(after);
+        let positions: Vec<usize> = before
+            .differences(&after)
+            .take_while(|position| *position < before.len())
+            .collect();
+        (positions.len() <= POSITIONS_MAX).then(|| EntryLayout {
+            fingerprint: after.fingerprint(),
+            length: before.len(),
+            entries: positions
+                .iter()
+                .map(|at| (*at, before.entry(*at)))
+                .collect(),
+        })
+    }
+
+    fn restore(&self, current: &SharedMap) -> Option<SharedMap> {
+        let is_complete = self.entries.range(self.length..).next().is_none()
+            && self.entries.range(current.len()..).count()
+                == self.length.saturating_sub(current.len());
+        let entries = self
+            .entries
+            .iter()
+            .map(|(position, entry)| (*position, entry));
+        (is_complete && current.fingerprint() == self.fingerprint)
+            .then(|| current.changed(self.length, entries))
+    }
+}
+
+/// Returns the map of a rule, or the moved keys of its hash.
+fn listed_entries(rule: &Entry) -> SharedMap {
+    rule.map().cloned().unwrap_or_else(|| {
+        let moved = moved_keys::entries(&rule.value);
+        SharedMap::default().changed(moved.len(), moved.iter().enumerate())
+    })
+}
+
+fn always_exists(path: &ObjectPath) -> bool {
+    *path == ObjectPath::Settings || path.is_site_defaults()
+}
+
+/// Sets or removes a key. Sections below the first `depth` are removed if they become empty.
+/// Returns false if a section on the way has been replaced by a value.
+fn restore_key(section: &mut Section, key: &[String], value: Option<&Value>, depth: usize) -> bool {
+    match (key, value) {
+        ([], _) => return false,
+        ([name], Some(value)) => drop(section.insert(name.clone(), value.clone())),
+        ([name], None) => drop(section.remove(name)),
+        ([name, rest @ ..], _) => {
+            let Value::Object(inner) = section.entry(name).or_insert(Section::new().into()) else {
+                return false;
+            };
+            if !restore_key(inner, rest, value, depth.saturating_sub(1)) {
+                return false;
+            }
+            if depth == 0 && inner.is_empty() {
+                section.remove(name);
+            }
+        }
+    }
+    true
+}
+
+/// Moves the objects that have taken the position of a `restored` one behind it.
+fn separate_positions(document: &mut Document, family: &Family, restored: &BTreeSet<ObjectPath>) {
+    let mut members = document.sorted(family);
+    members.sort_by_key(|(path, entry)| (entry.order, !restored.contains(path)));
+    let mut moved = Vec::new();
+    let mut next = 0;
+    for (path, entry) in members {
+        if entry.order < next {
+            moved.push((path.clone(), Arc::new(entry.moved_to(next))));
+        }
+        next = next.max(entry.order).saturating_add(1);
+    }
+    document.insert_entries(moved);
+}

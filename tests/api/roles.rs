@@ -1,0 +1,204 @@
+//! Users with roles, and the limit on failed logins. The manual's page on the API tests TLS.
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::support::{Api, Proxy, Settings, TOKEN, Upstream};
+
+const ROLES: [&str; 3] = ["viewer", "operator", "admin"];
+const SECRET: &str = "open-sesame-0123456789-0123456789";
+
+/// A node that has a user for each role, with the name of that role.
+struct NodeWithUsers {
+    proxy: Proxy,
+    tokens: TempDir,
+    _upstream: Upstream,
+}
+
+impl NodeWithUsers {
+    fn start() -> NodeWithUsers {
+        let tokens = tempfile::tempdir().unwrap();
+        let upstream = Upstream::named("x");
+        let mut settings = Settings::http_to(&[])
+            .member(&upstream, "id = \"b1\"")
+            .group_with(
+                "sticky",
+                &format!("{{ cookie = \"c\", secret = {SECRET:?} }}"),
+            )
+            .admin_with(&format!("token = {TOKEN:?}"));
+        for role in ROLES {
+            let file = tokens.path().join(role);
+            std::fs::write(&file, format!("the-token-of-{role}")).unwrap();
+            settings = settings.admin_with(&format!(
+                "[[admin.user]]\nname = {role:?}\nrole = {role:?}\ntoken_file = {file:?}"
+            ));
+        }
+        NodeWithUsers {
+            proxy: settings.start(),
+            tokens,
+            _upstream: upstream,
+        }
+    }
+
+    fn user(&self, name: &str) -> Api {
+        self.bearer(&format!("the-token-of-{name}"))
+    }
+
+    fn session(&self, name: &str) -> Api {
+        let login = self.user(name).ask("POST", "/login", None).json();
+        self.bearer(login["session"].as_str().unwrap())
+    }
+
+    fn bearer(&self, secret: &str) -> Api {
+        self.proxy
+            .api_without_token()
+            .with("Authorization", format!("Bearer {secret}"))
+    }
+}
+
+#[test]
+fn every_operation_declares_a_role_and_rejects_the_lower_ones() {
+    let node = NodeWithUsers::start();
+    let description = node.proxy.api().get("/v1/openapi.json").json();
+    for (path, item) in description["paths"].as_object().unwrap() {
+        let target = path.replace(['{', '}'], "");
+        for (method, operation) in item.as_object().unwrap() {
+            if method == "parameters" {
+                continue;
+            }
+            let needed = ROLES.iter().position(|role| operation["x-role"] == *role);
+            let needed = needed.unwrap_or_else(|| panic!("{method} {path} declares no role"));
+            let only_reads = method == "get"
+                || ["/v1/plan", "/v1/explain", "/v1/rpc/get_next_server"].contains(&&**path);
+            assert!(
+                only_reads || needed > 0,
+                "{method} {path} is open to viewers"
+            );
+            for (rank, role) in ROLES.into_iter().enumerate() {
+                let status = node
+                    .user(role)
+                    .ask(&method.to_uppercase(), &target, None)
+                    .status();
+                assert_eq!(
+                    status == 403,
+                    rank < needed,
+                    "{role}: {method} {path}: {status}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn operator_is_judged_by_the_keys_that_change() {
+    let node = NodeWithUsers::start();
+    let operator = node.session("operator");
+    let backend = "groups/app/backends/b1";
+    let undo = json!({"operations": [{"op": "undo"}]});
+    node.user("admin")
+        .patch("/v1/groups/app", json!({"retries": 1}))
+        .expect(200);
+    for (body, status) in [
+        (patch(backend, &json!({"weight": 3, "state": "drain"})), 200),
+        (
+            patch(backend, &json!({"weight": 4, "address": "127.0.0.1:9"})),
+            403,
+        ),
+        (patch("groups/app", &json!({"retries": 0})), 403),
+        (
+            json!({"operations": [{"op": "delete", "path": backend}]}),
+            403,
+        ),
+        (undo.clone(), 200),
+        (undo, 403),
+    ] {
+        assert_eq!(
+            operator.post("/v1/transaction", body.clone()).status(),
+            status,
+            "{body}"
+        );
+    }
+    assert_eq!(
+        operator.get("/v1/changes").json()["items"][0]["author"],
+        "operator"
+    );
+
+    let tried = "/v1/groups/app?trial=1h";
+    operator.patch(tried, json!({"retries": 0})).rejected(403);
+    node.user("admin")
+        .patch(tried, json!({"retries": 0}))
+        .expect(200);
+    for end in ["/v1/trial/accept", "/v1/trial/revert"] {
+        operator.ask("POST", end, None).rejected(403);
+    }
+}
+
+#[test]
+fn only_an_admin_can_read_or_guess_a_secret() {
+    let node = NodeWithUsers::start();
+    let operator = node.user("operator");
+    for guess in [SECRET, &SECRET.replace('0', "1")] {
+        for target in ["/v1/plan", "/v1/transaction"] {
+            operator
+                .post(
+                    target,
+                    patch("groups/app", &json!({"sticky": {"secret": guess}})),
+                )
+                .rejected(403);
+        }
+    }
+    for target in ["/v1/export?secrets=true", "/v1/shards/s/top?secrets=true"] {
+        operator.get(target).rejected(403);
+    }
+    let removal = patch("groups/app", &json!({"sticky": null}));
+    let plan = node.user("viewer").post("/v1/plan", removal.clone()).text;
+    node.user("admin")
+        .post("/v1/transaction", removal)
+        .expect(200);
+    for text in [plan, operator.get("/v1/changes").text, node.proxy.stderr()] {
+        assert!(
+            text.contains("sticky.secret") && !text.contains(SECRET),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn reload_ends_only_the_sessions_of_a_user_whose_token_is_gone() {
+    let node = NodeWithUsers::start();
+    let viewer = node.session("viewer");
+    let operator = node.session("operator");
+    std::fs::remove_file(node.tokens.path().join("operator")).unwrap();
+    assert!(
+        node.proxy
+            .ctl()
+            .run("reload")
+            .contains("operator cannot log in")
+    );
+    operator.get("/v1/groups").rejected(401);
+    node.user("operator").get("/v1/groups").rejected(401);
+    viewer.get("/v1/groups").expect(200);
+}
+
+#[test]
+fn guessing_is_logged_and_stopped_on_every_path() {
+    let node = NodeWithUsers::start();
+    let session = node.session("viewer");
+    for guess in 0..10 {
+        assert_eq!(
+            node.bearer(&format!("guess-{guess}")).get("/live").status(),
+            200
+        );
+    }
+    node.user("viewer").get("/v1/groups").rejected(429);
+    session.get("/v1/groups").expect(200);
+    let log = node.proxy.stderr();
+    assert!(
+        log.contains("10 failed logins") && !log.contains("guess-"),
+        "{log}"
+    );
+}
+
+fn patch(path: &str, value: &Value) -> Value {
+    json!({"operations": [{"op": "patch", "path": path, "value": value}]})
+}
