@@ -170,7 +170,7 @@ await step("drain shows a plan, then stops new requests", async () => {
   await visit(page, "#/changes");
   await page.locator("#events tbody tr", { hasText: "up \u2192 drain" }).waitFor();
   await page
-    .locator("#changes tbody tr", { hasText: /changed groups\/app\/backends\/two: .*state/ })
+    .locator("#changes tbody tr", { hasText: /admin token.*two.*state "ready" . "drain"/ })
     .waitFor();
   await eventually("the word", async () =>
     (await page.locator("#said").textContent()).includes("two is now drain"),
@@ -233,6 +233,27 @@ await step("a rejected change shows the fix and changes nothing", async () => {
   assert.match(await told.textContent(), /address/);
   assert.equal(await page.locator("#change-apply").isVisible(), false);
   await page.locator("#change-cancel").click();
+});
+
+await step("adding a backend does not replace one of the same name", async () => {
+  await page.locator("#add").click();
+  await change.getByLabel("Group").fill("app");
+  await change.getByLabel(/^Address/).fill(backends.three);
+  await change.getByLabel(/^Name/).fill("one");
+  await change.getByRole("button", { name: "Show the plan" }).click();
+  await plan.getByText("already exists").waitFor();
+  await page.locator("#change-cancel").click();
+});
+
+await step("a change is undone from the history", async () => {
+  await begin("two", "Maintenance\u2026");
+  await applied("will not be saved");
+  await visit(page, "#/changes");
+  await page.getByRole("button", { name: "Undo" }).first().click();
+  await applied('state "maint" \u2192 "ready"');
+  await page.locator("#changes").getByText("undone by").waitFor();
+  assert.ok((await answers()).two > 0);
+  await visit(page, "#/groups");
 });
 
 await step("an added backend gets its share", async () => {

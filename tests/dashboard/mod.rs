@@ -74,7 +74,7 @@ fn every_dashboard_action_affects_traffic() {
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{said}{errors}");
-    assert_eq!(steps(&said), 23, "{said}");
+    assert_eq!(steps(&said), 25, "{said}");
 }
 
 fn steps(said: &str) -> usize {

@@ -121,8 +121,9 @@ export async function pastOfTraffic(seconds) {
   };
 }
 
-/** Returns what the operations would change. */
-export const plan = (operations) => ask("POST", "/v1/plan", { operations });
+/** Returns what the operations would change. With `creates`, their objects must not exist. */
+export const plan = (operations, creates) =>
+  ask("POST", "/v1/plan", { operations }, creates ? { "If-None-Match": "*" } : {});
 
 /**
  * Applies the operations unless the configuration changed since `epoch`; waits for every worker.

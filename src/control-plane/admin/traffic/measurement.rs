@@ -10,8 +10,8 @@ use weir_control::health::{HealthBrief, HealthHandle};
 use weir_planner::registry::BackendEntry;
 use weir_runtime::cpu::yield_cpu::yielding;
 use weir_state::{
-    AttentionSubject, ListenerTraffic, MapKind, Traffic, TrafficHealth, TrafficList, TrafficMap,
-    TrafficSample,
+    AttentionSubject, ListenerTraffic, MapKind, Severity, Traffic, TrafficHealth, TrafficList,
+    TrafficMap, TrafficSample,
 };
 use weir_telemetry::stats::StatusCounts;
 use weir_telemetry::traffic::{Incident, Rates, Reading, RequestVolume};
@@ -312,10 +312,15 @@ impl TrafficMeasurement {
         if !incident.is_ongoing {
             return;
         }
+        // The colour and the figure are those in the list of what needs attention.
+        let health = match incident.severity() {
+            Severity::Critical => TrafficHealth::Failing,
+            _ => TrafficHealth::Degraded,
+        };
         let position = match subject {
             AttentionSubject::Listener(name) => {
                 if let Some(listener) = self.listeners.iter_mut().find(|row| row.name == *name) {
-                    listener.health = listener.health.min(incident.rates.health());
+                    listener.health = listener.health.min(health);
                 }
                 self.graph.position(MapKind::Listener, name)
             }
@@ -323,7 +328,13 @@ impl TrafficMeasurement {
             _ => None,
         };
         if let Some(position) = position {
-            self.loads[position].judge_failures(incident.rates.volume(), "unserved");
+            let percent = 100.0 * incident.rates.volume().failed_share();
+            let load = &mut self.loads[position];
+            // This note replaces that of the flows, unless they show something worse.
+            if load.health == TrafficHealth::Degraded {
+                load.health = TrafficHealth::Good;
+            }
+            load.lower(health, format!("{percent:.0} % unserved"));
         }
     }
 

@@ -4,7 +4,7 @@ import { address } from "../address.js";
 import { apply, plan } from "../api.js";
 import { button, byId, choice, el, line, patch, say } from "./dom.js";
 import { percent } from "../format.js";
-import { bar } from "./parts.js";
+import { bar, quiet } from "./parts.js";
 import { table } from "./table.js";
 
 /** Maximum number of shares shown in a plan; the others are summarized. */
@@ -77,6 +77,7 @@ export function changePolicy(group, policies) {
 export function addBackend(groups) {
   open({
     title: "Add a backend",
+    creates: true,
     fields: [
       line("Group", "group", {
         required: true,
@@ -113,11 +114,36 @@ export function addBackend(groups) {
   });
 }
 
+/** Opens the dialog to undo a change of the history. */
+export function undo({ id, author }) {
+  open({ title: `Undo epoch ${id} (${author})`, operations: () => [{ op: "undo", change: id }] });
+}
+
+/** Renders the change of an object, with its old and new values. */
+export function difference({ change, path, values, left_out: more }) {
+  const lines = values.map(({ key, before, after }) =>
+    el(
+      "li",
+      {},
+      el(
+        "code",
+        {},
+        `${key} `,
+        change !== "added" && el("del", {}, before ?? "(not set)"),
+        change === "changed" && " \u2192 ",
+        change !== "removed" && el("ins", {}, after ?? "(not set)"),
+      ),
+    ),
+  );
+  if (more > 0) lines.push(el("li", {}, quiet(`and ${more} more`)));
+  return el("div", {}, quiet(`${change}: `), path, el("ul", { class: "values" }, lines));
+}
+
 /**
  * Opens the dialog: first the fields, if there are any, then the plan. `next` is the page after the
  * change.
  */
-function open({ title, fields = [], operations, next }) {
+function open({ title, fields = [], operations, creates, next }) {
   const [form, place, doIt, cancel] = [
     "change-form",
     "change-plan",
@@ -141,7 +167,7 @@ function open({ title, fields = [], operations, next }) {
     offer(false);
     place.replaceChildren(el("p", { class: "quiet" }, "Computing the plan\u2026"));
     try {
-      const found = await plan(wanted);
+      const found = await plan(wanted, creates);
       planned = { wanted, epoch: found.epoch };
       place.replaceChildren(el("h3", {}, `Plan, based on epoch ${found.epoch}`), ...told(found));
       offer(true);
@@ -225,10 +251,17 @@ function told(found) {
     );
   }
   for (const warning of found.warnings) parts.push(el("p", { class: "notice" }, warning));
-  parts.push(
-    el("ul", {}, ...found.changes.map((each) => el("li", {}, `${each.change}: ${each.path}`))),
-  );
-  for (const group of found.groups) parts.push(...ofGroup(group));
+  if (found.unsaved)
+    parts.push(
+      el(
+        "p",
+        { class: "notice mild" },
+        "This change will not be saved, because the node has no [store]. A restart undoes it, " +
+          "and a reload keeps only the states of backends and moved keys.",
+      ),
+    );
+  parts.push(...found.changes.map(difference));
+  for (const group of found.groups) if (group.policy.after) parts.push(...ofGroup(group));
   for (const rule of found.shards.filter(
     (rule) => rule.key_changes || rule.moved !== 0 || rule.moves.length > 0,
   )) {
@@ -241,10 +274,10 @@ function told(found) {
   }
   if (found.groups.length > 0)
     parts.push(el("p", { class: "quiet" }, "Shares as configured; health and load are ignored."));
-  const quiet =
+  const isQuiet =
     found.groups.length === 0 &&
     found.shards.every((rule) => rule.moved === 0 && rule.moves.length === 0 && !rule.key_changes);
-  if (quiet)
+  if (isQuiet)
     parts.push(el("p", { class: "done" }, "No key moves, and no backend's share changes."));
   return parts;
 }

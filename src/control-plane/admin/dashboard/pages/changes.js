@@ -2,6 +2,7 @@
 
 import { ask, endTrial } from "../api.js";
 import { TRANSITIONS } from "./backend.js";
+import { difference, undo } from "../elements/change.js";
 import { button, el, patch, say } from "../elements/dom.js";
 import { clock, count, percent, span, time, whole } from "../format.js";
 import { bar, card, facts, heading, link, marked, quiet } from "../elements/parts.js";
@@ -36,25 +37,38 @@ const SIDES = [
   },
 ];
 
-function changeOf({ objects, left_out: more, trial, onTrial }) {
+/** Number of changes that are shown at first. */
+const CHANGES_SHOWN = 20;
+
+const badge = (text) => [el("span", { class: "badge notable" }, text), " "];
+
+function changeOf(row) {
   return [
-    trial && el("div", {}, el("span", { class: "badge notable" }, `trial ${trial}`), " ", onTrial),
-    objects.map(({ change, path, keys }) =>
-      el(
-        "div",
-        {},
-        quiet(`${change} `),
-        path,
-        keys.length > 0 && [quiet(": "), el("code", {}, keys.join(", "))],
-      ),
-    ),
-    more > 0 && el("div", {}, quiet(`and ${whole(more)} more`)),
+    canUndo(row) &&
+      button("Undo\u2026", () => undo(row), {
+        class: "undo",
+        "aria-label": `Undo epoch ${row.id}`,
+      }),
+    row.trial && badge(`trial ${row.objects.length > 0 ? row.trial : "reverted"}`),
+    row.undoes && badge(`undoes ${row.undoes}`),
+    row.undone_by && badge(`undone by ${row.undone_by}`),
+    row.objects.map(difference),
+    row.left_out > 0 && el("div", {}, quiet(`and ${whole(row.left_out)} more`)),
+    row.unrecorded > 0 && el("div", {}, quiet(`Earlier epochs with no record: ${row.unrecorded}`)),
   ];
 }
 
+function timeOf({ at_ms: at }) {
+  const day = new Date(at).toDateString();
+  return [clock(at), day !== new Date().toDateString() && el("div", {}, quiet(day.slice(4)))];
+}
+
+const canUndo = (row) => row.objects.length > 0 && row.trial !== "started" && !row.undone_by;
+
 const CHANGES = [
-  { title: "Time", kind: "unbroken", show: (row) => clock(row.at_ms) },
-  { title: "Epoch", kind: "number", show: (row) => String(row.epoch) },
+  { title: "Time", kind: "unbroken", show: timeOf },
+  { title: "Epoch", kind: "number rare", show: (row) => row.id },
+  { title: "Author", kind: "name", show: (row) => [row.author, el("div", {}, quiet(row.node))] },
   { title: "Change", kind: "wide", show: changeOf },
 ];
 
@@ -69,6 +83,7 @@ export class Changes {
 
   constructor({ refresh }) {
     this.refresh = refresh;
+    this.limit = CHANGES_SHOWN;
     this.epoch = el("p", { id: "epoch" });
     this.state = el("span");
     this.actions = el("div", { class: "bar last" });
@@ -82,20 +97,16 @@ export class Changes {
       heading(this.title, [], this.epoch),
       this.refused,
       card("trial", "Trial", [this.state, this.actions], this.trial),
-      el(
-        "div",
-        { class: "pair" },
-        card("changes", "Recent changes", quiet("Since this process started"), this.changes),
-        card("events", "Health events", null, this.events),
-      ),
+      card("changes", "History", null, this.changes),
+      card("events", "Health events", null, this.events),
     );
   }
 
   load() {
-    return ask("GET", "/v1/changes");
+    return ask("GET", `/v1/changes?limit=${this.limit}`);
   }
 
-  show({ items }, { at_ms: now, epoch, events, node, trial }) {
+  show({ items, unrecorded }, { at_ms: now, epoch, events, node, trial }) {
     const late = epoch.stragglers.length;
     patch(
       this.epoch,
@@ -107,11 +118,16 @@ export class Changes {
       node.reloads_rejected > 0 && quiet(` \u00b7 rejected reloads: ${node.reloads_rejected}`),
     );
     this.showTrial(trial, now);
-    const changes = items.map((item) => ({
-      ...item,
-      onTrial: item.at_ms >= trial?.since_ms && trial.changes.join(", "),
-    }));
-    patch(this.changes, table(CHANGES, changes, { empty: "The configuration has not changed." }));
+    const more = () => {
+      this.limit *= 4;
+      this.refresh();
+    };
+    patch(
+      this.changes,
+      unrecorded > 0 && el("p", { class: "empty" }, `Later epochs with no record: ${unrecorded}`),
+      table(CHANGES, items, { empty: "No change is recorded.", key: (row) => row.id }),
+      items.length === this.limit && el("p", { class: "empty" }, button("Show more", more)),
+    );
     patch(this.events, table(EVENTS, events, { empty: "No backend has changed its status." }));
   }
 

@@ -1,7 +1,7 @@
 // The nodes of the cluster, the workers of this one, and the history of any.
 
 import { address } from "../address.js";
-import { pastOfNode } from "../api.js";
+import { ask, pastOfNode } from "../api.js";
 import { LATENCY, LOAD, RESPONSES } from "./backend.js";
 import { el, patch } from "../elements/dom.js";
 import { bytes, count, millis, span, whole } from "../format.js";
@@ -97,6 +97,24 @@ const WORKERS = [
   },
 ];
 
+/** Maximum number of certificates that are listed, and the time for which the list is kept. */
+const CERTIFICATES_MAX = 50;
+const CERTIFICATES_MS = 30_000;
+
+const CERTIFICATES = [
+  { title: "Names", kind: "name", show: (row) => row.names.join(", ") || row.file },
+  { title: "Issuer", kind: "wraps often", show: (row) => quiet(row.issuer) },
+  { title: "Days left", kind: "number", show: (row) => String(row.days_left ?? "\u2013") },
+  {
+    title: "State",
+    kind: "wraps",
+    show: (row) =>
+      row.error || row.days_left < 0
+        ? marked("failing", row.error ?? "expired")
+        : marked("good", "valid"),
+  },
+];
+
 export class Nodes {
   title = "Nodes";
 
@@ -108,6 +126,8 @@ export class Nodes {
     this.facts = el("div", { class: "card-body" });
     this.workers = el("div");
     this.whose = quiet();
+    this.certificates = el("div");
+    this.certificatesAt = 0;
     this.history = new History(
       [RESPONSES, LATENCY, ACTIVE, LOAD],
       (seconds) => pastOfNode(this.name, seconds),
@@ -126,10 +146,22 @@ export class Nodes {
         card("facts", "This node", null, this.facts),
         card("workers", "Its workers", null, this.workers),
       ),
+      card("certificates", "Certificates", quiet("Ordered by expiry"), this.certificates),
     );
   }
 
-  load() {}
+  async load() {
+    if (Date.now() < this.certificatesAt + CERTIFICATES_MS) return;
+    const { items } = await ask("GET", "/v1/certificates");
+    this.certificatesAt = Date.now();
+    items.sort((a, b) => Boolean(b.error) - Boolean(a.error) || a.days_left - b.days_left);
+    const more = items.length - CERTIFICATES_MAX;
+    patch(
+      this.certificates,
+      table(CERTIFICATES, items.slice(0, CERTIFICATES_MAX), { empty: "No certificates." }),
+      more > 0 && el("p", { class: "empty" }, `and ${whole(more)} more`),
+    );
+  }
 
   show(_, status) {
     const { cluster, node, system } = status;

@@ -108,10 +108,10 @@ export class Overview {
 
   async load(status) {
     this.attention.show(status.attention);
-    const [now, changes] = await Promise.all([traffic(), ask("GET", "/v1/changes")]);
+    const [now, changes] = await Promise.all([traffic(), ask("GET", "/v1/changes?limit=50")]);
     this.history.marks = changes.items.map((change) => ({
       at: change.at_ms / 1000,
-      label: `epoch ${change.epoch}`,
+      label: `epoch ${change.id}, ${change.author}`,
     }));
     return now;
   }

@@ -124,10 +124,10 @@ export class Shards {
     const [rule, { groups, scope, attention }] = loaded;
     this.showGroups(rule, groups);
     const keys = groups.flatMap((group) =>
-      group.keys.map(({ key, load, placed }) => ({
+      group.keys.map(({ key, load, placed, placed_in: to }) => ({
         ...load,
         key,
-        placed,
+        placed: placed && `${placed} ${to === group.name ? "here" : `to ${to}`}`,
         group: group.name,
         ofGroup: load.share / group.load.share,
       })),
