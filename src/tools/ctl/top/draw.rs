@@ -1,7 +1,7 @@
 //! Draws the screen: figures at the top, one panel below, keys at the bottom.
 
 use ratatui::Frame;
-use ratatui::layout::{Constraint, Layout};
+use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Modifier, Style, Stylize as _};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
@@ -16,14 +16,24 @@ use crate::format::{bytes, count, micros, span};
 use crate::show::table::in_one_line;
 use crate::system;
 
+/// The height from which the screen has room for a higher chart.
+const TALL: u16 = 30;
+
+/// The columns of backends that a narrow screen leaves out, in this order: since, weight, mean.
+const OPTIONAL_COLUMNS: [usize; 3] = [8, 3, 7];
+
+/// The width that should remain for the reason of a backend's state.
+const REASON_WIDTH_MIN: u16 = 12;
+
 pub(super) fn all(frame: &mut Frame<'_>, screen: &mut Screen) {
-    let alerts = attention_lines(screen.attention(), usize::from(frame.area().height / 3));
+    let alerts = attention_lines(screen.attention(), frame.area());
+    let chart_height = if frame.area().height < TALL { 1 } else { 3 };
     let [head, attention, figures, whole, line, tabs, panel, keys] = Layout::vertical([
         Constraint::Length(1),
         Constraint::Length(alerts.len() as u16),
         Constraint::Length(3),
         Constraint::Length(2),
-        Constraint::Length(3),
+        Constraint::Length(chart_height),
         Constraint::Length(1),
         Constraint::Min(3),
         Constraint::Length(1),
@@ -50,40 +60,83 @@ pub(super) fn all(frame: &mut Frame<'_>, screen: &mut Screen) {
     let rows = panel_rows(&now, screen);
     let seen = usize::from(panel.height.saturating_sub(1));
     screen.top = screen.top.min(rows.len().saturating_sub(seen));
-    let (heads, widths) = columns(screen.panel);
+    let (heads, mut widths) = columns(screen.panel);
+    if screen.panel == Panel::Backends {
+        fit_backends(&mut widths, screen, panel.width);
+    }
     let heads = heads.iter().enumerate().map(|(index, head)| {
         let sorted = screen.panel == Panel::Backends && column_sort(index) == Some(screen.sort);
         if sorted {
-            Cell::from(format!("{head}{}", if screen.reversed { "^" } else { "v" })).bold()
+            Cell::from(format!(
+                "{head} {}",
+                if screen.reversed { "^" } else { "v" }
+            ))
+            .bold()
         } else {
             Cell::from(*head)
         }
     });
     let shown = rows.into_iter().skip(screen.top).take(seen);
-    let table = Table::new(shown, widths).header(Row::new(heads).dim());
+    let table =
+        Table::new(shown, widths.into_iter().map(Constraint::Length)).header(Row::new(heads).dim());
     frame.render_widget(table, panel);
 }
 
-/// Returns a line for each item. If there is no room for all, the last line counts the rest.
-fn attention_lines(items: &[AttentionItem], lines_max: usize) -> Vec<Line<'static>> {
-    let shown = if items.len() > lines_max {
-        lines_max.saturating_sub(1)
-    } else {
-        items.len()
+/// Adapts the columns of backends to their names and to the screen, so that no name is cut off.
+fn fit_backends(widths: &mut [u16], screen: &Screen, available: u16) {
+    for row in screen.every_backend() {
+        for (width, name) in widths.iter_mut().zip([&row.group, &row.name]) {
+            *width = (name.len().min(usize::from(available / 4) + 1) as u16).max(*width);
+        }
+    }
+    let Some((reason, others)) = widths.split_last_mut() else {
+        return;
     };
-    let lines = items[..shown].iter().map(|item| {
-        let text = Span::from(format!(" ! {} ", in_one_line(&item.text)));
-        let text = match item.severity {
-            Severity::Critical => text.white().on_red().bold(),
-            Severity::Warning => text.black().on_yellow(),
-            Severity::Notice => text.cyan(),
-        };
-        let advice = Span::from(format!(" next: {}", in_one_line(&item.advice)));
-        Line::from(vec![text, advice.dim()])
-    });
-    let hidden = items.len() - shown;
-    let rest = (hidden > 0).then(|| format!(" ! and {hidden} more: weir ctl status").into());
-    lines.chain(rest).collect()
+    let rest =
+        |others: &[u16]| available.saturating_sub(others.iter().map(|width| width + 1).sum());
+    for (column, width) in others.iter_mut().enumerate() {
+        if column_sort(column) == Some(screen.sort) {
+            *width += 2;
+        }
+    }
+    for column in OPTIONAL_COLUMNS {
+        if rest(others) < REASON_WIDTH_MIN && column_sort(column) != Some(screen.sort) {
+            others[column] = 0;
+        }
+    }
+    *reason = rest(others);
+}
+
+/// Returns the lines of the items. If a third of the screen has no room for all, the last line
+/// counts the rest.
+fn attention_lines(items: &[AttentionItem], area: Rect) -> Vec<Line<'static>> {
+    let mut lines = Vec::new();
+    for (shown, item) in items.iter().enumerate() {
+        let more = item_lines(item, usize::from(area.width));
+        let hidden = items.len() - shown;
+        if lines.len() + more.len() + usize::from(hidden > 1) > usize::from(area.height / 3) {
+            lines.push(format!(" ! and {hidden} more: weir ctl status").into());
+            break;
+        }
+        lines.extend(more);
+    }
+    lines
+}
+
+/// Returns an item with its next step, in two lines if one is too short.
+fn item_lines(item: &AttentionItem, width: usize) -> Vec<Line<'static>> {
+    let plain = Span::from(format!(" ! {} ", in_one_line(&item.text)));
+    let text = match item.severity {
+        Severity::Critical => plain.white().on_red().bold(),
+        Severity::Warning => plain.black().on_yellow(),
+        Severity::Notice => plain.cyan(),
+    };
+    let advice = Span::from(format!(" next: {}", in_one_line(&item.advice))).dim();
+    if text.width() + advice.width() <= width {
+        vec![Line::from(vec![text, advice])]
+    } else {
+        vec![text.into(), Line::from(vec!["  ".into(), advice])]
+    }
 }
 
 fn head_line(now: &Status, screen: &Screen) -> Line<'static> {
@@ -242,7 +295,7 @@ fn column_sort(column: usize) -> Option<Sort> {
     Sort::ALL.get(column.checked_sub(1)?).copied()
 }
 
-fn columns(panel: Panel) -> (&'static [&'static str], Vec<Constraint>) {
+fn columns(panel: Panel) -> (&'static [&'static str], Vec<u16>) {
     let (heads, widths): (&[&str], &[u16]) = match panel {
         Panel::Backends => (
             &[
@@ -257,7 +310,7 @@ fn columns(panel: Panel) -> (&'static [&'static str], Vec<Constraint>) {
                 "since",
                 "reason",
             ],
-            &[14, 24, 8, 7, 9, 10, 10, 9, 8, 30],
+            &[5, 7, 8, 6, 6, 9, 8, 8, 8, 30],
         ),
         Panel::Workers => (
             &[
@@ -290,13 +343,7 @@ fn columns(panel: Panel) -> (&'static [&'static str], Vec<Constraint>) {
         Panel::Shards => (&["shard", "function", "group", "keys"], &[20, 18, 24, 10]),
         Panel::Requests | Panel::Busiest(_) => (&[], &[]),
     };
-    (
-        heads,
-        widths
-            .iter()
-            .map(|width| Constraint::Length(*width))
-            .collect(),
-    )
+    (heads, widths.to_vec())
 }
 
 /// Reports whether a backend with this status gets traffic. A backend whose health is still unknown

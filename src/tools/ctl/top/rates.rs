@@ -24,6 +24,8 @@ pub(super) struct BackendRates {
     pub name: String,
     pub state: String,
     pub reason: String,
+    /// True if it is down, ejected or avoided.
+    pub is_impaired: bool,
     pub since_ms: u64,
     pub weight: u64,
     pub in_flight: u64,
@@ -113,6 +115,7 @@ pub(super) fn backends(now: &Status, before: Option<&Status>) -> Vec<BackendRate
                 false => &is.reason,
             }
             .to_owned(),
+            is_impaired: is.status == "down" || is.ejected || avoided.is_some(),
             since_ms: is.since_ms,
             weight: is.weight.into(),
             in_flight: is.in_flight.into(),

@@ -220,6 +220,10 @@ impl Screen {
                 order
             }
         });
+        // They get few requests, and would otherwise be below the screen.
+        if self.sort == Sort::Requests && !self.reversed {
+            found.sort_by_key(|row| !row.is_impaired);
+        }
         found
     }
 

@@ -155,7 +155,11 @@ fn screen() -> Screen {
 }
 
 fn seen(screen: &mut Screen) -> Vec<String> {
-    let mut terminal = Terminal::new(TestBackend::new(140, 24)).unwrap();
+    seen_at(screen, 140)
+}
+
+fn seen_at(screen: &mut Screen, width: u16) -> Vec<String> {
+    let mut terminal = Terminal::new(TestBackend::new(width, 24)).unwrap();
     terminal.draw(|frame| draw::all(frame, screen)).unwrap();
     let buffer = terminal.backend().buffer();
     let lines = buffer.content.chunks(usize::from(buffer.area.width));
@@ -177,7 +181,7 @@ fn press(screen: &mut Screen, keys: &str) {
 /// Returns the first word of each line below the header of the panel.
 fn names(screen: &mut Screen) -> Vec<String> {
     let lines = seen(screen);
-    let rows = lines[11..23].iter().filter(|line| !line.is_empty());
+    let rows = lines[9..23].iter().filter(|line| !line.is_empty());
     rows.map(|line| line.split_whitespace().nth(1).unwrap_or("").to_owned())
         .collect()
 }
@@ -220,8 +224,8 @@ fn backends_are_sorted_by_the_chosen_column_in_both_directions() {
     let mut screen = screen();
     assert_eq!(
         names(&mut screen),
-        ["three", "one", "two"],
-        "most requests first"
+        ["two", "three", "one"],
+        "those in trouble first, then those with most requests"
     );
     press(&mut screen, "r");
     assert_eq!(names(&mut screen), ["two", "one", "three"]);
@@ -235,7 +239,7 @@ fn backends_are_sorted_by_the_chosen_column_in_both_directions() {
     press(&mut screen, "<");
     assert_eq!(names(&mut screen), ["one", "three", "two"]);
     let lines = seen(&mut screen);
-    assert!(lines[10].contains("backendv"), "{}", lines[10]);
+    assert!(lines[8].contains("backend v"), "{}", lines[8]);
     let row = lines.iter().find(|line| line.contains("two")).unwrap();
     for word in ["down", "1min", "refused"] {
         assert!(row.contains(word), "{row}");
@@ -245,11 +249,21 @@ fn backends_are_sorted_by_the_chosen_column_in_both_directions() {
 }
 
 #[test]
+fn names_and_reasons_fit_into_80_columns() {
+    let lines = seen_at(&mut screen(), 80);
+    assert!(lines[8].contains("req/s v"), "{lines:#?}");
+    assert!(
+        lines[9].ends_with("refused") && lines[10].contains(" three "),
+        "{lines:#?}"
+    );
+}
+
+#[test]
 fn filter_selects_backends_until_escape_clears_it() {
     let mut screen = screen();
     press(&mut screen, "/TWO\n");
     assert_eq!(names(&mut screen), ["two"]);
-    assert!(seen(&mut screen)[9].contains("filter: TWO"));
+    assert!(seen(&mut screen)[7].contains("filter: TWO"));
     press(&mut screen, "/q");
     assert_eq!(
         names(&mut screen),
@@ -275,7 +289,7 @@ fn every_panel_has_its_rows() {
         vec!["1min", "app", "two", "up -> down", "check", "refused"],
     ] {
         press(&mut screen, "\t");
-        let line = &seen(&mut screen)[11];
+        let line = &seen(&mut screen)[9];
         for word in wanted {
             assert!(line.contains(word), "{word}: {line}");
         }
@@ -355,9 +369,13 @@ fn hanging_request_is_seen_first_and_closed_only_after_a_yes() {
     screen.now.as_mut().unwrap().attention = vec![item];
     let line = " ! backend app/two hangs  next: weir ctl request list";
     assert_eq!(seen(&mut screen)[1], line);
+    assert_eq!(
+        seen_at(&mut screen, 40)[2],
+        "   next: weir ctl request list"
+    );
     press(&mut screen, "\t/phase=wait shop/b\n");
     assert_eq!(screen.queries().requests["phase"], "wait");
-    let words = seen(&mut screen)[12]
+    let words = seen(&mut screen)[10]
         .split_whitespace()
         .collect::<Vec<_>>()
         .join(" ");
