@@ -189,7 +189,7 @@ pub(crate) fn receiver(text: &str) -> Result<SocketAddr, Complaint> {
 }
 
 fn http_url(text: &str) -> Result<HttpUrl, Complaint> {
-    let fix = "write it with its port and path, such as \"http://127.0.0.1:4318/v1/traces\"";
+    let fix = "write it with its port and path, such as \"http://10.0.0.5:8080/path\"";
     HttpUrl::parse(text).map_or_else(|| reject("is not an http URL", fix), Ok)
 }
 

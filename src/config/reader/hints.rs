@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use super::declare::{Key, Section as _, Shape};
 use super::problem::{Reader, nearest};
-use super::value::{Data, Place, TableEntry};
+use super::value::{Data, Place, TableEntry, Value};
 use crate::Config;
 
 /// Keys, each with its names in other proxies and common wrong names. If a word maps to several
@@ -251,7 +251,7 @@ pub(super) fn note_unknown(
     if let Some((feature, _, instead)) =
         UNSUPPORTED.iter().find(|(_, words, _)| lists(words, &word))
     {
-        let what = format!("weir does not support {feature} yet");
+        let what = format!("weir does not support {feature}");
         return reader.wrong_key(entry, &what, *instead);
     }
     let section = reader.section();
@@ -260,9 +260,20 @@ pub(super) fn note_unknown(
         .find(|(known, _)| section.is_empty() && *known == word)
     {
         (*fix).to_owned()
-    } else if let Some(path) = meant(entry, &section, keys) {
-        reader.note_meant(entry, last(&path));
-        move_to(&path, &section, begin, reader)
+    } else if let Some(path) = meant(entry, &section, keys, reader) {
+        // The backends of a site stand for its group.
+        let name = if path == "site.backends" {
+            "group"
+        } else {
+            last(&path)
+        };
+        reader.note_meant(entry, name);
+        let fix = move_to(&path, &section, begin, reader);
+        if first(&section) == "site" && first(&path) == "group" && reader.reads_files() {
+            fix + "; a site refers to its [[group]] by group = \"NAME\", instead of backends"
+        } else {
+            fix
+        }
     } else {
         let names: Vec<&str> = current_names(keys).collect();
         format!("use one of the known keys: {}", names.join(", "))
@@ -273,18 +284,28 @@ pub(super) fn note_unknown(
 /// Returns the path of the key that an unknown key in `section` probably stands for. In this order:
 /// a key inside the section, one of a section around it, a term of another proxy, a typing error,
 /// and a key that has this name in another section.
-fn meant(entry: &TableEntry<'_>, section: &str, keys: &'static [Key]) -> Option<String> {
+fn meant(
+    entry: &TableEntry<'_>,
+    section: &str,
+    keys: &'static [Key],
+    reader: &Reader<'_>,
+) -> Option<String> {
     let found = known(entry, section)
         .map(str::to_owned)
         .or_else(|| {
             let name = nearest(&entry.key, current_names(keys))?;
             Some(format!("{}{name}", section_prefix(section)))
         })
-        .or_else(|| same_elsewhere(&entry.key, section).map(str::to_owned));
+        .or_else(|| same_elsewhere(entry, section).map(str::to_owned));
     // [[group.server]] has the keys of a backend, unlike `server = ["10.0.0.1:80"]`.
     let mut items = entry.value.items().iter();
     let has_keys = items.any(|item| matches!(item.data, Data::Table(_)));
+    let values = entry.value.as_list().iter();
+    let has_address = values
+        .filter_map(Value::text)
+        .any(|text| text.contains(':'));
     match found.as_deref() {
+        Some("site.group") if has_address && reader.reads_files() => Some("site.backends".into()),
         Some("group.backends") if has_keys => Some("group.backend".to_owned()),
         _ => found,
     }
@@ -305,7 +326,7 @@ fn known(entry: &TableEntry<'_>, section: &str) -> Option<&'static str> {
         })
         .or_else(|| {
             paths_named(&entry.key)
-                .filter(|path| is_around(path, section))
+                .filter(|path| is_around(path, section) && can_hold(path, entry))
                 .max_by_key(|path| depth(path))
         })
         .or_else(|| {
@@ -317,6 +338,12 @@ fn known(entry: &TableEntry<'_>, section: &str) -> Option<&'static str> {
         })
 }
 
+/// Reports whether the value of an entry could be moved to `path`. A string cannot be a section,
+/// but one with the name of a main section probably means that.
+fn can_hold(path: &str, entry: &TableEntry<'_>) -> bool {
+    entry.value.text().is_none() || !is_section(path) || depth(path) == 0
+}
+
 /// Reports whether the key at `path` is in a section around `section`.
 fn is_around(path: &str, section: &str) -> bool {
     let parent = parent(path);
@@ -326,8 +353,9 @@ fn is_around(path: &str, section: &str) -> bool {
 
 /// Returns the path of a key with this name in another section, which resembles `section` or is a
 /// main one.
-fn same_elsewhere(name: &str, section: &str) -> Option<&'static str> {
-    only_shallowest(paths_named(name).filter(|path| {
+fn same_elsewhere(entry: &TableEntry<'_>, section: &str) -> Option<&'static str> {
+    let fitting = paths_named(&entry.key).filter(|path| can_hold(path, entry));
+    only_shallowest(fitting.filter(|path| {
         first(path) == first(section)
             || last(parent(path)) == last(section)
             || depth(path) <= 1 && is_related(path, section)

@@ -13,7 +13,8 @@ use super::units::Complaint;
 
 type Checked<T> = Result<T, Complaint>;
 
-const NAME_BYTES_MAX: usize = 64;
+pub(crate) const NAME_BYTES_MAX: usize = 64;
+pub(crate) const SITE_NAME_BYTES_MAX: usize = 253;
 
 pub(crate) fn reject<T>(what: impl Into<String>, fix: impl Into<String>) -> Checked<T> {
     Err((what.into(), fix.into()))
@@ -48,7 +49,7 @@ pub(crate) fn name(text: &str) -> Checked<Arc<str>> {
 
 /// Checks the name of a site, which may be as long as a host name.
 pub(crate) fn site_name(text: &str) -> Checked<Arc<str>> {
-    let parts_fit = text.len() <= 253
+    let parts_fit = text.len() <= SITE_NAME_BYTES_MAX
         && text
             .as_bytes()
             .chunks(NAME_BYTES_MAX)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::*;
 
+mod fixes;
 mod group;
 mod hostile;
 mod http3;

@@ -1,5 +1,5 @@
-//! Advice for a valid configuration whose backends look like application servers, or that offers
-//! HTTP/3.
+//! Advice for a valid configuration, for example if its backends look like application servers, or
+//! if it offers HTTP/3.
 //!
 //! It is a guess from ports, paths and limits. So it is no warning, which would be logged at every
 //! start: only `weir check` shows it, and only until the key in question is written.
@@ -29,10 +29,10 @@ const APPLICATION_SERVERS: [&str; 4] = ["gunicorn", "puma", "unicorn", "uvicorn"
 /// Maximum number of groups that a hint names.
 const NAMES_MAX: usize = 3;
 
-const BUFFER: &str = "if this is an application server (gunicorn, uvicorn, puma, Node.js), write \
-    request_buffering = \"100MiB\" and response_buffering = \"32MiB\", so that slow clients occupy \
-    none of its workers, and a timeouts.idle below its keep-alive timeout (gunicorn: 2s, uvicorn \
-    and Node.js: 5s); request_buffering = \"none\" ends this hint";
+const BUFFER: &str = "for an application server such as gunicorn, write request_buffering = \
+    \"100MiB\" against slow clients; \"none\" ends this hint";
+
+const PLAIN_TO_HTTPS: &str = "a backend on port 443 gets plain HTTP; add tls = {} to its [[group]]";
 
 const FASTCGI: &str = "php-fpm speaks FastCGI, which weir does not; use a server such as Apache, \
     nginx or FrankenPHP as the backend";
@@ -57,10 +57,19 @@ pub fn advice(config: &Config) -> Vec<String> {
         }
     }
     let mut php = Vec::new();
+    let mut plain = Vec::new();
     let mut unbuffered = Vec::new();
     for (index, is_chosen) in is_chosen {
         let group = &*config.groups[index];
         let is_open = !is_chosen && group.request_buffering.is_none();
+        if group.tls.is_none()
+            && group
+                .backends
+                .iter()
+                .any(|backend| port(backend) == Some(443))
+        {
+            plain.push(group);
+        }
         if group.backends.iter().any(is_php_fpm) {
             php.push(group);
         } else if is_open
@@ -72,9 +81,11 @@ pub fn advice(config: &Config) -> Vec<String> {
         }
     }
     let hints = [
+        hint(&plain, PLAIN_TO_HTTPS),
         hint(&php, FASTCGI),
         hint(&unbuffered, BUFFER),
         rebalancing_hint(config),
+        tls_port_hint(config),
         super::identity::key_hint(config),
     ];
     let for_http3 = config
@@ -82,6 +93,20 @@ pub fn advice(config: &Config) -> Vec<String> {
         .iter()
         .filter_map(|listener| http3_hint(listener));
     hints.into_iter().flatten().chain(for_http3).collect()
+}
+
+fn tls_port_hint(config: &Config) -> Option<String> {
+    let listener = config.listeners.iter().find(|listener| {
+        listener.tls.is_some()
+            && listener
+                .addresses
+                .iter()
+                .any(|address| address.port() == 80)
+    })?;
+    Some(format!(
+        "listener {}: clients speak plain HTTP on port 80; use port 443, or remove tls",
+        listener.name
+    ))
 }
 
 /// Returns the limits of automatic rebalancing without a shared store.
@@ -140,16 +165,19 @@ fn hint(groups: &[&GroupConfig], text: &str) -> Option<String> {
     }
 }
 
-fn is_application_server(backend: &BackendConfig) -> bool {
-    let port = match &backend.address {
+fn port(backend: &BackendConfig) -> Option<u16> {
+    match &backend.address {
         BackendAddress::Host(HostAddress::Name { port, .. }) => Some(*port),
         BackendAddress::Host(HostAddress::Socket(address)) => {
             address.socket_addr().map(|address| address.port())
         }
         BackendAddress::Service(_) => None,
-    };
+    }
+}
+
+fn is_application_server(backend: &BackendConfig) -> bool {
     backend.requests_max.is_some_and(|max| max <= FEW_REQUESTS)
-        || port.is_some_and(|port| APPLICATION_PORTS.contains(&port))
+        || port(backend).is_some_and(|port| APPLICATION_PORTS.contains(&port))
         || APPLICATION_SERVERS
             .iter()
             .any(|server| is_named(backend, server))

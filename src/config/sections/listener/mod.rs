@@ -305,10 +305,29 @@ fn check(listener: &mut ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_
     }
     tls::complete(listener);
     http3::check(listener, keys, reader);
+    warn_of_port(listener, keys, reader);
     let idle = keys
         .get("timeouts")
         .and_then(|timeouts| timeouts.get("idle"));
     if is_tcp && idle.is_none() {
         listener.timeouts.idle = HOUR.into();
+    }
+}
+
+/// Warns of plain HTTP on the port of HTTPS. Another proxy in front may use any port.
+fn warn_of_port(listener: &ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if let Some(written) = keys.get("address")
+        && reader.reads_files()
+        && listener.protocol == Protocol::Http
+        && ["tls", "trusted_proxies", "proxy_protocol_from"]
+            .iter()
+            .all(|key| keys.get(key).is_none())
+        && listener
+            .addresses
+            .iter()
+            .any(|address| address.port() == 443)
+    {
+        let what = "has no TLS on port 443, where clients speak HTTPS";
+        reader.warning(written.place, what, "add tls = {}");
     }
 }

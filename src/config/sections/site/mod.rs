@@ -58,7 +58,7 @@ section! {
     /// as backends = ["127.0.0.1:8000"]: they become a group with the name of the site.
     pub struct SiteConfig {
         /// A unique name, used in logs, metrics and the API. Default: the first host, or "default"
-        /// for a site without hosts. It must be written if the first host is a wildcard.
+        /// for a site without hosts. The * of a wildcard becomes _.
         name: Arc<str>, as site_name, like "shop";
         /// A host, or a list of hosts; without this key, every host that no other site has.
         /// "*.example.org" matches every name below example.org at any depth, but not example.org

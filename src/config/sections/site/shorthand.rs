@@ -2,6 +2,7 @@
 
 use crate::reader::address::HostAddress;
 use crate::reader::macros::section;
+use crate::reader::text::{NAME_BYTES_MAX, SITE_NAME_BYTES_MAX};
 use crate::reader::value::{Data, TableEntry, Value};
 
 section! {
@@ -14,8 +15,8 @@ section! {
     }
 }
 
-/// Writes out what a file may leave out of a site: its name, if it has a host, and the group for
-/// the backends that it lists itself.
+/// Writes out what a file may leave out of a site: its name, and the group for the backends that
+/// it lists itself.
 pub(crate) fn complete(root: &mut Value<'_>) {
     let Data::Table(keys) = &mut root.data else {
         return;
@@ -32,9 +33,8 @@ pub(crate) fn complete(root: &mut Value<'_>) {
         let name = site
             .get("name")
             .and_then(Value::text)
-            .map(str::to_owned)
-            .or_else(|| default_name(site));
-        let (Data::Table(keys), Some(name)) = (&mut site.data, name) else {
+            .map_or_else(|| default_name(site), str::to_owned);
+        let Data::Table(keys) = &mut site.data else {
             continue;
         };
         if keys.iter().all(|entry| entry.key != "name") {
@@ -46,8 +46,9 @@ pub(crate) fn complete(root: &mut Value<'_>) {
         {
             let backends = keys.remove(at);
             let group_start = backends.start as usize;
-            keys.push(text_entry("group", &name, start));
-            let group = vec![text_entry("name", &name, start), backends];
+            let group_name = valid_name(&name, NAME_BYTES_MAX);
+            keys.push(text_entry("group", &group_name, start));
+            let group = vec![text_entry("name", &group_name, start), backends];
             groups.push(Value::new(group_start, Data::Table(group)));
         }
     }
@@ -164,10 +165,24 @@ fn append<'v>(keys: &mut Vec<TableEntry<'v>>, key: &'static str, sections: Vec<V
 }
 
 /// Returns the name of a site that has none: its first host, or "default" if it has no hosts.
-fn default_name(site: &Value<'_>) -> Option<String> {
-    let Some(hosts) = site.get("hosts") else {
-        return Some("default".to_owned());
-    };
-    let first = hosts.as_list().first()?.text()?;
-    (!first.contains('*')).then(|| first.trim_matches(['[', ']']).to_ascii_lowercase())
+fn default_name(site: &Value<'_>) -> String {
+    let hosts = site.get("hosts").map_or(&[][..], Value::as_list);
+    let first = hosts.first().and_then(Value::text).unwrap_or_default();
+    valid_name(
+        &first.trim_matches(['[', ']']).to_ascii_lowercase(),
+        SITE_NAME_BYTES_MAX,
+    )
+}
+
+/// Makes a name of any string, so that no error is about a name that the file does not have.
+fn valid_name(text: &str, bytes_max: usize) -> String {
+    if text.is_empty() {
+        return "default".to_owned();
+    }
+    let mut name = text.replace(
+        |letter: char| !letter.is_ascii_alphanumeric() && !"-_.".contains(letter),
+        "_",
+    );
+    name.truncate(bytes_max);
+    name
 }
