@@ -57,6 +57,13 @@ groups:
         annotations:
           summary: "group {{ $labels.group }} on {{ $labels.instance }} has no backend that is up"
           action: "weir ctl backend list shows the source and the reason of each status."
+      - alert: WeirSeveralPrimaries
+        expr: weir_group_roles{role="primary"} > 1
+        for: 15s
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value }} backends of {{ $labels.group }} on {{ $labels.instance }} pass the check that selects the primary"
+          action: "Their data may diverge. Take all but one out with weir ctl backend maint."
       - alert: WeirBreakerOpen
         expr: weir_breaker_group_state == 2
         for: 1m
@@ -72,7 +79,9 @@ groups:
           summary: "group {{ $labels.group }} on {{ $labels.instance }} is in panic mode: too few backends are healthy, so ejected ones get traffic as well"
           action: "Most backends were ejected for failing requests: the dashboard shows why. Without panic_threshold, only healthy backends get traffic."
       - alert: WeirBackendDown
-        expr: sum by (instance, group) (weir_group_backends{status="down"}) > 0
+        expr: >-
+          (sum by (instance, group) (weir_group_backends{status="down"}) - sum by (instance, group) (weir_group_roles{role="replica"})
+          or sum by (instance, group) (weir_group_backends{status="down"})) > 0
         for: 10m
         labels: {severity: ticket}
         annotations:
@@ -218,7 +227,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} cannot resolve backend names, read a backends file or use a discovered backend"
-          action: "The last known addresses stay in use and may be outdated. The log names rejected backends."
+          action: "weir ctl status lists the names and backends. The addresses in use may be outdated."
       - alert: WeirImbalance
         expr: weir:worker_imbalance:ratio5m > 2 and on (instance) sum by (instance) (rate(weir_worker_requests_total[5m])) > 1000
         for: 15m

@@ -1,6 +1,9 @@
 //! Discovered backends: from DNS and from files.
 
+mod consul;
 mod files;
+mod first_checks;
+
 mod names;
 mod own;
 mod services;
@@ -47,6 +50,13 @@ fn until_reply_from(proxy: &Proxy, names: &[&str]) {
             .map(|response| response.text())
             .collect();
         strings.iter().eq(names)
+    });
+}
+
+#[track_caller]
+fn until_attention(proxy: &Proxy, text: &str) {
+    eventually(text, || {
+        proxy.status()["attention"].to_string().contains(text)
     });
 }
 

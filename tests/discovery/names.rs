@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::{shares, under_traffic, until_served_by};
+use super::{shares, under_traffic, until_attention, until_served_by};
 use crate::support::port::listens;
-use crate::support::{Dns, PATIENCE, Settings, Upstream, eventually, eventually_within};
+use crate::support::{Dns, PATIENCE, Proxy, Settings, Upstream, eventually, eventually_within};
 
 /// Returns a group for the host `app.test`, on one port of several loopback addresses.
 fn app(dns: &Dns, port: u16) -> Settings {
@@ -230,4 +230,82 @@ fn unanswered_query_for_one_name_delays_no_other() {
     let more = dns.asked("app.test").len() - asked;
     assert!(more >= 3, "app.test was queried {more} times within 4 s");
     drop(proxy);
+}
+
+#[test]
+fn upgrade_inherits_addresses_and_the_drain_of_one_of_them() {
+    let (port, _upstreams) = upstreams();
+    let dns = Dns::start();
+    dns.hosts("app.test", 1, &["127.0.0.1", "127.0.0.2"]);
+    let mut proxy = app(&dns, port).start();
+    let target = format!("/v1/groups/app/backends/127.0.0.1:{port}/node_state");
+    proxy
+        .api()
+        .put(&target, json!({"state": "drain"}))
+        .expect(200);
+    dns.fail("app.test");
+    proxy.upgrade();
+    assert_eq!(Vec::from_iter(shares(&proxy, 4).keys()), ["127.0.0.2"]);
+    dns.hosts("app.test", 1, &["127.0.0.1", "127.0.0.3"]);
+    super::until_reply_from(&proxy, &["127.0.0.3"]);
+}
+
+#[test]
+fn garbage_changing_addresses_and_deleted_names_need_attention() {
+    let (port, _upstreams) = upstreams();
+    let dns = Dns::start();
+    dns.hosts("app.test", 1, &["127.0.0.1"]);
+    dns.churn("churn.test", 50);
+    let proxy = Settings::http_to(&[])
+        .named(&format!("app.test:{port}"))
+        .group("churn", &[])
+        .named("churn.test:9")
+        .section(&format!("{}\ntimeout = \"1s\"", dns.section()))
+        .start();
+    dns.forget("app.test");
+    until_attention(&proxy, "no longer exists in DNS");
+    dns.garble("app.test");
+    until_attention(&proxy, "cannot be resolved");
+    until_attention(
+        &proxy,
+        "churn.test:9 has other addresses in every DNS response",
+    );
+    assert_eq!(proxy.client().get("/").text(), "127.0.0.1");
+}
+
+#[test]
+fn sticky_clients_stay_when_a_name_gains_or_loses_its_second_address() {
+    let (port, _upstreams) = upstreams();
+    let dns = Dns::start();
+    dns.hosts("app.test", 1, &["127.0.0.2"]);
+    let sticky = "{ cookie = \"route\", secret = \"0123456789abcdefgh\" }";
+    let mut proxy = app(&dns, port).group_with("sticky", sticky).start();
+    let early = cookie_for(&proxy, "127.0.0.2");
+    dns.hosts("app.test", 1, &["127.0.0.1", "127.0.0.2"]);
+    until_served_by(&proxy, &["127.0.0.1", "127.0.0.2"]);
+    let late = cookie_for(&proxy, "127.0.0.2");
+    proxy.upgrade();
+    assert_stays(&proxy, &early, "127.0.0.2");
+    dns.hosts("app.test", 1, &["127.0.0.2"]);
+    until_served_by(&proxy, &["127.0.0.2"]);
+    assert_stays(&proxy, &late, "127.0.0.2");
+}
+
+fn cookie_for(proxy: &Proxy, backend: &str) -> String {
+    let mut client = proxy.client();
+    let response = (0..8)
+        .map(|_| client.get("/"))
+        .find(|response| response.text() == backend)
+        .unwrap();
+    let cookie = response.head.field("set-cookie").unwrap();
+    cookie.split(';').next().unwrap().to_owned()
+}
+
+#[track_caller]
+fn assert_stays(proxy: &Proxy, cookie: &str, backend: &str) {
+    let response = proxy.client().ask(format!(
+        "GET / HTTP/1.1\r\nHost: a\r\nCookie: {cookie}\r\n\r\n"
+    ));
+    assert_eq!(response.text(), backend);
+    assert_eq!(response.head.field("set-cookie"), None);
 }

@@ -1,6 +1,6 @@
 //! Backends from SRV records, with the ports, weights and priorities of the records.
 
-use super::{shares, under_traffic, until_served_by};
+use super::{shares, under_traffic, until_reply_from, until_served_by};
 use crate::support::dns::Service;
 use crate::support::{Dns, Settings, Upstream, eventually};
 
@@ -51,7 +51,7 @@ fn srv_record_changes_are_followed_and_targets_name_the_backends() {
 }
 
 #[test]
-fn lowest_srv_priority_with_addresses_gets_the_traffic() {
+fn later_srv_priority_is_a_backup() {
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));
     let dns = Dns::start();
     dns.forget("a.test");
@@ -61,14 +61,9 @@ fn lowest_srv_priority_with_addresses_gets_the_traffic() {
     let proxy = settings(&dns).start();
     assert_eq!(shares(&proxy, 6).keys().collect::<Vec<_>>(), ["two"]);
     dns.hosts("a.test", 1, &["127.0.0.1"]);
-    until_served_by(&proxy, &["one"]);
-    // The last known addresses are kept when the name disappears, so the fallback remains unused.
-    dns.forget("a.test");
-    let before = dns.asked("a.test").len();
-    eventually("the name is queried again", || {
-        dns.asked("a.test").len() > before + 1
-    });
-    assert_eq!(shares(&proxy, 6).keys().collect::<Vec<_>>(), ["one"]);
+    until_reply_from(&proxy, &["one"]);
+    drop(one);
+    assert_eq!(shares(&proxy, 6).keys().collect::<Vec<_>>(), ["two"]);
 }
 
 #[test]

@@ -162,7 +162,8 @@ fn dialogue_finds_the_server_that_may_write() {
     becomes(&proxy, "one", "up");
     becomes(&proxy, "two", "down");
     becomes(&proxy, "loading", "down");
-    assert_eq!(thought_of(&proxy, "two")["reason"], "timed out");
+    let reason = "step 2 of the dialogue got other bytes than \"role:master\"";
+    eventually(reason, || thought_of(&proxy, "two")["reason"] == reason);
 }
 
 #[test]

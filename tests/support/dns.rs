@@ -35,6 +35,9 @@ enum Says {
     Hosts(u32, Vec<IpAddr>),
     HostsV4(u32, Vec<IpAddr>),
     Nothing,
+    Garbage,
+    /// This many addresses that no earlier response had.
+    Changing(u32),
     Services(u32, Vec<Service>),
 }
 
@@ -110,6 +113,16 @@ impl Dns {
         self.say(name, Says::Nothing);
     }
 
+    /// Responds with records that cannot be parsed.
+    pub fn garble(&self, name: &str) {
+        self.say(name, Says::Garbage);
+    }
+
+    /// Responds with `count` other loopback addresses each time.
+    pub fn churn(&self, name: &str, count: u32) {
+        self.say(name, Says::Changing(count));
+    }
+
     fn say(&self, name: &str, says: Says) {
         let mut zone = self.shared.zone.lock().unwrap();
         zone.insert(name.to_owned(), says);
@@ -161,6 +174,16 @@ fn answer(query: &[u8], shared: &Shared) -> Option<Vec<u8>> {
         None => (NXDOMAIN, Vec::new()),
         Some(Says::Nothing) => return None,
         Some(Says::HostsV4(..)) if kind == AAAA => return None,
+        Some(Says::Garbage) => (0, vec![(1, vec![0xff; 3]); 20]),
+        Some(Says::Changing(count)) if kind == A => {
+            let first = 0x7f01_0000 + count * shared.asked.lock().unwrap().len() as u32;
+            (
+                0,
+                (first..first + count)
+                    .map(|ip| (0, ip.to_be_bytes().to_vec()))
+                    .collect(),
+            )
+        }
         Some(Says::Code(code)) => (code, Vec::new()),
         Some(Says::Hosts(ttl, addresses) | Says::HostsV4(ttl, addresses)) => {
             let data = addresses
@@ -179,7 +202,7 @@ fn answer(query: &[u8], shared: &Shared) -> Option<Vec<u8>> {
                 .map(|service| (ttl, service.data()))
                 .collect(),
         ),
-        Some(Says::Services(..)) => (0, Vec::new()),
+        Some(Says::Services(..) | Says::Changing(_)) => (0, Vec::new()),
     };
     let mut out = query[..2].to_vec();
     out.extend([0x81, 0x80 | code, 0, 1]);

@@ -22,8 +22,8 @@ one_of! {
         Host(HostAddress) = "address", as backend, like "127.0.0.1:9001";
         /// Instead of an address: the name of SRV records. Each address of a target becomes a
         /// backend, with the port and weight of the record (0 counts as 1) and the id
-        /// "target:port". Of the targets that have an address, only those with the lowest priority
-        /// number are used.
+        /// "target:port". Of the targets that have an address, those with the lowest priority
+        /// number get the traffic, and each further priority is a backup for those before it.
         Service(Arc<str>) = "srv", as service, like "_http._tcp.example.org";
     }
 }

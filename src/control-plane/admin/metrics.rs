@@ -1,20 +1,21 @@
 //! The metrics page. Where it shows the same as the admin API, it is made from the same state.
 
-use std::collections::{HashMap, HashSet};
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::SystemTime;
 
 use strum::VariantArray;
 use weir_balance::backends::breaker::Overflow;
 use weir_balance::backends::judgement::estimate;
 use weir_balance::backends::limit::Limited;
-use weir_balance::table::{BackendState, Table};
+use weir_balance::table::{BackendState, Group, Table};
 use weir_base::id::{BackendIndex, BackendSlot};
 use weir_config::Priority;
 use weir_control::cluster::ClusterHandle;
-use weir_control::health::HealthHandle;
+use weir_control::health::{HealthBrief, HealthHandle};
 use weir_control::process;
 use weir_control::tables::metadata::TableMetadata;
-use weir_health::status::HealthStatus;
+use weir_health::status::{BackendRole, HealthStatus};
 use weir_telemetry::exposition::{
     self, BackendFacts, EstimateFacts, GroupFacts, ListenerFacts, MetricsSnapshot, PageParts,
     RouteFacts,
@@ -132,6 +133,7 @@ fn backends(view: &TableMetadata) -> Vec<BackendFacts<'_>> {
 }
 
 fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
+    let briefs = LazyCell::new(|| health.briefs());
     let statuses = health.statuses();
     let facts = table.whole_groups().map(|group| {
         let state = group_state(group, health);
@@ -173,6 +175,11 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
             .map(|priority| (priority.name(), queue.rejected(*priority)))
             .filter(|(_, count)| limit.is_some() || *count > 0);
         GroupFacts {
+            roles: if group.config.check.selects_primary {
+                count_roles(group, &briefs)
+            } else {
+                Vec::new()
+            },
             limit,
             rejected: rejected.collect(),
             prefixes: group
@@ -188,6 +195,22 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
         }
     });
     facts.collect()
+}
+
+fn count_roles(
+    group: &Group,
+    briefs: &BTreeMap<BackendSlot, HealthBrief>,
+) -> Vec<(&'static str, u64)> {
+    let mut counts: Vec<_> = BackendRole::VARIANTS
+        .iter()
+        .map(|role| (role.into(), 0))
+        .collect();
+    for backend in &group.backends {
+        if let Some(role) = briefs.get(&backend.slot).and_then(|brief| brief.role) {
+            counts[role as usize].1 += 1;
+        }
+    }
+    counts
 }
 
 /// Returns the adaptive policies' estimates of backends.

@@ -23,6 +23,7 @@ use weir_trial::LiveTrial;
 use crate::changes::request::{AppliedChange, Change, ChangeConditions, ChangeError, Snapshot};
 use crate::changes::servers::ServerPicker;
 use crate::cluster::ResultSharing;
+use crate::discovery::resolver::NameStates;
 use crate::health::HealthHandle;
 use crate::health::external_batch::ExternalHealthBatch;
 use crate::tables::metadata::TableMetadata;
@@ -37,6 +38,7 @@ pub struct Handle {
     pub(super) progress: watch::Receiver<PublishProgress>,
     pub(super) picks: ServerPicker,
     pub(super) health: HealthHandle,
+    pub(super) names: NameStates,
     pub(super) verdicts: ExternalHealthBatch,
     pub(super) shared_results: ResultSharing,
     awaits_kubernetes: Arc<AtomicBool>,
@@ -69,6 +71,7 @@ impl Handle {
             progress,
             picks: ServerPicker::default(),
             health,
+            names: NameStates::default(),
             shared_results: ResultSharing::default(),
         };
         (handle, queue)
@@ -78,6 +81,12 @@ impl Handle {
     #[must_use]
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshot.load_full()
+    }
+
+    /// Returns a sentence for each name of a backend that has a problem in DNS.
+    #[must_use]
+    pub fn name_problems(&self) -> Vec<String> {
+        self.names.problems()
     }
 
     /// Replaces the snapshot; only the control loop does this.

@@ -12,6 +12,7 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use strum::{EnumString, IntoStaticStr, VariantArray};
+use weir_cluster::shared_checks::TIMED_OUT;
 
 use super::Moment;
 
@@ -85,6 +86,30 @@ pub const CONNECTION_REFUSED: &str = "connection refused";
 /// The reasons of a failed check if the backend has accepted the connection, but not responded.
 pub const NO_HTTP1_RESPONSE: &str = "no HTTP response";
 pub const NO_HTTP2_RESPONSE: &str = "no HTTP/2 response";
+
+/// The reason of a check that this node could not begin. It says nothing about the backend.
+pub const NO_LOCAL_RESOURCES: &str = "this node is out of ports, descriptors or memory";
+
+/// Reports whether a check has failed because of what the backend responded, and not for lack of a
+/// response. Other nodes send only the text of their reasons.
+pub(crate) fn is_response(reason: &str) -> bool {
+    let silences = [
+        TIMED_OUT,
+        NO_HTTP1_RESPONSE,
+        NO_HTTP2_RESPONSE,
+        "connect",
+        "TLS",
+    ];
+    !silences.iter().any(|silence| reason.starts_with(silence))
+}
+
+/// The role of a backend in a group whose check selects a primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+pub enum BackendRole {
+    Primary,
+    Replica,
+}
 
 /// The opinion of one source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -37,6 +37,9 @@ pub struct Backend {
     /// heartbeat, agent, check or ejection, in this order of precedence.
     pub source: Option<Word>,
     pub reason: String,
+    /// `primary` or `replica`, if the check of its group selects a primary.
+    #[serde(skip_serializing_if = "is_default")]
+    pub role: Option<Word>,
     /// Time of the last change of the status.
     pub since_ms: u64,
     /// True if it gets no requests because of its responses.

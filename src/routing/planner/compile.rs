@@ -1,9 +1,7 @@
 //! Compiles a checked configuration and the results of DNS to the routing table of the next epoch.
 //!
 //! This is a function of its arguments, including the registry of slots: the same input gives the
-//! same table. A name that does not resolve keeps its last addresses, because a failure of DNS is
-//! not a failure of the backends; a name that never resolved yields no backend, and the rest of the
-//! group serves.
+//! same table. A name without addresses yields no backend, and the rest of the group serves.
 
 mod access;
 mod affinity;
@@ -97,13 +95,11 @@ pub enum PlanWarning {
         left_out: usize,
         shortage: Shortage,
     },
-    /// A name does not resolve; its last known addresses, if any, stay in use.
+    /// A name has no addresses.
     NameUnresolved {
         group: Arc<str>,
         /// The backend as configured.
         backend: Arc<str>,
-        /// Number of addresses kept.
-        kept: usize,
     },
     /// A backend is left out because of its address.
     BackendRejected(RejectedBackend),
@@ -166,17 +162,10 @@ impl fmt::Display for PlanWarning {
                 "group {group}: {left_out} backends are not used, because {shortage}; {}",
                 shortage.fix()
             ),
-            PlanWarning::NameUnresolved {
-                group,
-                backend,
-                kept,
-            } => {
-                write!(f, "group {group}: backend {backend} does not resolve; ")?;
-                match kept {
-                    0 => f.write_str("it gets no traffic"),
-                    _ => write!(f, "its last {kept} addresses stay in use"),
-                }
-            }
+            PlanWarning::NameUnresolved { group, backend } => write!(
+                f,
+                "group {group}: backend {backend} does not resolve; it gets no traffic"
+            ),
             PlanWarning::BackendRejected(backend) => write!(f, "{backend}"),
             PlanWarning::PrefixesUnshared { group } => write!(
                 f,

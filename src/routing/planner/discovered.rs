@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use weir_config::{BackendAddress, BackendConfig, HostAddress, Members};
 use weir_tls::SharedTls;
 
@@ -22,13 +23,14 @@ pub struct Resolved {
     pub tls: SharedTls,
     addresses: Arc<BTreeMap<String, BTreeMap<u16, Vec<SocketAddr>>>>,
     services: Arc<BTreeMap<String, Vec<SrvTarget>>>,
+    original_addresses: Arc<BTreeMap<(String, u16), SocketAddr>>,
 }
 
 /// An SRV record with the addresses of its target.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SrvTarget {
     /// Name of the target, without final dot.
-    pub host: Arc<str>,
+    pub host: String,
     pub port: u16,
     /// Lower numbers are preferred.
     pub priority: u16,
@@ -44,6 +46,31 @@ impl Resolved {
         let hosts = Arc::make_mut(&mut self.addresses);
         let ports = hosts.entry(host.to_owned()).or_default();
         ports.insert(port, addresses);
+    }
+
+    /// Returns the address that a name with several had while it had only one, or its only one.
+    /// Sessions from that time name their backend by its id alone.
+    #[must_use]
+    pub fn original_address(&self, host: &str, port: u16) -> Option<SocketAddr> {
+        match self.addresses(host, port) {
+            [only] => Some(*only),
+            _ => self
+                .original_addresses
+                .get(&(host.to_owned(), port))
+                .copied(),
+        }
+    }
+
+    /// Sets the original address of a name, if that is one of several that it has now.
+    pub fn set_original_address(&mut self, host: &str, port: u16, original: SocketAddr) {
+        let addresses = self.addresses(host, port);
+        let is_one_of_several = addresses.len() > 1 && addresses.contains(&original);
+        let originals = Arc::make_mut(&mut self.original_addresses);
+        if is_one_of_several {
+            originals.insert((host.to_owned(), port), original);
+        } else {
+            originals.remove(&(host.to_owned(), port));
+        }
     }
 
     /// Records the targets of the SRV records of `name`.

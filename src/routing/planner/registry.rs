@@ -16,11 +16,9 @@
 mod slots;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use imbl::HashMap;
 use weir_balance::admission::client_limits::ClientLimits;
 use weir_balance::admission::token::Issuers;
 use weir_balance::backends::auto_limit::AutoLimit;
@@ -103,8 +101,6 @@ pub struct Registry {
     pub issuers: Arc<Issuers>,
     /// True if other nodes count the same rate limits.
     pub(super) is_in_cluster: bool,
-    /// The last known addresses of each name, by host and port.
-    pub(super) known: HashMap<(Arc<str>, u16), Vec<SocketAddr>>,
 }
 
 /// The state of a backend that survives epochs.
@@ -269,7 +265,6 @@ impl Registry {
             client_limits: Arc::new(ClientLimits::new(0)),
             issuers: Arc::default(),
             is_in_cluster: false,
-            known: HashMap::new(),
         }
     }
 

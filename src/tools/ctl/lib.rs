@@ -257,8 +257,24 @@ fn send(asking: &NodeOptions, request: &ApiRequest, shape: ResponseFormat) -> Ct
         Ok(reply) => reply,
         Err(error) => return failed(&error),
     };
+    if reply.status == 404
+        && let Some((request, shape)) = request::for_discovered_backend(request)
+        && let Ok(reply) = ask(asking, &request)
+        && reply.status != 404
+    {
+        return print_reply(asking, &request, shape, &reply);
+    }
+    print_reply(asking, request, shape, &reply)
+}
+
+fn print_reply(
+    asking: &NodeOptions,
+    request: &ApiRequest,
+    shape: ResponseFormat,
+    reply: &ApiReply,
+) -> CtlExit {
     if !reply.done {
-        return rejected(asking, request, &reply);
+        return rejected(asking, request, reply);
     }
     let ending = if asking.json {
         printed(&format!("{:#}\n", reply.body))

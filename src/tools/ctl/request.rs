@@ -137,9 +137,7 @@ fn backend(verb: &BackendCommand) -> Result<RequestParts, String> {
             scope,
             ..
         } => {
-            let here = "is draining on this node only";
-            let (method, target, body, shape) =
-                set_state(backend, scope, "drain", "is draining", here);
+            let (method, target, body, shape) = set_state(backend, scope, "drain", "is draining");
             let timeout = timeout.as_ref().map(|timeout| json!({"timeout": timeout}));
             let closing = close_within
                 .as_ref()
@@ -154,12 +152,9 @@ fn backend(verb: &BackendCommand) -> Result<RequestParts, String> {
             )
         }
         BackendCommand::Maint { backend, scope } => {
-            let here = "is in maintenance on this node only";
-            set_state(backend, scope, "maint", "is in maintenance", here)
+            set_state(backend, scope, "maint", "is in maintenance")
         }
-        BackendCommand::Ready { backend, scope } => {
-            set_state(backend, scope, "ready", "is ready", "is as configured")
-        }
+        BackendCommand::Ready { backend, scope } => set_state(backend, scope, "ready", "is ready"),
         BackendCommand::Remove(name) => remove(&backend_path(name, &[])),
         BackendCommand::Set { backend, changes } => set(&backend_path(backend, &[]), changes)?,
         BackendCommand::Show(name) => read(&backend_path(name, &[]), ResponseFormat::Object),
@@ -181,19 +176,48 @@ pub(super) fn backend_path(BackendName { group, id }: &BackendName, rest: &[&str
     path(&[&["groups", group, "backends", id], rest].concat())
 }
 
-/// Sets the state of a backend, on all nodes or on this one; `what` or `here` is then shown.
+/// Sets the state of a backend, on all nodes or on this one; `what` is shown for all nodes.
 fn set_state(
     backend: &BackendName,
     scope: &StateScope,
     state: &str,
     what: &'static str,
-    here: &'static str,
 ) -> RequestParts {
     if !scope.this_node {
         return post(&backend_path(backend, &[state]), what);
     }
+    set_node_state(&backend_path(backend, &[]), state)
+}
+
+fn set_node_state(backend: &str, state: &str) -> RequestParts {
+    let what = match state {
+        "drain" => "is draining on this node only",
+        "maint" => "is in maintenance on this node only",
+        _ => "is as configured",
+    };
     let value = Map::from_iter([("state".to_owned(), Value::from(state))]);
-    write(&backend_path(backend, &["node_state"]), value, here)
+    write(&format!("{backend}/node_state"), value, what)
+}
+
+/// Turns a request that sets the state of a backend, without options, into one for this node. A
+/// discovered backend is not in the configuration, so it can have no other state.
+pub(super) fn for_discovered_backend(request: &ApiRequest) -> Option<(ApiRequest, ResponseFormat)> {
+    let (backend, state @ ("drain" | "maint" | "ready")) = request.target.rsplit_once('/')? else {
+        return None;
+    };
+    if request.method != Method::POST || request.body.is_some() || request.if_epoch.is_some() {
+        return None;
+    }
+    let (method, target, body, shape) = set_node_state(backend, state);
+    Some((
+        ApiRequest {
+            method,
+            target,
+            body,
+            ..*request
+        },
+        shape,
+    ))
 }
 
 fn certificate(verb: &CertificateCommand, files: Option<Value>) -> Result<RequestParts, String> {

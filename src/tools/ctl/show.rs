@@ -179,6 +179,8 @@ fn backend_status(backend: &Backend) -> String {
     };
     let text = match (&*status, backend.source.as_deref()) {
         ("down", Some("node")) => format!("down, this node only: {reason}"),
+        ("down", _) if backend.role.as_deref() == Some("replica") => format!("replica: {reason}"),
+        ("up", _) if backend.role.is_some() => "up, primary".to_owned(),
         ("down", Some(source)) => {
             let source = in_one_line(source);
             format!("down, {source}: {reason}{until}{panic}")

@@ -24,7 +24,7 @@ section! {
     /// there are more than a thousand. Behind tcp listeners it does so only after a failure, and
     /// `check = false` turns checks off. The results are combined with heartbeats, agents, live
     /// traffic and external reports: a backend gets traffic as long as none of these sources
-    /// reports it down, even before its first check.
+    /// reports it down.
     pub struct Check {
         /// The kind of check. Keys for http imply "http", and service implies "grpc". Otherwise
         /// dialogue, port, tls, interval and interval_stable imply "tcp".
@@ -33,7 +33,8 @@ section! {
         method: Arc<str> = "GET".into(), as method;
         /// For http: the path of the request.
         path: Arc<str> = "/".into(), as request_path;
-        /// For http and grpc: the Host header. Default: the address.
+        /// For http and grpc: the Host header. Default: request.host of the group, unless the check
+        /// has a port of its own; otherwise the backend's name, or its address if it has none.
         host: Option<Arc<str>>, as host, like "app.internal";
         /// For http: further headers of the request.
         headers["header"]: Vec<HeaderLine>, as header, distinct 32, like ["X-Check: weir"];
@@ -59,6 +60,14 @@ section! {
         /// themselves. Default: true if the group has [group.tls] and the check has no port of its
         /// own.
         tls: Option<CheckTls>, like { ca_file = "/etc/weir/ca.pem" };
+        /// A new backend is checked at once, and gets traffic when it has passed. Requests that
+        /// have no other backend wait for that, for up to 3 seconds and less than half of
+        /// queue.timeout; then they use the backend unchecked, except with selects_primary or the
+        /// policy "failover". This does not apply to the kind "auto".
+        before_traffic: bool = true;
+        /// Exactly one backend is expected to pass: the primary. Those that respond in another way
+        /// are replicas, and cause no warning. It is critical if none passes, or more than one.
+        selects_primary: bool = false;
         /// Time between two checks, including those of a backend that went down a short time ago.
         interval: Duration = 2 * SECOND, in INTERVAL;
         /// The interval when the result changes or the response takes much longer than before.
@@ -68,8 +77,10 @@ section! {
         interval_stable: Duration = interval, in INTERVAL;
         /// A backend that is down is checked at the usual interval ten times, then at twice that,
         /// and so on, up to this interval, as long as another backend of the group is healthy. So a
-        /// backend that was down for long returns later.
-        interval_down_max: Duration = (30 * SECOND).max(interval), in INTERVAL;
+        /// backend that was down for long returns later. With selects_primary, the default is
+        /// interval.
+        interval_down_max: Duration =
+            if selects_primary { interval } else { (30 * SECOND).max(interval) }, in INTERVAL;
         /// Each wait is shortened by a random share of up to this percentage, so that checks stay
         /// spread out.
         jitter_percent: u32 = 10, in 0..=50;
@@ -95,6 +106,14 @@ section! {
         heartbeat_required: bool = false;
     }
     then check, false Check { kind: CheckKind::None, ..Check::default() }
+}
+
+impl Check {
+    /// Reports whether a new backend must pass this check before it gets traffic.
+    #[must_use]
+    pub fn precedes_traffic(&self) -> bool {
+        self.before_traffic && !matches!(self.kind, CheckKind::Auto | CheckKind::None)
+    }
 }
 
 /// Whether checks use TLS.
@@ -343,6 +362,16 @@ fn check(check: &mut Check, keys: &Value<'_>, reader: &mut Reader<'_>) {
     if let Some(list) = keys.get("expect").filter(|list| list.is_empty_list()) {
         let fix = "write expect = [\"200-399\"]";
         reader.error(list.place, "an empty list accepts no status", fix);
+    }
+    if check.selects_primary {
+        let what = "would send traffic to replicas";
+        let fix = "remove it, or remove selects_primary";
+        check.reject("fail_open before_traffic", keys, what, fix, reader);
+    }
+    if matches!(check.kind, CheckKind::Auto | CheckKind::None) {
+        let what = "needs a check that only the primary passes";
+        let fix = "add a path or a dialogue";
+        check.reject("selects_primary", keys, what, fix, reader);
     }
     let interval = check.interval;
     let [longer, shorter] = ["is longer than interval", "is shorter than interval"];

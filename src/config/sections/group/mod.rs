@@ -79,6 +79,10 @@ section! {
         /// write its previous name here, so that its clients keep their backends. Default: the name
         /// of the group.
         hash_name: Arc<str> = name.clone(), as text::name, like "app";
+        /// Hash a host name or SRV target that has one address by its id alone, so that it keeps
+        /// its keys and the clients of sticky.source when the address changes. Changing this key
+        /// moves most of them once.
+        hash_by_id: bool = false;
         backends: Backends;
         /// A file with further backends, read again whenever it changes: a JSON list of objects
         /// with the keys of [[group.backend]], or, if its name ends in .toml, [[backend]] sections.
@@ -118,6 +122,10 @@ section! {
         requests_max: Option<RequestsMax>, like "auto";
         /// Maximum idle connections to keep, per worker and backend; 0 keeps none.
         idle_connections_max: u32 = 1024, in 0..=1_000_000;
+        /// Replace the HTTP connections to each backend at this interval, so that new servers
+        /// behind a virtual address get traffic. Requests in progress finish first. By default a
+        /// connection is kept as long as it is in use.
+        connection_age_max: Option<Duration>, in SECOND..=24 * HOUR;
         /// Which requests may use a connection on which the backend has served another client.
         reuse: Reuse = Reuse::Always;
         /// Whether TCP sessions and upgraded connections stay open when their backend goes down or

@@ -92,7 +92,7 @@ pub(super) fn check_name_of_checks(group: &GroupConfig, keys: &Value<'_>, reader
         && verifies_name
         && uses_group_tls
         && matches!(check.kind, CheckKind::Http | CheckKind::Grpc)
-        && check.host.is_none()
+        && group.check_host().is_none()
     {
         let what = "has no host, so the certificate of each backend must have its address";
         reader.warning(written.place, what, "add host = \"www.example.org\"");
@@ -129,6 +129,15 @@ impl GroupConfig {
     #[must_use]
     pub fn tls_follows_host(&self) -> bool {
         self.tls.as_ref().is_some_and(GroupTls::follows_host)
+    }
+
+    /// Returns the Host that health checks send, unless that is the name of each backend.
+    #[must_use]
+    pub fn check_host(&self) -> Option<&Arc<str>> {
+        match self.check.port {
+            None => self.check.host.as_ref().or(self.request.host.as_ref()),
+            Some(_) => self.check.host.as_ref(),
+        }
     }
 
     /// Reports whether health checks leave out the TLS handshake by default, because they only

@@ -14,7 +14,8 @@ use crate::reader::value::Value;
 section! {
     /// Backends given by host name. Each address of a name becomes one backend. A name is resolved
     /// again when its TTL expires, and when a check or a connection fails at one of its addresses.
-    /// While it does not resolve, its last known addresses stay in use.
+    /// While lookups fail, its last known addresses stay in use. If the name has not existed for
+    /// 20 seconds they are removed, but the last ones of a group stay until they fail.
     pub struct Dns {
         /// The resolver for host names. SRV records always come from DNS servers.
         resolver: DnsResolver = DnsResolver::Dns;
@@ -29,6 +30,10 @@ section! {
         /// Maximum time to wait for the response to a query. After half of it the query is sent
         /// again, in case it was lost. This key replaces the timeout in /etc/resolv.conf.
         timeout: Duration = 5 * SECOND, in SECOND / 10..=MINUTE;
+        /// Keep an address for this long after responses have stopped listing it, unless it fails.
+        /// This is for servers that return only a sample of the addresses. Default: 2 minutes while
+        /// the responses for a name keep changing, otherwise 0.
+        keep_omitted: Option<Duration>, in Duration::ZERO..=DAY;
     }
     then check_dns
 }

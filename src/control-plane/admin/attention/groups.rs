@@ -6,6 +6,7 @@ use weir_balance::backends::judgement::Avoidance;
 use weir_balance::table::{Backend, Group};
 use weir_control::tables::metadata::TableMetadata;
 use weir_document::Family;
+use weir_health::status::BackendRole;
 use weir_planner::rebalance::LoadModel;
 use weir_state::Severity::{Critical, Notice, Warning};
 use weir_state::{self as state, AttentionKind as Kind, AttentionSubject, Status};
@@ -36,8 +37,20 @@ pub(super) fn find(
     let snapshot = sources.node.handle.snapshot();
     let briefs = LazyCell::new(|| health.briefs());
     for group in view.table.whole_groups().filter(|group| !is_whole(group)) {
+        let primaries: Vec<_> = group
+            .backends
+            .iter()
+            .filter(|backend| {
+                briefs.get(&backend.slot).and_then(|brief| brief.role) == Some(BackendRole::Primary)
+            })
+            .collect();
+        several_primaries(list, &group.name, &primaries);
+        let has_traffic = group.backends.iter().any(Backend::is_in_rotation);
         let down = group.backends.iter().filter_map(|backend| {
             let brief = briefs.get(&backend.slot)?;
+            if brief.role == Some(BackendRole::Replica) && has_traffic {
+                return None;
+            }
             if brief.status == "down" {
                 return Some((&*backend.id, &*brief.reason));
             }
@@ -84,7 +97,25 @@ pub(super) fn find(
             .about(AttentionSubject::Shard(rule.to_string()))
             .advise(format!("weir ctl shard top {}", quoted(&rule)));
     }
+    for problem in sources.node.handle.name_problems() {
+        list.add(Warning, Kind::Dns, problem);
+    }
     suspended_rebalancing(list, sources);
+}
+
+fn several_primaries(list: &mut AttentionList, group: &str, primaries: &[&Backend]) {
+    let [first, second, ..] = primaries else {
+        return;
+    };
+    let text = format!(
+        "group {group} has {} primaries: both {} and {} pass its check",
+        primaries.len(),
+        first.address,
+        second.address
+    );
+    list.add(Critical, Kind::SeveralPrimaries, text)
+        .about(AttentionSubject::Group(group.to_owned()))
+        .advise(format!("weir ctl backend list {}", quoted(group)));
 }
 
 /// Lists the rules with `rebalance = "auto"` whose keys must not be moved.
@@ -111,6 +142,7 @@ fn suspended_rebalancing(list: &mut AttentionList, sources: &ApiContext) {
 fn is_whole(group: &Group) -> bool {
     // With `fail_open`, a backend can be in rotation although it is down.
     !group.config.check.fail_open
+        && !group.config.check.selects_primary
         && !group.backends.is_empty()
         && group.backends.iter().all(Backend::is_in_rotation)
 }

@@ -136,6 +136,11 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
         Kind::NotReady => ("reasons keep this node from being ready", "read the log"),
         Kind::Resources => ("resources are short", "raise the limit, or add a node"),
         Kind::GroupDown => ("groups have no backend in service", "weir ctl backend list"),
+        Kind::SeveralPrimaries => ("groups have several primaries", "weir ctl backend list"),
+        Kind::Dns => (
+            "names have problems in DNS",
+            "check the name and the DNS server",
+        ),
         Kind::BreakerOpen => (
             "groups have an open circuit breaker",
             "weir ctl top backend --by errors",

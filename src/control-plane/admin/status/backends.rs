@@ -2,8 +2,9 @@
 
 use std::collections::HashSet;
 
-use weir_balance::table::{Backend, BackendState};
+use weir_balance::table::{Backend, BackendState, Group};
 use weir_base::id::BackendSlot;
+use weir_config::BackendAddress;
 use weir_control::changes::request::Snapshot;
 use weir_control::health::{HealthBrief, HealthHandle};
 use weir_control::tables::metadata::TableMetadata;
@@ -26,6 +27,13 @@ pub(crate) struct BackendFilter {
 }
 
 impl BackendFilter {
+    /// One address of a name can be selected by itself.
+    fn has_backend(&self, backend: &Backend) -> bool {
+        self.id.as_deref().is_none_or(|wanted| {
+            *wanted == *backend.id || wanted.parse().as_ref() == Ok(&backend.address)
+        })
+    }
+
     fn has_name(&self, group: &str, id: &str) -> bool {
         self.group.as_deref().is_none_or(|wanted| wanted == group)
             && self.id.as_deref().is_none_or(|wanted| wanted == id)
@@ -52,7 +60,7 @@ pub(crate) fn backends(
         }
         let family = Family::Backends(group.name.clone());
         let planned = group.backends.iter();
-        for backend in planned.filter(|backend| filter.has_name(&group.name, &backend.id)) {
+        for backend in planned.filter(|backend| filter.has_backend(backend)) {
             let slot = backend.slot;
             let Ok(at) = entries.binary_search_by_key(&slot, |entry| entry.slot) else {
                 continue;
@@ -68,7 +76,7 @@ pub(crate) fn backends(
                 ..counted(&entries[at], brief, filter)
             });
         }
-        shown.extend(unresolved(snapshot, &family, &group.backends, filter));
+        shown.extend(unresolved(snapshot, &family, group, filter));
     }
     shown.retain(|backend| !filter.down || backend.ejected || backend.status == "down");
     shown
@@ -78,10 +86,23 @@ pub(crate) fn backends(
 fn unresolved(
     snapshot: &Snapshot,
     family: &Family,
-    planned: &[Backend],
+    group: &Group,
     filter: &BackendFilter,
 ) -> Vec<state::Backend> {
-    let planned: HashSet<&str> = planned.iter().map(|backend| &*backend.id).collect();
+    let mut planned: HashSet<&str> = group.backends.iter().map(|backend| &*backend.id).collect();
+    // The targets of SRV records have ids of their own.
+    for backend in group.config.backends.iter() {
+        if let BackendAddress::Service(name) = &backend.address
+            && snapshot
+                .facts
+                .resolved
+                .service(name)
+                .iter()
+                .any(|target| !target.addresses.is_empty())
+        {
+            planned.insert(&backend.id);
+        }
+    }
     let mut shown = Vec::new();
     for path in snapshot.document.members(family) {
         let (Family::Backends(group), Some(id)) = (family, path.name()) else {
@@ -115,6 +136,7 @@ fn counted(entry: &BackendEntry, health: HealthBrief, filter: &BackendFilter) ->
         status: health.status.into(),
         source: health.source.map(Into::into),
         reason: health.reason.into_owned(),
+        role: health.role.map(|role| <&str>::from(role).into()),
         since_ms: health.since_ms,
         ejected_until_ms: health.ejected_until_ms,
         used_in_panic: health.used_in_panic,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use weir_balance::table::{Group, Listener};
 use weir_base::id::ListenerSlot;
 use weir_control::health::{HealthBrief, HealthHandle};
+use weir_health::status::BackendRole;
 use weir_planner::registry::BackendEntry;
 use weir_runtime::cpu::yield_cpu::yielding;
 use weir_state::{
@@ -192,6 +193,9 @@ impl VertexLoad {
         self.in_flight = entry.load.in_flight();
         match brief.status {
             "drain" | "maint" => self.lower(TrafficHealth::Paused, brief.status),
+            "down" if brief.role == Some(BackendRole::Replica) => {
+                self.lower(TrafficHealth::Paused, "replica")
+            }
             "down" => self.lower(TrafficHealth::Failing, "down"),
             _ => self.judge_serving(entry, &brief),
         }

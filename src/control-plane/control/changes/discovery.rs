@@ -19,7 +19,7 @@ use crate::certificates::{CertificatePlaces, CertificateWatch};
 use crate::discovery::files::{BackendsFile, FileVersion, WatchedFiles, summarize_errors};
 use crate::discovery::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
 use crate::discovery::resolver::{self, Asker, Follower, ROUND_TIMEOUT, Resolutions};
-use crate::health::HealthHandle;
+use crate::handle::Handle;
 
 /// Time for which the listeners wait for the names of their backends at a start.
 const NAMES_WITHIN: Duration = Duration::from_secs(1);
@@ -70,14 +70,14 @@ impl Discovery {
         config: &Config,
         resolved: Resolved,
         certificates: CertificateWatch,
-        health: HealthHandle,
+        handle: &Handle,
         stats: Arc<ControlStats>,
     ) -> Discovery {
         Discovery {
             resolved,
             members: Members::default(),
             merged: config.clone(),
-            follower: Follower::new(&config.dns, health),
+            follower: Follower::new(&config.dns, handle.health().clone(), handle.names.clone()),
             files: WatchedFiles::new(),
             stamps: BTreeMap::new(),
             new: None,
@@ -101,22 +101,21 @@ impl Discovery {
 
     /// Reads the files of the first table, and waits until each name has a result. At a start that
     /// is short, so that the listeners open even if DNS does not respond. In an upgrade the old
-    /// process serves meanwhile.
-    pub(super) async fn start(&mut self, config: &Config, is_takeover: bool) {
-        let mut nothing = Resolved::default();
-        nothing.tls.tickets = self.resolved.tls.tickets.clone();
-        nothing.tls.self_signed = Arc::new(SelfSigned::from_config(config));
+    /// process serves meanwhile, and the names that it has resolved are `known`.
+    pub(super) async fn start(&mut self, config: &Config, mut known: Resolved, is_takeover: bool) {
+        known.tls.tickets = self.resolved.tls.tickets.clone();
+        known.tls.self_signed = Arc::new(SelfSigned::from_config(config));
         let lookup = ConfigLookup {
             config: config.clone(),
             places: Arc::new(CertificatePlaces::from_config(config)),
             members: Members::default(),
-            resolved: nothing.clone(),
+            resolved: known.clone(),
             certificates: self.certificates.reader(),
             names: LookedUpNames::None,
         };
         let found = lookup.run(self.follower.asker()).await;
         self.log_lookup(&found, config, config);
-        let resolved = found.resolved(&nothing);
+        let resolved = resolver::retained(&found.merged, &found.resolved(&known));
         self.adopt(found, resolved);
         self.follower.follow(&self.merged);
         let within = if is_takeover {
@@ -126,7 +125,8 @@ impl Discovery {
         };
         let deadline = Instant::now() + within;
         while self.awaits_names()
-            && let Ok(round) = timeout_at(deadline, self.follower.next(&self.resolved)).await
+            && let Ok(round) =
+                timeout_at(deadline, self.follower.next(&self.merged, &self.resolved)).await
         {
             self.add_names(&round);
         }
@@ -189,7 +189,9 @@ impl Discovery {
     }
 
     /// Returns the addresses and certificates that the configuration of a lookup needs.
-    pub(super) fn resolved_after(&self, found: &ResolvedConfig) -> Resolved {
+    pub(super) fn resolved_after(&self, found: &mut ResolvedConfig) -> Resolved {
+        self.follower
+            .complete(&mut found.round, &found.merged, &self.resolved);
         let config = &found.merged;
         let mut resolved = found.resolved(&self.resolved);
         if !found.round.is_empty() || !config.has_same_backend_names(&self.merged) {
@@ -225,7 +227,7 @@ impl Discovery {
             self.new
                 .take_if(|new| !self.members.contains_key(&new.path)),
         );
-        self.follower.note(round);
+        self.follower.note(round, &self.merged, &self.resolved);
         self.stamps
             .retain(|path, _| self.members.contains_key(path));
         let known = self.members.keys().map(|path| {
@@ -252,7 +254,9 @@ impl Discovery {
         };
         tokio::select! {
             event = file => event,
-            round = self.follower.next(&self.resolved) => DiscoveryEvent::Names(round),
+            round = self.follower.next(&self.merged, &self.resolved) => {
+                DiscoveryEvent::Names(round)
+            }
             files = self.certificates.next() => DiscoveryEvent::Certificates(files),
             () = sleep_until_some(self.publish_at) => DiscoveryEvent::TableDue,
         }
@@ -408,7 +412,7 @@ impl Discovery {
             tracing::warn!(
                 name = %question,
                 error,
-                "cannot resolve a name, keeping its last addresses"
+                "cannot resolve a name"
             );
         }
     }

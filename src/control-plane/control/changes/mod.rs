@@ -271,13 +271,13 @@ impl Changes {
         &mut self,
         origin: &ChangeOrigin,
         next: &ValidConfig,
-        found: ResolvedConfig,
+        mut found: ResolvedConfig,
         epoch: Epoch,
     ) -> Result<PreparedChange, ChangeError> {
         yield_to_workers();
         self.discovery
             .log_lookup(&found, self.current.served(), next.served());
-        let resolved = self.discovery.resolved_after(&found);
+        let resolved = self.discovery.resolved_after(&mut found);
         let mut tables = self.tables.borrow_mut();
         let table = tables.prepare(&found.merged, &resolved, epoch)?;
         if let ChangeOrigin::Api(_) = origin {
@@ -556,7 +556,7 @@ impl From<PlanError> for ChangeError {
                 listeners: errors.into_iter().map(|error| error.listener).collect(),
                 why,
             },
-            PlanError::Publish(_) => ChangeError::Stuck(why),
+            PlanError::Publish(_) | PlanError::Unresolved(_) => ChangeError::Stuck(why),
         }
     }
 }

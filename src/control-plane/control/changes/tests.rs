@@ -294,10 +294,7 @@ async fn signal_to_drain_does_not_wait_for_the_store() {
 #[tokio::test]
 async fn new_dns_addresses_make_an_epoch_and_failed_lookups_do_not() {
     let moved: SocketAddr = "10.9.8.7:9".parse().unwrap();
-    let found = || resolver::CachedAnswer {
-        found: resolver::DnsAnswer::Addresses(vec![moved]),
-        ttl: None,
-    };
+    let found = || resolver::CachedAnswer::new(resolver::DnsAnswer::Addresses(vec![moved]), None);
     let node = start_with(
         |initial| initial,
         |changes| {

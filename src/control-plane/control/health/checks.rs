@@ -7,21 +7,30 @@
 //! address. Checks on a port of their own send none.
 
 use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use regex::bytes::{Regex, RegexBuilder};
+use rustix::io::Errno;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 use tokio_rustls::{TlsConnector, rustls};
 use weir_balance::table::{BackendTls, Group};
 use weir_base::address::Address;
+use weir_base::id::BackendSlot;
 use weir_base::limits::{CHECK_BODY_BYTES_MAX, CHECK_HEAD_BYTES_MAX, REGEX_BYTES_MAX};
 use weir_cluster::shared_checks::TIMED_OUT;
-use weir_config::{Check, CheckKind, CheckTls, GroupProtocol, ProxyProtocol, StatusRange};
-use weir_health::status::{CONNECTION_REFUSED, HealthReason, NO_HTTP1_RESPONSE, NO_HTTP2_RESPONSE};
+use weir_config::{
+    BackendAddress, Check, CheckKind, CheckTls, GroupProtocol, HostAddress, ProxyProtocol,
+    StatusRange,
+};
+use weir_health::status::{
+    CONNECTION_REFUSED, HealthReason, NO_HTTP1_RESPONSE, NO_HTTP2_RESPONSE, NO_LOCAL_RESOURCES,
+};
 use weir_host::http_client::{HttpConnection, HttpStream, next_frame};
 use weir_http::proxy_protocol::{ProxyVersion, write_proxy_header};
 use weir_tls::TlsError;
@@ -42,8 +51,20 @@ pub(super) struct HealthCheck {
     dialogue: Vec<(String, Option<Regex>)>,
     /// Whether checks use TLS. `None` means only on the port that gets the traffic.
     uses_tls: Option<bool>,
-    /// TLS settings by backend address, if there are any.
-    tls: BTreeMap<Address, Box<BackendTls>>,
+    /// TLS settings by backend, if there are any.
+    tls: BTreeMap<BackendSlot, Box<BackendTls>>,
+    /// The Host for all backends, if there is one.
+    host: Option<Arc<str>>,
+    /// The host names of the backends that have one.
+    names: BTreeMap<BackendSlot, Arc<str>>,
+}
+
+/// The destination and the deadline of one check.
+struct CheckCall<'c> {
+    address: &'c Address,
+    host: String,
+    protocol: GroupProtocol,
+    deadline: Instant,
 }
 
 impl HealthCheck {
@@ -65,7 +86,7 @@ impl HealthCheck {
         });
         let with_tls = group.backends.iter().filter_map(|backend| {
             let tls = backend.check_tls.as_ref().or(backend.tls.as_ref())?;
-            Some((backend.address.clone(), tls.clone()))
+            Some((backend.slot, tls.clone()))
         });
         HealthCheck {
             proxy_header: proxy_header.unwrap_or_default(),
@@ -78,6 +99,8 @@ impl HealthCheck {
                 None => group.config.checks_lack_name().then_some(false),
             },
             tls: with_tls.collect(),
+            host: group.config.check_host().cloned(),
+            names: host_names(group),
         }
     }
 
@@ -85,6 +108,7 @@ impl HealthCheck {
     /// duration of the check, or the reason why it failed.
     pub(super) async fn perform(
         &self,
+        slot: BackendSlot,
         backend: &Address,
         address: &Address,
         within: Duration,
@@ -92,11 +116,7 @@ impl HealthCheck {
         let began = Instant::now();
         // As in HAProxy, checks on a port of their own do not use TLS.
         let uses_tls = self.uses_tls.unwrap_or(backend == address);
-        let tls = if uses_tls {
-            self.tls.get(backend)
-        } else {
-            None
-        };
+        let tls = if uses_tls { self.tls.get(&slot) } else { None };
         let protocol = if self.check.kind == CheckKind::Grpc {
             GroupProtocol::Http2
         } else if backend == address {
@@ -104,58 +124,73 @@ impl HealthCheck {
         } else {
             GroupProtocol::Http1
         };
-        let asked = self.ask(address, protocol, tls.map(|tls| &**tls));
-        match timeout(within, asked).await {
+        let call = CheckCall {
+            address,
+            host: self.host(slot, address, tls.is_some()),
+            protocol,
+            deadline: began + within,
+        };
+        match timeout_at(call.deadline, self.ask(&call, tls.map(|tls| &**tls))).await {
             Ok(Ok(())) => Ok(began.elapsed()),
             Ok(Err(reason)) => Err(reason),
             Err(_) => Err(TIMED_OUT.into()),
         }
     }
 
+    fn host(&self, slot: BackendSlot, address: &Address, uses_tls: bool) -> String {
+        let default_port = if uses_tls { 443 } else { 80 };
+        match (&self.host, self.names.get(&slot)) {
+            (Some(host), _) => host.to_string(),
+            (None, Some(name)) if address.port() == default_port => name.to_string(),
+            (None, Some(name)) => format!("{name}:{}", address.port()),
+            (None, None) => address.host(),
+        }
+    }
+
     async fn ask(
         &self,
-        address: &Address,
-        protocol: GroupProtocol,
+        call: &CheckCall<'_>,
         tls: Option<&BackendTls>,
     ) -> Result<(), HealthReason> {
-        let mut stream = open(address).await.map_err(not_connected)?;
+        let mut stream = match open(call.address).await {
+            Ok(stream) => stream,
+            Err(error) if is_local(&error, call.address) => return Err(NO_LOCAL_RESOURCES.into()),
+            Err(error) => return Err(not_connected(error)),
+        };
         let sent = stream.write_all(&self.proxy_header).await;
         sent.map_err(|_| "connection closed")?;
         let Some(tls) = tls else {
-            return self.talk(stream, protocol, "http", address).await;
+            return self.talk(stream, "http", call).await;
         };
         let connector = TlsConnector::from(tls.client.config_with_system_time());
         let stream = connector
             .connect(tls.name.clone(), stream)
             .await
             .map_err(|error| not_secured(&error))?;
-        self.talk(stream, protocol, "https", address).await
+        self.talk(stream, "https", call).await
     }
 
     /// Sends the request, if there is one, and verifies the response.
     async fn talk(
         &self,
         stream: impl HttpStream,
-        protocol: GroupProtocol,
         scheme: &str,
-        address: &Address,
+        call: &CheckCall<'_>,
     ) -> Result<(), HealthReason> {
         let check = &self.check;
-        let host = match &check.host {
-            Some(host) => host.to_string(),
-            None => address.host(),
-        };
+        let host = &call.host;
+        let protocol = call.protocol;
         let user = check.user.as_deref();
         let request = match check.kind {
             CheckKind::Auto | CheckKind::None | CheckKind::Tcp => {
-                return converse(stream, &self.dialogue).await;
+                return converse(stream, &self.dialogue, call.deadline).await;
             }
             CheckKind::Mysql => return database_checks::mysql(stream, user).await,
             CheckKind::Postgresql => return database_checks::postgresql(stream, user).await,
-            CheckKind::Http => request(check, protocol, scheme, &host),
+            CheckKind::Http => request(check, protocol, scheme, host),
             CheckKind::Grpc => {
                 let service = check.service.as_deref().unwrap_or_default();
-                grpc_check::request(service, scheme, &host)
+                grpc_check::request(service, scheme, host)
             }
         };
         let request = request.map_err(|_| "cannot build the request")?;
@@ -185,6 +220,48 @@ impl HealthCheck {
     }
 }
 
+/// Returns the names by which the backends of a group were found, if its check sends a Host.
+fn host_names(group: &Group) -> BTreeMap<BackendSlot, Arc<str>> {
+    if !matches!(group.config.check.kind, CheckKind::Http | CheckKind::Grpc) {
+        return BTreeMap::new();
+    }
+    let configured: BTreeMap<_, _> = group
+        .config
+        .backends
+        .iter()
+        .map(|backend| (&backend.id, &backend.address))
+        .collect();
+    let named = group.backends.iter().filter_map(|backend| {
+        let name = match configured.get(&backend.id) {
+            Some(BackendAddress::Host(HostAddress::Name { host, .. })) => host,
+            Some(_) => return None,
+            // The id of an SRV target is its name and port.
+            None => backend.id.rsplit_once(':')?.0,
+        };
+        Some((backend.slot, name.trim_end_matches('.').into()))
+    });
+    named.collect()
+}
+
+/// Reports whether a connection has failed because this node lacks a resource.
+fn is_local(error: &std::io::Error, address: &Address) -> bool {
+    match Errno::from_io_error(error) {
+        Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM) => true,
+        // Either no port is free, or the machine has no address from which to reach the backend.
+        Some(Errno::ADDRNOTAVAIL) => address.socket_addr().is_some_and(has_source_address),
+        _ => false,
+    }
+}
+
+/// Connects a UDP socket, which sends nothing and needs no TCP port.
+fn has_source_address(destination: SocketAddr) -> bool {
+    let socket = match destination {
+        SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
+        SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
+    };
+    socket.map_or(true, |socket| socket.connect(destination).is_ok())
+}
+
 /// Maximum number of reads in a step of a dialogue. After each read, everything read so far is
 /// searched.
 const READS_MAX: usize = 1000;
@@ -193,6 +270,7 @@ const READS_MAX: usize = 1000;
 async fn converse(
     mut stream: impl HttpStream,
     dialogue: &[(String, Option<Regex>)],
+    deadline: Instant,
 ) -> Result<(), HealthReason> {
     const CLOSED: HealthReason = HealthReason::Borrowed("connection closed");
     let mut seen = Vec::with_capacity(4096);
@@ -206,12 +284,24 @@ async fn converse(
         while let Some(expect) = expect
             && !expect.is_match(&seen)
         {
-            reads += 1;
-            if seen.len() >= CHECK_BODY_BYTES_MAX || reads > READS_MAX {
-                return Err(format!("step {number} of the dialogue does not match").into());
+            let mismatch = || {
+                format!(
+                    "step {number} of the dialogue got other bytes than {:?}",
+                    expect.as_str()
+                )
+            };
+            if seen.len() >= CHECK_BODY_BYTES_MAX || reads >= READS_MAX {
+                return Err(mismatch().into());
             }
-            if stream.read_buf(&mut seen).await.map_err(|_| CLOSED)? == 0 {
-                return Err(format!("connection closed in step {number} of the dialogue").into());
+            match timeout_at(deadline, stream.read_buf(&mut seen)).await {
+                Ok(Ok(1..)) => reads += 1,
+                Ok(_) | Err(_) if reads > 0 => return Err(mismatch().into()),
+                Ok(_) => {
+                    return Err(
+                        format!("connection closed in step {number} of the dialogue").into(),
+                    );
+                }
+                Err(_) => return Err(TIMED_OUT.into()),
             }
         }
     }

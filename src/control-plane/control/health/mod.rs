@@ -37,7 +37,7 @@ use weir_config::{CheckKind, Cluster, Config, HeartbeatConfig, is_trial_name};
 use weir_document::{Document, ObjectPath};
 use weir_health::Moment;
 use weir_health::load_report::LoadReport;
-use weir_health::status::{HealthSource, OperatorState};
+use weir_health::status::{HealthSource, HealthStatus, OperatorState};
 use weir_health::tracker::HealthTracker;
 use weir_health::tracker::backend::load_reports::RemoteStats;
 pub(crate) use weir_health::tracker::backend::snapshot::BackendSnapshot;
@@ -218,6 +218,17 @@ impl HealthHandle {
     pub(crate) async fn failing_addresses(&self) -> BTreeSet<SocketAddr> {
         self.runner.addresses_failed().await;
         self.tracker().take_failing_addresses()
+    }
+
+    /// Returns the addresses of the backends that are down.
+    pub(crate) fn down_addresses(&self) -> BTreeSet<SocketAddr> {
+        self.tracker()
+            .table
+            .backends
+            .values()
+            .filter(|backend| backend.status() == HealthStatus::Down)
+            .filter_map(|backend| backend.entry.address.socket_addr())
+            .collect()
     }
 
     /// Ends the ejection of a backend, because of an external health check or an operator.

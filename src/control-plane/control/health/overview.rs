@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use weir_balance::backends::judgement::Avoidance;
 use weir_base::id::{BackendSlot, GroupSlot};
 use weir_health::Moment;
-use weir_health::status::{HealthReason, HealthSource, HealthStatus, OperatorState};
+use weir_health::status::{BackendRole, HealthReason, HealthSource, HealthStatus, OperatorState};
 use weir_health::tracker::backend::TrackedBackend;
 use weir_state::{BackendDetails, HealthEvent};
 
@@ -21,6 +21,7 @@ pub struct HealthBrief {
     /// Source that decided the status.
     pub source: Option<&'static str>,
     pub reason: HealthReason,
+    pub role: Option<BackendRole>,
     /// Time of the last change, in milliseconds since 1970.
     pub since_ms: u64,
     pub ejected_until_ms: Option<u64>,
@@ -41,16 +42,15 @@ impl HealthHandle {
             .iter()
             .map(|(slot, backend)| {
                 let (status, reason) = backend.shown_status();
-                let panics = table
-                    .groups
-                    .get(&backend.entry.group)
-                    .is_some_and(|group| group.is_panicking);
+                let group = table.groups.get(&backend.entry.group);
+                let panics = group.is_some_and(|group| group.is_panicking);
                 let until = backend.passive.circuit.ejection().until();
                 let brief = HealthBrief {
                     operator: backend.configured.state,
                     status,
                     source: backend.record.judgement().source.map(HealthSource::name),
                     reason,
+                    role: group.and_then(|group| backend.role(group)),
                     since_ms: millis(table.origin + backend.record.changed_at()),
                     ejected_until_ms: until.map(|until| millis(table.origin + until)),
                     used_in_panic: panics && backend.health_counts().ejected > 0,

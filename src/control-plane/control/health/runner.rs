@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 use weir_base::id::GroupSlot;
 use weir_health::Moment;
+use weir_health::status::NO_LOCAL_RESOURCES;
 use weir_health::tracker::TICK;
 use weir_health::tracker::check_queue::{CheckRequest, DueCheck};
 
@@ -16,6 +18,8 @@ use super::agents;
 use super::checks::HealthCheck;
 use super::shared_tracker::SharedTracker;
 use crate::cluster::CheckSharing;
+
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The task that runs health checks and polls agents.
 pub(super) struct CheckRunner {
@@ -28,6 +32,7 @@ pub(super) struct CheckRunner {
     rescheduled: Notify,
     /// Notified when addresses have failed, at most once a tick.
     failed: Notify,
+    next_warning: Mutex<Moment>,
 }
 
 impl CheckRunner {
@@ -38,6 +43,7 @@ impl CheckRunner {
             sharing,
             rescheduled: Notify::new(),
             failed: Notify::new(),
+            next_warning: Mutex::default(),
         }
     }
 
@@ -118,16 +124,30 @@ impl CheckRunner {
             CheckRequest::Check(group) => {
                 let check = self.checks.lock().get(&group).map(Arc::clone);
                 let result = match check {
-                    Some(check) => check.perform(&address, &asked, timeout).await,
+                    Some(check) => check.perform(slot, &address, &asked, timeout).await,
                     None => Err("no longer configured".into()),
                 };
                 let now = self.tracker.now();
+                if result
+                    .as_ref()
+                    .is_err_and(|reason| reason == NO_LOCAL_RESOURCES)
+                {
+                    self.warn_of_shortage(now);
+                }
                 self.tracker.lock().checked(slot, address, &result, now);
             }
         }
         // Frees the place before waking the task, which may give it to the next check.
         drop(due.place);
         self.reschedule();
+    }
+
+    fn warn_of_shortage(&self, now: Moment) {
+        let mut next = self.next_warning.lock();
+        if now >= *next {
+            *next = now + WARNING_INTERVAL;
+            tracing::warn!("health checks are delayed: {NO_LOCAL_RESOURCES}");
+        }
     }
 
     /// Waits until other nodes have new findings.

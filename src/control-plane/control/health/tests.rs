@@ -32,6 +32,7 @@ mod agents;
 mod all_checks;
 mod drains;
 mod early_probes;
+mod first_checks;
 mod following;
 mod observed;
 mod on_demand;
@@ -289,6 +290,16 @@ fn ten_thousand_checks_are_spread_and_no_more_run_at_once_than_may() {
         .map(|at| format!("\"127.{}.{}.1:9001\"", 1 + at / 250, at % 250))
         .collect();
     let mut world = World::new(&format!("backends = [{}]\n{TCP}", backends.join(", ")));
+    let mut first = 0;
+    for _ in 0..100 {
+        for due in world.tracker.turn(world.now) {
+            first += 1;
+            world
+                .tracker
+                .checked(due.slot, due.address, &Ok(Duration::ZERO), world.now);
+        }
+    }
+    assert_eq!(first, 10_000, "each is checked before it gets traffic");
     let mut each = Vec::new();
     for _ in 0..20 {
         each.push(world.pass(SECOND / 20, |_| true));

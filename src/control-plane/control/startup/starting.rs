@@ -95,7 +95,7 @@ pub(crate) async fn start(
             &initial.config,
             resolved,
             parts.certificates,
-            parts.handle.health().clone(),
+            &parts.handle,
             stats.clone(),
         ),
         store: store_sync(&initial, parts.following, stats.clone()),

@@ -404,6 +404,7 @@ impl Supervisor {
                     .and_then(|path| absolute(path).ok()),
                 unsaved: UnsavedChanges::new(&snapshot),
                 token_keys: tables.planner.issuers().fetched_sets(),
+                names: Some(self.handle.names.hand_over(&snapshot.facts.resolved)),
                 recovered: None,
             },
         })

@@ -15,6 +15,7 @@ use weir_document::{BackendStates, Document, Section};
 
 use super::UnsavedChanges;
 use crate::cluster::HandedLimits;
+use crate::discovery::resolver::HandedName;
 use crate::health::BackendSnapshot;
 use crate::monitor::OldRequests;
 use crate::process::signals::ControlSignal;
@@ -138,6 +139,9 @@ pub struct HandedState {
     /// The keys that were fetched from the issuers of tokens, by URL.
     #[serde(default)]
     pub token_keys: BTreeMap<String, String>,
+    /// The addresses of the names of backends.
+    #[serde(default)]
+    pub names: Option<Vec<HandedName>>,
     /// The objects of weir 0.9.0, as far as the new process has recovered them; see `legacy`.
     #[serde(skip)]
     pub recovered: Option<Document>,

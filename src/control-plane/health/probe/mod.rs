@@ -175,6 +175,21 @@ impl Probe {
         self.opinion != before
     }
 
+    /// Records the result of a check that may have come before it was due. The schedule stays, so
+    /// backends that were all checked at once are spread out afterwards.
+    pub fn record_early(&mut self, passed: Option<Duration>, pace: &CheckInterval, now: Moment) {
+        let scheduled = self.due;
+        self.record(passed, pace, now);
+        if scheduled > now {
+            self.due = self.due.min(scheduled);
+        }
+    }
+
+    /// Schedules another check after one without a result.
+    pub fn repeat(&mut self, pace: &CheckInterval, now: Moment) {
+        self.due = now + self.wavering(pace.fast, pace);
+    }
+
     /// Postpones the next check after successful traffic, which proves as much as a check would.
     pub fn relieve(&mut self, pace: &CheckInterval, now: Moment) {
         if self.opinion == CheckState::Up && self.against == 0 && !self.suspect {

@@ -13,6 +13,7 @@ use weir_balance::table::Group;
 use weir_config::{AgentConfig, Check, CheckKind, CheckTls};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use crate::tracker::first_checks::FirstChecks;
 pub use crate::tracker::group_breaker::GroupBreaker;
 use crate::tracker::outlier_inputs::check_interval;
 use crate::tracker::transition_log::TransitionLog;
@@ -27,7 +28,7 @@ static DEFAULT_CHECK: LazyLock<Check> = LazyLock::new(Check::default);
 pub struct TrackedGroup {
     /// The group in the current table, with its settings.
     pub(crate) compiled: Arc<Group>,
-    has_default_check: bool,
+    pub(crate) first_checks: FirstChecks,
     /// Hash of the check's definition, if there is a check.
     pub(crate) check_hash: Option<u64>,
     /// True if backends are checked only after a failed connection. Nodes do not share such checks.
@@ -69,7 +70,7 @@ impl TrackedGroup {
         let checks_on_demand = check.kind == CheckKind::Auto && !speaks_http;
         let mut group = TrackedGroup {
             compiled: Arc::clone(compiled),
-            has_default_check: *check == *DEFAULT_CHECK,
+            first_checks: old.map(|old| old.first_checks).unwrap_or_default(),
             check_hash: (check.kind != CheckKind::None).then(|| hash_check(check)),
             checks_on_demand,
             salt,
@@ -121,7 +122,7 @@ impl TrackedGroup {
     /// Makes default checks rarer at a node with thousands of backends. Returns whether their
     /// interval has changed.
     pub(crate) fn spread_default_checks(&mut self, backends: usize) -> bool {
-        if !self.has_default_check {
+        if *self.check() != *DEFAULT_CHECK {
             return false;
         }
         let backends = u32::try_from(backends).unwrap_or(u32::MAX);
@@ -234,7 +235,14 @@ impl TrackedGroup {
 
     /// Reports whether each tick must look at the group as a whole.
     pub(crate) fn changes_with_time(&self) -> bool {
-        self.counts_attempts() || self.weight_interval().is_some() || self.has_left_out()
+        self.counts_attempts()
+            || self.weight_interval().is_some()
+            || self.has_left_out()
+            || self.awaits_first_checks()
+    }
+
+    pub(crate) fn awaits_first_checks(&self) -> bool {
+        self.first_checks.are_pending() || self.compiled.standing.awaits_checks()
     }
 
     pub(crate) fn has_left_out(&self) -> bool {

@@ -15,6 +15,7 @@ pub mod backend;
 pub mod check_queue;
 mod ejections;
 mod failures;
+mod first_checks;
 pub mod group;
 mod group_breaker;
 pub mod heartbeats;
@@ -34,7 +35,7 @@ use std::time::Duration;
 
 use crate::Moment;
 use crate::load_report::LoadReport;
-use crate::status::{HealthReason, HealthSource, OperatorState, Opinion};
+use crate::status::{HealthReason, HealthSource, NO_LOCAL_RESOURCES, OperatorState, Opinion};
 use weir_balance::backends::attempt::HealthReport;
 use weir_balance::failure::FailurePlace;
 use weir_balance::table::{Backend, Group, Table};
@@ -183,6 +184,9 @@ impl HealthTracker {
         weights::adjust(table, now);
         ejections::eject_outliers(table, now);
         avoidance::look(table, now);
+        for (group, ()) in table.select_groups(|group| group.awaits_first_checks().then_some(())) {
+            table.agenda.unjudged.insert(group.slot);
+        }
         table.judge_groups();
         if let Some(exchange) = exchange {
             for slot in &table.agenda.changing {
@@ -248,10 +252,14 @@ impl HealthTracker {
         result: &Result<Duration, HealthReason>,
         now: Moment,
     ) {
-        if result.is_err() {
+        if result
+            .as_ref()
+            .is_err_and(|reason| reason != NO_LOCAL_RESOURCES)
+        {
             self.table.failing.insert(slot);
         }
-        self.table.update(slot, now, |backend, context| {
+        let first_of = self.table.update(slot, now, |backend, context| {
+            let was_unchecked = backend.is_unchecked();
             let is_awaited = backend
                 .check
                 .as_ref()
@@ -262,7 +270,18 @@ impl HealthTracker {
                     shared.publish(backend);
                 }
             }
+            (was_unchecked && !backend.is_unchecked()).then_some(backend.entry.group)
         });
+        if let Some(slot) = first_of.flatten()
+            && let Some(group) = self.table.groups.get_mut(&slot)
+        {
+            group.first_checks.count_result();
+            // Waiting requests need not wait for the next tick.
+            if !group.first_checks.are_pending() || group.check().selects_primary {
+                self.table.agenda.unjudged.insert(slot);
+                self.table.judge_groups();
+            }
+        }
         self.follow_other_nodes(now);
     }
 
@@ -410,7 +429,8 @@ impl HealthTracker {
         configured.is_some_and(|declared| verdict.is_down() || !declared.verdict.is_down())
     }
 
-    /// Changes what applies on this node only. Returns what the configuration says.
+    /// Changes what applies on this node only. Returns what the configuration says. If no backend
+    /// has this `id`, it may be one address of a name.
     fn change_local(
         &mut self,
         group: &str,
@@ -418,14 +438,24 @@ impl HealthTracker {
         now: Moment,
         change: impl Fn(&mut DeclaredState),
     ) -> Option<DeclaredState> {
-        self.table.update_named(group, id, now, |backend, context| {
-            change(&mut backend.local);
-            backend.update_status(HealthSource::Node, "as configured again", context);
-        });
-        self.table
-            .named(Some(group), id)
-            .next()
-            .map(|backend| backend.configured.clone())
+        let named = self.table.named(Some(group), id);
+        let mut slots: Vec<_> = named.map(|backend| backend.entry.slot).collect();
+        let is_address = slots.is_empty();
+        if is_address {
+            slots = self.table.slots_at(group, &id.parse().ok()?);
+        }
+        for slot in &slots {
+            self.table.update(*slot, now, |backend, context| {
+                let state = backend.local.state;
+                change(&mut backend.local);
+                if backend.local.state != state {
+                    backend.is_local_to_address = is_address;
+                }
+                backend.update_status(HealthSource::Node, "as configured again", context);
+            });
+        }
+        self.table.judge_groups();
+        Some(self.table.backends.get(slots.first()?)?.configured.clone())
     }
 
     /// Returns the reason why this node should get no clients, if another node serves them better.
@@ -457,7 +487,10 @@ impl HealthTracker {
         let exchange = self.exchange();
         let backends = self.table.backends.values();
         backends
-            .filter_map(|backend| backend.snapshot(exchange.as_deref()))
+            .filter_map(|backend| {
+                let group = self.table.groups.get(&backend.entry.group)?;
+                backend.snapshot(&group.compiled, exchange.as_deref())
+            })
             .collect()
     }
 
@@ -487,9 +520,14 @@ impl HealthTracker {
         let mut found = Vec::new();
         for entry in self.table.backends.values().map(|backend| &backend.entry) {
             let snapshot = by_name.get(&(&*entry.group_name, &*entry.id, &entry.address));
-            found.extend(snapshot.map(|snapshot| (entry.slot, *snapshot)));
+            found.extend(snapshot.map(|snapshot| (entry.slot, entry.group, *snapshot)));
         }
-        for (slot, snapshot) in found {
+        for (slot, group, snapshot) in found {
+            // The group was held only because nothing was known about it.
+            if let Some(tracked) = self.table.groups.get_mut(&group) {
+                tracked.first_checks.release_group();
+                self.table.agenda.unjudged.insert(group);
+            }
             self.table.update(slot, now, |backend, context| {
                 backend.restore(snapshot, exchange.as_deref(), context);
             });

@@ -22,7 +22,7 @@ use crate::tracker::group::TrackedGroup;
 use crate::tracker::heartbeats::HeartbeatReception;
 use crate::tracker::http_uses::HttpUses;
 use crate::tracker::outlier_inputs::EjectionReason;
-use crate::tracker::unix_millis;
+use crate::tracker::{first_checks, unix_millis};
 
 /// The backends and groups that a tick must look at, which few of thousands are.
 #[derive(Default)]
@@ -163,6 +163,17 @@ impl TrackedTable {
             .filter_map(|(_, _, slot)| self.backends.get(slot))
     }
 
+    /// Returns the backends at an address, in a group and its version on trial.
+    pub(crate) fn slots_at(&self, group: &str, address: &Address) -> Vec<BackendSlot> {
+        self.backends
+            .values()
+            .map(|backend| &backend.entry)
+            .filter(|entry| entry.address == *address)
+            .filter(|entry| weir_config::original_name(&entry.group_name) == group)
+            .map(|entry| entry.slot)
+            .collect()
+    }
+
     pub(crate) fn find_slot(
         &self,
         group: &str,
@@ -178,8 +189,11 @@ impl TrackedTable {
     /// Returns what applies to a backend on this node only.
     #[must_use]
     pub fn local_state(&self, group: &str, id: &str) -> DeclaredState {
-        let first = self.named(Some(group), id).next();
-        first
+        // This runs for each new address of a name, so it must not collect all the others.
+        let on_trial = weir_config::trial_name(group);
+        self.with_id(Some(group), id)
+            .chain(self.with_id(Some(&on_trial), id))
+            .find(|backend| !backend.is_local_to_address)
             .map(|backend| backend.local.clone())
             .unwrap_or_default()
     }
@@ -253,6 +267,12 @@ impl TrackedTable {
     /// to the next tick.
     pub(crate) fn judge_groups(&mut self) {
         for slot in std::mem::take(&mut self.agenda.unjudged) {
+            if let Some(group) = self.groups.get(&slot)
+                && group.awaits_first_checks()
+            {
+                let compiled = Arc::clone(&group.compiled);
+                first_checks::judge(self, &compiled);
+            }
             let Some(group) = self.groups.get_mut(&slot) else {
                 continue;
             };

@@ -38,6 +38,16 @@ fn first_request_of_a_client_takes_a_connection_of_its_own_with_safe_reuse() {
 }
 
 #[test]
+fn busy_connection_is_replaced_at_its_maximum_age() {
+    let mut world = World::site(1, "", "connection_age_max = \"5s\"");
+    world.backend(1, |_, _| vec![Act::Wait(500_000), reply("x")]);
+    for _ in 0..40 {
+        assert_eq!(world.get("/").0, 200);
+    }
+    assert!((4..=6).contains(&world.backend_connections(1)));
+}
+
+#[test]
 fn two_requests_at_once_take_two_upstream_connections() {
     let mut world = World::site(1, "", "");
     world.backend(1, |_, _| vec![Act::Wait(5_000), reply("x")]);

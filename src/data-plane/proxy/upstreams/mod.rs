@@ -54,7 +54,7 @@ use crate::transport::pooling::{ConnectionNeeds, hold};
 use crate::transport::{Connections, Next, Role, Roles, is_local_resource_error, is_refusal};
 use connect::connect;
 pub(super) use connect::{FailedAttempt, Upstream, header_for};
-pub(super) use new_table::{apply_table, close_in_maintenance};
+pub(super) use new_table::{apply_table, close_outdated};
 use pool::Pool;
 use private::PrivateConnections;
 

@@ -41,6 +41,7 @@ pub(crate) fn apply_table<D: Driver>(
             pool.stats = Some(backend.stats.clone());
             pool.standing = Some(backend.standing.clone());
             pool.is_used = true;
+            pool.limit_age(group, pool_clock(conns, upstreams.seed, backend.slot));
             let is_same = pool.adopt_settings(group, backend);
             let is_limited = group.limits_connections(backend);
             pool.queue = is_limited.then(|| group.queue.waiting.clone());
@@ -53,19 +54,29 @@ pub(crate) fn apply_table<D: Driver>(
     check(upstreams, table);
 }
 
-/// Closes the idle connections to backends in maintenance, which may begin without a new table.
-pub(crate) fn close_in_maintenance<D: Driver>(
-    upstreams: &mut Upstreams,
-    conns: &mut Connections<D>,
-) {
+/// Closes the idle connections that are too old, and those to backends in maintenance, which may
+/// begin without a new table.
+pub(crate) fn close_outdated<D: Driver>(upstreams: &mut Upstreams, conns: &mut Connections<D>) {
     let has_private = !upstreams.private.is_empty();
-    let pools = upstreams.pools.iter();
-    let closes =
-        pools.map(|pool| (has_private || !pool.idle.is_empty()) && pool.is_in_maintenance());
-    if closes.clone().any(|closes| closes) {
-        let closes: Vec<bool> = closes.collect();
-        close_idle(upstreams, &closes, conns);
+    let count = upstreams.pools.len();
+    let mut closes = Vec::new();
+    for (slot, pool) in (0..).map(BackendSlot).zip(&mut upstreams.pools) {
+        let is_renewed = pool.renew(pool_clock(conns, upstreams.seed, slot));
+        while is_renewed && let Some(shared) = upstreams.shared.take(slot) {
+            conns.driver.close_now(shared.socket);
+        }
+        if (has_private || !pool.idle.is_empty()) && (is_renewed || pool.is_in_maintenance()) {
+            closes.resize(count, false);
+            closes[slot.index()] = true;
+        }
     }
+    close_idle(upstreams, &closes, conns);
+}
+
+/// Returns the time in seconds with an offset, so that pools and nodes do not reconnect together.
+fn pool_clock<D>(conns: &Connections<D>, seed: u64, slot: BackendSlot) -> u64 {
+    const STRIDE: u64 = 7919;
+    conns.clock.now.unix_micros() / 1_000_000 + (seed >> 32) + STRIDE * u64::from(slot.0)
 }
 
 /// Closes the idle connections to the backends in the slots for which `closes` is true.

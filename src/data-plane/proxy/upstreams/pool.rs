@@ -4,6 +4,7 @@
 //! share the pool and its limit, and the connection that was used longest ago gives way. So clients
 //! that invent hosts cannot make the pool grow, or keep other names out of it.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use weir_balance::backends::availability::BackendAvailability;
@@ -39,6 +40,10 @@ pub(super) struct Pool {
     is_http2: bool,
     follows_host: bool,
     generation: PoolGeneration,
+    /// The maximum age of connections in seconds, and the number of the period of that length in
+    /// which they were opened.
+    age_max: Option<NonZeroU64>,
+    period: u64,
     /// The number of HTTP/2 streams that the backend last permitted on a connection.
     pub(super) streams_permitted: Option<u32>,
     /// Whether the backend is in the current table.
@@ -59,6 +64,30 @@ impl Pool {
             self.generation = self.generation.next();
         }
         is_same
+    }
+
+    /// Sets the maximum age of connections. `second` is the time on the clock of this pool.
+    pub(super) fn limit_age(&mut self, group: &Group, second: u64) {
+        let age_max = group
+            .config
+            .connection_age_max
+            .and_then(|age| NonZeroU64::new(age.as_secs()));
+        if std::mem::replace(&mut self.age_max, age_max) != age_max {
+            self.period = age_max.map_or(0, |age_max| second / age_max);
+        }
+    }
+
+    /// Begins a new generation once in each maximum age, and returns whether it has. So requests
+    /// need not look at the age of their connection.
+    pub(super) fn renew(&mut self, second: u64) -> bool {
+        let Some(age_max) = self.age_max else {
+            return false;
+        };
+        let is_due = std::mem::replace(&mut self.period, second / age_max) != self.period;
+        if is_due {
+            self.generation = self.generation.next();
+        }
+        is_due
     }
 
     /// Returns the generation of a connection that is opened with the settings of `group`; `None`

@@ -260,7 +260,7 @@ impl<D: Driver> Worker<D> {
         self.link.give_back();
         let cx = &mut self.data_plane.cx;
         cx.upstreams.close_unneeded(&cx.conns);
-        upstreams::close_in_maintenance(&mut cx.upstreams, &mut cx.conns);
+        upstreams::close_outdated(&mut cx.upstreams, &mut cx.conns);
         if let Some(table) = self.link.current() {
             cx.upstreams.yield_connections(table, &mut cx.conns);
         }

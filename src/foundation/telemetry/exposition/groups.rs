@@ -8,6 +8,9 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
     metrics! { page;
         /// Backends of the group, by status at this node.
         Gauge "weir_group_backends" => counts(page, groups, "status", |facts| &facts.backends);
+        /// With check.selects_primary: the backends that pass the check (primary), and those that
+        /// are down only because they respond to it in another way (replica).
+        Gauge "weir_group_roles" => counts(page, groups, "role", |facts| &facts.roles);
         /// Ejections of backends because of their traffic, by cause.
         Counter "weir_backend_ejections_total" =>
             counts(page, groups, "cause", |facts| &facts.ejections);

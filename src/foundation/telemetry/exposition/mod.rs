@@ -89,6 +89,8 @@ pub struct GroupFacts {
     pub group: Group,
     /// Number of backends by status.
     pub backends: Vec<(&'static str, u64)>,
+    /// Number of backends by role, if the group's check selects a primary.
+    pub roles: Vec<(&'static str, u64)>,
     /// Ejections of the group's backends by cause.
     pub ejections: Vec<(&'static str, u64)>,
     /// State of the circuit breaker: 0 closed, 1 half-open, 2 open.

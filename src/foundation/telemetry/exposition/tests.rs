@@ -133,6 +133,7 @@ fn page_of(world: &World, detail: BackendDetail) -> String {
         version: "1.2.3",
         detail,
         groups: vec![GroupFacts {
+            roles: vec![("primary", 1), ("replica", 1)],
             group: Group {
                 name: "app".to_owned(),
                 auto_limit: Some(weir_state::GroupAutoLimit {

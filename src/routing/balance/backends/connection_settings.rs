@@ -70,6 +70,8 @@ impl ConnectionSettings {
             bounded_load_floor: _,
             hash_on: _,
             hash_name: _,
+            hash_by_id: _,
+            connection_age_max: _,
             shadow: _,
             shadow_every: _,
             empty_status: _,

@@ -16,10 +16,14 @@ use crate::table::{Backend, Group};
 pub const SLOTS_MOVE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Returns how many more requests the limits of a group would admit if this process got all the
-/// slots that it can. Returns `None` if no limit is shared.
+/// slots that it can. Returns `None` if no limit is shared. Requests that wait for a first health
+/// check are no overload either, so they all have room.
 #[cold]
 #[must_use]
 pub fn room(group: &Group) -> Option<u32> {
+    if group.standing.awaits_checks() {
+        return Some(u32::MAX);
+    }
     let gates = group.backends.iter().map(|backend| &backend.gate);
     let is_shared = gates
         .chain([&group.breaker.gate])

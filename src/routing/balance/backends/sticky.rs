@@ -88,12 +88,14 @@ struct SentCookies<'r> {
 
 impl Sticky {
     /// Creates cookies for the backends of `group`, given by their ids in the order of the table.
+    /// Cookies for `aliases` of these ids are accepted too.
     #[must_use]
     pub fn by_cookie<'i>(
         group: &str,
         name: &str,
         options: &StickyConfig,
         ids: impl Iterator<Item = &'i str>,
+        aliases: &[(BackendIndex, String)],
     ) -> Sticky {
         let secret = options.secret.as_ref().map_or("", |secret| &*secret.0);
         let domain = options.domain.as_deref().unwrap_or_default();
@@ -106,6 +108,9 @@ impl Sticky {
             let value = value(group, id, secret);
             fields.push(field(&tag, options, &value));
             values.push((value, index));
+        }
+        for (index, alias) in aliases {
+            values.push((value(group, alias, secret), *index));
         }
         values.sort_unstable_by_key(|(value, index)| (*value, index.0));
         Sticky::Cookie(CookieTable {
@@ -317,7 +322,7 @@ mod tests {
     }
 
     fn sticky(secret: &str, ids: &[&str]) -> Sticky {
-        Sticky::by_cookie("app", "weir", &options(secret), ids.iter().copied())
+        Sticky::by_cookie("app", "weir", &options(secret), ids.iter().copied(), &[])
     }
 
     fn with_cookie(cookies: String) -> Request {
@@ -347,7 +352,7 @@ mod tests {
     }
 
     fn chat(options: &StickyConfig) -> Sticky {
-        Sticky::by_cookie("chat", "weir", options, ["a", "b"].into_iter())
+        Sticky::by_cookie("chat", "weir", options, ["a", "b"].into_iter(), &[])
     }
 
     #[test]
@@ -407,7 +412,13 @@ mod tests {
         let theirs = [
             given(&sticky("other", &["a", "b"]), 0),
             given(
-                &Sticky::by_cookie("api", "weir", &options("secret"), ["a", "b"].into_iter()),
+                &Sticky::by_cookie(
+                    "api",
+                    "weir",
+                    &options("secret"),
+                    ["a", "b"].into_iter(),
+                    &[],
+                ),
                 0,
             ),
             "weir=".to_owned(),
@@ -444,7 +455,7 @@ mod tests {
             same_site: SameSite::None,
             ..options("secret")
         };
-        let sticky = Sticky::by_cookie("app", "weir", &all, ["a"].into_iter());
+        let sticky = Sticky::by_cookie("app", "weir", &all, ["a"].into_iter(), &[]);
         let field = sticky.set_cookie(BackendIndex(0), std::iter::empty());
         let text = String::from_utf8(field.expect("a cookie")).expect("ASCII");
         let attributes =

@@ -4,13 +4,16 @@ use std::collections::HashMap;
 
 use weir_balance::backends::sticky::Sticky;
 use weir_balance::table::Backend;
-use weir_config::{GroupConfig, original_name};
+use weir_base::id::BackendIndex;
+use weir_config::{BackendAddress, GroupConfig, HostAddress, original_name};
 
+use crate::discovered::Resolved;
 use crate::registry::Registry;
 
 pub(super) fn sticky(
     group: &GroupConfig,
     backends: &[Backend],
+    resolved: &Resolved,
     registry: &mut Registry,
 ) -> Option<Sticky> {
     let sticky = group.sticky.as_ref()?;
@@ -19,7 +22,13 @@ pub(super) fn sticky(
             let identities = identities(backends);
             let ids = identities.iter().map(String::as_str);
             // A session stays with its backend when a trial begins and ends.
-            Sticky::by_cookie(original_name(&group.name), cookie, sticky, ids)
+            Sticky::by_cookie(
+                original_name(&group.name),
+                cookie,
+                sticky,
+                ids,
+                &aliases(group, backends, resolved),
+            )
         }
         None => Sticky::by_source(backends, &mut registry.placements),
     })
@@ -37,6 +46,35 @@ fn identities(backends: &[Backend]) -> Vec<String> {
         .map(|backend| match counts.get(&*backend.id) {
             Some(1) | None => backend.id.to_string(),
             Some(_) => format!("{}@{}", backend.id, backend.address),
+        })
+        .collect()
+}
+
+/// Returns the other names that backends may have in cookies, from before their host name gained a
+/// second address or lost it.
+fn aliases(
+    group: &GroupConfig,
+    backends: &[Backend],
+    resolved: &Resolved,
+) -> Vec<(BackendIndex, String)> {
+    let mut by_backend = HashMap::new();
+    for backend in group.backends.iter() {
+        if let BackendAddress::Host(HostAddress::Name { host, port }) = &backend.address
+            && let Some(original) = resolved.original_address(host, *port)
+        {
+            let alias = match resolved.addresses(host, *port) {
+                [_] => format!("{}@{original}", backend.id),
+                _ => backend.id.to_string(),
+            };
+            by_backend.insert((&backend.id, original), alias);
+        }
+    }
+    (0..)
+        .map(BackendIndex)
+        .zip(backends)
+        .filter_map(|(index, backend)| {
+            let alias = by_backend.remove(&(&backend.id, backend.address.socket_addr()?))?;
+            Some((index, alias))
         })
         .collect()
 }

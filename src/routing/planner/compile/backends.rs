@@ -1,9 +1,9 @@
 //! Resolves a configured backend to its members: itself, one for each address of its name, or the
 //! targets of its SRV records.
 //!
-//! Of the SRV records whose targets have an address, only those with the lowest priority number are
-//! used; the others are a fallback. Backends get the weights of their records, except that 0 counts
-//! as 1: RFC 2782 gives such a record a small chance, but here a weight of 0 would mean no traffic.
+//! Each priority of SRV records is a tier. Backends get the weights of their records, except that 0
+//! counts as 1: RFC 2782 gives such a record a small chance, but here a weight of 0 would mean no
+//! traffic.
 
 use std::iter;
 use std::net::SocketAddr;
@@ -15,14 +15,20 @@ use weir_config::{
 };
 
 use super::super::discovered::SrvTarget;
-use super::super::registry::Registry;
 use super::{ADDRESSES_MAX, PlanWarning, RejectedBackend, Resolved};
+
+/// Priorities beyond this rank share a tier, because each tier has hash tables of its own.
+const RANK_MAX: u8 = 3;
 
 /// A resolved backend.
 pub(super) struct PlannedBackend {
     pub(super) id: Arc<str>,
     pub(super) address: Address,
     pub(super) weight: u16,
+    /// The number of SRV priorities that come before its own.
+    pub(super) rank: u8,
+    /// True if no other address has this id.
+    pub(super) is_only_address: bool,
 }
 
 /// Appends the members of a backend to a list. It does not return a list of its own, because that
@@ -31,100 +37,78 @@ pub(super) fn find(
     backend: &BackendConfig,
     group: &GroupConfig,
     resolved: &Resolved,
-    registry: &mut Registry,
     members: &mut Vec<PlannedBackend>,
     warnings: &mut Vec<PlanWarning>,
 ) {
-    let member = |address| PlannedBackend {
+    let member = |address, is_only_address| PlannedBackend {
+        is_only_address,
         id: Arc::clone(&backend.id),
         address,
         weight: backend.weight,
+        rank: 0,
     };
+    let start = members.len();
     match &backend.address {
         BackendAddress::Host(HostAddress::Name { host, port }) => {
-            let addresses =
-                sorted_addresses(backend, group, host, *port, resolved, registry, warnings);
-            members.extend(addresses.into_iter().map(Address::Ip).map(member));
+            let addresses = sorted(resolved.addresses(host, *port));
+            let is_only = addresses.len() == 1;
+            members.extend(
+                addresses
+                    .into_iter()
+                    .map(|address| member(address.into(), is_only)),
+            );
         }
         BackendAddress::Service(name) => {
-            let targets = resolved.service(name);
-            members.extend(service_backends(backend, group, targets, warnings));
+            members.extend(service_backends(resolved.service(name)));
         }
-        BackendAddress::Host(HostAddress::Socket(address)) => members.push(member(address.clone())),
+        BackendAddress::Host(HostAddress::Socket(address)) => {
+            members.push(member(address.clone(), true))
+        }
+    }
+    if members.len() == start {
+        warnings.push(PlanWarning::NameUnresolved {
+            group: Arc::clone(&group.name),
+            backend: Arc::clone(&backend.id),
+        });
+    } else if members.len() > start + ADDRESSES_MAX {
+        members.truncate(start + ADDRESSES_MAX);
+        warnings.push(cut(backend, group));
     }
 }
 
 /// Returns the addresses of a name, sorted, because DNS servers rotate their responses and the
 /// table should not change with them.
-fn sorted_addresses(
-    backend: &BackendConfig,
-    group: &GroupConfig,
-    host: &Arc<str>,
-    port: u16,
-    resolved: &Resolved,
-    registry: &mut Registry,
-    warnings: &mut Vec<PlanWarning>,
-) -> Vec<SocketAddr> {
-    let key = (Arc::clone(host), port);
-    let mut addresses = resolved.addresses(host, port).to_vec();
-    if addresses.is_empty() {
-        let kept = registry.known.get(&key).cloned().unwrap_or_default();
-        warnings.push(PlanWarning::NameUnresolved {
-            group: Arc::clone(&group.name),
-            backend: Arc::clone(&backend.id),
-            kept: kept.len(),
-        });
-        return kept;
-    }
+fn sorted(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
+    let mut addresses = addresses.to_vec();
     addresses.sort_unstable();
     addresses.dedup();
-    if addresses.len() > ADDRESSES_MAX {
-        addresses.truncate(ADDRESSES_MAX);
-        warnings.push(cut(backend, group));
-    }
-    registry.known.insert(key, addresses.clone());
     addresses
 }
 
-fn service_backends(
-    backend: &BackendConfig,
-    group: &GroupConfig,
-    targets: &[SrvTarget],
-    warnings: &mut Vec<PlanWarning>,
-) -> Vec<PlannedBackend> {
+fn service_backends(targets: &[SrvTarget]) -> Vec<PlannedBackend> {
     let mut members = Vec::new();
-    let mut preferred: Vec<&SrvTarget> = preferred(targets).collect();
-    preferred.sort_by_key(|target| (&target.host, target.port));
-    for target in preferred {
+    let mut targets: Vec<_> = targets
+        .iter()
+        .filter(|target| !target.addresses.is_empty())
+        .collect();
+    targets.sort_by_key(|target| (target.priority, &target.host, target.port));
+    let mut rank = 0;
+    for (position, target) in targets.iter().enumerate() {
+        if position > 0 && targets[position - 1].priority != target.priority {
+            rank = RANK_MAX.min(rank + 1);
+        }
         let id: Arc<str> = format!("{}:{}", target.host, target.port).into();
-        let mut addresses = target.addresses.clone();
-        addresses.sort_unstable();
-        addresses.dedup();
+        let addresses = sorted(&target.addresses);
+        let is_only_address = addresses.len() == 1;
         members.extend(addresses.into_iter().map(|address| PlannedBackend {
             id: Arc::clone(&id),
             address: address.into(),
             weight: target.weight.max(1),
+            rank,
+            is_only_address,
         }));
     }
-    if members.is_empty() {
-        warnings.push(PlanWarning::NameUnresolved {
-            group: Arc::clone(&group.name),
-            backend: Arc::clone(&backend.id),
-            kept: 0,
-        });
-    }
-    if members.len() > ADDRESSES_MAX {
-        members.truncate(ADDRESSES_MAX);
-        warnings.push(cut(backend, group));
-    }
     members
-}
-
-/// Returns those targets with the lowest priority number among all that have an address.
-fn preferred(targets: &[SrvTarget]) -> impl Iterator<Item = &SrvTarget> {
-    let found = targets.iter().filter(|target| !target.addresses.is_empty());
-    let lowest = found.clone().map(|target| target.priority).min();
-    found.filter(move |target| Some(target.priority) == lowest)
 }
 
 /// Returns why a backend must not be used at this address, if that is so: it would reach an

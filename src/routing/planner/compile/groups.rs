@@ -1,6 +1,6 @@
 //! Compiles groups with their subsets.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use imbl::OrdSet;
@@ -14,7 +14,6 @@ use weir_balance::backends::retry_budget::RetryAllowance;
 use weir_balance::route::shard::key::KeySource;
 use weir_balance::rules::MessageRules;
 use weir_balance::table::{Backend, Group};
-use weir_base::address::Address;
 use weir_base::id::GroupSlot;
 use weir_config::{
     BACKENDS_MAX, BackendAddress, BackendConfig, Capacity, Config, GroupConfig, GroupRef,
@@ -136,7 +135,6 @@ impl CompiledGroups {
             self.space.bytes += compiled.space.bytes;
             self.list.set(position, compiled);
         }
-        forget_unnamed(&outdated, context);
         let changed = outdated.changed.into_keys().chain(outdated.rearranged);
         let changed: Vec<usize> = changed.collect();
         self.update_table(&changed, has_moved, subsets, context.config.groups.end());
@@ -321,16 +319,7 @@ impl<'c> GroupMembers<'c> {
                 // The table has no room for those that were found already.
                 break;
             }
-            let resolved = context.resolved;
-            let registry = &mut *context.registry;
-            backends::find(
-                backend,
-                group,
-                resolved,
-                registry,
-                &mut found,
-                &mut warnings,
-            );
+            backends::find(backend, group, context.resolved, &mut found, &mut warnings);
             // A name can have thousands of addresses: one warning is enough.
             let mut is_reported = false;
             for found in found.drain(..) {
@@ -442,7 +431,7 @@ fn plan_group(
         policy,
         hash_on: group.hash_on.as_ref().map(routes::compile_key_source),
         prefixes,
-        sticky: affinity::sticky(group, &backends, registry),
+        sticky: affinity::sticky(group, &backends, context.resolved, registry),
         queue: QueueLimit {
             limits: group.queue.clone(),
             fairness: compile_fairness(group, &backends, &registry.client_limits),
@@ -477,8 +466,13 @@ fn plan_group(
         legacy_responses: group.legacy_responses,
         head_bytes_max: group.limits.head_bytes.size(),
     };
-    let (whole, subsets) =
-        subsets::with_subsets(group, whole, subsets.subset_labels(members.at), registry);
+    let (whole, subsets) = subsets::with_subsets(
+        group,
+        whole,
+        subsets.subset_labels(members.at),
+        context.resolved,
+        registry,
+    );
     CompiledGroup {
         whole,
         subsets,
@@ -532,10 +526,10 @@ fn compile_backends(
         }
         backends.push(Backend {
             slot,
-            identity: hash_identity(backend, &member.id, &member.address, hash_seed),
+            identity: hash_identity(group, backend, &member, hash_seed),
             id: member.id,
             weight: member.weight,
-            backup: backend.backup,
+            backup: backend.backup || member.rank > 0,
             state: backend.state,
             drain: backend.drain(),
             labels: backend.labels.clone(),
@@ -558,36 +552,22 @@ fn compile_backends(
 }
 
 /// Returns the hash identity of a backend: its id, which it keeps when its address changes. The
-/// addresses of a DNS name share an id, so their address is included.
-fn hash_identity(backend: &BackendConfig, id: &str, address: &Address, hash_seed: u64) -> u64 {
-    match backend.address {
-        BackendAddress::Host(HostAddress::Socket(_)) => hash_key(hash_seed, id.as_bytes()),
-        BackendAddress::Host(_) | BackendAddress::Service(_) => {
-            hash_key(hash_seed, format!("{id}/{address}").as_bytes())
-        }
+/// addresses of a DNS name share an id, so their address is included. For a name with one
+/// address that is a choice, because weir 0.9 has placed keys in that way.
+fn hash_identity(
+    group: &GroupConfig,
+    backend: &BackendConfig,
+    member: &PlannedBackend,
+    hash_seed: u64,
+) -> u64 {
+    let PlannedBackend { id, address, .. } = member;
+    let is_literal = matches!(
+        backend.address,
+        BackendAddress::Host(HostAddress::Socket(_))
+    );
+    if is_literal || group.hash_by_id && member.is_only_address {
+        hash_key(hash_seed, id.as_bytes())
+    } else {
+        hash_key(hash_seed, format!("{id}/{address}").as_bytes())
     }
-}
-
-/// Drops the remembered addresses of names that no group uses any more.
-fn forget_unnamed(outdated: &OutdatedGroups, context: &mut PlanContext<'_>) {
-    let config = context.config;
-    let compiled = outdated.changed.keys().map(|at| &config.groups[*at]);
-    let named: BTreeSet<_> = compiled.flat_map(|group| dns_names(group)).collect();
-    let mut previous = outdated
-        .previous()
-        .flat_map(|previous| dns_names(&previous.config));
-    if previous.all(|name| named.contains(&name)) {
-        return;
-    }
-    let named: Vec<(&str, u16)> = config.backend_names().collect();
-    let known = &mut context.registry.known;
-    known.retain(|(host, port), _| named.binary_search(&(&**host, *port)).is_ok());
-}
-
-fn dns_names(group: &GroupConfig) -> impl Iterator<Item = (&str, u16)> {
-    let backends = group.backends.iter();
-    backends.filter_map(|backend| match &backend.address {
-        BackendAddress::Host(HostAddress::Name { host, port }) => Some((&**host, *port)),
-        _ => None,
-    })
 }

@@ -25,7 +25,7 @@ use weir_config::{Config, GroupConfig, GroupRef, LabelIndex, RequiredLabels};
 
 use super::routes::OutdatedShards;
 use super::sites::OutdatedSites;
-use super::{affinity, policies};
+use super::{Resolved, affinity, policies};
 use crate::registry::Registry;
 
 type IndicesByLabels = BTreeMap<Arc<[Arc<str>]>, GroupIndex>;
@@ -119,12 +119,22 @@ pub(super) fn with_subsets<'s>(
     config: &GroupConfig,
     mut whole: Group,
     labels: impl Iterator<Item = &'s Arc<[Arc<str>]>> + Clone,
+    resolved: &Resolved,
     registry: &mut Registry,
 ) -> (Arc<Group>, Arc<[Arc<Group>]>) {
     let backends = whole.backends.iter().map(|backend| &backend.labels[..]);
     let index = LabelIndex::new(labels.clone().map(|labels| &**labels), backends);
     let mut subsets: Vec<Group> = labels
-        .map(|labels| compile_subset(config, labels, &index.satisfying(labels), registry, &whole))
+        .map(|labels| {
+            compile_subset(
+                config,
+                labels,
+                &index.satisfying(labels),
+                resolved,
+                registry,
+                &whole,
+            )
+        })
         .collect();
     if !subsets.is_empty() {
         share_loads(&mut whole, &mut subsets);
@@ -137,6 +147,7 @@ fn compile_subset(
     config: &GroupConfig,
     required: &Arc<[Arc<str>]>,
     members: &[usize],
+    resolved: &Resolved,
     registry: &mut Registry,
     whole: &Group,
 ) -> Group {
@@ -155,7 +166,7 @@ fn compile_subset(
         policy: policies::compile(config, &backends, registry),
         hash_on: whole.hash_on.clone(),
         prefixes,
-        sticky: affinity::sticky(config, &backends, registry),
+        sticky: affinity::sticky(config, &backends, resolved, registry),
         queue: whole.queue.clone(),
         outlier: whole.outlier.clone(),
         retry: whole.retry.clone(),

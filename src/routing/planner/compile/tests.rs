@@ -141,11 +141,10 @@ fn a_name_yields_one_backend_for_each_address() {
     let config = simple(8101, "\"app.internal:80\", \"127.0.0.1:9001\"");
     let first = plan(&config, &resolved, Epoch(1), &mut registry);
     assert_eq!(first.table.groups[0].backends.len(), 1);
-    let kept = |plan: &Plan| match &plan.warnings[..] {
-        [PlanWarning::NameUnresolved { kept, .. }] => Some(*kept),
-        _ => None,
-    };
-    assert_eq!(kept(&first), Some(0));
+    assert!(matches!(
+        first.warnings[..],
+        [PlanWarning::NameUnresolved { .. }]
+    ));
     let found = addresses(&["10.0.0.2:80", "10.0.0.1:80", "10.0.0.2:80"]);
     resolved.insert("app.internal", 80, found);
     let second = plan(&config, &resolved, Epoch(2), &mut registry);
@@ -161,22 +160,30 @@ fn a_name_yields_one_backend_for_each_address() {
     assert_eq!(&*backends[0].id, "app.internal:80");
     assert!(second.warnings.is_empty());
     let third = plan(&config, &Resolved::default(), Epoch(3), &mut registry);
-    assert_eq!(third.table.groups[0].backends.len(), 3);
-    assert_eq!(kept(&third), Some(2));
-    assert_eq!(third.table.groups[0].backends[0].slot, backends[0].slot);
+    assert_eq!(third.table.groups[0].backends.len(), 1);
 }
 
 #[test]
-fn addresses_of_unused_names_are_dropped() {
-    let mut registry = Registry::new(1);
-    let mut resolved = Resolved::default();
-    resolved.insert("app", 80, addresses(&["10.0.0.1:80"]));
-    let named = simple(8101, "\"app:80\"");
-    let _ = plan(&named, &resolved, Epoch(1), &mut registry);
-    let none = Resolved::default();
-    let _ = plan(&simple(8101, ONE), &none, Epoch(2), &mut registry);
-    let back = plan(&named, &none, Epoch(3), &mut registry);
-    assert!(back.table.groups[0].backends.is_empty());
+fn name_with_one_address_keeps_its_keys_only_with_hash_by_id() {
+    let identities = |by_id: bool, found: &[&str]| {
+        let config = load(&format!(
+            "[[site]]\ngroup = \"app\"\n[[listener]]\nname = \"web\"\naddress = \"127.0.0.1:1\"\n\
+             [[group]]\nname = \"app\"\nbackends = \"app:80\"\nhash_by_id = {by_id}\n"
+        ));
+        let mut resolved = Resolved::default();
+        resolved.insert("app", 80, addresses(found));
+        let table = plan(&config, &resolved, Epoch(1), &mut Registry::new(1)).table;
+        Vec::from_iter(
+            table.groups[0]
+                .backends
+                .iter()
+                .map(|backend| backend.identity),
+        )
+    };
+    let both = ["10.0.0.1:80", "10.0.0.2:80"];
+    assert_eq!(identities(true, &both[..1]), identities(true, &both[1..]));
+    assert_eq!(identities(true, &both), identities(false, &both));
+    assert_eq!(identities(false, &both[..1]), identities(false, &both)[..1]);
 }
 
 #[test]

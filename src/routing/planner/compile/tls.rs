@@ -95,7 +95,7 @@ impl<'g> TlsOfGroup<'g> {
             group.protocol
         };
         let mut for_checks = TlsOfGroup::new(tls, protocol, shared);
-        if let Some(host) = group.check.host.as_deref()
+        if let Some(host) = group.check_host()
             && tls.follows_host()
         {
             for_checks.server_name = str::from_utf8(without_port(host.as_bytes())).ok();

@@ -12,17 +12,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hickory_resolver::lookup::Lookup;
-use hickory_resolver::net::{DnsError, NetError, NoRecords};
-use hickory_resolver::proto::op::{Query, ResponseCode};
+use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use parking_lot::Mutex;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use weir_config::{Dns, DnsResolver};
 use weir_planner::compile::ADDRESSES_MAX;
 use weir_planner::discovered::{Resolved, SrvTarget};
 
+use super::answer::target_key;
 use super::system::{self, Stamp, System};
 use super::{CachedAnswer, DnsAnswer, LOOKUPS_MAX, Question, lookup_timeout};
 
@@ -56,7 +56,7 @@ impl Asker {
     /// Returns the addresses of a host in the order of the responses, those of IPv4 first.
     pub(super) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         let limit = lookup_timeout(&self.0.dns);
-        match timeout(limit, self.0.addresses(host, &[])).await {
+        match timeout(limit, self.0.addresses(host, None)).await {
             Ok(found) => found.map(|(addresses, _)| addresses),
             Err(_) => Err(format!("no response within {limit:?}")),
         }
@@ -71,12 +71,7 @@ impl Asker {
     ) -> impl Future<Output = Result<CachedAnswer, String>> + Send + use<> {
         let inner = Arc::clone(&self.0);
         let question = question.clone();
-        let before = match &question {
-            Question::Host(host, port) => {
-                DnsAnswer::Addresses(known.addresses(host, *port).to_vec())
-            }
-            Question::Service(name) => DnsAnswer::Targets(known.service(name).to_vec()),
-        };
+        let before = question.known_answer(known);
         async move {
             let asking = async {
                 match (&question, before) {
@@ -107,28 +102,28 @@ impl Inner {
     ) -> Result<CachedAnswer, String> {
         let (mut addresses, ttl) = match self.dns.resolver {
             DnsResolver::Dns => {
-                let (found, ttl) = self.addresses(host, &before).await?;
+                let (found, ttl) = self.addresses(host, Some(&before)).await?;
                 let found = found.into_iter().map(|ip| SocketAddr::new(ip, port));
                 (found.collect::<Vec<_>>(), ttl)
             }
-            DnsResolver::System => {
-                let found = lookup_host((host, port)).await;
-                (found.map_err(|error| error.to_string())?.collect(), None)
-            }
+            DnsResolver::System => match lookup_host((host, port)).await {
+                Ok(found) => (found.collect(), None),
+                Err(error) if is_denial(&error) => (Vec::new(), None),
+                Err(error) => return Err(error.to_string()),
+            },
         };
         addresses.sort_unstable();
         addresses.dedup();
-        if addresses.is_empty() {
-            return Err("no address".into());
-        }
-        Ok(CachedAnswer {
-            found: DnsAnswer::Addresses(addresses),
-            ttl,
-        })
+        Ok(CachedAnswer::new(DnsAnswer::Addresses(addresses), ttl))
     }
 
-    /// Returns the addresses of a host; none if no source has any.
-    async fn addresses(&self, host: &str, before: &[SocketAddr]) -> Result<Addresses, String> {
+    /// Returns the addresses of a host; none if no source has any. Without the addresses from
+    /// `before`, some of them are enough.
+    async fn addresses(
+        &self,
+        host: &str,
+        before: Option<&[SocketAddr]>,
+    ) -> Result<Addresses, String> {
         let system = self.system()?;
         let name = Name::from_str_relaxed(host).map_err(|error| error.to_string())?;
         if let Some(addresses) = by_hosts(&system, &name) {
@@ -148,46 +143,44 @@ impl Inner {
     async fn service(&self, name: &str, before: &[SrvTarget]) -> Result<CachedAnswer, String> {
         let system = self.system()?;
         let asked = Name::from_str_relaxed(name).map_err(|error| error.to_string())?;
-        let lookup = lookup_srv(&system, &asked).await?;
+        let Some(lookup) = lookup_srv(&system, &asked, before.len()).await? else {
+            return Ok(CachedAnswer::new(DnsAnswer::Targets(Vec::new()), None));
+        };
         let mut ttl = Some(holds(&lookup));
         let mut targets = srv_targets(&lookup);
-        if targets.is_empty() {
-            return Err("no SRV record with a target".into());
-        }
         for target in &mut targets {
-            let old = before
-                .iter()
-                .find(|old| (&old.host, old.port) == (&target.host, target.port));
-            target.addresses = old.map(|old| old.addresses.clone()).unwrap_or_default();
+            if let Ok(at) = before.binary_search_by_key(&target_key(target), target_key) {
+                target.addresses.clone_from(&before[at].addresses);
+            }
         }
-        let mut is_reported = false;
+        let mut failure = None;
         for (index, found) in self.resolve_targets(&targets).await {
             match found {
                 Ok(CachedAnswer {
                     found: DnsAnswer::Addresses(addresses),
                     ttl: from_target,
+                    ..
                 }) => {
                     targets[index].addresses = addresses;
                     ttl = shorter(ttl, from_target);
                 }
-                Err(error) if !std::mem::replace(&mut is_reported, true) => {
-                    let target = &*targets[index].host;
-                    tracing::warn!(
-                        service = name,
-                        target,
-                        error,
-                        "cannot resolve the target of an SRV record"
-                    );
-                }
-                // Only the first error is logged, because an SRV response can have thousands of
-                // targets.
-                Ok(_) | Err(_) => {}
+                Ok(_) => {}
+                Err(error) => failure = Some(format!("target {}: {error}", targets[index].host)),
             }
         }
-        Ok(CachedAnswer {
-            found: DnsAnswer::Targets(targets),
-            ttl,
-        })
+        let answer = CachedAnswer::new(DnsAnswer::Targets(targets), ttl);
+        // Only one error is reported, because an SRV response can have thousands of targets.
+        if let Some(error) = failure {
+            if answer.is_denied {
+                return Err(error);
+            }
+            tracing::warn!(
+                service = name,
+                error,
+                "cannot resolve the target of an SRV record"
+            );
+        }
+        Ok(answer)
     }
 
     /// Resolves the addresses of all targets concurrently.
@@ -269,10 +262,29 @@ fn by_hosts(system: &System, name: &Name) -> Option<Vec<IpAddr>> {
 }
 
 /// Resolves a host by an A and an AAAA query.
-async fn families(system: &System, name: Name, before: &[SocketAddr]) -> Result<Addresses, String> {
+async fn families(
+    system: &System,
+    name: Name,
+    before: Option<&[SocketAddr]>,
+) -> Result<Addresses, String> {
+    let (v4_before, v6_before) = before
+        .unwrap_or_default()
+        .iter()
+        .map(SocketAddr::ip)
+        .partition::<Vec<_>, _>(IpAddr::is_ipv4);
     let (v4, v6) = tokio::join!(
-        by_dns(system, name.clone(), RecordType::A),
-        by_dns(system, name, RecordType::AAAA)
+        by_dns(
+            system,
+            name.clone(),
+            RecordType::A,
+            before.and(Some(v4_before.len()))
+        ),
+        by_dns(
+            system,
+            name,
+            RecordType::AAAA,
+            before.and(Some(v6_before.len()))
+        )
     );
     let (v4, v6) = match (v4, v6) {
         (Err(error), Err(_)) => return Err(error),
@@ -282,10 +294,6 @@ async fn families(system: &System, name: Name, before: &[SocketAddr]) -> Result<
         answers => answers,
     };
     // A family whose query has failed keeps its addresses.
-    let (v4_before, v6_before) = before
-        .iter()
-        .map(SocketAddr::ip)
-        .partition::<Vec<_>, _>(IpAddr::is_ipv4);
     let (mut found, ttl) = v4.unwrap_or((v4_before, None));
     let (more, more_ttl) = v6.unwrap_or((v6_before, None));
     found.extend(more);
@@ -293,46 +301,41 @@ async fn families(system: &System, name: Name, before: &[SocketAddr]) -> Result<
 }
 
 /// Returns the addresses of one family; none if the servers respond that there are none.
-async fn by_dns(system: &System, name: Name, kind: RecordType) -> Result<Addresses, String> {
-    match query(system, name, kind).await {
-        Ok(lookup) => Ok((ips(&lookup).collect(), Some(holds(&lookup)))),
-        Err(NetError::Dns(DnsError::NoRecordsFound(NoRecords {
-            response_code: ResponseCode::NoError | ResponseCode::NXDomain,
-            ..
-        }))) => Ok((Vec::new(), None)),
-        Err(error) => Err(error.to_string()),
-    }
+async fn by_dns(
+    system: &System,
+    name: Name,
+    kind: RecordType,
+    known: Option<usize>,
+) -> Result<Addresses, String> {
+    Ok(match system.servers.query(name, kind, known).await? {
+        Some(lookup) => (ips(&lookup).collect(), Some(holds(&lookup))),
+        None => (Vec::new(), None),
+    })
 }
 
-/// Returns the SRV records of the first candidate that has any, or the error of the last one.
-async fn lookup_srv(system: &System, name: &Name) -> Result<Lookup, String> {
-    let mut failed = String::new();
+/// Returns the SRV records of the first candidate that has any; `None` if no candidate exists.
+async fn lookup_srv(system: &System, name: &Name, known: usize) -> Result<Option<Lookup>, String> {
+    let mut result = Ok(None);
     for candidate in system.candidates(name) {
-        match query(system, candidate, RecordType::SRV).await {
-            Ok(lookup) => return Ok(lookup),
-            Err(error) => failed = error.to_string(),
+        match system
+            .servers
+            .query(candidate, RecordType::SRV, Some(known))
+            .await
+        {
+            Ok(None) => {}
+            Ok(found) => return Ok(found),
+            Err(error) => result = Err(error),
         }
     }
-    Err(failed)
+    result
 }
 
-/// Sends a query, and sends it again after half of the time limit. The first response counts, so a
-/// single lost packet or a slow server does not make the query fail.
-async fn query(system: &System, name: Name, kind: RecordType) -> Result<Lookup, NetError> {
-    let limit = system.resolver.options().timeout;
-    let again = async {
-        sleep(limit / 2).await;
-        system.resolver.lookup(name.clone(), kind).await
-    };
-    let either = async {
-        tokio::select! {
-            response = system.resolver.lookup(name.clone(), kind) => response,
-            response = again => response,
-        }
-    };
-    timeout(limit, either)
-        .await
-        .unwrap_or(Err(NetError::Timeout))
+/// Reports whether `getaddrinfo` has returned `EAI_NONAME` or `EAI_NODATA`. The standard library
+/// passes on only their texts.
+fn is_denial(error: &std::io::Error) -> bool {
+    let text = error.to_string();
+    text.ends_with("Name or service not known")
+        || text.ends_with("No address associated with hostname")
 }
 
 fn ips(lookup: &Lookup) -> impl Iterator<Item = IpAddr> {
@@ -358,17 +361,8 @@ fn srv_targets(lookup: &Lookup) -> Vec<SrvTarget> {
             });
         }
     }
-    targets.sort_by_key(|target| {
-        let SrvTarget {
-            host,
-            port,
-            priority,
-            weight,
-            ..
-        } = target;
-        (*priority, Arc::clone(host), *port, *weight)
-    });
-    targets.dedup_by_key(|target| (target.priority, Arc::clone(&target.host), target.port));
+    targets.sort_by_key(|target| (target_key(target), target.priority, target.weight));
+    targets.dedup_by_key(|target| target_key(target));
     targets
 }
 

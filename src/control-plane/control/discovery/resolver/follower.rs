@@ -13,8 +13,9 @@ use weir_config::Config;
 use weir_config::Dns;
 use weir_planner::discovered::Resolved;
 
+use super::names::{NameStates, siblings};
 use super::schedule::{LookupOutcome, Schedule};
-use super::{Asker, LOOKUPS_MAX, Resolutions, ResolvedQuestion, questions};
+use super::{Asker, CachedAnswer, LOOKUPS_MAX, Question, Resolutions, ResolvedQuestion, questions};
 use crate::health::HealthHandle;
 
 /// Time for which the first result waits for others, to be returned together with them.
@@ -32,6 +33,7 @@ pub(crate) struct Follower {
     asker: Asker,
     schedule: Schedule,
     health: HealthHandle,
+    names: NameStates,
     running: JoinSet<ResolvedQuestion>,
     /// Results to return together, and when.
     gathered: Vec<ResolvedQuestion>,
@@ -41,12 +43,13 @@ pub(crate) struct Follower {
 impl Follower {
     /// Creates a follower without names.
     #[must_use]
-    pub(crate) fn new(dns: &Dns, health: HealthHandle) -> Self {
+    pub(crate) fn new(dns: &Dns, health: HealthHandle, names: NameStates) -> Self {
         Follower {
             dns: dns.clone(),
             asker: Asker::new(dns),
             schedule: Schedule::new(dns),
             health,
+            names,
             running: JoinSet::new(),
             gathered: Vec::new(),
             until: None,
@@ -65,24 +68,34 @@ impl Follower {
             self.dns = config.dns.clone();
             self.asker = Asker::new(&self.dns);
         }
-        self.schedule
-            .follow(&questions(config), &self.dns, Instant::now());
+        let questions = questions(config);
+        self.schedule.follow(&questions, &self.dns, Instant::now());
+        self.names.follow(&questions);
     }
 
-    /// Records the results of lookups that were made outside the schedule.
-    pub(crate) fn note(&mut self, round: &Resolutions) {
-        for (question, answer) in &round.answers {
-            let outcome = match answer {
-                Ok(answer) => LookupOutcome::Answered(answer.ttl),
-                Err(_) => LookupOutcome::Failed,
-            };
-            self.schedule.answered(question, outcome, Instant::now());
+    /// Adds the addresses that stay in use to the results of lookups outside the schedule.
+    pub(crate) fn complete(&self, round: &mut Resolutions, config: &Config, known: &Resolved) {
+        for result in &mut round.answers {
+            if self.names.has(&result.0) {
+                self.names.complete(result, config, known, &self.health);
+            }
+        }
+    }
+
+    /// Records the results of lookups that were made outside the schedule, once they are in use.
+    pub(crate) fn note(&mut self, round: &Resolutions, config: &Config, known: &Resolved) {
+        for result @ (question, answer) in &round.answers {
+            if self.schedule.has(question) && !self.names.has(question) {
+                self.names
+                    .complete(&mut result.clone(), config, known, &self.health);
+            }
+            self.reschedule(question, answer.as_ref().ok(), Duration::ZERO);
         }
     }
 
     /// Returns the next results; waits forever while there is no name to resolve. If a lookup
     /// succeeds only in part, earlier results in `known` complete it. This method is cancel safe.
-    pub(crate) async fn next(&mut self, known: &Resolved) -> Resolutions {
+    pub(crate) async fn next(&mut self, config: &Config, known: &Resolved) -> Resolutions {
         loop {
             let room = LOOKUPS_MAX - self.running.len();
             for question in self.schedule.take_due(room, Instant::now()) {
@@ -92,12 +105,13 @@ impl Follower {
             let due = (self.running.len() < LOOKUPS_MAX).then(|| self.schedule.next_due());
             tokio::select! {
                 Some(answered) = self.running.join_next() => match answered {
-                    Ok(answered) => self.gather(answered, known),
+                    Ok(answered) => self.gather(answered, config, known),
                     // The schedule repeats the lookup.
                     Err(error) => tracing::error!(%error, "lookup ended early"),
                 },
                 () = at(due.flatten()) => {}
                 failing = self.health.failing_addresses() => {
+                    self.names.note_failures(&failing);
                     self.schedule.hasten(|question| question.has_any_address(&failing, known));
                 }
                 () = at(self.until) => {
@@ -108,21 +122,53 @@ impl Follower {
         }
     }
 
-    fn gather(&mut self, (question, answer): ResolvedQuestion, known: &Resolved) {
-        let (outcome, rest) = match &answer {
-            Ok(answer) => {
-                let new = question.count_new(&answer.found, known);
-                let rest = REST_PER_ADDRESS * u32::try_from(new).unwrap_or(u32::MAX);
-                let ttl = answer.ttl.map(|ttl| ttl.max(rest));
-                (LookupOutcome::Answered(ttl), rest)
-            }
-            Err(_) => (LookupOutcome::Failed, Duration::ZERO),
-        };
-        if self.schedule.answered(&question, outcome, Instant::now()) {
-            self.schedule.rest(&question, Instant::now() + rest);
-            self.gathered.push((question, answer));
+    fn gather(&mut self, mut result: ResolvedQuestion, config: &Config, known: &Resolved) {
+        if !self.schedule.has(&result.0) {
+            return;
+        }
+        let was_denied = self.names.is_denied(&result.0);
+        self.names
+            .complete(&mut result, config, known, &self.health);
+        let question = &result.0;
+        let answer = result.1.as_ref().ok();
+        let before = question.known_answer(known).addresses();
+        let after = answer.map_or_else(|| before.clone(), |answer| answer.found.addresses());
+        let new = u32::try_from(after.difference(&before).count()).unwrap_or(u32::MAX);
+        let is_reported = self.reschedule(question, answer, REST_PER_ADDRESS * new);
+        if !was_denied && !before.is_empty() && self.names.is_denied(question) {
+            // Whether it has the last addresses of a group depends on the other names.
+            let siblings = siblings(config, question);
+            self.schedule.hasten(|other| siblings.contains(other));
+        }
+        if is_reported || after != before {
+            self.gathered.push(result);
             self.until.get_or_insert(Instant::now() + COMPANY);
         }
+    }
+
+    /// Schedules the next lookup of a name, not before `rest`. Returns false if its result is of no
+    /// interest.
+    fn reschedule(
+        &mut self,
+        question: &Question,
+        answer: Option<&CachedAnswer>,
+        rest: Duration,
+    ) -> bool {
+        let now = Instant::now();
+        let ttl = answer
+            .and_then(|answer| answer.ttl)
+            .map(|ttl| ttl.max(rest));
+        let outcome = if answer.is_some_and(|answer| !answer.is_denied) {
+            LookupOutcome::Answered(ttl)
+        } else {
+            LookupOutcome::Failed
+        };
+        let is_reported = self.schedule.answered(question, outcome, now);
+        self.schedule.rest(question, now + rest);
+        if let Some(ttl) = ttl {
+            self.schedule.expire(question, ttl, now);
+        }
+        is_reported
     }
 }
 

@@ -2,30 +2,37 @@
 //!
 //! If a lookup fails, the last known result stays, because a broken DNS server is no reason to take
 //! backends away; a name that was never resolved has no addresses. `asker` sends queries,
-//! `schedule` decides when, and `follower` does both while the node runs. This module resolves many
-//! names at once, for the start of the node and for changes with new names: a bounded number at a
-//! time, each with a time limit.
+//! `schedule` decides when, `history` decides which omitted addresses stay, and `follower` does all
+//! that while the node runs. This module resolves many names at once, for changes with new names: a
+//! bounded number at a time, each with a time limit.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
-use weir_config::{Config, Dns};
+use weir_config::{BackendAddress, BackendConfig, Config, Dns, HostAddress};
 use weir_planner::discovered::{Resolved, SrvTarget};
 
+mod answer;
 mod asker;
 mod follower;
+mod history;
+mod names;
+mod query;
 mod schedule;
 mod system;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use answer::{CachedAnswer, DnsAnswer};
 pub(crate) use asker::Asker;
 pub(crate) use follower::Follower;
+pub(crate) use names::{HandedName, NameStates};
 
 /// Maximum number of concurrent lookups; with the system's resolver each takes a thread of the
 /// runtime's blocking pool.
@@ -36,29 +43,12 @@ pub(crate) const LOOKUPS_MAX: usize = 8;
 pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A DNS query.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) enum Question {
     /// The addresses of a host, for a port.
-    Host(Arc<str>, u16),
+    Host(String, u16),
     /// The SRV records of a name, and the addresses of their targets.
-    Service(Arc<str>),
-}
-
-/// The result of a query.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum DnsAnswer {
-    /// Addresses of a host: sorted, because servers rotate them and a rotation is not a change.
-    Addresses(Vec<SocketAddr>),
-    /// Targets of a service: sorted.
-    Targets(Vec<SrvTarget>),
-}
-
-/// A result and its time to live.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CachedAnswer {
-    pub found: DnsAnswer,
-    /// The time to live, if the resolver reports one.
-    pub ttl: Option<Duration>,
+    Service(String),
 }
 
 /// Maximum number of addresses of all names together, divided equally between them. One name has at
@@ -101,6 +91,25 @@ impl std::fmt::Display for Question {
 }
 
 impl Question {
+    fn for_backend(backend: &BackendConfig) -> Option<Question> {
+        match &backend.address {
+            BackendAddress::Host(HostAddress::Name { host, port }) => {
+                Some(Question::Host(host.to_string(), *port))
+            }
+            BackendAddress::Host(HostAddress::Socket(_)) => None,
+            BackendAddress::Service(name) => Some(Question::Service(name.to_string())),
+        }
+    }
+
+    fn known_answer(&self, known: &Resolved) -> DnsAnswer {
+        match self {
+            Question::Host(host, port) => {
+                DnsAnswer::Addresses(known.addresses(host, *port).to_vec())
+            }
+            Question::Service(name) => DnsAnswer::Targets(known.service(name).to_vec()),
+        }
+    }
+
     fn is_known(&self, resolved: &Resolved) -> bool {
         match self {
             Question::Host(host, port) => resolved.knows(host, *port),
@@ -118,19 +127,6 @@ impl Question {
             Question::Service(name) => {
                 target_addresses(known.service(name)).any(|address| addresses.contains(&address))
             }
-        }
-    }
-
-    /// Returns the number of addresses in `answer` that are not in the previous result in `before`.
-    fn count_new(&self, answer: &DnsAnswer, before: &Resolved) -> usize {
-        let known: HashSet<SocketAddr> = match self {
-            Question::Host(host, port) => before.addresses(host, *port).iter().copied().collect(),
-            Question::Service(name) => target_addresses(before.service(name)).collect(),
-        };
-        let is_new = |address: &SocketAddr| !known.contains(address);
-        match answer {
-            DnsAnswer::Addresses(found) => found.iter().filter(|address| is_new(address)).count(),
-            DnsAnswer::Targets(found) => target_addresses(found).filter(is_new).count(),
         }
     }
 
@@ -155,6 +151,20 @@ impl Question {
             (Question::Service(name), _) => {
                 known.insert_service(name, before.service(name).to_vec());
             }
+        }
+        self.set_original_address(self.original_address(before), known);
+    }
+
+    fn original_address(&self, known: &Resolved) -> Option<SocketAddr> {
+        match self {
+            Question::Host(host, port) => known.original_address(host, *port),
+            Question::Service(_) => None,
+        }
+    }
+
+    fn set_original_address(&self, original: Option<SocketAddr>, known: &mut Resolved) {
+        if let (Question::Host(host, port), Some(original)) = (self, original) {
+            known.set_original_address(host, *port, original);
         }
     }
 }
@@ -194,7 +204,10 @@ impl Resolutions {
     pub(crate) fn failures(&self) -> impl Iterator<Item = (&Question, &str)> {
         self.answers
             .iter()
-            .filter_map(|(question, answer)| Some((question, &**answer.as_ref().err()?)))
+            .filter_map(|(question, answer)| match answer {
+                Ok(answer) => answer.is_denied.then_some((question, "no address")),
+                Err(error) => Some((question, &**error)),
+            })
     }
 }
 
@@ -215,8 +228,11 @@ pub(crate) fn retained(config: &Config, known: &Resolved) -> Resolved {
 #[must_use]
 pub(crate) fn questions(config: &Config) -> Vec<Question> {
     let hosts = config.backend_names();
-    let hosts = hosts.map(|(host, port)| Question::Host(Arc::from(host), port));
-    let services = config.service_names().map(Arc::from).map(Question::Service);
+    let hosts = hosts.map(|(host, port)| Question::Host(host.to_owned(), port));
+    let services = config
+        .service_names()
+        .map(str::to_owned)
+        .map(Question::Service);
     hosts.chain(services).collect()
 }
 

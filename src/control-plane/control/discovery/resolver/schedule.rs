@@ -111,6 +111,17 @@ impl Schedule {
         true
     }
 
+    pub(super) fn has(&self, question: &Question) -> bool {
+        self.entries.contains_key(question)
+    }
+
+    /// Brings the next lookup of a name forward to the end of `ttl`, or to the lower bound.
+    pub(super) fn expire(&mut self, question: &Question, ttl: Duration, now: Instant) {
+        if let Some(entry) = self.entries.get_mut(question) {
+            entry.due = entry.due.min(now + ttl.max(self.least));
+        }
+    }
+
     /// Permits no early lookup of a name before `until`.
     pub(super) fn rest(&mut self, question: &Question, until: Instant) {
         if let Some(entry) = self.entries.get_mut(question) {

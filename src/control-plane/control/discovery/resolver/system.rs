@@ -7,13 +7,14 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt as _;
 
+use hickory_resolver::Hosts;
 use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts};
 use hickory_resolver::net::NetError;
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::Name;
 use hickory_resolver::system_conf::read_system_conf;
-use hickory_resolver::{Hosts, Resolver, TokioResolver};
 use weir_config::Dns;
+
+use super::query::NameServers;
 
 const FILES: [&str; 2] = ["/etc/hosts", "/etc/resolv.conf"];
 
@@ -23,7 +24,7 @@ pub(super) type Stamp = [Option<(u64, u64, i64, i64)>; 2];
 /// The settings for name resolution.
 pub(super) struct System {
     pub(super) hosts: Hosts,
-    pub(super) resolver: TokioResolver,
+    pub(super) servers: NameServers,
     search: Vec<Name>,
     ndots: usize,
 }
@@ -88,10 +89,9 @@ pub(super) fn read(dns: &Dns) -> Result<System, NetError> {
     options.cache_size = 0;
     options.use_hosts_file = ResolveHosts::Never;
     let ndots = options.ndots;
-    let builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
     Ok(System {
         hosts: Hosts::from_system().unwrap_or_default(),
-        resolver: builder.with_options(options).build()?,
+        servers: NameServers::new(config, &options)?,
         search,
         ndots,
     })

@@ -28,10 +28,8 @@ fn dns(resolver: DnsResolver) -> Dns {
 }
 
 fn addresses(strings: &[&str]) -> Result<CachedAnswer, String> {
-    Ok(CachedAnswer {
-        found: DnsAnswer::Addresses(strings.iter().map(|text| address(text)).collect()),
-        ttl: None,
-    })
+    let found = strings.iter().map(|text| address(text)).collect();
+    Ok(CachedAnswer::new(DnsAnswer::Addresses(found), None))
 }
 
 #[tokio::test]
@@ -266,10 +264,7 @@ fn many_names_share_the_memory_for_addresses() {
     let mut before = Resolved::default();
     (0..=u16::MAX).for_each(|port| before.insert("a.test", port, Vec::new()));
     let addresses = (0..100).map(|host| ([10, 0, 0, host], 80).into()).collect();
-    let answer = CachedAnswer {
-        found: DnsAnswer::Addresses(addresses),
-        ttl: None,
-    };
+    let answer = CachedAnswer::new(DnsAnswer::Addresses(addresses), None);
     let question = Question::Host("a.test".into(), 80);
     let known = Resolutions::from_answers(vec![(question, Ok(answer))]).added_to(&before);
     assert_eq!(known.addresses("a.test", 80).len(), 16);

@@ -18,6 +18,7 @@ use weir_base::fault::Fault;
 use weir_cluster::shared_checks::{Finding, SharedCheckState, TIMED_OUT};
 
 use super::{StepContext, TableBackend};
+use crate::tracker::first_checks::{FirstCheck, TrafficGate};
 use crate::tracker::group::TrackedGroup;
 use crate::tracker::shared_checks::CheckAssignment;
 use crate::tracker::{TICK, unix_micros};
@@ -46,11 +47,51 @@ pub struct ActiveCheck {
     /// The verdict of a timeout that this node does not follow, because the backend serves it.
     overruled: Option<Opinion>,
     opinion: Opinion,
+    start: CheckStart,
+}
+
+/// The state of a check until its backend has been put into use.
+#[derive(Clone, Copy)]
+struct CheckStart {
+    first: FirstCheck,
+    gate: TrafficGate,
+    /// The time of a check ahead of the schedule.
+    due: Option<Moment>,
+}
+
+impl CheckStart {
+    fn new(is_in_use: bool, context: StepContext<'_>) -> CheckStart {
+        let due = context
+            .group
+            .check()
+            .precedes_traffic()
+            .then_some(context.now);
+        match due {
+            Some(since) if !is_in_use => {
+                context.group.compiled.standing.set_awaits_checks(true);
+                CheckStart {
+                    first: FirstCheck::Pending { since },
+                    gate: TrafficGate::Held,
+                    due,
+                }
+            }
+            _ => CheckStart {
+                first: FirstCheck::Passed,
+                gate: TrafficGate::Open,
+                due,
+            },
+        }
+    }
 }
 
 impl ActiveCheck {
-    /// Returns `None` if the group has no health check.
-    pub(super) fn new(entry: &TableBackend, context: StepContext<'_>) -> Option<ActiveCheck> {
+    /// Returns `None` if the group has no health check. A backend that `is_in_use` keeps its
+    /// traffic until the first result.
+    pub(super) fn new(
+        entry: &TableBackend,
+        is_in_use: bool,
+        context: StepContext<'_>,
+    ) -> Option<ActiveCheck> {
         let seed = entry.identity ^ context.group.salt;
         let served = served_requests(entry);
         context.group.check_hash.map(|_| ActiveCheck {
@@ -67,6 +108,7 @@ impl ActiveCheck {
             served_at: None,
             overruled: None,
             opinion: Opinion::Unknown,
+            start: CheckStart::new(is_in_use, context),
         })
     }
 
@@ -83,10 +125,14 @@ impl ActiveCheck {
                 if before.pace != context.group.pace {
                     check.probe.change_pace(&context.group.pace, context.now);
                 }
+                if !context.group.check().precedes_traffic() {
+                    check.start = CheckStart::new(true, context);
+                }
                 Some(check)
             }
             old => {
-                let mut check = ActiveCheck::new(entry, context)?;
+                let is_in_use = old.as_ref().is_none_or(ActiveCheck::has_passed);
+                let mut check = ActiveCheck::new(entry, is_in_use, context)?;
                 check.is_in_flight = old.as_ref().is_some_and(|old| old.is_in_flight);
                 // Only the occasions for the check have changed, so a dead backend stays out.
                 if is_same && let Some(Opinion::Down(reason)) = old.map(|old| old.opinion) {
@@ -101,6 +147,56 @@ impl ActiveCheck {
         &self.opinion
     }
 
+    pub(super) fn first(&self) -> FirstCheck {
+        self.start.first
+    }
+
+    /// Reports whether the check permits traffic.
+    pub(super) fn has_passed(&self) -> bool {
+        self.start.first == FirstCheck::Passed && !self.opinion.is_down()
+    }
+
+    pub(crate) fn gate(&self) -> TrafficGate {
+        self.start.gate
+    }
+
+    /// Opening the gate of a backend without a result puts it into use.
+    pub(crate) fn set_gate(&mut self, gate: TrafficGate) {
+        self.start.gate = gate;
+        if gate == TrafficGate::Open && self.start.first != FirstCheck::Failed {
+            self.start.first = FirstCheck::Passed;
+        }
+    }
+
+    /// Reports whether the backend must get no traffic although it has not been declared down.
+    pub(super) fn excludes_backend(&self) -> bool {
+        self.start.gate == TrafficGate::Closed
+            || self.start.first == FirstCheck::Failed && !self.opinion.is_down()
+    }
+
+    /// Ends the wait for the first result, whichever node or process has found it.
+    fn conclude_first(&mut self, state: CheckState, group: &TrackedGroup) {
+        if self.start.first == FirstCheck::Passed {
+            return;
+        }
+        self.start.first = match state {
+            CheckState::Unknown => return,
+            CheckState::Down => FirstCheck::Failed,
+            CheckState::Up => FirstCheck::Passed,
+        };
+        self.start.due = None;
+        if !group.first_checks.holds_group() {
+            self.start.gate = TrafficGate::Open;
+        }
+    }
+
+    /// Records that this node could not begin the check.
+    pub(super) fn skip(&mut self, context: StepContext<'_>) {
+        self.is_in_flight = false;
+        self.start.due = None;
+        self.probe.repeat(&context.group.pace, context.now);
+    }
+
     pub(super) fn is_on_demand(&self) -> bool {
         self.is_on_demand
     }
@@ -109,7 +205,9 @@ impl ActiveCheck {
     #[must_use]
     pub fn runs_here(&self) -> bool {
         let is_mine = self.assignment.is_none_or(|assignment| assignment.mine);
-        self.doubts || is_mine && !self.is_on_demand
+        // The nodes that are to check a new backend may not have discovered it yet.
+        let is_new = self.start.first != FirstCheck::Passed && self.opinion == Opinion::Unknown;
+        self.doubts || is_new || is_mine && !self.is_on_demand
     }
 
     /// Reports whether the backend fails the checks of this node, whatever other nodes find.
@@ -119,7 +217,7 @@ impl ActiveCheck {
 
     /// Returns when this node runs the check next; `None` while one is in flight.
     pub(super) fn due(&self) -> Option<Moment> {
-        (!self.is_in_flight && self.runs_here()).then(|| self.probe.due())
+        (!self.is_in_flight && self.runs_here()).then(|| self.start.due.unwrap_or(self.probe.due()))
     }
 
     /// Notes that a check is in flight.
@@ -157,7 +255,13 @@ impl ActiveCheck {
             _ => result,
         };
         let took = result.as_ref().ok().copied();
-        self.probe.record(took, &context.group.pace, context.now);
+        if self.start.due.take().is_some() {
+            self.probe
+                .record_early(took, &context.group.pace, context.now);
+        } else {
+            self.probe.record(took, &context.group.pace, context.now);
+        }
+        self.conclude_first(self.probe.opinion(), context.group);
         self.doubts &= result.is_err() || self.probe.opinion() != CheckState::Up;
         self.failure = result.as_ref().err().cloned();
         if self.assignment.is_some() {
@@ -268,6 +372,7 @@ impl ActiveCheck {
             self.probe = Probe::taken_over(self.seed, state, pace, now);
             self.failure = None;
         }
+        self.conclude_first(state, context.group);
         self.doubts &= !shared.mine && !shared.verdict.is_down();
         if shared.look {
             self.probe.suspect(pace, now);
@@ -298,11 +403,17 @@ impl ActiveCheck {
             .is_some_and(|at| context.now <= at + patience)
     }
 
+    /// Continues with a backend that the previous process of this node had in use.
+    pub(super) fn restore_passed(&mut self, context: StepContext<'_>) {
+        self.start = CheckStart::new(true, context);
+    }
+
     /// Continues with a backend that the previous process of this node found down.
     pub(super) fn restore(&mut self, reason: HealthReason, context: StepContext<'_>) {
         self.probe = Probe::already_down(self.seed, &context.group.pace, context.now);
         self.opinion = Opinion::Down(reason);
         self.doubts = self.is_on_demand;
+        self.conclude_first(CheckState::Down, context.group);
     }
 }
 

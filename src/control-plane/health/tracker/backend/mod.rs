@@ -31,8 +31,8 @@ use crate::heartbeat::{AcceptedHeartbeat, HeartbeatRejection, HeartbeatReport};
 use crate::load_report::LoadReport;
 use crate::panic::HealthCounts;
 use crate::status::{
-    CONNECTION_REFUSED, HealthReason, HealthRecord, HealthSource, HealthStatus, HealthSummary,
-    OperatorState, Opinion, Opinions,
+    BackendRole, CONNECTION_REFUSED, HealthReason, HealthRecord, HealthSource, HealthStatus,
+    HealthSummary, NO_LOCAL_RESOURCES, OperatorState, Opinion, Opinions, is_response,
 };
 use crate::{Moment, ramp};
 use weir_balance::backends::availability::{Availability, BackendAvailability, RAMP_FULL};
@@ -40,6 +40,7 @@ use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Backend, BackendState};
 use weir_base::address::Address;
 use weir_base::id::{BackendSlot, GroupSlot};
+use weir_config::CheckKind;
 use weir_telemetry::stats::{BackendStats, HealthStats, PerWorker};
 
 use self::active_check::ActiveCheck;
@@ -51,6 +52,7 @@ use self::load_reports::{LoadReports, ReportSource};
 pub use self::passive_check::PassiveCheck;
 pub use self::shared_ejection::SharedEjection;
 use crate::tracker::check_queue::{CheckTarget, NextChecks};
+use crate::tracker::first_checks::{FirstCheck, TrafficGate};
 use crate::tracker::group::TrackedGroup;
 use crate::tracker::outlier_inputs::EjectionReason;
 pub use crate::tracker::weights::WeightAdjuster;
@@ -63,6 +65,8 @@ pub struct TrackedBackend {
     /// service while the store is unreachable. It applies to all addresses of the backend,
     /// including new ones, and survives an upgrade, but not a restart.
     pub local: DeclaredState,
+    /// True if that state was set for this address alone.
+    pub(crate) is_local_to_address: bool,
     pub heartbeats: Heartbeats,
     pub agent: Option<PolledAgent>,
     pub check: Option<ActiveCheck>,
@@ -144,9 +148,10 @@ impl TrackedBackend {
         let mut tracked = TrackedBackend {
             configured,
             local,
+            is_local_to_address: false,
             heartbeats: Heartbeats::new(now),
             agent: PolledAgent::new(backend, context),
-            check: ActiveCheck::new(&entry, context),
+            check: ActiveCheck::new(&entry, false, context),
             fails_open: false,
             passive: PassiveCheck::new(&entry),
             reports: LoadReports::default(),
@@ -231,6 +236,13 @@ impl TrackedBackend {
     /// Publishes the availability to the workers. Ejections are not part of it: they have their own
     /// bit.
     pub(crate) fn publish_availability(&mut self, context: StepContext<'_>) {
+        if self.set_availability(context) {
+            context.group.compiled.queue.waiting.open();
+        }
+    }
+
+    /// Does the same, but only returns whether waiting requests must be woken.
+    pub(crate) fn set_availability(&mut self, context: StepContext<'_>) -> bool {
         let opinions = self.opinions();
         let group = context.group;
         self.drains.follow(&opinions, context);
@@ -255,22 +267,25 @@ impl TrackedBackend {
         } else {
             BackendState::Ready
         };
+        let is_held = self.check.as_ref().map(ActiveCheck::gate) == Some(TrafficGate::Held);
         let availability = Availability {
-            available: !is_down,
+            available: !is_down && !self.is_excluded(),
             refused: is_down && group.traffic_is_a_check() && self.refuses_connections(),
             state,
             released: self.drains.are_over(context.unix),
             ramp: u8::try_from(share).unwrap_or(RAMP_FULL),
-            capacity: load.room.into_iter().chain(self.agent_capacity()).min(),
+            capacity: if is_held {
+                Some(0)
+            } else {
+                load.room.into_iter().chain(self.agent_capacity()).min()
+            },
             others: u16::try_from(load.others).unwrap_or(u16::MAX),
         };
         // If only the load of direct clients has changed, no waiting request is woken: this happens
         // often, and frees no capacity.
         let others = availability.others;
         let is_same = availability == Availability { others, ..before };
-        if self.entry.standing.set(availability) && !is_same {
-            group.compiled.queue.waiting.open();
-        }
+        self.entry.standing.set(availability) && !is_same
     }
 
     /// Applies a new table: the operator's settings and the checks may have changed.
@@ -336,14 +351,25 @@ impl TrackedBackend {
         result: &Result<Duration, HealthReason>,
         context: StepContext<'_>,
     ) {
-        if self
-            .check
-            .as_mut()
-            .is_some_and(|check| check.record(result, &self.entry, context))
+        let Some(check) = &mut self.check else {
+            return;
+        };
+        if result
+            .as_ref()
+            .is_err_and(|reason| reason == NO_LOCAL_RESOURCES)
         {
+            return check.skip(context);
+        }
+        let first = check.first();
+        let has_changed = check.record(result, &self.entry, context) || check.first() != first;
+        // A request that is woken must find the backend either usable or known to refuse.
+        if result.is_err() {
+            check.publish_rejections(&self.entry, context);
+        }
+        if has_changed {
             self.update_status(HealthSource::Check, "checks passed", context);
         }
-        if let Some(check) = &self.check {
+        if let (Ok(_), Some(check)) = (result, &self.check) {
             check.publish_rejections(&self.entry, context);
         }
         if self
@@ -486,7 +512,7 @@ impl TrackedBackend {
     }
 
     /// Returns the status to show, with its reason. A backend of which nothing is known is
-    /// "unknown", although it gets traffic: no source has found it healthy, and none unhealthy.
+    /// "unknown": no source has found it healthy, and none unhealthy.
     #[must_use]
     pub fn shown_status(&self) -> (&'static str, HealthReason) {
         let HealthSummary { status, reason, .. } = self.record.judgement();
@@ -516,7 +542,7 @@ impl TrackedBackend {
     #[must_use]
     pub fn health_counts(&self) -> HealthCounts {
         let counts = self.is_in_service();
-        let is_up = self.status() == HealthStatus::Up;
+        let is_up = self.status() == HealthStatus::Up && !self.is_excluded();
         let word = self.entry.standing.word();
         let is_ejected = !is_up && word.is_ejected() && word.is_usable_in_panic();
         HealthCounts {
@@ -564,6 +590,46 @@ impl TrackedBackend {
     pub fn load_report(&self, now: Moment) -> LoadReport {
         let of_agent = self.agent_state().map(AgentState::load_report);
         self.reports.joined(now).or(of_agent.unwrap_or_default())
+    }
+
+    pub(crate) fn first_check(&self) -> FirstCheck {
+        self.check
+            .as_ref()
+            .map_or(FirstCheck::Passed, ActiveCheck::first)
+    }
+
+    pub(crate) fn is_unchecked(&self) -> bool {
+        matches!(self.first_check(), FirstCheck::Pending { .. })
+    }
+
+    fn is_excluded(&self) -> bool {
+        self.check
+            .as_ref()
+            .is_some_and(ActiveCheck::excludes_backend)
+    }
+
+    /// Returns the role of the backend, if the check of its group selects a primary. A backend that
+    /// cannot be reached has none, and neither has one in maintenance.
+    #[must_use]
+    pub fn role(&self, group: &TrackedGroup) -> Option<BackendRole> {
+        let check = group.check();
+        if !check.selects_primary || self.status() == HealthStatus::Maint {
+            return None;
+        }
+        match self.check_opinion() {
+            Opinion::Unknown => None,
+            Opinion::Up => Some(BackendRole::Primary),
+            Opinion::Down(reason) => {
+                // If the check only connects, a closed port is how a replica says no.
+                let has_responded = if check.kind == CheckKind::Tcp && check.dialogue.is_empty() {
+                    reason == CONNECTION_REFUSED
+                } else {
+                    is_response(reason)
+                };
+                let is_only_reason = self.record.judgement().source == Some(HealthSource::Check);
+                (has_responded && is_only_reason).then_some(BackendRole::Replica)
+            }
+        }
     }
 
     pub(crate) fn check_opinion(&self) -> &Opinion {

@@ -16,9 +16,11 @@ use crate::heartbeat::{AcceptedHeartbeat, HeartbeatReport, HeartbeatState, Recei
 use crate::load_report::LoadReport;
 use crate::status::{HealthRecord, HealthSource, OperatorState, Opinion, Transition};
 use serde::{Deserialize, Serialize};
+use weir_balance::table::Group;
 use weir_base::address::Address;
 use weir_cluster::shared_checks::{AgentTopics, Finding};
 
+use super::active_check::ActiveCheck;
 use super::agent::PolledAgent;
 use super::{PassiveCheck, StepContext, TrackedBackend};
 use crate::tracker::outlier_inputs::EjectionReason;
@@ -32,6 +34,9 @@ pub struct BackendSnapshot {
     pub(crate) address: Address,
     /// Why the health checks report the backend as down, if they do.
     check: Option<String>,
+    /// True if the backend has passed a check that precedes traffic.
+    #[serde(default)]
+    has_passed: bool,
     ejection: Option<EjectionSnapshot>,
     heartbeat: Option<HeartbeatSnapshot>,
     agent: Option<AgentSnapshot>,
@@ -39,6 +44,9 @@ pub struct BackendSnapshot {
     drained_since: Option<Duration>,
     /// The state set for this node only, if there is one.
     node_state: Option<String>,
+    /// True if that state was set for this address alone.
+    #[serde(default)]
+    is_local_to_address: bool,
     /// The failure of an external check that applies to this node only.
     node_failure: Option<String>,
     /// The time at which the backend's status last changed.
@@ -90,12 +98,19 @@ struct TransitionSnapshot {
 
 impl TrackedBackend {
     /// Returns the state to hand over, if there is any.
-    pub(crate) fn snapshot(&self, exchange: Option<&dyn CheckExchange>) -> Option<BackendSnapshot> {
+    pub(crate) fn snapshot(
+        &self,
+        group: &Group,
+        exchange: Option<&dyn CheckExchange>,
+    ) -> Option<BackendSnapshot> {
         let snapshot = BackendSnapshot {
             group: self.entry.group_name.to_string(),
             id: self.entry.id.to_string(),
             address: self.entry.address.clone(),
             check: opinion_reason(self.check_opinion()),
+            has_passed: group.config.check.precedes_traffic()
+                && self.check.as_ref().is_some_and(ActiveCheck::has_passed),
+            is_local_to_address: self.is_local_to_address,
             ejection: EjectionSnapshot::capture(&self.passive),
             heartbeat: self.heartbeats.state.last().map(HeartbeatSnapshot::capture),
             agent: self
@@ -114,6 +129,8 @@ impl TrackedBackend {
                 .collect(),
         };
         let says_something = snapshot.check.is_some()
+            || snapshot.has_passed
+            || snapshot.is_local_to_address
             || snapshot.ejection.is_some()
             || snapshot.heartbeat.is_some()
             || snapshot.agent.is_some()
@@ -136,6 +153,12 @@ impl TrackedBackend {
                 exchange.restore(assignment.key, Finding::Down((&**reason).into()));
             }
         }
+        if let Some(check) = &mut self.check
+            && snapshot.has_passed
+        {
+            check.restore_passed(context);
+        }
+        self.is_local_to_address = snapshot.is_local_to_address;
         let state = snapshot
             .node_state
             .as_deref()

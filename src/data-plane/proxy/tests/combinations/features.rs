@@ -627,6 +627,7 @@ fn groups() -> Vec<Feature> {
             retry.budget_percent = 100
             retry.budget_floor = 100",
         ),
+        Feature::new("young backend connections").set(Group, "connection_age_max = '1s'"),
         Feature::new("careful reuse")
             .set(
                 Group,

@@ -40,7 +40,8 @@ const OUTSIDE: [(&str, &str); 7] = [
     ),
     (
         "they tune a policy",
-        "hash_seed group.adaptive group.dynamic_weights shard.rebalance shard.rebalance_every",
+        "hash_seed group.hash_by_id group.adaptive group.dynamic_weights shard.rebalance \
+         shard.rebalance_every",
     ),
     (
         "they select among certificates, or the table has them in another form or place",

@@ -40,6 +40,7 @@ pub struct GroupStanding(Arc<Cell>);
 #[derive(Debug, Default)]
 struct Cell {
     panicking: AtomicBool,
+    awaits_checks: AtomicBool,
     breaker: AtomicU8,
     /// The number of requests that the half-open breaker still lets through.
     half_open_permits: AtomicU32,
@@ -204,6 +205,17 @@ impl GroupStanding {
     /// Begins or ends panic mode. Workers must not call it.
     pub fn set_panicking(&self, panicking: bool) {
         self.0.panicking.store(panicking, Relaxed);
+    }
+
+    /// Returns whether requests may be waiting for the first check of a backend.
+    #[must_use]
+    pub fn awaits_checks(&self) -> bool {
+        self.0.awaits_checks.load(Acquire)
+    }
+
+    /// Sets [`awaits_checks`](Self::awaits_checks). Workers must not call it.
+    pub fn set_awaits_checks(&self, awaits_checks: bool) {
+        self.0.awaits_checks.store(awaits_checks, Release);
     }
 
     /// Returns the state of the group's circuit breaker.

@@ -434,13 +434,10 @@ fn registered(registry: &Registry) -> Vec<String> {
     });
     let routes = registry.routes();
     let routes = routes.map(|it| format!("{} {} {:?}", it.site, it.name, it.account.serial));
-    let known: BTreeMap<_, _> = registry.known.iter().collect();
-    let known = std::iter::once(format!("{known:?}"));
     listeners
         .chain(groups)
         .chain(backends)
         .chain(routes)
-        .chain(known)
         .collect()
 }
 
@@ -493,7 +490,6 @@ proptest! {
             check_groups(one, &plan(&config, &resolved, Epoch(epoch.0 + 1), &mut fresh).table);
             prop_assert_eq!(compare(one, other, 64), compare(other, other, 64));
             let mut other_node = Registry::new(1);
-            other_node.known = registry.known.clone();
             let alone = plan(&config, &resolved, epoch, &mut other_node).table;
             prop_assert_eq!(compare(one, &alone, 64), compare(&alone, &alone, 64));
             if change.2 % 4 == 0 {

@@ -1,0 +1,125 @@
+//! New backends before their first result, and the roles that checks find.
+
+use weir_health::status::{BackendRole, NO_LOCAL_RESOURCES};
+
+use super::*;
+
+const ONE: &str = "backends = [\"127.0.0.1:9001\"]\n";
+const CHECK: &str = "[group.check]\npath = \"/\"\ninterval = \"1m\"\n";
+
+impl World {
+    /// Returns for each backend whether it is open (o), held (h) or down (-).
+    fn gates(&self) -> String {
+        (0..self.group().backends.len())
+            .map(|at| match self.standing(at) {
+                Availability {
+                    available: false, ..
+                } => '-',
+                Availability {
+                    capacity: Some(0), ..
+                } => 'h',
+                _ => 'o',
+            })
+            .collect()
+    }
+
+    /// Advances the time while all checks hang.
+    fn hang(&mut self, time: Duration) {
+        let until = self.now + time;
+        while self.now < until {
+            self.now += TICK;
+            self.tracker.turn(self.now);
+        }
+    }
+
+    fn end_check(&mut self, at: usize, result: Result<(), &'static str>) {
+        self.tracker.turn(self.now);
+        let Backend { slot, address, .. } = self.group().backends[at].clone();
+        let result = result.map(|()| Duration::ZERO).map_err(Into::into);
+        self.tracker.checked(slot, address, &result, self.now);
+    }
+}
+
+#[test]
+fn group_opens_as_soon_as_all_backends_have_a_result() {
+    let mut world = World::new(&format!("{THREE}{CHECK}"));
+    world.end_check(0, Ok(()));
+    world.end_check(1, Err("status 503"));
+    assert_eq!(world.gates(), "h-h");
+    assert!(world.group().standing.awaits_checks());
+    world.end_check(2, Ok(()));
+    assert_eq!(world.gates(), "o-o");
+    assert!(!world.group().standing.awaits_checks());
+}
+
+#[test]
+fn slow_first_checks_neither_fail_requests_nor_move_keys_nor_use_replicas() {
+    let primary = "selects_primary = true";
+    for (policy, check, passes, soon, later) in [
+        ("adaptive", "", true, "ohh", "o--"),
+        ("adaptive", "", false, "hhh", "ooo"),
+        ("maglev", "", true, "hhh", "ooo"),
+        ("adaptive", primary, true, "o--", "o--"),
+        ("adaptive", primary, false, "hhh", "hhh"),
+        ("adaptive", "before_traffic = false", false, "ooo", "ooo"),
+    ] {
+        let mut world = World::new(&format!("{THREE}policy = \"{policy}\"\n{CHECK}{check}"));
+        if passes {
+            world.end_check(0, Ok(()));
+        }
+        world.hang(SECOND);
+        assert_eq!(world.gates(), soon, "{policy} {check}");
+        world.hang(2 * SECOND);
+        assert_eq!(world.gates(), later, "{policy} {check}");
+    }
+}
+
+#[test]
+fn added_backend_holds_up_no_other_after_a_reload_or_an_upgrade() {
+    let more = format!("{THREE}policy = \"maglev\"\n{CHECK}");
+    let mut reloaded = World::new(&format!("{ONE}{CHECK}"));
+    reloaded.end_check(0, Ok(()));
+    let mut upgraded = World::new(&more);
+    upgraded
+        .tracker
+        .restore(&reloaded.tracker.known(), upgraded.now);
+    reloaded.publish(&more);
+    for mut world in [reloaded, upgraded] {
+        assert_eq!(world.gates(), "ohh");
+        world.hang(3 * SECOND);
+        world.end_check(1, Ok(()));
+        assert_eq!(world.gates(), "oo-");
+    }
+}
+
+#[test]
+fn another_check_gives_no_traffic_to_a_backend_that_was_down() {
+    let mut world = World::new(&format!("{THREE}{CHECK}"));
+    world.pass(SECOND, is_second);
+    world.publish(&format!("{THREE}{CHECK}method = \"HEAD\""));
+    assert_eq!(world.gates(), "hoh");
+}
+
+#[test]
+fn lack_of_local_ports_changes_no_status() {
+    let mut world = World::new(&format!("{THREE}{TCP}"));
+    world.pass(SECOND, is_second);
+    world.failure = NO_LOCAL_RESOURCES;
+    assert!(world.pass(10 * SECOND, |_| false) < 150);
+    assert_eq!(world.gates(), "-o-");
+}
+
+#[test]
+fn replica_is_told_from_a_dead_backend() {
+    let mut world = World::new(&format!("{THREE}{CHECK}selects_primary = true"));
+    world.end_check(0, Ok(()));
+    world.end_check(1, Err("status 503"));
+    world.end_check(2, Err("connection refused"));
+    let table = &world.tracker.table;
+    let group = &table.groups[&world.group().slot];
+    let roles = Vec::from_iter(table.backends.values().map(|backend| backend.role(group)));
+    assert_eq!(
+        roles,
+        [Some(BackendRole::Primary), Some(BackendRole::Replica), None]
+    );
+}
