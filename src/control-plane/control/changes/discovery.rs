@@ -356,7 +356,9 @@ impl Discovery {
         if names.is_empty() {
             return self.set_backends(path, backends, &Resolutions::default(), config);
         }
-        let looking = resolver::resolve(self.follower.asker(), names, self.resolved.clone());
+        let limits = resolver::LookupLimits::new(config);
+        let looking =
+            resolver::resolve(self.follower.asker(), names, self.resolved.clone(), limits);
         self.new = Some(NewBackends {
             path,
             backends,

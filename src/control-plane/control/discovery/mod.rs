@@ -3,5 +3,3 @@
 pub mod files;
 pub(crate) mod resolve_config;
 pub(crate) mod resolver;
-
-pub use resolver::look_up;

@@ -11,7 +11,7 @@ use weir_tls::TlsFiles;
 use crate::certificates::{CertificatePlaces, CertificateReader};
 use crate::changes::request::ChangeError;
 use crate::discovery::files::{self, BackendsFile};
-use crate::discovery::resolver::{self, Asker, Question, Resolutions};
+use crate::discovery::resolver::{self, Asker, LookupLimits, Question, Resolutions};
 
 /// A lookup of the files and names of one configuration.
 pub(crate) struct ConfigLookup {
@@ -130,12 +130,14 @@ impl ConfigLookup {
             LookedUpNames::None => Vec::new(),
             LookedUpNames::Unknown => resolver::unknown(&merged, &self.resolved),
         };
+        let round =
+            resolver::resolve(asker, questions, self.resolved, LookupLimits::new(&merged)).await;
         ResolvedConfig {
             places: self.places,
             readings,
             members: self.members,
             merged,
-            round: resolver::resolve(asker, questions, self.resolved).await,
+            round,
             certificates,
         }
     }

@@ -48,20 +48,6 @@ impl Asker {
         }))
     }
 
-    /// Returns the settings of this resolver.
-    pub(super) fn dns(&self) -> &Dns {
-        &self.0.dns
-    }
-
-    /// Returns the addresses of a host in the order of the responses, those of IPv4 first.
-    pub(super) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
-        let limit = lookup_timeout(&self.0.dns);
-        match timeout(limit, self.0.addresses(host, None)).await {
-            Ok(found) => found.map(|(addresses, _)| addresses),
-            Err(_) => Err(format!("no response within {limit:?}")),
-        }
-    }
-
     /// Resolves `question`. If only some of its queries fail, their earlier results in `known` are
     /// used.
     pub(crate) fn ask(
@@ -102,7 +88,7 @@ impl Inner {
     ) -> Result<CachedAnswer, String> {
         let (mut addresses, ttl) = match self.dns.resolver {
             DnsResolver::Dns => {
-                let (found, ttl) = self.addresses(host, Some(&before)).await?;
+                let (found, ttl) = self.addresses(host, &before).await?;
                 let found = found.into_iter().map(|ip| SocketAddr::new(ip, port));
                 (found.collect::<Vec<_>>(), ttl)
             }
@@ -117,13 +103,8 @@ impl Inner {
         Ok(CachedAnswer::new(DnsAnswer::Addresses(addresses), ttl))
     }
 
-    /// Returns the addresses of a host; none if no source has any. Without the addresses from
-    /// `before`, some of them are enough.
-    async fn addresses(
-        &self,
-        host: &str,
-        before: Option<&[SocketAddr]>,
-    ) -> Result<Addresses, String> {
+    /// Returns the addresses of a host; none if no source has any.
+    async fn addresses(&self, host: &str, before: &[SocketAddr]) -> Result<Addresses, String> {
         let system = self.system()?;
         let name = Name::from_str_relaxed(host).map_err(|error| error.to_string())?;
         if let Some(addresses) = by_hosts(&system, &name) {
@@ -262,29 +243,14 @@ fn by_hosts(system: &System, name: &Name) -> Option<Vec<IpAddr>> {
 }
 
 /// Resolves a host by an A and an AAAA query.
-async fn families(
-    system: &System,
-    name: Name,
-    before: Option<&[SocketAddr]>,
-) -> Result<Addresses, String> {
+async fn families(system: &System, name: Name, before: &[SocketAddr]) -> Result<Addresses, String> {
     let (v4_before, v6_before) = before
-        .unwrap_or_default()
         .iter()
         .map(SocketAddr::ip)
         .partition::<Vec<_>, _>(IpAddr::is_ipv4);
     let (v4, v6) = tokio::join!(
-        by_dns(
-            system,
-            name.clone(),
-            RecordType::A,
-            before.and(Some(v4_before.len()))
-        ),
-        by_dns(
-            system,
-            name,
-            RecordType::AAAA,
-            before.and(Some(v6_before.len()))
-        )
+        by_dns(system, name.clone(), RecordType::A, v4_before.len()),
+        by_dns(system, name, RecordType::AAAA, v6_before.len())
     );
     let (v4, v6) = match (v4, v6) {
         (Err(error), Err(_)) => return Err(error),
@@ -305,7 +271,7 @@ async fn by_dns(
     system: &System,
     name: Name,
     kind: RecordType,
-    known: Option<usize>,
+    known: usize,
 ) -> Result<Addresses, String> {
     Ok(match system.servers.query(name, kind, known).await? {
         Some(lookup) => (ips(&lookup).collect(), Some(holds(&lookup))),
@@ -319,7 +285,7 @@ async fn lookup_srv(system: &System, name: &Name, known: usize) -> Result<Option
     for candidate in system.candidates(name) {
         match system
             .servers
-            .query(candidate, RecordType::SRV, Some(known))
+            .query(candidate, RecordType::SRV, known)
             .await
         {
             Ok(None) => {}

@@ -15,7 +15,9 @@ use weir_planner::discovered::Resolved;
 
 use super::names::{NameStates, siblings};
 use super::schedule::{LookupOutcome, Schedule};
-use super::{Asker, CachedAnswer, LOOKUPS_MAX, Question, Resolutions, ResolvedQuestion, questions};
+use super::{
+    Asker, CachedAnswer, LookupLimits, Question, Resolutions, ResolvedQuestion, questions,
+};
 use crate::health::HealthHandle;
 
 /// Time for which the first result waits for others, to be returned together with them.
@@ -96,13 +98,14 @@ impl Follower {
     /// Returns the next results; waits forever while there is no name to resolve. If a lookup
     /// succeeds only in part, earlier results in `known` complete it. This method is cancel safe.
     pub(crate) async fn next(&mut self, config: &Config, known: &Resolved) -> Resolutions {
+        let running_max = LookupLimits::new(config).concurrent;
         loop {
-            let room = LOOKUPS_MAX - self.running.len();
+            let room = running_max.saturating_sub(self.running.len());
             for question in self.schedule.take_due(room, Instant::now()) {
                 let asking = self.asker.ask(&question, known);
                 self.running.spawn(async move { (question, asking.await) });
             }
-            let due = (self.running.len() < LOOKUPS_MAX).then(|| self.schedule.next_due());
+            let due = (self.running.len() < running_max).then(|| self.schedule.next_due());
             tokio::select! {
                 Some(answered) = self.running.join_next() => match answered {
                     Ok(answered) => self.gather(answered, config, known),

@@ -7,7 +7,6 @@
 //! bounded number at a time, each with a time limit.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +14,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
-use weir_config::{BackendAddress, BackendConfig, Config, Dns, HostAddress};
+use weir_config::{BackendAddress, BackendConfig, Config, Dns, DnsResolver, HostAddress};
 use weir_planner::discovered::{Resolved, SrvTarget};
 
 mod answer;
@@ -42,6 +41,9 @@ pub(crate) const LOOKUPS_MAX: usize = 8;
 /// process that takes over waits for its names as long.
 pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 
+const TENANT_LOOKUPS_MAX: usize = 1024;
+const TENANT_ROUND_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// A DNS query.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) enum Question {
@@ -64,21 +66,31 @@ pub(crate) struct Resolutions {
     answers: Vec<ResolvedQuestion>,
 }
 
-/// Returns the addresses of a `host:port` by /etc/hosts and /etc/resolv.conf. The lookup takes no
-/// thread, and shares no state with others. The addresses are not sorted, because DNS servers
-/// rotate them to spread the load.
-///
-/// # Errors
-/// If the port is missing, or the host has no address.
-pub async fn look_up(authority: Arc<str>) -> io::Result<Vec<SocketAddr>> {
-    let (host, port) = authority.rsplit_once(':').unwrap_or_default();
-    let port: u16 = port.parse().map_err(io::Error::other)?;
-    let asker = Asker::new(&Dns::default());
-    let ips = asker.addresses(host).await.map_err(io::Error::other)?;
-    if ips.is_empty() {
-        return Err(io::Error::other("no address"));
+/// The limits of the lookups for a configuration.
+#[derive(Clone, Copy)]
+pub(crate) struct LookupLimits {
+    concurrent: usize,
+    /// The time for which a change waits for its new names.
+    round: Duration,
+}
+
+impl LookupLimits {
+    /// In Kubernetes, tenants choose the names of login services. Slow names must hold up neither
+    /// the names nor the changes of others. The follower repeats a lookup that comes too late.
+    pub(crate) fn new(config: &Config) -> LookupLimits {
+        let has_tenants = config.kubernetes.is_some();
+        LookupLimits {
+            concurrent: match config.dns.resolver {
+                DnsResolver::Dns if has_tenants => TENANT_LOOKUPS_MAX,
+                DnsResolver::Dns | DnsResolver::System => LOOKUPS_MAX,
+            },
+            round: if has_tenants {
+                TENANT_ROUND_TIMEOUT
+            } else {
+                ROUND_TIMEOUT.max(lookup_timeout(&config.dns))
+            },
+        }
     }
-    Ok(ips.iter().map(|ip| SocketAddr::new(*ip, port)).collect())
 }
 
 impl std::fmt::Display for Question {
@@ -255,17 +267,9 @@ pub(crate) async fn resolve(
     asker: Asker,
     questions: Vec<Question>,
     before: Resolved,
+    limits: LookupLimits,
 ) -> Resolutions {
-    let within = ROUND_TIMEOUT.max(lookup_timeout(asker.dns()));
-    resolve_within(asker, questions, before, within).await
-}
-
-async fn resolve_within(
-    asker: Asker,
-    questions: Vec<Question>,
-    before: Resolved,
-    within: Duration,
-) -> Resolutions {
+    let within = limits.round;
     let deadline = Instant::now() + within;
     let late = |question| {
         let why = format!("no response before the round ended ({within:?})");
@@ -275,7 +279,7 @@ async fn resolve_within(
     let mut waiting = 0..answers.len();
     let mut running = JoinSet::new();
     while Instant::now() < deadline {
-        while running.len() < LOOKUPS_MAX
+        while running.len() < limits.concurrent
             && let Some(index) = waiting.next()
         {
             let asking = asker.ask(&answers[index].0, &before);

@@ -49,7 +49,8 @@ impl NameStates {
             .collect()
     }
 
-    /// Returns a name for which DNS has given neither addresses nor a denial.
+    /// Returns a name for which DNS has given neither addresses nor a denial. The URLs of
+    /// logins are left out, because weir 0.9 kept no addresses for them either.
     pub(crate) fn first_unanswered(&self, config: &Config, known: &Resolved) -> Option<Question> {
         let states = self.0.lock();
         super::questions(config).into_iter().find(|question| {
@@ -57,6 +58,7 @@ impl NameStates {
                 .get(question)
                 .is_none_or(|state| state.failure.is_some())
                 && question.known_answer(known).addresses().is_empty()
+                && !is_only_for_logins(config, question)
         })
     }
 
@@ -144,10 +146,16 @@ impl NameStates {
                 },
                 is_down: &|address| down.contains(address),
             };
+            let mut kept = question.known_answer(known);
+            // In Kubernetes, a tenant that gets an omitted address could decide about logins.
+            if config.kubernetes.is_some()
+                && kept != answer.found
+                && is_only_for_logins(config, question)
+            {
+                kept = answer.found.clone();
+            }
             let before = state.history.problem();
-            state
-                .history
-                .complete(answer, &question.known_answer(known), &context);
+            state.history.complete(answer, &kept, &context);
             if let Some(problem) = state.history.problem()
                 && before != Some(problem)
             {
@@ -163,6 +171,10 @@ pub(super) fn siblings(config: &Config, question: &Question) -> BTreeSet<Questio
     groups_with(config, question)
         .flat_map(|group| group.backends.iter().filter_map(Question::for_backend))
         .collect()
+}
+
+fn is_only_for_logins(config: &Config, question: &Question) -> bool {
+    groups_with(config, question).all(GroupConfig::is_for_login_url)
 }
 
 fn groups_with<'c>(

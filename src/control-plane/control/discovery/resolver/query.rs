@@ -63,20 +63,20 @@ impl NameServers {
     }
 
     /// Returns the records of a name, or `None` if the servers respond that there are none. `known`
-    /// is the number of records in use; without it a partial response is enough.
+    /// is the number of records in use.
     pub(super) async fn query(
         &self,
         name: Name,
         kind: RecordType,
-        known: Option<usize>,
+        known: usize,
     ) -> Result<Option<Lookup>, String> {
-        let response = match (self.over_udp(&name, kind).await, known) {
-            (Ok(lookup), Some(known)) => self.complete(lookup, name, kind, known).await,
+        let response = match self.over_udp(&name, kind).await {
+            Ok(lookup) => self.complete(lookup, name, kind, known).await,
             // The server does not know EDNS (RFC 6891 section 7).
-            (Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::FormErr))), _) => {
+            Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::FormErr))) => {
                 self.tcp.lookup(name, kind).await
             }
-            (response, _) => response,
+            response => response,
         };
         match response {
             Ok(lookup) => Ok(Some(lookup)),

@@ -2,7 +2,6 @@
 
 use hickory_resolver::proto::rr::Name;
 use proptest::prelude::*;
-use weir_config::DnsResolver;
 
 use super::schedule::LookupOutcome::{Answered, Failed};
 use super::schedule::Schedule;
@@ -38,7 +37,13 @@ async fn failed_lookup_does_not_affect_other_names() {
         let asker = Asker::new(&dns(resolver));
         let questions = (0..2 * LOOKUPS_MAX).map(|_| host("localhost"));
         let questions = questions.chain([host("no-such-name.invalid")]).collect();
-        let round = resolve(asker, questions, Resolved::default()).await;
+        let round = resolve(
+            asker,
+            questions,
+            Resolved::default(),
+            LookupLimits::new(&Config::default()),
+        )
+        .await;
         let resolved = round.added_to(&Resolved::default());
         let found = resolved.addresses("localhost", 80);
         assert!(found.contains(&address("127.0.0.1:80")), "{found:?}");
@@ -52,7 +57,11 @@ async fn failed_lookup_does_not_affect_other_names() {
 async fn lookups_without_an_answer_fail_when_the_round_times_out() {
     let asker = Asker::new(&dns(DnsResolver::Dns));
     let questions = vec![host("localhost"); 3];
-    let round = resolve_within(asker, questions, Resolved::default(), Duration::ZERO).await;
+    let limits = LookupLimits {
+        concurrent: LOOKUPS_MAX,
+        round: Duration::ZERO,
+    };
+    let round = resolve(asker, questions, Resolved::default(), limits).await;
     assert_eq!(round.failures().count(), 3);
 }
 
@@ -244,6 +253,42 @@ async fn slow_answer_is_used_within_the_timeout() {
     let answer = Asker::new(&dns).ask(&host("slow.test."), &Resolved::default());
     let found = answer.await.unwrap().found;
     assert_eq!(found, DnsAnswer::Addresses(vec![address("10.0.0.1:80")]));
+}
+
+#[tokio::test]
+async fn slow_names_of_a_tenant_hold_up_neither_other_names_nor_a_change() {
+    let silent = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let mut config = weir_config::load("[kubernetes]", "weir.toml").unwrap();
+    config.dns.servers = vec![silent.local_addr().unwrap()];
+    let slow = (0..LOOKUPS_MAX).map(|number| host(&format!("slow{number}.test.")));
+    let questions = slow.chain([host("localhost")]).collect();
+    let limits = LookupLimits::new(&config);
+    let round = resolve(
+        Asker::new(&config.dns),
+        questions,
+        Resolved::default(),
+        limits,
+    )
+    .await;
+    assert_eq!(round.failures().count(), LOOKUPS_MAX);
+    assert!(
+        round
+            .failures()
+            .all(|(_, why)| why.contains("the round ended"))
+    );
+}
+
+#[tokio::test]
+async fn name_of_a_tenant_that_no_longer_exists_loses_its_address_at_once() {
+    let text = "[kubernetes]\n[[site]]\nbackends = '10.0.0.2:80'\n\
+                forward_auth.url = 'http://login.test:80/'";
+    let config = weir_config::load(text, "weir.toml").unwrap();
+    let mut known = Resolved::default();
+    known.insert("login.test", 80, vec![address("10.0.0.1:80")]);
+    let mut result = (host("login.test"), addresses(&[]));
+    let health = crate::health::HealthHandle::new(&Arc::default());
+    NameStates::default().complete(&mut result, &config, &known, &health);
+    assert!(result.1.unwrap().found.addresses().is_empty());
 }
 
 /// Returns a response with the address 10.0.0.1 or, to a query for AAAA, without an address.
