@@ -7,7 +7,7 @@ use std::task::Waker;
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use weir_balance::backends::queue::claim::Claim;
 use weir_balance::backends::queue::{
-    FreedCapacity, Ticket, TicketRequest, WaitQueue, Waiter, Wakeups,
+    FreedCapacity, SubqueueId, Ticket, TicketRequest, WaitQueue, Waiter, Wakeups,
 };
 use weir_base::id::GroupSlot;
 use weir_base::slab::Key;
@@ -29,7 +29,7 @@ impl Clients {
         let key = self.arrived % self.keys;
         let claim = Claim::from_hash(hash_key(1, &key.to_le_bytes()), Priority::Normal);
         let request = TicketRequest {
-            subqueue: (GroupSlot(0), false, None),
+            subqueue: SubqueueId::new(GroupSlot(0)),
             waiter: Waiter::Client(Key::new(client, 0)),
             claim,
             order: QueueOrder::Auto,

@@ -23,7 +23,7 @@ use weir_balance::backends::queue::claim::Fairness;
 use weir_balance::backends::retry_budget::RetryAllowance;
 use weir_balance::route::matcher::{Destination, PathRule, RouteRule, RouteSet};
 use weir_balance::route::shard::key::Plain;
-use weir_balance::table::{Backend, BackendState, Group, GroupTimeouts, OnDown, Reuse};
+use weir_balance::table::{Backend, BackendState, Group, GroupTimeouts, OnDown, Reuse, Tier};
 use weir_base::drain::DrainTerms;
 use weir_base::id::{BackendSlot, GroupIndex, GroupSlot, WorkerId};
 use weir_config::{HostPattern, PolicyKind, Queue, Retry};
@@ -97,7 +97,7 @@ fn group(policy: PolicySettings, backends: u32) -> Group {
             address: "127.0.0.1:9000".parse().expect("an address"),
             identity: hash_key(0, &index.to_le_bytes()),
             weight: 1 + (mixed % 4) as u16,
-            backup: false,
+            tier: Tier::REGULAR,
             state: BackendState::Ready,
             drain: DrainTerms::default(),
             labels: Vec::new(),
@@ -181,7 +181,7 @@ fn choose(c: &mut Criterion) {
         bounded_load: Some(125),
         ..PolicyKind::Maglev.into()
     }];
-    let defaults = PolicyKind::ALL.iter().map(|kind| (*kind).into());
+    let defaults = PolicyKind::balancing().map(PolicySettings::from);
     for policy in defaults.chain(bounded) {
         for backends in [10, 1000, 10_000] {
             let group = group(policy, backends);

@@ -41,7 +41,9 @@ pub use reader::value::{self, Object};
 pub use reader::vocabulary::{deprecated_keys, has_default, used_terms, vocabulary};
 pub use sections::certificate::{CertificateConfig, default_certificate_name};
 pub use sections::group::agent::AgentConfig;
-pub use sections::group::backend::{BACKENDS_MAX, BackendConfig, BackendState, Backends, Time};
+pub use sections::group::backend::{
+    BACKENDS_MAX, BackendConfig, BackendState, Backends, TIER_MAX, Time,
+};
 pub use sections::group::backends_file::{Clash, Members, MembersForm, load_members};
 pub use sections::group::breaker::BreakerConfig;
 pub use sections::group::health_check::{Check, CheckKind, CheckStep, CheckTls, StatusRange};
@@ -54,10 +56,10 @@ pub use sections::group::queue::{Priority, Queue, QueueOrder};
 pub use sections::group::requests_max::RequestsMax;
 pub use sections::group::retry::{Retry, RetryOn};
 pub use sections::group::scrape::{Metric, Scrape};
-pub use sections::group::sticky::{COOKIE_TTL_MAX, SameSite, StickyConfig};
+pub use sections::group::sticky::{COOKIE_TTL_MAX, SameSite, SessionField, StickyConfig};
 pub use sections::group::tls::GroupTls;
 pub use sections::group::{
-    GroupConfig, GroupLimits, GroupTimeouts, OnDown, ProxyProtocol, RETRIES_MAX, Reuse,
+    BackupWhen, GroupConfig, GroupLimits, GroupTimeouts, OnDown, ProxyProtocol, RETRIES_MAX, Reuse,
 };
 pub use sections::listener::http2::Http2;
 pub use sections::listener::http3::{AltSvc, CongestionControl, Http3};

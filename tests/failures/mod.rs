@@ -9,11 +9,15 @@
 //! | [`table`] | every pair of failure, extent, choice, traffic and clients |
 //! | [`no_harm`] | generated traffic without failures, which the protections must leave alone |
 //! | [`suspensions`] | single situations in which a backend must lose its traffic, or must not |
+//! | [`sessions`] | sticky clients with limits, retries and hostile neighbours |
+//! | [`failover`] | one backend at a time, and tiers of backups |
 
 mod clients;
+mod failover;
 mod no_harm;
 mod node;
 mod servers;
+mod sessions;
 mod suspensions;
 mod table;
 

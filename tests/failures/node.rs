@@ -25,10 +25,12 @@ use crate::tests::world::World;
 
 pub(super) const STICKY: &str =
     "sticky = { cookie = \"b\", secret = \"8f3a1c9e7b2d4f60a5c8e1b7d3f9024c\" }";
+pub(super) const NAMED_SESSIONS: &str =
+    "sticky = { session.cookie = \"id\", secret = \"8f3a1c9e7b2d4f60a5c8e1b7d3f9024c\" }";
 
 pub(super) struct Node {
     world: World,
-    tracker: HealthTracker,
+    pub(super) tracker: HealthTracker,
     /// The checks in flight, with the times at which they end and their results.
     checks: Vec<(Duration, DueCheck, Result<Duration, HealthReason>)>,
     next_tick: u64,
@@ -75,6 +77,9 @@ impl Node {
         world.publish(config);
         let table = &world.tables[0].1;
         world.network().http2_backends = table.groups[0].http2.map(|_| Http2Backends::default());
+        for server in &servers {
+            server.borrow_mut().names_sessions = table.groups[0].session_marks().is_some();
+        }
         if let Some(trial) = &table.trial {
             trial.open();
         }
@@ -193,6 +198,23 @@ impl Node {
     pub(super) fn reading(&self) -> Reading {
         let stats = &self.world.tables[0].1.listeners[0].as_ref().unwrap().stats;
         Reading::from_listener(stats, Duration::from_micros(self.world.micros()))
+    }
+
+    /// Returns the reasons for which weir has counted moves of sessions, with their numbers.
+    pub(super) fn counted_moves(&self) -> Vec<(&'static str, u64)> {
+        let mut moves = self.world.tables[0].1.groups[0].session_moves();
+        moves.retain(|(_, count)| *count > 0);
+        moves
+    }
+
+    /// Returns the backends that have responded to the visits that began `during` a time.
+    pub(super) fn backends_used(&self, during: Range<u64>) -> BTreeSet<usize> {
+        let clients = self.clients();
+        let visits = clients
+            .visits
+            .iter()
+            .filter(|visit| during.contains(&visit.sent));
+        visits.filter_map(|visit| visit.backend).collect()
     }
 
     pub(super) fn clients(&self) -> Ref<'_, Clients> {

@@ -44,6 +44,8 @@ pub(super) struct Server {
     threads: Vec<u64>,
     received: BTreeMap<LinkId, String>,
     responses: BTreeMap<LinkId, String>,
+    /// True if it sets a cookie for each client that does not send the one of this server.
+    pub(super) names_sessions: bool,
     pub(super) requests: usize,
     pub(super) crashes: usize,
 }
@@ -68,6 +70,7 @@ impl Server {
             threads: vec![0; threads],
             received: BTreeMap::new(),
             responses: BTreeMap::new(),
+            names_sessions: false,
             requests: 0,
             crashes: 0,
         }
@@ -185,8 +188,14 @@ impl Server {
         } else {
             (status, "content-length: 1\r\n\r\n!".to_owned())
         };
+        let session = format!("cookie: id={}\r\n", self.number);
+        let cookie = if self.names_sessions && !request.contains(&session) {
+            format!("set-{session}")
+        } else {
+            String::new()
+        };
         let response = format!(
-            "HTTP/1.1 {status} X\r\nx-backend: {}\r\n{rest}",
+            "HTTP/1.1 {status} X\r\nx-backend: {}\r\n{cookie}{rest}",
             self.number
         );
         self.responses.insert(link, response);

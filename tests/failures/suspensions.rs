@@ -2,22 +2,22 @@
 
 use weir_fixtures::simulated::SeededRng;
 
-use super::clients::{Call, Shape, Visit};
+use super::clients::{Call, Visit};
 use super::node::{Node, STICKY, backends};
 use super::servers::Failure;
 use super::{MILLI, SECOND};
 use crate::tests::site::site;
 use crate::tests::world::load;
 
-const USERS: u8 = 18;
+pub(super) const USERS: u8 = 18;
 
 /// Creates a node with three backends and `round_robin`, at which each user has asked for a page.
-fn node(group: &str) -> Node {
+pub(super) fn node(group: &str) -> Node {
     node_with(group, ["", "", ""])
 }
 
 /// Does the same with further keys for each backend.
-fn node_with(group: &str, keys: [&str; 3]) -> Node {
+pub(super) fn node_with(group: &str, keys: [&str; 3]) -> Node {
     let group = format!("{group}\n{}", backends(keys.map(str::to_owned)));
     let mut node = Node::new(0, &load(&site(0, "", &group)), &[16; 3]);
     for user in 1..=USERS {
@@ -27,7 +27,7 @@ fn node_with(group: &str, keys: [&str; 3]) -> Node {
     node
 }
 
-fn page(rng: &mut SeededRng) -> Call {
+pub(super) fn page(rng: &mut SeededRng) -> Call {
     Call::page(1 + rng.below(USERS.into()) as u8)
 }
 
@@ -205,30 +205,6 @@ fn backups_take_over_from_a_hung_backend_and_keep_their_sessions() {
         assert!(
             before.iter().all(|(user, count)| moves[user] == *count),
             "{limit}"
-        );
-    }
-}
-
-#[test]
-fn uploads_and_errors_of_three_clients_cost_no_bystander_its_session() {
-    for (shape, status) in [(Shape::Post(100 * SECOND), 200), (Shape::Get, 500)] {
-        // Without ejection, which three clients can cause.
-        let mut node = node(&format!("{STICKY}\noutlier.consecutive_5xx = 1000"));
-        for user in [1, 4, 7] {
-            node.plan(3, SECOND..14 * SECOND, |_| Call {
-                shape,
-                status,
-                ..Call::page(user)
-            });
-        }
-        node.plan(5, SECOND..14 * SECOND, |_| Call::page(2));
-        for user in 8..=USERS {
-            node.plan_call(12 * SECOND + u64::from(user) * 50 * MILLI, Call::page(user));
-        }
-        node.run_until(15 * SECOND);
-        assert!(
-            node.clients().moves.keys().all(|user| *user < 8),
-            "{shape:?}"
         );
     }
 }

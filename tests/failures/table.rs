@@ -1,11 +1,11 @@
 //! The table of failures. Its rows cover every pair of values that can occur together, and each is
-//! checked against the first three guarantees of the manual.
+//! checked against the guarantees of the manual about outages, bad backends, defaults and sessions.
 //!
 //! A seed selects a row. Seeds beyond the table draw further rows: `WEIR_SEEDS=1000` runs that
 //! many.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::LazyLock;
 
@@ -14,7 +14,7 @@ use weir_config::{Config, PolicyKind};
 use weir_fixtures::simulated::{SeededRng, for_seeds};
 
 use super::clients::{Call, Shape, Visit};
-use super::node::{Node, STICKY, around, backends};
+use super::node::{NAMED_SESSIONS, Node, STICKY, around, backends};
 use super::servers::{Failure, POISON};
 use super::{MILLI, SECOND};
 use crate::tests::site::site;
@@ -38,8 +38,12 @@ enum Extent {
 enum Choice {
     Policy(PolicyKind),
     Sticky,
+    /// Sessions that the application names, at backends with a limit.
+    NamedSessions,
     Rebalance,
     Backups,
+    /// Three tiers, each of which helps when those before it are full.
+    Tiers,
     Trial,
     Limit,
 }
@@ -76,7 +80,7 @@ struct Row {
 static ROWS: LazyLock<Vec<Row>> = LazyLock::new(|| {
     let mut rng = SeededRng::new(0);
     // The rarest pair is expected in 17 of these.
-    let candidates: Vec<_> = (0..4000).map(|_| Row::draw(&mut rng)).collect();
+    let candidates: Vec<_> = (0..5000).map(|_| Row::draw(&mut rng)).collect();
     let mut covered = BTreeSet::new();
     let mut rows = Vec::new();
     for least in [12, 6, 3, 2, 1] {
@@ -119,7 +123,7 @@ fn simulated_failures_keep_the_guarantees() {
 #[test]
 #[ignore = "takes a while"]
 fn simulated_policies_all_avoid_one_bad_backend() {
-    let policies = PolicyKind::ALL;
+    let policies = Vec::from_iter(PolicyKind::balancing());
     check_rows("simulated_policies", policies.len(), |seed| {
         let policy = seed as usize % policies.len();
         let variant = policy + seed as usize / policies.len();
@@ -155,6 +159,8 @@ impl Row {
         let mut choices = Vec::from_iter(PolicyKind::ALL.iter().copied().map(Choice::Policy));
         choices.extend([
             Choice::Sticky,
+            Choice::NamedSessions,
+            Choice::Tiers,
             Choice::Rebalance,
             Choice::Backups,
             Choice::Trial,
@@ -190,7 +196,7 @@ impl Row {
         let precedes_request = self.is_unreachable() || self.failure == Failure::AcceptsAndCloses;
         let needs_http = matches!(
             self.choice,
-            Choice::Trial | Choice::Policy(PolicyKind::Prefix)
+            Choice::NamedSessions | Choice::Trial | Choice::Policy(PolicyKind::Prefix)
         );
         !(precedes_request && self.extent == Extent::OneUrl
             || needs_http && self.traffic == Traffic::Tcp)
@@ -198,6 +204,13 @@ impl Row {
 
     fn is_unreachable(&self) -> bool {
         matches!(self.failure, Failure::Refuses | Failure::DropsPackets)
+    }
+
+    fn has_limit(&self) -> bool {
+        matches!(
+            self.choice,
+            Choice::Limit | Choice::NamedSessions | Choice::Tiers
+        )
     }
 
     fn config(&self) -> Config {
@@ -213,12 +226,18 @@ impl Row {
         let keys = match self.choice {
             Choice::Sticky if self.traffic == Traffic::Tcp => "sticky = { source = true }",
             Choice::Sticky => STICKY,
+            Choice::NamedSessions => NAMED_SESSIONS,
+            Choice::Tiers => "backup_when = \"full\"",
+            Choice::Policy(PolicyKind::Failover) => {
+                "check = { interval = \"1s\", timeout = \"1s\" }\nfailback = \"1h\""
+            }
             Choice::Rebalance => "rebalance_connections = \"1m\"",
             _ => "",
         };
         let backends = backends((0..3).map(|number| match self.choice {
             Choice::Backups if number > 0 => "backup = true,".to_owned(),
-            Choice::Limit => "requests_max = 40,".to_owned(),
+            Choice::Tiers => format!("tier = {number}, requests_max = {},", 2 + 40 * number),
+            Choice::Limit | Choice::NamedSessions => "requests_max = 40,".to_owned(),
             _ => String::new(),
         }));
         let timeout = format!("timeouts.response = \"{}s\"", TIMEOUT / SECOND);
@@ -288,6 +307,7 @@ impl Row {
         }
         node.run_until(ONSET);
         let before = node.reading();
+        let first = node.by_requests()[0];
         self.begin_failure(&mut node, last_onset);
         node.run_until(settled.end + 2 * TIMEOUT);
 
@@ -298,7 +318,46 @@ impl Row {
             self.check_timeouts(&node, &mut violations);
         }
         self.check_service(&node, settled, &mut violations);
+        if matches!(self.choice, Choice::Sticky | Choice::NamedSessions) {
+            self.check_sessions(&node, first, &mut violations);
+        }
         violations
+    }
+
+    /// Checks that no request leaves a backend that is as good as any other.
+    fn check_sessions(&self, node: &Node, first_to_fail: usize, violations: &mut Vec<String>) {
+        let failed = match (self.failure, self.extent) {
+            (Failure::None | Failure::NotFound, _) => None,
+            (_, Extent::OneBackend) => Some(first_to_fail),
+            (Failure::Crashes, _) | (_, Extent::OneAfterTheOther | Extent::AllBackends) => return,
+            (_, Extent::OneUrl) => None,
+        };
+        let clients = node.clients();
+        let mut visits = Vec::from_iter(
+            clients
+                .visits
+                .iter()
+                .filter(|visit| visit.backend.is_some()),
+        );
+        visits.sort_by_key(|visit| visit.ended);
+        // A user's session is the last one that a request without a cookie has begun.
+        let mut has_cookie_since = BTreeMap::new();
+        let mut sessions = BTreeMap::new();
+        for visit in &visits {
+            if Some(visit.sent)
+                <= *has_cookie_since
+                    .entry(visit.call.user)
+                    .or_insert(visit.ended)
+            {
+                sessions.insert(visit.call.user, *visit);
+            }
+        }
+        let stray = visits.iter().find(|visit| {
+            let session = sessions[&visit.call.user];
+            session.ended < Some(ONSET.min(visit.sent))
+                && ![failed, visit.backend].contains(&session.backend)
+        });
+        violations.extend(stray.map(|visit| format!("a session has moved: {visit:?}")));
     }
 
     fn begin_failure(&self, node: &mut Node, last_onset: u64) {
@@ -336,7 +395,9 @@ impl Row {
         let mut unserved = clients.visits.iter().filter(|visit| !visit.is_served());
         let early = ONSET..ONSET + 8 * SECOND;
         let is_outage = node.percent(early.clone(), Visit::is_served) < 80.0
-            && unserved.nth(7).is_some_and(|visit| visit.sent < early.end);
+            && unserved.nth(7).is_some_and(|visit| visit.sent < early.end)
+            // A quiet site can fall below one failure a second again.
+            && (self.is_busy || unserved.nth(6).is_some_and(|visit| visit.sent < ONSET + 15 * SECOND));
         if is_outage && node.alarm.is_none_or(|at| at > ONSET + 15 * SECOND) {
             violations.push(format!("the outage is reported at {:?}", node.alarm));
         }
@@ -350,9 +411,8 @@ impl Row {
 
     fn check_timeouts(&self, node: &Node, violations: &mut Vec<String>) {
         // These requests may first wait for a place in the group, or for connections.
-        let may_wait = self.choice == Choice::Limit
-            || self.is_unreachable()
-            || self.failure == Failure::AcceptsAndCloses;
+        let may_wait =
+            self.has_limit() || self.is_unreachable() || self.failure == Failure::AcceptsAndCloses;
         let longest = TIMEOUT + if may_wait { 16 * SECOND } else { SECOND };
         let is_late = |visit: &&Visit| visit.ended.is_none_or(|ended| ended > visit.sent + longest);
         if let Some(visit) = node.clients().visits.iter().find(is_late) {
@@ -370,14 +430,17 @@ impl Row {
         if crashes > 2 {
             violations.push(format!("one request has caused {crashes} crashes"));
         }
-        // weir cannot see whether a backend that accepts a TCP connection also serves it.
-        let is_visible = self.traffic != Traffic::Tcp || self.is_unreachable();
+        // weir cannot see whether a backend that accepts a TCP connection also serves it, and
+        // `failover` goes by the same evidence.
+        let is_judged =
+            self.traffic != Traffic::Tcp && self.choice != Choice::Policy(PolicyKind::Failover);
+        let is_visible = is_judged || self.is_unreachable();
         let (served, least) = match (self.failure, self.extent) {
             (Failure::None, _) => (node.percent(0..settled.end, Visit::is_served), 100.0),
             (Failure::Crashes, _) => (node.percent(settled, Visit::is_served), 100.0),
             (_, Extent::AllBackends) => return,
             // Requests that hang fill a fixed limit, which has no shares for URLs.
-            (Failure::Hangs, Extent::OneUrl) if self.choice == Choice::Limit => return,
+            (Failure::Hangs, Extent::OneUrl) if self.has_limit() => return,
             (_, Extent::OneUrl) => {
                 let is_spared = |visit: &Visit| visit.is_served() || visit.call.path == "/cart";
                 (node.percent(0..settled.end, is_spared), 100.0)
@@ -392,7 +455,13 @@ impl Row {
                 }
                 // Probes that cannot be repeated are a larger part of few requests.
                 let least = if self.is_busy { 99.0 } else { 93.0 };
-                (node.percent(settled, Visit::is_served), least)
+                // A poll that takes three seconds longer is not unusual for its class.
+                let is_excused =
+                    |visit: &Visit| self.failure == Failure::Slow && visit.call.wait > 0;
+                (
+                    node.percent(settled, |visit| visit.is_served() || is_excused(visit)),
+                    least,
+                )
             }
         };
         if served < least {
@@ -405,7 +474,11 @@ impl Row {
             Choice::Policy(PolicyKind::RoundRobin | PolicyKind::Random) => false,
             Choice::Policy(policy) => !policy.needs_key(),
             Choice::Rebalance | Choice::Limit => true,
-            Choice::Sticky | Choice::Backups | Choice::Trial => false,
+            Choice::Sticky
+            | Choice::NamedSessions
+            | Choice::Backups
+            | Choice::Tiers
+            | Choice::Trial => false,
         }
     }
 }

@@ -230,7 +230,7 @@ fn sticky_client_leaves_a_backend_that_does_not_respond() {
         })
     });
     let proxy = Settings::http_to(&[&servers[0], &servers[1]])
-        .group_with("sticky", "{ source = true }")
+        .group_with("sticky", "{ source = true, spill_over = true }")
         .start();
     let mut client = proxy.client();
     let home: usize = client.get("/").text().parse().unwrap();

@@ -5,6 +5,7 @@ mod backpressure;
 mod bulk;
 mod closing;
 mod connecting;
+mod failover;
 mod handover;
 mod limits;
 mod placing;

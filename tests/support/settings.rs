@@ -446,7 +446,11 @@ impl Group {
         }
         // All clients of a test have one address, so each failure must count.
         let has_outlier = self.keys.iter().any(|(key, _)| key == "outlier");
-        if !has_outlier {
+        let is_failover = self
+            .keys
+            .iter()
+            .any(|(_, value)| value.contains("failover"));
+        if !has_outlier && !is_failover {
             let _ = writeln!(out, "outlier = {{ clients_min = 1 }}");
         }
         let keys = self.keys.iter().map(|(key, value)| {

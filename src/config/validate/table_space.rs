@@ -297,10 +297,11 @@ fn policy_bytes(group: &GroupConfig, weights: &[u32]) -> u64 {
     let bytes: u64 = hash_algorithms(group)
         .map(|algorithm| MemberPlacement::table_bytes(algorithm, weights))
         .sum();
-    // The policy of the backup backends has tables of its own.
-    let has_backups = group.backends.iter().any(|backend| backend.backup);
+    // Each tier has tables of its own.
+    let backends = group.backends.iter();
+    let tiers = backends.fold(1_u32, |tiers, backend| tiers | 1 << backend.tier);
     let has_prefixes = group.uses_prefixes() && !weights.is_empty();
-    bytes * (1 + u64::from(has_backups)) + PREFIX_TABLE_BYTES as u64 * u64::from(has_prefixes)
+    bytes * u64::from(tiers.count_ones()) + PREFIX_TABLE_BYTES as u64 * u64::from(has_prefixes)
 }
 
 fn function_bytes(function: &ShardFunction) -> u64 {

@@ -188,6 +188,7 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
                 .map(|prefixes| prefixes.stats().clone()),
             backends,
             ejections: group.standing.ejections().by_cause.iter().collect(),
+            session_moves: group.session_moves(),
             breaker: group.standing.breaker() as u8,
             overflows: overflows.collect(),
             in_use,

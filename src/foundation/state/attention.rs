@@ -69,6 +69,8 @@ pub enum AttentionKind {
     GroupOverloaded,
     RequestsHang,
     BackendAvoided,
+    SessionsMoved,
+    FailedOver,
     BackendRejected,
     Dns,
     Certificate,

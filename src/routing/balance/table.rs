@@ -46,6 +46,7 @@ use crate::backends::judgement::{GroupHistory, GroupNorm};
 use crate::backends::limit::{LimitCounter, LimitReached, Limited, Permit, QueueLimit};
 use crate::backends::load::BackendLoad;
 use crate::backends::policy::Policy;
+pub use crate::backends::policy::Tier;
 use crate::backends::prefix::GroupPrefixes;
 use crate::backends::retry_budget::RetryAllowance;
 use crate::backends::sticky::Sticky;
@@ -578,8 +579,7 @@ pub struct Backend {
     pub address: Address,
     /// The configured weight; a backend with 0 gets no new traffic.
     pub weight: u16,
-    /// True for a backup: it is used only while no regular backend of its group can be.
-    pub backup: bool,
+    pub tier: Tier,
     /// The configured state when the table was made, for the health tracker. It may change without
     /// a new table, so requests follow `standing` only.
     pub state: BackendState,

@@ -134,8 +134,8 @@ fn by_name(table: &Table) -> BTreeMap<GroupSelector<'_>, &Group> {
 /// Reports whether two groups choose backends in the same way.
 fn is_same(old: &Group, new: &Group) -> bool {
     let alike = |(old, new): (&Backend, &Backend)| {
-        (&old.id, &old.address, old.weight, old.state, old.backup)
-            == (&new.id, &new.address, new.weight, new.state, new.backup)
+        (&old.id, &old.address, old.weight, old.state, old.tier)
+            == (&new.id, &new.address, new.weight, new.state, new.tier)
     };
     old.policy.settings() == new.policy.settings()
         && old.hash_on == new.hash_on

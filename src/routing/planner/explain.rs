@@ -510,15 +510,27 @@ fn choice(
             .collect(),
         pick: match sticks {
             Some(index) => Ok(index),
+            None if group.is_failover() && group.active_backend().is_none() => first_choice(group),
             None => pick(group, &mut state, &ask),
         },
     }
+}
+
+/// Returns the backend with which `failover` would begin, in a table that no node serves.
+fn first_choice(group: &Group) -> Result<BackendIndex, NoPick> {
+    (0..)
+        .zip(&group.backends)
+        .filter(|(_, backend)| backend.is_in_rotation())
+        .min_by_key(|(_, backend)| backend.tier)
+        .map(|(index, _)| BackendIndex(index))
+        .ok_or(NoPick::Nobody)
 }
 
 fn standing(group: &Group, backend: &Backend) -> CandidateBackend {
     let word = backend.standing.word();
     let is_tried = word.standing().available && backend.standing.has_half_open_permits();
     let is_usable = group.is_usable(word) || is_tried;
+    let is_backup = backend.tier.is_backup() || group.is_inactive(backend);
     CandidateBackend {
         in_flight: backend.load.in_flight(),
         estimate: None,
@@ -528,7 +540,7 @@ fn standing(group: &Group, backend: &Backend) -> CandidateBackend {
             BackendState::Drain => Eligibility::Drain,
             BackendState::Ready if backend.weight == 0 => Eligibility::Weightless,
             BackendState::Ready if is_usable && backend.is_full(&|_| true) => Eligibility::Full,
-            BackendState::Ready if is_usable && backend.backup => Eligibility::Backup,
+            BackendState::Ready if is_usable && is_backup => Eligibility::Backup,
             BackendState::Ready if is_usable => Eligibility::Yes,
             BackendState::Ready if !word.standing().available => Eligibility::Unavailable,
             BackendState::Ready => Eligibility::Ejected,

@@ -566,7 +566,7 @@ impl Registry {
             .claim(identity, self.epoch, |slot| RegisteredBackend {
                 stats: PerWorker::new(workers),
                 load: loads.claim(slot),
-                gate: Arc::new(LimitCounter::for_backend(queue)),
+                gate: Arc::new(LimitCounter::for_backend(queue, BackendSlot(slot))),
                 standing: standings.claim(slot),
             });
         (BackendSlot(slot), state.clone())

@@ -126,6 +126,7 @@ keys! {
     // Groups and backends.
     Backends = "backends",
     Backup = "backup",
+    Tier = "tier",
     BoundedLoad = "bounded_load",
     BoundedLoadFloor = "bounded_load_floor",
     HashOn = "hash_on",
@@ -133,6 +134,7 @@ keys! {
     LegacyResponses = "legacy_responses",
     OnDown = "on_down",
     Policy = "policy",
+    Failback = "failback",
     ProxyProtocol = "proxy_protocol",
     QueueTimeout = "queue.timeout",
     RequestsMax = "requests_max",
@@ -174,6 +176,8 @@ keys! {
     StickySameSite = "sticky.same_site",
     StickySecret = "sticky.secret",
     StickySecure = "sticky.secure",
+    StickySessionCookie = "sticky.session.cookie",
+    StickySessionHeader = "sticky.session.header",
     StickySource = "sticky.source",
     StickyTtl = "sticky.ttl",
 }

@@ -44,6 +44,23 @@ pub(crate) fn fixed_response(status: u16, from: DirectiveId) -> TomlKeys {
     TomlKeys::one(Key::Return, format_args!("{{ status = {status} }}"), from)
 }
 
+/// Adds the keys for sessions whose id is in the header or cookie `name`.
+pub(crate) fn named_sessions(
+    keys: &mut TomlKeys,
+    key: Key,
+    name: &str,
+    from: DirectiveId,
+    report: &ImportReport,
+) {
+    if let Some(random) = report.read(from, files::random()) {
+        keys.set_text(key, name, from);
+        keys.set_text(Key::StickySecret, &weir_tls::hex(&random), from);
+        let text = "weir marks each new session id with its backend, so existing sessions do not \
+                    stay, and clients must not take the id from a body or a URL";
+        report.different(from, text);
+    }
+}
+
 pub(crate) fn page(status: u16, body: &str, kind: Option<&str>, from: DirectiveId) -> TomlKeys {
     let kind = kind.map_or(String::new(), |kind| {
         format!(", content_type = {}", quoted(kind))

@@ -20,6 +20,9 @@ use crate::reader::value::{Data, Place, Value};
 /// have to skip all of them to find an eligible one.
 pub const BACKENDS_MAX: usize = 16_384;
 
+/// The last tier of backups. Each tier has a policy of its own.
+pub const TIER_MAX: u8 = 15;
+
 section! {
     /// A backend that needs more than an address. It belongs to the group above it.
     pub struct BackendConfig {
@@ -32,8 +35,11 @@ section! {
         /// Use this backend only while no other backend of the group is usable, like backup in
         /// HAProxy and nginx. As in nginx, a request or connection that has failed at all others is
         /// retried here, too. The policy chooses among several backups. A backend at its limit
-        /// counts as usable: requests wait for it.
+        /// counts as usable: requests wait for it, unless the group sets backup_when.
         backup: bool = false;
+        /// Orders backups: each tier is the backup of those with lower numbers. Default: 1 for a
+        /// backup, otherwise 0.
+        tier: u8 = u8::from(backup), in 0..=TIER_MAX;
         /// Which requests the backend gets.
         state: BackendState = BackendState::Ready;
         /// For a draining backend: when the drain began, in UTC. The API sets it when a drain
@@ -126,6 +132,12 @@ fn check(backend: &mut BackendConfig, keys: &Value<'_>, reader: &mut Reader<'_>)
     if keys.get("id").is_none() {
         let address = keys.get("address").or_else(|| keys.get("srv"));
         backend.id = address.and_then(Value::text).unwrap_or_default().into();
+    }
+    if let Some(written) = keys.get("tier")
+        && backend.backup
+        && backend.tier == 0
+    {
+        reader.error(written.place, "is not the tier of a backup", "remove it");
     }
     if let BackendAddress::Service(_) = backend.address {
         let what = "cannot be combined with srv";

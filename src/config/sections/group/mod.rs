@@ -83,6 +83,12 @@ section! {
         /// its keys and the clients of sticky.source when the address changes. Changing this key
         /// moves most of them once.
         hash_by_id: bool = false;
+        /// For "failover": how long an earlier backend must have been up before it takes over
+        /// again. With "none", weir puts a backend that it has replaced into maintenance, so that
+        /// it returns only with weir ctl backend ready. Use that if its data may be stale.
+        failback: Option<Duration> = Some(30 * SECOND), in Duration::ZERO..=24 * HOUR;
+        /// When the next tier of backends is used: backups, or the next priority of SRV records.
+        backup_when: BackupWhen = BackupWhen::Down;
         backends: Backends;
         /// A file with further backends, read again whenever it changes: a JSON list of objects
         /// with the keys of [[group.backend]], or, if its name ends in .toml, [[backend]] sections.
@@ -196,6 +202,15 @@ section! {
 }
 
 choices! {
+    pub enum BackupWhen {
+        /// While no backend of an earlier tier is usable. Requests wait for those that are full.
+        Down = "down",
+        /// Also while all of them are at their limits. Sticky clients then stay with a backup.
+        Full = "full",
+    }
+}
+
+choices! {
     pub enum Reuse {
         /// All.
         Always = "always",
@@ -261,6 +276,7 @@ section! {
 fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     check_backends(group, keys, reader);
     deprecated::convert(group, keys, reader);
+    check_failover(group, keys, reader);
     // A file that has the settings of a shadow policy must still load.
     let policies = [group.policy, group.shadow.get().unwrap_or(group.policy)];
     if let Some(written) = keys.get("choices")
@@ -332,6 +348,26 @@ fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_
     };
     if let Some(written) = keys.get("hash_on") {
         reader.error(written.place, "has a source that groups cannot use", fix);
+    }
+}
+
+fn check_failover(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if group.policy != PolicyKind::Failover {
+        let what = "applies only to the failover policy";
+        let fix = "remove it, or write policy = \"failover\"";
+        return group.reject("failback", keys, what, fix, reader);
+    }
+    let what = "does not apply to failover, in which only checks choose the backend";
+    let rejected = "backup_when hedge outlier rebalance_connections rebalance sticky";
+    group.reject(rejected, keys, what, "remove it", reader);
+    let place = keys.get("policy").map_or(keys.place, |policy| policy.place);
+    // The default check of a tcp listener's group never looks at a standby.
+    if matches!(group.check.kind, CheckKind::Auto | CheckKind::None) {
+        let fix = "add check.kind = \"tcp\", or a check for the protocol of the backends";
+        reader.error(place, "needs a health check", fix);
+    } else if group.check.fail_open {
+        let what = "cannot use a backend that fails its check";
+        reader.error(place, what, "remove check.fail_open");
     }
 }
 

@@ -41,10 +41,20 @@ choices! {
         /// as those of language models; see [group.prefix]. Other requests, and TCP connections, go
         /// by "least_connections".
         Prefix = "prefix",
+        /// One backend at a time: the first that passes its check, in the order of the
+        /// configuration, with backups last. Before another takes over, weir closes the connections
+        /// to the previous one. A full or slow backend is never bypassed. See also failback.
+        Failover = "failover",
     }
 }
 
 impl PolicyKind {
+    /// Returns the policies that spread traffic over several backends.
+    pub fn balancing() -> impl Iterator<Item = PolicyKind> {
+        let all = PolicyKind::ALL.iter().copied();
+        all.filter(|kind| *kind != PolicyKind::Failover)
+    }
+
     /// Returns the default of `choices` in a group with this policy.
     #[must_use]
     pub fn default_choices(self) -> u8 {

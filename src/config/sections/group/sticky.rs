@@ -7,17 +7,18 @@ use crate::reader::declare::Section as _;
 use crate::reader::fields::{DAY, MINUTE, SECOND, Secret};
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
-use crate::reader::text::{checked, host, reject};
+use crate::reader::text::{checked, field_name, host, reject};
 use crate::reader::units::Complaint;
 use crate::reader::value::Value;
+use crate::sections::rules::changeable;
 
 /// The longest time for which browsers keep a cookie.
 pub const COOKIE_TTL_MAX: Duration = DAY.saturating_mul(400);
 
 section! {
-    /// Sticky sessions, by a cookie or by the client's address. A client stays with its first
-    /// backend as long as that exists, is not in maintenance and not at a limit; a draining backend
-    /// keeps its clients for a while.
+    /// Sticky sessions, by a cookie of weir, the application's session id, or the client's address.
+    /// A client stays with its first backend as long as that is usable, and waits for it if it is
+    /// full. A draining backend keeps its clients for a while.
     pub struct StickyConfig {
         /// Name of the cookie. Its value is a signed hash of the backend's id: it is valid on every
         /// node and after a restart, and clients cannot forge it to choose a backend. If a browser
@@ -46,8 +47,26 @@ section! {
         /// go to other backends, while requests in flight finish. "none": until the drain ends. The
         /// API and weir ctl can override it for a single drain.
         drain_timeout: Option<Duration> = Some(30 * MINUTE), in Duration::ZERO..=DAY;
+        /// Move a client to another backend if its own is full, or has failed a request that is
+        /// retried. For applications that lose nothing but a warm cache by that.
+        spill_over: bool = false;
+        session: Option<SessionField>;
     }
     then check
+}
+
+section! {
+    /// Follow the session id that the application issues, instead of setting a cookie. weir puts a
+    /// signed mark of the backend before the id in responses, and removes it from requests. An id
+    /// without a valid mark is forwarded as it is, to any backend. It needs the secret of
+    /// [group.sticky].
+    pub struct SessionField {
+        /// The header that has the id, in responses and in requests.
+        header: Option<Arc<str>>, as changeable, like "mcp-session-id";
+        /// The cookie that has the id.
+        cookie: Option<Arc<str>>, as session_cookie_name, like "JSESSIONID";
+    }
+    then check_session
 }
 
 choices! {
@@ -62,31 +81,22 @@ choices! {
 }
 
 fn check(sticky: &mut StickyConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    match (keys.get("cookie"), sticky.source) {
-        (Some(_), true) => {
-            let what = "cookie and source cannot be combined";
+    let methods = [
+        ("cookie", keys.get("cookie").is_some()),
+        ("session", keys.get("session").is_some()),
+        ("source", sticky.source),
+    ];
+    let mut chosen = methods.iter().filter(|(_, is_set)| *is_set);
+    match (chosen.next(), chosen.next()) {
+        (Some((one, _)), Some((other, _))) => {
+            let what = format!("{one} and {other} cannot be combined");
             reader.error(keys.place, what, "keep one of the two");
         }
-        (None, false) => {
+        (None, _) => {
             let fix = "write cookie = \"NAME\", or source = true";
-            reader.error(keys.place, "needs either cookie or source", fix);
+            reader.error(keys.place, "needs either cookie, session or source", fix);
         }
-        (None, true) => {
-            let what = "applies only to cookies";
-            let fix = "remove it, or write cookie = \"NAME\" instead of source";
-            sticky.reject(
-                "secret ttl path domain secure same_site",
-                keys,
-                what,
-                fix,
-                reader,
-            );
-        }
-        (Some(_), false) if keys.get("secret").is_none() => {
-            let fix = "add secret = \"at least 16 characters, the same on all nodes\"";
-            reader.missing(keys.place, "secret", fix);
-        }
-        (Some(_), false) => {}
+        (Some((method, _)), None) => check_method(sticky, method, keys, reader),
     }
     if let (Some(written), SameSite::None, false) =
         (keys.get("same_site"), sticky.same_site, sticky.secure)
@@ -106,6 +116,32 @@ fn check(sticky: &mut StickyConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     {
         let what = "is rejected by browsers if it has a path or a domain";
         reader.error(written.place, what, "remove those, or the prefix __Host-");
+    }
+}
+
+fn check_method(
+    sticky: &mut StickyConfig,
+    method: &str,
+    keys: &Value<'_>,
+    reader: &mut Reader<'_>,
+) {
+    let what = "applies only to weir's cookie";
+    let fix = format!("remove it, or write cookie = \"NAME\" instead of {method}");
+    if sticky.source {
+        sticky.reject("secret", keys, what, &fix, reader);
+    } else if keys.get("secret").is_none() {
+        let fix = "add secret = \"at least 16 characters, the same on all nodes\"";
+        reader.missing(keys.place, "secret", fix);
+    }
+    if keys.get("cookie").is_none() {
+        sticky.reject("ttl path domain secure same_site", keys, what, &fix, reader);
+    }
+}
+
+fn check_session(_: &mut SessionField, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if keys.get("header").is_some() == keys.get("cookie").is_some() {
+        let fix = "write header = \"NAME\", or cookie = \"NAME\"";
+        reader.error(keys.place, "needs either header or cookie", fix);
     }
 }
 
@@ -140,6 +176,17 @@ fn cookie_name(text: &str) -> Result<Arc<str>, Complaint> {
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
     let fix = "write letters, digits, '-' and '_' only";
     checked(text, sound, "is not a valid cookie name", fix)
+}
+
+/// Accepts every name that an application may use, such as `ASP.NET_SessionId`.
+fn session_cookie_name(text: &str) -> Result<Arc<str>, Complaint> {
+    let fix = "write the name without its value, such as \"JSESSIONID\"";
+    checked(
+        text,
+        field_name(text).is_ok(),
+        "is not a valid cookie name",
+        fix,
+    )
 }
 
 fn secret(text: &str) -> Result<(), Complaint> {

@@ -38,8 +38,8 @@ fn errors_of_stickiness_are_named() {
     );
     group_error(
         "[group.sticky]\nsource = true\nttl = \"1h\"\n",
-        "weir.toml:11:7: group[app].sticky.ttl: applies only to cookies; fix: remove it, or write \
-         cookie = \"NAME\" instead of source",
+        "weir.toml:11:7: group[app].sticky.ttl: applies only to weir's cookie; fix: remove it, or \
+         write cookie = \"NAME\" instead of source",
     );
     group_error(
         "[group.sticky]\nsource = true\ndrain_timeout = \"25h\"\n",
@@ -56,6 +56,38 @@ fn errors_of_stickiness_are_named() {
         "weir.toml:12:13: group[app].sticky.same_site: is rejected by browsers unless secure is \
          true; fix: write secure = true, or same_site = \"lax\"",
     );
+}
+
+#[test]
+fn keys_that_would_break_a_session_or_a_failover_are_rejected() {
+    let failover = "policy = 'failover'\ncheck.kind = 'tcp'";
+    let sticky = "sticky.secret = '0123456789abcdef'";
+    for (first, second, error) in [
+        ("", "policy = 'failover'", "needs a health check"),
+        ("", "failback = 'none'", "only to the failover policy"),
+        (failover, "hedge = '1s'", "does not apply to failover"),
+        (
+            failover,
+            "sticky.source = true",
+            "does not apply to failover",
+        ),
+        (
+            failover,
+            "outlier.panic_threshold = 50",
+            "does not apply to failover",
+        ),
+        (failover, "check.fail_open = true", "fails its check"),
+        ("", "sticky.session.cookie = 'connect.sid'", "secret"),
+        (sticky, "sticky.session = {}", "either header or cookie"),
+        (
+            sticky,
+            "sticky.session.header = 'Content-Length'",
+            "cannot be changed",
+        ),
+    ] {
+        let errors = group_errors(&format!("backends = ['127.0.0.1:1']\n{first}\n{second}\n"));
+        assert!(errors.len() == 1 && errors[0].contains(error), "{errors:?}");
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod groups;
 mod hanging;
 mod node;
 mod routes;
+mod sessions;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -48,6 +49,7 @@ pub(crate) fn list(
     if let Some(view) = view {
         groups::find(&mut list, sources, view, status);
         hanging::find(&mut list, sources, view);
+        sessions::find(&mut list, &view.table);
         routes::find(&mut list, &view.table);
         traffic::find(&mut list, sources, view, status);
     }
@@ -158,6 +160,8 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
             "weir ctl request list",
         ),
         Kind::BackendAvoided => ("backends are avoided", "weir ctl backend list"),
+        Kind::SessionsMoved => ("groups have lost sessions", "weir ctl backend list"),
+        Kind::FailedOver => ("groups have failed over", "weir ctl backend list"),
         Kind::BackendRejected => (
             "backends are left out because of their addresses",
             "weir ctl status --json",

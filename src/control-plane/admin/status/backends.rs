@@ -70,7 +70,7 @@ pub(crate) fn backends(
                 state: brief.operator.name().into(),
                 configured: snapshot.document.contains(&family.member(&backend.id)),
                 weight: backend.weight,
-                backup: backend.backup,
+                backup: backend.tier.is_backup(),
                 requests_max: backend.requests_max,
                 connections_max: backend.connections_max,
                 ..counted(&entries[at], brief, filter)

@@ -393,6 +393,7 @@ fn explain_choice(policy: &PolicySettings, choice: &BackendChoice) -> String {
             "fewest recent requests for its weight, with a handicap for slow or failing backends"
                 .to_owned()
         }
+        PolicyKind::Failover => "the one backend that is in use".to_owned(),
         PolicyKind::LeastConnections => "fewest requests in flight for its weight".to_owned(),
         PolicyKind::LeastRequest => format!(
             "least loaded of {} drawn by weight; each worker draws its own",

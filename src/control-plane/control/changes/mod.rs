@@ -13,6 +13,7 @@
 
 pub mod apply_marker;
 pub mod request;
+pub(crate) mod retirements;
 pub mod servers;
 pub(crate) mod trials;
 

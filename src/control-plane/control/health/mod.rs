@@ -140,6 +140,28 @@ impl HealthHandle {
         self.tracker().end_reception(now);
     }
 
+    pub(crate) fn has_failover_groups(&self) -> bool {
+        !self.tracker().failovers().is_empty()
+    }
+
+    /// Returns the group and id of each backend that `failover` has put into maintenance on this
+    /// node. A name with several addresses is left out, because its state applies to all of them.
+    pub(crate) fn retired(&self) -> Vec<(Arc<str>, Arc<str>)> {
+        let tracker = self.tracker();
+        let table = &tracker.table;
+        tracker
+            .failovers()
+            .retired()
+            .filter_map(|slot| Some(&table.backends.get(&slot)?.entry))
+            .filter(|entry| {
+                table
+                    .named(Some(&entry.group_name), &entry.id)
+                    .all(|other| other.entry.address == entry.address)
+            })
+            .map(|entry| (Arc::clone(&entry.group_name), Arc::clone(&entry.id)))
+            .collect()
+    }
+
     /// Restores the state received from another process.
     pub(super) fn restore(&self, snapshots: &[BackendSnapshot]) {
         let now = self.now();

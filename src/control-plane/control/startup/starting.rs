@@ -236,6 +236,7 @@ impl StartingParts {
             trials: None,
             shard_keys: Some(shard_keys),
             rebalancing: None,
+            retiring: None,
             collector: (setup.collecting.take()).map(|to| tokio::spawn(collect(to))),
         })
     }

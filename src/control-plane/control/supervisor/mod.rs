@@ -202,7 +202,8 @@ impl Supervisor {
         if let Some(reachability) = &mut self.services.reachability {
             reachability.log(now);
         }
-        if self.upgrade.is_at_rest(now) {
+        // Old sessions must end in a failover too, so their backends are still checked.
+        if self.upgrade.is_at_rest(now) && !self.handle.health().has_failover_groups() {
             self.services.health_thread = None;
         }
         self.notifier.alive(now, self.upkeep.turns());

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use weir_store::Store;
 
 use crate::acme::CertificateOrders;
+use crate::changes::retirements::store_retirements;
 use crate::changes::store_sync::ReachabilityLog;
 use crate::cluster::ClusterSocket;
 use crate::handle::Handle;
@@ -43,6 +44,8 @@ pub(crate) struct ControlServices {
     /// Counts and moves shard keys; `None` once its task runs.
     pub(crate) shard_keys: Option<ShardKeyService>,
     pub(crate) rebalancing: Option<JoinHandle<()>>,
+    /// The task that stores which backends a failover has replaced.
+    pub(crate) retiring: Option<JoinHandle<()>>,
     /// The task that sends spans of traces.
     pub(crate) collector: Option<JoinHandle<()>>,
 }
@@ -51,6 +54,8 @@ impl ControlServices {
     /// Starts to serve the admin interface, heartbeats and the cluster socket.
     pub(crate) fn listen(&mut self, handle: &Handle) {
         self.admin.respond();
+        self.retiring
+            .get_or_insert_with(|| tokio::spawn(store_retirements(handle.clone())));
         if let Some(socket) = &mut self.heartbeats {
             socket.listen(handle.health());
         }
@@ -86,6 +91,7 @@ impl ControlServices {
             &mut self.trials,
             &mut self.rebalancing,
             &mut self.reporting,
+            &mut self.retiring,
         ];
         for task in tasks.into_iter().filter_map(Option::take) {
             task.abort();

@@ -193,7 +193,7 @@ impl<'g> GroupSurvey<'g> {
             TrafficGate::Held
         } else if self.group.config.check.selects_primary {
             TrafficGate::Closed
-        } else if self.may_hold(since) {
+        } else if self.may_hold(since) || self.group.is_failover() {
             TrafficGate::Held
         } else if has_clients || !self.has_substitute(backend) {
             TrafficGate::Open

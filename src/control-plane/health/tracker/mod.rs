@@ -14,6 +14,7 @@ pub mod avoidance;
 pub mod backend;
 pub mod check_queue;
 mod ejections;
+mod failover;
 mod failures;
 mod first_checks;
 pub mod group;
@@ -50,6 +51,7 @@ use crate::tracker::backend::agent::AgentReply;
 use crate::tracker::backend::load_reports::ReportSource;
 use crate::tracker::backend::snapshot::BackendSnapshot;
 use crate::tracker::check_queue::{CheckPlace, CheckRequest, CheckTarget, DueCheck};
+pub use crate::tracker::failover::Failovers;
 use crate::tracker::failures::FailureLogs;
 use crate::tracker::heartbeats::{ExpectedHeartbeats, HeartbeatRelay};
 use crate::tracker::outlier_inputs::EjectionReason;
@@ -73,6 +75,7 @@ pub struct HealthTracker {
     relay: HeartbeatRelay,
     readiness: NodeReadiness,
     failures: FailureLogs,
+    failovers: Failovers,
     /// The traffic of the groups that have an ejected backend.
     strains: BTreeMap<GroupSlot, GroupStrain>,
 }
@@ -91,6 +94,7 @@ impl HealthTracker {
             relay: HeartbeatRelay::default(),
             readiness: NodeReadiness::default(),
             failures: FailureLogs::default(),
+            failovers: Failovers::default(),
             strains: BTreeMap::new(),
         }
     }
@@ -133,6 +137,15 @@ impl HealthTracker {
             pause();
         }
         self.table.judge_groups();
+        for group in changes.iter().filter_map(|change| change.after) {
+            self.failovers.follow(group);
+        }
+        self.failovers.advance(&mut self.table, now);
+    }
+
+    #[must_use]
+    pub fn failovers(&self) -> &Failovers {
+        &self.failovers
     }
 
     /// Advances the state to `now`. Returns the checks to run.
@@ -187,6 +200,7 @@ impl HealthTracker {
         for (group, ()) in table.select_groups(|group| group.awaits_first_checks().then_some(())) {
             table.agenda.unjudged.insert(group.slot);
         }
+        self.failovers.advance(table, now);
         table.judge_groups();
         if let Some(exchange) = exchange {
             for slot in &table.agenda.changing {
@@ -280,6 +294,7 @@ impl HealthTracker {
             if !group.first_checks.are_pending() || group.check().selects_primary {
                 self.table.agenda.unjudged.insert(slot);
                 self.table.judge_groups();
+                self.failovers.advance(&mut self.table, now);
             }
         }
         self.follow_other_nodes(now);

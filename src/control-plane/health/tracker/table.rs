@@ -136,11 +136,7 @@ impl TrackedTable {
     }
 
     /// Returns the backends with this id, in all groups, or in one and its version on trial.
-    pub(crate) fn named(
-        &self,
-        group: Option<&str>,
-        id: &str,
-    ) -> impl Iterator<Item = &TrackedBackend> {
+    pub fn named(&self, group: Option<&str>, id: &str) -> impl Iterator<Item = &TrackedBackend> {
         let mut found: Vec<_> = self.with_id(group, id).collect();
         if let Some(group) = group {
             let on_trial = weir_config::trial_name(group);

@@ -16,7 +16,7 @@ use weir_config::original_name;
 use weir_http::RequestHead;
 use weir_runtime::driver::Driver;
 
-use super::response::head::sticky_cookie;
+use super::response::sessions::sticky_cookie;
 use super::route::incoming_request::{HeadView, IncomingRequest, RequestSource};
 use crate::context::WorkerContext;
 use crate::exchange::{Exchange, RequestFacts};
@@ -73,7 +73,7 @@ pub(super) fn keeps_facts(request: &IncomingRequest<'_, '_, '_>, exchange: &Exch
     } = *request;
     let group = exchange.placement().group();
     let has_rules = listener.has_rules && exchange.site().is_none_or(|site| site.has_rules)
-        || group.is_some_and(|group| group.rules.is_some());
+        || group.is_some_and(|group| group.rules.is_some() || group.session_marks().is_some());
     has_rules || source.is_trusted && trusted_id(source, head).is_some()
 }
 
@@ -113,6 +113,13 @@ pub(crate) fn edit_request(
     facts: &RequestFacts,
     mut head: Vec<u8>,
 ) -> Result<Vec<u8>, RuleError> {
+    if let Some(marks) = exchange
+        .placement()
+        .group()
+        .and_then(|group| group.session_marks())
+    {
+        head = marks.unmark_request(&head);
+    }
     // A client may have the ETag from another route, such as one for GET only.
     if exchange.site().is_some_and(|site| site.compresses) {
         head = compression::restore_etags(head);

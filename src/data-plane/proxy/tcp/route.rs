@@ -365,9 +365,9 @@ impl Relays {
                 cx.conns.resume_reading(relay.client);
             }
             Err(Fault::GroupFull) if relay.placement.keeps_place() => {
-                relay.placement.wait_again();
-                if let Origin::Queued(waiting) = &relay.origin {
-                    waiting.ticket.wait_again(wakeup);
+                let backend = relay.placement.wait_again();
+                if let Origin::Queued(waiting) = &mut relay.origin {
+                    waiting.ticket.wait_for(backend, wakeup);
                 }
             }
             Err(fault) => self.reset(cx, id, fault),

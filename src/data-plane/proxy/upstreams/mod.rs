@@ -541,13 +541,20 @@ impl Upstreams {
             while exceeds && self.close_oldest(conns, backend.slot) {}
             return self.close_unused_http2(backend.slot, conns);
         }
-        let needs_new = waiting.has_subqueue((group.slot, true, None)) || backend.tls.is_some();
-        if exceeds || needs_new || !backend.is_in_rotation() {
+        let needs_new = backend.tls.is_some()
+            || waiting.has_any_subqueue(|subqueue| {
+                if subqueue.can_use(backend.slot) {
+                    subqueue.needs_new_connection
+                } else {
+                    group.breaker.connections_max().is_some()
+                }
+            });
+        if exceeds || needs_new || !backend.is_in_rotation() || group.is_inactive(backend) {
             // Closing the idle connections makes room for a new one, which the waiting request may
             // need: a TLS session cannot move to another worker.
             self.close_pool(backend.slot, conns);
         } else if backend.stats.workers() == 1 {
-            return waiting.release(FreedCapacity::Connection);
+            return waiting.release_at(FreedCapacity::Connection, backend.slot);
         }
         while let Some(key) = self.pools[backend.slot.index()].idle.pop() {
             if conns.leave(key) == Next::Left {
@@ -588,7 +595,7 @@ impl Upstreams {
                 since_micros,
             };
             self.shared.put(slot, connection);
-            queue.inspect(|queue| queue.release(FreedCapacity::Connection));
+            queue.inspect(|queue| queue.release_at(FreedCapacity::Connection, slot));
         }
     }
 

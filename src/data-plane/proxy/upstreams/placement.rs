@@ -604,7 +604,7 @@ impl Placement {
         self.group().is_some_and(|group| {
             let queue = &group.queue.waiting;
             unlikely(!queue.is_empty())
-                && queue.has_subqueue(subqueue(group, !pooled || self.needs_http1(), worker))
+                && queue.has_subqueue(self.subqueue(group, !pooled || self.needs_http1(), worker))
                 && !group.breaker.lacks_slots()
         })
     }
@@ -636,7 +636,7 @@ impl Placement {
             QueueOrder::Oldest
         };
         let request = TicketRequest {
-            subqueue: subqueue(group, needs_new, worker),
+            subqueue: self.subqueue(group, needs_new, worker),
             waiter: Waiter::Client(client),
             claim: self.claim().unwrap_or(Claim::anonymous(Priority::Normal)),
             order: queue.limits.order.unwrap_or(default_order),
@@ -659,9 +659,30 @@ impl Placement {
         }
     }
 
-    /// Gives back the permit of its group, because it stays in the queue.
-    pub(crate) fn wait_again(&mut self) {
+    /// Returns the subqueue in which it waits. With HTTP/2 each worker has its own, because only
+    /// that worker can use its connections.
+    #[cold]
+    fn subqueue(&self, group: &Group, needs_new_connection: bool, worker: WorkerId) -> SubqueueId {
+        SubqueueId {
+            group: group.slot,
+            needs_new_connection,
+            worker: group.http2.map(|_| worker),
+            backend: self.attempts.awaited_backend(group, &self.affinity),
+        }
+    }
+
+    /// Gives back the permit of its group, because it stays in the queue. Returns the backend that
+    /// it waits for, if no other will do.
+    pub(crate) fn wait_again(&mut self) -> Option<BackendSlot> {
         self.attempts.wait();
+        self.attempts.awaited_backend(self.group()?, &self.affinity)
+    }
+
+    /// Reports whether it has a connection to a backend that `failover` no longer uses.
+    pub(crate) fn is_at_inactive_backend(&self) -> bool {
+        let found = self.group().zip(self.backend());
+        self.upstream().is_some()
+            && found.is_some_and(|(group, backend)| group.is_inactive(backend))
     }
 
     /// Records that another request has taken its place in the full queue, and returns its fault.
@@ -809,10 +830,4 @@ fn held_claim(rare: &mut Option<Box<RarePlacement>>) -> Option<&mut HeldClaim> {
 #[inline(always)]
 fn held_text(rare: &mut Option<Box<RarePlacement>>) -> Option<&mut HeldText> {
     unlikely(rare.as_mut())?.text.as_deref_mut()
-}
-
-/// Returns the subqueue of the queue in which a request waits. With HTTP/2 each worker has its own
-/// subqueue, because only that worker can use its connections.
-fn subqueue(group: &Group, needs_new: bool, worker: WorkerId) -> SubqueueId {
-    (group.slot, needs_new, group.http2.map(|_| worker))
 }

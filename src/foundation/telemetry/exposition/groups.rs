@@ -14,6 +14,9 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
         /// Ejections of backends because of their traffic, by cause.
         Counter "weir_backend_ejections_total" =>
             counts(page, groups, "cause", |facts| &facts.ejections);
+        /// Requests whose cookie or session id names a backend that they had to leave, by reason.
+        Counter "weir_group_session_moves_total" =>
+            counts(page, groups, "reason", |facts| &facts.session_moves);
         /// 1 in panic mode: too few backends are healthy, so ejected ones are used as well.
         Gauge "weir_group_panics" => values(page, groups, |facts| Some(facts.group.panics.into()));
         /// State of the group's circuit breaker: 0 closed, 1 half-open, 2 open.

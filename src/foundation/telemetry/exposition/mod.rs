@@ -93,6 +93,8 @@ pub struct GroupFacts {
     pub roles: Vec<(&'static str, u64)>,
     /// Ejections of the group's backends by cause.
     pub ejections: Vec<(&'static str, u64)>,
+    /// Sticky clients that have left their backends, by reason.
+    pub session_moves: Vec<(&'static str, u64)>,
     /// State of the circuit breaker: 0 closed, 1 half-open, 2 open.
     pub breaker: u8,
     /// The number of times that each limit was reached, by name.

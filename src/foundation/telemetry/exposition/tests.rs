@@ -134,6 +134,7 @@ fn page_of(world: &World, detail: BackendDetail) -> String {
         detail,
         groups: vec![GroupFacts {
             roles: vec![("primary", 1), ("replica", 1)],
+            session_moves: vec![("down", 2)],
             group: Group {
                 name: "app".to_owned(),
                 auto_limit: Some(weir_state::GroupAutoLimit {

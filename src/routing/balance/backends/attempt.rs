@@ -13,8 +13,9 @@
 //! 1. the circuit breaker of the group, once, and again after waiting in the queue;
 //! 2. for a retry: the number of retries;
 //! 3. the group's automatic limit, then the choice: the backend the client sticks to, else the pick
-//!    of the policy. Both pass over backends that were tried, or are unavailable, suspended or
-//!    full. A backend that has failed is tried again only if the group has no other;
+//!    of the policy. Both pass over backends that were tried, or are unavailable or suspended.
+//!    The policy also passes over full ones. A backend that has failed is tried again only if it
+//!    has the client's session, or if the group has no other;
 //! 4. if the backend is ejected: a half-open permit, or panic mode;
 //! 5. permits for the request and, without an idle connection, for a new one;
 //! 6. for a retry or a hedge: the retry budget, then the group's limit on concurrent retries.
@@ -94,6 +95,15 @@ pub struct AttemptRequest<'a> {
     pub retries_max: u32,
     /// Returns whether the calling worker has an idle connection to a backend.
     pub has_idle: &'a dyn Fn(BackendSlot) -> bool,
+}
+
+impl AttemptRequest<'_> {
+    /// Reports whether the request has a session at `backend`, given that this was chosen for it.
+    pub(super) fn is_bound_to(&self, backend: BackendIndex) -> bool {
+        let is_by_source = matches!(self.group.sticky, Some(Sticky::Source(_)));
+        let own = self.affinity.preferred;
+        self.group.keeps_sessions() && own.is_some_and(|own| own == backend || is_by_source)
+    }
 }
 
 /// The permits of a backend that an attempt holds until it ends.
@@ -327,7 +337,7 @@ impl Attempts {
         if u32::from(self.retries()) >= request.retries_max {
             return Err(fault);
         }
-        if !self.may_retry_same(request.group) {
+        if !self.may_retry_same(request) {
             self.exclude_last();
         }
         let mut pick = pick;
@@ -356,6 +366,14 @@ impl Attempts {
         if self.resets() >= request.group.retry.after_reset_max {
             return None;
         }
+        // Another response may have cleared the backend of this session since the probe was sent.
+        if let (Some(last), Some(profile)) = (self.last, self.profile)
+            && request.is_bound_to(last)
+            && self.purpose() == AttemptPurpose::Probe
+            && !request.group.is_suspected(last, profile)
+        {
+            return None;
+        }
         self.exclude_last();
         let filter = SuspensionFilter::new(request, self.profile);
         let attempt = self
@@ -369,7 +387,9 @@ impl Attempts {
                 Ok(index)
             })
             .ok()?;
-        if request.group.backends[attempt.backend.index()].backup
+        if request.group.backends[attempt.backend.index()]
+            .tier
+            .is_backup()
             && self.purpose() != AttemptPurpose::Probe
         {
             return None;
@@ -508,7 +528,7 @@ impl Attempts {
 
     /// Skips the backends that refuse connections, if another backend may accept them.
     pub fn avoid_refusing(&mut self, group: &Group) {
-        if !group.backends.iter().any(may_accept) {
+        if group.is_failover() || !group.backends.iter().any(may_accept) {
             return;
         }
         let tried = &mut self.more.get_or_insert_default().tried;
@@ -519,6 +539,30 @@ impl Attempts {
         for (index, _) in refusing.take(TRIED_MAX - 1) {
             tried.insert(index);
         }
+    }
+
+    /// Returns the backend with a limit that the next attempt must wait for, if no other will do.
+    #[cold]
+    #[must_use]
+    pub fn awaited_backend(&self, group: &Group, affinity: &Affinity) -> Option<BackendSlot> {
+        if !group.keeps_sessions() {
+            return None;
+        }
+        let tried = self
+            .more
+            .as_ref()
+            .map_or(&AttemptedBackends::NONE, |more| &more.tried);
+        let ask = PickRequest {
+            excluded: Some(&|index| {
+                self.profile
+                    .is_some_and(|profile| group.diverts_session(index, profile))
+            }),
+            ..PickRequest::new(tried, 0)
+        };
+        let own = &group.backends[sticky_pick(group, affinity, &ask)?.index()];
+        let is_limited =
+            own.requests_max(own.standing.word()).is_some() || group.limits_connections(own);
+        is_limited.then_some(own.slot)
     }
 
     /// Returns whether the next attempt is a retry.
@@ -566,15 +610,24 @@ impl Attempts {
             None => &AttemptedBackends::NONE,
         };
         let mut passed = None::<AttemptedBackends>;
-        let mut full = false;
+        let group = request.group;
+        let mut full_tier = None;
         loop {
             let index = match pick(kind, passed.as_ref().unwrap_or(tried), local) {
                 Ok(index) => index,
-                Err(why) => return Err(if full { NoPick::Full } else { why }),
+                Err(why) => return Err(full_tier.map_or(why, |_| NoPick::Full)),
             };
+            let tier = || group.backends[index.index()].tier;
+            if unlikely(full_tier)
+                .is_some_and(|full| full < tier() && !group.overflows_to_backups())
+            {
+                return Err(NoPick::Full);
+            }
             match admit(request, index, kind) {
                 Ok(attempt) => return Ok(attempt),
-                Err(why) => full |= why == NoPick::Full,
+                Err(NoPick::Full) if request.is_bound_to(index) => return Err(NoPick::Full),
+                Err(NoPick::Full) => full_tier = Some(tier()),
+                Err(NoPick::Nobody) => {}
             }
             // Another worker took the last permit. The backend is skipped for now, but does not
             // count as tried.
@@ -592,8 +645,10 @@ impl Attempts {
     ) -> bool {
         let group = request.group;
         let second = second(request.now_micros);
+        // Without the probe, another backend would have got the request anyway.
+        let is_free = self.purpose() == AttemptPurpose::Probe && self.retries() == 0;
         let permit = &mut self.more.get_or_insert_default().permit;
-        let permitted = local.budget.has_left(second, group.retry_allowance)
+        let permitted = (is_free || local.budget.has_left(second, group.retry_allowance))
             && (permit.is_some() || group.breaker.take_retry().map(|new| *permit = new).is_ok());
         if !permitted {
             let stats = &group.backends[backend.index()].stats;
@@ -604,14 +659,18 @@ impl Attempts {
 
     /// Returns whether a retry may go to the backend that has just failed. One that could not be
     /// connected to would fail in the same way.
-    fn may_retry_same(&self, group: &Group) -> bool {
+    fn may_retry_same(&self, request: &AttemptRequest<'_>) -> bool {
+        let group = request.group;
         let Some((failed, fault)) = self.failure() else {
             return false;
         };
+        let must_stay = group.is_failover()
+            || request.is_bound_to(failed) && self.purpose() == AttemptPurpose::Ordinary;
         let mut backends = group.backends.iter().enumerate();
         group.retry.same_backend
             && !matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout)
-            && !backends.any(|(at, backend)| at != failed.index() && may_accept(backend))
+            && (must_stay
+                || !backends.any(|(at, backend)| at != failed.index() && may_accept(backend)))
     }
 
     fn exclude_last(&mut self) {
@@ -662,6 +721,9 @@ fn by_policy(
         && kind != Kind::Hedge
         && let Some(index) = sticky_pick(group, &request.affinity, &ask)
     {
+        if group.backends[index.index()].is_full(ask.has_idle) {
+            return Err(NoPick::Full);
+        }
         return Ok(index);
     }
     let before = local.picks;
@@ -681,15 +743,17 @@ fn substitute(
     tried: &AttemptedBackends,
 ) -> BackendIndex {
     let group = request.group;
-    if request.affinity.place.is_some() || request.affinity.preferred == Some(picked) {
+    let Affinity { preferred, place } = request.affinity;
+    if place.is_some() || preferred == Some(picked) || group.is_failover() {
         return picked;
     }
     let ask = PickRequest::new(tried, request.now_micros);
     let substitute = group.backends[failed.index()].standing.substitute();
     substitute.choose(picked, request.now_micros, |index| {
-        sticky_allowed(group, index, &ask)
-            && may_accept(&group.backends[index.index()])
-            && !group.backends[index.index()].is_failing()
+        sticky_allowed(group, index, &ask) && {
+            let backend = &group.backends[index.index()];
+            may_accept(backend) && !backend.is_full(ask.has_idle) && !backend.is_failing()
+        }
     })
 }
 

@@ -81,6 +81,8 @@ impl ConnectionSettings {
             dynamic_weights: _,
             reuse: _,
             on_down: _,
+            failback: _,
+            backup_when: _,
             rebalance: _,
             old_rebalance: _,
             legacy_responses: _,

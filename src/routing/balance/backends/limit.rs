@@ -12,10 +12,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use weir_base::id::BackendSlot;
 use weir_config::Queue;
 
 use super::queue::{FreedCapacity, WaitQueue};
-use super::shared_limits::rank;
 use crate::backends::queue::claim::Fairness;
 use crate::table::Group;
 
@@ -40,8 +40,8 @@ pub struct LimitReached;
 pub struct LimitCounter {
     /// The queue in which requests wait for a permit.
     queue: WaitQueue,
-    /// True if it counts for a whole group, and not for one backend.
-    is_of_group: bool,
+    /// `None` if it counts for a whole group or a listener.
+    backend: Option<BackendSlot>,
     /// One for each [`Limited`].
     permits: [PermitCounter; 3],
     starved: AtomicBool,
@@ -89,10 +89,10 @@ impl PermitCounter {
 impl LimitCounter {
     /// Creates the counter of a backend. Returned permits are offered to the requests in `queue`.
     #[must_use]
-    pub fn for_backend(queue: &WaitQueue) -> LimitCounter {
+    pub fn for_backend(queue: &WaitQueue, backend: BackendSlot) -> LimitCounter {
         LimitCounter {
-            queue: queue.clone(),
-            ..LimitCounter::default()
+            backend: Some(backend),
+            ..LimitCounter::for_group(queue)
         }
     }
 
@@ -100,8 +100,8 @@ impl LimitCounter {
     #[must_use]
     pub fn for_group(queue: &WaitQueue) -> LimitCounter {
         LimitCounter {
-            is_of_group: true,
-            ..LimitCounter::for_backend(queue)
+            queue: queue.clone(),
+            ..LimitCounter::default()
         }
     }
 
@@ -207,13 +207,15 @@ impl LimitCounter {
         })
     }
 
-    /// Returns what a returned permit offers to waiting requests.
-    fn capacity(&self, what: Limited) -> FreedCapacity {
-        match (what, self.is_of_group) {
-            (Limited::Connections, false) => FreedCapacity::Connection,
-            (Limited::Connections, true) => FreedCapacity::GroupConnection,
-            (Limited::Requests | Limited::Retries, false) => FreedCapacity::Request,
-            (Limited::Requests | Limited::Retries, true) => FreedCapacity::GroupRequest,
+    /// Offers a returned permit to waiting requests.
+    fn offer(&self, what: Limited) {
+        let queue = &self.queue;
+        match (what, self.backend) {
+            (Limited::Connections, Some(slot)) => queue.release_at(FreedCapacity::Connection, slot),
+            (Limited::Connections, None) => queue.release(FreedCapacity::GroupConnection),
+            (Limited::Requests, Some(slot)) => queue.release_at(FreedCapacity::Request, slot),
+            (Limited::Requests, None) => queue.release(FreedCapacity::GroupRequest),
+            (Limited::Retries, _) => {}
         }
     }
 
@@ -270,8 +272,8 @@ impl Drop for Permit {
         }
         let account = &self.gate.permits[self.what as usize].account;
         account.fetch_sub(1, Ordering::AcqRel);
-        if self.what != Limited::Retries && self.on_drop == PermitEnd::Offer {
-            self.gate.queue.release(self.gate.capacity(self.what));
+        if self.on_drop == PermitEnd::Offer {
+            self.gate.offer(self.what);
         }
     }
 }
@@ -326,8 +328,7 @@ impl ListenerPermits {
         if count > 0 {
             self.account().fetch_sub(count.into(), Ordering::AcqRel);
             self.count -= count;
-            let capacity = self.gate.capacity(Limited::Connections);
-            self.gate.queue.release(capacity);
+            self.gate.offer(Limited::Connections);
         }
     }
 
@@ -378,12 +379,8 @@ impl Group {
             let carried = part(Limited::Connections, connections).saturating_mul(streams);
             part(Limited::Requests, requests).min(carried)
         };
-        let best = self.backends.iter().map(rank).min();
-        let used = self
-            .backends
-            .iter()
-            .filter(|backend| Some(rank(backend)) == best);
-        let of_backends = used
+        let of_backends = self
+            .backends_in_use()
             .map(|backend| {
                 let requests = backend.requests_max(backend.standing.word());
                 limit(&backend.gate, requests, backend.connections_max)

@@ -329,7 +329,8 @@ fn serving(group: &Group) -> impl Iterator<Item = &Backend> + Clone {
 /// Divides the connections of the backends that serve by their weights. Returns nothing while only
 /// backups take connections, because those are chosen by the policy.
 fn shares(group: &Group, count_of: impl Fn(&Backend) -> u64) -> Vec<(&Backend, BackendShare)> {
-    let weight_of = |backend: &Backend| u64::from(backend.weight) * u64::from(!backend.backup);
+    let weight_of =
+        |backend: &Backend| u64::from(backend.weight) * u64::from(!backend.tier.is_backup());
     let counts: Vec<_> = serving(group)
         .map(|backend| (backend, count_of(backend)))
         .collect();

@@ -41,6 +41,9 @@ impl RestartPhase {
     pub fn for_group(group: &Group, unix_micros: u64) -> RestartPhase {
         let mut latest = None;
         for backend in &group.backends {
+            if group.is_inactive(backend) {
+                continue;
+            }
             if may_accept(backend) {
                 return RestartPhase::Normal;
             }

@@ -38,21 +38,13 @@ pub fn room(group: &Group) -> Option<u32> {
         requests_max: group.breaker.requests_max(),
         connections_max: group.breaker.connections_max(),
     };
-    let best = group.backends.iter().map(rank).min();
     let of_backends = group
-        .backends
-        .iter()
-        .filter(|backend| Some(rank(backend)) == best)
+        .backends_in_use()
         .map(|backend| HardLimits::for_backend(backend).room(streams))
         .fold(0, u32::saturating_add);
     let room = of_breaker.room(streams).min(of_backends);
     // If nothing limits the group, further slots would not help.
     Some(if room == u32::MAX { 0 } else { room })
-}
-
-/// Orders backends as a policy does: only those of the lowest rank get requests.
-pub(super) fn rank(backend: &Backend) -> (bool, bool) {
-    (!backend.is_in_rotation(), backend.backup)
 }
 
 /// The limits of a backend or of a circuit breaker.

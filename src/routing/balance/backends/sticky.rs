@@ -15,28 +15,35 @@
 //!
 //! By source address: a rendezvous placement over the group, so there is no state and every node
 //! makes the same choice; adding or removing a backend moves only the clients that it gains or
-//! loses. While a backend cannot be used (down, at its limit, tried already), each of its clients
-//! goes to the next candidate for its address, which is always the same.
+//! loses. While a backend cannot be used (down, or tried already), each of its clients goes to the
+//! next candidate for its address, which is always the same.
 //!
-//! A cookie is only a preference: if its backend cannot be used, the policy of the group decides,
-//! and the client gets a new cookie. A draining backend keeps its clients for a while.
+//! By the application's session id: see [`marks`].
+//!
+//! With all three, a client waits for its backend while that is full. [`moves`] has the reasons for
+//! which it leaves.
+
+mod marks;
+mod moves;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use hmac::{Hmac, KeyInit, Mac};
-use sha2::Sha256;
+use hmac::Mac;
 use subtle::ConstantTimeEq;
 use weir_base::id::BackendIndex;
 use weir_config::{SameSite, StickyConfig};
 use weir_hashing::{HashAlgorithm, MemberPlacement, PlacementCache, hash_key};
 
+pub use self::marks::SessionMarks;
+pub use self::moves::{SessionMove, SessionMoves};
 use crate::backends::attempt::Affinity;
 use crate::backends::policy::hashed::placement_members;
 use crate::route::shard::key::{RequestView, split_at_equals};
-use crate::table::{Backend, Group};
+use crate::rules::head::HeadText;
+use crate::table::{Backend, Group, Tier};
 
 /// Bytes of a cookie's value before it is encoded: the hash of the id, and the signature.
 const KEY_BYTES: usize = 8;
@@ -57,6 +64,8 @@ const SEED: u64 = 0;
 pub enum Sticky {
     /// By a cookie.
     Cookie(CookieTable),
+    /// By a mark in the application's session id.
+    Session(Box<SessionMarks>),
     /// By the client's address, which is placed on the backends of the group.
     Source(Arc<MemberPlacement>),
 }
@@ -127,8 +136,21 @@ impl Sticky {
     pub fn by_source(backends: &[Backend], placements: &mut PlacementCache) -> Sticky {
         Sticky::Source(placements.get(
             HashAlgorithm::Rendezvous,
-            placement_members(backends, false),
+            placement_members(backends, Tier::REGULAR),
         ))
+    }
+
+    /// Reports whether a request names a backend, which need not exist any more.
+    #[must_use]
+    pub fn is_session(&self, request: HeadText<'_>) -> bool {
+        match self {
+            Sticky::Cookie(cookie) => {
+                let sent = cookie.read(request.values("cookie"));
+                sent.plain.or(sent.suffixed).is_some()
+            }
+            Sticky::Session(marks) => marks.is_marked(request),
+            Sticky::Source(_) => false,
+        }
     }
 
     /// Returns the value of `Set-Cookie` that makes a client stay with `backend`. `sent` are the
@@ -203,13 +225,14 @@ const NAME_LETTERS: usize = KEY_BYTES * 4 / 3;
 /// Returns the backend that a request prefers, and the hash that places it.
 #[must_use]
 pub fn affinity<R: RequestView>(group: &Group, request: &R) -> Affinity {
-    let cookie = match &group.sticky {
+    let preferred = match &group.sticky {
         Some(Sticky::Source(_)) => return affinity_of_client(group, request.client()),
-        Some(Sticky::Cookie(cookie)) => Some(cookie),
+        Some(Sticky::Cookie(cookie)) => cookie.preferred(request),
+        Some(Sticky::Session(marks)) => marks.preferred(request),
         None => None,
     };
     Affinity {
-        preferred: cookie.and_then(|cookie| cookie.preferred(request)),
+        preferred,
         place: group
             .needs_key()
             .then(|| group.place_of_request(request))
@@ -242,8 +265,7 @@ pub fn affinity_of_client(group: &Group, client: Option<IpAddr>) -> Affinity {
 
 fn value(group: &str, id: &str, secret: &str) -> [u8; VALUE_LETTERS] {
     let key = hash_key(SEED, id.as_bytes()).to_be_bytes();
-    let mut mac = <Hmac<Sha256> as KeyInit>::new_from_slice(secret.as_bytes())
-        .expect("HMAC takes a key of any length");
+    let mut mac = marks::signing_key(secret);
     mac.update(group.as_bytes());
     mac.update(&[0]);
     mac.update(id.as_bytes());
@@ -335,7 +357,7 @@ mod tests {
     fn preferred(sticky: &Sticky, request: &Request) -> Option<BackendIndex> {
         match sticky {
             Sticky::Cookie(cookie) => cookie.preferred(request),
-            Sticky::Source(_) => None,
+            Sticky::Session(_) | Sticky::Source(_) => None,
         }
     }
 

@@ -10,7 +10,7 @@ use super::split_line;
 pub struct HeadText<'h>(pub &'h [u8]);
 
 /// The change that [`HeadText::edit`] makes to a field.
-pub(super) enum FieldEdit {
+pub(crate) enum FieldEdit {
     Keep,
     Remove,
     /// Gives it this value.
@@ -62,7 +62,7 @@ impl<'h> HeadText<'h> {
 
     /// Returns a copy with edited fields. `edit` gets the name of each in lower case, and its
     /// value.
-    pub(super) fn edit(self, mut edit: impl FnMut(&[u8], &[u8]) -> FieldEdit) -> Vec<u8> {
+    pub(crate) fn edit(self, mut edit: impl FnMut(&[u8], &[u8]) -> FieldEdit) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.0.len() + super::ADDED_BYTES);
         out.extend_from_slice(split_line(self.0).0);
         let mut done = out.len();

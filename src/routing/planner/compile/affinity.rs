@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use weir_balance::backends::sticky::Sticky;
+use weir_balance::backends::sticky::{SessionMarks, Sticky};
 use weir_balance::table::Backend;
 use weir_base::id::BackendIndex;
 use weir_config::{BackendAddress, GroupConfig, HostAddress, original_name};
@@ -17,6 +17,11 @@ pub(super) fn sticky(
     registry: &mut Registry,
 ) -> Option<Sticky> {
     let sticky = group.sticky.as_ref()?;
+    if let (Some(field), Some(secret)) = (&sticky.session, &sticky.secret) {
+        let marks = SessionMarks::new(field, &secret.0, &identities(backends))
+            .with_aliases(&aliases(group, backends, resolved));
+        return Some(Sticky::Session(Box::new(marks)));
+    }
     Some(match &sticky.cookie {
         Some(cookie) => {
             let identities = identities(backends);

@@ -13,7 +13,7 @@ use weir_balance::backends::queue::claim::Fairness;
 use weir_balance::backends::retry_budget::RetryAllowance;
 use weir_balance::route::shard::key::KeySource;
 use weir_balance::rules::MessageRules;
-use weir_balance::table::{Backend, Group};
+use weir_balance::table::{Backend, Group, Tier};
 use weir_base::id::GroupSlot;
 use weir_config::{
     BACKENDS_MAX, BackendAddress, BackendConfig, Capacity, Config, GroupConfig, GroupRef,
@@ -437,7 +437,7 @@ fn plan_group(
             fairness: compile_fairness(group, &backends, &registry.client_limits),
             waiting: state.waiting,
         },
-        outlier: group.outlier.clone(),
+        outlier: policies::compile_outlier(group),
         retry: group.retry.clone(),
         retry_allowance: RetryAllowance::for_worker(&group.retry, registry.workers()),
         hedge: group.hedge,
@@ -529,7 +529,7 @@ fn compile_backends(
             identity: hash_identity(group, backend, &member, hash_seed),
             id: member.id,
             weight: member.weight,
-            backup: backend.backup || member.rank > 0,
+            tier: Tier::new(backend.tier, member.rank),
             state: backend.state,
             drain: backend.drain(),
             labels: backend.labels.clone(),

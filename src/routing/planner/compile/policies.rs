@@ -5,7 +5,7 @@ use std::sync::Arc;
 use weir_balance::backends::policy::{Policy, PolicySettings};
 use weir_balance::backends::prefix::GroupPrefixes;
 use weir_balance::table::Backend;
-use weir_config::GroupConfig;
+use weir_config::{GroupConfig, Outlier, PolicyKind};
 
 use crate::registry::{GroupState, Registry};
 
@@ -16,6 +16,16 @@ pub(super) fn compile(
     registry: &mut Registry,
 ) -> Policy {
     registry.make_policy(PolicySettings::for_group(group), backends)
+}
+
+/// Returns the rules by which traffic judges backends. With `failover` it does not: nodes would
+/// disagree, and clients could cause a switch.
+pub(super) fn compile_outlier(group: &GroupConfig) -> Outlier {
+    let mut outlier = group.outlier.clone();
+    if group.policy == PolicyKind::Failover {
+        outlier.max_ejection_percent = 0;
+    }
+    outlier
 }
 
 /// Returns what a group knows of the caches of its backends, if it has the policy `prefix`.

@@ -490,7 +490,7 @@ fn has_lost_capacity(group: &Group) -> bool {
     let mut available = 0;
     for backend in &group.backends {
         let word = backend.standing.word();
-        if !backend.backup && word.state() == BackendState::Ready {
+        if !backend.tier.is_backup() && word.state() == BackendState::Ready {
             let weight = u64::from(backend.weight);
             expected += 100 * weight;
             available += u64::from(word.is_up()) * u64::from(word.ramp()) * weight;

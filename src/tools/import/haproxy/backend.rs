@@ -1,6 +1,6 @@
 //! A backend of HAProxy as a group: its policy, timeouts, retries and sticky sessions.
 
-use weir_config::COOKIE_TTL_MAX;
+use weir_config::{COOKIE_TTL_MAX, TIER_MAX};
 
 use super::server::ServerKeys;
 use super::{HaproxyFile, ProxySection, check};
@@ -55,8 +55,56 @@ pub(super) fn group(
         }
         backends.push(TomlSection::new(SectionKind::Backend, own, line.id));
     }
-    let keys = of_first.map(|of_servers| group_keys(file, proxy, &of_servers, is_tcp));
-    (keys.unwrap_or_default(), backends)
+    let Some(of_servers) = of_first else {
+        return (TomlKeys::default(), backends);
+    };
+    let mut keys = group_keys(file, proxy, &of_servers, is_tcp);
+    if proxy.setting(&["option:allbackups"]).is_none() {
+        order_backups(proxy, is_tcp, &mut keys, &mut backends);
+    }
+    (keys, backends)
+}
+
+/// Keeps HAProxy's rule that only the first usable backup gets traffic.
+fn order_backups(
+    proxy: &ProxySection<'_>,
+    is_tcp: bool,
+    keys: &mut TomlKeys,
+    backends: &mut [TomlSection],
+) {
+    let (backups, regular): (Vec<_>, Vec<_>) = backends
+        .iter_mut()
+        .partition(|backend| backend.keys.has(Key::Backup));
+    // This is how databases get a single writer, which not even a retry may bypass.
+    let has_one_writer = is_tcp
+        && regular.len() <= 1
+        && proxy.all(&["server-template"]).is_empty()
+        && !keys.has(Key::Check)
+        && !keys.has(Key::StickySource);
+    if has_one_writer && let Some(first) = backups.first() {
+        keys.0.retain(|key| {
+            !matches!(
+                key.name,
+                Key::HashOn | Key::BoundedLoad | Key::BoundedLoadFloor
+            )
+        });
+        keys.set_text(Key::Policy, "failover", first.from);
+        keys.set_text(Key::Failback, "0s", first.from);
+        if !keys.has(Key::CheckInterval) {
+            keys.set_text(Key::CheckInterval, "2s", first.from);
+        }
+        let text = "weir closes the sessions at a server before another takes over; see failback";
+        return proxy.report.different(first.from, text);
+    }
+    for (tier, backend) in (1_usize..).zip(backups).skip(1) {
+        backend
+            .keys
+            .set(Key::Tier, tier.min(usize::from(TIER_MAX)), backend.from);
+        if tier > usize::from(TIER_MAX) {
+            let text = "it is used together with the backup before it";
+            proxy.report.different(backend.from, text);
+        }
+    }
 }
 
 /// Returns the keys that say how to talk to a server.
@@ -257,7 +305,16 @@ fn stickiness(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKeys) {
         );
         proxy.setting(&["dynamic-cookie-key"]);
     }
-    for line in proxy.all(&["stick"]) {
+    let lines = proxy.all(&["stick"]);
+    if !is_tcp
+        && cookie.is_none()
+        && let Some((key, name)) = learned_session(&lines)
+    {
+        proxy.setting(&["stick-table"]);
+        lines.iter().for_each(|line| report.carried(line.id));
+        return keys::named_sessions(keys, key, name, lines[0].id, report);
+    }
+    for line in lines {
         if line.word(2) == "src" && line.words.len() == 3 && cookie.is_none() {
             report.different(
                 line.id,
@@ -271,6 +328,28 @@ fn stickiness(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKeys) {
             );
         }
     }
+}
+
+/// Returns the header or cookie, if these `stick` lines do nothing but learn it from responses and
+/// look it up in requests.
+fn learned_session<'a>(lines: &[&'a OldDirective]) -> Option<(Key, &'a str)> {
+    let sample = |line: &'a OldDirective| {
+        let (fetch, name) = line.word(2).strip_suffix(')')?.split_once('(')?;
+        let key = match fetch.trim_start_matches("req.").trim_start_matches("res.") {
+            "hdr" | "fhdr" | "shdr" => Key::StickySessionHeader,
+            "cook" | "cookie" | "scook" | "set-cookie" => Key::StickySessionCookie,
+            _ => return None,
+        };
+        (line.words.len() == 3 && !name.contains(',')).then_some((key, name))
+    };
+    let (key, name) = sample(lines.iter().find(|line| line.word(1) == "store-response")?)?;
+    let is_alone = lines.iter().all(|line| {
+        sample(line).is_some_and(|other| other.0 == key && other.1.eq_ignore_ascii_case(name))
+    });
+    let is_looked_up = lines
+        .iter()
+        .any(|line| matches!(line.word(1), "match" | "on"));
+    (is_alone && is_looked_up).then_some((key, name))
 }
 
 /// Adds the keys for the options of a `cookie` line, and for the attributes in its `attr`.

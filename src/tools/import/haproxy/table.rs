@@ -44,7 +44,7 @@ pub(super) const ENTRIES: &[FixedEntry] = &[
     (
         "option:http-keep-alive option:http-server-close option:httpclose option:forceclose \
          option:http-pretend-keepalive option:tcpka option:clitcpka option:srvtcpka *tcpka-* \
-         option:abortonclose option:redispatch redispatch option:allbackups \
+         option:abortonclose option:redispatch redispatch \
          option:http-ignore-probes option:idle-close-on-response timeout:client-fin \
          timeout:server-fin timeout:tarpit option:contstats option:socket-stats \
          tcp-request:inspect-delay timeout:client-hs",

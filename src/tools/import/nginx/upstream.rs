@@ -232,6 +232,10 @@ fn backends(
                 timeout(directive, Key::TimeoutsIdle, keys, report);
                 continue;
             }
+            "sticky" if directive.word(1) == "learn" => {
+                learned_session(directive, keys, report);
+                continue;
+            }
             "least_conn" => "least_connections",
             "least_time" | "fair" => "peak_ewma",
             "random" if directive.has("two") => "least_request",
@@ -246,6 +250,44 @@ fn backends(
         keys.set_text(Key::Policy, policy, directive.id);
     }
     backends
+}
+
+/// Translates `sticky learn` if it looks up the header or cookie that it learns.
+fn learned_session(sticky: &OldDirective, keys: &mut TomlKeys, report: &ImportReport) {
+    let values = |prefix| {
+        Vec::from_iter(
+            sticky
+                .words
+                .iter()
+                .filter_map(|word| word.strip_prefix(prefix)),
+        )
+    };
+    let variable = match (&values("create=")[..], &values("lookup=$")[..]) {
+        ([create], [lookup]) if create.strip_prefix("$upstream_") == Some(*lookup) => *lookup,
+        _ => "",
+    };
+    match variable.split_once('_') {
+        Some(("http", name)) => {
+            keys::named_sessions(
+                keys,
+                Key::StickySessionHeader,
+                &name.replace('_', "-"),
+                sticky.id,
+                report,
+            );
+        }
+        Some(("cookie", name)) => {
+            keys::named_sessions(keys, Key::StickySessionCookie, name, sticky.id, report);
+            report.different(
+                sticky.id,
+                "write the cookie's name in the case that the application uses",
+            );
+        }
+        _ => report.missing(
+            sticky.id,
+            "weir keeps no table of clients; see [group.sticky]",
+        ),
+    }
 }
 
 fn hash_key(hash: &OldDirective, scope: &NginxScope<'_>, keys: &mut TomlKeys) {

@@ -553,3 +553,36 @@ fn clients_of_an_address_that_is_left_out_do_not_reach_the_frontend_on_all_addre
     );
     case.expect("/ => 503");
 }
+
+#[test]
+fn only_the_first_backup_is_used_unless_all_are_asked_for() {
+    let import = |lines: &str| {
+        Case::of(&format!(
+            "listen app\n bind :80\n {lines}\n server a 10.0.0.1:80 check
+             server b 10.0.0.2:80 check backup\n server c 10.0.0.3:80 check backup"
+        ))
+    };
+    import("mode tcp").has(r#"policy = "failover""#);
+    import("mode http").has("tier = 2");
+    let all = import("mode tcp\n option allbackups").all();
+    assert!(
+        !all.contains("failover") && !all.contains("tier ="),
+        "{all}"
+    );
+}
+
+#[test]
+fn learned_sessions_are_translated_if_the_same_id_is_looked_up() {
+    let import = |stored: &str, matched: &str| {
+        Case::of(&format!(
+            "listen app\n bind :80\n mode http\n server a 10.0.0.1:80
+             stick store-response {stored}\n stick match {matched}"
+        ))
+    };
+    import("res.hdr(x-id)", "req.hdr(X-Id)").has(r#"sticky.session.header = "x-id""#);
+    import("res.cook(SID)", "req.cook(SID)").has(r#"sticky.session.cookie = "SID""#);
+    assert_eq!(
+        import("res.cook(SID)", "urlp(SID)").listed("Missing"),
+        [5, 6]
+    );
+}

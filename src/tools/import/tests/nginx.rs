@@ -623,3 +623,15 @@ fn condition_on_a_header_of_the_login_becomes_a_placeholder() {
     ));
     assert!(case.all().contains("tests x-user"), "{}", case.all());
 }
+
+#[test]
+fn sticky_learn_becomes_a_named_session() {
+    let case = Case::of(
+        "upstream app {
+             server 10.0.0.1;
+             sticky learn create=$upstream_http_x_id lookup=$http_x_id zone=ids:1m;
+         }
+         server { location / { proxy_pass http://app; } }",
+    );
+    case.has(r#"sticky.session.header = "x-id""#);
+}

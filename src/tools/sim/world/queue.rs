@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use weir_balance::backends::queue::claim::Claim;
-use weir_balance::backends::queue::{TicketRequest, Waiter};
+use weir_balance::backends::queue::{SubqueueId, TicketRequest, Waiter};
 use weir_balance::table::Group;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
@@ -35,7 +35,7 @@ impl World<'_> {
         let group = self.balancers[request.balancer as usize].group();
         let limits = &group.queue.limits;
         let ticket_request = TicketRequest {
-            subqueue: (group.slot, false, None),
+            subqueue: SubqueueId::new(group.slot),
             waiter: Waiter::Client(Key::new(id, 0)),
             claim: request.claim(group),
             order: limits.order.unwrap_or(QueueOrder::Auto),

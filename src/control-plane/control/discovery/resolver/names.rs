@@ -200,7 +200,7 @@ fn has_backends(group: &GroupConfig, exists: impl Fn(&Question) -> bool) -> bool
         .backends
         .iter()
         .filter(|backend| {
-            !backend.backup && backend.weight > 0 && backend.state == BackendState::Ready
+            backend.tier == 0 && backend.weight > 0 && backend.state == BackendState::Ready
         })
         .any(|backend| Question::for_backend(backend).is_none_or(|name| exists(&name)))
 }

@@ -123,3 +123,21 @@ fn replica_is_told_from_a_dead_backend() {
         [Some(BackendRole::Primary), Some(BackendRole::Replica), None]
     );
 }
+
+#[test]
+fn failover_neither_uses_nor_passes_over_a_backend_without_a_result() {
+    let failover = format!("policy = \"failover\"\n{CHECK}");
+    let active = |world: &World| Some(world.group().active_backend()?.address.port());
+    let mut world = World::new(&format!("{THREE}{failover}"));
+    world.end_check(1, Ok(()));
+    world.hang(4 * SECOND);
+    assert_eq!(active(&world), None);
+    world.end_check(0, Ok(()));
+    world.end_check(2, Ok(()));
+    assert_eq!(active(&world), Some(9001));
+    world.publish(&format!(
+        "backends = [\"127.0.0.1:9000\", \"127.0.0.1:9001\"]\n{failover}"
+    ));
+    world.hang(4 * SECOND);
+    assert_eq!(active(&world), Some(9001));
+}

@@ -16,6 +16,7 @@ use crate::heartbeat::{AcceptedHeartbeat, HeartbeatReport, HeartbeatState, Recei
 use crate::load_report::LoadReport;
 use crate::status::{HealthRecord, HealthSource, OperatorState, Opinion, Transition};
 use serde::{Deserialize, Serialize};
+use weir_balance::backends::policy::FailoverState;
 use weir_balance::table::Group;
 use weir_base::address::Address;
 use weir_cluster::shared_checks::{AgentTopics, Finding};
@@ -52,6 +53,9 @@ pub struct BackendSnapshot {
     /// The time at which the backend's status last changed.
     since: Moment,
     history: Vec<TransitionSnapshot>,
+    /// True if it is the one that `failover` uses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_active: bool,
 }
 
 /// Past ejections of a backend; `until` is set while it is ejected.
@@ -121,6 +125,7 @@ impl TrackedBackend {
             node_state: (self.local.state != OperatorState::Ready)
                 .then(|| self.local.state.name().to_owned()),
             node_failure: opinion_reason(&self.local.verdict),
+            is_active: group.standing.failover().get().backend() == Some(self.entry.slot),
             since: self.record.changed_at(),
             history: self
                 .record
@@ -137,6 +142,7 @@ impl TrackedBackend {
             || snapshot.drained_since.is_some()
             || snapshot.node_state.is_some()
             || snapshot.node_failure.is_some()
+            || snapshot.is_active
             || !snapshot.history.is_empty();
         says_something.then_some(snapshot)
     }
@@ -191,6 +197,13 @@ impl TrackedBackend {
             .iter()
             .filter_map(TransitionSnapshot::transition);
         self.record = HealthRecord::restored(&self.opinions(), snapshot.since, history.collect());
+        let group = &context.group.compiled;
+        if snapshot.is_active && group.is_failover() {
+            group
+                .standing
+                .failover()
+                .set(FailoverState::Active(self.entry.slot));
+        }
         self.drains.restore(snapshot.drained_since);
         self.publish_availability(context);
     }

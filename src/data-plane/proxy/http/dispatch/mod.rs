@@ -186,9 +186,11 @@ impl Dispatcher {
         };
         match started {
             Err(fault) if restart::keeps_waiting(cx, exchange, fault) => {
-                exchange.placement_mut().wait_again();
-                if let (Some(ticket), Some(wakeup)) = (exchange.ticket(), wakeup) {
-                    ticket.wait_again(wakeup);
+                let backend = exchange.placement_mut().wait_again();
+                if let Some(waiting) = exchange.waiting_mut()
+                    && let (Some(ticket), Some(wakeup)) = (&mut waiting.ticket, wakeup)
+                {
+                    ticket.wait_for(backend, wakeup);
                 }
             }
             Err(fault) => return Err(fault),

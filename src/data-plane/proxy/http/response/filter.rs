@@ -8,6 +8,7 @@ use weir_balance::rules::{RuleError, compression, page};
 use weir_http::{Method, Version};
 use weir_runtime::driver::Driver;
 
+use super::sessions::mark_session;
 use crate::context::WorkerContext;
 use crate::exchange::{BodyFilter, CompressedBody, Exchange};
 use crate::http::compressor::Compressor;
@@ -26,7 +27,7 @@ pub(super) fn finish_head<D: Driver>(
         return Ok(head);
     };
 
-    let mut head = edit_addresses(exchange, head)?;
+    let mut head = edit_addresses(exchange, mark_session(exchange, head))?;
     let filter = if let Some((kind, text)) = intercepting_page(exchange, &head) {
         head = edit_response(
             exchange,

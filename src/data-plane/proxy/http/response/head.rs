@@ -6,8 +6,6 @@
 //! backend is set if the client did not send it.
 
 use weir_balance::backends::availability::ExchangeResult;
-use weir_balance::backends::judgement::AttemptPurpose;
-use weir_balance::rules::head::HeadText;
 use weir_base::cold::unlikely;
 use weir_base::epoch::{Epoch, TEXT_BYTES_MAX};
 use weir_base::fault::Fault;
@@ -16,6 +14,7 @@ use weir_http::{
 };
 use weir_runtime::driver::Driver;
 
+use super::sessions::{count_move, mark_session, sticky_cookie};
 use crate::context::WorkerContext;
 use crate::exchange::grpc::status_in_head;
 use crate::exchange::{BodyFilter, ClientBytes, Exchange};
@@ -75,11 +74,12 @@ pub(super) fn interim_response<D: Driver>(
         exchange
             .placement_mut()
             .responded(101, cx.worker, uploaded, now);
+        count_move(exchange, now);
         cx.journal.capture(&mut exchange.log_mut().record, head);
         cx.record_result(exchange, ExchangeResult::Responded);
         let mut written = write_head(exchange, head, true, &date);
         if let Some(facts) = exchange.facts() {
-            let Ok(edited) = edit_response(exchange, facts, written) else {
+            let Ok(edited) = edit_response(exchange, facts, mark_session(exchange, written)) else {
                 return ResponseOutcome::Again(Step::respond(Fault::UpstreamBadResponse));
             };
             written = edited;
@@ -159,6 +159,7 @@ pub(super) fn begin_response<D: Driver>(
     exchange
         .placement_mut()
         .responded(judged.unwrap_or(status), worker, uploaded, now);
+    count_move(exchange, now);
     if let Some(status) = judged {
         cx.record_result(exchange, ExchangeResult::from_status(status));
     }
@@ -296,23 +297,6 @@ impl<'a> DecisionHeaders<'a> {
         }
         &room[..count]
     }
-}
-
-/// Returns the stickiness cookie to set, if the client does not have it already.
-#[inline]
-pub(crate) fn sticky_cookie(exchange: &Exchange) -> Option<Vec<u8>> {
-    let sticky = exchange.placement().group()?.sticky.as_ref()?;
-    let backend = exchange.placement().attempt()?.backend();
-    if exchange.placement().affinity().preferred == Some(backend) {
-        return None;
-    }
-    // The client keeps its own backend until that is suspended.
-    if exchange.placement().attempts().purpose() == AttemptPurpose::Comparison {
-        return None;
-    }
-    // Empty lines may precede a request.
-    let request = HeadText(exchange.info().original.head().trim_ascii_start());
-    sticky.set_cookie(backend, request.values("cookie"))
 }
 
 fn own<'a>(name: &'a [u8], value: &'a [u8]) -> OwnField<'a> {

@@ -7,6 +7,7 @@
 mod filter;
 pub(super) mod head;
 mod legacy;
+pub(super) mod sessions;
 pub(super) mod slow_clients;
 
 use rustix::io::Errno;

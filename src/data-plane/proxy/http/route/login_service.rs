@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use weir_balance::admission::authentication::{AuthRules, with_headers};
 use weir_balance::admission::identity::is_credential;
-use weir_balance::backends::judgement::{RequestProfile, UrlClass};
+use weir_balance::backends::judgement::RequestProfile;
 use weir_balance::backends::sticky;
 use weir_balance::route::shard::key::RequestView as _;
 use weir_balance::route::site::RouteLimits;
@@ -68,7 +68,11 @@ impl PreparedQuestion {
         let mut placement = Placement::new(PinnedTable::clone(request.table));
         placement.set_group(index);
         placement.set_profile(RequestProfile {
-            class: UrlClass::new(request.head.host(), service.asked_path().as_bytes()),
+            class: group.history.classify(
+                request.head.host(),
+                service.asked_path().as_bytes(),
+                conns.clock.now.unix_micros(),
+            ),
             client: client.into(),
             is_repeatable: true,
         });

@@ -17,7 +17,7 @@ use std::cell::OnceCell;
 use weir_balance::admission::access::Denial;
 use weir_balance::backends::attempt::Affinity;
 use weir_balance::backends::availability::ClientMark;
-use weir_balance::backends::judgement::{RequestProfile, UrlClass};
+use weir_balance::backends::judgement::RequestProfile;
 use weir_balance::backends::sticky;
 use weir_balance::route::decide;
 use weir_balance::route::decision::{Decided, Decision, MatchedBy};
@@ -107,7 +107,11 @@ pub(super) fn assign<D: Driver>(
     let needs = connection_needs(exchange, request, serving);
     let info = exchange.info();
     let profile = RequestProfile {
-        class: UrlClass::new(request.head.host(), request.head.path()),
+        class: serving.history.classify(
+            request.head.host(),
+            request.head.path(),
+            cx.conns.clock.now.unix_micros(),
+        ),
         client: ClientMark::from(exchange.log().label.client),
         is_repeatable: matches!(info.method, Method::Get | Method::Head) && !info.wants_upgrade,
     };
@@ -202,7 +206,10 @@ fn gets_same_request(one: &Group, other: &Group) -> bool {
         .as_deref()
         .map(|rules| &rules.request)
         .filter(|changes| !changes.is_empty());
-    one.proxy_protocol == other.proxy_protocol && one_changes == other_changes
+    let has_marks = one.session_marks().or(other.session_marks()).is_some();
+    one.proxy_protocol == other.proxy_protocol
+        && one_changes == other_changes
+        && (!has_marks || one.config.sticky == other.config.sticky)
 }
 
 /// Returns the preference of a request for a backend of its group.

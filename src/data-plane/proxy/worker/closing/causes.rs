@@ -28,6 +28,10 @@ use crate::transport::quic::QuicRole;
 use crate::upstreams::placement::PinnedTable;
 use crate::worker::data_plane::DataPlane;
 
+/// In a failover, requests at the previous backend get this many microseconds from their start.
+/// New ones wait meanwhile, so it is well below the default timeout of the queue.
+const FAILOVER_GRACE: u64 = 3_000_000;
+
 /// All times are microseconds on the clock of the worker.
 #[derive(Default)]
 pub(super) struct Causes {
@@ -65,8 +69,10 @@ pub(super) enum ClosingAction {
     End(Fault),
     /// Asks a client with HTTP/2 or HTTP/3 to send no more requests.
     Leave,
-    /// Because its backend is down.
-    Reset(RelayId),
+    /// Ends a request whose backend has been replaced.
+    Cut,
+    /// Because its backend is down, or has been replaced.
+    Reset(RelayId, Fault),
 }
 
 /// Returns the hash that gives a connection its time within a window.
@@ -217,7 +223,9 @@ impl Causes {
             || pressure.eviction.is_needed()
             || pressure.admission() != Admission::Admitted;
         let now = cx.conns.clock.now.unix_micros();
-        let mut has_new = !self.down.is_empty();
+        let mut groups = table.whole_groups();
+        let mut has_new = !self.down.is_empty()
+            || groups.any(|group| group.is_failover() && group.has_sessions_to_close());
         for (index, rebalancer) in self.rebalancers.values_mut() {
             has_new |= rebalancer.observe(table.group(*index), is_overloaded, now);
         }
@@ -269,12 +277,22 @@ impl Causes {
                 (ClientState::Lingering, _) => return None,
                 (_, id) => {
                     let exchange = id.and_then(|id| plane.http.exchange(id));
+                    if let Some(exchange) = exchange
+                        && exchange.placement().is_at_inactive_backend()
+                    {
+                        let end = exchange.summary().times.started + FAILOVER_GRACE;
+                        return Some((end, ClosingAction::Cut));
+                    }
                     let is_ending = exchange.is_some_and(|exchange| exchange.is_ending());
                     (is_ending, client.listener != NO_LISTENER)
                 }
             },
             Role::Relay(side) if side.is_client => {
-                (plane.relays.find(side.relay)?.is_ending(), true)
+                let relay = plane.relays.find(side.relay)?;
+                if relay.placement.is_at_inactive_backend() {
+                    return Some((0, ClosingAction::Reset(side.relay, Fault::Moved)));
+                }
+                (relay.is_ending(), true)
             }
             Role::ProxyHeader(_) => (false, true),
             Role::Http2(session) => {
@@ -342,7 +360,7 @@ impl Causes {
         if let Some(relay) = session.relay
             && self.down.contains(&backend.slot)
         {
-            return Some((0, ClosingAction::Reset(relay)));
+            return Some((0, ClosingAction::Reset(relay, Fault::UpstreamAborted)));
         }
         let removed = self.removed.get(&backend.slot).copied();
         let drained = self.drained.get(&backend.slot).map(|(_, window)| *window);

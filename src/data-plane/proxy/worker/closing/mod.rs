@@ -306,7 +306,8 @@ impl ClosingQueue {
             ClosingAction::CloseIdle => close_idle_client(cx, client),
             ClosingAction::End(fault) => plane.end_cleanly(client, fault),
             ClosingAction::Leave => cx.conns.go_away(client),
-            ClosingAction::Reset(relay) => plane.relays.reset(cx, relay, Fault::UpstreamAborted),
+            ClosingAction::Cut => plane.abort(client, Fault::Moved),
+            ClosingAction::Reset(relay, fault) => plane.relays.reset(cx, relay, fault),
         }
     }
 }

@@ -206,7 +206,13 @@ impl AttemptGuard {
         // reports its own capacity, or if the request began before there was a limit.
         let queue = &group.queue.waiting;
         if self.permits.request.take().is_none() && unlikely(!queue.is_empty()) {
-            queue.release(FreedCapacity::Request);
+            match group.breaker.requests_max() {
+                Some(_) => queue.release(FreedCapacity::Request),
+                None => queue.release_at(
+                    FreedCapacity::Request,
+                    group.backends[self.backend.index()].slot,
+                ),
+            }
         }
     }
 }

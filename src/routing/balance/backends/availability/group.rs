@@ -10,7 +10,9 @@ use weir_base::id::WorkerId;
 use weir_telemetry::health::EjectionStats;
 
 use super::ExchangeResult;
+use crate::backends::policy::SharedFailoverState;
 use crate::backends::restart::PROBE_INTERVAL;
+use crate::backends::sticky::SessionMoves;
 
 /// The state of a circuit breaker, as workers and metrics see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
@@ -49,6 +51,8 @@ struct Cell {
     /// When a waiting request last tried a refusing backend, in microseconds since 1970.
     probed: AtomicU64,
     ejections: EjectionStats,
+    failover: SharedFailoverState,
+    session_moves: SessionMoves,
     /// Results of exchanges by worker; each worker writes only its own.
     results: Box<[PaddedCount]>,
 }
@@ -193,6 +197,16 @@ impl GroupStanding {
     #[must_use]
     pub fn ejections(&self) -> &EjectionStats {
         &self.0.ejections
+    }
+
+    #[must_use]
+    pub fn failover(&self) -> &SharedFailoverState {
+        &self.0.failover
+    }
+
+    #[must_use]
+    pub fn session_moves(&self) -> &SessionMoves {
+        &self.0.session_moves
     }
 
     /// Returns whether the group is in panic mode: too few backends are available, so all are used.

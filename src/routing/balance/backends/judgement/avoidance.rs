@@ -95,14 +95,14 @@ impl Group {
         let uses_trust = self.policy.ranks_by_load()
             && in_rotation
                 .clone()
-                .any(|backend| !backend.backup && is_trusted(backend));
+                .any(|backend| !backend.tier.is_backup() && is_trusted(backend));
         for backend in in_rotation {
             let reputation = backend.load.reputation();
             let why = if self.history.is_filtering()
                 && let Some(why) = backend.suspension().and_then(Suspension::reason)
             {
                 why
-            } else if !uses_trust || backend.backup || is_trusted(backend) {
+            } else if !uses_trust || backend.tier.is_backup() || is_trusted(backend) {
                 continue;
             } else if reputation.is_mainly_failing()
                 && (reputation.is_evidently_failing() || was_avoided(backend.slot))

@@ -9,6 +9,7 @@ use super::atomics::MilliStamp;
 use super::suspension::{Measure, Suspension};
 use super::url_class::RequestProfile;
 use crate::backends::attempt::AttemptRequest;
+use crate::backends::availability::ClientMark;
 use crate::backends::policy::{Exclusion, NoPick};
 use crate::backends::sticky::Sticky;
 use crate::table::{Backend, Group};
@@ -60,6 +61,9 @@ impl<'s> SuspensionFilter<'s> {
         let is_excluded = |index| {
             // No request waits in the queue in order to be a probe.
             self.suspension(index).is_some_and(|suspension| {
+                if self.is_unproven(index, suspension) {
+                    return false;
+                }
                 !is_first
                     || !suspension.is_probe_due(profile, now)
                     || backends[index.index()].is_full(self.request.has_idle)
@@ -71,6 +75,11 @@ impl<'s> SuspensionFilter<'s> {
             Err(NoPick::Full) => return Err(NoPick::Full),
         };
         if let Some(suspension) = self.suspension(chosen) {
+            // A hedge would overtake a long poll, and so end its session.
+            let class = self.request.group.history.class(profile.class);
+            if self.is_unproven(chosen, suspension) && !class.is_usually_served() {
+                return Ok((chosen, AttemptPurpose::Ordinary));
+            }
             suspension.note_probe(profile.client, now);
             return Ok((chosen, AttemptPurpose::Probe));
         }
@@ -82,12 +91,32 @@ impl<'s> SuspensionFilter<'s> {
         };
         if is_first
             && let Some(history) = backends[chosen.index()].load.reputation().history()
+            && self.may_compare(chosen, &history.suspension)
             && history.take_comparison(profile, now)
             && let Ok(other) = pick(Some(&is_no_better))
         {
             return Ok((other, AttemptPurpose::Comparison));
         }
         Ok((chosen, AttemptPurpose::Ordinary))
+    }
+
+    /// Reports whether the request has a session at a backend that has only failed other clients.
+    fn is_unproven(&self, index: BackendIndex, suspension: &Suspension) -> bool {
+        self.request.is_bound_to(index) && !suspension.has_failed(self.profile.client)
+    }
+
+    /// Reports whether the request may be diverted for a comparison. That can end a session, and
+    /// proves little: a backend that does not know the session responds with its login page.
+    fn may_compare(&self, own: BackendIndex, suspension: &Suspension) -> bool {
+        let group = self.request.group;
+        if !self.request.is_bound_to(own) {
+            return true;
+        }
+        // With source addresses there are no requests without a session, which could be compared.
+        let is_needed = matches!(group.sticky, Some(Sticky::Source(_)))
+            || suspension.compares_silence()
+                && (suspension.is_in_trouble() || group.policy.has_backups());
+        is_needed && suspension.has_failed(self.profile.client)
     }
 
     /// Returns the suspension of a backend, if it applies to this request.
@@ -114,6 +143,12 @@ impl Backend {
         Some(&self.load.reputation().history()?.suspension)
     }
 
+    pub(super) fn note_victim(&self, client: ClientMark) {
+        if let Some(suspension) = self.suspension() {
+            suspension.note_victim(client);
+        }
+    }
+
     /// Reports whether the backend has lately served none of its requests.
     pub(super) fn is_in_trouble(&self) -> bool {
         self.suspension().is_some_and(Suspension::is_in_trouble)
@@ -131,6 +166,22 @@ impl Backend {
 }
 
 impl Group {
+    /// Reports whether a session leaves a backend if that does not serve this request.
+    pub(crate) fn is_suspected(&self, index: BackendIndex, profile: RequestProfile) -> bool {
+        let history = self.backends[index.index()].load.reputation().history();
+        self.history.is_filtering()
+            && history.is_some_and(|history| {
+                history.is_subject_to(Measure::Move, profile, self.history.now())
+            })
+    }
+
+    /// Reports whether a session leaves a backend without trying it again.
+    pub(crate) fn diverts_session(&self, index: BackendIndex, profile: RequestProfile) -> bool {
+        let suspension = self.backends[index.index()].suspension();
+        self.is_suspected(index, profile)
+            && suspension.is_some_and(|suspension| suspension.has_failed(profile.client))
+    }
+
     /// Returns the time after which the response to a request is late.
     #[must_use]
     pub fn late_after(&self, profile: RequestProfile) -> Duration {
@@ -147,7 +198,7 @@ impl Group {
                     .load
                     .reputation()
                     .is_more_reliable_than(failed, self.history.now())
-                    && !other.backup
+                    && !other.tier.is_backup()
                     && other.is_in_rotation()
                     && !other.is_failing()
             })

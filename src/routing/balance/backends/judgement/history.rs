@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::atomics::{AtomicStamp, MilliStamp};
+use super::classifier::ClassTable;
 use super::suspension::Suspension;
 use super::url_class::{CLASSES, ClassHistory, RequestProfile, UrlClass};
 
@@ -76,7 +77,7 @@ pub struct GroupHistory(Arc<SharedGroupHistory>);
 
 #[derive(Default)]
 struct SharedGroupHistory {
-    classes: OnceLock<Box<[ClassHistory; CLASSES]>>,
+    classes: OnceLock<Box<ClassTable>>,
     /// When a backend last responded.
     responded: AtomicStamp,
     /// The time of the latest event. Reviews use it as their clock, so they agree with the workers
@@ -90,8 +91,15 @@ struct SharedGroupHistory {
 impl GroupHistory {
     #[inline]
     pub(super) fn class(&self, class: UrlClass) -> &ClassHistory {
-        let create = || Box::new(std::array::from_fn(|_| ClassHistory::default()));
-        &self.0.classes.get_or_init(create)[class.index()]
+        self.0.classes.get_or_init(Box::default).get(class)
+    }
+
+    /// Returns the class of a request in this group.
+    #[inline]
+    #[must_use]
+    pub fn classify(&self, host: &[u8], path: &[u8], now_micros: u64) -> UrlClass {
+        let classes = self.0.classes.get_or_init(Box::default);
+        classes.classify(host, path, now_micros)
     }
 
     /// Records the time of an event, and returns it.

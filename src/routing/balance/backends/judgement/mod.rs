@@ -15,6 +15,7 @@
 
 mod atomics;
 mod avoidance;
+mod classifier;
 mod filter;
 mod history;
 mod norm;
@@ -25,6 +26,7 @@ mod suspension;
 mod tests;
 mod trust;
 mod url_class;
+mod victims;
 
 pub use avoidance::{Avoidance, Estimate, estimate};
 pub use filter::AttemptPurpose;

@@ -210,6 +210,7 @@ impl AttemptProgress {
         }
         if outcome.is_unserved() {
             backend.load.reputation().note_failure(now);
+            backend.note_victim(self.profile.client);
         }
         match (stage, outcome.is_unserved()) {
             (ResponseStage::Responding(_), true) => self.miss_end(group, backend, now),
@@ -269,6 +270,7 @@ impl AttemptProgress {
     #[cold]
     pub fn overtaken(&self, group: &Group, index: BackendIndex, micros: u64, now_micros: u64) {
         let backend = &group.backends[index.index()];
+        backend.note_victim(self.profile.client);
         self.observe_peak(group, backend, micros, now_micros);
         if group.is_adaptive() {
             let now = MilliStamp::from_micros(now_micros);
@@ -391,7 +393,7 @@ impl Group {
 
     /// Records that a request has to wait, because no backend has room for it.
     pub fn note_waiting(&self, now_micros: u64) {
-        if self.policy.has_backups() {
+        if self.may_wait_beside_idle_backends() {
             self.history.advance(now_micros);
             self.history.request_review();
         }

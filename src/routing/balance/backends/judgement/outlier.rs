@@ -59,17 +59,14 @@ impl Group {
             .count()
     }
 
-    /// Ejects a backend if the limit allows one more and another backend is usable. For a regular
-    /// backend, that must be a regular one, too: clients that ask for a URL that always fails must
+    /// Ejects a backend if the limit allows one more and another backend is usable. That must not
+    /// be one of a later tier, because clients that ask for a URL that always fails must
     /// not move all traffic to the backups. If concurrent calls exceed the limit together, possibly
     /// none succeeds, but never too many.
     pub fn eject(&self, index: BackendIndex) -> EjectionResult {
-        let is_backup = self
-            .backends
-            .get(index.index())
-            .is_some_and(|backend| backend.backup);
+        let tier = self.backends.get(index.index()).map(|backend| backend.tier);
         let most = ejected_max(&self.outlier, self.backends.len());
-        self.eject_if_other(index, most, |other| is_backup || !other.backup)
+        self.eject_if_other(index, most, |other| Some(other.tier) <= tier)
     }
 
     /// Ejects a backend that does not accept connections, even if only backups are left, and

@@ -9,7 +9,8 @@
 //!
 //! A finding reaches only as far as its evidence: to some classes while the backend serves others,
 //! and to one client until `outlier.clients_min` clients agree. So a client can move only its own
-//! requests, and traffic that all comes from one address is still protected.
+//! requests, and traffic that all comes from one address is still protected. Sessions need more:
+//! see [`super::victims`].
 //!
 //! A class returns with its first good response, and the suspension ends when a few have returned.
 //! Suspensions have no effect while every backend of the group is in trouble.
@@ -24,6 +25,7 @@ use super::atomics::{AtomicStamp, MilliStamp};
 use super::avoidance::Avoidance;
 use super::history::{BackendHistory, Milestone, STRIKES_MAX, Strike, StrikeKind};
 use super::url_class::{CLASSES, ClassSet, RequestProfile, UrlClass};
+use super::victims::Victims;
 use crate::backends::availability::ClientMark;
 use crate::table::{Backend, Group};
 
@@ -60,6 +62,10 @@ const STREAM_MILLIS: u32 = 3000;
 /// The bounds of the time between two probes, which is half of the suspension so far.
 const PROBE_MILLIS_MIN: u32 = 1000;
 const PROBE_MILLIS_MAX: u32 = 4000;
+const LOSSY_PROBE_MILLIS_MAX: u32 = 60_000;
+
+/// For how long other backends must have responded before a clogged one loses its sessions.
+const CLOGGED_ALONE_MILLIS: u32 = 4000;
 
 /// The time between two requests that are diverted for a comparison.
 const COMPARISON_MILLIS: u32 = 250;
@@ -215,9 +221,29 @@ pub(super) struct Suspension {
     witnesses: AtomicU64,
     probed_by_witness: AtomicStamp,
     compared: AtomicStamp,
+    victims: Victims,
+    /// Since when the backend has been clogged while others respond.
+    clogged_alone: AtomicStamp,
 }
 
 impl Suspension {
+    /// Records that the backend has not served a client.
+    pub(super) fn note_victim(&self, client: ClientMark) {
+        if self.has_findings() {
+            self.victims.insert(client);
+        }
+    }
+
+    pub(super) fn has_failed(&self, client: ClientMark) -> bool {
+        self.victims.contains(client)
+    }
+
+    /// Reports whether comparisons are made because responses are missing, and not for errors.
+    pub(super) fn compares_silence(&self) -> bool {
+        let finding = self.find(|finding| finding.measure == Measure::Compare);
+        finding.is_some_and(|finding| !matches!(finding.kind, StrikeKind::Failed(_)))
+    }
+
     /// Reports whether the backend has lately served nothing, whatever the others do.
     pub(super) fn is_in_trouble(&self) -> bool {
         self.is_in_trouble.load(Relaxed)
@@ -233,13 +259,15 @@ impl Suspension {
     }
 
     /// Reports whether this request may be the next probe. A request that cannot be repeated is
-    /// lost if the probe fails, so it is used only if no other has come for much longer.
+    /// lost if the probe fails, so it is used only if no other has come for much longer. Each node
+    /// probes by itself, so in a cluster these losses add up.
     pub(super) fn is_probe_due(&self, profile: RequestProfile, now: MilliStamp) -> bool {
-        let interval = (self.began.age(now) / 2).clamp(PROBE_MILLIS_MIN, PROBE_MILLIS_MAX);
+        let half = self.began.age(now) / 2;
+        let interval = half.clamp(PROBE_MILLIS_MIN, PROBE_MILLIS_MAX);
         let wait = if profile.is_repeatable {
             interval
         } else {
-            interval * 5 / 2
+            half.clamp(interval * 5 / 2, LOSSY_PROBE_MILLIS_MAX)
         };
         if !self.is_witness(profile.client) {
             return self.probed.age(now) >= wait;
@@ -269,6 +297,7 @@ impl Suspension {
         self.began.set(MilliStamp::NEVER);
         self.findings.store(None);
         self.witnesses.store(0, Relaxed);
+        self.victims.clear();
         self.is_in_trouble.store(false, Relaxed);
     }
 
@@ -318,6 +347,10 @@ fn witness_bit(client: ClientMark) -> u64 {
 }
 
 impl Group {
+    pub(super) fn may_wait_beside_idle_backends(&self) -> bool {
+        self.policy.has_backups() || self.keeps_sessions()
+    }
+
     /// Weighs the strikes of the backends, and begins and ends suspensions. Takes constant time
     /// while there are none. Workers must not call it.
     pub fn review_suspensions(&self) {
@@ -327,7 +360,7 @@ impl Group {
         let mut has_findings = false;
         for backend in &self.backends {
             if let Some(history) = backend.load.reputation().history()
-                && (self.policy.has_backups() || history.needs_review())
+                && (self.may_wait_beside_idle_backends() || history.needs_review())
             {
                 let review = BackendReview {
                     group: self,
@@ -376,7 +409,8 @@ impl BackendReview<'_> {
             return history.forget();
         }
         let strikes = self.due_strikes();
-        if let Some(struck) = self.clogging_classes() {
+        let clogging = self.clogging_classes();
+        if let Some(struck) = clogging {
             self.suspend_entirely(struck);
         } else if strikes
             .iter()
@@ -394,6 +428,14 @@ impl BackendReview<'_> {
             .is_in_trouble
             .store(self.is_in_trouble(&strikes), Relaxed);
         if suspension.has_findings() {
+            let victims = &suspension.victims;
+            for strike in &strikes {
+                let class = self.group.history.class(strike.profile.class);
+                if strike.kind != StrikeKind::Outstanding || class.is_usually_served() {
+                    victims.insert(strike.profile.client);
+                }
+            }
+            victims.set_all(clogging.is_some() || suspension.is_in_trouble() && victims.are_many());
             self.group.history.request_review();
         }
     }
@@ -414,8 +456,8 @@ impl BackendReview<'_> {
     }
 
     /// Returns the classes whose hanging requests fill the backend's limit, in a group with
-    /// backups. It then gets no further strikes, and requests would wait for it while the backups
-    /// are idle.
+    /// backups or sessions. It then gets no further strikes, and requests would wait for it while
+    /// others are idle.
     fn clogging_classes(&self) -> Option<ClassSet> {
         let least = Measure::Move.threshold().age_millis;
         let hangs = |&class: &UrlClass| {
@@ -424,16 +466,28 @@ impl BackendReview<'_> {
                 && self.history.class(class).silence_millis(self.now)
                     >= least.max(usual.late_millis())
         };
-        let is_clogged = self.group.policy.has_backups()
+        let is_clogged = self.group.may_wait_beside_idle_backends()
             && self.ages[Milestone::Head as usize] >= least
             && self
                 .backend
                 .is_full(&|_| self.backend.load.in_flight() == 0);
-        if !is_clogged {
+        if !is_clogged || !self.group.policy.has_backups() && !self.is_clogged_alone(least) {
             return None;
         }
         let classes: ClassSet = ClassSet::ALL.iter().filter(hangs).collect();
         (classes != ClassSet::default()).then_some(classes)
+    }
+
+    /// Reports whether other backends have worked for a while, although this one has been silent
+    /// for `silence_millis`. After an outage of all, they do not recover in the same moment.
+    fn is_clogged_alone(&self, silence_millis: u32) -> bool {
+        let since = &self.history.suspension.clogged_alone;
+        if self.group.history.silence_millis(self.now) >= silence_millis {
+            since.set(MilliStamp::NEVER);
+            return false;
+        }
+        since.renew(self.now, self.ages[Milestone::Head as usize]);
+        since.age(self.now) >= CLOGGED_ALONE_MILLIS
     }
 
     fn suspend_entirely(&self, struck: ClassSet) {

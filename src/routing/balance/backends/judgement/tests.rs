@@ -1,14 +1,35 @@
 //! The small parts. `tests/failures` has the judgement as a whole, as clients experience it.
 
+use std::collections::BTreeSet;
+
 use super::atomics::MilliStamp;
 use super::history::{BackendHistory, STRIKES_MAX, StrikeKind};
-use super::{RequestProfile, UrlClass};
+use super::{GroupHistory, RequestProfile};
 
 #[test]
 fn ids_and_later_segments_do_not_change_the_class() {
-    let class = |path: &str| UrlClass::new(b"h", path.as_bytes());
+    let group = GroupHistory::default();
+    let class = |path: &str| group.classify(b"h", path.as_bytes(), 0);
     assert_eq!(class("/api/v1/users/17"), class("/api//users/anna/orders"));
     assert_ne!(class("/api/v1/users"), class("/api/v1/events"));
+}
+
+#[test]
+fn urls_share_no_class_with_files_or_each_other_once_a_scan_is_over() {
+    let group = GroupHistory::default();
+    let classes = |pattern: &str, count: u8, start: u64| -> BTreeSet<_> {
+        let class = |number: u8| {
+            let path = pattern.replace('*', &"x".repeat(number.into()));
+            let second = start + u64::from(number);
+            group.classify(b"h", path.as_bytes(), second * 1_000_000)
+        };
+        (1..=count).map(class).collect()
+    };
+    let files = classes("/images/*.png", 200, 0);
+    assert!(classes("/invented/*", 200, 0).is_disjoint(&files));
+    let pages = classes("/api/*", 40, 600);
+    assert_eq!(pages.len(), 40);
+    assert_eq!(classes("/api/*", 40, 700), pages);
 }
 
 #[test]

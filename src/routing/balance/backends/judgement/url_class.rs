@@ -9,13 +9,11 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
 
-use weir_hashing::hash_key;
-
 use super::atomics::{AtomicF32, AtomicStamp, MilliStamp};
 use super::history::Milestone;
 use crate::backends::availability::ClientMark;
 
-/// Number of classes in a group. URLs that share one by chance are judged as their mixture.
+/// Number of classes in a group. URLs that have to share one are judged as their mixture.
 pub(super) const CLASSES: usize = u64::BITS as usize;
 
 /// A response is late after this many usual times, but not before [`LATE_MILLIS_MIN`].
@@ -44,23 +42,11 @@ const MEMORY_MILLIS: f32 = 30_000.0;
 /// that lasts would become the norm.
 const FROZEN_MILLIS: u32 = 5000;
 
-/// A set of similar requests: those with the same host and the same first two segments of the path,
-/// not counting segments with a digit.
+/// A set of similar requests to one group; see [`super::classifier`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UrlClass(u8);
 
 impl UrlClass {
-    #[inline]
-    #[must_use]
-    pub fn new(host: &[u8], path: &[u8]) -> UrlClass {
-        let hash = path
-            .split(|byte| *byte == b'/')
-            .filter(|segment| !segment.is_empty() && !segment.iter().any(u8::is_ascii_digit))
-            .take(2)
-            .fold(hash_key(0, host), hash_key);
-        UrlClass::from(hash)
-    }
-
     #[inline]
     pub(super) fn index(self) -> usize {
         usize::from(self.0) % CLASSES
@@ -146,9 +132,38 @@ pub(super) struct ClassHistory {
     /// The client of that request.
     served_client: AtomicU16,
     abandoned: AtomicStamp,
+    claimed: AtomicStamp,
 }
 
 impl ClassHistory {
+    /// Forgets what is normal, because other URLs have the class from now on.
+    pub(super) fn start_over(&self, now: MilliStamp) {
+        self.claimed.set(now);
+        for average in [&self.usual, &self.samples, &self.misses, &self.late] {
+            average.set(0.0);
+        }
+        self.responses.store(0, Relaxed);
+        self.is_sample_open.store(false, Relaxed);
+        self.is_prompt.store(false, Relaxed);
+    }
+
+    /// Returns for how long nothing has been learned about the class.
+    pub(super) fn idle_millis(&self, now: MilliStamp) -> u32 {
+        [
+            &self.claimed,
+            &self.sampled,
+            &self.usual_updated,
+            &self.abandoned,
+        ]
+        .iter()
+        .fold(u32::MAX, |least, stamp| least.min(stamp.age(now)))
+    }
+
+    /// Reports whether working backends serve most requests in time, unlike long polls.
+    pub(super) fn is_usually_served(&self) -> bool {
+        self.surprise() > 0.5
+    }
+
     /// Returns the usual time to the head in milliseconds; 0 if it is unknown.
     pub(super) fn usual_millis(&self) -> u32 {
         self.usual.get().ceil() as u32

@@ -15,7 +15,7 @@ use weir_hashing::bounded::{self, LoadBound};
 use weir_hashing::{HashAlgorithm, Member, MemberPlacement, PlacementCache};
 
 use super::{Choice, PickState};
-use crate::table::Backend;
+use crate::table::{Backend, Tier};
 
 /// Maximum number of candidates that are checked for capacity: to check all backends of a large,
 /// full group would cost more than the request.
@@ -55,12 +55,11 @@ impl Places {
     }
 }
 
-/// Returns the backends as members of a placement. With `backup`, only backup backends have a
-/// weight; without, only the others.
-pub(crate) fn placement_members(backends: &[Backend], backup: bool) -> Arc<[Member]> {
+/// Returns the backends as members of a placement, in which only those of `tier` have a weight.
+pub(crate) fn placement_members(backends: &[Backend], tier: Tier) -> Arc<[Member]> {
     let members = backends.iter().map(|backend| Member {
         key: backend.identity,
-        weight: if backend.backup == backup {
+        weight: if backend.tier == tier {
             u32::from(backend.weight)
         } else {
             0

@@ -45,7 +45,7 @@ pub fn pick_by_key(group: &Group, key: u64, now_micros: u64) -> Option<BackendIn
     let mut candidates = places.candidates(key).map(BackendIndex);
     let first = candidates.find(|index| {
         let backend = &group.backends[index.index()];
-        !backend.backup && backend.is_in_rotation()
+        !backend.tier.is_backup() && backend.is_in_rotation()
     })?;
     let ask = PickRequest {
         key: Some(key),

@@ -14,8 +14,8 @@
 //! is eligible. A pick takes constant time while few backends are full or tried, and linear time
 //! when nearly all are. The error shows whether limits are the reason, so that waiting may help.
 //!
-//! Backup backends have a policy of their own. It is used only if no regular backend is available.
-//! If the regular ones are merely full, requests wait for them.
+//! Each [`Tier`] has a policy of its own. It is used only if no backend of an earlier tier is
+//! available. If those are merely full, requests wait for them, unless `backup_when` is "full".
 //!
 //! During slow start a backend is skipped at random, in proportion to the share it still lacks, and
 //! its requests in flight count for more. If that leaves no backend, none is skipped. With
@@ -26,6 +26,7 @@ mod adaptive;
 mod alias;
 mod attempted;
 mod external_load;
+mod failover;
 pub(super) mod hashed;
 mod least_load;
 mod long_connections;
@@ -35,16 +36,20 @@ mod settings;
 mod state;
 #[cfg(test)]
 pub(super) mod tests;
+mod tier;
 mod weighted_schedule;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 pub use attempted::{AttemptedBackends, TRIED_MAX};
+pub use failover::{FailoverState, SharedFailoverState};
 pub use long_connections::pick_by_key;
 pub(super) use long_connections::pick_fewest;
 pub use prefix::{PrefixRating, prefix_ratings};
 pub use settings::PolicySettings;
 pub use state::PickState;
+pub use tier::Tier;
 use weir_base::cold::unlikely;
 use weir_base::id::{BackendIndex, BackendSlot};
 use weir_config::PolicyKind;
@@ -123,7 +128,7 @@ pub struct Policy {
     rule: Rule,
     board: LoadBoard,
     standings: AvailabilityBoard,
-    /// The same policy for the backup backends, if there are any.
+    /// The same policy for the next tier, if there is one.
     backups: Option<Box<Policy>>,
 }
 
@@ -148,6 +153,7 @@ enum Rule {
         sampler: BackendSampler,
         choices: usize,
     },
+    Failover,
     LeastConnections(Cycle, ReadyBackends),
     PeakEwma(BackendSampler),
     Place(Places),
@@ -171,30 +177,31 @@ impl Policy {
         standings: &AvailabilityBoard,
         placements: &mut PlacementCache,
     ) -> Policy {
-        let has_backups = backends.iter().any(|backend| backend.backup);
-        let backups = has_backups.then(|| {
-            Box::new(Policy::among(
-                settings, backends, true, board, standings, placements,
-            ))
-        });
-        Policy {
+        let mut among = |tier, backups| Policy {
             backups,
-            ..Policy::among(settings, backends, false, board, standings, placements)
+            ..Policy::among(settings, backends, tier, board, standings, placements)
+        };
+        let tiers = backends.iter().map(|backend| backend.tier);
+        let later: BTreeSet<Tier> = tiers.filter(|tier| tier.is_backup()).collect();
+        let mut backups = None;
+        for tier in later.into_iter().rev() {
+            backups = Some(Box::new(among(tier, backups)));
         }
+        among(Tier::REGULAR, backups)
     }
 
-    /// Creates a policy that chooses among the backup backends, or among the others.
+    /// Creates a policy that chooses among the backends of one tier.
     fn among(
         settings: PolicySettings,
         backends: &[Backend],
-        backup: bool,
+        tier: Tier,
         board: &LoadBoard,
         standings: &AvailabilityBoard,
         placements: &mut PlacementCache,
     ) -> Policy {
         // Backends in maintenance or draining are skipped by their availability, so that keys are
         // placed alike on every node, whenever its table was made.
-        let is_ready = |backend: &Backend| backend.backup == backup && backend.weight > 0;
+        let is_ready = |backend: &Backend| backend.tier == tier && backend.weight > 0;
         let candidates = backends.iter().map(|backend| Candidate {
             slot: backend.slot.0,
             weight: backend.weight,
@@ -213,7 +220,7 @@ impl Policy {
         Policy {
             settings,
             candidates: candidates.collect(),
-            rule: Rule::new(&settings, backends, backup, &ready, &weights, placements),
+            rule: Rule::new(&settings, backends, tier, &ready, &weights, placements),
             ready,
             board: board.clone(),
             standings: standings.clone(),
@@ -239,7 +246,7 @@ impl Policy {
     pub(crate) fn ranks_by_load(&self) -> bool {
         !matches!(
             self.rule,
-            Rule::Draw { choices: 1, .. } | Rule::Place(_) | Rule::RoundRobin(_)
+            Rule::Draw { choices: 1, .. } | Rule::Failover | Rule::Place(_) | Rule::RoundRobin(_)
         )
     }
 
@@ -265,6 +272,7 @@ impl Policy {
             Rule::LeastConnections(cycle, backends) => {
                 cycle.memory_bytes() + backends.memory_bytes()
             }
+            Rule::Failover => 0,
             Rule::Place(places) => places.memory_bytes(),
             Rule::Prefix(rule) => rule.memory_bytes(),
             Rule::RoundRobin(cycle) => cycle.memory_bytes(),
@@ -305,14 +313,14 @@ impl Rule {
     fn new(
         settings: &PolicySettings,
         backends: &[Backend],
-        backup: bool,
+        tier: Tier,
         ready: &[u32],
         weights: &[u16],
         placements: &mut PlacementCache,
     ) -> Rule {
         let bounded_load = settings.bounded_load;
         let mut place = |algorithm| {
-            let members = hashed::placement_members(backends, backup);
+            let members = hashed::placement_members(backends, tier);
             let places = Places::new(algorithm, bounded_load, members, weights, placements);
             Rule::Place(places)
         };
@@ -323,6 +331,7 @@ impl Rule {
                 BackendSampler::new(ready, weights),
                 weights,
             )),
+            PolicyKind::Failover => Rule::Failover,
             PolicyKind::LeastConnections => {
                 Rule::LeastConnections(Cycle::new(weights), ReadyBackends::new(backends, ready))
             }
@@ -372,7 +381,7 @@ impl BackendSampler {
 /// Returns the backend that a client sticks to. With cookies it is the backend that the cookie
 /// names. With source addresses it is the first usable candidate for the address, so a client
 /// always gets the same substitute while its own backend is away. During slow start a backend gets
-/// its clients back one after the other.
+/// its clients back one after the other. The backend may be full, if clients wait for their own.
 #[must_use]
 pub fn sticky_pick(
     group: &Group,
@@ -396,27 +405,13 @@ pub fn sticky_pick(
     slow
 }
 
-/// Returns whether a sticky client may use `backend`. A draining backend keeps its sticky clients
-/// until the drain time is over; a failed one does not, and neither does a backup once a regular
-/// backend is back.
+/// Returns whether a sticky client may use `backend`, now or after waiting for it.
 pub(super) fn sticky_allowed(group: &Group, backend: BackendIndex, ask: &PickRequest<'_>) -> bool {
-    let Some(found) = group.backends.get(backend.index()) else {
-        return false;
-    };
-    let word = found.standing.word();
-    if found.backup
-        && group
-            .backends
-            .iter()
-            .any(|other| !other.backup && other.is_in_rotation() && !other.is_suspended())
-    {
-        return false;
-    }
-    word.state() != BackendState::Maint
-        && !word.is_drain_over()
-        && !ask.rules_out(backend)
-        && group.is_usable(word)
-        && !found.is_full(ask.has_idle)
+    group.backends.get(backend.index()).is_some_and(|found| {
+        group.reason_to_leave(found).is_none()
+            && !ask.rules_out(backend)
+            && (group.keeps_sessions() || !found.is_full(ask.has_idle))
+    })
 }
 
 /// Chooses a backend. An ejected backend can be chosen in panic mode or while it has half-open
@@ -467,6 +462,7 @@ fn pick_refused(
     order.find(|index| {
         let backend = &backends[index.index()];
         backend.weight > 0
+            && !group.is_failover()
             && backend.standing.word().may_have_returned()
             && !ask.tried.contains(*index)
     })
@@ -481,20 +477,28 @@ fn pick_by(
     ask: &PickRequest<'_>,
 ) -> Result<BackendIndex, NoPick> {
     match pick_among(group, policy, state, ask) {
-        Err(NoPick::Nobody) => pick_backup(group, policy, state, ask),
+        Err(why) => pick_backup(group, policy, state, ask, why),
         found => found,
     }
 }
 
+/// Chooses from the later tiers, if `why` is a reason to.
 #[cold]
 fn pick_backup(
     group: &Group,
     policy: &Policy,
     state: &mut PickState,
     ask: &PickRequest<'_>,
+    why: NoPick,
 ) -> Result<BackendIndex, NoPick> {
-    let backups = policy.backups.as_ref().ok_or(NoPick::Nobody)?;
-    pick_among(group, backups, state, ask)
+    let backups = policy.backups.as_ref().ok_or(why)?;
+    match why {
+        NoPick::Nobody => pick_by(group, backups, state, ask),
+        NoPick::Full if group.overflows_to_backups() => {
+            pick_by(group, backups, state, ask).or(Err(NoPick::Full))
+        }
+        NoPick::Full => Err(NoPick::Full),
+    }
 }
 
 #[inline(always)]
@@ -571,6 +575,7 @@ impl<'c> Choice<'c> {
             Rule::LeastConnections(cycle, backends) => {
                 least_load::pick(self, state, cycle, backends)
             }
+            Rule::Failover => failover::pick(self),
             Rule::PeakEwma(sampler) => sample::pick_fastest(self, state, sampler),
             Rule::Place(places) => hashed::pick(self, state, places),
             Rule::Prefix(rule) => prefix::pick(self, state, rule),

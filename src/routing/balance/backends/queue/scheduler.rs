@@ -5,7 +5,8 @@
 //! only it could use. The requests to each subset of a group have a subqueue of their own, and so
 //! do those that need a new connection: retries and relayed connections. For backends with HTTP/2
 //! the requests of each worker have their own subqueue, too, because only that worker can open
-//! streams on its connections.
+//! streams on its connections. Sticky clients wait in a subqueue for their backend, which the
+//! places at other backends do not wake.
 //!
 //! **One wakeup is sent for each free place**, to the next ticket of all subqueues. More wakeups
 //! would race for the place, and the worker that has freed it would win whatever the order says. A
@@ -23,7 +24,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use weir_base::id::{GroupSlot, WorkerId};
+use weir_base::id::{BackendSlot, GroupSlot, WorkerId};
 use weir_config::{Priority, QueueOrder};
 
 use super::claim::{Claim, KEYS, KeyIndex};
@@ -34,9 +35,35 @@ const PRIORITIES: usize = Priority::ALL.len();
 /// Number of places that a priority gets for each place of the lower ones.
 const PLACES_BEFORE_LOWER: u32 = 9;
 
-/// Identifies a subqueue of a queue: its group or subset, whether its requests need a new
-/// connection, and for backends with HTTP/2 the worker of its requests.
-pub type SubqueueId = (GroupSlot, bool, Option<WorkerId>);
+/// What the requests in a subqueue have in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SubqueueId {
+    /// Their group or subset.
+    pub group: GroupSlot,
+    pub needs_new_connection: bool,
+    /// Their worker, if the backends speak HTTP/2.
+    pub worker: Option<WorkerId>,
+    /// The only backend that they can use.
+    pub backend: Option<BackendSlot>,
+}
+
+impl SubqueueId {
+    /// Returns the subqueue of requests that can use any place in a group.
+    #[must_use]
+    pub const fn new(group: GroupSlot) -> SubqueueId {
+        SubqueueId {
+            group,
+            needs_new_connection: false,
+            worker: None,
+            backend: None,
+        }
+    }
+
+    #[must_use]
+    pub fn can_use(self, backend: BackendSlot) -> bool {
+        self.backend.is_none_or(|own| own == backend)
+    }
+}
 
 /// Something that waiting requests may need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +132,8 @@ struct Subqueue<H> {
     waiting: [FairOrder<QueueEntry<H>>; PRIORITIES],
     woken: u32,
     state: SubqueueState,
+    /// The number of the latest release that could be of use.
+    last_release: u64,
     order: QueueOrder,
 }
 
@@ -159,6 +188,10 @@ impl<H> QueueScheduler<H> {
 
     pub(crate) fn contains(&self, subqueue: SubqueueId) -> bool {
         self.subqueues.contains_key(&subqueue)
+    }
+
+    pub(crate) fn subqueues(&self) -> impl Iterator<Item = SubqueueId> {
+        self.subqueues.keys().copied()
     }
 
     pub(crate) fn releases(&self) -> u64 {
@@ -218,6 +251,7 @@ impl<H> QueueScheduler<H> {
                 waiting: Default::default(),
                 woken: 0,
                 state: SubqueueState::Open,
+                last_release: 0,
                 order,
             }
         });
@@ -265,7 +299,7 @@ impl<H> QueueScheduler<H> {
         let key = entry.claim.key();
         let in_flight = self.loads.get(key);
         if let Some(subqueue) = self.subqueues.get_mut(&entry.subqueue) {
-            if releases == self.releases {
+            if releases >= subqueue.last_release {
                 subqueue.state = SubqueueState::Blocked { by: entry.number };
             }
             let waiting = &mut subqueue.waiting[entry.claim.priority() as usize];
@@ -308,31 +342,50 @@ impl<H> QueueScheduler<H> {
     /// Removes a ticket. Returns false if it has already been removed.
     pub(crate) fn remove(&mut self, entry: &QueueEntry<H>) -> bool {
         let was_present = self.take_out(entry);
-        let subqueue = self.subqueues.get(&entry.subqueue);
-        if subqueue.is_some_and(|subqueue| {
-            subqueue.woken == 0 && subqueue.waiting.iter().all(FairOrder::is_empty)
-        }) {
-            self.subqueues.remove(&entry.subqueue);
-        }
-        self.forget_useless_capacity();
+        self.remove_if_empty(entry.subqueue);
         was_present
     }
 
-    /// Replaces a ticket by the same one with another claim, unless it has been removed.
+    fn remove_if_empty(&mut self, id: SubqueueId) {
+        if self.subqueues.get(&id).is_some_and(|subqueue| {
+            subqueue.woken == 0 && subqueue.waiting.iter().all(FairOrder::is_empty)
+        }) {
+            self.subqueues.remove(&id);
+        }
+        self.forget_useless_capacity();
+    }
+
+    /// Gives a ticket another claim or subqueue, unless it has been removed.
     pub(crate) fn replace(&mut self, old: &QueueEntry<H>, new: QueueEntry<H>) {
         self.pass_on_wakeup(old);
         if self.take_out(old)
             && let Some(subqueue) = self.subqueues.get(&old.subqueue)
         {
             self.push(new, subqueue.order);
+            self.remove_if_empty(old.subqueue);
         }
     }
 
-    pub(crate) fn release(&mut self, capacity: FreedCapacity, units: u32) {
+    /// Counts capacity that has become free at one `backend`, or for all of them.
+    pub(crate) fn release(
+        &mut self,
+        capacity: FreedCapacity,
+        units: u32,
+        backend: Option<BackendSlot>,
+    ) {
         self.releases += 1;
-        let free = &mut self.free[capacity as usize];
-        *free = free.saturating_add(units);
-        self.subqueues.values_mut().for_each(Subqueue::unblock);
+        let mut is_of_use = false;
+        for (id, subqueue) in &mut self.subqueues {
+            if backend.is_none_or(|backend| id.can_use(backend)) {
+                subqueue.unblock();
+                subqueue.last_release = self.releases;
+                is_of_use = true;
+            }
+        }
+        if is_of_use {
+            let free = &mut self.free[capacity as usize];
+            *free = free.saturating_add(units);
+        }
     }
 
     pub(crate) fn open(&mut self) {
@@ -340,6 +393,7 @@ impl<H> QueueScheduler<H> {
         self.may_have_more = true;
         for subqueue in self.subqueues.values_mut() {
             subqueue.state = SubqueueState::Open;
+            subqueue.last_release = self.releases;
         }
     }
 

@@ -19,7 +19,7 @@ use std::sync::PoisonError;
 use std::sync::atomic::AtomicU64;
 use std::task::Waker;
 
-use weir_base::id::ListenerSlot;
+use weir_base::id::{BackendSlot, ListenerSlot};
 use weir_base::slab::Key;
 use weir_config::{Priority, QueueOrder};
 
@@ -122,6 +122,13 @@ impl WaitQueue {
         self.lock().contains(subqueue)
     }
 
+    /// Returns whether requests wait in a subqueue that satisfies `condition`.
+    #[cold]
+    #[must_use]
+    pub fn has_any_subqueue(&self, condition: impl FnMut(SubqueueId) -> bool) -> bool {
+        self.lock().subqueues().any(condition)
+    }
+
     /// Adds a ticket. If the queue already holds `max` tickets, the new ticket may displace one of
     /// them.
     ///
@@ -182,12 +189,21 @@ impl WaitQueue {
         self.release_many(capacity, 1);
     }
 
+    /// Offers a unit of capacity to the requests that can use `backend`.
+    #[inline]
+    pub fn release_at(&self, capacity: FreedCapacity, backend: BackendSlot) {
+        fence(SeqCst);
+        if !self.is_empty() {
+            self.change(|scheduler| scheduler.release(capacity, 1, Some(backend)));
+        }
+    }
+
     /// Offers several units of capacity.
     #[inline]
     pub fn release_many(&self, capacity: FreedCapacity, units: u32) {
         fence(SeqCst);
         if !self.is_empty() {
-            self.change(|scheduler| scheduler.release(capacity, units));
+            self.change(|scheduler| scheduler.release(capacity, units, None));
         }
     }
 
@@ -313,6 +329,17 @@ impl Ticket {
         let entry = self.entry.clone();
         self.queue
             .change(|scheduler| scheduler.put_back(entry, wakeup.releases));
+    }
+
+    /// Like [`wait_again`](Self::wait_again), for a holder that now needs this `backend`, or any.
+    pub fn wait_for(&mut self, backend: Option<BackendSlot>, wakeup: &Wakeup) {
+        if self.entry.subqueue.backend == backend {
+            return self.wait_again(wakeup);
+        }
+        let old = self.entry.clone();
+        self.entry.subqueue.backend = backend;
+        let new = self.entry.clone();
+        self.queue.change(|scheduler| scheduler.replace(&old, new));
     }
 
     /// Gives the ticket another key or priority. It keeps its age.

@@ -4,7 +4,7 @@ use std::iter::from_fn;
 use std::sync::Arc;
 use std::task::Waker;
 
-use weir_base::id::GroupSlot;
+use weir_base::id::{BackendSlot, GroupSlot};
 use weir_base::slab::Key;
 use weir_config::{Priority, QueueOrder};
 
@@ -14,7 +14,7 @@ use crate::backends::queue::{
     FreedCapacity, SubqueueId, Ticket, TicketRequest, WaitQueue, Waiter, Wakeup, Wakeups,
 };
 
-pub(super) const SUBQUEUE: SubqueueId = (GroupSlot(0), false, None);
+pub(super) const SUBQUEUE: SubqueueId = SubqueueId::new(GroupSlot(0));
 
 /// Returns the request of a client without a key.
 pub(super) fn request(subqueue: SubqueueId, client: u32) -> TicketRequest {
@@ -154,7 +154,7 @@ fn new_capacity_of_unknown_size_is_offered_to_all() {
 #[test]
 fn requests_of_another_subqueue_do_not_wait_behind() {
     let worker = Worker::new();
-    let subset = (GroupSlot(1), false, None);
+    let subset = SubqueueId::new(GroupSlot(1));
     let ticket = worker.wait(subset, 1);
     assert!(worker.queue.has_subqueue(subset) && !worker.queue.has_subqueue(SUBQUEUE));
     let _other = worker.wait(SUBQUEUE, 2);
@@ -192,7 +192,7 @@ fn queue_is_bounded() {
 #[test]
 fn returned_permit_wakes_the_oldest_ticket() {
     let worker = Worker::new();
-    let gate = Arc::new(LimitCounter::for_backend(&worker.queue));
+    let gate = Arc::new(LimitCounter::for_group(&worker.queue));
     let permit = gate.take(Limited::Requests, 1).expect("a permit");
     let _ticket = worker.wait(SUBQUEUE, 7);
     assert!(gate.take(Limited::Requests, 1).is_err());
@@ -208,4 +208,33 @@ fn wakeup_from_one_queue_is_not_for_a_ticket_of_another() {
     let wakeup = previous.woken()[0];
     assert!(ticket.is_woken_by(&wakeup));
     assert!(!Worker::new().enter(SUBQUEUE, 1).is_woken_by(&wakeup));
+}
+
+#[test]
+fn place_at_a_backend_wakes_only_those_who_can_use_it() {
+    let at = |slot| SubqueueId {
+        backend: Some(BackendSlot(slot)),
+        ..SUBQUEUE
+    };
+    let worker = Worker::new();
+    let _first = worker.wait(at(1), 1);
+    let mut second = worker.wait(at(2), 2);
+    worker
+        .queue
+        .release_at(FreedCapacity::Request, BackendSlot(3));
+    assert_eq!(worker.woken(), []);
+    worker
+        .queue
+        .release_at(FreedCapacity::Request, BackendSlot(2));
+    let woken = worker.woken();
+    assert!(woken.len() == 1 && second.is_woken_by(&woken[0]));
+
+    // Its backend has gone down, so any other will do.
+    second.wait_for(None, &woken[0]);
+    second.wait_again(&worker.woken()[0]);
+    assert!(!worker.queue.has_subqueue(at(2)));
+    worker
+        .queue
+        .release_at(FreedCapacity::Request, BackendSlot(3));
+    assert_eq!(worker.woken_clients(), [2]);
 }

@@ -15,6 +15,7 @@ use weir_base::slab::Key;
 use weir_config::{Priority, QueueOrder};
 
 use crate::backends::queue::FreedCapacity;
+use crate::backends::queue::SubqueueId;
 use crate::backends::queue::claim::Claim;
 
 // The real source file, compiled with the types of `loom` instead of those of `std`.
@@ -108,7 +109,10 @@ impl Node {
 /// Returns the request of a worker with a key of its own, in the subqueue of `subqueue_of`.
 fn request(worker: u16, subqueue_of: u16, priority: Priority) -> TicketRequest {
     TicketRequest {
-        subqueue: (GroupSlot(0), false, Some(WorkerId(subqueue_of))),
+        subqueue: SubqueueId {
+            worker: Some(WorkerId(subqueue_of)),
+            ..SubqueueId::new(GroupSlot(0))
+        },
         waiter: Waiter::Client(Key::new(worker.into(), 0)),
         claim: Claim::from_hash(worker.into(), priority),
         order: QueueOrder::Newest,

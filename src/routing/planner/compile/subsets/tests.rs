@@ -5,7 +5,7 @@ use std::task::Waker;
 use proptest::prelude::*;
 use weir_balance::backends::policy::{AttemptedBackends, NoPick, PickRequest, PickState, pick};
 use weir_balance::backends::queue::claim::Claim;
-use weir_balance::backends::queue::{TicketRequest, Waiter, Wakeups};
+use weir_balance::backends::queue::{SubqueueId, TicketRequest, Waiter, Wakeups};
 use weir_balance::route::shard::ShardTarget;
 use weir_balance::table::Group;
 use weir_base::epoch::Epoch;
@@ -147,7 +147,7 @@ fn a_backend_is_one_backend_however_it_is_reached() {
     assert_eq!(loads(), [0, 0, 0]);
     let wakeups = Wakeups::new(Waker::noop().clone());
     let request = TicketRequest {
-        subqueue: (gpu.slot, false, None),
+        subqueue: SubqueueId::new(gpu.slot),
         waiter: Waiter::Listener(ListenerSlot(0)),
         claim: Claim::anonymous(Priority::Normal),
         order: QueueOrder::Oldest,
@@ -257,7 +257,7 @@ proptest! {
     fn backend_without_the_labels_is_never_chosen(
         members in prop::collection::vec((0_u8..8, 0_u16..5, 0_u8..3, prop::bool::ANY), 1..12),
         required in 1_u8..8,
-        policy in prop::sample::select(PolicyKind::ALL.to_vec()),
+        policy in prop::sample::select(Vec::from_iter(PolicyKind::balancing())),
         loads in prop::collection::vec(0_u32..6, 12),
     ) {
         let words = |bits: u8| {

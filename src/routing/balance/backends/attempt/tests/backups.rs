@@ -4,7 +4,9 @@ use super::*;
 
 #[test]
 fn hedge_never_goes_to_a_backup_but_a_retry_does() {
-    let mut case = Case::with(2, |index, backend| backend.backup = index == 1);
+    let mut case = Case::with(2, |index, backend| {
+        backend.tier = crate::table::Tier::new(index as u8, 0)
+    });
     assert_eq!(case.send().backend, BackendIndex(0));
     assert!(case.hedge().is_none());
     case.begin();

@@ -242,7 +242,7 @@ fn concurrent_ejections_leave_one_backend() {
 #[test]
 fn responses_never_leave_only_backups() {
     let mut group = group(3, Outlier::default());
-    group.backends[2].backup = true;
+    group.backends[2].tier = crate::table::Tier::new(1, 0);
     let fail = |index: u32, outcome| {
         let outcomes = std::iter::repeat_n(outcome, 20);
         conclude(&group, BackendIndex(2), ExchangeResult::Responded);

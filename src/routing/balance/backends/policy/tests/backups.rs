@@ -6,7 +6,7 @@ use crate::backends::judgement::ProbedLoad;
 /// Creates a group of two ordinary backends and two backup ones.
 fn with_backups(policy: PolicySettings) -> Group {
     changed(policy, &[1; 4], |index, backend| {
-        backend.backup = index >= 2;
+        backend.tier = Tier::new((index >= 2).into(), 0);
         backend.requests_max = Some(10);
     })
 }

@@ -17,7 +17,7 @@ use crate::backends::limit::{Limited, QueueLimit};
 use crate::backends::queue::WaitQueue;
 use crate::backends::queue::claim::Fairness;
 use crate::backends::retry_budget::RetryAllowance;
-use crate::table::{Backend, GroupTimeouts, OnDown, Reuse};
+use crate::table::{Backend, GroupTimeouts, OnDown, Reuse, Tier};
 
 mod adaptive;
 mod backups;
@@ -31,7 +31,7 @@ pub(in super::super) const WORKERS: usize = 2;
 
 /// Returns every policy, some with several settings.
 fn policies() -> Vec<PolicySettings> {
-    let kinds = PolicyKind::ALL.iter().map(|kind| (*kind).into());
+    let kinds = PolicyKind::balancing().map(PolicySettings::from);
     let others = [least_request(16), bounded(PolicyKind::RingHash, Some(110))];
     kinds.chain(others).collect()
 }
@@ -77,7 +77,7 @@ pub(in super::super) fn changed(
             address: "127.0.0.1:9000".parse().unwrap(),
             identity: hash_key(0, format!("b{index}").as_bytes()),
             weight: *weight,
-            backup: false,
+            tier: Tier::REGULAR,
             state: BackendState::Ready,
             drain: DrainTerms::default(),
             labels: Vec::new(),

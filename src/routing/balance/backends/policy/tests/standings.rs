@@ -178,7 +178,7 @@ fn sticky_client_by_address_keeps_one_substitute_while_its_backend_is_away() {
     let own = serve();
     assert_eq!(Some(own), affinity.preferred);
     let mut seen = vec![own];
-    // The first is down, its substitute in maintenance, and the next one full.
+    // The first is down, its substitute in maintenance, and the next one is only full.
     for reason in 0..3 {
         let backend = &group.backends[seen[reason].index()];
         let permit = match reason {
@@ -191,7 +191,7 @@ fn sticky_client_by_address_keeps_one_substitute_while_its_backend_is_away() {
             ..Availability::default()
         });
         let substitute = serve();
-        assert!(!seen.contains(&substitute), "{reason}");
+        assert_eq!(seen.contains(&substitute), permit.is_some(), "{reason}");
         assert!((0..20).all(|_| serve() == substitute));
         seen.push(substitute);
         drop(permit);

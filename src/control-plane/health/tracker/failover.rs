@@ -1,0 +1,162 @@
+//! Chooses the one backend of each group with the policy `failover`.
+//!
+//! Only checks and operators decide, because those are what nodes share. A switch has two steps:
+//! the workers close their sessions at the other backends, and then the new one gets traffic.
+//!
+//! With `failback = "none"`, a backend that is passed over goes into maintenance: on this node at
+//! once, and then in the configuration, so that other nodes and later processes follow.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use weir_balance::backends::policy::FailoverState;
+use weir_balance::table::{Backend, Group};
+use weir_base::id::{BackendSlot, GroupSlot};
+
+use crate::Moment;
+use crate::status::{HealthSource, HealthStatus, OperatorState};
+use crate::tracker::backend::TrackedBackend;
+use crate::tracker::table::TrackedTable;
+
+/// Minimum duration of a switch. Workers notice one within a second, and so do those of other nodes
+/// and of an old process, whose sessions this process cannot count.
+const SWITCH_MIN: Duration = Duration::from_millis(1400);
+
+/// The groups with the policy `failover`.
+#[derive(Default)]
+pub struct Failovers {
+    /// For each group, when its last switch began.
+    groups: BTreeMap<GroupSlot, Moment>,
+    /// Backends whose maintenance is not in the configuration yet.
+    retired: BTreeSet<BackendSlot>,
+}
+
+impl Failovers {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    /// Returns the backends that are to be put into maintenance in the configuration.
+    pub fn retired(&self) -> impl Iterator<Item = BackendSlot> {
+        self.retired.iter().copied()
+    }
+
+    /// Notes the policy of a new or changed group.
+    pub(crate) fn follow(&mut self, group: &Group) {
+        if group.is_failover() {
+            self.groups.entry(group.slot).or_default();
+        } else if self.groups.remove(&group.slot).is_some() {
+            group.standing.failover().set(FailoverState::Undecided);
+        }
+    }
+
+    /// Begins and completes switches.
+    pub(crate) fn advance(&mut self, table: &mut TrackedTable, now: Moment) {
+        self.groups
+            .retain(|slot, _| table.groups.contains_key(slot));
+        for (slot, began) in &mut self.groups {
+            let group = Arc::clone(&table.groups[slot].compiled);
+            let Some(next) = choose(&group, table, now) else {
+                continue;
+            };
+            let state = group.standing.failover().get();
+            let is_alone = group.load.in_flight() <= next.load.in_flight();
+            let may_begin = match state {
+                FailoverState::Undecided => is_alone,
+                FailoverState::Switching(slot) | FailoverState::Active(slot) => {
+                    slot == next.slot && is_alone && now >= *began + SWITCH_MIN
+                }
+            };
+            if state.backend() != Some(next.slot) {
+                log_switch(&group, next, state);
+                *began = now;
+                group
+                    .standing
+                    .failover()
+                    .set(FailoverState::Switching(next.slot));
+            }
+            if may_begin && state != FailoverState::Active(next.slot) {
+                if group.config.failback.is_none() {
+                    self.retired.extend(retire_before(next, &group, table, now));
+                }
+                group
+                    .standing
+                    .failover()
+                    .set(FailoverState::Active(next.slot));
+                group.queue.waiting.open();
+            }
+        }
+        self.retired.retain(|slot| {
+            let is_pending = table.update(*slot, now, |backend, context| {
+                if backend.configured.state == OperatorState::Maint {
+                    backend.local.state = OperatorState::Ready;
+                    backend.update_status(HealthSource::Node, "as configured again", context);
+                }
+                backend.local.state == OperatorState::Maint
+            });
+            is_pending == Some(true)
+        });
+    }
+}
+
+/// Returns the backend that should be in use; `None` if there is no reason to change anything.
+fn choose<'g>(group: &'g Group, table: &TrackedTable, now: Moment) -> Option<&'g Backend> {
+    let order = group.failover_order().into_iter();
+    let mut usable = order.filter(|backend| backend.is_in_rotation());
+    let Some(active) = group
+        .active_backend()
+        .filter(|active| active.is_in_rotation())
+    else {
+        // The first check of a backend decides whether it is used or passed over.
+        return usable
+            .next()
+            .filter(|first| !table.backends[&first.slot].is_unchecked());
+    };
+    let delay = group.config.failback.unwrap_or_default();
+    usable.find(|backend| {
+        backend.slot == active.slot || is_settled(&table.backends[&backend.slot], delay, now)
+    })
+}
+
+/// Reports whether a backend has been up for `delay`, or was brought back by an operator.
+fn is_settled(backend: &TrackedBackend, delay: Duration, now: Moment) -> bool {
+    let last = backend.record.history().next_back();
+    !backend.is_unchecked()
+        && last.is_none_or(|change| change.from != HealthStatus::Down || now >= change.at + delay)
+}
+
+/// Puts the failed backends that come before `next` into maintenance, and returns them.
+fn retire_before(
+    next: &Backend,
+    group: &Group,
+    table: &mut TrackedTable,
+    now: Moment,
+) -> Vec<BackendSlot> {
+    let order = group.failover_order().into_iter();
+    let failed: Vec<_> = order
+        .map(|backend| backend.slot)
+        .take_while(|slot| *slot != next.slot)
+        .filter(|slot| table.backends[slot].configured.state == OperatorState::Ready)
+        .collect();
+    for slot in &failed {
+        table.update(*slot, now, |backend, context| {
+            backend.local.state = OperatorState::Maint;
+            backend.update_status(HealthSource::Node, "replaced", context);
+        });
+    }
+    failed
+}
+
+fn log_switch(group: &Group, next: &Backend, before: FailoverState) {
+    let name = &group.name;
+    if before == FailoverState::Undecided {
+        tracing::debug!("group {name} uses {}", next.id);
+    } else {
+        let previous = group
+            .active_backend()
+            .map_or("a removed backend", |backend| &backend.id);
+        tracing::warn!("group {name} fails over from {previous} to {}", next.id);
+    }
+}

@@ -1,0 +1,78 @@
+//! What the response of a backend means for a sticky client: a cookie, a mark, or a move.
+
+use weir_balance::backends::judgement::AttemptPurpose;
+use weir_balance::backends::sticky::SessionMove;
+use weir_balance::rules::head::HeadText;
+use weir_base::cold::unlikely;
+
+use crate::exchange::Exchange;
+use crate::transport::clock::LoopTime;
+use crate::upstreams::placement::Placement;
+
+enum SessionChange {
+    /// The request has named no backend of the group.
+    Begins,
+    Moves(SessionMove),
+}
+
+/// Returns the cookie to set, if the client gets a new backend.
+#[inline]
+pub(crate) fn sticky_cookie(exchange: &Exchange) -> Option<Vec<u8>> {
+    let placement = exchange.placement();
+    let sticky = placement.group()?.sticky.as_ref()?;
+    session_change(placement)?;
+    sticky.set_cookie(
+        placement.attempt()?.backend(),
+        request(exchange).values("cookie"),
+    )
+}
+
+/// Adds the mark of the backend to the session id in a head, if the application names sessions.
+pub(super) fn mark_session(exchange: &Exchange, head: Vec<u8>) -> Vec<u8> {
+    let placement = exchange.placement();
+    let marks = placement.group().and_then(|group| group.session_marks());
+    match marks.zip(placement.attempt()) {
+        Some((marks, attempt)) => marks.mark_response(&head, attempt.backend()),
+        None => head,
+    }
+}
+
+/// Counts the move of a session, if this response is one.
+#[inline]
+pub(super) fn count_move(exchange: &Exchange, now: LoopTime) {
+    if let Some(group) = exchange.placement().group()
+        && let Some(sticky) = unlikely(group.sticky.as_ref())
+        && let Some(change) = session_change(exchange.placement())
+        && sticky.is_session(request(exchange))
+    {
+        let reason = match change {
+            SessionChange::Begins => SessionMove::Gone,
+            SessionChange::Moves(reason) => reason,
+        };
+        group
+            .standing
+            .session_moves()
+            .count(reason, now.unix_time());
+    }
+}
+
+/// Returns `None` if the client stays with its backend, even if this request has made a detour.
+fn session_change(placement: &Placement) -> Option<SessionChange> {
+    let attempts = placement.attempts();
+    let preferred = placement.affinity().preferred;
+    if preferred == Some(placement.attempt()?.backend())
+        || attempts.purpose() == AttemptPurpose::Comparison
+    {
+        return None;
+    }
+    let Some(own) = preferred else {
+        return Some(SessionChange::Begins);
+    };
+    let reason = placement.group()?.reason_to_move(own, attempts.profile()?);
+    reason.map(SessionChange::Moves)
+}
+
+fn request(exchange: &Exchange) -> HeadText<'_> {
+    // Empty lines may precede a request.
+    HeadText(exchange.info().original.head().trim_ascii_start())
+}

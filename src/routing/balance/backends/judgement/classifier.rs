@@ -1,0 +1,123 @@
+//! Assigns the URLs of a group to its few [classes](super::url_class).
+//!
+//! URLs are similar if they have the same host and the same first two segments of the path, not
+//! counting segments with a digit. A URL that works hides a failing one in its class, so similar
+//! URLs claim a class for themselves while one is free. Static files have classes apart: a site has
+//! hundreds, and they go on working while its application hangs.
+
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+use weir_hashing::hash_key;
+
+use super::atomics::{AtomicStamp, MilliStamp};
+use super::url_class::{CLASSES, ClassHistory, UrlClass};
+
+const FILE_CLASSES: usize = 4;
+const PAGE_CLASSES: usize = CLASSES - FILE_CLASSES;
+
+/// Number of classes that a URL can claim. If all are taken, it shares the first.
+const CANDIDATES: usize = 16;
+
+/// A class that has had no request for this long can be claimed again.
+const IDLE_MILLIS: u32 = 300_000;
+
+/// Minimum time between two searches for an idle class, so that invented URLs cost little.
+const SEARCH_MILLIS: u32 = 100;
+
+/// The classes of one group.
+pub(super) struct ClassTable {
+    /// A hash of the URLs that have claimed each class; 0 if it is free.
+    owners: [AtomicU32; PAGE_CLASSES],
+    searched: AtomicStamp,
+    classes: [ClassHistory; CLASSES],
+}
+
+impl Default for ClassTable {
+    fn default() -> ClassTable {
+        ClassTable {
+            owners: [const { AtomicU32::new(0) }; _],
+            searched: AtomicStamp::default(),
+            classes: std::array::from_fn(|_| ClassHistory::default()),
+        }
+    }
+}
+
+impl ClassTable {
+    #[inline]
+    pub(super) fn get(&self, class: UrlClass) -> &ClassHistory {
+        &self.classes[class.index()]
+    }
+
+    #[inline]
+    pub(super) fn classify(&self, host: &[u8], path: &[u8], now_micros: u64) -> UrlClass {
+        let is_file = is_static_file(path);
+        let hash = path
+            .split(|byte| *byte == b'/')
+            .filter(|segment| !segment.is_empty() && !segment.iter().any(u8::is_ascii_digit))
+            .take(if is_file { 1 } else { 2 })
+            .fold(hash_key(0, host), hash_key);
+        let index = if is_file {
+            PAGE_CLASSES + hash as usize % FILE_CLASSES
+        } else {
+            self.find_or_claim(hash, now_micros)
+        };
+        UrlClass::from(index as u64)
+    }
+
+    #[inline]
+    fn find_or_claim(&self, hash: u64, now_micros: u64) -> usize {
+        let owner = (hash >> 32) as u32 | 1;
+        let first = hash as u32 as usize % PAGE_CLASSES;
+        let mut candidates = (first..first + CANDIDATES).map(|index| index % PAGE_CLASSES);
+        let now = MilliStamp::from_micros(now_micros);
+        for index in candidates.clone() {
+            match self.owners[index].load(Relaxed) {
+                0 => return self.claim(index, owner, now),
+                found if found == owner => return index,
+                _ => {}
+            }
+        }
+        if self.searched.renew(now, SEARCH_MILLIS)
+            && let Some(index) =
+                candidates.find(|index| self.classes[*index].idle_millis(now) >= IDLE_MILLIS)
+        {
+            return self.claim(index, owner, now);
+        }
+        first
+    }
+
+    /// If two workers claim a class at once, the loser's next request claims another.
+    #[cold]
+    fn claim(&self, index: usize, owner: u32, now: MilliStamp) -> usize {
+        self.classes[index].start_over(now);
+        self.owners[index].store(owner, Relaxed);
+        index
+    }
+}
+
+#[inline]
+fn is_static_file(path: &[u8]) -> bool {
+    let tail = &path[path.len().saturating_sub(".woff2".len())..];
+    tail.iter()
+        .rposition(|byte| *byte == b'.')
+        .is_some_and(|dot| {
+            matches!(
+                &tail[dot + 1..],
+                b"avif"
+                    | b"css"
+                    | b"gif"
+                    | b"ico"
+                    | b"jpeg"
+                    | b"jpg"
+                    | b"js"
+                    | b"map"
+                    | b"mjs"
+                    | b"png"
+                    | b"svg"
+                    | b"ttf"
+                    | b"webp"
+                    | b"woff"
+                    | b"woff2"
+            )
+        })
+}

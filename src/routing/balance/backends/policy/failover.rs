@@ -1,0 +1,117 @@
+//! The policy `failover`: all workers use the one backend that the health tracker has chosen.
+//!
+//! The choice is one word beside the table. While it says that a switch is under way, new requests
+//! wait in the queue, and each worker closes what it has at other backends.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Release};
+
+use weir_base::id::{BackendIndex, BackendSlot};
+use weir_config::PolicyKind;
+
+use super::Choice;
+use crate::table::{Backend, Group};
+
+/// Which backend of a group may have connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailoverState {
+    /// None has been chosen, or the group has another policy.
+    Undecided,
+    /// This one takes over when the others have no connections left.
+    Switching(BackendSlot),
+    Active(BackendSlot),
+}
+
+impl FailoverState {
+    #[must_use]
+    pub fn backend(self) -> Option<BackendSlot> {
+        match self {
+            FailoverState::Undecided => None,
+            FailoverState::Switching(slot) | FailoverState::Active(slot) => Some(slot),
+        }
+    }
+}
+
+/// A [`FailoverState`] that the health tracker writes and the workers read.
+#[derive(Debug, Default)]
+pub struct SharedFailoverState(AtomicU64);
+
+impl SharedFailoverState {
+    #[must_use]
+    pub fn get(&self) -> FailoverState {
+        let word = self.0.load(Acquire);
+        match word >> 32 {
+            0 => FailoverState::Undecided,
+            1 => FailoverState::Switching(BackendSlot(word as u32)),
+            _ => FailoverState::Active(BackendSlot(word as u32)),
+        }
+    }
+
+    pub fn set(&self, state: FailoverState) {
+        let word = match state {
+            FailoverState::Undecided => 0,
+            FailoverState::Switching(slot) => 1 << 32 | u64::from(slot.0),
+            FailoverState::Active(slot) => 2 << 32 | u64::from(slot.0),
+        };
+        self.0.store(word, Release);
+    }
+}
+
+impl Group {
+    #[inline]
+    #[must_use]
+    pub fn is_failover(&self) -> bool {
+        self.policy.kind() == PolicyKind::Failover
+    }
+
+    /// Returns the backends in the order in which they take over.
+    #[must_use]
+    pub fn failover_order(&self) -> Vec<&Backend> {
+        let mut order = Vec::from_iter(&self.backends);
+        order.sort_by_key(|backend| backend.tier);
+        order
+    }
+
+    /// Returns the backend that `failover` uses, or is switching to.
+    #[must_use]
+    pub fn active_backend(&self) -> Option<&Backend> {
+        let slot = self.standing.failover().get().backend()?;
+        self.backends.iter().find(|backend| backend.slot == slot)
+    }
+
+    /// Reports whether `failover` has chosen another backend, so this one must have no sessions.
+    #[must_use]
+    pub fn is_inactive(&self, backend: &Backend) -> bool {
+        let chosen = self.standing.failover().get().backend();
+        chosen.is_some_and(|slot| slot != backend.slot)
+    }
+
+    /// Reports whether an inactive backend may have sessions, even one that has left the group.
+    #[must_use]
+    pub fn has_sessions_to_close(&self) -> bool {
+        let mut backends = self.backends.iter();
+        matches!(self.standing.failover().get(), FailoverState::Switching(_))
+            || backends.any(|backend| self.is_inactive(backend) && backend.load.in_flight() > 0)
+    }
+}
+
+/// Returns the active backend. If another one is about to take over, the group counts as full.
+#[inline(never)]
+pub(super) fn pick(choice: &Choice<'_>) -> Option<u32> {
+    let group = choice.group;
+    let state = group.standing.failover().get();
+    let active = (0..).zip(&group.backends).find(|(_, backend)| {
+        state == FailoverState::Active(backend.slot) && backend.is_in_rotation()
+    });
+    let Some((index, backend)) = active else {
+        choice
+            .full
+            .set(group.backends.iter().any(Backend::is_in_rotation));
+        return None;
+    };
+    if choice.ask.rules_out(BackendIndex(index)) {
+        return None;
+    }
+    choice.full.set(backend.is_full(choice.ask.has_idle));
+    (!choice.full.get()).then_some(index)
+}

@@ -1,0 +1,297 @@
+//! Sessions that the application names, followed without a table.
+//!
+//! In a response, the id `abc` becomes `MARK~abc`, and in a request the mark is removed again. The
+//! first half of a mark is a keyed hash of the backend's id, and the second signs the first. So a
+//! mark is recognized and removed even after its backend has gone, which replicated sessions need.
+//! It does not depend on the group, so groups with the same secret and backends share sessions.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use hmac::{Hmac, KeyInit, Mac};
+use sha2::Sha256;
+use subtle::ConstantTimeEq;
+use weir_base::id::BackendIndex;
+use weir_config::SessionField;
+
+use super::Sticky;
+use crate::route::shard::key::RequestView;
+use crate::rules::head::{FieldEdit, HeadText};
+use crate::table::Group;
+
+const HALF_LETTERS: usize = 8;
+const SEPARATOR: u8 = b'~';
+
+/// Maximum number of ids in a request that are looked at. Each may cost an HMAC.
+const IDS_MAX: usize = 8;
+
+type SessionMark = [u8; 2 * HALF_LETTERS + 1];
+
+/// The marks of one group's backends.
+pub struct SessionMarks {
+    carrier: IdCarrier,
+    key: Hmac<Sha256>,
+    by_backend: Box<[SessionMark]>,
+    /// All accepted marks with their backends, sorted.
+    sorted: Vec<(SessionMark, BackendIndex)>,
+}
+
+/// The place of the id in a message.
+enum IdCarrier {
+    Header(Arc<str>),
+    Cookie(Arc<str>),
+}
+
+impl Group {
+    /// Returns the marks of the backends, if the application names its sessions.
+    #[inline]
+    #[must_use]
+    pub fn session_marks(&self) -> Option<&SessionMarks> {
+        match &self.sticky {
+            Some(Sticky::Session(marks)) => Some(marks),
+            _ => None,
+        }
+    }
+}
+
+impl SessionMarks {
+    /// Creates marks for the backends with these ids, in the order of the table.
+    #[must_use]
+    pub fn new(field: &SessionField, secret: &str, ids: &[String]) -> SessionMarks {
+        let key = signing_key(secret);
+        let by_backend: Box<[SessionMark]> = ids.iter().map(|id| backend_mark(&key, id)).collect();
+        let mut sorted: Vec<_> = by_backend
+            .iter()
+            .copied()
+            .zip((0..).map(BackendIndex))
+            .collect();
+        sorted.sort_unstable();
+        SessionMarks {
+            carrier: match &field.cookie {
+                Some(name) => IdCarrier::Cookie(Arc::clone(name)),
+                None => IdCarrier::Header(
+                    field
+                        .header
+                        .as_deref()
+                        .unwrap_or_default()
+                        .to_ascii_lowercase()
+                        .into(),
+                ),
+            },
+            key,
+            by_backend,
+            sorted,
+        }
+    }
+
+    /// Also accepts the marks for these other ids of backends.
+    #[must_use]
+    pub fn with_aliases(mut self, aliases: &[(BackendIndex, String)]) -> SessionMarks {
+        for (backend, alias) in aliases {
+            self.sorted.push((backend_mark(&self.key, alias), *backend));
+        }
+        self.sorted.sort_unstable();
+        self
+    }
+
+    /// Returns the head of a response, with the mark of `backend` in the id that it issues.
+    #[must_use]
+    pub fn mark_response(&self, head: &[u8], backend: BackendIndex) -> Vec<u8> {
+        HeadText(head).edit(|name, value| {
+            if name.eq_ignore_ascii_case(self.carrier.response_header().as_bytes())
+                && let Some(first) = self.carrier.parts(value).next()
+                && let Some(start) = self.carrier.id_start(first)
+            {
+                let mark = &self.by_backend[backend.index()];
+                return FieldEdit::Replace([&value[..start], mark, &value[start..]].concat());
+            }
+            FieldEdit::Keep
+        })
+    }
+
+    /// Returns the head of a request, with its ids as the application has issued them.
+    #[must_use]
+    pub fn unmark_request(&self, head: &[u8]) -> Vec<u8> {
+        let mut allowance = 0..IDS_MAX;
+        HeadText(head).edit(|name, value| {
+            if !name.eq_ignore_ascii_case(self.carrier.request_header().as_bytes()) {
+                return FieldEdit::Keep;
+            }
+            let mut unmarked = Vec::with_capacity(value.len());
+            for part in self.carrier.parts(value) {
+                if let Some(start) = self.carrier.id_start(part)
+                    && let Some((mark, id)) = part[start..].split_first_chunk()
+                    && allowance.next().is_some()
+                    && self.is_valid(mark)
+                {
+                    unmarked.extend_from_slice(&part[..start]);
+                    unmarked.extend_from_slice(id);
+                } else {
+                    unmarked.extend_from_slice(part);
+                }
+            }
+            FieldEdit::Replace(unmarked)
+        })
+    }
+
+    pub(super) fn preferred(&self, request: &impl RequestView) -> Option<BackendIndex> {
+        let find = |mark| self.find(mark);
+        match &self.carrier {
+            IdCarrier::Header(name) => self.sent(request.fields_named(name)).find_map(find),
+            IdCarrier::Cookie(_) => self.sent(request.sent_cookies()).find_map(find),
+        }
+    }
+
+    pub(super) fn is_marked(&self, request: HeadText<'_>) -> bool {
+        self.sent(request.values(self.carrier.request_header()))
+            .any(|mark| self.is_valid(mark))
+    }
+
+    /// Returns the beginnings of the ids in these values of a request's header.
+    fn sent<'r>(
+        &self,
+        values: impl Iterator<Item = &'r [u8]>,
+    ) -> impl Iterator<Item = &'r SessionMark> {
+        values
+            .flat_map(|value| self.carrier.parts(value))
+            .filter_map(|part| part[self.carrier.id_start(part)?..].first_chunk())
+            .take(IDS_MAX)
+    }
+
+    fn find(&self, mark: &SessionMark) -> Option<BackendIndex> {
+        let name = &mark[..HALF_LETTERS];
+        let found = self
+            .sorted
+            .binary_search_by_key(&name, |(known, _)| &known[..HALF_LETTERS]);
+        let (known, backend) = &self.sorted[found.ok()?];
+        bool::from(known.ct_eq(mark)).then_some(*backend)
+    }
+
+    fn is_valid(&self, mark: &SessionMark) -> bool {
+        mark.ends_with(&[SEPARATOR])
+            && (self.find(mark).is_some()
+                || signed(&self.key, &mark[..HALF_LETTERS]).ct_eq(mark).into())
+    }
+}
+
+impl IdCarrier {
+    fn request_header(&self) -> &str {
+        match self {
+            IdCarrier::Header(name) => name,
+            IdCarrier::Cookie(_) => "cookie",
+        }
+    }
+
+    fn response_header(&self) -> &str {
+        match self {
+            IdCarrier::Header(name) => name,
+            IdCarrier::Cookie(_) => "set-cookie",
+        }
+    }
+
+    /// Splits the value of a header into parts that have at most one id. No byte is left out.
+    fn parts<'v>(&self, value: &'v [u8]) -> impl Iterator<Item = &'v [u8]> + use<'v> {
+        let is_list = matches!(self, IdCarrier::Cookie(_));
+        value.split_inclusive(move |byte| is_list && *byte == b';')
+    }
+
+    /// Returns where the id in a part begins, within its quotes. An empty id is none, because it
+    /// ends a session.
+    fn id_start(&self, part: &[u8]) -> Option<usize> {
+        let value = match self {
+            IdCarrier::Header(_) => part,
+            IdCarrier::Cookie(name) => {
+                let rest = part.trim_ascii_start().strip_prefix(name.as_bytes())?;
+                rest.trim_ascii_start()
+                    .strip_prefix(b"=")?
+                    .trim_ascii_start()
+            }
+        };
+        let id = value.strip_prefix(b"\"").unwrap_or(value);
+        (!matches!(id, [] | [b'"' | b';', ..])).then_some(part.len() - id.len())
+    }
+}
+
+pub(super) fn signing_key(secret: &str) -> Hmac<Sha256> {
+    KeyInit::new_from_slice(secret.as_bytes()).expect("HMAC takes a key of any length")
+}
+
+/// Returns the mark that begins with `name`.
+fn signed(key: &Hmac<Sha256>, name: &[u8]) -> SessionMark {
+    let mut mark = [SEPARATOR; _];
+    mark[..HALF_LETTERS].copy_from_slice(name);
+    mark[HALF_LETTERS..2 * HALF_LETTERS].copy_from_slice(&digest(key, b"mark ", name));
+    mark
+}
+
+fn digest(key: &Hmac<Sha256>, purpose: &[u8], message: &[u8]) -> [u8; HALF_LETTERS] {
+    let mac = key.clone().chain_update(purpose).chain_update(message);
+    let bytes = mac.finalize().into_bytes();
+    let mut letters = [0; HALF_LETTERS];
+    let written = URL_SAFE_NO_PAD.encode_slice(&bytes[..HALF_LETTERS * 3 / 4], &mut letters);
+    debug_assert_eq!(written, Ok(HALF_LETTERS));
+    letters
+}
+
+fn backend_mark(key: &Hmac<Sha256>, id: &str) -> SessionMark {
+    signed(key, &digest(key, b"backend ", id.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The mark of the backend "a". If it changed, an upgrade would end all sessions.
+    const MARK: &str = "RNUR3BzTM6PHtBCl~";
+
+    fn marks(secret: &str, backend: &str) -> SessionMarks {
+        let field = SessionField {
+            header: None,
+            cookie: Some("id".into()),
+        };
+        SessionMarks::new(&field, secret, &[backend.to_owned()])
+    }
+
+    fn head(field: &str) -> Vec<u8> {
+        format!("first line\r\n{field}\r\n\r\n").into()
+    }
+
+    #[test]
+    fn only_the_value_of_a_live_session_cookie_is_marked() {
+        for field in [
+            "Set-Cookie: id=*7; Path=/; id=8",
+            "set-cookie: id = \"*7\"",
+            "Set-Cookie: id=; Max-Age=0",
+            "Set-Cookie: id=\"\"; Max-Age=0",
+            "Set-Cookie: identity=7; id=7",
+            "Set-Cookie: ID=7",
+            "X-Note: id=7",
+        ] {
+            let plain = head(&field.replace('*', ""));
+            let marked = marks("s", "a").mark_response(&plain, BackendIndex(0));
+            assert_eq!(marked, head(&field.replace('*', MARK)), "{field}");
+        }
+    }
+
+    #[test]
+    fn valid_marks_are_removed_even_if_their_backend_is_gone() {
+        let field = format!("Cookie: x={MARK}1;; id=*7;id=\"*8\"; id\r\nCookie: id=*{MARK}9");
+        let sent = head(&field.replace('*', MARK));
+        for backend in ["a", "b"] {
+            let unmarked = marks("s", backend).unmark_request(&sent);
+            assert_eq!(unmarked, head(&field.replace('*', "")));
+        }
+        assert_eq!(marks("another secret", "a").unmark_request(&sent), sent);
+    }
+
+    #[test]
+    fn altered_mark_is_none() {
+        let marks = marks("s", "a");
+        for position in 0..MARK.len() {
+            let mut mark = marks.by_backend[0];
+            mark[position] ^= 1;
+            assert!(!marks.is_valid(&mark));
+        }
+    }
+}

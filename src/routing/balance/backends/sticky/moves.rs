@@ -1,0 +1,187 @@
+//! When a session leaves its backend, and how often that has happened.
+//!
+//! A request that merely ends at another backend, such as after a lost connection attempt, is a
+//! detour. Its client keeps its cookie, and nothing is counted.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use strum::{IntoStaticStr, VariantArray};
+use weir_base::id::BackendIndex;
+
+use super::Sticky;
+use crate::backends::judgement::RequestProfile;
+use crate::table::{Backend, BackendState, Group};
+
+const REASONS: usize = SessionMove::VARIANTS.len();
+
+/// Why a session leaves its backend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
+pub enum SessionMove {
+    Backup,
+    Down,
+    Gone,
+    Operator,
+    SpillOver,
+    Suspended,
+}
+
+impl SessionMove {
+    /// Returns the words that follow "sessions have moved because".
+    #[must_use]
+    pub fn explanation(self) -> &'static str {
+        match self {
+            SessionMove::Backup => "their backup is no longer needed",
+            SessionMove::Down => "their backend is down",
+            SessionMove::Gone => "their backend has left the group",
+            SessionMove::Operator => "their backend was drained or is in maintenance",
+            SessionMove::SpillOver => "their backend was full (sticky.spill_over)",
+            SessionMove::Suspended => "their backend does not serve them",
+        }
+    }
+}
+
+impl Group {
+    /// Reports whether sticky clients wait for their backend, and are retried there.
+    #[inline]
+    pub(crate) fn keeps_sessions(&self) -> bool {
+        self.sticky.is_some()
+            && !self
+                .config
+                .sticky
+                .as_ref()
+                .is_some_and(|sticky| sticky.spill_over)
+    }
+
+    /// Returns why all sessions must leave a backend, if they must.
+    #[inline]
+    pub(crate) fn reason_to_leave(&self, backend: &Backend) -> Option<SessionMove> {
+        let word = backend.standing.word();
+        if word.state() == BackendState::Maint || word.is_drain_over() {
+            Some(SessionMove::Operator)
+        } else if !self.is_usable(word) {
+            Some(SessionMove::Down)
+        } else {
+            self.is_standing_by(backend).then_some(SessionMove::Backup)
+        }
+    }
+
+    /// Returns why a session moves whose request was served by another backend than its `own`;
+    /// `None` if that was a detour.
+    #[cold]
+    #[must_use]
+    pub fn reason_to_move(
+        &self,
+        own: BackendIndex,
+        profile: RequestProfile,
+    ) -> Option<SessionMove> {
+        let backend = &self.backends[own.index()];
+        if let Some(reason) = self.reason_to_leave(backend) {
+            Some(reason)
+        } else if backend.standing.refusing_since().is_some() {
+            Some(SessionMove::Down)
+        } else if self.is_suspected(own, profile) {
+            Some(SessionMove::Suspended)
+        } else {
+            (!self.keeps_sessions()).then_some(SessionMove::SpillOver)
+        }
+    }
+
+    /// Returns the number of moves for each reason, if requests name their backends.
+    #[must_use]
+    pub fn session_moves(&self) -> Vec<(&'static str, u64)> {
+        if matches!(self.sticky, None | Some(Sticky::Source(_))) {
+            return Vec::new();
+        }
+        let moves = self.standing.session_moves();
+        let reasons = SessionMove::VARIANTS.iter();
+        reasons
+            .map(|reason| (reason.into(), moves.total(*reason)))
+            .collect()
+    }
+}
+
+/// The moves of a group by reason. The counters are allocated with the first one.
+#[derive(Debug, Default)]
+pub struct SessionMoves(OnceLock<Box<[MoveCounter; REASONS]>>);
+
+#[derive(Debug, Default)]
+struct MoveCounter {
+    total: AtomicU64,
+    /// For an even and an odd minute: the minute in the upper half, and its moves in the lower.
+    minutes: [AtomicU64; 2],
+}
+
+impl SessionMoves {
+    #[cold]
+    pub fn count(&self, reason: SessionMove, unix_time: Duration) {
+        let counter = &self.0.get_or_init(Box::default)[reason as usize];
+        counter.total.fetch_add(1, Relaxed);
+        let minute = unix_time.as_secs() / 60;
+        let _ = counter.minutes[minute as usize % 2].fetch_update(Relaxed, Relaxed, |word| {
+            let before = if word >> 32 == minute {
+                word
+            } else {
+                minute << 32
+            };
+            Some(before + 1)
+        });
+    }
+
+    /// Returns the moves of this minute and the last that no operator has asked for, with their
+    /// most frequent reason.
+    #[must_use]
+    pub fn recent(&self, unix_time: Duration) -> Option<(u64, SessionMove)> {
+        let minute = unix_time.as_secs() / 60;
+        let counts = SessionMove::VARIANTS
+            .iter()
+            .zip(self.0.get()?.iter())
+            .filter(|(reason, _)| !matches!(reason, SessionMove::Operator | SessionMove::SpillOver))
+            .map(|(reason, counter)| (counter.count_around(minute), *reason));
+        let (_, reason) = counts.clone().max_by_key(|(count, _)| *count)?;
+        Some((counts.map(|(count, _)| count).sum(), reason))
+    }
+
+    fn total(&self, reason: SessionMove) -> u64 {
+        let counters = self.0.get();
+        counters.map_or(0, |counters| counters[reason as usize].total.load(Relaxed))
+    }
+}
+
+impl MoveCounter {
+    fn count_around(&self, minute: u64) -> u64 {
+        self.minutes
+            .iter()
+            .map(|word| word.load(Relaxed))
+            .filter(|word| minute.abs_diff(word >> 32) <= 1)
+            .map(|word| u64::from(word as u32))
+            .sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recent_moves_leave_out_old_and_intended_ones() {
+        let moves = SessionMoves::default();
+        for (minute, reason) in [
+            (100, SessionMove::Gone),
+            (101, SessionMove::Down),
+            (102, SessionMove::Down),
+            (102, SessionMove::Gone),
+            (102, SessionMove::Operator),
+        ] {
+            moves.count(reason, Duration::from_mins(minute));
+        }
+        assert_eq!(
+            moves.recent(Duration::from_mins(102)),
+            Some((3, SessionMove::Down))
+        );
+        assert_eq!(moves.recent(Duration::from_mins(104)).unwrap().0, 0);
+        assert_eq!(moves.total(SessionMove::Gone), 2);
+    }
+}
