@@ -1,5 +1,6 @@
 //! Sticky sessions, queues and hash keys of groups: what is rejected, with which message.
 
+use super::backends::group_errors;
 use super::*;
 
 /// Checks that a group with these lines produces exactly this error.

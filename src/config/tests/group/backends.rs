@@ -18,7 +18,7 @@ fn group(text: &str) -> GroupConfig {
     (*sound(&format!("{BEGIN}{text}")).groups[0]).clone()
 }
 
-fn group_errors(text: &str) -> Vec<String> {
+pub(super) fn group_errors(text: &str) -> Vec<String> {
     errors(&format!("{BEGIN}{text}"))
 }
 
