@@ -93,6 +93,21 @@ fn question_waits_for_a_restart_and_follows_its_group_to_a_new_address() {
 }
 
 #[test]
+fn decision_counts_although_another_group_was_added_meanwhile() {
+    let mut world = World::site(1, URL, "");
+    world.backend(9, |question, _| {
+        [vec![Act::Wait(100_000)], login_service(question)].concat()
+    });
+    let client = world.connect();
+    world.go_on(&client, vec![send(GOOD)]);
+    world.run_for(millis(50));
+    let keys = format!("{URL}\n[[group]]\nname = 'other'\nbackends = '10.0.0.2:80'");
+    world.publish(&load(&site(1, &keys, "")));
+    assert_eq!(world.wait_for(&client, 0).unwrap().status(), 200);
+    assert_eq!(world.seen_by(9).len(), 1);
+}
+
+#[test]
 fn queue_of_the_service_is_fair() {
     let group = with_group("backends = '10.0.0.9:80'\nrequests_max = 2");
     let mut world = World::site(1, &format!("trusted_proxies = '198.51.100.7'\n{group}"), "");

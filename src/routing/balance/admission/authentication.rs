@@ -130,6 +130,20 @@ impl AuthRules {
         std::ptr::eq(self, other) || self.method == other.method
     }
 
+    /// Like [`AuthRules::is_same`], but ignores the position of the service's group, which changes
+    /// when other groups come and go. The caller has to compare the groups.
+    #[must_use]
+    pub fn is_same_but_for_group(&self, other: &AuthRules) -> bool {
+        let services = self.method.service().zip(other.method.service());
+        self.is_same(other)
+            || services.is_some_and(|(own, theirs)| {
+                let mut moved = own.clone();
+                moved.group = theirs.group;
+                moved.url_group = theirs.url_group;
+                moved == *theirs
+            })
+    }
+
     /// Returns the verifier if the method is `jwt`.
     #[must_use]
     pub fn verifier(&self) -> Option<&TokenVerifier> {

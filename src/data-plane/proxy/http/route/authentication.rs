@@ -351,7 +351,8 @@ pub(crate) fn check<D: Driver>(
     };
     let mut login = begun
         .filter(|begun| {
-            begun.rules.is_same(rules) && begun.service == service_slot(rules, request.table)
+            begun.rules.is_same_but_for_group(rules)
+                && begun.service == service_slot(rules, request.table)
         })
         .unwrap_or_else(|| {
             Box::new(PendingAuthentication {
@@ -360,6 +361,10 @@ pub(crate) fn check<D: Driver>(
                 ..PendingAuthentication::new(rules, request.table, now)
             })
         });
+    if !Arc::ptr_eq(&login.rules, rules) {
+        // The group of the service may have another position in this table.
+        login.rules = Arc::clone(rules);
+    }
     if matches!(login.stage, LoginStage::New | LoginStage::Repeated) {
         let result = authentications.decide(&cx.conns, request, &mut login, route.priority);
         login.stage = result.map_or(LoginStage::Waiting, LoginStage::Decided);
