@@ -50,7 +50,12 @@ async fn refresh(location: KeyLocation, keys: Arc<IssuerKeys>) {
     let fetched = timeout(FETCH_TIMEOUT, fetch(&location))
         .await
         .unwrap_or_else(|_| Err("no response in time".into()));
-    let error = fetched.as_ref().err().map(ToString::to_string);
+    let error = match &fetched {
+        Ok(set) => set
+            .is_empty()
+            .then(|| "the response has no usable key".to_owned()),
+        Err(error) => Some(error.to_string()),
+    };
     let had_failed = keys.end_fetch(fetched.ok(), unix_time().as_micros() as u64);
     let url = &location.url;
     match error {
@@ -76,7 +81,7 @@ async fn fetch(location: &KeyLocation) -> Result<KeySet, RequestError> {
             .await
             .map_err(|error| format!("{url}: {error}"))?;
     }
-    KeySet::parse_published(&text).ok_or_else(|| "the response has no usable key".into())
+    KeySet::parse_published(&text).ok_or_else(|| "the response is not a set of keys".into())
 }
 
 fn keys_url(metadata: &Value, issuer: &str) -> Result<HttpUrl, &'static str> {

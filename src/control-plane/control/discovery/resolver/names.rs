@@ -147,11 +147,8 @@ impl NameStates {
                 is_down: &|address| down.contains(address),
             };
             let mut kept = question.known_answer(known);
-            // In Kubernetes, a tenant that gets an omitted address could decide about logins.
-            if config.kubernetes.is_some()
-                && kept != answer.found
-                && is_only_for_logins(config, question)
-            {
+            // Whoever gets an omitted address could decide about logins.
+            if kept != answer.found && is_only_for_logins(config, question) {
                 kept = answer.found.clone();
             }
             let before = state.history.problem();

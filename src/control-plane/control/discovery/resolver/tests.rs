@@ -1,5 +1,7 @@
 //! Tests for merging answers, the schedule, and the system's files.
 
+use std::sync::Arc;
+
 use hickory_resolver::proto::rr::Name;
 use proptest::prelude::*;
 
@@ -279,8 +281,8 @@ async fn slow_names_of_a_tenant_hold_up_neither_other_names_nor_a_change() {
 }
 
 #[tokio::test]
-async fn name_of_a_tenant_that_no_longer_exists_loses_its_address_at_once() {
-    let text = "[kubernetes]\n[[site]]\nbackends = '10.0.0.2:80'\n\
+async fn name_of_a_login_that_no_longer_exists_loses_its_address_at_once() {
+    let text = "[[site]]\nbackends = '10.0.0.2:80'\n\
                 forward_auth.url = 'http://login.test:80/'";
     let config = weir_config::load(text, "weir.toml").unwrap();
     let mut known = Resolved::default();

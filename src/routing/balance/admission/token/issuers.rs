@@ -223,10 +223,10 @@ impl IssuerKeys {
         is_due
     }
 
-    /// Stores the result of a fetch; after a failure the last keys stay. Returns whether the fetch
-    /// before it had failed.
+    /// Stores the result of a fetch; after a failure the last keys stay, but an empty set withdraws
+    /// them. Returns whether the fetch before it had brought no keys.
     pub fn end_fetch(&self, fetched: Option<KeySet>, unix_micros: u64) -> bool {
-        let has_failed = fetched.is_none();
+        let has_failed = fetched.as_ref().is_none_or(KeySet::is_empty);
         if let Some(set) = fetched {
             self.current.store(Arc::new(set));
         }

@@ -52,12 +52,12 @@ impl KeySet {
     }
 
     /// Reads a set that an issuer has published. Anyone could sign with a secret in it, so those
-    /// are skipped. Returns `None` if no key is usable.
+    /// are skipped. Returns `None` if the string is not a set.
     #[must_use]
     pub fn parse_published(text: &str) -> Option<KeySet> {
         let mut set = KeySet::parse(text)?;
         set.keys.retain(|key| !key.is_secret);
-        (!set.is_empty()).then_some(set)
+        Some(set)
     }
 
     #[must_use]

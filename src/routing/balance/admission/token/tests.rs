@@ -30,7 +30,7 @@ fn tokens_of_another_library_are_verified() {
     }
     let only_secret = json!({"keys": [vectors["keys"][5]]}).to_string();
     assert!(!KeySet::parse(&only_secret).unwrap().is_empty());
-    assert!(KeySet::parse_published(&only_secret).is_none());
+    assert!(KeySet::parse_published(&only_secret).unwrap().is_empty());
 }
 
 #[test]
