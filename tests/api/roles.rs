@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::support::{Api, Proxy, Settings, TOKEN, Upstream};
+use crate::support::{Api, Proxy, Settings, TOKEN, Upstream, eventually};
 
 const ROLES: [&str; 3] = ["viewer", "operator", "admin"];
 const SECRET: &str = "open-sesame-0123456789-0123456789";
@@ -131,6 +131,18 @@ fn operator_is_judged_by_the_keys_that_change() {
     for end in ["/v1/trial/accept", "/v1/trial/revert"] {
         operator.ask("POST", end, None).rejected(403);
     }
+}
+
+#[test]
+fn state_for_one_node_is_logged_with_its_author() {
+    let node = NodeWithUsers::start();
+    let target = "/v1/groups/app/backends/b1/node_state";
+    node.user("operator")
+        .put(target, json!({"state": "maint"}))
+        .expect(200);
+    eventually("the author is logged", || {
+        node.proxy.stderr().contains("set by operator")
+    });
 }
 
 #[test]

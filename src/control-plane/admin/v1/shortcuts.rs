@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use schemars::JsonSchema;
@@ -22,6 +22,7 @@ use super::extract::{ChangeParams, JsonObject, ObjectPathParam, OptionalJsonObje
 use super::objects::{changed, tagged};
 use super::trial::NoTrial;
 use crate::ApiContext;
+use crate::access::ApiUser;
 use crate::problem::{invalid, problem, rejected};
 
 /// Longest time for sticky clients to leave, as in the configuration file, and for connections to
@@ -167,6 +168,7 @@ pub(super) struct NodeStateBody {
 /// Sets the state of a backend on this node only; it is not written to the store.
 pub(super) async fn node_state(
     State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
     _: NoTrial,
     ObjectPathParam(path): ObjectPathParam,
     JsonObject(value): JsonObject,
@@ -193,6 +195,11 @@ pub(super) async fn node_state(
         }
         _ => None,
     };
+    if configured.is_some() {
+        // The history has no record of this.
+        let state = state.name();
+        tracing::info!("set by {} for this node: {path} ({state})", user.name);
+    }
     match configured {
         None => rejected(&ChangeError::Absent(path), &[]),
         Some(other) if state == OperatorState::Ready && other != OperatorState::Ready => {
