@@ -12,10 +12,12 @@ use super::{MILLI, SECOND};
 use crate::tests::site::site;
 use crate::tests::world::load;
 
+const FAILOVER: &str = "policy = 'failover'\ncheck.interval = '500ms'";
+
 /// Creates a node with two workers, to which a patient client sends writes for 40 seconds.
 fn node(listener: &str, group: &str, backend: &str) -> Node {
     let backends = backends([backend; 3].map(str::to_owned));
-    let group = format!("policy = 'failover'\ncheck.interval = '500ms'\n{group}\n{backends}");
+    let group = format!("{FAILOVER}\n{group}\n{backends}");
     let mut node = Node::new(1, &load(&site(0, listener, &group)), &[16; 3]);
     for number in 0..160 {
         node.plan_call((100 + number * 250) * MILLI, write(0));
@@ -107,6 +109,23 @@ fn without_failback_a_replaced_backend_needs_a_command_even_if_it_is_the_last() 
         .set_node_state("app", &id, OperatorState::Ready, Duration::from_secs(28));
     node.run_until(33 * SECOND);
     assert_eq!(writers(&node), [0, 1, 0]);
+}
+
+#[test]
+fn backend_that_leaves_the_group_and_returns_does_not_skip_the_failback() {
+    for (failback, expected) in [("'10s'", &[0, 1, 0][..]), ("'none'", &[0, 1])] {
+        let failback = format!("failback = {failback}");
+        let mut node = node("", &failback, "");
+        for (second, first) in [(2, 1), (6, 0)] {
+            node.run_until(second * SECOND);
+            let list = Vec::from_iter((first..3).map(|number| address(number).to_string()));
+            let group = format!("{FAILOVER}\n{failback}\nbackends = {list:?}");
+            node.reconfigure(&load(&site(0, "", &group)));
+        }
+        node.run_until(22 * SECOND);
+        assert_eq!(node.backends_used(3 * SECOND..15 * SECOND), [1].into());
+        assert_eq!(writers(&node), expected);
+    }
 }
 
 #[test]

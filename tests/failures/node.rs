@@ -106,6 +106,14 @@ impl Node {
         }
     }
 
+    pub(super) fn reconfigure(&mut self, config: &Config) {
+        self.world.publish(config);
+        let (_, table) = self.world.tables.last().unwrap();
+        let now = Duration::from_micros(self.world.micros());
+        self.tracker
+            .adopt(table, &|_, _| OperatorState::Ready.into(), now, &mut || ());
+    }
+
     pub(super) fn plan_call(&mut self, at: u64, call: Call) {
         self.planned.entry(at).or_default().push(call);
     }

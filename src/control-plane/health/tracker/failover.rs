@@ -52,6 +52,24 @@ impl Failovers {
         }
     }
 
+    /// Keeps backends that have joined a group without failback from displacing the active one.
+    /// Discovery drops a server that has failed, and lists it again as if it were new.
+    pub(crate) fn retire_newcomers(
+        &mut self,
+        before: &Group,
+        group: &Group,
+        table: &mut TrackedTable,
+        now: Moment,
+    ) {
+        if group.config.failback.is_none()
+            && let Some(active) = group.active_backend()
+        {
+            let known: BTreeSet<_> = before.backends.iter().map(|backend| backend.slot).collect();
+            let newcomers = slots_before(active, group).filter(|slot| !known.contains(slot));
+            self.retired.extend(retire(newcomers, table, now));
+        }
+    }
+
     /// Begins and completes switches.
     pub(crate) fn advance(&mut self, table: &mut TrackedTable, now: Moment) {
         self.groups
@@ -79,7 +97,8 @@ impl Failovers {
             }
             if may_begin && state != FailoverState::Active(next.slot) {
                 if group.config.failback.is_none() {
-                    self.retired.extend(retire_before(next, &group, table, now));
+                    self.retired
+                        .extend(retire(slots_before(next, &group), table, now));
                 }
                 group
                     .standing
@@ -123,21 +142,24 @@ fn choose<'g>(group: &'g Group, table: &TrackedTable, now: Moment) -> Option<&'g
 /// Reports whether a backend has been up for `delay`, or was brought back by an operator.
 fn is_settled(backend: &TrackedBackend, delay: Duration, now: Moment) -> bool {
     let last = backend.record.history().next_back();
-    !backend.is_unchecked()
-        && last.is_none_or(|change| change.from != HealthStatus::Down || now >= change.at + delay)
+    let is_commanded = last.is_some_and(|change| change.from != HealthStatus::Down);
+    !backend.is_unchecked() && (is_commanded || now >= backend.record.changed_at() + delay)
 }
 
-/// Puts the failed backends that come before `next` into maintenance, and returns them.
-fn retire_before(
-    next: &Backend,
-    group: &Group,
+fn slots_before(backend: &Backend, group: &Group) -> impl Iterator<Item = BackendSlot> {
+    let order = group.failover_order().into_iter();
+    order
+        .map(|other| other.slot)
+        .take_while(|slot| *slot != backend.slot)
+}
+
+/// Puts backends into maintenance unless an operator has taken them out, and returns those.
+fn retire(
+    slots: impl Iterator<Item = BackendSlot>,
     table: &mut TrackedTable,
     now: Moment,
 ) -> Vec<BackendSlot> {
-    let order = group.failover_order().into_iter();
-    let failed: Vec<_> = order
-        .map(|backend| backend.slot)
-        .take_while(|slot| *slot != next.slot)
+    let failed: Vec<_> = slots
         .filter(|slot| table.backends[slot].configured.state == OperatorState::Ready)
         .collect();
     for slot in &failed {

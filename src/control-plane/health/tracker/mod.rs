@@ -139,6 +139,13 @@ impl HealthTracker {
         self.table.judge_groups();
         for group in changes.iter().filter_map(|change| change.after) {
             self.failovers.follow(group);
+            let mut previous = changes.iter().filter_map(|change| change.before);
+            if group.is_failover()
+                && let Some(before) = previous.find(|before| before.slot == group.slot)
+            {
+                self.failovers
+                    .retire_newcomers(before, group, &mut self.table, now);
+            }
         }
         self.failovers.advance(&mut self.table, now);
     }
