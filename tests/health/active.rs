@@ -197,7 +197,7 @@ fn reload_keeps_the_health_status_until_the_check_is_removed() {
 }
 
 #[test]
-fn backend_is_checked_by_default_and_gets_traffic_before_that() {
+fn backend_is_checked_by_default_and_at_once_whatever_the_interval() {
     let upstream = Upstream::named("one");
     let proxy = Settings::http_to(&[])
         .group_with("check", "{}")
@@ -210,8 +210,6 @@ fn backend_is_checked_by_default_and_gets_traffic_before_that() {
         .group_with("check", "{ interval = \"24h\" }")
         .member(&upstream, "id = \"later\"")
         .start();
-    let thought = thought_of(&proxy, "later");
-    assert_eq!(thought["status"], "unknown");
-    assert_eq!(thought["reason"], "not checked yet");
+    becomes(&proxy, "later", "up");
     assert_eq!(proxy.client().get("/").text(), "one");
 }
