@@ -394,10 +394,13 @@ impl Row {
         let clients = node.clients();
         let mut unserved = clients.visits.iter().filter(|visit| !visit.is_served());
         let early = ONSET..ONSET + 8 * SECOND;
-        let is_outage = node.percent(early.clone(), Visit::is_served) < 80.0
-            && unserved.nth(7).is_some_and(|visit| visit.sent < early.end)
-            // A quiet site can fall below one failure a second again.
-            && (self.is_busy || unserved.nth(6).is_some_and(|visit| visit.sent < ONSET + 15 * SECOND));
+        let begins = node.percent(early.clone(), Visit::is_served) < 80.0
+            && unserved.nth(7).is_some_and(|visit| visit.sent < early.end);
+        // A quiet site can fall below one failure a second again.
+        let lasts = unserved
+            .nth(6)
+            .is_some_and(|visit| visit.sent < ONSET + 15 * SECOND);
+        let is_outage = begins && (self.is_busy || lasts);
         if is_outage && node.alarm.is_none_or(|at| at > ONSET + 15 * SECOND) {
             violations.push(format!("the outage is reported at {:?}", node.alarm));
         }

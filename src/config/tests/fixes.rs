@@ -75,7 +75,7 @@ fn problems(text: &str) -> Vec<Problem> {
 /// Follows a fix to the letter. A key for another section goes to the end of the file.
 fn with_fix(text: &str, problem: &Problem) -> String {
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    let index = problem.line as usize - 1;
+    let index = problem.line - 1;
     let line = lines[index].clone();
     let (key, value) = line.split_once(" = ").unwrap_or_default();
     let fix = problem.fix.split("; ").next().unwrap();
