@@ -356,7 +356,7 @@ fn defaults_environment_and_server_options_reach_the_group() {
            allow = ["10.0.0.0/8"]
            timeouts.idle = "30m"
            proxy_protocol_from = ["0.0.0.0/0", "::/0"]
-           policy = "least_connections"
+           policy = "failover"
            timeouts.connect = "5s"
            check.interval = "3s"
            check.path = "/health"

@@ -575,7 +575,8 @@ fn groups() -> Vec<Feature> {
             .set(Route, "require = 'gpu'")
             .set(Backend, "labels = 'gpu'"),
         Feature::new("backup")
-            .set(ThirdBackend, "backup = true")
+            .set(ThirdBackend, "backup = true\ntier = 2")
+            .set(Group, "backup_when = 'full'")
             .with_tcp(),
         Feature::new("least request")
             .set(
@@ -613,9 +614,14 @@ fn groups() -> Vec<Feature> {
                 sticky.secure = true
                 sticky.same_site = 'strict'
                 sticky.source = false
+                sticky.spill_over = false
                 sticky.drain_timeout = '1m'",
             )
             .changes(&["set-cookie", "cache-control"]),
+        Feature::new("named sessions").topic("affinity").set(
+            Group,
+            "sticky.session.cookie = 'id'\nsticky.secret = 'sixteen characters'",
+        ),
         Feature::new("hedges").set(Group, "hedge = '30ms'"),
         Feature::new("retries").set(Route, "retries = 3").set(
             Group,

@@ -27,7 +27,7 @@ const OUTSIDE: [(&str, &str); 7] = [
         "they decide which backends exist, and which are healthy",
         "group.backends group.backends_file group.backend.srv group.backend.id group.backend.state \
          group.backend.drain_since group.backend.drain_until group.backend.drain_close_by \
-         group.backend.agent_port group.check \
+         group.backend.agent_port group.check group.failback \
          group.agent group.probe group.scrape group.outlier \
          group.breaker.group_error_percent group.breaker.error_volume group.breaker.open_time \
          group.breaker.open_max",
@@ -52,7 +52,7 @@ const OUTSIDE: [(&str, &str); 7] = [
          site.response.rule.add_header site.response.rule.replace_header \
          site.request.replace_header.prefix site.forward_auth.group site.forward_auth.path \
          site.forward_auth.share_connections site.forward_auth.ca_file site.jwt.keys_url \
-         site.jwt.ca_file",
+         site.jwt.ca_file group.sticky.session.header",
     ),
 ];
 
