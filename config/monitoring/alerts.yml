@@ -64,6 +64,13 @@ groups:
         annotations:
           summary: "{{ $value }} backends of {{ $labels.group }} on {{ $labels.instance }} pass the check that selects the primary"
           action: "Their data may diverge. Take all but one out with weir ctl backend maint."
+      - alert: WeirSessionsMove
+        expr: sum without (reason) (increase(weir_group_session_moves_total{reason=~"down|suspended|gone"}[2m])) >= 10
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "sticky clients of {{ $labels.group }} on {{ $labels.instance }} keep losing their backends"
+          action: "weir ctl status shows the reason. Look for backends that go down or leave the group again and again."
       - alert: WeirBreakerOpen
         expr: weir_breaker_group_state == 2
         for: 1m

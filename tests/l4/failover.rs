@@ -109,7 +109,7 @@ fn stale_server_returns_only_by_command_and_then_ends_the_sessions_of_an_old_pro
     assert!(reaches(&proxy, &ports[0]));
     drop(first);
     eventually("the maintenance is stored", || {
-        proxy.ctl().run("export").contains("maint")
+        proxy.ctl().run("history").contains("maint")
     });
     let _first = Redis::start(&ports[0]);
     proxy.kill_and_start();
