@@ -618,10 +618,13 @@ fn groups() -> Vec<Feature> {
                 sticky.drain_timeout = '1m'",
             )
             .changes(&["set-cookie", "cache-control"]),
-        Feature::new("named sessions").topic("affinity").set(
-            Group,
-            "sticky.session.cookie = 'id'\nsticky.secret = 'sixteen characters'",
-        ),
+        Feature::new("named sessions")
+            .topic("affinity")
+            .set(
+                Group,
+                "sticky.session.cookie = 'id'\nsticky.secret = 'sixteen characters'",
+            )
+            .changes(&["set-cookie"]),
         Feature::new("hedges").set(Group, "hedge = '30ms'"),
         Feature::new("retries").set(Route, "retries = 3").set(
             Group,
