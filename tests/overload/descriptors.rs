@@ -109,6 +109,15 @@ fn idle_clients_are_closed_to_serve_active_ones() {
         .timeout("head", "60s")
         .section("[overload]\nidle_min = \"0s\"");
     let proxy = start_with_descriptors(&settings, 200);
+    // The reset of a rejected connection can arrive at any step, even while it connects.
+    let is_newcomer_served = || {
+        Wire::try_connect(proxy.address()).is_ok_and(|mut wire| {
+            wire.try_send("GET / HTTP/1.1\r\nHost: test\r\n\r\n")
+                && wire
+                    .read_response("GET")
+                    .is_ok_and(|response| response.status() == 200)
+        })
+    };
     let mut silent = Vec::new();
     let mut served = 0;
     for round in 0..600 {
@@ -116,9 +125,7 @@ fn idle_clients_are_closed_to_serve_active_ones() {
             silent.push(wire);
         }
         if round % 20 == 0 {
-            let mut client = proxy.client();
-            client.send("GET / HTTP/1.1\r\nHost: test\r\n\r\n");
-            served += usize::from(client.try_response().is_ok_and(|told| told.status() == 200));
+            served += usize::from(is_newcomer_served());
             std::thread::sleep(Duration::from_millis(110));
         }
     }
@@ -128,11 +135,7 @@ fn idle_clients_are_closed_to_serve_active_ones() {
     );
     assert!(shed(&proxy, "closed_client") > 200.0);
     drop(silent);
-    eventually("requests are served again", || {
-        let mut client = proxy.client();
-        client.send("GET / HTTP/1.1\r\nHost: test\r\n\r\n");
-        client.try_response().is_ok_and(|told| told.status() == 200)
-    });
+    eventually("requests are served again", is_newcomer_served);
     proxy.wait_for_metric("weir_listener_connections", &[], 0.0);
     assert!(is_served(&mut proxy.client()));
 }
