@@ -24,6 +24,7 @@ pub struct Resolved {
     addresses: Arc<BTreeMap<String, BTreeMap<u16, Vec<SocketAddr>>>>,
     services: Arc<BTreeMap<String, Vec<SrvTarget>>>,
     original_addresses: Arc<BTreeMap<(String, u16), SocketAddr>>,
+    full_names: Arc<BTreeMap<String, String>>,
 }
 
 /// An SRV record with the addresses of its target.
@@ -71,6 +72,16 @@ impl Resolved {
         } else {
             originals.remove(&(host.to_owned(), port));
         }
+    }
+
+    /// Returns a name with the search domain in which it was last found.
+    #[must_use]
+    pub fn full_name(&self, name: &str) -> Option<&str> {
+        self.full_names.get(name).map(String::as_str)
+    }
+
+    pub fn set_full_name(&mut self, name: &str, full_name: &str) {
+        Arc::make_mut(&mut self.full_names).insert(name.to_owned(), full_name.to_owned());
     }
 
     /// Records the targets of the SRV records of `name`.

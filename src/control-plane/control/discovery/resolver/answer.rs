@@ -24,6 +24,8 @@ pub(crate) struct CachedAnswer {
     pub ttl: Option<Duration>,
     /// True if the response had no address. `found` may have earlier ones.
     pub is_denied: bool,
+    /// The name with its search domain, if DNS has records for it.
+    pub full_name: Option<String>,
 }
 
 impl CachedAnswer {
@@ -32,6 +34,7 @@ impl CachedAnswer {
             is_denied: found.addresses().is_empty(),
             found,
             ttl,
+            full_name: None,
         }
     }
 

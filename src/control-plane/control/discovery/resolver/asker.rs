@@ -23,6 +23,7 @@ use weir_planner::compile::ADDRESSES_MAX;
 use weir_planner::discovered::{Resolved, SrvTarget};
 
 use super::answer::target_key;
+use super::search::NameSearch;
 use super::system::{self, Stamp, System};
 use super::{CachedAnswer, DnsAnswer, LOOKUPS_MAX, Question, lookup_timeout};
 
@@ -58,14 +59,18 @@ impl Asker {
         let inner = Arc::clone(&self.0);
         let question = question.clone();
         let before = question.known_answer(known);
+        let search = NameSearch {
+            last_found: known.full_name(question.name()).map(str::to_owned),
+            is_in_use: !before.addresses().is_empty(),
+        };
         async move {
             let asking = async {
                 match (&question, before) {
                     (Question::Host(host, port), DnsAnswer::Addresses(before)) => {
-                        inner.host(host, *port, before).await
+                        inner.host(host, *port, before, &search).await
                     }
                     (Question::Service(name), DnsAnswer::Targets(before)) => {
-                        inner.service(name, &before).await
+                        inner.service(name, &before, &search).await
                     }
                     _ => Err("unexpected type of DNS response".to_owned()),
                 }
@@ -85,46 +90,52 @@ impl Inner {
         host: &str,
         port: u16,
         before: Vec<SocketAddr>,
+        search: &NameSearch,
     ) -> Result<CachedAnswer, String> {
-        let (mut addresses, ttl) = match self.dns.resolver {
-            DnsResolver::Dns => {
-                let (found, ttl) = self.addresses(host, &before).await?;
-                let found = found.into_iter().map(|ip| SocketAddr::new(ip, port));
-                (found.collect::<Vec<_>>(), ttl)
-            }
-            DnsResolver::System => match lookup_host((host, port)).await {
-                Ok(found) => (found.collect(), None),
-                Err(error) if is_denial(&error) => (Vec::new(), None),
-                Err(error) => return Err(error.to_string()),
-            },
-        };
-        addresses.sort_unstable();
-        addresses.dedup();
-        Ok(CachedAnswer::new(DnsAnswer::Addresses(addresses), ttl))
-    }
-
-    /// Returns the addresses of a host; none if no source has any.
-    async fn addresses(&self, host: &str, before: &[SocketAddr]) -> Result<Addresses, String> {
+        if self.dns.resolver == DnsResolver::System {
+            return match lookup_host((host, port)).await {
+                Ok(found) => Ok(host_answer(found, None)),
+                Err(error) if is_denial(&error) => Ok(host_answer([], None)),
+                Err(error) => Err(error.to_string()),
+            };
+        }
         let system = self.system()?;
         let name = Name::from_str_relaxed(host).map_err(|error| error.to_string())?;
-        if let Some(addresses) = by_hosts(&system, &name) {
-            return Ok((addresses, None));
+        let with_port = |ip| SocketAddr::new(ip, port);
+        if let Some(found) = by_hosts(&system, &name) {
+            return Ok(host_answer(found.into_iter().map(with_port), None));
         }
-        let mut failed = None;
-        for candidate in system.candidates(&name) {
-            match families(&system, candidate, before).await {
-                Ok((found, _)) if found.is_empty() => {}
-                Ok(found) => return Ok(found),
-                Err(error) => failed = Some(error),
-            }
-        }
-        failed.map_or_else(|| Ok((Vec::new(), None)), Err)
+        let searching = search.run(system.candidates(&name), |candidate| {
+            let known = if search.is_other(&candidate) {
+                &[]
+            } else {
+                &before[..]
+            };
+            families(&system, candidate, known)
+        });
+        let Some((full_name, (found, ttl))) = searching.await? else {
+            return Ok(host_answer([], None));
+        };
+        Ok(CachedAnswer {
+            full_name: Some(full_name),
+            ..host_answer(found.into_iter().map(with_port), ttl)
+        })
     }
 
-    async fn service(&self, name: &str, before: &[SrvTarget]) -> Result<CachedAnswer, String> {
+    async fn service(
+        &self,
+        name: &str,
+        before: &[SrvTarget],
+        search: &NameSearch,
+    ) -> Result<CachedAnswer, String> {
         let system = self.system()?;
         let asked = Name::from_str_relaxed(name).map_err(|error| error.to_string())?;
-        let Some(lookup) = lookup_srv(&system, &asked, before.len()).await? else {
+        let searching = search.run(system.candidates(&asked), |candidate| {
+            system
+                .servers
+                .query(candidate, RecordType::SRV, before.len())
+        });
+        let Some((full_name, lookup)) = searching.await? else {
             return Ok(CachedAnswer::new(DnsAnswer::Targets(Vec::new()), None));
         };
         let mut ttl = Some(holds(&lookup));
@@ -149,7 +160,10 @@ impl Inner {
                 Err(error) => failure = Some(format!("target {}: {error}", targets[index].host)),
             }
         }
-        let answer = CachedAnswer::new(DnsAnswer::Targets(targets), ttl);
+        let answer = CachedAnswer {
+            full_name: Some(full_name),
+            ..CachedAnswer::new(DnsAnswer::Targets(targets), ttl)
+        };
         // Only one error is reported, because an SRV response can have thousands of targets.
         if let Some(error) = failure {
             if answer.is_denied {
@@ -183,7 +197,8 @@ impl Inner {
                 let target = target.clone();
                 running.spawn(async move {
                     let host = format!("{}.", target.host);
-                    let asking = inner.host(&host, target.port, target.addresses);
+                    let search = NameSearch::default();
+                    let asking = inner.host(&host, target.port, target.addresses, &search);
                     (index, asking.await)
                 });
             }
@@ -230,6 +245,13 @@ impl Inner {
     }
 }
 
+fn host_answer(found: impl IntoIterator<Item = SocketAddr>, ttl: Option<Duration>) -> CachedAnswer {
+    let mut addresses = Vec::from_iter(found);
+    addresses.sort_unstable();
+    addresses.dedup();
+    CachedAnswer::new(DnsAnswer::Addresses(addresses), ttl)
+}
+
 /// Returns the addresses in /etc/hosts, if the name is there. DNS is not queried then.
 fn by_hosts(system: &System, name: &Name) -> Option<Vec<IpAddr>> {
     let mut addresses = Vec::new();
@@ -242,8 +264,12 @@ fn by_hosts(system: &System, name: &Name) -> Option<Vec<IpAddr>> {
     (!addresses.is_empty()).then_some(addresses)
 }
 
-/// Resolves a host by an A and an AAAA query.
-async fn families(system: &System, name: Name, before: &[SocketAddr]) -> Result<Addresses, String> {
+/// Resolves a host by an A and an AAAA query; `None` if it has no address.
+async fn families(
+    system: &System,
+    name: Name,
+    before: &[SocketAddr],
+) -> Result<Option<Addresses>, String> {
     let (v4_before, v6_before) = before
         .iter()
         .map(SocketAddr::ip)
@@ -263,7 +289,7 @@ async fn families(system: &System, name: Name, before: &[SocketAddr]) -> Result<
     let (mut found, ttl) = v4.unwrap_or((v4_before, None));
     let (more, more_ttl) = v6.unwrap_or((v6_before, None));
     found.extend(more);
-    Ok((found, shorter(ttl, more_ttl)))
+    Ok((!found.is_empty()).then_some((found, shorter(ttl, more_ttl))))
 }
 
 /// Returns the addresses of one family; none if the servers respond that there are none.
@@ -277,23 +303,6 @@ async fn by_dns(
         Some(lookup) => (ips(&lookup).collect(), Some(holds(&lookup))),
         None => (Vec::new(), None),
     })
-}
-
-/// Returns the SRV records of the first candidate that has any; `None` if no candidate exists.
-async fn lookup_srv(system: &System, name: &Name, known: usize) -> Result<Option<Lookup>, String> {
-    let mut result = Ok(None);
-    for candidate in system.candidates(name) {
-        match system
-            .servers
-            .query(candidate, RecordType::SRV, known)
-            .await
-        {
-            Ok(None) => {}
-            Ok(found) => return Ok(found),
-            Err(error) => result = Err(error),
-        }
-    }
-    result
 }
 
 /// Reports whether `getaddrinfo` has returned `EAI_NONAME` or `EAI_NODATA`. The standard library

@@ -23,6 +23,7 @@ mod history;
 mod names;
 mod query;
 mod schedule;
+mod search;
 mod system;
 #[cfg(test)]
 mod tests;
@@ -112,6 +113,11 @@ impl Question {
         }
     }
 
+    fn name(&self) -> &str {
+        let (Question::Host(name, _) | Question::Service(name)) = self;
+        name
+    }
+
     fn known_answer(&self, known: &Resolved) -> DnsAnswer {
         match self {
             Question::Host(host, port) => {
@@ -166,6 +172,12 @@ impl Question {
         self.set_original_address(self.original_address(before), known);
     }
 
+    fn set_full_name(&self, full_name: Option<&str>, known: &mut Resolved) {
+        if let Some(full_name) = full_name {
+            known.set_full_name(self.name(), full_name);
+        }
+    }
+
     fn original_address(&self, known: &Resolved) -> Option<SocketAddr> {
         match self {
             Question::Host(host, port) => known.original_address(host, *port),
@@ -205,6 +217,9 @@ impl Resolutions {
         }
         let names = before.count().max(self.answers.len()).max(1);
         for (question, answer) in &self.answers {
+            if let Ok(answer) = answer {
+                question.set_full_name(answer.full_name.as_deref(), &mut known);
+            }
             let answer = answer.as_ref().ok().map(|answer| &answer.found);
             question.note((answer, ADDRESSES_MAX / names), before, &mut known);
         }
@@ -230,6 +245,7 @@ pub(crate) fn retained(config: &Config, known: &Resolved) -> Resolved {
     for question in questions(config) {
         if question.is_known(known) {
             question.note((None, 0), known, &mut retained);
+            question.set_full_name(known.full_name(question.name()), &mut retained);
         }
     }
     retained

@@ -33,6 +33,7 @@ pub struct HandedName {
     question: Question,
     answer: DnsAnswer,
     original_address: Option<SocketAddr>,
+    full_name: Option<String>,
     is_sampled: bool,
 }
 
@@ -70,6 +71,7 @@ impl NameStates {
                 question: question.clone(),
                 answer: question.known_answer(known),
                 original_address: question.original_address(known),
+                full_name: known.full_name(question.name()).map(str::to_owned),
                 is_sampled: state.history.is_sampled(),
             })
             .filter(|name| !name.answer.addresses().is_empty())
@@ -86,6 +88,8 @@ impl NameStates {
                 .note((Some(&name.answer), usize::MAX), &nothing, &mut known);
             name.question
                 .set_original_address(name.original_address, &mut known);
+            name.question
+                .set_full_name(name.full_name.as_deref(), &mut known);
             let state = states.entry(name.question.clone()).or_default();
             if name.is_sampled {
                 state.history = NameHistory::sampled();

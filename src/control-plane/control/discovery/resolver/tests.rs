@@ -293,6 +293,26 @@ async fn name_of_a_login_that_no_longer_exists_loses_its_address_at_once() {
     assert!(result.1.unwrap().found.addresses().is_empty());
 }
 
+#[tokio::test]
+async fn search_domain_of_a_name_outlasts_a_failure_and_an_upgrade() {
+    let config = weir_config::load("[[site]]\nbackends = 'app:80'", "weir.toml").unwrap();
+    let health = crate::health::HealthHandle::new(&Arc::default());
+    let names = NameStates::default();
+    let mut known = Resolved::default();
+    let mut found = addresses(&["10.0.0.1:80"]).unwrap();
+    found.full_name = Some("app.prod.".to_owned());
+    for answer in [Ok(found), Err("SERVFAIL".to_owned())] {
+        let mut result = (host("app"), answer);
+        names.complete(&mut result, &config, &known, &health);
+        known = retained(
+            &config,
+            &Resolutions::from_answers(vec![result]).added_to(&known),
+        );
+    }
+    let inherited = NameStates::default().inherit(&names.hand_over(&known));
+    assert_eq!(inherited.full_name("app"), Some("app.prod."));
+}
+
 /// Returns a response with the address 10.0.0.1 or, to a query for AAAA, without an address.
 fn response_to(query: &[u8]) -> Vec<u8> {
     let name_end = 13 + query[12..].iter().position(|byte| *byte == 0).unwrap();
