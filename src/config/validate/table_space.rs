@@ -186,13 +186,21 @@ impl<'c> Capacity<'c> {
     /// Reserves space for the backends that the configuration gives a group.
     fn take_configured(&mut self, group: GroupRef) -> Result<(), (usize, Shortage)> {
         let backends = self.config.group(group).backends.iter();
+        let tiers: BTreeSet<u8> = self
+            .config
+            .group(group)
+            .backends
+            .iter()
+            .map(|backend| backend.tier)
+            .collect();
         let backends: Vec<_> = backends
             .map(|backend| (backend.weight, &backend.labels[..]))
             .collect();
-        self.take(group, &backends)
+        self.take(group, &backends, tiers.range(1..).count())
     }
 
-    /// Reserves space for the backends of a group, each given by its weight and labels.
+    /// Reserves space for the backends of a group, each given by its weight and labels. They
+    /// form this many tiers beside the regular one.
     ///
     /// # Errors
     /// If not all of them fit, returns how many do, counted from the first, and the exceeded limit.
@@ -200,6 +208,7 @@ impl<'c> Capacity<'c> {
         &mut self,
         group: GroupRef,
         backends: &[(u16, &[Arc<str>])],
+        backup_tiers: usize,
     ) -> Result<(), (usize, Shortage)> {
         let subsets = self.subsets.range((group, &[][..])..);
         let subsets: Vec<_> = subsets
@@ -239,7 +248,7 @@ impl<'c> Capacity<'c> {
                         .take_while(|position| *position < count)
                         .map(|position| backends[position].0.into())
                         .collect();
-                    policy_bytes(self.config.group(group), &weights)
+                    policy_bytes(self.config.group(group), &weights, backup_tiers)
                 })
                 .sum()
         };
@@ -293,15 +302,13 @@ fn hash_algorithms(group: &GroupConfig) -> impl Iterator<Item = HashAlgorithm> {
 }
 
 /// Returns the size of the hash tables that a group needs for backends with these weights.
-fn policy_bytes(group: &GroupConfig, weights: &[u32]) -> u64 {
+fn policy_bytes(group: &GroupConfig, weights: &[u32], backup_tiers: usize) -> u64 {
     let bytes: u64 = hash_algorithms(group)
         .map(|algorithm| MemberPlacement::table_bytes(algorithm, weights))
         .sum();
-    // Each tier has tables of its own.
-    let backends = group.backends.iter();
-    let tiers = backends.fold(1_u32, |tiers, backend| tiers | 1 << backend.tier);
     let has_prefixes = group.uses_prefixes() && !weights.is_empty();
-    bytes * u64::from(tiers.count_ones()) + PREFIX_TABLE_BYTES as u64 * u64::from(has_prefixes)
+    // Each tier has tables of its own.
+    bytes * (1 + backup_tiers as u64) + PREFIX_TABLE_BYTES as u64 * u64::from(has_prefixes)
 }
 
 fn function_bytes(function: &ShardFunction) -> u64 {

@@ -72,6 +72,8 @@ pub struct Table {
     /// Groups by [`GroupIndex`]: those of the configuration in its order, then subsets of them.
     /// The position of a removed group may be vacant.
     pub groups: ObjectList<Group>,
+    /// One group for each way of marking session ids, up to a limit.
+    pub session_groups: Vec<Arc<Group>>,
     /// Shard rules by [`ShardIndex`].
     pub shards: Vec<Arc<ShardRule>>,
     /// True if a shard rule has `on_move = "close"`, or a group has `rebalance`.

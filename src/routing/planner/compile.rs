@@ -244,6 +244,7 @@ pub fn plan_with_pauses(
         epoch,
         listeners: listeners.table(listener_slots),
         groups: groups.table.clone(),
+        session_groups: groups.all.session_groups.clone(),
         moves_connections: rules.iter().any(|rule| rule.on_move == OnMove::Close)
             || groups.table.iter().any(|group| group.rebalances()),
         shards: rules,

@@ -315,9 +315,9 @@ fn found_backends_get_only_the_room_that_hash_tables_may_take() {
     let mut capacity = Capacity::from_config(&config);
     let found: [(u16, &[_]); 3] = [(1, &[]), (65_535, &[]), (65_534, &[])];
     for group in 0..11 {
-        assert_eq!(capacity.take(GroupRef(group), &found), Ok(()));
+        assert_eq!(capacity.take(GroupRef(group), &found, 0), Ok(()));
     }
     let rejected = Err((1, Shortage::HashTables));
-    assert_eq!(capacity.take(GroupRef(11), &found), rejected);
-    assert_eq!(capacity.take(GroupRef(12), &found[..1]), Ok(()));
+    assert_eq!(capacity.take(GroupRef(11), &found, 0), rejected);
+    assert_eq!(capacity.take(GroupRef(12), &found[..1], 0), Ok(()));
 }

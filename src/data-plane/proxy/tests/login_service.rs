@@ -53,6 +53,30 @@ fn questions_and_requests_to_the_same_group_share_no_connection() {
 }
 
 #[test]
+fn service_gets_session_ids_without_marks() {
+    let routes = "[[site.route]]\npath = '/open'\nauthentication = false\n\
+                  [[site.route]]\npath = '/shard'\nshard = 's'\n\
+                  [[shard]]\nname = 's'\nkey.host = true\nhash.groups = [{ group = 'app' }]";
+    let keys = format!("{URL}\n{routes}");
+    let sticky = "sticky = { session.cookie = 'id', secret = 'sixteen characters' }";
+    let mut world = World::site(1, &keys, sticky);
+    world.backend(1, |_, _| {
+        vec![send("HTTP/1.1 204 X\r\nSet-Cookie: id=abc\r\n\r\n")]
+    });
+    world.backend(9, |question, _| {
+        vec![respond(403, question.field("cookie").unwrap())]
+    });
+    let client = world.connect();
+    let first = world.ask(&client, &request("GET", "/open")).unwrap();
+    let cookie = first.field("set-cookie").unwrap();
+    assert!(cookie.ends_with("~abc"), "{cookie}");
+    for path in ["/", "/shard"] {
+        let head = format!("GET {path} HTTP/1.1\r\nHost: h\r\nCookie: {cookie}\r\n\r\n");
+        assert_eq!(world.fetch(&head).1, "id=abc");
+    }
+}
+
+#[test]
 fn question_ends_with_its_request() {
     let mut world = World::site(1, &format!("{URL}\n{HTTP2}"), "");
     let lost = request("GET", "/lost");

@@ -1,6 +1,6 @@
 //! Compiles groups with their subsets.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use imbl::OrdSet;
@@ -30,6 +30,9 @@ use crate::renames;
 
 /// Number of backends after which long work pauses.
 const PAUSE_EVERY: usize = 64;
+
+/// Maximum number of different settings of `sticky.session` whose marks a login looks for.
+const SESSION_GROUPS_MAX: usize = 16;
 
 /// An address of a group, with the backend of the configuration that it was found for.
 type AddressedBackend<'g> = (&'g BackendConfig, PlannedBackend);
@@ -65,6 +68,8 @@ pub(super) struct AllGroups {
     pub(super) replace_paths: bool,
     /// The headers in which groups get the certificates of clients.
     pub(super) certificate_headers: Vec<(GroupRef, Arc<str>)>,
+    /// One group for each way of marking session ids.
+    pub(super) session_groups: Vec<Arc<Group>>,
     /// True if backends are left out because the table has no room for them.
     are_cut: bool,
 }
@@ -282,6 +287,15 @@ impl CompiledGroups {
             let names = group.whole.config.request.certificate_headers();
             all.certificate_headers
                 .extend(names.map(|name| (GroupRef(at), Arc::clone(name))));
+            if group.whole.session_marks().is_some()
+                && all.session_groups.len() < SESSION_GROUPS_MAX
+                && all
+                    .session_groups
+                    .iter()
+                    .all(|other| other.config.sticky != group.whole.config.sticky)
+            {
+                all.session_groups.push(Arc::clone(&group.whole));
+            }
             all.are_cut |= group.is_cut;
         }
         self.all = Arc::new(all);
@@ -294,6 +308,7 @@ impl CompiledGroup {
         self.warnings.is_empty()
             && !self.replaces_path
             && !self.is_cut
+            && self.whole.session_marks().is_none()
             && self
                 .whole
                 .config
@@ -358,8 +373,14 @@ impl<'c> GroupMembers<'c> {
             .iter()
             .map(|(backend, member)| (member.weight, &backend.labels[..]))
             .collect();
+        let backup_tiers: BTreeSet<Tier> = self
+            .backends
+            .iter()
+            .map(|(backend, member)| Tier::new(backend.tier, member.rank))
+            .filter(|tier| tier.is_backup())
+            .collect();
         let before = capacity.left();
-        if let Err((count, shortage)) = capacity.take(self.at, &wanted) {
+        if let Err((count, shortage)) = capacity.take(self.at, &wanted, backup_tiers.len()) {
             self.warnings.push(PlanWarning::NoRoom {
                 group: Arc::clone(&self.group.name),
                 left_out: self.backends.len() - count,
@@ -569,5 +590,36 @@ fn hash_identity(
         hash_key(hash_seed, id.as_bytes())
     } else {
         hash_key(hash_seed, format!("{id}/{address}").as_bytes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_base::epoch::Epoch;
+
+    use crate::compile::plan;
+    use crate::discovered::{Resolved, SrvTarget};
+    use crate::registry::Registry;
+
+    #[test]
+    fn each_srv_priority_takes_space_for_its_hash_table() {
+        let text = "[[site]]\ngroup = 'app'\n[[group]]\nname = 'app'\npolicy = 'maglev'\n\
+                    backend = [{ srv = '_http._tcp.test' }]";
+        let config = weir_config::load(text, "weir.toml").unwrap();
+        let bytes = |priorities: u16| {
+            let targets = (1..=3).map(|port| SrvTarget {
+                host: "b.test".into(),
+                port,
+                priority: port % priorities,
+                weight: 1,
+                addresses: vec![([10, 0, 0, 1], port).into()],
+            });
+            let mut resolved = Resolved::default();
+            resolved.insert_service("_http._tcp.test", targets.collect());
+            let mut registry = Registry::new(1);
+            drop(plan(&config, &resolved, Epoch(1), &mut registry));
+            registry.compiled.groups.space.bytes
+        };
+        assert_eq!(bytes(3) / bytes(1), 3);
     }
 }

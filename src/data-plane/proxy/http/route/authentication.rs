@@ -16,13 +16,13 @@ use weir_balance::admission::authentication::{
 use weir_balance::admission::token::bearer_token;
 use weir_balance::route::decision::Passage;
 use weir_balance::route::shard::key::RequestView as _;
-use weir_balance::route::site::RoutePosition;
+use weir_balance::route::site::{Route, RoutePosition};
 use weir_balance::table::Table;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::GroupSlot;
 use weir_base::slab::Key;
-use weir_config::{Authentication, Priority};
+use weir_config::Authentication;
 use weir_link::authentication::{AuthId, AuthQuestion, AuthReplies, Authenticator};
 use weir_runtime::driver::Driver;
 
@@ -162,7 +162,7 @@ impl Authentications {
         conns: &Connections<D>,
         request: &IncomingRequest<'_, '_, '_>,
         login: &mut PendingAuthentication,
-        priority: Priority,
+        route: &Route,
     ) -> Option<AuthResult> {
         self.last_number += 1;
         login.number = self.last_number;
@@ -185,7 +185,7 @@ impl Authentications {
         } else {
             let listener = request.listener.slot;
             let question = LoginQuestion::new(id, listener, Arc::clone(rules), self.events.clone());
-            let prepared = PreparedQuestion::new(conns, request, rules, priority, question);
+            let prepared = PreparedQuestion::new(conns, request, rules, route, question);
             self.unsent.extend(prepared.map(Box::new));
             None
         }
@@ -366,7 +366,7 @@ pub(crate) fn check<D: Driver>(
         login.rules = Arc::clone(rules);
     }
     if matches!(login.stage, LoginStage::New | LoginStage::Repeated) {
-        let result = authentications.decide(&cx.conns, request, &mut login, route.priority);
+        let result = authentications.decide(&cx.conns, request, &mut login, route);
         login.stage = result.map_or(LoginStage::Waiting, LoginStage::Decided);
     }
     let passage = login.passage();

@@ -11,12 +11,12 @@ use weir_balance::admission::identity::is_credential;
 use weir_balance::backends::judgement::RequestProfile;
 use weir_balance::backends::sticky;
 use weir_balance::route::shard::key::RequestView as _;
-use weir_balance::route::site::RouteLimits;
+use weir_balance::route::site::{Route, RouteLimits};
 use weir_balance::rules::head::{HeadText, add_field};
 use weir_balance::rules::{RuleError, Variables, edit_request, is_same};
 use weir_balance::table::Group;
 use weir_base::fault::Fault;
-use weir_config::{AuthProtocol, ForwardAuth, Priority, original_name};
+use weir_config::{AuthProtocol, ForwardAuth, original_name};
 use weir_http::proxy_protocol::Endpoints;
 use weir_http::{self as http, Forwarding, Method, RequestEdits};
 use weir_link::authentication::AuthId;
@@ -53,7 +53,7 @@ impl PreparedQuestion {
         conns: &Connections<D>,
         request: &IncomingRequest<'_, '_, '_>,
         rules: &AuthRules,
-        priority: Priority,
+        route: &Route,
         question: LoginQuestion,
     ) -> Option<PreparedQuestion> {
         let service = rules.method.service()?;
@@ -80,7 +80,7 @@ impl PreparedQuestion {
             placement.set_affinity(sticky::affinity(group, &view));
         }
         if group.queue.needs_claims() {
-            placement.set_claim(group.queue.fairness.claim_of_request(&view, priority));
+            placement.set_claim(group.queue.fairness.claim_of_request(&view, route.priority));
         }
         if group.retry.per_try_timeout.is_none() {
             let mut limits = RouteLimits::default();
@@ -88,7 +88,7 @@ impl PreparedQuestion {
             placement.set_limits(Some(limits));
         }
 
-        let mut bytes = write_question(conns, request, service, group, client).ok()?;
+        let mut bytes = write_question(conns, request, route, service, group, client).ok()?;
         if group.http2.is_none()
             && let Some(reservation) = reservation(conns, request, service)
         {
@@ -227,6 +227,7 @@ fn is_for_service(request: &IncomingRequest<'_, '_, '_>, line: &[u8]) -> bool {
 fn write_question<D: Driver>(
     conns: &Connections<D>,
     request: &IncomingRequest<'_, '_, '_>,
+    route: &Route,
     forward: &ForwardAuth,
     group: &Group,
     client: Option<SocketAddr>,
@@ -297,10 +298,11 @@ fn write_question<D: Driver>(
     for line in lines.filter(|line| is_for_service(request, line)) {
         question.extend_from_slice(line);
     }
+    question = request.table.unmark_for_login(question, route.destination);
     if forward.send_header.is_empty() && group.rules.is_none() {
         return Ok(question);
     }
-    apply_rules(&question, conns, request, forward, group, client)
+    apply_rules(&question, conns, request, route, forward, group, client)
 }
 
 /// Applies `send_header`, and then the rules of the group.
@@ -308,6 +310,7 @@ fn apply_rules<D: Driver>(
     question: &[u8],
     conns: &Connections<D>,
     request: &IncomingRequest<'_, '_, '_>,
+    route: &Route,
     forward: &ForwardAuth,
     group: &Group,
     client: Option<SocketAddr>,
@@ -320,6 +323,7 @@ fn apply_rules<D: Driver>(
     } = *request;
     let view = HeadView::new(request, conns);
     let copy = request.head_with(head.fields_where(|name| is_visible_to_service(request, name)));
+    let unmarked = request.table.unmark_for_login(copy, route.destination);
     let variables = Variables {
         client,
         certificate: view.client_certificate(),
@@ -327,7 +331,7 @@ fn apply_rules<D: Driver>(
         host: head.host(),
         public_port: listener.config.public_port_for(&listener.address),
         group: original_name(&group.name),
-        request: HeadText(&copy),
+        request: HeadText(&unmarked),
         ..Variables::default()
     };
     let question = with_headers(question, &forward.send_header, &variables)?;

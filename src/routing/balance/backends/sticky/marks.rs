@@ -16,9 +16,10 @@ use weir_base::id::BackendIndex;
 use weir_config::SessionField;
 
 use super::Sticky;
+use crate::route::matcher::Destination;
 use crate::route::shard::key::RequestView;
 use crate::rules::head::{FieldEdit, HeadText};
-use crate::table::Group;
+use crate::table::{Group, Table};
 
 const HALF_LETTERS: usize = 8;
 const SEPARATOR: u8 = b'~';
@@ -52,6 +53,30 @@ impl Group {
             Some(Sticky::Session(marks)) => Some(marks),
             _ => None,
         }
+    }
+}
+
+impl Table {
+    /// Removes the marks from a head for a login service. A shard rule chooses the group only after
+    /// the login, and a cookie is sent on every route, so the marks of other groups count too.
+    #[must_use]
+    pub fn unmark_for_login(&self, head: Vec<u8>, destination: Option<Destination>) -> Vec<u8> {
+        if self.session_groups.is_empty() || !head.contains(&SEPARATOR) {
+            return head;
+        }
+        let own = match destination {
+            Some(Destination::Group(index)) => Some(self.group(index)),
+            _ => None,
+        };
+        let others = self
+            .session_groups
+            .iter()
+            .map(Arc::as_ref)
+            .filter(|other| own.is_none_or(|own| own.config.sticky != other.config.sticky));
+        own.into_iter()
+            .chain(others)
+            .filter_map(Group::session_marks)
+            .fold(head, |head, marks| marks.unmark_request(&head))
     }
 }
 
