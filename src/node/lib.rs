@@ -425,9 +425,6 @@ fn reported<T>(file: &Path, read: Result<(T, Config), ConfigErrors>) -> Option<(
             for error in &errors.errors {
                 stderr::print_line(format_args!("error: {error}"));
             }
-            for warning in &errors.warnings {
-                stderr::print_line(format_args!("warning: {warning}"));
-            }
             let count = errors.errors.len() + errors.more;
             let end = if count == 1 { "" } else { "s" };
             stderr::print_line(format_args!("{}: {count} error{end}", file.display()));

@@ -268,6 +268,13 @@ pub(super) fn note_unknown(
             last(&path)
         };
         reader.note_meant(entry, name);
+        // Of several alternatives, the first is reported as missing.
+        if let Some(key) = keys
+            .iter()
+            .find(|key| has_key(std::slice::from_ref(*key), name))
+        {
+            reader.note_meant(entry, missing(key).0);
+        }
         let fix = move_to(&path, &section, begin, reader);
         if first(&section) == "site" && first(&path) == "group" && reader.reads_files() {
             fix + "; a site refers to its [[group]] by group = \"NAME\", instead of backends"

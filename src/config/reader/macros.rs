@@ -89,7 +89,11 @@ macro_rules! section {
                         reader,
                     );)*
                     let mut section = Self { $($field),* };
-                    $($check(&mut section, keys, reader);)?
+                    $(
+                        let outer = reader.begin_check(keys);
+                        $check(&mut section, keys, reader);
+                        reader.stage = outer;
+                    )?
                     section
                 }
 

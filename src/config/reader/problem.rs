@@ -3,6 +3,9 @@
 //! Errors are collected instead of being returned early. Every check records what it finds and
 //! continues with a placeholder value, so that one run reports everything. Every error comes with a
 //! fix, so that the user does not have to guess.
+//!
+//! A placeholder makes other keys look wrong. So if a key of a section cannot be read, the errors
+//! from comparing its keys are left out, and so are all warnings.
 
 use std::fmt::{self, Display};
 use std::sync::Arc;
@@ -69,15 +72,13 @@ impl Display for Problem {
     }
 }
 
-/// The errors and warnings of a rejected configuration, at most a hundred of each, in the order of
-/// the file.
+/// The errors of a rejected configuration, at most a hundred, in the order of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigErrors {
     /// Never empty.
     pub errors: Vec<Problem>,
     /// Number of further errors.
     pub more: usize,
-    pub warnings: Vec<Problem>,
 }
 
 impl Display for ConfigErrors {
@@ -128,6 +129,17 @@ const TEXT_BYTES_MAX: usize = 2000;
 const WORD_BYTES_MAX: usize = 64;
 const CANDIDATES_MAX: usize = 256;
 
+/// What the reader is doing when it finds an error.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReadingStage {
+    /// It reads single keys.
+    Keys,
+    /// It compares the keys of a section.
+    Check,
+    /// The same, but some of them have placeholders.
+    DoubtfulCheck,
+}
+
 /// A recorded error or warning.
 struct Note {
     place: Place,
@@ -136,6 +148,7 @@ struct Note {
     what: String,
     fix: String,
     kind: ProblemKind,
+    stage: ReadingStage,
 }
 
 impl Note {
@@ -151,6 +164,7 @@ impl Note {
             what: shortened(what),
             fix: shortened(fix),
             kind: ProblemKind::Other,
+            stage: ReadingStage::Keys,
         }
     }
 }
@@ -165,6 +179,7 @@ pub struct Reader<'v> {
     pub(crate) site_defaults: Option<KnownDefaults>,
     /// Collected for the first site that needs them.
     pub(crate) shared_identity_headers: Option<SharedIdentityHeaders>,
+    pub(crate) stage: ReadingStage,
     /// The first errors, and the number of the others.
     errors: Vec<Note>,
     more: usize,
@@ -185,6 +200,7 @@ impl<'v> Reader<'v> {
             references: References::default(),
             site_defaults: None,
             shared_identity_headers: None,
+            stage: ReadingStage::Keys,
             errors: Vec::new(),
             more: 0,
             warnings: Vec::new(),
@@ -226,6 +242,45 @@ impl<'v> Reader<'v> {
         self.note(place, "", what, fix);
     }
 
+    /// Runs a check whose errors do not depend on keys that may have placeholders.
+    pub(crate) fn independent(&mut self, check: impl FnOnce(&mut Self)) {
+        let stage = std::mem::replace(&mut self.stage, ReadingStage::Check);
+        check(self);
+        self.stage = stage;
+    }
+
+    /// Notes that two valid values conflict.
+    pub(crate) fn conflict(&mut self, place: Place, what: String, fix: &str) {
+        self.independent(|reader| reader.error(place, what, fix));
+    }
+
+    /// Begins to compare the keys of a section, and returns the previous stage.
+    pub(crate) fn begin_check(&mut self, section: &Value<'_>) -> ReadingStage {
+        let is_doubtful = self.unread_in(section.place).any(|place| {
+            // The check of the whole file looks into all sections.
+            self.keys.is_empty()
+                || section
+                    .entries()
+                    .iter()
+                    .any(|entry| place.contains(entry.value.place))
+        });
+        let stage = if is_doubtful {
+            ReadingStage::DoubtfulCheck
+        } else {
+            ReadingStage::Check
+        };
+        std::mem::replace(&mut self.stage, stage)
+    }
+
+    /// Returns the places within this one at which a key could not be read.
+    fn unread_in(&self, outer: Place) -> impl Iterator<Item = Place> {
+        self.errors
+            .iter()
+            .filter(|note| note.stage == ReadingStage::Keys && note.kind == ProblemKind::Other)
+            .map(|note| note.place)
+            .filter(move |place| outer.contains(*place))
+    }
+
     /// Notes an error that callers can recognise by its kind.
     pub(crate) fn error_of_kind(
         &mut self,
@@ -251,7 +306,10 @@ impl<'v> Reader<'v> {
         if self.is_full() {
             self.more += 1
         } else {
-            self.errors.push(Note::new(place, missing, what, fix))
+            self.errors.push(Note {
+                stage: self.stage,
+                ..Note::new(place, missing, what, fix)
+            })
         }
     }
 
@@ -354,24 +412,47 @@ impl<'v> Reader<'v> {
     /// Returns the warnings, if there is no error. `root` is the value that was read.
     pub fn finish(self, root: &Value<'_>) -> Result<Vec<Problem>, ConfigErrors> {
         if self.errors.is_empty() {
-            Ok(self.placed(&self.warnings, root))
+            Ok(self.placed(self.warnings.iter(), root))
         } else {
             Err(self.into_errors(root))
         }
     }
 
-    /// Returns the errors and warnings.
+    /// Returns the errors that do not follow from others.
     pub(crate) fn into_errors(self, root: &Value<'_>) -> ConfigErrors {
+        // In Kubernetes, the error of one tenant must not hide that of another.
+        let has_tenants = !self.reads_files() && root.get("kubernetes").is_some();
+        let causes = self
+            .errors
+            .iter()
+            .filter(|note| !self.is_meant(note))
+            .filter(|note| has_tenants || !self.is_consequence(note, root));
         ConfigErrors {
-            errors: self.placed(&self.errors, root),
+            errors: self.placed(causes, root),
             more: self.more,
-            warnings: self.placed(&self.warnings, root),
+        }
+    }
+
+    /// Reports whether an error may be due to a key that could not be read.
+    fn is_consequence(&self, note: &Note, root: &Value<'_>) -> bool {
+        let is_unread = |place| self.unread_in(place).next().is_some();
+        let ProblemKind::UnknownName { list, .. } = note.kind else {
+            return note.stage == ReadingStage::DoubtfulCheck;
+        };
+        match root.get(list) {
+            Some(objects) if objects.items().is_empty() => is_unread(objects.place),
+            Some(objects) => objects
+                .items()
+                .iter()
+                .take(CANDIDATES_MAX)
+                .any(|object| is_unread(object.get("name").unwrap_or(object).place)),
+            None => self.meant.iter().any(|(_, name)| name == list),
         }
     }
 
     /// Returns the notes in the order of the file, with lines and columns.
-    fn placed(&self, notes: &[Note], root: &Value<'_>) -> Vec<Problem> {
-        let mut notes: Vec<&Note> = notes.iter().filter(|note| !self.is_meant(note)).collect();
+    fn placed<'n>(&self, notes: impl Iterator<Item = &'n Note>, root: &Value<'_>) -> Vec<Problem> {
+        let mut notes: Vec<&Note> = notes.collect();
         notes.sort_by_key(|note| note.place);
         notes
             .into_iter()

@@ -134,7 +134,7 @@ pub(crate) fn unique(list: &Value<'_>, key: &str, kind: &str, reader: &mut Reade
                 "a {kind} named {text:?} is already {}",
                 reader.place(*first)
             );
-            reader.error(name.place, what, "give it another name");
+            reader.conflict(name.place, what, "give it another name");
         }
         first.entry(text).or_insert(name.place);
     }

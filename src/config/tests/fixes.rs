@@ -46,6 +46,43 @@ fn each_error_has_one_message_whose_fix_works() {
 }
 
 #[test]
+fn no_error_follows_from_a_key_that_cannot_be_read() {
+    let file = r#"store.etcd = "https://10.0.0.1:2379"
+        store.ca_file = "/ca.pem"
+        store.path = "/copy"
+        [[listener]]
+        name = "db"
+        address = "0.0.0.0:5432"
+        protocol = "tcp"
+        group = "db"
+        [[site]]
+        shard = "tenants"
+        [[shard]]
+        name = "tenants"
+        key.header = "x-tenant"
+        hash = { groups = [{ group = "app" }] }
+        [[group]]
+        name = "app"
+        protocol = "h2"
+        check.kind = "grpc"
+        check.service = "orders"
+        backends = "10.0.0.2:80"
+        [[group]]
+        name = 'db'
+        backends = '10.0.0.3:5432'"#;
+    super::sound(file);
+    for line in file.lines() {
+        let Some((key, value)) = line.split_once(" = ") else {
+            continue;
+        };
+        for wrong in [format!("{key}x = {value}"), format!("{key} = -5")] {
+            let found = problems(&file.replacen(line, &wrong, 1));
+            assert_eq!(found.len(), 1, "{wrong}\n{found:#?}");
+        }
+    }
+}
+
+#[test]
 fn site_needs_no_name_for_any_valid_host() {
     for host in ["*.example.org", "[::1]", &format!("{}.org", "a".repeat(63))] {
         let found = problems(&SITE.replace("shop.example.org", host));

@@ -86,7 +86,7 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
             }
             let what = "does not apply to a tcp listener";
             let fix = "remove it, or write protocol = \"http\"";
-            plain.reject(HTTP, keys, what, fix, reader);
+            reader.independent(|reader| plain.reject(HTTP, keys, what, fix, reader));
             check_rates(&listener.rate_limits, keys, reader);
             let has_destination = keys.get("group").or_else(|| keys.get("shard")).is_some();
             if !has_destination && !has_sites {
@@ -164,7 +164,7 @@ fn check_addresses(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
                 format!("{address} overlaps with {other} {place}")
             };
             let fix = "use another port, or one listener for both";
-            reader.error(value.place, what, fix);
+            reader.conflict(value.place, what, fix);
         }
         same_port.push((address, value.place));
     }

@@ -325,7 +325,7 @@ fn backend_changes<'d>(
 }
 
 fn object_errors(errors: ConfigErrors) -> Vec<ObjectError> {
-    let ConfigErrors { errors, more, .. } = errors;
+    let ConfigErrors { errors, more } = errors;
     let mut problems: Vec<ObjectError> = errors.into_iter().map(ObjectError::from).collect();
     if more > 0 {
         problems.push(ObjectError {

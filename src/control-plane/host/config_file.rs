@@ -72,19 +72,16 @@ pub fn load(path: &Path) -> Result<(Source, Config), ConfigErrors> {
 /// # Errors
 /// The closed routes and shard rules.
 pub fn reject_closed_routes(config: &Config) -> Result<(), ConfigErrors> {
-    let (errors, warnings): (Vec<_>, Vec<_>) = config
+    let errors: Vec<_> = config
         .warnings
         .iter()
+        .filter(|warning| matches!(warning.kind, ProblemKind::ClosedRoute { .. }))
         .cloned()
-        .partition(|warning| matches!(warning.kind, ProblemKind::ClosedRoute { .. }));
+        .collect();
     if errors.is_empty() {
         Ok(())
     } else {
-        Err(ConfigErrors {
-            errors,
-            more: 0,
-            warnings,
-        })
+        Err(ConfigErrors { errors, more: 0 })
     }
 }
 
@@ -183,7 +180,6 @@ fn unreadable(name: &str, what: &str) -> ConfigErrors {
     ConfigErrors {
         errors: vec![problem],
         more: 0,
-        warnings: Vec::new(),
     }
 }
 

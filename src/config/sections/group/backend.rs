@@ -324,7 +324,7 @@ pub(super) fn check_all<'w, 'v: 'w>(
         {
             let place = reader.place(first);
             let what = format!("{} is already in this group, {place}", backend.address);
-            reader.error(address.place, what, "remove one of the two");
+            reader.conflict(address.place, what, "remove one of the two");
         }
         // If the id is just the address, a duplicate was already reported above.
         if is_name(&backend.id) {
@@ -334,7 +334,7 @@ pub(super) fn check_all<'w, 'v: 'w>(
             {
                 let place = reader.place(first);
                 let what = format!("a backend named {:?} is already {place}", &*backend.id);
-                reader.error(id.place, what, "give it another name");
+                reader.conflict(id.place, what, "give it another name");
             }
         }
     }

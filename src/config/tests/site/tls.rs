@@ -141,7 +141,10 @@ fn relayed_site_has_no_keys_for_http() {
             ("limits.body_bytes = 5", "applies to HTTP"),
             ("timeouts.body = '5s'", "applies to HTTP"),
             ("request.remove_header = 'x-a'", "applies to HTTP"),
-            ("basic_auth.users = 'a:{SHA}b'", "applies to HTTP"),
+            (
+                "basic_auth.users = 'a:$apr1$abcdefgh$0123456789abcdefghijk.'",
+                "applies to HTTP",
+            ),
             (
                 "[[site.route]]\npath = '/a'\ngroup = 'app'",
                 "applies to HTTP",
