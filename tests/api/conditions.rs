@@ -92,3 +92,18 @@ fn draining_node_rejects_changes_with_503() {
     client.response();
     assert_eq!(proxy.wait_for_exit(PATIENCE).code(), Some(0));
 }
+
+#[test]
+fn put_replaces_another_server_only_with_if_match() {
+    let upstream = Upstream::named("x");
+    let proxy = Settings::http_to(&[&upstream]).start();
+    let target = "/v1/groups/app/backends/b";
+    let api = proxy.api();
+    api.put(target, json!({"address": "127.0.0.1:9"}))
+        .expect(201);
+    api.put(target, json!({"address": "127.0.0.1:9", "weight": 2}))
+        .expect(200);
+    let other = json!({"address": "127.0.0.2:9"});
+    api.put(target, other.clone()).rejected(412);
+    api.with("If-Match", "*").put(target, other).expect(200);
+}

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::support::{Api, Proxy, Settings, TOKEN, Upstream, eventually};
+use crate::support::{Api, Proxy, Settings, TOKEN, Upstream};
 
 const ROLES: [&str; 3] = ["viewer", "operator", "admin"];
 const SECRET: &str = "open-sesame-0123456789-0123456789";
@@ -134,15 +134,87 @@ fn operator_is_judged_by_the_keys_that_change() {
 }
 
 #[test]
-fn state_for_one_node_is_logged_with_its_author() {
+fn state_for_one_node_and_reported_health_have_an_author_and_an_undo() {
     let node = NodeWithUsers::start();
-    let target = "/v1/groups/app/backends/b1/node_state";
-    node.user("operator")
-        .put(target, json!({"state": "maint"}))
-        .expect(200);
-    eventually("the author is logged", || {
-        node.proxy.stderr().contains("set by operator")
-    });
+    let operator = node.user("operator");
+    for (method, target, body) in [
+        (
+            "PUT",
+            "/v1/groups/app/backends/b1/node_state",
+            json!({"state": "maint"}),
+        ),
+        (
+            "POST",
+            "/v1/rpc/health_check_failed",
+            json!({"server_id": "b1"}),
+        ),
+    ] {
+        operator
+            .ask(method, target, Some(body.to_string()))
+            .expect(200);
+        assert_eq!(
+            operator.get("/v1/changes").json()["items"][0]["author"],
+            "operator"
+        );
+        assert_ne!(operator.get("/v1/rpc/get_next_server").status(), 200);
+        node.proxy.ctl().run("undo --yes");
+        assert_eq!(node.proxy.client().get("/").status(), 200);
+    }
+}
+
+#[test]
+fn viewer_can_neither_read_nor_guess_the_keys_of_routes_and_shard_rules() {
+    let node = NodeWithUsers::start();
+    let admin = node.user("admin");
+    let route = json!({"header": {"name": "x-api-key", "value": SECRET}});
+    admin
+        .put("/v1/sites/web/routes/r", route.clone())
+        .expect(201);
+    let rule = json!({"key": {"json": "/token"}, "map": [{"key": SECRET, "group": "app"}]});
+    admin.put("/v1/shards/s", rule).expect(201);
+    admin
+        .put(
+            "/v1/sites/web/routes/s",
+            json!({"path": "/s", "shard": "s"}),
+        )
+        .expect(201);
+    assert!(admin.get("/v1/shards/s").text.contains(SECRET));
+
+    let viewer = node.user("viewer");
+    for page in ["export", "changes", "sites", "shards", "shards/s"] {
+        let text = viewer.get(&format!("/v1/{page}")).text;
+        assert!(
+            text.contains("(hidden)") && !text.contains(SECRET),
+            "{text}"
+        );
+    }
+    for guess in [SECRET, "wrong"] {
+        viewer
+            .get(&format!("/v1/shards/s/map/{guess}"))
+            .rejected(403);
+        for (target, body) in [
+            ("/v1/explain", json!({"headers": {"x-api-key": guess}})),
+            (
+                "/v1/explain",
+                json!({"path": "/s", "body": {"token": guess}}),
+            ),
+            (
+                "/v1/plan",
+                patch("sites/web/routes/r", &json!({"header": {"value": guess}})),
+            ),
+            (
+                "/v1/plan",
+                patch(
+                    "sites/web/routes/s",
+                    &json!({"header": {"name": "x-api-key"}}),
+                ),
+            ),
+            ("/v1/plan", patch("sites/web", &json!({"route": [route]}))),
+        ] {
+            viewer.post(target, body).rejected(403);
+        }
+    }
+    viewer.post("/v1/explain", json!({})).expect(200);
 }
 
 #[test]

@@ -68,6 +68,40 @@ fn drain_waits_for_the_old_process_of_another_node() {
     other.ctl().run("backend drain app b1 --until-idle 1m");
 }
 
+#[test]
+#[ignore = "needs etcd"]
+fn state_for_one_node_is_undone_at_another_and_cannot_split_a_failover_group() {
+    let etcd = Etcd::start(1);
+    let cluster = Nodes::new(2);
+    let one = Upstream::named("one");
+    let settings = Settings::http_to(&[])
+        .member(&one, "id = \"b1\"")
+        .section(&etcd.section());
+    let first = cluster.start(0, &settings);
+    let second = cluster.start(1, &settings);
+    let is_used = || first.api().get("/v1/rpc/get_next_server").status() == 200;
+    let maint = "backend maint --this-node app b1";
+    first.ctl().run(maint);
+    eventually("the other node has the record", || {
+        second.ctl().run("history").contains("state on n0")
+    });
+    assert!(!is_used());
+    second.ctl().run("undo --yes");
+    eventually("the undo reaches the node", is_used);
+
+    first.ctl().run(maint);
+    second
+        .api()
+        .patch(
+            "/v1/groups/app",
+            json!({"policy": "failover", "outlier": null, "check": {"kind": "tcp"}}),
+        )
+        .expect(200);
+    assert!(second.ctl().rejected(maint).contains("two writers"));
+    second.ctl().run("backend ready --this-node app b1");
+    eventually("all nodes take the writer back", is_used);
+}
+
 fn operation(random: u64) -> Value {
     let number = random / 32 % 200 + 1;
     let backend = format!("groups/app/backends/b{}", random / 8 % 4);

@@ -224,6 +224,9 @@ fn backends_can_be_taken_out_of_service_without_etcd() {
         let items = shown["items"].as_array().unwrap();
         items.iter().any(|item| item["source"] == "verdict")
     });
+    eventually("all three changes have their author", || {
+        ctl.run("history").matches("admin token").count() == 3
+    });
     ctl.run("rpc health_check_passed server_id=two");
 }
 

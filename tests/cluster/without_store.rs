@@ -62,6 +62,24 @@ fn result_of_an_external_check_reaches_all_nodes_but_a_new_server_does_not() {
         [&first, &second, &late].into_iter().all(uses_one)
     });
 
+    late.api()
+        .post("/v1/transaction", json!({"operations": [{"op": "undo"}]}))
+        .expect(200);
+    eventually_within(2 * PATIENCE, "the undo reaches all nodes", || {
+        ![&first, &second, &late].into_iter().any(uses_one)
+    });
+    late.api()
+        .patch(
+            "/v1/groups/app",
+            json!({"policy": "failover", "outlier": null, "check": {"kind": "tcp"}}),
+        )
+        .expect(200);
+    assert!(
+        late.ctl()
+            .rejected("backend maint app one")
+            .contains("two writers")
+    );
+
     let server = json!({"server_id": "new", "address": "127.0.0.1:9"});
     assert_eq!(call(&first, "add_server", server)["this_node_only"], true);
     let words = ["ctl", "rpc", "remove_server", "server_id=new"];

@@ -167,9 +167,9 @@ def change_of(number):
     turn, kind = divmod(number, 3)
     place, lap = turn % GROUPS, turn // GROUPS % 2
     if kind == 0:
-        return request_of(
-            "PUT", f"groups/g{place}/backends/new", {"address": f"127.2.0.{lap + 1}:9"}
-        )
+        value = {"address": f"127.2.0.{lap + 1}:9"}
+        put = {"op": "put", "path": f"groups/g{place}/backends/new", "value": value}
+        return request_of("POST", "transaction", {"operations": [put]})
     if kind == 1:
         value = {"hosts": [f"new{place}.example"], "group": f"g{lap}"}
         return request_of("PUT", f"sites/new{place}", value)

@@ -16,10 +16,11 @@ use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 use weir_base::limits::CHANGES_MAX;
 use weir_cluster::Behind;
-use weir_document::Operation;
+use weir_document::{ChangeAuthor, NodeStateChange, Operation};
 use weir_telemetry::stats::KubernetesStats;
 use weir_trial::LiveTrial;
 
+use crate::changes::node_states::WaitingRecords;
 use crate::changes::request::{AppliedChange, Change, ChangeConditions, ChangeError, Snapshot};
 use crate::changes::servers::ServerPicker;
 use crate::cluster::ResultSharing;
@@ -41,6 +42,7 @@ pub struct Handle {
     pub(super) names: NameStates,
     pub(super) verdicts: ExternalHealthBatch,
     pub(super) shared_results: ResultSharing,
+    waiting_records: Arc<WaitingRecords>,
     awaits_kubernetes: Arc<AtomicBool>,
     behind: Arc<ArcSwapOption<Behind>>,
 }
@@ -66,6 +68,7 @@ impl Handle {
             changes,
             awaits_kubernetes: Arc::new(snapshot.process.contains_key("kubernetes").into()),
             behind: Arc::default(),
+            waiting_records: Arc::default(),
             snapshot: Arc::new(ArcSwap::from_pointee(snapshot)),
             view,
             progress,
@@ -154,6 +157,23 @@ impl Handle {
         &self.health
     }
 
+    /// Reports whether other nodes must agree with this one on the only backend of a group.
+    #[must_use]
+    pub fn shares_writer(&self, group: &str) -> bool {
+        let snapshot = self.snapshot();
+        (snapshot.has_shared_store() || snapshot.process.contains_key("cluster"))
+            && self.table().is_some_and(|table| {
+                table
+                    .group_named(group)
+                    .is_some_and(|group| group.is_failover())
+            })
+    }
+
+    /// Adds a state that this node has set for itself to the history.
+    pub async fn record_node_state(&self, change: NodeStateChange, author: ChangeAuthor) {
+        self.waiting_records.add(self.clone(), change, author).await;
+    }
+
     /// Makes a change. When it returns, the change is stored and has been sent to every worker.
     ///
     /// # Errors
@@ -163,7 +183,12 @@ impl Handle {
         ops: Vec<Operation>,
         conditions: ChangeConditions,
     ) -> Result<AppliedChange, ChangeError> {
-        Change::request(&self.changes, ops, conditions).await
+        let is_undo = matches!(ops[..], [Operation::Undo { .. }]);
+        let applied = Change::request(&self.changes, ops, conditions).await?;
+        if is_undo {
+            self.shared_results.report_changes(&applied);
+        }
+        Ok(applied)
     }
 
     /// Waits until every worker serves `epoch` or a newer one.

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use weir_config::SITE_DEFAULTS;
@@ -55,17 +56,20 @@ pub enum Operation {
     EndTrial { id: u64, end: TrialEnd },
     /// Takes back the change with this id in the history; by default the last one of a person.
     Undo { change: Option<String> },
+    /// Adds the state that a backend has outside the configuration to the history.
+    NodeState(history::NodeStateChange),
 }
 
 impl Operation {
     /// Returns the path of the object that the operation changes; for a merged file, a trial or
-    /// an undo, that of the settings.
+    /// the history, that of the settings.
     #[must_use]
     pub fn path(&self) -> &ObjectPath {
         match self {
-            Operation::Merge { .. } | Operation::EndTrial { .. } | Operation::Undo { .. } => {
-                &ObjectPath::Settings
-            }
+            Operation::Merge { .. }
+            | Operation::EndTrial { .. }
+            | Operation::Undo { .. }
+            | Operation::NodeState(_) => &ObjectPath::Settings,
             Operation::Delete { path }
             | Operation::Patch { path, .. }
             | Operation::Put { path, .. }
@@ -110,7 +114,11 @@ pub enum OperationError {
     Undo(String),
 }
 
-pub(super) fn apply(document: &Document, ops: &[Operation]) -> Result<Document, OperationError> {
+pub(super) fn apply(
+    document: &Document,
+    ops: &[Operation],
+    now: Duration,
+) -> Result<Document, OperationError> {
     let mut next = document.clone();
     for op in ops {
         let old = next.entries.get(op.path()).cloned();
@@ -133,12 +141,14 @@ pub(super) fn apply(document: &Document, ops: &[Operation]) -> Result<Document, 
                 destination,
             } => map_entries::set_map_entry(&mut next, path, key, destination.as_ref())?,
             Operation::EndTrial { id, end } => next = next.with_trial_ended(*id, end)?,
+            Operation::NodeState(_) => {}
             Operation::Undo { .. } if ops.len() > 1 => {
                 let why = "an undo must be the only operation of its transaction";
                 return Err(OperationError::Undo(why.to_owned()));
             }
             Operation::Undo { change } => {
-                next = history::undo(document, change.as_deref()).map_err(OperationError::Undo)?;
+                next = history::undo(document, change.as_deref(), now)
+                    .map_err(OperationError::Undo)?;
             }
         }
         if let (ObjectPath::Shard(_), Some(old)) = (op.path(), old)
@@ -193,6 +203,7 @@ fn inherit_seed(
         | Operation::AbortHandover { .. }
         | Operation::EndTrial { .. }
         | Operation::Undo { .. }
+        | Operation::NodeState(_)
         | Operation::SetMapEntry { .. } => None,
     };
     if said.is_some_and(|said| said != seed.unwrap_or(&Value::from(0))) {

@@ -12,7 +12,7 @@ use weir_config::{BackendConfig, HIDDEN};
 use weir_state::{ObjectChange, ValueChange};
 
 use super::shards::map_entries::KeyMapping;
-use super::shards::moved_keys;
+use super::shards::{handover, moved_keys};
 use super::{DRAIN_KEYS, Entry, HANDOVER_KEY, MAP_KEY, ObjectPath, Section, without_secrets};
 
 /// Maximum number of values of an object that are described.
@@ -24,7 +24,8 @@ const TEXT_BYTES_MAX: usize = 160;
 /// Length of the unchanged text that is shown around the difference between two long values.
 const CONTEXT_BYTES: usize = 20;
 
-/// Maximum number of changed entries of a map that are compared. Each takes a kilobyte as JSON.
+/// Maximum number of changed entries of a map that are compared one by one. Each takes a kilobyte
+/// as JSON.
 const ENTRIES_MAX: usize = 20_000;
 
 /// An object that differs: its path, its old entry, and its new one.
@@ -90,10 +91,10 @@ impl ChangedObject<'_> {
                     .collect(),
             ),
         };
-        let edits = self.edits().unwrap_or_else(|| ObjectEdits {
-            settings: self.compare(|entry| Cow::Borrowed(&entry.value)),
-            entries: None,
-        });
+        let mut edits = self.edits();
+        edits
+            .settings
+            .extend(self.compare(|entry| Cow::Owned(handover_time(entry))));
         // A drain begins with its change.
         let mut shown = edits.iter().filter(|edit| edit.key != [DRAIN_KEYS[0]]);
         let values = shown.by_ref().take(VALUES_MAX).map(|edit| self.show(edit));
@@ -112,8 +113,8 @@ impl ChangedObject<'_> {
             .is_some_and(|(old, new)| old.value == new.value)
     }
 
-    /// Returns the changed values; `None` if too many entries of a map differ.
-    pub(super) fn edits(&self) -> Option<ObjectEdits> {
+    /// Reports whether so many entries of a map differ that only its fingerprints are compared.
+    pub(super) fn replaces_map(&self) -> bool {
         let changed_entries = match (
             self.before.and_then(Entry::map),
             self.after.and_then(Entry::map),
@@ -121,12 +122,21 @@ impl ChangedObject<'_> {
             (Some(old), Some(new)) => old.differences(new).count(),
             (old, new) => old.or(new).map_or(0, |map| map.len()),
         };
-        if changed_entries > ENTRIES_MAX {
-            return None;
+        changed_entries > ENTRIES_MAX
+    }
+
+    /// Returns the changed values.
+    pub(super) fn edits(&self) -> ObjectEdits {
+        if self.replaces_map() {
+            let settings = self.compare(|rule| Cow::Owned(handover::without_handover(rule).value));
+            return ObjectEdits {
+                settings,
+                entries: None,
+            };
         }
         let entries = self.entry_edits();
         let settings = self.compare(|entry| settings(self.path, entry, entries.is_none()));
-        Some(ObjectEdits { settings, entries })
+        ObjectEdits { settings, entries }
     }
 
     fn compare(&self, view: impl Fn(&Entry) -> Cow<'_, Section>) -> Vec<KeyEdit> {
@@ -158,8 +168,8 @@ impl ChangedObject<'_> {
     }
 
     fn show(&self, edit: &KeyEdit) -> ValueChange {
-        let before = self.text(edit, edit.before.as_ref());
-        let after = self.text(edit, edit.after.as_ref());
+        let before = self.text(edit, self.before, edit.before.as_ref());
+        let after = self.text(edit, self.after, edit.after.as_ref());
         ValueChange {
             key: edit.label(self.has_secret_keys()),
             before: before
@@ -172,7 +182,16 @@ impl ChangedObject<'_> {
     }
 
     /// Formats one of the two values of an edit without its secrets.
-    fn text(&self, edit: &KeyEdit, value: Option<&Value>) -> Option<String> {
+    fn text(
+        &self,
+        edit: &KeyEdit,
+        object: Option<&Entry>,
+        value: Option<&Value>,
+    ) -> Option<String> {
+        let route = object.and_then(|entry| entry.with_hidden_conditions(self.path));
+        let value = route
+            .as_ref()
+            .map_or(value, |route| value_at(&route.value, &edit.key));
         let name = edit.key.last()?;
         let is_backend = matches!(self.path, ObjectPath::Backend { .. });
         let exists = self.before.is_some() && self.after.is_some();
@@ -180,7 +199,7 @@ impl ChangedObject<'_> {
             (None, "weight") if is_backend && exists => json!(BackendConfig::default().weight),
             (None, "state") if is_backend && exists => json!("ready"),
             (None, _) => return None,
-            (Some(_), "moved") if self.has_secret_keys() => json!(HIDDEN),
+            (Some(_), "moved" | MAP_KEY) if self.has_secret_keys() => json!(HIDDEN),
             (Some(value), _) => {
                 without_secrets(&Section::from_iter([(name.clone(), value.clone())]))
                     .remove(name)?
@@ -189,11 +208,10 @@ impl ChangedObject<'_> {
         Some(shown.to_string())
     }
 
-    /// Reports whether this is a shard rule whose moved keys may be credentials.
+    /// Reports whether this is a shard rule whose listed keys may be credentials.
     pub(super) fn has_secret_keys(&self) -> bool {
         let mut versions = self.before.into_iter().chain(self.after);
-        versions
-            .any(|rule| moved_keys::is_hash(&rule.value) && moved_keys::may_be_secret(&rule.value))
+        versions.any(|rule| moved_keys::lists_secrets(&rule.value))
     }
 }
 
@@ -238,6 +256,13 @@ pub(super) fn settings<'e>(
         moved_keys::replace(&mut value, Vec::new());
     }
     Cow::Owned(value)
+}
+
+/// Returns the handover of a shard rule without the previous mapping.
+fn handover_time(rule: &Entry) -> Section {
+    let time = handover::section(rule)
+        .map(|handover| json!({"since": handover.get("since"), "window": handover.get("window")}));
+    Section::from_iter(time.map(|time| (HANDOVER_KEY.to_owned(), time)))
 }
 
 /// Compares two sections below these `parents`, of which the first `depth` existed before.

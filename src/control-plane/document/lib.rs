@@ -41,7 +41,6 @@ use std::time::Duration;
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 use serde_json::{Map, Value};
-use weir_config::HIDDEN;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::difference::{ChangedObject, Difference};
@@ -59,12 +58,13 @@ pub use apply::{Operation, OperationError, SiblingPosition};
 pub use difference::changed_keys;
 pub use drains::{DRAIN_KEYS, closing_drain_value, drain_value};
 pub use file_places::{FileVersion, FileVersions, SetKey, keys_set_by};
-pub use history::{ChangeAuthor, ChangeHistory, ChangeStamp};
+pub use history::{ChangeAuthor, ChangeHistory, ChangeStamp, NodeStateChange};
 pub use merge::BackendStates;
 pub use path::{Family, InvalidPath, ObjectPath, is_name};
-pub use permissions::{needs_admin, probes_secrets};
+pub use permissions::{has_secret_keys, needs_admin, probes_secrets, without_secret_keys};
 pub use renames::PREVIOUS_NAMES_KEY;
 pub use render::{to_movable_toml, to_toml};
+pub use secrets::conditions::has_secret_parameter;
 pub use secrets::{NotOpened, Vault, without_secrets};
 pub use shards::handover::HANDOVER_KEY;
 pub use split::{PROCESS_KEYS, Split, split, split_json, split_source};
@@ -380,7 +380,7 @@ impl Document {
     /// If a change cannot be applied: the error of the first such change. Then no change is
     /// applied.
     pub fn apply(&self, ops: &[Operation]) -> Result<Document, OperationError> {
-        apply::apply(self, ops)
+        apply::apply(self, ops, Duration::ZERO)
     }
 
     /// Returns the document after `ops` at `now` (since 1970), with drains, handovers and renames
@@ -390,7 +390,8 @@ impl Document {
     /// If an operation cannot be applied, as in [`Document::apply`].
     pub fn changed(&self, ops: &[Operation], now: Duration) -> Result<Document, OperationError> {
         handover::check_aborts(self, ops, now)?;
-        let changed = renames::inherit_state(self.apply(ops)?, self).with_drains_since(self, now);
+        let changed = renames::inherit_state(apply::apply(self, ops, now)?, self)
+            .with_drains_since(self, now);
         renames::check_new_names(&changed, self)?;
         let changed = moved_keys::without_stale(changed, self);
         let changed = handover::without_obsolete(changed, self, now);
@@ -448,6 +449,13 @@ impl Document {
     #[must_use]
     pub fn recorded(mut self, before: &Document, ops: &[Operation], stamp: ChangeStamp) -> Self {
         self.history = history::with_record(before, &self, ops, stamp);
+        self
+    }
+
+    /// Returns the document with the history of `before`, if a node of weir 0.9 has erased it.
+    #[must_use]
+    pub fn with_erased_history(mut self, before: &Document) -> Document {
+        self.history.recover(&before.history);
         self
     }
 
@@ -613,7 +621,7 @@ impl Document {
     /// Returns the document with every secret hidden.
     #[must_use]
     pub fn without_secrets(&self) -> Document {
-        let mut document = secrets::with_each_secret(self, |_, _| Some(HIDDEN.to_owned()));
+        let mut document = secrets::with_all_hidden(self);
         for (path, rule) in self.family_entries(&Family::Shards) {
             let mut rule = rule.clone();
             moved_keys::hide_secrets(&mut rule.value);

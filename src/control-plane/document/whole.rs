@@ -49,7 +49,10 @@ fn wholes<'d>(document: &'d Document, family: &Family) -> Vec<Whole<'d>> {
 
 impl Serialize for Whole<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut value = self.entry.map(Entry::whole_value);
+        let route = self
+            .entry
+            .and_then(|entry| entry.with_hidden_conditions(self.path));
+        let mut value = route.as_ref().or(self.entry).map(Entry::whole_value);
         if let (ObjectPath::Shard(_), Some(rule)) = (self.path, &mut value) {
             moved_keys::remove_secrets(rule.to_mut());
         }

@@ -82,6 +82,7 @@ pub enum AttentionKind {
     ShardKey,
     ClientDominant,
     ClientLimited,
+    RecentChange,
     ConfigIgnored,
     UnsavedChanges,
     TrialRunning,

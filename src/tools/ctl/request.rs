@@ -80,7 +80,7 @@ pub(super) fn build_request(
         method,
         body,
         if_epoch: if changes { ctl.if_epoch } else { None },
-        creates: creates(&ctl.command),
+        exists: creates(&ctl.command).then_some(false),
     };
     Ok(Some((request, shape)))
 }
@@ -733,7 +733,7 @@ mod tests {
             let Task::Ctl(ctl) = task else {
                 panic!("{line}: {task:?}");
             };
-            build_request(&ctl, None).unwrap().unwrap().0.creates
+            build_request(&ctl, None).unwrap().unwrap().0.exists == Some(false)
         };
         for add in [
             "backend add app 127.0.0.1:1",

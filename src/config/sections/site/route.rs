@@ -198,6 +198,7 @@ section! {
         /// The test that at least one value must pass, or that the header is absent.
         test: HeaderTest;
     }
+    then reject_hidden
 }
 
 section! {
@@ -217,6 +218,7 @@ section! {
         /// The test that at least one value must pass, or that the parameter is absent.
         test: HeaderTest;
     }
+    then reject_hidden
 }
 
 section! {
@@ -226,6 +228,7 @@ section! {
         /// The test, as for a header.
         test: HeaderTest;
     }
+    then reject_hidden
 }
 
 choices! {
@@ -420,6 +423,17 @@ fn check_excluded(excluded: &mut ExcludedRequests, keys: &Value<'_>, reader: &mu
     if excluded.as_route().takes_all() && !reader.noted(keys.place) {
         let fix = "write a condition, such as not = { path_prefix = \"/api/\" }";
         reader.error(keys.place, "excludes all requests", fix);
+    }
+}
+
+/// Rejects the placeholder for a credential, which any client could send.
+fn reject_hidden<C>(_: &mut C, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    for entry in keys.entries() {
+        if entry.value.text() == Some(crate::HIDDEN) {
+            let what = "is hidden: this was exported without secrets";
+            let fix = "write the value, or use weir export --with-secrets";
+            reader.error(entry.value.place, what, fix);
+        }
     }
 }
 

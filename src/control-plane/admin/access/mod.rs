@@ -31,6 +31,7 @@ use axum::response::Response;
 use axum::routing::{MethodRouter, post};
 use serde_json::json;
 use weir_config::AdminRole;
+use weir_document::{Document, ObjectPath, has_secret_keys, without_secret_keys};
 
 pub(super) use self::credentials::{AdminCertificate, AdminCredentials};
 use self::sessions::Sessions;
@@ -82,6 +83,20 @@ impl ApiUser {
     /// Returns the user of the token in `[admin]`. No configured user can have its name.
     fn main() -> ApiUser {
         ApiUser::new("admin token", AdminRole::Admin)
+    }
+
+    /// Returns a document without the shard keys that the user must not see.
+    pub(super) fn readable(&self, document: &Document) -> Document {
+        if self.role == AdminRole::Admin {
+            document.clone()
+        } else {
+            without_secret_keys(document)
+        }
+    }
+
+    /// Reports whether the user may learn which keys a shard rule lists.
+    pub(super) fn may_see_keys(&self, document: &Document, rule: &ObjectPath) -> bool {
+        self.role == AdminRole::Admin || !has_secret_keys(document, rule)
     }
 
     /// Returns the response to a request that needs a role, unless the user has it.

@@ -5,6 +5,7 @@
 mod groups;
 mod hanging;
 mod node;
+mod recent_change;
 mod routes;
 mod sessions;
 #[cfg(test)]
@@ -52,6 +53,16 @@ pub(crate) fn list(
         sessions::find(&mut list, &view.table);
         routes::find(&mut list, &view.table);
         traffic::find(&mut list, sources, view, status);
+    }
+    if let Some(change) = sources
+        .node
+        .handle
+        .snapshot()
+        .document
+        .history()
+        .last_change()
+    {
+        recent_change::add(&mut list, &change, status.at_ms);
     }
     list.into_items()
 }
@@ -187,6 +198,7 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
         Kind::ShardKey => ("problems with shard keys", "weir ctl shard list"),
         Kind::ClientDominant => ("clients send most requests", "weir ctl top client"),
         Kind::ClientLimited => ("clients often get 429", "weir ctl rate-limit list"),
+        Kind::RecentChange => ("changes are recent", "weir ctl history"),
         Kind::ConfigIgnored => ("files are ignored", "apply the file with weir ctl apply"),
         Kind::UnsavedChanges => (
             "changes are not saved",

@@ -1,6 +1,6 @@
 //! Tests of what is reported, and of the order and length of the list.
 
-use weir_state::{Group, Member, Overload, Store, Trial};
+use weir_state::{Group, Member, ObjectChange, Overload, RecentChange, Store, Trial};
 
 use super::groups::{GroupAvailability, availability};
 use super::*;
@@ -133,6 +133,31 @@ fn node_store_cluster_and_trial_are_reported_worst_first() {
     assert!(found(&status)[3].contains("the trial of sites/shop was reverted"));
     status.at_ms += 3_600_000;
     assert_eq!(found(&status).len(), 3);
+}
+
+#[test]
+fn change_is_mentioned_only_if_it_is_recent_and_there_are_problems() {
+    let change = RecentChange {
+        id: "7".to_owned(),
+        author: "ann".to_owned(),
+        objects: vec![ObjectChange {
+            path: "groups/app".to_owned(),
+            ..ObjectChange::default()
+        }],
+        ..RecentChange::default()
+    };
+    let found = |down, minutes: u64| {
+        let mut list = AttentionList::default();
+        add_group(&mut list, "app", 4 - down, down);
+        recent_change::add(&mut list, &change, minutes * 60_000);
+        lines(&list.into_items())
+    };
+    assert_eq!(
+        found(1, 10)[1],
+        "notice: ann changed groups/app 10 min ago (epoch 7)"
+    );
+    assert_eq!(found(1, 60).len(), 1);
+    assert!(found(0, 10).is_empty());
 }
 
 #[test]

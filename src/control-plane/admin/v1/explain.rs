@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use schemars::JsonSchema;
@@ -16,9 +16,9 @@ use weir_balance::route::shard::key::chance;
 use weir_balance::route::shard::{Reject, ShardDecision, ShardTarget};
 use weir_balance::table::{Group, Listener, Table};
 use weir_base::epoch::Epoch;
-use weir_config::PolicyKind;
+use weir_config::{AdminRole, PolicyKind, may_name_secret};
 use weir_control::changes::request::ChangeError;
-use weir_document::{ObjectError, ObjectPath};
+use weir_document::{ObjectError, ObjectPath, has_secret_parameter};
 use weir_planner::explain::{
     BackendChoice, Explanation, HypotheticalRequest, KeyLookup, RouteOutcome, ShardExplanation,
     explain,
@@ -30,6 +30,7 @@ use super::extract::JsonObject;
 use super::pages;
 use super::rpc::read;
 use crate::ApiContext;
+use crate::access::ApiUser;
 use crate::problem::{invalid, problem, rejected};
 use crate::status::state_name;
 
@@ -100,6 +101,7 @@ enum Strings {
 
 pub(super) async fn run(
     State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
     JsonObject(body): JsonObject,
 ) -> Response {
     let asks: Asks = match read(body) {
@@ -107,7 +109,8 @@ pub(super) async fn run(
         Err(rejection) => return *rejection,
     };
     // The current table may serve a later epoch than that for which it was made.
-    let epoch = sources.node.handle.snapshot().epoch;
+    let snapshot = sources.node.handle.snapshot();
+    let epoch = snapshot.epoch;
     let Some(view) = sources.node.view.load_full() else {
         return problem(StatusCode::SERVICE_UNAVAILABLE, "no table published yet");
     };
@@ -125,7 +128,24 @@ pub(super) async fn run(
     let now_micros = u64::try_from(unix.as_micros()).unwrap_or(0);
     let sketch = hypothetical_request(asks, listener.tls.is_some(), now_micros);
     let explanation = explain(table, listener, &sketch, now_micros);
+    let tests_key = explanation.rulings.iter().any(|ruling| {
+        let rule = ObjectPath::Shard(Arc::clone(&ruling.rule));
+        matches!(ruling.key, KeyLookup::Key(_)) && !user.may_see_keys(&snapshot.document, &rule)
+    });
+    if tests_key || user.role != AdminRole::Admin && has_credentials(&sketch) {
+        let detail = "explaining a request with cookies or credentials needs the role admin, \
+                      because it could confirm a guess";
+        return problem(StatusCode::FORBIDDEN, detail);
+    }
     pages::json_with_etag(epoch, &shown(table, epoch, listener, &explanation))
+}
+
+fn has_credentials(request: &HypotheticalRequest) -> bool {
+    has_secret_parameter(&request.target)
+        || request
+            .fields
+            .iter()
+            .any(|(name, value)| may_name_secret(name) || has_secret_parameter(value))
 }
 
 /// Returns the listener with this name. Without a name, returns the only listener, or the only one

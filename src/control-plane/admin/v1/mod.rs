@@ -188,6 +188,8 @@ endpoints! {
         get "/v1/openapi.json" => pages::openapi as openapi for Viewer,
             returns_text("application/json", "object", "OpenAPI 3.1.");
         /// Show how a request would be routed, without sending it
+        ///
+        /// A request with cookies or credentials needs the role admin.
         post "/v1/explain" => explain::run as explain for Viewer,
             body::<explain::Asks>(), errors(&[404, 503]),
             returns::<state::Explanation>("The routing decision."), etag();
@@ -365,6 +367,8 @@ endpoints! {
         get "/v1/groups/{group}/backends/{backend}" => objects::read as read_backend for Viewer,
             read();
         /// Create or replace a backend
+        ///
+        /// Replacing one that has another address needs If-Match (412).
         put "/v1/groups/{group}/backends/{backend}" => objects::write as write_backend for Operator,
             write("Backend"), trial(), position();
         /// Change keys of a backend
@@ -402,6 +406,9 @@ endpoints! {
             change(), trial(), object("Changed.");
         /// Set the state of a backend on this node only, until a restart, even while the store is
         /// unreachable
+        ///
+        /// In a cluster, a group with the policy failover accepts only ready (409), which then
+        /// applies to all nodes of the store.
         put "/v1/groups/{group}/backends/{backend}/node_state" =>
             shortcuts::node_state as node_state for Operator,
             body::<bodies::NewNodeState>(), errors(&[409]),

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use schemars::JsonSchema;
@@ -11,17 +11,19 @@ use serde::Serialize;
 use serde_json::Value;
 use weir_base::epoch::Epoch;
 use weir_control::changes::request::{ChangeError, Snapshot};
-use weir_document::{Family, ObjectPath, Operation, PREVIOUS_NAMES_KEY, Whole};
+use weir_document::{Document, Family, ObjectPath, Operation, PREVIOUS_NAMES_KEY, Whole};
 use weir_health::status::OperatorState;
 use weir_runtime::cpu::yield_cpu::YieldingWriter;
 
 use super::extract::{ChangeParams, CollectionPathParam, JsonObject, ObjectPathParam};
 use super::waiting::Made;
+use crate::access::ApiUser;
 use crate::problem::{problem, rejected};
 use crate::{ApiContext, respond};
 
 pub(super) async fn list(
     State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
     CollectionPathParam(family): CollectionPathParam,
     headers: HeaderMap,
 ) -> Response {
@@ -33,13 +35,18 @@ pub(super) async fn list(
     if let Some(same) = not_modified(&headers, snapshot.epoch) {
         return same;
     }
-    let members = snapshot.document.members(&family);
-    let items: Vec<ShownObject<'_>> = members.iter().map(|path| shown(&snapshot, path)).collect();
+    let document = user.readable(&snapshot.document);
+    let members = document.members(&family);
+    let items: Vec<ShownObject<'_>> = members
+        .iter()
+        .map(|path| shown(&snapshot, &document, path))
+        .collect();
     tagged(StatusCode::OK, snapshot.epoch, &Items { items })
 }
 
 pub(super) async fn read(
     State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
     ObjectPathParam(path): ObjectPathParam,
     headers: HeaderMap,
 ) -> Response {
@@ -50,7 +57,12 @@ pub(super) async fn read(
     if let Some(same) = not_modified(&headers, snapshot.epoch) {
         return same;
     }
-    tagged(StatusCode::OK, snapshot.epoch, &shown(&snapshot, &path))
+    let document = user.readable(&snapshot.document);
+    tagged(
+        StatusCode::OK,
+        snapshot.epoch,
+        &shown(&snapshot, &document, &path),
+    )
 }
 
 pub(super) async fn write(
@@ -106,7 +118,15 @@ pub(super) async fn changed(
     path: ObjectPath,
     op: Operation,
 ) -> Response {
-    let conditions = asked.conditions(std::slice::from_ref(&path));
+    let mut conditions = asked.conditions(std::slice::from_ref(&path));
+    // Without If-Match, the client may believe that it adds a server.
+    if let (ObjectPath::Backend { .. }, Operation::Put { value, .. }) = (&path, &op)
+        && conditions.epochs.is_none()
+        && conditions.current.is_empty()
+        && let Some(address) = value.get("address").or_else(|| value.get("srv"))
+    {
+        conditions.same_address = Some((path.clone(), address.clone()));
+    }
     match asked.change(sources, vec![op], conditions).await {
         Ok(made) => {
             let status = if made.done.before.contains(&path) {
@@ -130,9 +150,12 @@ pub(super) fn with_new_value(
     let document = &made.done.after.document;
     let on_trial = made.trial.as_ref().and_then(|_| document.on_trial());
     let shown = ShownObject {
-        value: on_trial.as_ref().unwrap_or(document).whole(path),
         node_state: node_state(sources, path),
-        ..shown(&made.done.after, path)
+        ..shown(
+            &made.done.after,
+            on_trial.as_ref().unwrap_or(document),
+            path,
+        )
     };
     made.respond(status, &shown)
 }
@@ -161,10 +184,14 @@ struct Items<'s> {
     items: Vec<ShownObject<'s>>,
 }
 
-pub(super) fn shown<'s>(snapshot: &'s Snapshot, path: &'s ObjectPath) -> ShownObject<'s> {
+pub(super) fn shown<'s>(
+    snapshot: &'s Snapshot,
+    document: &'s Document,
+    path: &'s ObjectPath,
+) -> ShownObject<'s> {
     ShownObject {
         path: path.to_string(),
-        value: snapshot.document.whole(path),
+        value: document.whole(path),
         node_address: node_address(snapshot, path),
         node_state: None,
     }

@@ -97,7 +97,11 @@ pub(super) async fn export(
     let turn = EXPORTING.lock().await;
     let rendering = spawn_blocking(move || {
         let _turn = turn;
-        from_document(&snapshot.process, &snapshot.document, wanted.secrets)
+        from_document(
+            &snapshot.process,
+            &user.readable(&snapshot.document),
+            wanted.secrets,
+        )
     });
     match rendering.await {
         Ok(text) => respond(StatusCode::OK, "application/toml", text),

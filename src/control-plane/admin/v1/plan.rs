@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::Value;
@@ -31,6 +31,7 @@ use weir_state::{
 use super::extract::{ChangeParams, JsonObject, removed_by};
 use super::{forecast, pages, transaction, trial};
 use crate::ApiContext;
+use crate::access::ApiUser;
 use crate::problem::{invalid, problem, rejected};
 use crate::v1::shards::handover::handover_window;
 
@@ -44,6 +45,7 @@ static PLACES: Semaphore = Semaphore::const_new(1);
 
 pub(super) async fn run(
     State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
     params: ChangeParams,
     JsonObject(mut body): JsonObject,
 ) -> Response {
@@ -72,6 +74,7 @@ pub(super) async fn run(
     warnings.extend(store_warning(&snapshot, &ops));
     let unsaved = snapshot.store_path.is_none() && reloaded.is_none();
     let undoes = snapshot.document.history().undone_by(&ops);
+    let node_state = snapshot.document.history().node_state(&ops);
     let removed = removed_by(&ops);
     let conditions = params.conditions(&transaction::paths(&ops));
     let Ok(_place) = PLACES.acquire().await else {
@@ -97,6 +100,7 @@ pub(super) async fn run(
         None
     };
     let kept = kept(&ops, on_trial.as_ref().unwrap_or(&document));
+    let current = snapshot.document.clone();
     let tried = spawn_blocking(move || {
         check_trial(&snapshot.process, &document, begins_trial)?;
         tried(&snapshot, on_trial.as_ref().unwrap_or(&document), keys)
@@ -105,7 +109,15 @@ pub(super) async fn run(
     match tried {
         Ok(Ok((mut plan, table))) => {
             forecast::add_to(&mut plan, &sources, &table).await;
+            for rule in &mut plan.shards {
+                // Its keys also move by a change of a rule that it routes to.
+                if !user.may_see_keys(&current, &ObjectPath::Shard(rule.name.as_str().into())) {
+                    rule.moves.clear();
+                }
+            }
             plan.warnings.extend(warnings);
+            plan.changes
+                .extend(node_state.map(|change| change.describe()));
             let plan = Plan {
                 epoch: epoch.revision(),
                 kept,

@@ -154,7 +154,8 @@ async fn verdict(
         Ok(mut made) => {
             // Nodes without a common store send these results to each other.
             made.this_node_only = false;
-            made.respond(StatusCode::OK, &shown(&made.done.after, &path))
+            let after = &made.done.after;
+            made.respond(StatusCode::OK, &shown(after, &after.document, &path))
         }
         Err(rejection) => rejection,
     }

@@ -10,17 +10,18 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 use weir_base::drain::DrainEnd;
-use weir_control::changes::request::ChangeError;
+use weir_control::changes::request::{ChangeError, Snapshot};
 use weir_control::changes::servers::WEIGHT_DEFAULT;
 use weir_document::{
-    ObjectError, ObjectPath, Operation, Section, closing_drain_value, drain_value,
+    ChangeAuthor, NodeStateChange, ObjectError, ObjectPath, Operation, Section,
+    closing_drain_value, drain_value,
 };
 use weir_health::status::{HealthSource, OperatorState};
 use weir_runtime::clock::unix_time;
 
 use super::extract::{ChangeParams, JsonObject, ObjectPathParam, OptionalJsonObject};
 use super::objects::{changed, tagged};
-use super::trial::NoTrial;
+use super::trial::{NoTrial, node_name};
 use crate::ApiContext;
 use crate::access::ApiUser;
 use crate::problem::{invalid, problem, rejected};
@@ -151,6 +152,14 @@ async fn patch(
     path: ObjectPath,
     value: Section,
 ) -> Response {
+    let handle = &sources.node.handle;
+    if let ObjectPath::Backend { group, .. } = &path
+        && value.get("state").is_some_and(Value::is_string)
+        && handle.shares_writer(group)
+        && !handle.snapshot().has_shared_store()
+    {
+        return two_writers(group, &handle.snapshot());
+    }
     let op = Operation::Patch {
         path: path.clone(),
         value,
@@ -165,7 +174,7 @@ pub(super) struct NodeStateBody {
     state: &'static str,
 }
 
-/// Sets the state of a backend on this node only; it is not written to the store.
+/// Sets the state of a backend on this node only; only its record is written to the store.
 pub(super) async fn node_state(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
@@ -188,18 +197,44 @@ pub(super) async fn node_state(
     if sources.node.handle.health().is_handed_over() {
         return rejected(&ChangeError::HandingOver, &[]);
     }
-    let configured = match &path {
-        ObjectPath::Backend { group, id } => {
-            let health = sources.node.handle.health();
-            health.set_node_state(group, id, state)
-        }
-        _ => None,
+    let ObjectPath::Backend { group, id } = &path else {
+        return rejected(&ChangeError::Absent(path), &[]);
     };
-    if configured.is_some() {
-        // The history has no record of this.
-        let state = state.name();
-        tracing::info!("set by {} for this node: {path} ({state})", user.name);
+    let handle = &sources.node.handle;
+    let Some(before) = handle.health().find_node_state(group, id) else {
+        return rejected(&ChangeError::Absent(path), &[]);
+    };
+    if handle.shares_writer(group) && state != OperatorState::Ready {
+        return two_writers(group, &handle.snapshot());
     }
+    // Every node has retired a discovered writer by itself, and all must take it back together.
+    let is_for_all = handle.shares_writer(group) && handle.snapshot().has_shared_store();
+    let author = ChangeAuthor::user(&*user.name);
+    let change = NodeStateChange {
+        node: (!is_for_all).then(|| node_name(&sources)),
+        group: group.to_string(),
+        backend: id.to_string(),
+        before: before.name().to_owned(),
+        after: state.name().to_owned(),
+    };
+    let configured = if is_for_all {
+        if let Err(rejection) = handle
+            .change(vec![Operation::NodeState(change)], author.into())
+            .await
+        {
+            return rejected(&rejection, &[]);
+        }
+        handle.health().set_node_state(group, id, state)
+    } else {
+        let configured = handle.health().set_node_state(group, id, state);
+        tracing::info!(
+            "set by {} for this node: {path} ({})",
+            user.name,
+            state.name()
+        );
+        handle.record_node_state(change, author).await;
+        configured
+    };
     match configured {
         None => rejected(&ChangeError::Absent(path), &[]),
         Some(other) if state == OperatorState::Ready && other != OperatorState::Ready => {
@@ -221,6 +256,20 @@ pub(super) async fn node_state(
             tagged(StatusCode::OK, sources.node.handle.snapshot().epoch, &body)
         }
     }
+}
+
+/// Rejects a state that would reach only one of the nodes that share a writer.
+fn two_writers(group: &str, snapshot: &Snapshot) -> Response {
+    let command = if snapshot.has_shared_store() {
+        "`weir ctl backend maint` without --this-node"
+    } else {
+        "`weir ctl rpc health_check_failed`"
+    };
+    let detail = format!(
+        "this would apply to one node only, and give the failover group {group} two writers; \
+         make the server fail its check, or if the configuration lists it, use {command}"
+    );
+    problem(StatusCode::CONFLICT, &detail)
 }
 
 /// Sets one key from a body that must have this key and no other.

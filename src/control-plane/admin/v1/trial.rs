@@ -167,7 +167,7 @@ async fn end(sources: &Arc<ApiContext>, params: &ChangeParams, result: TrialResu
     }
 }
 
-fn node_name(sources: &ApiContext) -> String {
+pub(super) fn node_name(sources: &ApiContext) -> String {
     match &sources.node.cluster {
         Some(cluster) => cluster.roll.borrow().me.name.to_string(),
         None => weir_control::cluster::local_node_name(None).to_string(),

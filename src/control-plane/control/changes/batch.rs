@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weir_document::{ChangeAuthor, Document, require_effect, require_open_routes, validate_change};
+use weir_document::{Document, Operation, require_effect, require_open_routes, validate_change};
 use weir_runtime::clock::unix_time;
 use weir_runtime::cpu::yield_cpu::yield_to_workers;
 use weir_store::Revision;
@@ -132,14 +132,16 @@ fn evaluate(
         changed = before.document.with_trial(&changed, terms, unix_time())?;
     }
     yield_to_workers();
-    if changed.records_since(&before.document).is_empty() {
+    let is_for_history = before.document.history().is_erased()
+        || matches!(
+            request.ops[..],
+            [Operation::Undo { .. } | Operation::NodeState(_)]
+        );
+    let needs_record = is_for_history && request.conditions.trial.is_none();
+    if !needs_record && changed.records_since(&before.document).is_empty() {
         return Ok(None);
     }
-    let author = request
-        .conditions
-        .author
-        .clone()
-        .unwrap_or_else(|| ChangeAuthor::user("the library"));
+    let author = request.conditions.author();
     let stamp = stamp(author, &before.config, Revision(revision.0 + 1));
     let recorded = changed.recorded(&before.document, &request.ops, stamp);
     let after = before.followed_by(before.process.clone(), recorded);

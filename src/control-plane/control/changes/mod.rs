@@ -12,6 +12,7 @@
 //! configuration, and never stored.
 
 pub mod apply_marker;
+pub(crate) mod node_states;
 pub mod request;
 pub(crate) mod retirements;
 pub mod servers;
@@ -36,7 +37,7 @@ use weir_runtime::cpu::yield_cpu::yield_to_workers;
 use weir_store::{Content, Revision, StoreError};
 
 use crate::certificates::written_certificates;
-use crate::changes::request::{Change, ChangeError, ChangeQueue, Snapshot};
+use crate::changes::request::{Change, ChangeConditions, ChangeError, ChangeQueue, Snapshot};
 use crate::cluster::local_node_name;
 use crate::discovery::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
 use crate::handle::Handle;
@@ -351,6 +352,7 @@ impl Changes {
                 self.publish_table(table)?;
             }
         }
+        node_states::follow_history(self.handle.health(), &before.document, &self.current);
         Ok(ChangeOutcome::Published(before))
     }
 
@@ -404,6 +406,11 @@ impl Changes {
             ChangeOrigin::Store(_) => {
                 // At once: a node that dies before this begins with an earlier revision.
                 self.store.all_served(self.revision);
+                if document.history().is_erased() {
+                    let handle = self.handle.clone();
+                    let conditions = ChangeConditions::by("weir");
+                    tokio::spawn(async move { handle.change(Vec::new(), conditions).await });
+                }
                 if let Some(changes) = listed(document.changes_since(&before.document)) {
                     let records = document.history().since(before.document.history());
                     let author = listed(records.map(|record| record.author));

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 use weir_base::epoch::Epoch;
 use weir_base::limits::CHANGES_MAX;
@@ -161,6 +162,8 @@ pub struct ChangeConditions {
     pub absent: Vec<ObjectPath>,
     /// Objects that must exist.
     pub current: Vec<ObjectPath>,
+    /// A backend that must have this address if it exists.
+    pub same_address: Option<(ObjectPath, Value)>,
     /// The trial that the change must pass before it applies to all clients.
     pub trial: Option<TrialTerms>,
     /// The author for the history; `None` for a program that embeds weir.
@@ -228,6 +231,12 @@ pub enum ChangeError {
     /// The node is at this epoch, which the conditions do not allow.
     #[error("the node is at epoch {0}")]
     NotAt(Epoch),
+    /// A backend would replace another server with the same id.
+    #[error(
+        "{0} already exists with another address; choose another id, or send If-Match: * to \
+         replace it"
+    )]
+    OtherAddress(ObjectPath),
     /// The store failed.
     #[error("{0}")]
     Store(String),
@@ -285,6 +294,7 @@ impl ChangeError {
             | ChangeError::NoHandover(_)
             | ChangeError::NoMapEntry(..)
             | ChangeError::NotAt(_)
+            | ChangeError::OtherAddress(_)
             | ChangeError::Trial(_)
             | ChangeError::Undo(_) => true,
             ChangeError::Busy
@@ -376,13 +386,26 @@ impl Snapshot {
     #[must_use]
     pub fn content_hash(&self) -> u64 {
         let hash = *self.hash.get_or_init(|| self.document.content_hash());
-        match self
-            .process
+        if self.has_shared_store() {
+            hash.wrapping_add(self.document.history().hash())
+        } else {
+            hash
+        }
+    }
+
+    #[must_use]
+    pub fn has_shared_store(&self) -> bool {
+        self.process
             .get("store")
-            .and_then(|store| store.get("etcd"))
-        {
-            Some(_) => hash.wrapping_add(self.document.history().hash()),
-            None => hash,
+            .is_some_and(|store| store.get("etcd").is_some())
+    }
+}
+
+impl From<ChangeAuthor> for ChangeConditions {
+    fn from(author: ChangeAuthor) -> ChangeConditions {
+        ChangeConditions {
+            author: Some(author),
+            ..ChangeConditions::default()
         }
     }
 }
@@ -391,10 +414,13 @@ impl ChangeConditions {
     /// Returns no conditions, for a change that a part of the node makes by itself.
     #[must_use]
     pub fn by(author: &'static str) -> ChangeConditions {
-        ChangeConditions {
-            author: Some(ChangeAuthor::automatic(author)),
-            ..ChangeConditions::default()
-        }
+        ChangeAuthor::automatic(author).into()
+    }
+
+    pub(crate) fn author(&self) -> ChangeAuthor {
+        self.author
+            .clone()
+            .unwrap_or_else(|| ChangeAuthor::user("the library"))
     }
 
     /// Reports whether the change is to be made whatever the configuration is.
@@ -453,6 +479,12 @@ impl ChangeConditions {
         }
         if let Some(path) = self.absent.iter().find(|path| document.contains(path)) {
             return Err(ChangeError::Exists(path.clone()));
+        }
+        if let Some((path, address)) = &self.same_address
+            && let Some(backend) = document.value(path)
+            && backend.get("address").or_else(|| backend.get("srv")) != Some(address)
+        {
+            return Err(ChangeError::OtherAddress(path.clone()));
         }
         match self.current.iter().find(|path| !document.contains(path)) {
             Some(path) => Err(ChangeError::Absent(path.clone())),

@@ -149,12 +149,13 @@ impl Handle {
         conditions: ChangeConditions,
     ) -> Result<AppliedChange, ChangeError> {
         let op = health_patch(path, passed);
+        let author = conditions.author();
         let result = if conditions.is_unconditional() {
             // Do this before the change, or the previous result could be repeated and undo it.
             if self.snapshot().document.contains(path) {
                 self.shared_results.report(path, passed);
             }
-            self.verdicts.add(op).await
+            self.verdicts.add(op, author.clone()).await
         } else {
             let result = self.change(vec![op], conditions).await;
             result.inspect(|_| self.shared_results.report(path, passed))
@@ -171,7 +172,11 @@ impl Handle {
                     self.health.readmit(group, id, HealthSource::Verdict);
                 }
             }
-            Err(ChangeError::Store(_)) if self.health.set_node_verdict(group, id, passed) => {
+            Err(ChangeError::Store(_))
+                if !self.shares_writer(group)
+                    && self.health.set_node_verdict(group, id, passed) =>
+            {
+                self.verdicts.postpone(path.clone(), author);
                 let now = self.snapshot();
                 return Ok(AppliedChange {
                     before: now.document.clone(),
@@ -189,7 +194,7 @@ impl Handle {
             let handle = self.clone();
             tokio::spawn(async move {
                 let path = Family::Backends(group).member(&id);
-                let conditions = ChangeConditions::default();
+                let conditions = handle.verdicts.take_postponed(&path).into();
                 handle.judge_server_at(&path, false, conditions).await
             });
         }

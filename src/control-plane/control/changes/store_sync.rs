@@ -236,7 +236,11 @@ impl StoreSync {
         let current = current.clone();
         let validating = spawn_blocking(move || {
             let decoded = before.followed_by(content, &vault)?;
-            let next = current.followed_by(current.process.clone(), decoded.document.clone());
+            let document = decoded
+                .document
+                .clone()
+                .with_erased_history(&current.document);
+            let next = current.followed_by(current.process.clone(), document);
             Ok((decoded, next.map_err(|errors| joined(&errors))?))
         });
         let (decoded, next) = validating

@@ -11,10 +11,10 @@ use weir_cluster::facts::{FactMessage, Topic};
 use weir_cluster::{
     ExternalResult, ExternalResults, GroupAndBackend, Membership, Moment, NodeIdentity,
 };
-use weir_document::{HEALTH_KEY, ObjectPath};
+use weir_document::{ChangeAuthor, HEALTH_KEY, ObjectPath};
 use weir_runtime::clock::unix_micros;
 
-use crate::changes::request::Snapshot;
+use crate::changes::request::{AppliedChange, Snapshot};
 use crate::changes::servers::health_patch;
 use crate::handle::Handle;
 
@@ -32,6 +32,17 @@ impl ResultSharing {
     pub(crate) fn report(&self, path: &ObjectPath, passed: bool) {
         if let (Some(results), ObjectPath::Backend { group, id }) = (&mut *self.lock(), path) {
             results.report((Arc::clone(group), Arc::clone(id)), !passed, unix_micros());
+        }
+    }
+
+    /// Records the results that a change has replaced, which would otherwise be applied again.
+    pub(crate) fn report_changes(&self, change: &AppliedChange) {
+        for (path, value) in change.after.document.changed_objects(&change.before) {
+            if let Some(before) = change.before.value(path)
+                && before.get(HEALTH_KEY) != value.get(HEALTH_KEY)
+            {
+                self.report(path, !value.contains_key(HEALTH_KEY));
+            }
         }
     }
 
@@ -86,7 +97,11 @@ fn has_failed(snapshot: &Snapshot, backend: &GroupAndBackend) -> Option<bool> {
 fn apply(handle: &Handle, results: Vec<ExternalResult>) {
     for result in results {
         let patch = health_patch(&backend_path(&result.backend), !result.has_failed);
-        drop(handle.verdicts.queue_up(patch));
+        drop(
+            handle
+                .verdicts
+                .queue_up(patch, ChangeAuthor::automatic("another node")),
+        );
     }
 }
 

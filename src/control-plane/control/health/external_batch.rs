@@ -5,21 +5,24 @@
 //! transaction of etcd for each. So all results that wait are written as one change. Between two of
 //! these changes, a node waits for [`ONE_EVERY`] times the number of nodes. All nodes together
 //! therefore write at most eight times a second, however many nodes and results there are. Changes
-//! by operators, and results with conditions, are not batched.
+//! by operators, and results with conditions, are not batched. Each author in a batch has a
+//! request of its own for the history, and the control loop commits those together.
 //!
 //! If a batch is rejected because of one result (such as that of a backend that has just been
 //! removed), its results are written one by one, so that the others are not rejected with it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
-use weir_document::Operation;
+use weir_document::{ChangeAuthor, ObjectPath, Operation};
 
-use crate::changes::request::{AppliedChange, Change, ChangeConditions, ChangeError};
+use crate::changes::request::{AppliedChange, Change, ChangeError};
 
 /// Minimum time between two writes, counted over all nodes.
 const ONE_EVERY: Duration = Duration::from_millis(125);
@@ -45,7 +48,9 @@ struct Shared {
 
 #[derive(Default)]
 struct Queue {
-    waiting: Vec<(Operation, ReplySender)>,
+    waiting: Vec<(ChangeAuthor, Operation, ReplySender)>,
+    /// The authors of results that apply to this node until the store returns.
+    postponed: BTreeMap<ObjectPath, ChangeAuthor>,
     /// Time of the last change.
     last: Option<Instant>,
     /// True while a task is writing the queued results to the store.
@@ -73,9 +78,28 @@ impl ExternalHealthBatch {
         self.0.nodes.store(nodes, Ordering::Relaxed);
     }
 
+    /// Remembers the author of a result that could not be stored.
+    pub(crate) fn postpone(&self, backend: ObjectPath, author: ChangeAuthor) {
+        let postponed = &mut self.queue().postponed;
+        if postponed.len() == WAITING_MAX {
+            postponed.pop_first();
+        }
+        postponed.insert(backend, author);
+    }
+
+    /// Returns that author, which is unknown after an upgrade.
+    pub(crate) fn take_postponed(&self, backend: &ObjectPath) -> ChangeAuthor {
+        let author = self.queue().postponed.remove(backend);
+        author.unwrap_or_else(|| ChangeAuthor::user("an external health check"))
+    }
+
     /// Adds an operation to the next batch and waits until the batch is stored.
-    pub(crate) async fn add(&self, op: Operation) -> Result<AppliedChange, ChangeError> {
-        let made = self.queue_up(op)?;
+    pub(crate) async fn add(
+        &self,
+        op: Operation,
+        author: ChangeAuthor,
+    ) -> Result<AppliedChange, ChangeError> {
+        let made = self.queue_up(op, author)?;
         made.await.unwrap_or(Err(ChangeError::Ending))
     }
 
@@ -83,6 +107,7 @@ impl ExternalHealthBatch {
     pub(crate) fn queue_up(
         &self,
         op: Operation,
+        author: ChangeAuthor,
     ) -> Result<oneshot::Receiver<Result<AppliedChange, ChangeError>>, ChangeError> {
         let (reply, made) = oneshot::channel();
         let begins = {
@@ -90,7 +115,7 @@ impl ExternalHealthBatch {
             if queue.waiting.len() == WAITING_MAX {
                 return Err(ChangeError::Busy);
             }
-            queue.waiting.push((op, reply));
+            queue.waiting.push((author, op, reply));
             !std::mem::replace(&mut queue.busy, true)
         };
         if begins {
@@ -116,7 +141,14 @@ impl ExternalHealthBatch {
                 queue.last = Some(Instant::now());
                 queue.waiting.drain(..count).collect::<Vec<_>>()
             };
-            self.make(batch).await;
+            let mut by_author = BTreeMap::<_, Vec<_>>::new();
+            for (author, op, reply) in batch {
+                by_author.entry(author).or_default().push((op, reply));
+            }
+            let requests = by_author
+                .into_iter()
+                .map(|(author, results)| self.clone().make(author, results));
+            JoinSet::from_iter(requests).join_all().await;
         }
     }
 
@@ -126,17 +158,17 @@ impl ExternalHealthBatch {
         Some(self.queue().last? + self.0.every * nodes)
     }
 
-    async fn make(&self, batch: Vec<(Operation, ReplySender)>) {
+    async fn make(self, author: ChangeAuthor, batch: Vec<(Operation, ReplySender)>) {
         let ops: Vec<Operation> = batch.iter().map(|(op, _)| op.clone()).collect();
         let alone = ops.len() == 1;
-        let made = self.change(ops).await;
+        let made = self.change(ops, &author).await;
         let is_of_one = matches!(
             made,
             Err(ChangeError::Absent(_) | ChangeError::Invalid(_) | ChangeError::NoHandover(_))
         );
         for (op, reply) in batch {
             let told = if is_of_one && !alone {
-                self.change(vec![op]).await
+                self.change(vec![op], &author).await
             } else {
                 made.clone()
             };
@@ -145,13 +177,12 @@ impl ExternalHealthBatch {
         }
     }
 
-    async fn change(&self, ops: Vec<Operation>) -> Result<AppliedChange, ChangeError> {
-        Change::request(
-            &self.0.changes,
-            ops,
-            ChangeConditions::by("external health checks"),
-        )
-        .await
+    async fn change(
+        &self,
+        ops: Vec<Operation>,
+        author: &ChangeAuthor,
+    ) -> Result<AppliedChange, ChangeError> {
+        Change::request(&self.0.changes, ops, author.clone().into()).await
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
@@ -201,10 +232,13 @@ mod tests {
     async fn queued_results_are_one_change_and_are_rejected_separately() {
         let writes = Arc::new(AtomicU64::new(0));
         let node = node(&writes, Duration::from_millis(50));
-        assert!(node.add(verdict(0)).await.is_ok(), "at once");
+        assert!(
+            node.add(verdict(0), ChangeAuthor::default()).await.is_ok(),
+            "at once"
+        );
         let tasks = (1..=12).map(|backend| {
             let node = node.clone();
-            tokio::spawn(async move { node.add(verdict(backend)).await })
+            tokio::spawn(async move { node.add(verdict(backend), ChangeAuthor::default()).await })
         });
         for task in tasks.collect::<Vec<_>>() {
             assert!(task.await.unwrap().is_ok());
@@ -212,7 +246,11 @@ mod tests {
         assert_eq!(writes.load(Ordering::Relaxed), 2);
         let tasks = (12..=14).map(|backend| {
             let node = node.clone();
-            tokio::spawn(async move { node.add(verdict(backend)).await.is_ok() })
+            tokio::spawn(async move {
+                node.add(verdict(backend), ChangeAuthor::default())
+                    .await
+                    .is_ok()
+            })
         });
         let mut told = Vec::new();
         for task in tasks.collect::<Vec<_>>() {
@@ -236,7 +274,9 @@ mod tests {
                 let node = nodes[(told % 50) as usize].clone();
                 told += 1;
                 tasks.push(tokio::spawn(async move {
-                    node.add(verdict(backend)).await.is_ok()
+                    node.add(verdict(backend), ChangeAuthor::default())
+                        .await
+                        .is_ok()
                 }));
             }
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -276,6 +276,11 @@ impl HealthHandle {
         self.tracker().table.local_state(group, id).state
     }
 
+    /// Does the same for an id or for one address of a name; `None` if there is no such backend.
+    pub fn find_node_state(&self, group: &str, id: &str) -> Option<OperatorState> {
+        self.tracker().table.find_local_state(group, id)
+    }
+
     /// Applies the result of an external health check to this node only. Returns whether it has an
     /// effect.
     pub(super) fn set_node_verdict(&self, group: &str, id: &str, passed: bool) -> bool {

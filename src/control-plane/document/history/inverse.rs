@@ -6,10 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::handovers::InverseHandover;
+use super::layout::EntryLayout;
 use crate::acme_records::ORDER_KEYS;
 use crate::apply::check_settings;
 use crate::difference::{ChangedObject, KeyEdit, ObjectEdits, settings, value_at};
@@ -25,6 +30,13 @@ const POSITIONS_MAX: usize = 1000;
 /// Maximum number of sections around a key, which limits the recursion for a forged record.
 const DEPTH_MAX: usize = 16;
 
+/// Size from which the JSON is compressed, and the prefix of the base64 that replaces it.
+const PLAIN_BYTES_MAX: usize = 256 << 10;
+const COMPRESSED: &str = "zstd:";
+
+/// Maximum size of the JSON, which is that of a whole configuration in etcd.
+const TEXT_BYTES_MAX: usize = 64 << 20;
+
 /// The changed objects by path.
 #[derive(Deserialize)]
 pub(super) struct InverseChange(BTreeMap<String, InverseObject>);
@@ -35,23 +47,19 @@ struct InverseObject {
     before: Option<u32>,
     after: Option<u32>,
     edits: ObjectEdits,
+    /// Restored if no entry has changed since, so that a shard rule equals its file again.
     #[serde(skip_serializing_if = "Option::is_none")]
     layout: Option<EntryLayout>,
+    /// The previous map, if `edits` has only its fingerprint.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    map: Option<EntryLayout>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    handover: Option<InverseHandover>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_secret_keys: bool,
 }
 
-/// The previous order and grouping of the entries of a shard rule. It is restored if no entry has
-/// changed since, so that the rule equals its file again.
-#[derive(Deserialize, Serialize)]
-struct EntryLayout {
-    /// The fingerprint of the entries after the change.
-    fingerprint: Value,
-    length: usize,
-    entries: BTreeMap<usize, Value>,
-}
-
-/// Returns the inverse of these changes as JSON, unless it is larger than `bytes_max`.
+/// Returns the inverse of these changes as text, unless that is larger than `bytes_max`.
 pub(super) fn encode(changes: &[ChangedObject<'_>], bytes_max: usize) -> Option<String> {
     let is_shifted = |change: &&ChangedObject<'_>| {
         matches!(change.path, ObjectPath::Group(_) | ObjectPath::Site(_)) && change.is_only_moved()
@@ -66,18 +74,42 @@ pub(super) fn encode(changes: &[ChangedObject<'_>], bytes_max: usize) -> Option<
         let path = Value::from(change.path.to_string());
         let member = format!(
             "{path}:{}",
-            serde_json::to_string(&InverseObject::new(change)?).ok()?
+            serde_json::to_string(&InverseObject::new(change)).ok()?
         );
-        bytes += member.len();
-        if bytes > bytes_max {
+        bytes += member.len() + 2;
+        if bytes > TEXT_BYTES_MAX.min(16 * bytes_max) {
             return None;
         }
         members.push(member);
     }
-    Some(format!("{{{}}}", members.join(",")))
+    let text = format!("{{{}}}", members.join(","));
+    if text.len() <= PLAIN_BYTES_MAX {
+        return Some(text);
+    }
+    let mut buffer = vec![0; bytes_max / 4 * 3];
+    let length = zstd_safe::compress(&mut buffer[..], text.as_bytes(), 1).ok()?;
+    Some(format!(
+        "{COMPRESSED}{}",
+        STANDARD.encode(&buffer[..length])
+    ))
+}
+
+pub(super) fn is_large(encoded: &str) -> bool {
+    encoded.starts_with(COMPRESSED)
 }
 
 impl InverseChange {
+    pub(super) fn decode(encoded: &str) -> Option<InverseChange> {
+        let Some(base64) = encoded.strip_prefix(COMPRESSED) else {
+            return serde_json::from_str(encoded).ok();
+        };
+        let compressed = STANDARD.decode(base64).ok()?;
+        let length = zstd_safe::get_frame_content_size(&compressed).ok()??;
+        let mut text = vec![0; usize::try_from(length).ok()?.min(TEXT_BYTES_MAX)];
+        zstd_safe::decompress(&mut text[..], &compressed).ok()?;
+        serde_json::from_slice(&text).ok()
+    }
+
     /// Returns an object or key that both this change and a later one have touched.
     pub(super) fn overlap(&self, later: &InverseChange) -> Option<String> {
         later.0.iter().find_map(|(name, theirs)| {
@@ -111,14 +143,17 @@ impl InverseChange {
 
     /// Returns the document with the previous values. The error is an object or key that is no
     /// longer as the change has left it.
-    pub(super) fn apply(&self, document: &Document) -> Result<Document, String> {
+    pub(super) fn apply(&self, document: &Document, now: Duration) -> Result<Document, String> {
         let mut next = document.clone();
         let mut placed = BTreeSet::new();
         for (name, object) in &self.0 {
             let path: ObjectPath = name.parse().map_err(|_| name.clone())?;
             let current = document.entries.get(&path).map(Arc::as_ref);
             match object.restore(&path, current)? {
-                Some(entry) => next.insert(path.clone(), Arc::new(entry)),
+                Some(entry) => {
+                    let restored = object.with_handover(&path, current, entry, now)?;
+                    next.insert(path.clone(), Arc::new(restored));
+                }
                 None => drop(next.entries.remove(&path)),
             }
             if object.before != object.after {
@@ -140,19 +175,45 @@ impl InverseChange {
 }
 
 impl InverseObject {
-    fn new(change: &ChangedObject<'_>) -> Option<InverseObject> {
-        let edits = change.edits()?;
+    fn new(change: &ChangedObject<'_>) -> InverseObject {
+        let edits = change.edits();
         let layout = match (change.before, change.after, &edits.entries) {
-            (Some(before), Some(after), Some(_)) => EntryLayout::new(before, after),
+            (Some(before), Some(after), Some(_)) => Some(EntryLayout::new(
+                &listed_entries(before),
+                &listed_entries(after),
+            )),
             _ => None,
         };
-        Some(InverseObject {
+        InverseObject {
             before: change.before.map(|entry| entry.order),
             after: change.after.map(|entry| entry.order),
             edits,
-            layout,
+            layout: layout.filter(|layout| layout.changed_count() <= POSITIONS_MAX),
+            map: change.replaces_map().then(|| {
+                EntryLayout::new(&map_or_empty(change.before), &map_or_empty(change.after))
+            }),
+            handover: change
+                .before
+                .and_then(|before| InverseHandover::new(before, change.after)),
             has_secret_keys: change.has_secret_keys(),
-        })
+        }
+    }
+
+    /// Returns a `restored` object, which replaces `current`, with its handover.
+    fn with_handover(
+        &self,
+        path: &ObjectPath,
+        current: Option<&Entry>,
+        restored: Entry,
+        now: Duration,
+    ) -> Result<Entry, String> {
+        let Some(handover) = &self.handover else {
+            return Ok(restored);
+        };
+        if self.edits.iter().next().is_none() && !handover.is_untouched(current) {
+            return Err(format!("the handover of {path}"));
+        }
+        Ok(handover.apply(current, restored, now))
     }
 
     fn is_moved(&self) -> bool {
@@ -215,10 +276,11 @@ impl InverseObject {
                 Err(path.to_string())
             };
         }
-        let with_entries = self.edits.entries.is_none();
-        let mut value = current
-            .map(|entry| settings(path, entry, with_entries).into_owned())
-            .unwrap_or_default();
+        let mut value = match current {
+            Some(rule) if self.map.is_some() => handover::without_handover(rule).value,
+            Some(entry) => settings(path, entry, self.edits.entries.is_none()).into_owned(),
+            None => Section::new(),
+        };
         for edit in &self.edits.settings {
             let has_changed = value_at(&value, &edit.key) != edit.after.as_ref();
             if has_changed && !self.ignores(path, &edit.key)
@@ -244,14 +306,23 @@ impl InverseObject {
             position
         };
         let order = order.unwrap_or_default();
+        let map = self
+            .map
+            .as_ref()
+            .map(|layout| {
+                layout
+                    .restore(&map_or_empty(current))
+                    .ok_or_else(|| format!("{path} {MAP_KEY}"))
+            })
+            .transpose()?;
         let (ObjectPath::Shard(_), Some(current)) = (path, current) else {
-            return Ok(Some(Entry::at(path, order, value, [])));
+            return Ok(Some(Entry::at(path, order, value, &map)));
         };
         let rule = match &self.edits.entries {
             Some(edits) => self
                 .with_previous_entries(path, current, edits, value)?
                 .moved_to(order),
-            None => Entry::rule(order, value, []),
+            None => Entry::rule(order, value, &map),
         };
         Ok(Some(handover::carried_over(current, &rule)))
     }
@@ -292,35 +363,8 @@ impl InverseObject {
     }
 }
 
-impl EntryLayout {
-    fn new(before: &Entry, after: &Entry) -> Option<EntryLayout> {
-        let before = listed_entries(before);
-        let after = listed_entries(after);
-        let positions: Vec<usize> = before
-            .differences(&after)
-            .take_while(|position| *position < before.len())
-            .collect();
-        (positions.len() <= POSITIONS_MAX).then(|| EntryLayout {
-            fingerprint: after.fingerprint(),
-            length: before.len(),
-            entries: positions
-                .iter()
-                .map(|at| (*at, before.entry(*at)))
-                .collect(),
-        })
-    }
-
-    fn restore(&self, current: &SharedMap) -> Option<SharedMap> {
-        let is_complete = self.entries.range(self.length..).next().is_none()
-            && self.entries.range(current.len()..).count()
-                == self.length.saturating_sub(current.len());
-        let entries = self
-            .entries
-            .iter()
-            .map(|(position, entry)| (*position, entry));
-        (is_complete && current.fingerprint() == self.fingerprint)
-            .then(|| current.changed(self.length, entries))
-    }
+fn map_or_empty(rule: Option<&Entry>) -> SharedMap {
+    rule.and_then(Entry::map).cloned().unwrap_or_default()
 }
 
 /// Returns the map of a rule, or the moved keys of its hash.

@@ -8,8 +8,14 @@
 //! weir 0.9 rejects a store with an unknown kind of record. So a record is stored in the one form
 //! that it accepts and ignores: as a backend on trial, in a group that cannot exist. Rejected:
 //! keeping no history while such a node runs, after which no node could go back to 0.9.
+//! It erases the records when it begins or ends a trial, or restores the store. The other nodes
+//! then write them again.
 
+mod handovers;
 mod inverse;
+mod kinds;
+mod layout;
+mod node_states;
 #[cfg(test)]
 mod tests;
 
@@ -24,32 +30,23 @@ use weir_state::{ObjectChange, RecentChange, RecentChanges};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::inverse::InverseChange;
+use self::kinds::RecordKind;
+pub use self::node_states::NodeStateChange;
+use crate::difference::ChangedObject;
 use crate::secrets::SecretChange;
 use crate::{Document, Entry, Operation, Section, Vault};
 
 /// The key of a record is this prefix and its number.
 const KEY_PREFIX: &str = "trial/groups/@history/backends/";
 
-/// The changes of people and those of weir have separate limits, so neither displaces the other.
-const MANUAL: RecordLimits = RecordLimits {
-    count: 200,
-    bytes: 4 << 20,
-};
-const AUTOMATIC: RecordLimits = RecordLimits {
-    count: 50,
-    bytes: 1 << 20,
-};
-
 /// Maximum number of objects that a record describes. An undo covers all of them.
 const OBJECTS_MAX: usize = 20;
 
-struct RecordLimits {
-    count: usize,
-    bytes: usize,
-}
+/// Records by number, the oldest first.
+type HistoryRecords = OrdMap<u64, Arc<HistoryRecord>>;
 
 /// The origin of a change.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct ChangeAuthor {
     pub name: String,
     /// True for a part of weir that acts by itself.
@@ -66,9 +63,13 @@ pub struct ChangeStamp {
     pub at: Duration,
 }
 
-/// The records of the last changes by number, the oldest first.
+/// The records of the last changes.
 #[derive(Clone, Default)]
-pub struct ChangeHistory(OrdMap<u64, Arc<HistoryRecord>>);
+pub struct ChangeHistory {
+    records: HistoryRecords,
+    /// What the store has instead, from when weir 0.9 has erased the records until the next change.
+    erased: Option<HistoryRecords>,
+}
 
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
@@ -78,7 +79,9 @@ struct HistoryRecord {
     part: u32,
     at_ms: u64,
     author: ChangeAuthor,
+    kind: RecordKind,
     node: String,
+    node_state: Option<NodeStateChange>,
     objects: Vec<ObjectChange>,
     left_out: usize,
     trial: Option<TrialEvent>,
@@ -86,7 +89,7 @@ struct HistoryRecord {
     undoes: Option<u64>,
     /// The number of revisions since the previous record.
     unrecorded: u64,
-    /// An [`InverseChange`] as JSON, which is sealed in a store. `None` if it would be too large.
+    /// An [`InverseChange`] as text, which is sealed in a store. `None` if it would be too large.
     inverse: Option<String>,
     /// The size of the record.
     bytes: usize,
@@ -136,7 +139,7 @@ impl ChangeAuthor {
 
 impl std::fmt::Debug for ChangeHistory {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.0.keys()).finish()
+        f.debug_list().entries(self.records.keys()).finish()
     }
 }
 
@@ -144,35 +147,93 @@ impl ChangeHistory {
     /// Reports whether a person has changed anything.
     #[must_use]
     pub fn has_manual_changes(&self) -> bool {
-        self.0.values().any(|record| record.is_manual())
+        self.records.values().any(|record| record.is_manual())
     }
 
     /// Lists the changes of a configuration that is at this `epoch`, the newest first.
     #[must_use]
     pub fn list(&self, epoch: u64) -> RecentChanges {
         let undone = self.undone();
-        let newest_first = self.0.iter().rev();
+        let newest_first = self.records.iter().rev();
         let listed = newest_first.filter(|(_, record)| record.is_listed());
         let items = listed.map(|(number, record)| RecentChange {
             undone_by: undone.get(number).map(|undo| self.id(undo)),
             ..self.show(record)
         });
         RecentChanges {
-            items: items.take(MANUAL.count + AUTOMATIC.count).collect(),
+            items: items.take(RecordKind::TOTAL_MAX).collect(),
             unrecorded: self.unrecorded_until(epoch),
         }
     }
 
     /// Returns the changes that `before` does not have, the oldest first.
     pub fn since(&self, before: &ChangeHistory) -> impl Iterator<Item = RecentChange> {
-        let records = self.0.range(before.next_number()..).take(MANUAL.count);
+        let records = self
+            .records
+            .range(before.next_number()..)
+            .take(RecordKind::TOTAL_MAX);
         records.map(|(_, record)| self.show(record))
     }
 
     /// Returns the change that these operations take back, if they are an undo.
     #[must_use]
     pub fn undone_by(&self, ops: &[Operation]) -> Option<RecentChange> {
-        Some(self.show(self.0.get(&self.target(ops)?)?))
+        Some(self.show(self.records.get(&self.target(ops)?)?))
+    }
+
+    /// Returns the last change of a person that is in effect, apart from reports of health.
+    #[must_use]
+    pub fn last_change(&self) -> Option<RecentChange> {
+        let (_, record) = self
+            .in_effect()
+            .find(|(_, record)| record.kind != RecordKind::Health)?;
+        Some(self.show(record))
+    }
+
+    /// Returns the state on a node that these operations set or take back.
+    #[must_use]
+    pub fn node_state(&self, ops: &[Operation]) -> Option<NodeStateChange> {
+        if let [Operation::NodeState(change)] = ops {
+            return Some(change.clone());
+        }
+        let undone = self.records.get(&self.target(ops)?)?;
+        undone.node_state.as_ref().map(NodeStateChange::inverse)
+    }
+
+    /// Returns the states that the changes since `before` ask nodes to set. A node sets its own
+    /// before it records them.
+    pub fn node_states_since(
+        &self,
+        before: &ChangeHistory,
+    ) -> impl Iterator<Item = &NodeStateChange> {
+        self.records
+            .range(before.next_number()..)
+            .filter_map(|(_, record)| {
+                let change = record.node_state.as_ref()?;
+                let is_request = record.undoes.is_some() || change.node.is_none();
+                is_request.then_some(change)
+            })
+    }
+
+    /// Reports whether the store lacks the records. The next change writes them again.
+    #[must_use]
+    pub fn is_erased(&self) -> bool {
+        self.erased.is_some()
+    }
+
+    /// Takes the records of `before` if this history has none, or only empty ones.
+    pub(crate) fn recover(&mut self, before: &ChangeHistory) {
+        if !self.has_records() && before.has_records() {
+            self.erased = Some(std::mem::replace(&mut self.records, before.records.clone()));
+        }
+    }
+
+    fn has_records(&self) -> bool {
+        self.records.values().any(|record| record.epoch > 0)
+    }
+
+    fn stored(&self) -> &HistoryRecords {
+        self.erased.as_ref().unwrap_or(&self.records)
     }
 
     /// Returns what the records add to the hash of a configuration in weir 0.9.
@@ -180,7 +241,7 @@ impl ChangeHistory {
     pub fn hash(&self) -> u64 {
         let record = Entry::empty().record();
         let seeds = self
-            .0
+            .stored()
             .keys()
             .map(|number| xxh3_64(record_key(*number).as_bytes()));
         seeds
@@ -193,9 +254,14 @@ impl ChangeHistory {
         let Some(Ok(number)) = key.strip_prefix(KEY_PREFIX).map(str::parse) else {
             return false;
         };
+        if let Some(stored) = self.erased.take() {
+            self.records = stored;
+        }
         match record {
-            Some(record) => self.0.insert(number, Arc::new(HistoryRecord::read(record))),
-            None => self.0.remove(&number),
+            Some(record) => self
+                .records
+                .insert(number, Arc::new(HistoryRecord::read(record))),
+            None => self.records.remove(&number),
         };
         true
     }
@@ -208,7 +274,7 @@ impl ChangeHistory {
     ) -> Vec<(String, Option<Vec<u8>>)> {
         let writes = self.changed_since(before).into_iter().map(|number| {
             let key = record_key(number);
-            let record = self.0.get(&number).and_then(|record| {
+            let record = self.stored().get(&number).and_then(|record| {
                 let change = record.with_inverse(&key, seal);
                 serde_json::to_vec(&WrittenRecord {
                     change,
@@ -224,7 +290,7 @@ impl ChangeHistory {
     /// Decrypts the records that differ from `before`, as far as the vault has their keys.
     pub(crate) fn open_since(&mut self, before: &ChangeHistory, vault: &Vault) {
         for number in self.changed_since(before) {
-            if let Some(record) = self.0.get_mut(&number) {
+            if let Some(record) = self.records.get_mut(&number) {
                 let key = record_key(number);
                 *record =
                     Arc::new(record.with_inverse(&key, &mut |key, text| vault.open(key, text)));
@@ -233,15 +299,18 @@ impl ChangeHistory {
     }
 
     fn changed_since(&self, before: &ChangeHistory) -> Vec<u64> {
-        let numbers = before.0.diff(&self.0).map(|difference| match difference {
-            DiffItem::Add(number, _) | DiffItem::Remove(number, _) => *number,
-            DiffItem::Update { new, .. } => *new.0,
-        });
+        let numbers = before
+            .stored()
+            .diff(self.stored())
+            .map(|difference| match difference {
+                DiffItem::Add(number, _) | DiffItem::Remove(number, _) => *number,
+                DiffItem::Update { new, .. } => *new.0,
+            });
         numbers.collect()
     }
 
     fn next_number(&self) -> u64 {
-        self.0
+        self.records
             .get_max()
             .map_or(0, |(number, _)| number.saturating_add(1))
     }
@@ -250,7 +319,7 @@ impl ChangeHistory {
     fn unrecorded_until(&self, epoch: u64) -> u64 {
         // The first revision fills the store.
         let newest = self
-            .0
+            .records
             .get_max()
             .map_or(1, |(_, record)| record.epoch.max(1));
         epoch.saturating_sub(newest)
@@ -259,39 +328,51 @@ impl ChangeHistory {
     /// Adds a record, and removes the oldest ones of its kind that exceed the limits.
     fn push(&mut self, mut record: HistoryRecord) {
         record.bytes = serde_json::to_vec(&record).map_or(0, |text| text.len());
-        let is_manual = record.is_manual();
-        let limits = if is_manual { MANUAL } else { AUTOMATIC };
         let same_kind = self
-            .0
+            .records
             .iter()
             .rev()
-            .filter(|(_, other)| other.is_manual() == is_manual);
+            .filter(|(_, other)| other.kind == record.kind);
         let mut bytes = record.bytes;
         let mut excess = Vec::new();
         for (count, (number, other)) in (2..).zip(same_kind) {
             bytes = bytes.saturating_add(other.bytes);
-            if count > limits.count || bytes > limits.bytes {
+            if count > record.kind.count_max() || bytes > record.kind.bytes_max() {
                 excess.push(*number);
+                // Without its undo, a change would seem to be in effect.
+                excess.extend(other.undoes.filter(|target| target < number));
             }
         }
-        self.0.insert(self.next_number(), Arc::new(record));
+        self.records.insert(self.next_number(), Arc::new(record));
+        self.erased = None;
         for number in excess {
-            self.0.remove(&number);
+            self.records.remove(&number);
         }
     }
 
     /// Returns the numbers of the changes that are undone, each with the record of its undo.
     fn undone(&self) -> BTreeMap<u64, &HistoryRecord> {
         let mut undone = BTreeMap::new();
-        for (number, record) in self.0.iter().rev() {
+        for (number, record) in self.records.iter().rev() {
             if let Some(target) = record.undoes
-                && record.has_effect()
+                && record.trial != Some(TrialEvent::Started)
                 && !undone.contains_key(number)
             {
                 undone.insert(target, &**record);
             }
         }
         undone
+    }
+
+    /// Returns the changes of people that are neither undone nor an undo, the newest first.
+    fn in_effect(&self) -> impl Iterator<Item = (&u64, &Arc<HistoryRecord>)> {
+        let undone = self.undone();
+        self.records.iter().rev().filter(move |(number, record)| {
+            record.is_manual()
+                && record.has_effect()
+                && record.undoes.is_none()
+                && !undone.contains_key(number)
+        })
     }
 
     fn target(&self, ops: &[Operation]) -> Option<u64> {
@@ -301,23 +382,17 @@ impl ChangeHistory {
         }
     }
 
-    /// Returns the number of the record with this id; without one, that of the last change of a
-    /// person which is neither undone nor an undo.
+    /// Returns the number of the record with this id; without one, that of the last one in effect.
     fn find(&self, id: Option<&str>) -> Result<u64, String> {
         let Some(id) = id else {
-            let undone = self.undone();
-            let last = self.0.iter().rev().find(|(number, record)| {
-                record.is_manual()
-                    && record.has_effect()
-                    && record.undoes.is_none()
-                    && !undone.contains_key(number)
-            });
-            return last
+            return self
+                .in_effect()
+                .next()
                 .map(|(number, _)| *number)
                 .ok_or_else(|| "the history has no change to undo".to_owned());
         };
         let mut matching = self
-            .0
+            .records
             .iter()
             .filter(|(_, record)| record.epoch.to_string() == id || record.long_id() == id);
         match (matching.next(), matching.next()) {
@@ -331,7 +406,7 @@ impl ChangeHistory {
     }
 
     fn id(&self, record: &HistoryRecord) -> String {
-        let mut all = self.0.values();
+        let mut all = self.records.values();
         if all.any(|other| other.epoch == record.epoch && other.part > 1) {
             record.long_id()
         } else {
@@ -355,7 +430,7 @@ impl ChangeHistory {
             }),
             undoes: record
                 .undoes
-                .and_then(|number| Some(self.id(self.0.get(&number)?))),
+                .and_then(|number| Some(self.id(self.records.get(&number)?))),
             undone_by: None,
             unrecorded: record.unrecorded,
         }
@@ -365,7 +440,7 @@ impl ChangeHistory {
 impl HistoryRecord {
     /// Returns an empty record in place of one that is invalid.
     fn read(bytes: &[u8]) -> HistoryRecord {
-        if bytes.len() > 2 * MANUAL.bytes {
+        if bytes.len() > 2 * RecordKind::Large.bytes_max() {
             return HistoryRecord::default();
         }
         let read = serde_json::from_slice::<ReadRecord>(bytes);
@@ -387,7 +462,10 @@ impl HistoryRecord {
     }
 
     fn is_listed(&self) -> bool {
-        !self.objects.is_empty() || self.trial.is_some() || self.unrecorded > 0
+        !self.objects.is_empty()
+            || self.trial.is_some()
+            || self.undoes.is_some()
+            || self.unrecorded > 0
     }
 
     fn is_manual(&self) -> bool {
@@ -407,9 +485,29 @@ impl HistoryRecord {
             .inverse
             .as_deref()
             .ok_or("it was too large to keep its values")?;
-        serde_json::from_str(text).or(Err(
-            "it is encrypted with a key that is not in cluster.key_file",
-        ))
+        InverseChange::decode(text)
+            .ok_or("it is encrypted with a key that is not in cluster.key_file")
+    }
+
+    /// Sets the kind of the record, and what is needed to undo these changes.
+    fn keep_values(&mut self, changes: &[ChangedObject<'_>]) {
+        let mut bytes_max = RecordKind::Automatic.bytes_max();
+        if self.is_manual() {
+            self.kind = changes
+                .iter()
+                .map(RecordKind::new)
+                .max()
+                .unwrap_or(RecordKind::Operating);
+            bytes_max = RecordKind::Large.bytes_max();
+        }
+        if self.has_effect() {
+            self.inverse = inverse::encode(changes, bytes_max);
+        }
+        if self.kind == RecordKind::Settings
+            && self.inverse.as_deref().is_some_and(inverse::is_large)
+        {
+            self.kind = RecordKind::Large;
+        }
     }
 }
 
@@ -432,9 +530,10 @@ pub(crate) fn with_record(
         .changes_since(before)
         .collect();
     let same_epoch = history
-        .0
+        .records
         .values()
         .filter(|other| other.epoch == stamp.epoch);
+    let node_state = history.node_state(ops);
     let mut record = HistoryRecord {
         epoch: stamp.epoch,
         part: same_epoch
@@ -448,37 +547,45 @@ pub(crate) fn with_record(
             .iter()
             .take(OBJECTS_MAX)
             .map(|change| change.describe())
+            .chain(node_state.iter().map(NodeStateChange::describe))
             .collect(),
+        node_state,
         left_out: changes.len().saturating_sub(OBJECTS_MAX),
         trial,
         undoes: history.target(ops),
         unrecorded: history.unrecorded_until(stamp.epoch.saturating_sub(1)),
         ..HistoryRecord::default()
     };
-    if record.has_effect() {
-        // A change that passes its trial belongs to the person who began that.
-        if let [Operation::EndTrial { .. }] = ops
-            && let Some(start) = history.0.values().rev().find(|other| other.trial.is_some())
-            && start.trial == Some(TrialEvent::Started)
-        {
-            record.undoes = start.undoes;
-            if record.author.is_automatic {
-                record.author = start.author.clone();
-            }
+    // A change that passes its trial belongs to the person who began that. weir 0.9 records no
+    // trials, so the last start may be that of another one.
+    if let [Operation::EndTrial { .. }] = ops
+        && let Some(start) = history
+            .records
+            .values()
+            .rev()
+            .find(|other| other.trial.is_some())
+        && start.trial == Some(TrialEvent::Started)
+        && record
+            .objects
+            .iter()
+            .any(|object| start.objects.iter().any(|tried| tried.path == object.path))
+    {
+        record.undoes = start.undoes;
+        if record.author.is_automatic {
+            record.author = start.author.clone();
         }
-        let limits = if record.is_manual() {
-            MANUAL
-        } else {
-            AUTOMATIC
-        };
-        record.inverse = inverse::encode(&changes, limits.bytes / 2);
     }
+    record.keep_values(&changes);
     history.push(record);
     history
 }
 
 /// Returns the document without the change that has this id, or the reason why it must stay.
-pub(crate) fn undo(document: &Document, id: Option<&str>) -> Result<Document, String> {
+pub(crate) fn undo(
+    document: &Document,
+    id: Option<&str>,
+    now: Duration,
+) -> Result<Document, String> {
     if id.is_none() && document.running_trial().is_some() {
         let why =
             "a change is on trial: run `weir ctl trial revert`, or specify the change to undo";
@@ -486,7 +593,7 @@ pub(crate) fn undo(document: &Document, id: Option<&str>) -> Result<Document, St
     }
     let history = &document.history;
     let number = history.find(id)?;
-    let record = &history.0[&number];
+    let record = &history.records[&number];
     let rejection = |why: &str| format!("change {} cannot be undone: {why}", history.id(record));
     let undone = history.undone();
     if let Some(undo) = undone.get(&number) {
@@ -496,15 +603,18 @@ pub(crate) fn undo(document: &Document, id: Option<&str>) -> Result<Document, St
         )));
     }
     let inverse = record.inverse().map_err(rejection)?;
-    let newest_first = history.0.iter().rev();
+    let newest_first = history.records.iter().rev();
     for (later_number, later) in newest_first.take_while(|(later, _)| **later > number) {
         // A later change and its undo cancel each other.
         if !undone.contains_key(later_number)
             && later.undoes.is_none_or(|target| target < number)
-            && let Some(place) = later
-                .inverse()
-                .ok()
-                .and_then(|later| inverse.overlap(&later))
+            && let Some(place) = match (&record.node_state, &later.node_state) {
+                (Some(ours), Some(theirs)) => ours.overlap(theirs),
+                _ => later
+                    .inverse()
+                    .ok()
+                    .and_then(|later| inverse.overlap(&later)),
+            }
         {
             return Err(rejection(&format!(
                 "change {} by {} has changed {place} since; undo that first, or set the value",
@@ -514,7 +624,7 @@ pub(crate) fn undo(document: &Document, id: Option<&str>) -> Result<Document, St
         }
     }
     inverse
-        .apply(document)
+        .apply(document, now)
         .map_err(|place| rejection(&format!("{place} has changed since")))
 }
 

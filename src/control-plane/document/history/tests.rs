@@ -230,49 +230,151 @@ fn automatic_changes_displace_no_others_and_are_skipped() {
                 .unwrap();
         }
     }
-    assert_eq!(
-        stored.document.history.0.len(),
-        MANUAL.count + AUTOMATIC.count
-    );
+    assert_eq!(stored.document.history.records.len(), 250);
     stored.undo(None).unwrap();
     assert_eq!(stored.value("groups/app"), json!({"a": 298, "b": 299}));
 }
 
 #[test]
-fn size_of_the_history_is_limited() {
+fn weights_and_reports_of_health_displace_no_other_records() {
     let mut stored = Stored::new();
-    for (key, bytes) in [
-        ("a", 3 << 19),
-        ("b", 3 << 19),
-        ("c", 3 << 19),
-        ("d", 2 << 20),
-    ] {
-        let before = stored.document;
-        let changed = before
-            .apply(&[patch("groups/app", &json!({key: "x".repeat(bytes)}))])
-            .unwrap();
-        let stamp = ChangeStamp {
-            author: ChangeAuthor::user(key),
-            node: "one".into(),
-            epoch: 2,
-            at: Duration::ZERO,
-        };
-        stored.document = changed.recorded(&before, &[], stamp);
+    let backend = "groups/app/backends/b0";
+    stored
+        .make(patch("groups/app", &json!({"retries": 1})))
+        .unwrap();
+    for key in ["weight", "health"] {
+        for count in 0..210 {
+            stored.make(patch(backend, &json!({key: count}))).unwrap();
+        }
     }
-    let ids: Vec<String> = stored
-        .list()
-        .items
-        .into_iter()
-        .map(|item| item.id)
-        .collect();
-    assert_eq!(ids, ["2-4", "2-3", "2-2"]);
+    assert_eq!(stored.list().items.len(), 1 + 200 + 50);
+    assert_eq!(stored.document.history.last_change().unwrap().id, "212");
+    stored.undo(Some("2")).unwrap();
+}
+
+#[test]
+fn size_of_the_history_is_limited() {
+    let mut history = ChangeHistory::default();
+    for part in 1..=6 {
+        history.push(HistoryRecord {
+            epoch: 2,
+            part,
+            kind: if part == 1 {
+                RecordKind::Settings
+            } else {
+                RecordKind::Health
+            },
+            inverse: Some("x".repeat(400_000)),
+            ..HistoryRecord::default()
+        });
+    }
+    let ids = history.records.values().map(|record| history.id(record));
+    assert_eq!(Vec::from_iter(ids), ["2-1", "2-5", "2-6"]);
     assert!(
-        stored
-            .undo(Some("2"))
+        history
+            .find(Some("2"))
             .unwrap_err()
             .contains("several changes")
     );
-    assert!(stored.undo(Some("2-4")).unwrap_err().contains("too large"));
+}
+
+#[test]
+fn large_changes_are_undone() {
+    let map = |first: u32| {
+        let entries =
+            (first..first + 20_001).map(|key| json!({"key": key.to_string(), "group": "app"}));
+        patch("shards/s0", &json!({"map": Value::from_iter(entries)}))
+    };
+    let mut stored = Stored::new();
+    stored.make(map(0)).unwrap();
+    let before = stored.document.clone();
+    for op in [
+        map(1),
+        delete("shards/s0"),
+        patch("groups/app", &json!({"a": "x".repeat(3 << 20)})),
+    ] {
+        stored.make(op).unwrap();
+        stored.undo(None).unwrap();
+        assert!(stored.document == before);
+    }
+    assert!(
+        stored
+            .document
+            .map_entry(&path("shards/s0"), "4096")
+            .is_some()
+    );
+    stored.undo(None).unwrap();
+    assert!(stored.document == Stored::new().document);
+}
+
+#[test]
+fn undo_aborts_resumes_or_reverses_a_handover() {
+    let rule = "shards/s0";
+    let shown = |stored: &Stored| json!(stored.document.whole(&path(rule)));
+    let begin = patch(
+        rule,
+        &json!({"map": [{"key": "k0", "group": "new"}], "handover": "10m"}),
+    );
+    let mut stored = Stored::new();
+    let first = shown(&stored);
+    stored.make(begin.clone()).unwrap();
+    assert!(
+        stored.list().items[0].objects[0]
+            .to_string()
+            .contains("handover.window")
+    );
+    let running = shown(&stored);
+    for op in [
+        Operation::AbortHandover { path: path(rule) },
+        patch(rule, &json!({"handover": null})),
+        patch(rule, &json!({"handover": {"window": "1h"}})),
+        patch(rule, &json!({"default": "other", "handover": "1m"})),
+        entry(rule, "k0", Some("other")),
+        delete(rule),
+    ] {
+        stored.make(op.clone()).unwrap();
+        stored.undo(None).unwrap();
+        assert_eq!(shown(&stored), running, "{op:?}");
+    }
+    stored.undo(None).unwrap();
+    assert_eq!(shown(&stored), first);
+
+    stored.make(begin).unwrap();
+    stored
+        .make(patch(rule, &json!({"handover": null})))
+        .unwrap();
+    stored.epoch += 600;
+    stored.undo(None).unwrap();
+    assert_eq!(shown(&stored)["handover"], Value::Null);
+    stored.undo(None).unwrap();
+    let back = shown(&stored);
+    assert_eq!(back["map"], first["map"]);
+    assert_eq!(back["handover"]["map"], running["map"]);
+    assert_eq!(back["handover"]["window"], "10m");
+}
+
+/// weir 0.9 removes the records at a trial, and empties them when it restores the store.
+#[test]
+fn records_that_the_previous_release_has_erased_are_written_again() {
+    for left in [None, Some(Entry::empty().record())] {
+        let mut stored = Stored::new();
+        stored.make(delete("shards/s0")).unwrap();
+        let in_store = stored
+            .document
+            .with_records([(&*record_key(0), left.as_deref())])
+            .unwrap();
+        stored.document = in_store.clone().with_erased_history(&stored.document);
+        assert!(stored.document.history.is_erased());
+        assert_eq!(stored.document.history.hash(), in_store.history.hash());
+        stored.commit(
+            stored.document.clone(),
+            &[],
+            ChangeAuthor::automatic("weir"),
+        );
+        assert!(!stored.document.history.is_erased());
+        stored.undo(None).unwrap();
+        assert_eq!(stored.document, Stored::new().document);
+    }
 }
 
 #[test]

@@ -54,7 +54,13 @@ pub(crate) fn with_handovers_since(
 }
 
 /// Returns `new` with a handover from `old`. Keys that are set one by one join a running handover.
-fn started(old: &Entry, new: &Entry, window: &Value, sets_entries: bool, now: Duration) -> Entry {
+pub(crate) fn started(
+    old: &Entry,
+    new: &Entry,
+    window: &Value,
+    sets_entries: bool,
+    now: Duration,
+) -> Entry {
     let mut previous = KeyMapping::current(old);
     let current = KeyMapping::current(new);
     if previous == current {
@@ -213,7 +219,7 @@ fn mentions(value: &Value, names: &BTreeSet<Arc<str>>) -> bool {
     }
 }
 
-fn without_handover(rule: &Entry) -> Entry {
+pub(crate) fn without_handover(rule: &Entry) -> Entry {
     let mut value = rule.value.clone();
     value.remove(HANDOVER_KEY);
     Entry::rule(rule.order, value, &rule.maps)
@@ -229,14 +235,14 @@ pub(crate) fn is_same(old: &Entry, new: &Entry) -> bool {
 }
 
 /// Returns the start and the end of the handover of a rule, as times since 1970.
-fn period(rule: &Entry) -> Option<(Duration, Duration)> {
+pub(crate) fn period(rule: &Entry) -> Option<(Duration, Duration)> {
     let handover = section(rule)?;
     let window = weir_config::duration(handover.get("window")?.as_str()?).ok()?;
     let since = parse_timestamp(handover.get("since")?.as_str()?)?;
     Some((since, since.checked_add(window)?))
 }
 
-fn has_ended(rule: &Entry, now: Duration) -> bool {
+pub(crate) fn has_ended(rule: &Entry, now: Duration) -> bool {
     period(rule).is_some_and(|(_, end)| end <= now)
 }
 

@@ -105,15 +105,28 @@ pub(crate) fn without_stale(mut document: Document, before: &Document) -> Docume
 /// Reports whether the keys of a rule may be credentials, as `KeySource::may_be_secret` does for a
 /// compiled rule.
 pub(crate) fn may_be_secret(rule: &Section) -> bool {
+    names_secret(rule) || key_sources(rule).any(|(kind, _)| kind == "cookie" || kind == "url")
+}
+
+/// Reports whether the keys that a rule lists may be credentials. People write those of a map, so
+/// there only the name counts: a cookie `canary` has no secrets.
+pub(crate) fn lists_secrets(rule: &Section) -> bool {
+    if is_hash(rule) {
+        may_be_secret(rule)
+    } else {
+        names_secret(rule)
+    }
+}
+
+fn names_secret(rule: &Section) -> bool {
+    key_sources(rule)
+        .flat_map(|(_, name)| name.as_str().unwrap_or_default().split('/'))
+        .any(weir_config::may_name_secret)
+}
+
+fn key_sources(rule: &Section) -> impl Iterator<Item = (&String, &Value)> {
     let sources = rule.get("key").map_or(&[][..], as_list);
-    sources
-        .iter()
-        .filter_map(Value::as_object)
-        .flatten()
-        .any(|(kind, name)| {
-            let mut names = name.as_str().unwrap_or_default().split('/');
-            kind == "cookie" || kind == "url" || names.any(weir_config::may_name_secret)
-        })
+    sources.iter().filter_map(Value::as_object).flatten()
 }
 
 /// Removes the keys that rebalancing has taken from requests, if they may be credentials. A rule

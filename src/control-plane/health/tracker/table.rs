@@ -15,6 +15,7 @@ use weir_base::address::Address;
 use weir_base::id::{BackendSlot, GroupSlot};
 use weir_telemetry::stats::ControlStats;
 
+use crate::status::OperatorState;
 use crate::tracker::avoidance::AvoidedBackends;
 use crate::tracker::backend::{DeclaredState, StepContext, TrackedBackend};
 use crate::tracker::check_queue::{CheckQueue, NextChecks};
@@ -192,6 +193,16 @@ impl TrackedTable {
             .find(|backend| !backend.is_local_to_address)
             .map(|backend| backend.local.clone())
             .unwrap_or_default()
+    }
+
+    /// Returns the state on this node only of a backend, or of one address of a name.
+    #[must_use]
+    pub fn find_local_state(&self, group: &str, id: &str) -> Option<OperatorState> {
+        if self.named(Some(group), id).next().is_some() {
+            return Some(self.local_state(group, id).state);
+        }
+        let slots = self.slots_at(group, &id.parse().ok()?);
+        Some(self.backends.get(slots.first()?)?.local.state)
     }
 
     /// Returns at least the backends that report something about themselves.

@@ -67,7 +67,7 @@ fn query_log_file(
         },
         body: None,
         if_epoch: None,
-        creates: false,
+        exists: None,
     };
     let reply = ask(node, &request)?;
     if !reply.done {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
@@ -17,6 +17,7 @@ use weir_planner::compare::handed_over;
 use weir_runtime::clock::unix_time;
 use weir_state::{Handover, HandoverWindow, MovedKeys};
 
+use crate::access::ApiUser;
 use crate::problem::{problem, rejected};
 use crate::v1::ApiContext;
 use crate::v1::extract::{ChangeParams, ObjectPathParam};
@@ -35,6 +36,7 @@ struct AbortedHandover<'d> {
 
 pub(crate) async fn show(
     State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
     ObjectPathParam(path): ObjectPathParam,
 ) -> Response {
     let snapshot = sources.node.handle.snapshot();
@@ -50,7 +52,10 @@ pub(crate) async fn show(
     let rule = Arc::clone(name);
     let progress = spawn_blocking(move || progress(&table, &rule, unix_time()));
     match progress.await {
-        Ok(Some(progress)) => {
+        Ok(Some(mut progress)) => {
+            if !user.may_see_keys(&snapshot.document, &path) {
+                progress.moves.clear();
+            }
             let body = Handover {
                 epoch: snapshot.epoch.revision(),
                 window: handover_window(section),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Path, State};
+use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
@@ -11,7 +11,8 @@ use weir_control::changes::request::ChangeError;
 use weir_document::{Document, HANDOVER_KEY, ObjectPath, Operation, Section};
 
 use crate::ApiContext;
-use crate::problem::rejected;
+use crate::access::ApiUser;
+use crate::problem::{problem, rejected};
 use crate::v1::extract::{ChangeParams, JsonObject};
 use crate::v1::objects::{PathBody, tagged};
 
@@ -40,10 +41,16 @@ fn shown(document: &Document, path: &ObjectPath, key: &str) -> Result<ShownEntry
 
 pub(crate) async fn show(
     State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
     Path((rule, key)): EntryPath,
 ) -> Response {
     let snapshot = sources.node.handle.snapshot();
-    match shown(&snapshot.document, &ObjectPath::Shard(rule.into()), &key) {
+    let path = ObjectPath::Shard(rule.into());
+    if !user.may_see_keys(&snapshot.document, &path) {
+        let detail = format!("the keys of {path} may be credentials, so this needs the role admin");
+        return problem(StatusCode::FORBIDDEN, &detail);
+    }
+    match shown(&snapshot.document, &path, &key) {
         Ok(entry) => tagged(StatusCode::OK, snapshot.epoch, &entry),
         Err(error) => rejected(&error, &[]),
     }

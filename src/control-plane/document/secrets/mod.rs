@@ -8,6 +8,8 @@
 //! be opened only at its own place in the document. Without such keys, secrets are stored as plain
 //! text.
 
+pub(crate) mod conditions;
+
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -149,7 +151,14 @@ pub(super) fn restore_secrets(mut document: Document, before: &Document) -> Docu
                 .then(|| text_at(&old.value, inside))
                 .flatten()
         };
-        if let Some(entry) = now.with_secrets(path, reveal) {
+        let mut restored = now.with_secrets(path, reveal);
+        if let ObjectPath::Route { .. } = path
+            && let Some(route) =
+                conditions::restored(&restored.as_ref().unwrap_or(now).value, &old.value)
+        {
+            restored = Some(Entry::new(now.order, route));
+        }
+        if let Some(entry) = restored {
             found.push((path.clone(), Arc::new(entry)));
         }
     }
@@ -157,24 +166,32 @@ pub(super) fn restore_secrets(mut document: Document, before: &Document) -> Docu
     document
 }
 
-pub(super) fn with_each_secret(
-    document: &Document,
-    mut change: impl FnMut(&str, &str) -> Option<String>,
-) -> Document {
-    let mut document = document.clone();
-    document.history = Default::default();
+/// Returns the objects of a document with their secrets hidden.
+pub(super) fn with_all_hidden(document: &Document) -> Document {
+    let hide = &mut |_: &str, _: &str| Some(HIDDEN.to_owned());
     let changed = document.entries.iter().filter_map(|(path, entry)| {
-        let entry = entry.with_secrets(path, &mut change)?;
-        Some((path.clone(), Arc::new(entry)))
+        let shown = entry.with_secrets(path, hide);
+        let route = shown.as_ref().unwrap_or(entry).with_hidden_conditions(path);
+        Some((path.clone(), Arc::new(route.or(shown)?)))
     });
-    document.insert_entries(changed.collect());
-    document
-        .trial
-        .change_secrets_since(&Default::default(), &mut change);
-    document
+    let mut hidden = Document {
+        history: Default::default(),
+        trial: Default::default(),
+        ..document.clone()
+    };
+    hidden.insert_entries(changed.collect());
+    hidden
 }
 
 impl Entry {
+    /// Returns a route without the credentials in its conditions, if it has any.
+    pub(super) fn with_hidden_conditions(&self, path: &ObjectPath) -> Option<Entry> {
+        let ObjectPath::Route { .. } = path else {
+            return None;
+        };
+        Some(Entry::new(self.order, conditions::hidden(&self.value)?))
+    }
+
     /// Returns the entry with its secrets changed, or `None` if nothing changes.
     pub(super) fn with_secrets(
         &self,
