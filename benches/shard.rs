@@ -89,6 +89,7 @@ fn rule(function: KeyFunction) -> ShardRule {
         },
         handover: None,
         on_move: weir_config::OnMove::Keep,
+        stateful: None,
     }
 }
 

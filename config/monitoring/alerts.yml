@@ -71,6 +71,13 @@ groups:
         annotations:
           summary: "sticky clients of {{ $labels.group }} on {{ $labels.instance }} keep losing their backends"
           action: "weir ctl status shows the reason. Look for backends that go down or leave the group again and again."
+      - alert: WeirRequestsHeld
+        expr: weir_shard_held_requests > 0
+        for: 2m
+        labels: {severity: ticket}
+        annotations:
+          summary: "requests on {{ $labels.instance }} keep waiting for their shard keys"
+          action: "weir ctl status shows the keys. A hold cannot end while etcd is down."
       - alert: WeirBreakerOpen
         expr: weir_breaker_group_state == 2
         for: 1m

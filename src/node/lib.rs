@@ -390,6 +390,7 @@ fn exit_for_error(error: &InitialConfigError) -> Exit {
         | InitialConfigError::Empty(_)
         | InitialConfigError::Errors(_)
         | InitialConfigError::Runtime(_)
+        | InitialConfigError::Moves(_)
         | InitialConfigError::Seed(_)
         | InitialConfigError::Strange(..) => Exit::Config,
     }

@@ -11,6 +11,7 @@ mod hostile;
 mod limits;
 mod meeting;
 mod monitor;
+mod moves;
 mod nodes;
 mod rebalancing;
 mod security;

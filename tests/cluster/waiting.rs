@@ -9,7 +9,8 @@ use crate::support::port::Port;
 use crate::support::{Etcd, Nodes, Proxy, Settings, Upstream, eventually};
 
 /// Queries and reports create no epoch, and the others apply to one node only.
-const WITHOUT_WAIT: [&str; 11] = [
+const WITHOUT_WAIT: [&str; 12] = [
+    "DELETE /v1/nodes/{node}",
     "DELETE /v1/rate_limits",
     "POST /v1/connections/close",
     "POST /v1/explain",
@@ -140,6 +141,9 @@ fn of_a_listener(listener: &Port) -> Vec<Operation> {
             Some(json!({"group": "app"})),
         ),
         ("DELETE /v1/shards/{shard}/map/{key}", None),
+        ("PATCH /v1/shards/{shard}", Some(json!({"stateful": true}))),
+        ("PUT /v1/shards/{shard}/holds/{key}", Some(json!({}))),
+        ("DELETE /v1/shards/{shard}/holds/{key}", None),
         ("DELETE /v1/sites/{site}/routes/{route}", None),
         (
             "PATCH /v1/sites/{site}",
@@ -183,7 +187,11 @@ fn target(template: &str, wait: &str) -> String {
         .fold(template.to_owned(), |path, (part, name)| {
             path.replace(part, name)
         });
-    format!("{named}?wait={wait}")
+    if template == "/v1/shards/{shard}" {
+        format!("{named}?wait={wait}&force=true")
+    } else {
+        format!("{named}?wait={wait}")
+    }
 }
 
 #[test]

@@ -104,6 +104,7 @@ pub(super) fn rejected(rejection: &ChangeError, removed: &[ObjectPath]) -> Respo
         | ChangeError::NoHandover(_)
         | ChangeError::NoMapEntry(..) => StatusCode::NOT_FOUND,
         ChangeError::Conflict(_)
+        | ChangeError::Hold(_)
         | ChangeError::Listen { .. }
         | ChangeError::Machine(_)
         | ChangeError::Trial(_)

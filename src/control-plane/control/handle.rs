@@ -27,6 +27,7 @@ use crate::cluster::ResultSharing;
 use crate::discovery::resolver::NameStates;
 use crate::health::HealthHandle;
 use crate::health::external_batch::ExternalHealthBatch;
+use crate::holds::Holds;
 use crate::tables::metadata::TableMetadata;
 use crate::tables::publisher::{PublishProgress, wait_adopted};
 
@@ -43,6 +44,7 @@ pub struct Handle {
     pub(super) verdicts: ExternalHealthBatch,
     pub(super) shared_results: ResultSharing,
     waiting_records: Arc<WaitingRecords>,
+    holds: Holds,
     awaits_kubernetes: Arc<AtomicBool>,
     behind: Arc<ArcSwapOption<Behind>>,
 }
@@ -76,6 +78,7 @@ impl Handle {
             health,
             names: NameStates::default(),
             shared_results: ResultSharing::default(),
+            holds: Holds::default(),
         };
         (handle, queue)
     }
@@ -149,6 +152,12 @@ impl Handle {
             _ => {}
         }
         self.behind.store(behind.map(Arc::new));
+    }
+
+    /// Returns the holds of shard keys.
+    #[must_use]
+    pub fn holds(&self) -> &Holds {
+        &self.holds
     }
 
     /// Returns the health of the backends.

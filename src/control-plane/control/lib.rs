@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod discovery;
 pub mod handle;
 pub mod health;
+pub mod holds;
 pub mod inquiries;
 pub mod interfaces;
 pub mod monitor;

@@ -16,7 +16,7 @@ use super::path::{Family, ObjectPath, is_name};
 use super::validate::ObjectError;
 use super::{Document, Entry, LISTS, PROCESS_KEYS, SEED_KEY, Section, Split, TrialEnd, child_list};
 use super::{history, list_edits, secrets, unnamed};
-use crate::shards::{handover, kept_entries, map_entries};
+use crate::shards::{handover, holds, kept_entries, map_entries};
 
 /// A change to one object, or to all objects of a merged file.
 #[derive(Clone, Debug, PartialEq)]
@@ -52,6 +52,21 @@ pub enum Operation {
         /// The group or shard rule as in a file; `None` removes the entry.
         destination: Option<Section>,
     },
+    /// Holds a key of a stateful rule for a time such as `30s`. Holds and releases are applied
+    /// after all other operations.
+    Hold {
+        path: ObjectPath,
+        key: String,
+        id: u64,
+        limit: String,
+    },
+    /// Ends the hold of a key, if it has this id, and moves the key to a group.
+    Release {
+        path: ObjectPath,
+        key: String,
+        id: Option<u64>,
+        to: Option<String>,
+    },
     /// Ends the trial with this id, and keeps or drops its change.
     EndTrial { id: u64, end: TrialEnd },
     /// Takes back the change with this id in the history; by default the last one of a person.
@@ -74,6 +89,8 @@ impl Operation {
             | Operation::Patch { path, .. }
             | Operation::Put { path, .. }
             | Operation::AbortHandover { path }
+            | Operation::Hold { path, .. }
+            | Operation::Release { path, .. }
             | Operation::SetMapEntry { path, .. } => path,
         }
     }
@@ -94,6 +111,9 @@ pub enum OperationError {
     /// The object, or its parent, does not exist.
     #[error("{0} does not exist")]
     Absent(ObjectPath),
+    /// A hold prevents the change, or the change needs one.
+    #[error("{0}")]
+    Hold(String),
     /// The rule has no handover to abort.
     #[error("{0} has no running handover")]
     NoHandover(ObjectPath),
@@ -140,6 +160,7 @@ pub(super) fn apply(
                 key,
                 destination,
             } => map_entries::set_map_entry(&mut next, path, key, destination.as_ref())?,
+            Operation::Hold { .. } | Operation::Release { .. } => continue,
             Operation::EndTrial { id, end } => next = next.with_trial_ended(*id, end)?,
             Operation::NodeState(_) => {}
             Operation::Undo { .. } if ops.len() > 1 => {
@@ -159,6 +180,10 @@ pub(super) fn apply(
         if *op.path() == ObjectPath::Settings {
             next = inherit_seed(next, document, op)?;
         }
+    }
+    next = holds::restored(next, document);
+    for op in ops {
+        holds::apply(&mut next, op)?;
     }
     // weir writes to the file `acme.storage`, so clients of the API must not choose its path.
     if acme_storage(&next) != acme_storage(document) {
@@ -201,6 +226,8 @@ fn inherit_seed(
         Operation::Patch { value, .. } | Operation::Put { value, .. } => value.get(SEED_KEY),
         Operation::Delete { .. }
         | Operation::AbortHandover { .. }
+        | Operation::Hold { .. }
+        | Operation::Release { .. }
         | Operation::EndTrial { .. }
         | Operation::Undo { .. }
         | Operation::NodeState(_)

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use weir_config::{BackendConfig, HIDDEN};
 use weir_state::{ObjectChange, ValueChange};
 
+use super::shards::holds::HOLDS_KEY;
 use super::shards::map_entries::KeyMapping;
 use super::shards::{handover, moved_keys};
 use super::{DRAIN_KEYS, Entry, HANDOVER_KEY, MAP_KEY, ObjectPath, Section, without_secrets};
@@ -249,6 +250,7 @@ pub(super) fn settings<'e>(
     };
     let mut value = entry.value.clone();
     value.remove(HANDOVER_KEY);
+    value.remove(HOLDS_KEY);
     if with_entries {
         value.extend(entry.map().map(|map| (MAP_KEY.to_owned(), map.to_list())));
     } else {

@@ -50,7 +50,7 @@ use self::secrets::NONCE_BYTES;
 use self::shards::map_entries::KeyMapping;
 use self::shards::shared_map::{MAP_KEY, SharedMap, take_map, with_fingerprint};
 use self::shards::stored_maps::ChangedRules;
-use self::shards::{handover, kept_entries, moved_keys, stored_maps};
+use self::shards::{handover, holds, kept_entries, moved_keys, stored_maps};
 use self::trial::TrialRecords;
 
 pub use acme_records::{AcmeRecords, automatic_certificate};
@@ -67,6 +67,7 @@ pub use render::{to_movable_toml, to_toml};
 pub use secrets::conditions::has_secret_parameter;
 pub use secrets::{NotOpened, Vault, without_secrets};
 pub use shards::handover::HANDOVER_KEY;
+pub use shards::holds::check_moves;
 pub use split::{PROCESS_KEYS, Split, split, split_json, split_source};
 pub use trial::{Trial, TrialEnd, TrialResult, TrialTerms, require_effect, validate_trial};
 pub use validate::{ObjectError, require_open_routes, validate, validate_change};
@@ -320,6 +321,12 @@ impl Document {
         })
     }
 
+    #[must_use]
+    pub fn has_stateful_rules(&self) -> bool {
+        self.family_entries(&Family::Shards)
+            .any(|(_, rule)| holds::is_stateful(rule))
+    }
+
     /// Returns the seed of every placement, if there is one.
     #[must_use]
     pub fn hash_seed(&self) -> Option<&Value> {
@@ -448,7 +455,8 @@ impl Document {
     /// have made since.
     #[must_use]
     pub fn recorded(mut self, before: &Document, ops: &[Operation], stamp: ChangeStamp) -> Self {
-        self.history = history::with_record(before, &self, ops, stamp);
+        let before = holds::without_holds(before);
+        self.history = history::with_record(&before, &holds::without_holds(&self), ops, stamp);
         self
     }
 
@@ -523,9 +531,9 @@ impl Document {
         served.pass_on_handovers(self.with_states(&states), self)
     }
 
-    /// Returns `next`, which was made from `file`, with the handovers that still apply to it.
+    /// Returns `next`, which was made from `file`, with the holds and handovers that still apply.
     fn pass_on_handovers(&self, next: Document, file: &Document) -> Document {
-        let next = kept_entries::with_handovers(next, self, file);
+        let next = holds::restored(kept_entries::with_handovers(next, self, file), self);
         handover::without_obsolete(next, self, Duration::MAX)
     }
 
@@ -565,7 +573,7 @@ impl Document {
         let mut merged = self.clone();
         merged.merge(file, false);
         apply::keep_acme_storage(&mut merged, self);
-        merged.differences_from(self).next().is_some()
+        holds::restored(merged, self) != *self
     }
 
     /// Returns the objects that were changed since `file` was read and whose changes are lost when
@@ -615,7 +623,7 @@ impl Document {
         if self.family_entries(&Family::Shards).next().is_none() {
             return self.clone();
         }
-        handover::without_ended(self.clone(), now).or_hash_seed(0.into())
+        handover::without_ended(holds::without_holds(self), now).or_hash_seed(0.into())
     }
 
     /// Returns the document with every secret hidden.

@@ -12,6 +12,7 @@ use weir_config::HIDDEN;
 
 use super::merge::STATE_KEYS;
 use super::secrets::conditions;
+use super::shards::holds::HOLDS_KEY;
 use super::shards::{handover, moved_keys};
 use super::{
     Document, Entry, Family, HANDOVER_KEY, MAP_KEY, ObjectPath, Operation, Section, changed_keys,
@@ -118,7 +119,9 @@ pub fn has_secret_keys(document: &Document, rule: &ObjectPath) -> bool {
     document.entries.get(rule).is_some_and(|rule| {
         mappings(rule).any(moved_keys::lists_secrets)
             && mappings(rule).any(|mapping| {
-                mapping.contains_key(MAP_KEY) || !moved_keys::entries(mapping).is_empty()
+                mapping.contains_key(MAP_KEY)
+                    || mapping.contains_key(HOLDS_KEY)
+                    || !moved_keys::entries(mapping).is_empty()
             })
     })
 }
@@ -141,6 +144,7 @@ pub fn without_secret_keys(document: &Document) -> Document {
 }
 
 fn hide_keys(mapping: &mut Section) {
+    mapping.remove(HOLDS_KEY);
     if let Some(map) = mapping.get_mut(MAP_KEY) {
         *map = json!([HIDDEN]);
     } else if !moved_keys::entries(mapping).is_empty() {

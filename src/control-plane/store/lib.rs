@@ -13,6 +13,7 @@
 mod copy;
 mod embedded;
 mod etcd;
+mod hold_report;
 mod memory;
 mod shared;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 pub use embedded::Embedded;
 pub use etcd::{Etcd, SigningKeys, simulated};
+pub use hold_report::{HoldObstacle, HoldReport, HoldReports};
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 pub use memory::MemoryStore;
@@ -193,6 +195,26 @@ pub trait Store: Send + Sync {
     /// Nodes that are away count too.
     fn unknown_terms(&self, _terms: Vec<String>) -> StoreFuture<Vec<UnknownTerm>> {
         Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Replaces the report of a node on holds, and returns the previous one.
+    fn report_holds(
+        &self,
+        _node: Arc<str>,
+        _report: HoldReport,
+    ) -> StoreFuture<Option<HoldReport>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Returns every node that may serve a stateful rule, with its report on holds.
+    fn hold_reports(&self) -> StoreFuture<HoldReports> {
+        let why = "several nodes can hold a key only with a store in etcd";
+        Box::pin(async { Err(StoreError::Failed(why.to_owned())) })
+    }
+
+    /// Removes all reports of a node, and its registration.
+    fn forget_node(&self, _node: Arc<str>) -> StoreFuture<()> {
+        Box::pin(async { Ok(()) })
     }
 }
 

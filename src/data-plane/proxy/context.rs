@@ -22,6 +22,7 @@ use crate::transport::http2::Http2Step;
 use crate::transport::tls::{TlsFailure, TlsSocket};
 use crate::transport::{Connections, ExchangeId, Role, Roles};
 use crate::upstreams::failures::is_of_backend;
+use crate::upstreams::stateful::StatefulKeys;
 use crate::upstreams::{Upstreams, private};
 
 /// The state of a worker that HTTP and TCP both use.
@@ -30,6 +31,7 @@ pub(super) struct WorkerContext<D> {
     pub(super) conns: Connections<D>,
     pub(super) listeners: Listeners,
     pub(super) upstreams: Upstreams,
+    pub(super) stateful: StatefulKeys,
     pub(super) journal: Journal,
     pub(super) pressure: Pressure,
 }
@@ -83,6 +85,8 @@ impl<D: Driver> WorkerContext<D> {
         if let Some(fault) = unlikely(exchange.summary().fault) {
             self.exchange_failed(exchange, fault);
         }
+        self.stateful
+            .settle(exchange.placement(), self.conns.clock.now.micros);
         let conns = &self.conns;
         let key = exchange.client();
         self.journal.record(exchange, conns.clock.now, || {

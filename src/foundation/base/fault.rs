@@ -54,6 +54,8 @@ pub enum Fault {
     DeadlineExceeded,
     /// weir ended a long connection so that its client connects to another backend.
     Moved,
+    /// The shard key of the request is held, or has moved where the request cannot follow.
+    KeyMoving,
 }
 
 impl Fault {
@@ -88,7 +90,8 @@ impl Fault {
             | Fault::BreakerOverflow
             | Fault::Overload
             | Fault::Shutdown
-            | Fault::Moved => 503,
+            | Fault::Moved
+            | Fault::KeyMoving => 503,
             Fault::ConnectFailed | Fault::UpstreamAborted | Fault::UpstreamBadResponse => 502,
             Fault::ConnectTimeout | Fault::UpstreamTimeout | Fault::DeadlineExceeded => 504,
         }

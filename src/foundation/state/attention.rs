@@ -75,6 +75,7 @@ pub enum AttentionKind {
     Dns,
     Certificate,
     RouteClosed,
+    KeyHeld,
     SiteErrors,
     ListenerErrors,
     Store,

@@ -53,6 +53,9 @@ pub struct ShardStep {
     pub group: Option<String>,
     pub next: Option<String>,
     pub rejected: Option<Word>,
+    /// True if the key is held, so that the request would wait.
+    #[serde(default)]
+    pub held: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]

@@ -10,6 +10,7 @@ mod backend;
 mod change;
 mod explanation;
 mod history;
+mod holds;
 mod live;
 mod node;
 mod objects;
@@ -36,6 +37,7 @@ pub use explanation::{
     PreviousGroup, RuleLines, ShardStep,
 };
 pub use history::{BackendHistory, BackendSample, History, NodeHistory, NodeSample, Samples};
+pub use holds::{ConfirmedHold, ListedHold, ListedHolds};
 pub use live::{
     Busiest, ClientRateState, ClientRates, ClosedConnections, CurrentLogLevel, RankBy, RankedName,
     RejectedMessage, RejectedMessages, RequestInProgress, RequestList, RequestPhase, RequestSums,

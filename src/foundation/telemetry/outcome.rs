@@ -77,9 +77,11 @@ impl Outcome {
                 Outcome::ClientError
             }
             Fault::Denied | Fault::RateLimited | Fault::Unauthorized => Outcome::Rejected,
-            Fault::GroupFull | Fault::BreakerOpen | Fault::BreakerOverflow | Fault::Overload => {
-                Outcome::Shed
-            }
+            Fault::GroupFull
+            | Fault::BreakerOpen
+            | Fault::BreakerOverflow
+            | Fault::Overload
+            | Fault::KeyMoving => Outcome::Shed,
             Fault::ConnectFailed | Fault::ConnectTimeout => Outcome::Failed(FailureKind::Connect),
             Fault::UpstreamAborted | Fault::UpstreamBadResponse => {
                 Outcome::Failed(FailureKind::Broken)

@@ -276,6 +276,21 @@ pub struct WorkerStats {
     pub mirror: MirrorStats,
     pub buffering: BufferingStats,
     pub compression: CompressionStats,
+    pub stateful: StatefulStats,
+}
+
+/// The state of a worker's stateful shard rules.
+#[derive(Default)]
+pub struct StatefulStats {
+    /// 1 while all their keys must wait, because this process might miss a move; set by the
+    /// control thread.
+    pub fenced: Gauge,
+    /// Requests and connections that wait for their key.
+    pub waiting: Gauge,
+    /// Requests that were passed on to the group that a backend has named.
+    pub redirects: Counter,
+    /// 1 while a backend may still work on a request that has ended without a response.
+    pub has_unanswered: Gauge,
 }
 
 /// Counters of buffered request and response bodies.
@@ -508,6 +523,8 @@ pub struct ControlStats {
     pub file_failures: Counter,
     /// Backends left out because of their addresses.
     pub rejected_backends: Counter,
+    /// Shard keys that are held.
+    pub holds: Counter,
     /// 1 while this node gives some clients a change on trial.
     pub trial_running: Counter,
     /// Trials that have ended, in the order of [`TRIAL_RESULTS`].

@@ -29,6 +29,7 @@ pub(super) enum FieldKind {
     ForwardedProto,
     /// Hop-by-hop by definition, or meant for a forward proxy, or httpoxy's `Proxy`; and
     /// Client-Cert, which only the proxy that verified the certificate may write (RFC 9440 4).
+    /// Also Weir-Epoch and Weir-Group, which pass only between weir and its backends.
     Hop,
     Host,
     MaxForwards,
@@ -199,7 +200,7 @@ pub(super) fn start_line_len(head: &[u8], fields: &[Header<'_>]) -> usize {
 #[inline(always)]
 pub(super) fn classify(name: &[u8]) -> FieldKind {
     let first = name.first().map_or(0, |byte| byte | 0x20);
-    // No two of these names have both the length and the first letter in common.
+    // Hardly two of these names have both the length and the first letter in common.
     let (known, kind): (&[u8], FieldKind) = match (name.len(), first) {
         (2, b't') => (b"te", FieldKind::Hop),
         (4, b'd') => (b"date", FieldKind::Date),
@@ -213,6 +214,8 @@ pub(super) fn classify(name: &[u8]) -> FieldKind {
         (9, b'x') => (b"x-real-ip", FieldKind::ForwardedOther),
         (10, b'c') => (b"connection", FieldKind::Connection),
         (10, b'k') => (b"keep-alive", FieldKind::Hop),
+        (10, b'w') if name[5] | 0x20 == b'e' => (b"weir-epoch", FieldKind::Hop),
+        (10, b'w') => (b"weir-group", FieldKind::Hop),
         (11, b'c') => (b"client-cert", FieldKind::Hop),
         (12, b'm') => (b"max-forwards", FieldKind::MaxForwards),
         (12, b'x') => (b"x-request-id", FieldKind::RequestId),

@@ -41,6 +41,21 @@ pub enum Inquiry {
     ShardKeys(Vec<ShardRuleId>, u64, SyncSender<TakenKeys>),
     /// List the last rejected messages.
     Rejected(SyncSender<Vec<RejectedMessage>>),
+    /// End the long connections of held shard keys, and look for their requests at backends.
+    Holds(SyncSender<HoldFindings>),
+}
+
+/// The holds of a worker's table by id, each with a request that may still be at a backend.
+pub type HoldFindings = BTreeMap<u64, Option<BusyKey>>;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BusyKey {
+    /// A request or connection of the key is at a backend of this group.
+    InFlight(ConnectionId, Arc<str>),
+    /// One at this group is older than the stateful rule, so its key is unknown.
+    Unknown(ConnectionId, Arc<str>),
+    /// One has ended without a response, and its backend may work on it for this much longer.
+    Unanswered(Duration),
 }
 
 /// Selects requests and connections: those that meet every condition.
@@ -184,9 +199,10 @@ pub fn dump_channel(kick: &Kick) -> (DumpRequester, DumpResponder) {
 }
 
 impl DumpRequester {
-    /// Sends an inquiry. If too many are waiting, it is dropped, which closes its channel.
+    /// Sends an inquiry. If too many are waiting or the worker has ended, it is dropped, which
+    /// closes its channel.
     pub fn ask(&mut self, inquiry: Inquiry) {
-        if self.inquiries.push(inquiry).is_ok() {
+        if !self.inquiries.is_abandoned() && self.inquiries.push(inquiry).is_ok() {
             self.worker.kick();
         }
     }

@@ -12,7 +12,10 @@ use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use serde_json::Value;
 
-use super::{LiveCommand, LogArgs, ShardRebalanceArgs, ShardTopArgs, TrialArgs, TrialCommand};
+use super::{
+    HoldArgs, LiveCommand, LogArgs, MoveArgs, ReleaseArgs, ShardRebalanceArgs, ShardTopArgs,
+    TrialArgs, TrialCommand,
+};
 
 /// The exit codes of commands that send requests to a node.
 pub const CTL_EXIT_CODES: &str = "\
@@ -105,6 +108,9 @@ pub struct Ctl {
     /// Apply the change only if the node is at this epoch
     #[arg(long, global = true, value_name = "EPOCH", help_heading = "Changes")]
     pub if_epoch: Option<u64>,
+    /// Let keys of a stateful shard rule move without a hold, and so without their data
+    #[arg(long, global = true, help_heading = "Changes")]
+    pub force: bool,
     /// The trial of the change.
     #[command(flatten)]
     pub trial: TrialArgs,
@@ -557,6 +563,8 @@ pub enum SiteCommand {
 /// The commands for nodes.
 #[derive(Clone, Debug, Subcommand)]
 pub enum NodeCommand {
+    /// Declare that a node is gone, so that holds of shard keys no longer wait for it
+    Forget(Name),
     /// List all nodes, as seen by the node that receives the request
     List,
 }
@@ -596,13 +604,21 @@ pub enum ShardCommand {
     },
     /// Show the progress of a handover
     Handover(Name),
+    /// Make the requests of a key wait; print the id of the hold when no node has one at a backend
+    Hold(HoldArgs),
+    /// List the held keys of a stateful rule
+    Holds(Name),
     /// List all shard rules
     List,
     /// Show or change single entries of the map of a shard rule, or pin single keys of a hash
     #[command(subcommand)]
     Map(MapCommand),
+    /// Move a key of a stateful rule with its data: hold it, run a command, and release it
+    Move(MoveArgs),
     /// Propose moves of hot keys from busy groups to others, or make them
     Rebalance(ShardRebalanceArgs),
+    /// End the hold of a key, and optionally move the key
+    Release(ReleaseArgs),
     /// Remove a shard rule that no listener, route or other rule uses
     Remove(Name),
     /// Change settings of a shard rule

@@ -14,6 +14,7 @@ mod bench;
 mod check_machine;
 mod ctl;
 mod hints;
+mod holds;
 mod import;
 mod live;
 mod log;
@@ -33,6 +34,7 @@ pub use ctl::{
     StateScope, StoreCommand, Wait,
 };
 pub use hints::rejected;
+pub use holds::{HoldArgs, MoveArgs, ReleaseArgs};
 pub use import::ImportArgs;
 pub use live::{
     ConnectionCommand, LimitedClientName, LiveCommand, RateLimitCommand, RequestCommand,

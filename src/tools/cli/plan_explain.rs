@@ -34,6 +34,9 @@ pub struct PlanArgs {
     /// Fail unless the node is at this epoch
     #[arg(long, value_name = "EPOCH")]
     pub if_epoch: Option<u64>,
+    /// Show the plan although it moves keys of a stateful shard rule without their data
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// Arguments of `weir top`.

@@ -8,6 +8,7 @@ mod format;
 mod idle;
 mod log;
 mod man;
+mod moving;
 mod plan_explain;
 mod request;
 mod show;
@@ -27,7 +28,7 @@ pub use top::run as top;
 use weir_cli::output::print;
 use weir_cli::{
     BackendCommand, CertificateCommand, Ctl, CtlCommand, Exit, Explain, NodeOptions, PlanArgs,
-    TrialCommand, stderr,
+    ShardCommand, TrialCommand, stderr,
 };
 use weir_document::PROCESS_KEYS;
 use weir_host::config_file;
@@ -100,7 +101,13 @@ pub fn run(ctl: &Ctl) -> CtlExit {
         },
         _ => None,
     };
-    match request::build_request(ctl, operations) {
+    let built = request::build_request(ctl, operations);
+    if let (CtlCommand::Shard(ShardCommand::Move(args)), Ok(Some((hold, _)))) =
+        (&ctl.command, &built)
+    {
+        return moving::run(&ctl.node, args, hold).unwrap_or_else(|error| failed(&error));
+    }
+    match built {
         Ok(Some((request, shape))) => match (send(&ctl.node, &request, shape), &ctl.command) {
             (
                 CtlExit::Done,
@@ -147,7 +154,7 @@ fn confirmed_plan(
     verbose: bool,
 ) -> Result<Value, CtlExit> {
     let mut request = plan_explain::plan(operations, KEYS_DEFAULT, ctl.if_epoch);
-    request.target = trial::with_terms(request.target, &ctl.trial);
+    request.target = request::forced(trial::with_terms(request.target, &ctl.trial), ctl.force);
     let reply = ask(&ctl.node, &request).map_err(|error| failed(&error))?;
     if !reply.done {
         return Err(rejected(&ctl.node, &request, &reply));
@@ -196,7 +203,8 @@ pub fn plan(plan: &PlanArgs) -> CtlExit {
     };
     match operations {
         Ok(operations) => {
-            let request = plan_explain::plan(operations, plan.keys, plan.if_epoch);
+            let mut request = plan_explain::plan(operations, plan.keys, plan.if_epoch);
+            request.target = request::forced(request.target, plan.force);
             let verbose = plan.verbose;
             send(&plan.node, &request, ResponseFormat::Plan { verbose })
         }
@@ -303,7 +311,8 @@ fn print_reply(
         let mut states = ["/drain", "/maint", "/ready"].into_iter();
         // A route may have such a name, too.
         let is_state = request.method == Method::POST && states.any(|state| path.ends_with(state));
-        let is_entry = path.starts_with("/v1/shards/") && path.split('/').nth(4) == Some("map");
+        let is_entry = path.starts_with("/v1/shards/")
+            && matches!(path.split('/').nth(4), Some("holds" | "map"));
         let until = if is_state || is_entry {
             ""
         } else {

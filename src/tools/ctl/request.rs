@@ -7,7 +7,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value, json};
 use weir_cli::{
     BackendCommand, BackendName, CertificateCommand, Ctl, CtlCommand, GroupCommand, KeyAssignment,
-    KeyText, ListenerCommand, MapCommand, MapKey, NodeCommand, RouteCommand, RouteName,
+    KeyText, ListenerCommand, MapCommand, MapKey, MoveArgs, NodeCommand, RouteCommand, RouteName,
     SettingArgs, SettingsCommand, ShardCommand, SiteCommand, StateScope, StoreCommand,
     TrialCommand, Wait,
 };
@@ -44,6 +44,12 @@ pub(super) fn build_request(
         }
         CtlCommand::Listener(verb) => listener(verb)?,
         CtlCommand::Live(command) => live::build_request(command),
+        CtlCommand::Node(NodeCommand::Forget(node)) => (
+            Method::DELETE,
+            path(&["nodes", &node.name]),
+            None,
+            ResponseFormat::Change("forgotten"),
+        ),
         CtlCommand::Node(NodeCommand::List) => read("/v1/status", ResponseFormat::Nodes),
         CtlCommand::Reload => (
             Method::POST,
@@ -69,7 +75,7 @@ pub(super) fn build_request(
     let target = if method == Method::GET {
         target
     } else {
-        trial::with_terms(target, &ctl.trial)
+        forced(trial::with_terms(target, &ctl.trial), ctl.force)
     };
     let request = ApiRequest {
         target: match ctl.wait {
@@ -325,6 +331,28 @@ fn shard(verb: &ShardCommand) -> Result<RequestParts, String> {
             let target = path(&["shards", &named.name, "handover"]);
             read(&target, ResponseFormat::Handover)
         }
+        ShardCommand::Hold(hold) | ShardCommand::Move(MoveArgs { hold, .. }) => {
+            let target = format!(
+                "{}?timeout={}",
+                hold_path(&hold.entry),
+                hold.timeout.as_secs()
+            );
+            let body = json!({"for": format!("{}ms", hold.limit.as_millis())});
+            (Method::PUT, target, Some(body), ResponseFormat::Hold)
+        }
+        ShardCommand::Holds(named) => read(
+            &path(&["shards", &named.name, "holds"]),
+            ResponseFormat::Holds,
+        ),
+        ShardCommand::Release(args) => {
+            let body = Some(json!({"id": args.id, "to": args.to}));
+            (
+                Method::DELETE,
+                hold_path(&args.entry),
+                body,
+                ResponseFormat::Change("released"),
+            )
+        }
         ShardCommand::List => read("/v1/shards", ResponseFormat::Shards),
         ShardCommand::Map(MapCommand::Remove(entry)) => remove(&map_path(entry)),
         ShardCommand::Map(MapCommand::Set {
@@ -364,7 +392,11 @@ fn shard(verb: &ShardCommand) -> Result<RequestParts, String> {
     })
 }
 
-fn map_path(entry: &MapKey) -> String {
+pub(super) fn hold_path(entry: &MapKey) -> String {
+    path(&["shards", &entry.rule, "holds", &entry.key])
+}
+
+pub(super) fn map_path(entry: &MapKey) -> String {
     path(&["shards", &entry.rule, "map", &entry.key])
 }
 
@@ -511,13 +543,21 @@ fn call(keys: &[KeyText]) -> Result<Value, String> {
     pairs.collect::<Result<Map<_, _>, _>>().map(Value::Object)
 }
 
+pub(super) fn forced(target: String, force: bool) -> String {
+    if !force {
+        return target;
+    }
+    let mark = if target.contains('?') { '&' } else { '?' };
+    format!("{target}{mark}force=true")
+}
+
 fn waiting(target: String, whom: &str) -> String {
     let mark = if target.contains('?') { '&' } else { '?' };
     format!("{target}{mark}wait={whom}")
 }
 
 /// Returns the path of an object in a URL.
-fn path(words: &[&str]) -> String {
+pub(super) fn path(words: &[&str]) -> String {
     let words = words.iter().map(|word| encoded(word));
     words.fold("/v1".to_owned(), |path, word| path + "/" + &word)
 }

@@ -6,9 +6,9 @@ use serde::Deserialize as _;
 use serde_json::{Map, Value};
 use weir_base::time::date::time_text;
 use weir_state::{
-    ApiProblem, Backend, Backends, Certificate, Certificates, Change, Explanation, FieldError,
-    Handover, IdleBackend, ListedObjects, ObjectResponse, Plan, RebalanceProposal, RecentChanges,
-    Reload, ShardTop, Status, Trial,
+    ApiProblem, Backend, Backends, Certificate, Certificates, Change, ConfirmedHold, Explanation,
+    FieldError, Handover, IdleBackend, ListedHolds, ListedObjects, ObjectResponse, Plan,
+    RebalanceProposal, RecentChanges, Reload, ShardTop, Status, Trial,
 };
 
 mod history;
@@ -42,6 +42,8 @@ pub(super) enum ResponseFormat {
     Groups,
     Handover,
     History,
+    Hold,
+    Holds,
     Idle,
     Listeners,
     Live(live::LiveFormat),
@@ -84,6 +86,8 @@ pub(super) fn render(shape: ResponseFormat, body: &Value) -> Result<String, serd
         ResponseFormat::Groups => objects::groups(&ListedObjects::deserialize(body)?),
         ResponseFormat::Handover => plan_explain::handover(&Handover::deserialize(body)?),
         ResponseFormat::History => history::list(&RecentChanges::deserialize(body)?),
+        ResponseFormat::Hold => format!("{}\n", ConfirmedHold::deserialize(body)?.id),
+        ResponseFormat::Holds => holds(&ListedHolds::deserialize(body)?),
         ResponseFormat::Idle => idle(&IdleBackend::deserialize(body)?),
         ResponseFormat::Listeners => objects::listeners(&ListedObjects::deserialize(body)?),
         ResponseFormat::Live(format) => live::render(format, body)?,
@@ -127,6 +131,18 @@ pub(super) fn rejection(status: u16, body: &Value) -> String {
     }
     out.extend(problem.missing.iter().map(nodes::missing));
     out
+}
+
+fn holds(holds: &ListedHolds) -> String {
+    let mut table = Table::new(&["KEY", "AGE", "LIMIT"]);
+    for hold in &holds.items {
+        table.row([
+            in_one_line(&hold.key),
+            format!("{} s", hold.age_ms / 1000),
+            format!("{} s", hold.limit_ms / 1000),
+        ]);
+    }
+    table.render()
 }
 
 fn field_error(error: &FieldError) -> String {

@@ -6,6 +6,7 @@
 pub(crate) mod map;
 pub(crate) mod moved;
 pub(crate) mod ranges;
+pub(crate) mod stateful;
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
@@ -29,6 +30,7 @@ use crate::reader::value::{Data, Place, Value};
 use map::{ENTRIES_MAX, ShardMap};
 use moved::{MovedKey, ShardRebalance};
 use ranges::KeyRange;
+use stateful::HoldConfig;
 
 pub use weir_hashing::HashAlgorithm;
 
@@ -63,7 +65,8 @@ section! {
         /// groups with too much backend time to others, and lists them in hash.moved. With "off",
         /// `weir ctl shard rebalance` proposes such moves.
         rebalance: ShardRebalance = ShardRebalance::Off;
-        /// The time between two rounds of rebalancing, and the length of their handovers.
+        /// The time between two rounds of rebalancing, and the length of their handovers. With
+        /// on_move = "close", these last a second, so that the clients of a key move together.
         rebalance_every: Duration = 60 * SECOND, in 2 * SECOND..=DAY;
         /// The previous mapping of keys. The API writes it when a change has handover = "10m". For
         /// that time, the previous group of a key is its second choice.
@@ -72,6 +75,18 @@ section! {
         };
         /// Whether long connections stay open when their key is mapped to another group.
         on_move: OnMove = OnMove::Keep;
+        /// Whether each group owns the data of its keys. A key then moves by `weir ctl shard move`,
+        /// which never lets two groups work on it; other changes that move keys need --force. Needs
+        /// a map or a hash over groups, and implies on_move = "close".
+        stateful: bool = false;
+        /// With stateful: the time for which a request waits while its key is held; then 503.
+        hold_timeout: Duration = 10 * SECOND, in SECOND..=600 * SECOND;
+        /// With stateful: the groups to which a backend may pass a request on, by responding with
+        /// 421 and Weir-Group. The first 64 KiB of each body are buffered for that.
+        redirect_to: Vec<GroupRef>, distinct 4096, like ["app"];
+        /// The keys that are held. Only `weir ctl shard hold` and `release` change this list, and
+        /// exports omit it.
+        holds: Vec<HoldConfig>, like [{ key = "acme", id = 812, limit = "30s" }];
         /// Group for keys that the function does not map. Without a default, requests with such
         /// keys are rejected (404).
         default: Option<TargetRef>, like "app";
@@ -443,6 +458,7 @@ impl ShardConfig {
     fn destinations_beside_map(&self) -> BTreeSet<DestinationRef> {
         let mut destinations = self.function.listed_destinations();
         destinations.extend(self.default.map(|default| default.0));
+        destinations.extend(self.redirect_to.iter().copied().map(DestinationRef::Group));
         let outcomes = [
             self.missing,
             self.malformed,
@@ -514,6 +530,7 @@ fn check(shard: &mut ShardConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     }
     check_function(&shard.function, keys, reader);
     moved::check_rebalance(shard, keys, reader);
+    stateful::check(shard, keys, reader);
     if let (Some(before), Some(keys)) = (&shard.handover, keys.get("handover")) {
         check_function(&before.function, keys, reader);
     }

@@ -4,6 +4,7 @@
 
 mod groups;
 mod hanging;
+mod holds;
 mod node;
 mod recent_change;
 mod routes;
@@ -50,6 +51,7 @@ pub(crate) fn list(
     if let Some(view) = view {
         groups::find(&mut list, sources, view, status);
         hanging::find(&mut list, sources, view);
+        holds::find(&mut list, sources, &view.table);
         sessions::find(&mut list, &view.table);
         routes::find(&mut list, &view.table);
         traffic::find(&mut list, sources, view, status);
@@ -195,6 +197,10 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
         ),
         Kind::Store => ("problems with the store", "weir ctl status --json"),
         Kind::Node => ("problems with other nodes", "weir ctl node list"),
+        Kind::KeyHeld => (
+            "shard keys are held",
+            "list them with weir ctl shard holds RULE",
+        ),
         Kind::ShardKey => ("problems with shard keys", "weir ctl shard list"),
         Kind::ClientDominant => ("clients send most requests", "weir ctl top client"),
         Kind::ClientLimited => ("clients often get 429", "weir ctl rate-limit list"),

@@ -300,7 +300,10 @@ fn shard(table: &Table, ruling: &ShardExplanation) -> state::ShardStep {
         KeyLookup::Missing => ("missing", None),
         KeyLookup::Oversized => ("oversized", None),
     };
+    let rules = table.shards.iter().filter(|rule| rule.name == ruling.rule);
+    let mut holds = rules.flat_map(|rule| rule.holds());
     let step = state::ShardStep {
+        held: holds.any(|(held, _)| matches!(&ruling.key, KeyLookup::Key(key) if key == held)),
         rule: ruling.rule.to_string(),
         found: found.into(),
         key,

@@ -53,6 +53,8 @@ pub(super) struct ChangeParams {
     /// Position of the object among its siblings.
     pub(super) place: Option<SiblingPosition>,
     trial: Option<TrialTerms>,
+    force: bool,
+    pub(super) timeout: Option<Duration>,
 }
 
 /// The workers that must serve a change before the response is sent.
@@ -106,6 +108,8 @@ pub(super) struct ChangeParameters {
     /// revert.
     #[schemars(extend("enum" = ["revert", "keep"]))]
     if_unsure: Option<String>,
+    /// Permit keys of a stateful shard rule to move without a hold, and so without their data.
+    force: Option<bool>,
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for ObjectPathParam {
@@ -216,6 +220,8 @@ impl FromRequestParts<Arc<ApiContext>> for ChangeParams {
             wait: whom.map(|whom| (whom, time)),
             place,
             trial,
+            force: parameters.force.unwrap_or(false),
+            timeout: seconds.map(Duration::from_secs),
         })
     }
 }
@@ -264,6 +270,7 @@ impl ChangeParams {
             trial: self.trial,
             author: Some(ChangeAuthor::user(&*self.user.name)),
             role: Some(self.user.role),
+            force: self.force,
             ..ChangeConditions::default()
         };
         match &self.matching {

@@ -42,7 +42,7 @@ use weir_state as state;
 
 use self::monitoring::{connections, monitor, requests, top, traffic};
 use self::openapi::{ApiDescription, bodies};
-use self::shards::{handover, map_entries, shard_load};
+use self::shards::{handover, holds, map_entries, shard_load};
 use super::ApiContext;
 use crate::access::for_role;
 use crate::traffic::ListQuery;
@@ -207,6 +207,11 @@ endpoints! {
         post "/v1/store/restore" => store::restore as restore_store for Admin,
             errors(&[400, 409, 503]),
             tagged::<store::RestoredStore>("The new revision of the store.");
+        /// Declare that a node is gone, so that holds no longer wait for it
+        ///
+        /// If the node still serves clients, it may send writes to the old group of a key.
+        delete "/v1/nodes/{node}" => store::forget as forget_node for Admin,
+            errors(&[400, 409, 503]), tagged::<objects::PathBody>("Forgotten.");
     }
 
     /// The keys that belong to no other object, such as those of [overload].
@@ -292,11 +297,11 @@ endpoints! {
         get "/v1/shards/{shard}" => objects::read as read_shard for Viewer, read();
         /// Create or replace a shard rule
         put "/v1/shards/{shard}" => objects::write as write_shard for Admin,
-            write("Shard"), position();
+            write("Shard"), position(), force();
         /// Change keys of a shard rule
-        patch "/v1/shards/{shard}" => objects::merge as merge_shard for Admin, merge();
+        patch "/v1/shards/{shard}" => objects::merge as merge_shard for Admin, merge(), force();
         /// Remove a shard rule
-        delete "/v1/shards/{shard}" => objects::remove as remove_shard for Admin, remove();
+        delete "/v1/shards/{shard}" => objects::remove as remove_shard for Admin, remove(), force();
         /// Get the progress of a shard rule's handover
         ///
         /// Changing a rule with handover = "10m" opens a handover window: moved keys go to their
@@ -326,7 +331,7 @@ endpoints! {
             errors(&[409]), returns::<state::RebalanceProposal>("Up to 32 moves.");
         /// Plan moves of hot keys by the current load, and make them in one change
         post "/v1/shards/{shard}/rebalance" => shard_load::apply as rebalance for Admin,
-            change(), body::<shard_load::RebalanceOrder>(),
+            change(), force(), body::<shard_load::RebalanceOrder>(),
             returns::<state::RebalanceProposal>("The moves that were made, if any.");
         /// Get the group to which the map of a shard rule routes a key
         get "/v1/shards/{shard}/map/{key}" => map_entries::show as read_map_entry for Viewer,
@@ -335,10 +340,27 @@ endpoints! {
         ///
         /// In a rule with a hash, this pins the key in hash.moved.
         put "/v1/shards/{shard}/map/{key}" => map_entries::write as write_map_entry for Admin,
-            change(), body::<bodies::MapDestination>(), object("The new entry.");
+            change(), force(), body::<bodies::MapDestination>(), object("The new entry.");
         /// Remove one key from the map of a shard rule
         delete "/v1/shards/{shard}/map/{key}" => map_entries::remove as remove_map_entry for Admin,
-            remove();
+            remove(), force();
+        /// List the held keys of a stateful shard rule
+        get "/v1/shards/{shard}/holds" => holds::list as list_holds for Viewer,
+            returns::<state::ListedHolds>("The holds, ordered by key.");
+        /// Make the requests of a key wait, and respond when no node has one at a backend
+        ///
+        /// If that is not established within timeout (default 5 s), the hold is removed, and the
+        /// response is 409 with the nodes and requests in the way. A transaction holds several
+        /// keys by put with the path shards/NAME/holds/KEY.
+        put "/v1/shards/{shard}/holds/{key}" => holds::write as hold_key for Admin,
+            change(), optional_body::<holds::HoldTerms>(),
+            tagged::<state::ConfirmedHold>("The key is held.");
+        /// End the hold of a key, and move the key in the same change
+        ///
+        /// If the hold has ended, nothing moves (409). A transaction takes the same body as the
+        /// value of a delete.
+        delete "/v1/shards/{shard}/holds/{key}" => holds::remove as release_key for Admin,
+            remove(), optional_body::<holds::ReleaseTerms>();
     }
 
     /// The [[group]] sections of the configuration.
@@ -419,11 +441,11 @@ endpoints! {
     transaction {
         /// Change several objects in one atomic transaction
         post "/v1/transaction" => transaction::run as transaction for Operator,
-            change(), trial(), body::<transaction::Transaction>(), errors(&[404]),
+            change(), trial(), force(), body::<transaction::Transaction>(), errors(&[404]),
             tagged::<transaction::CommittedPaths>("Committed.");
         /// Show what a transaction would change, without applying it
         post "/v1/plan" => plan::run as plan for Viewer,
-            conditions(), trial(), body::<bodies::PlanRequest>(), errors(&[404, 409, 503]),
+            conditions(), trial(), force(), body::<bodies::PlanRequest>(), errors(&[404, 409, 503]),
             returns::<bodies::PlanResponse>("The changes, and how requests would be distributed."),
             etag();
     }

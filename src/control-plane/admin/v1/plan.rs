@@ -15,8 +15,8 @@ use tokio::task::spawn_blocking;
 use weir_balance::table::Table;
 use weir_control::changes::request::{ChangeConditions, ChangeError, Snapshot};
 use weir_document::{
-    Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, require_effect,
-    require_open_routes, validate, validate_trial,
+    Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, check_moves,
+    require_effect, require_open_routes, validate, validate_trial,
 };
 use weir_planner::compare::{
     self, Comparison, GroupChange, KEYS_DEFAULT, RouteChange, RouteTarget, RuleChange,
@@ -186,6 +186,7 @@ fn changed(
         Some(document) => document.preserve_trial(current)?,
         None => current.changed(ops, unix_time())?,
     };
+    check_moves(current, &changed, ops, conditions.force)?;
     Ok(match conditions.trial {
         Some(terms) => current.with_trial(&changed, terms, unix_time())?,
         None => changed,

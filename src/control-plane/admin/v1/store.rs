@@ -1,18 +1,19 @@
-//! `/v1/store/restore`: replaces the content of the shared store by the configuration that this
-//! node serves.
+//! Repairs of the shared store: restores its content from this node, and forgets a node.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use axum::extract::State;
+use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::Serialize;
+use weir_cluster::PeerStatus;
 use weir_store::StoreError;
 
-use super::objects::tagged;
+use super::objects::{PathBody, tagged};
 use super::trial::NoTrial;
 use crate::ApiContext;
+use crate::access::ApiUser;
 use crate::problem::problem;
 
 #[derive(JsonSchema, Serialize)]
@@ -43,4 +44,50 @@ pub(super) async fn restore(State(sources): State<Arc<ApiContext>>, _: NoTrial) 
         }
         Err(error) => problem(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
     }
+}
+
+pub(super) async fn forget(
+    State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
+    Path(name): Path<String>,
+    _: NoTrial,
+) -> Response {
+    let node = &sources.node;
+    let Some(store) = node.store.shared.as_ref().and_then(Weak::upgrade) else {
+        return problem(StatusCode::CONFLICT, "this node has no store in etcd");
+    };
+    let is_alive = node.cluster.as_ref().is_some_and(|cluster| {
+        let view = cluster.roll.borrow();
+        let mut alive = view
+            .peers
+            .iter()
+            .filter(|peer| peer.standing == PeerStatus::Alive);
+        *view.me.name == name || alive.any(|peer| *peer.member.name == name)
+    });
+    if is_alive {
+        return problem(
+            StatusCode::CONFLICT,
+            &format!("node {name} is alive; stop it first"),
+        );
+    }
+    let forgotten = match store.hold_reports().await {
+        Ok(reports) if reports.contains_key(&name) => store.forget_node(name.as_str().into()).await,
+        Ok(_) => {
+            return problem(
+                StatusCode::NOT_FOUND,
+                &format!("the store has no node {name}"),
+            );
+        }
+        Err(error) => Err(error),
+    };
+    if let Err(error) = forgotten {
+        return problem(StatusCode::SERVICE_UNAVAILABLE, &error.to_string());
+    }
+    tracing::warn!("{} has declared that node {name} is gone", user.name);
+    let path = format!("nodes/{name}");
+    tagged(
+        StatusCode::OK,
+        node.handle.snapshot().epoch,
+        &PathBody { path },
+    )
 }

@@ -11,10 +11,12 @@ use serde_json::Value;
 use weir_document::{
     Family, ObjectError, ObjectPath, Operation, Section, SiblingPosition, split_json,
 };
+use weir_state::ConfirmedHold;
 
 use super::extract::{ChangeParams, JsonObject};
 use super::openapi::bodies::{MergePatch, ObjectKeys};
 use super::openapi::{Component, configuration};
+use super::shards::holds;
 use crate::ApiContext;
 use crate::problem::invalid;
 
@@ -34,6 +36,9 @@ pub(super) struct Transaction {
 pub(super) enum OperationBody {
     Delete {
         path: String,
+        /// Only for shards/NAME/holds/KEY: the terms of the release.
+        #[schemars(with = "Option<Component<holds::ReleaseTerms>>")]
+        value: Option<Section>,
     },
     /// Adds and changes the objects of a configuration file, given as JSON. Settings of the process
     /// are ignored.
@@ -68,6 +73,8 @@ pub(super) enum OperationBody {
 #[schemars(rename = "Committed")]
 pub(super) struct CommittedPaths {
     paths: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    holds: Vec<ConfirmedHold>,
 }
 
 pub(super) async fn run(
@@ -82,8 +89,8 @@ pub(super) async fn run(
     let is_undo = matches!(ops[..], [Operation::Undo { .. }]);
     let mut paths = paths(&ops);
     let conditions = params.conditions(&paths);
-    match params.change(&sources, ops, conditions).await {
-        Ok(made) => {
+    match holds::change(&sources, &params, ops, conditions).await {
+        Ok((made, holds)) => {
             if is_undo {
                 paths = made
                     .done
@@ -94,7 +101,7 @@ pub(super) async fn run(
                     .collect();
             }
             let paths = paths.iter().map(ToString::to_string).collect();
-            made.respond(StatusCode::OK, &CommittedPaths { paths })
+            made.respond(StatusCode::OK, &CommittedPaths { paths, holds })
         }
         Err(rejection) => rejection,
     }
@@ -117,19 +124,31 @@ pub(super) fn read(body: Section) -> Result<Vec<Operation>, ObjectError> {
         .collect()
 }
 
-/// Returns the shard rule and the key if a path names an entry of a map: `shards/NAME/map/KEY`.
-fn map_entry(path: &str) -> Option<(ObjectPath, String)> {
-    let (rule, key) = path.strip_prefix("shards/")?.split_once("/map/")?;
+/// Returns the shard rule and the key if a path names one in this list: `shards/NAME/LIST/KEY`.
+fn shard_key(path: &str, list: &str) -> Option<(ObjectPath, String)> {
+    let (rule, rest) = path.strip_prefix("shards/")?.split_once('/')?;
+    let key = rest.strip_prefix(list)?.strip_prefix('/')?;
     Some((Family::Shards.member(rule), key.to_owned()))
 }
 
 /// Reads the operation with this number in the list.
 fn read_operation(operation: OperationBody, number: usize) -> Result<Operation, ObjectError> {
     let field = format!("operations[#{number}]");
-    let entry = match &operation {
-        OperationBody::Delete { path } => map_entry(path).map(|entry| (entry, None)),
+    let hold = match &operation {
+        OperationBody::Delete { path, value } => shard_key(path, "holds")
+            .map(|(rule, key)| holds::release(rule, key, value.clone().unwrap_or_default())),
         OperationBody::Put { path, value, .. } => {
-            map_entry(path).map(|entry| (entry, Some(value.clone())))
+            shard_key(path, "holds").map(|(rule, key)| holds::hold(rule, key, value.clone()))
+        }
+        _ => None,
+    };
+    if let Some(read) = hold {
+        return read.map_err(|error| field_error(&format!("{field}.value"), error.to_string()));
+    }
+    let entry = match &operation {
+        OperationBody::Delete { path, .. } => shard_key(path, "map").map(|entry| (entry, None)),
+        OperationBody::Put { path, value, .. } => {
+            shard_key(path, "map").map(|entry| (entry, Some(value.clone())))
         }
         _ => None,
     };
@@ -141,7 +160,7 @@ fn read_operation(operation: OperationBody, number: usize) -> Result<Operation, 
         });
     }
     Ok(match operation {
-        OperationBody::Delete { path } => Operation::Delete {
+        OperationBody::Delete { path, .. } => Operation::Delete {
             path: read_path(&path, &field)?,
         },
         OperationBody::Merge { value, prune } => Operation::Merge {

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weir_document::{Document, Operation, require_effect, require_open_routes, validate_change};
+use weir_document::{
+    Document, Operation, check_moves, require_effect, require_open_routes, validate_change,
+};
 use weir_runtime::clock::unix_time;
 use weir_runtime::cpu::yield_cpu::yield_to_workers;
 use weir_store::Revision;
@@ -122,6 +124,12 @@ fn evaluate(
         .check_secrets(&before.document, &request.ops)?;
     let mut changed = before.document.changed(&request.ops, unix_time())?;
     request.conditions.check_role(&before.document, &changed)?;
+    check_moves(
+        &before.document,
+        &changed,
+        &request.ops,
+        request.conditions.force,
+    )?;
     if let Some(terms) = request.conditions.trial {
         // Other errors are reported below, as those of the trial.
         if let Ok(accepted) =

@@ -30,7 +30,7 @@ use weir_config::Config;
 use weir_document::{
     ChangeAuthor, ChangeStamp, Document, Family, ObjectError, ObjectPath, Section, Split,
 };
-use weir_document::{validate, validate_change, validate_trial};
+use weir_document::{check_moves, validate, validate_change, validate_trial};
 use weir_planner::discovered::Resolved;
 use weir_runtime::clock::unix_time;
 use weir_runtime::cpu::yield_cpu::yield_to_workers;
@@ -182,6 +182,7 @@ impl Changes {
                     .reloaded(self.file.document(), split)
                     .preserve_trial(before)?
                     .recorded(before, &[], stamp);
+                check_moves(before, &document, &[], false)?;
                 let next = self.current.followed_by(split.process.clone(), document);
                 next.map(Some).map_err(ChangeError::Invalid)
             }

@@ -170,6 +170,8 @@ pub struct ChangeConditions {
     pub author: Option<ChangeAuthor>,
     /// The role of the author; `None` if everything is permitted.
     pub role: Option<AdminRole>,
+    /// Whether keys of stateful shard rules may move without a hold.
+    pub force: bool,
 }
 
 /// A change that was stored and published.
@@ -206,6 +208,9 @@ pub enum ChangeError {
     /// Another process is taking over, or a takeover has just failed.
     #[error("another process is taking over; retry")]
     HandingOver,
+    /// A hold prevents the change, or the change needs one.
+    #[error("{0}")]
+    Hold(String),
     /// The resulting configuration would be invalid.
     #[error("{}", summary(.0))]
     Invalid(Vec<ObjectError>),
@@ -287,6 +292,7 @@ impl ChangeError {
             ChangeError::Absent(_)
             | ChangeError::Exists(_)
             | ChangeError::Forbidden(_)
+            | ChangeError::Hold(_)
             | ChangeError::Invalid(_)
             | ChangeError::Listen { .. }
             | ChangeError::Machine(_)
@@ -311,6 +317,7 @@ impl From<OperationError> for ChangeError {
     fn from(error: OperationError) -> ChangeError {
         match error {
             OperationError::Absent(path) => ChangeError::Absent(path),
+            OperationError::Hold(why) => ChangeError::Hold(why),
             OperationError::NoHandover(path) => ChangeError::NoHandover(path),
             OperationError::NoMapEntry(path, key) => ChangeError::NoMapEntry(path, key),
             OperationError::Shape(problem) => ChangeError::Invalid(vec![problem]),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use weir_cluster::Moment;
+use weir_store::HoldReport;
 
 use super::Monitor;
 
@@ -17,6 +18,8 @@ pub struct OldRequests {
     backends: BTreeMap<String, BTreeMap<String, u32>>,
     /// True while one of the processes has not reported. weir 0.9 never does.
     is_incomplete: bool,
+    #[serde(default)]
+    pub(crate) holds: HoldReport,
 }
 
 impl OldRequests {

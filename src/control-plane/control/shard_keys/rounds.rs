@@ -2,8 +2,8 @@
 //!
 //! Among the nodes that serve and reach the store, the one that has run longest decides. Nothing
 //! depends on their agreeing about that: a round is stored only if the configuration has not
-//! changed meanwhile, it begins a handover that lasts until the next round is due, and no node
-//! makes a round during a handover. So a rule is written at most once in each interval.
+//! changed meanwhile, it begins a handover, and no node makes a round until that is over and an
+//! interval old. So a rule is written at most once in each interval.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,8 +13,9 @@ use tokio::time::sleep;
 use weir_balance::route::shard::ShardRule;
 use weir_balance::route::shard::function::RebalanceMode;
 use weir_balance::table::Table;
+use weir_base::limits::KEYS_MOVE_WITHIN;
 use weir_cluster::{NodeIdentity, NodePhase};
-use weir_config::duration_text;
+use weir_config::{OnMove, duration_text};
 use weir_planner::rebalance::{KeyMove, LoadModel, Rebalancer};
 use weir_runtime::clock::unix_time;
 use weir_telemetry::top::shard_keys::ShardRuleId;
@@ -53,11 +54,11 @@ impl<'s> AutoRounds<'s> {
             let Some(table) = self.handle.table() else {
                 continue;
             };
-            let Some((rule, every, moves)) = self.next_moves(&table) else {
+            let Some((rule, window, moves)) = self.next_moves(&table) else {
                 continue;
             };
             let now = unix_time();
-            let ops = operations(&rule, &moves, Some(&duration_text(&every)), now);
+            let ops = operations(&rule, &moves, Some(&duration_text(&window)), now);
             let conditions = ChangeConditions {
                 epochs: Some(vec![epoch]),
                 ..ChangeConditions::by("rebalancing")
@@ -77,8 +78,8 @@ impl<'s> AutoRounds<'s> {
         }
     }
 
-    /// Makes the rounds that are due, until one has moves. Returns them with the name and the
-    /// interval of their rule.
+    /// Makes the rounds that are due, until one has moves. Returns them with the name of their
+    /// rule and the length of their handover.
     fn next_moves(&mut self, table: &Table) -> Option<(Arc<str>, Duration, Vec<KeyMove>)> {
         let rules = table.shards.iter();
         let automatic: BTreeMap<&Arc<str>, (&ShardRule, Duration)> = rules
@@ -92,7 +93,9 @@ impl<'s> AutoRounds<'s> {
         for (name, (rule, every)) in automatic {
             let rebalancer = self.rules.entry(Arc::clone(name)).or_default();
             let handover = rule.handover.as_ref();
-            if !rebalancer.is_due(every, now) || handover.is_some_and(|open| now < open.until) {
+            if !rebalancer.is_due(every, now)
+                || handover.is_some_and(|last| now < last.until.max(last.began + every))
+            {
                 continue;
             }
             let (load, scope) = self
@@ -105,7 +108,12 @@ impl<'s> AutoRounds<'s> {
             let model = LoadModel::new(table, rule, &load, now);
             let moves = model.map_or_else(|_| Vec::new(), |model| rebalancer.round(model, every));
             if !moves.is_empty() {
-                return Some((Arc::clone(name), every, moves));
+                // During a handover, the old connections of a key are not where its new ones go.
+                let window = match rule.on_move {
+                    OnMove::Close => KEYS_MOVE_WITHIN,
+                    OnMove::Keep => every,
+                };
+                return Some((Arc::clone(name), window, moves));
             }
         }
         None

@@ -8,7 +8,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use weir_config::Config;
 use weir_document::{
-    CorruptRecord, Document, Family, NotOpened, ObjectError, Section, Split, Vault, validate,
+    CorruptRecord, Document, Family, NotOpened, ObjectError, OperationError, Section, Split, Vault,
+    validate,
 };
 use weir_store::{
     Content, Embedded, Etcd, MemoryStore, Reachability, Revision, SharedMemoryStore, Store,
@@ -74,6 +75,9 @@ pub enum InitialConfigError {
         .0.iter().map(|error| format!("\n{error}")).collect::<String>()
     )]
     Errors(Vec<ObjectError>),
+    /// The file would move keys of a stateful shard rule.
+    #[error("{0}")]
+    Moves(OperationError),
     /// The tokio runtime that loads the configuration does not start.
     #[error("{0}")]
     Runtime(String),

@@ -11,7 +11,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 
 use weir_config::{Config, ShardFunction, ShardKeySource};
-use weir_document::{ChangeAuthor, Document, ObjectPath, Section, Split, validate};
+use weir_document::{ChangeAuthor, Document, ObjectPath, Section, Split, check_moves, validate};
 use weir_runtime::clock::unix_time;
 use weir_store::Revision;
 
@@ -86,6 +86,7 @@ fn from_file(
     let Some(served) = unsaved.served(&file.document) else {
         return Ok(document);
     };
+    check_moves(&served, &document, &[], false).map_err(InitialConfigError::Moves)?;
     let previous = if config.store.is_some() {
         0
     } else {

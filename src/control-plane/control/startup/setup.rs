@@ -139,6 +139,10 @@ pub fn run(
             outcome = supervisor.run() => outcome?,
             never = changes.run() => match never {},
         };
+        if outcome.is_success() {
+            // This needs the store, which closes with `changes`.
+            supervisor.stop_holds().await;
+        }
         // First, because the requests of waiting changes keep connections of the admin interface
         // open, and the supervisor waits for those.
         changes.close();

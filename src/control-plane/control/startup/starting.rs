@@ -26,6 +26,7 @@ use crate::changes::{Changes, ValidConfig, supervision};
 use crate::cluster::{self, CheckSharing, ClusterSocket, LimitSharing};
 use crate::handle::Handle;
 use crate::health::{HealthHandle, HeartbeatSocket};
+use crate::holds::HoldService;
 use crate::inquiries::WorkerInquiries;
 use crate::interfaces::admin_interface::{
     AdminSockets, ControlState, LogState, OpenAdmin, StoreState,
@@ -208,6 +209,7 @@ impl StartingParts {
         let gossip = self.open_gossip(&setup.initial.config, handed).await?;
         self.tables.planner.cluster = gossip.as_ref().map(ClusterSocket::cluster);
         let node = self.node_state(setup);
+        HoldService::start(&node, &setup.initial.config, &handed.state);
         let shard_keys = ShardKeyService {
             keys: node.monitor.shard_keys().clone(),
             workers: node.dump_requesters.clone(),

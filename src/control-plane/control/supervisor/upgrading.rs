@@ -21,7 +21,9 @@ use super::predecessor::{Predecessor, adopted_hash};
 use super::{GRACE, ShutdownProgress, Supervisor};
 use crate::changes::store_sync::ReachabilityLog;
 use crate::changes::supervision::ChangeMode;
-use crate::monitor::OldRequests;
+use crate::handle::Handle;
+use crate::holds::ReportingRole;
+use crate::monitor::{Monitor, OldRequests};
 use crate::process::signals::ControlSignal;
 use crate::tables::publisher::PublishProgress;
 use crate::upgrade::{
@@ -38,6 +40,8 @@ const STEERING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Minimum time between two reports of the requests that remain in a replaced process.
 const REPORT_INTERVAL: Duration = Duration::from_millis(400);
+/// Time for sending the last report. If that is lost, the new process only delays holds.
+const LAST_REPORT_WITHIN: Duration = Duration::from_millis(100);
 
 /// The state of a handover or takeover.
 pub(crate) struct UpgradeState {
@@ -85,6 +89,14 @@ struct Successor {
     confirmed: Option<Epoch>,
     /// The time of the next report of requests; `None` if it reads none.
     report_at: Option<Instant>,
+}
+
+impl Successor {
+    fn report(&self, monitor: &Monitor, handle: &Handle) {
+        let mut requests = monitor.remaining_requests();
+        requests.holds = handle.holds().status().report;
+        self.outbox.requests(requests);
+    }
 }
 
 impl UpgradeState {
@@ -257,9 +269,14 @@ impl Supervisor {
             }
             UpgradeStep::PredecessorServes(epoch) => self.predecessor_serves(epoch),
             UpgradeStep::PredecessorRequests(requests) => {
+                self.handle.holds().set_predecessor(requests.holds.clone());
                 self.tables.borrow().monitor.set_old_requests(requests);
             }
             UpgradeStep::PredecessorEnded => {
+                let has_rules = self.handle.snapshot().document.has_stateful_rules();
+                self.handle
+                    .holds()
+                    .predecessor_ended(self.upgrade.before.0, has_rules);
                 self.tables
                     .borrow()
                     .monitor
@@ -269,6 +286,7 @@ impl Supervisor {
                 self.tables.borrow_mut().publisher.set_predecessor(None);
             }
             UpgradeStep::SuccessorEnded => {
+                self.handle.holds().set_role(ReportingRole::Orphaned);
                 if self.upgrade.successor.take().is_some() {
                     self.cannot_follow("the new process has ended");
                 }
@@ -326,9 +344,7 @@ impl Supervisor {
             .is_some_and(|at| at <= now || adopted.is_some())
         {
             successor.report_at = Some(now + REPORT_INTERVAL);
-            successor
-                .outbox
-                .requests(self.tables.borrow().monitor.remaining_requests());
+            successor.report(&self.tables.borrow().monitor, &self.handle);
         }
         if let Some((epoch, _)) = adopted {
             successor.confirmed = Some(epoch);
@@ -338,6 +354,19 @@ impl Supervisor {
         drop(status);
         if let Some(why) = failure {
             self.cannot_follow(&why);
+        }
+    }
+
+    /// Tells the other nodes, or the process that has taken over, that holds need not wait for this
+    /// one. All workers must have stopped.
+    pub(crate) async fn stop_holds(&self) {
+        self.handle.holds().stop().await;
+        if let Some(successor) = &self.upgrade.successor
+            && successor.report_at.is_some()
+            && self.handle.snapshot().document.has_stateful_rules()
+        {
+            successor.report(&self.tables.borrow().monitor, &self.handle);
+            tokio::time::sleep(LAST_REPORT_WITHIN).await;
         }
     }
 
@@ -420,6 +449,7 @@ impl Supervisor {
         self.upgrade.giving = None;
         self.upgrade.socket = None;
         self.upgrade.mode = ChangeMode::Following;
+        self.handle.holds().set_role(ReportingRole::Replaced);
         // The new process reads the file again if that is due.
         self.reloading = false;
         self.notifier.end_watchdog();
@@ -438,6 +468,10 @@ impl Supervisor {
 
     /// Handles a failed handover: everything stays as it was.
     fn not_given(&mut self, why: &str) {
+        if self.upgrade.mode == ChangeMode::HandingOver {
+            // The other process may have served requests.
+            self.handle.holds().note_unanswered();
+        }
         self.upgrade.giving = None;
         self.upgrade.freezing = None;
         self.upgrade.mode = ChangeMode::Open;
@@ -487,6 +521,7 @@ impl Supervisor {
 
     /// Handles a completed takeover: this process is the main one from now on.
     fn taken(&mut self, reload: bool) {
+        self.handle.holds().set_role(ReportingRole::Main);
         self.upgrade.mode = ChangeMode::Open;
         if self.ending.is_some() {
             self.upgrade.pass_on(ControlSignal::Drain);
@@ -507,6 +542,7 @@ impl Supervisor {
     fn not_taken(&mut self, why: String) {
         tracing::error!(why, "takeover failed, the old process continues");
         self.upgrade.kept = Some(why);
+        self.handle.holds().set_role(ReportingRole::Orphaned);
         self.upgrade.predecessor = None;
         if self.ending.is_none() {
             self.leave_to_another();

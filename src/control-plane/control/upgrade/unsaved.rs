@@ -16,7 +16,7 @@ type HandedRecords = Vec<(String, Option<String>)>;
 #[derive(Serialize, Deserialize)]
 pub struct UnsavedChanges {
     file_hash: u64,
-    /// The objects of the file; empty if there are no changes.
+    /// The objects of the file; empty if there are no changes and no stateful rules.
     file: HandedRecords,
     writes: HandedRecords,
     /// The objects whose changes a reload would undo, as a list for the log.
@@ -38,7 +38,7 @@ impl UnsavedChanges {
         let writes = records_since(document, file);
         Some(UnsavedChanges {
             file_hash: file_hash(file),
-            file: if writes.is_empty() {
+            file: if writes.is_empty() && !document.has_stateful_rules() {
                 HandedRecords::new()
             } else {
                 records_since(file, &Document::default())

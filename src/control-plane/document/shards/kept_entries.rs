@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::holds::HOLDS_KEY;
 use super::map_entries::{Destinations, KeyMapping};
 use super::{handover, moved_keys};
 use crate::renames::Renames;
@@ -177,6 +178,7 @@ pub(crate) fn is_undone(file: &Entry, rule: &Entry, next: &Entry) -> bool {
 fn settings(rule: &Entry) -> Section {
     let mut value = rule.value.clone();
     value.remove(HANDOVER_KEY);
+    value.remove(HOLDS_KEY);
     value.remove(crate::MAP_KEY);
     moved_keys::replace(&mut value, Vec::new());
     value

@@ -132,6 +132,7 @@ fn key_sources(rule: &Section) -> impl Iterator<Item = (&String, &Value)> {
 /// Removes the keys that rebalancing has taken from requests, if they may be credentials. A rule
 /// that is written back without them keeps them.
 pub(crate) fn remove_secrets(rule: &mut Section) {
+    rule.remove(super::holds::HOLDS_KEY);
     let is_secret = may_be_secret(rule);
     if is_secret {
         remove_automatic(rule);

@@ -7,6 +7,7 @@ use weir_fixtures::any_file::any_file;
 use super::*;
 
 mod changes;
+mod holds;
 mod hostile;
 mod identity;
 mod shard_entries;

@@ -2,12 +2,14 @@
 
 use super::*;
 
-const MAP: &str = "map = [{ key = ['k0', 'k1'], group = 'a' }, { key = 'k2', group = 'b' }]\n\
+pub(super) const MAP: &str = "map = [{ key = ['k0', 'k1'], group = 'a' }, \
+                   { key = 'k2', group = 'b' }]\n\
                    default = 'a'";
-const HASH: &str = "hash = { groups = [{ group = 'a' }], moved = [{ key = 'k2', group = 'b' }] }";
+pub(super) const HASH: &str =
+    "hash = { groups = [{ group = 'a' }], moved = [{ key = 'k2', group = 'b' }] }";
 const GROUP_C: &str = "[[group]]\nname = 'c'\nbackends = '127.0.0.1:4'\n";
 
-fn text(function: &str) -> String {
+pub(super) fn text(function: &str) -> String {
     format!(
         "[[listener]]\nname = 'web'\naddress = '127.0.0.1:1'\n[[site]]\nshard = 's'\n\
          [[shard]]\nname = 's'\nkey = {{ header = 'x-tenant' }}\n{function}\n\
@@ -16,15 +18,15 @@ fn text(function: &str) -> String {
     )
 }
 
-fn file(function: &str) -> Split {
+pub(super) fn file(function: &str) -> Split {
     split(&text(function)).unwrap()
 }
 
-fn rule() -> ObjectPath {
+pub(super) fn rule() -> ObjectPath {
     ObjectPath::Shard("s".into())
 }
 
-fn set(key: &str, group: Option<&str>) -> Operation {
+pub(super) fn set(key: &str, group: Option<&str>) -> Operation {
     Operation::SetMapEntry {
         path: rule(),
         key: key.to_owned(),
@@ -32,7 +34,7 @@ fn set(key: &str, group: Option<&str>) -> Operation {
     }
 }
 
-fn patch_rule(value: Value) -> Operation {
+pub(super) fn patch_rule(value: Value) -> Operation {
     let value = serde_json::from_value(value).unwrap();
     Operation::Patch {
         path: rule(),
@@ -56,7 +58,7 @@ fn after(document: &Document, ops: &[Operation]) -> Document {
 }
 
 /// Returns the groups in the entries of k0 to k4, with `-` for a key without an entry.
-fn owners(document: &Document) -> String {
+pub(super) fn owners(document: &Document) -> String {
     let rule = &document.members(&Family::Shards)[0];
     let groups = (0..5).map(
         |number| match document.map_entry(rule, &format!("k{number}")) {

@@ -6,7 +6,7 @@
 use super::layout::PART_BYTES;
 
 /// Maximum number of keys that one request reads: several times what nodes write to one range.
-const KEYS_MAX: i64 = 1024;
+pub(super) const KEYS_MAX: i64 = 1024;
 
 /// A response of etcd. It is rejected before it is decoded if it exceeds these limits, because a
 /// list of empty messages takes 32 times as much memory as its bytes.

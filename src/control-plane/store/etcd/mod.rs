@@ -18,6 +18,7 @@ mod client;
 mod codec;
 mod digest;
 mod head_watch;
+mod holds;
 mod kept;
 mod layout;
 mod member_status;
@@ -65,8 +66,9 @@ use self::turns::CommitTurns;
 use self::versions::VersionReports;
 use super::copy::Copied;
 use super::{
-    Content, Following, Reachability, Registered, RegisteredNodes, Registration, Revision, Store,
-    StoreError, StoreFaults, StoreFeed, StoreFuture, UnknownTerm, Write, copy,
+    Content, Following, HoldReport, HoldReports, Reachability, Registered, RegisteredNodes,
+    Registration, Revision, Store, StoreError, StoreFaults, StoreFeed, StoreFuture, UnknownTerm,
+    Write, copy,
 };
 
 /// Maximum number of times that a commit is sent to each member while no response arrives.
@@ -285,6 +287,18 @@ impl Store for Etcd {
     fn unknown_terms(&self, terms: Vec<String>) -> StoreFuture<Vec<UnknownTerm>> {
         let shared = Arc::clone(&self.shared);
         Box::pin(async move { shared.versions.unknown(&shared, &terms).await })
+    }
+
+    fn report_holds(&self, node: Arc<str>, report: HoldReport) -> StoreFuture<Option<HoldReport>> {
+        Box::pin(holds::report(Arc::clone(&self.shared), node, report))
+    }
+
+    fn hold_reports(&self) -> StoreFuture<HoldReports> {
+        Box::pin(holds::read(Arc::clone(&self.shared)))
+    }
+
+    fn forget_node(&self, node: Arc<str>) -> StoreFuture<()> {
+        Box::pin(holds::forget(Arc::clone(&self.shared), node))
     }
 }
 

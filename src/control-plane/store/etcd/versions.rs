@@ -29,7 +29,7 @@ use super::{Reachability, Shared, StoreError};
 use crate::{OlderNode, UnknownTerm};
 
 /// Time for which a report counts after its node last reached etcd.
-const LEASE_SECONDS: i64 = 24 * 3600;
+pub(super) const LEASE_SECONDS: i64 = 24 * 3600;
 
 /// Interval at which a node renews its report, and writes it again if it is gone.
 const RENEW_EVERY: Duration = Duration::from_secs(10);
@@ -51,8 +51,8 @@ const VALUE_BYTES_MAX: usize = 256 * 1024;
 const VOCABULARIES_MAX: usize = 8;
 
 /// The kinds of values, and the first parts of their keys.
-const VERSION: &str = "version";
-const VOCABULARY: &str = "vocabulary";
+pub(super) const VERSION: &str = "version";
+pub(super) const VOCABULARY: &str = "vocabulary";
 
 type Vocabulary = Arc<BTreeSet<String>>;
 
@@ -332,17 +332,21 @@ pub(super) async fn report(
     written.await
 }
 
-fn etcd_key(etcd: &Shared, kind: &str, name: &str) -> String {
+pub(super) fn etcd_key(etcd: &Shared, kind: &str, name: &str) -> String {
     format!("{}{kind}/{name}", etcd.keys.0)
 }
 
 /// Returns the name of the node in a key below `prefix`, if it is safe to show.
-fn name_in<'k>(kv: &'k KeyValue, prefix: &str) -> Option<&'k str> {
+pub(super) fn name_in<'k>(kv: &'k KeyValue, prefix: &str) -> Option<&'k str> {
     let name = str::from_utf8(&kv.key).ok()?.strip_prefix(prefix)?;
     (name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control)).then_some(name)
 }
 
-async fn get(etcd: &Shared, kind: &str, name: &str) -> Result<Option<KeyValue>, EtcdError> {
+pub(super) async fn get(
+    etcd: &Shared,
+    kind: &str,
+    name: &str,
+) -> Result<Option<KeyValue>, EtcdError> {
     let read = etcd.members.ask_all(|mut client| {
         let key = etcd_key(etcd, kind, name);
         async move { client.get(key, None).await }
@@ -351,12 +355,17 @@ async fn get(etcd: &Shared, kind: &str, name: &str) -> Result<Option<KeyValue>, 
 }
 
 /// Encodes a value, with a signature that is valid for no other node.
-fn encode(etcd: &Shared, kind: &str, name: &str, value: &impl Serialize) -> Vec<u8> {
+pub(super) fn encode(etcd: &Shared, kind: &str, name: &str, value: &impl Serialize) -> Vec<u8> {
     let text = serde_json::to_vec(value).expect("reports have only strings and numbers");
     etcd.signing.seal(&format!("{kind}/{name}"), text)
 }
 
-fn decode<T: DeserializeOwned>(etcd: &Shared, kind: &str, name: &str, kv: &KeyValue) -> Option<T> {
+pub(super) fn decode<T: DeserializeOwned>(
+    etcd: &Shared,
+    kind: &str,
+    name: &str,
+    kv: &KeyValue,
+) -> Option<T> {
     if kv.value.len() > VALUE_BYTES_MAX {
         return None;
     }

@@ -134,6 +134,16 @@ impl BodyKeyScan {
         guards.collect()
     }
 
+    /// Returns how much of the body the searches have read.
+    pub(crate) fn searched_bytes(&self) -> usize {
+        self.searches
+            .borrow()
+            .iter()
+            .map(|search| search.read)
+            .max()
+            .unwrap_or(0)
+    }
+
     /// Stops counting the bytes that were collected.
     pub(crate) fn release_memory(&mut self) {
         self.memory.resize(0);

@@ -125,7 +125,15 @@ impl Drop for ExchangePermit {
 
 /// Returns whether a request goes on if its client leaves now.
 pub(crate) fn outlives_client(exchange: &Exchange) -> bool {
-    exchange.has_request() && ignores_abort(exchange)
+    exchange.has_request() && (ignores_abort(exchange) || is_awaited_by_holds(exchange))
+}
+
+/// Returns whether only a response can show that the backend has finished with a stateful key.
+fn is_awaited_by_holds(exchange: &Exchange) -> bool {
+    exchange.placement().stateful().is_some()
+        && exchange.is_awaiting()
+        && exchange.upstream().is_some()
+        && !exchange.info.wants_upgrade
 }
 
 /// Returns whether the route of a request has `ignore_client_abort`.

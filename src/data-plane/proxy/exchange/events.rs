@@ -306,6 +306,11 @@ impl Exchange {
     }
 
     fn on_failure(&mut self, failed: FailedAttempt) -> Action {
+        if !failed.may_have_arrived()
+            && let Some(key) = self.placement_mut().stateful_mut()
+        {
+            key.close_attempt();
+        }
         let next = self.next_attempt(failed);
         let reconnects =
             matches!(next, Some(NextAttempt::Reconnect(_))) && !self.attempts.is_hedged();

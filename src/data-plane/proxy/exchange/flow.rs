@@ -100,7 +100,7 @@ pub(crate) enum TimeoutKind {
     Upload,
     /// The result of an authentication, which a new table has demanded of a waiting request.
     Authentication,
-    /// The end of `queue.timeout`, or the next look for a new table.
+    /// The end of `queue.timeout` or `hold_timeout`, or the next look for a new table.
     Queue,
     /// The end of `queue.restart_timeout`, or the next try whether a backend is back.
     Probe,
@@ -223,6 +223,7 @@ fn deadline(exchange: &Exchange, links: &Links, progress: Progress) -> Deadline 
         (Phase::Buffering, Progress::Request) => TimeoutKind::Body,
         (Phase::Buffering, _) => return Deadline::Keep,
         (Phase::Queued(_) | Phase::Done, Progress::Request) => return Deadline::Keep,
+        (Phase::Queued(_), _) if exchange.placement().waits_for_key() => TimeoutKind::Queue,
         (Phase::Queued(waiting), _) if waiting.ticket.is_none() => TimeoutKind::Authentication,
         (Phase::Queued(_), _) if exchange.attempts.pause().is_some() => TimeoutKind::Probe,
         (Phase::Queued(_), _) => TimeoutKind::Queue,

@@ -236,6 +236,16 @@ impl RequestBody {
         }
     }
 
+    /// Whether all that has arrived of the body is kept. Blocks are kept only when their sends have
+    /// completed, which `is_flushed` tells.
+    pub(crate) fn can_rewind(&self, is_flushed: bool) -> bool {
+        match self.replay {
+            Replay::Nothing => self.body.bytes() == 0 && self.body.remaining() == Some(0),
+            Replay::Blocks { .. } => is_flushed && !self.is_discarded,
+            Replay::Block(_) | Replay::Buffered(_) => true,
+        }
+    }
+
     /// Returns the bytes to send to the next attempt, as [`Replay::rewind`] does.
     pub(super) fn rewind<D: Driver>(
         &mut self,

@@ -26,6 +26,10 @@ use crate::exchange::flow::{Progress, TimeoutKind};
 use crate::exchange::{BufferedFraming, BufferedRequest, DispatchReason, Exchange, is_trickling};
 use crate::journal::trace::Trace;
 use crate::transport::spool::BodyGrowth;
+use crate::upstreams::stateful::StatefulKey;
+
+/// Number of bytes of a body that are buffered if a backend may pass its request on.
+const REDIRECTED_BYTES: u64 = 64 * 1024;
 
 /// Returns how much of its body a request must have before it gets a backend; `None` if it gets one
 /// at once. `received` bytes have arrived, including the head.
@@ -35,17 +39,22 @@ pub(super) fn request_buffer_limit(exchange: &Exchange, received: usize) -> Opti
     let for_route = exchange
         .matched_route()
         .and_then(|route| route.request_buffering);
-    let limit = for_route.or(group.config.request_buffering)?;
+    let configured = for_route
+        .or(group.config.request_buffering)
+        .and_then(|limit| Some(limit.0?.0));
+    let may_be_redirected = exchange
+        .placement()
+        .stateful()
+        .is_some_and(StatefulKey::follows_redirects);
+    let limit = configured.max(may_be_redirected.then_some(REDIRECTED_BYTES))?;
     let length = exchange.request().body().remaining();
     let total = length.map(|length| length.saturating_add(exchange.summary().bytes_received));
     let is_here = received <= BUFFER_BYTES && total.is_some_and(|total| total <= received as u64);
     // These may wait for the response before they send all of their body.
     let is_duplex = exchange.info().wants_upgrade || exchange.info().grpc.is_some();
-    let is_buffered = !is_here && !is_duplex && !exchange.request().body().is_oversized();
-    if !is_buffered {
-        return None;
-    }
-    Some(limit.0?.0)
+    let is_buffered =
+        (may_be_redirected || !is_here) && !is_duplex && !exchange.request().body().is_oversized();
+    is_buffered.then_some(limit)
 }
 
 /// Begins to buffer a request that was routed to a group.

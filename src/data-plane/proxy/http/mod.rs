@@ -36,7 +36,7 @@ use weir_runtime::driver::Driver;
 
 use self::client::{begin_http2, close_idle_client, keep_partial, keep_rest, resume_client};
 use self::compressor::{Compressor, send_waiting_head};
-use self::dispatch::{Dispatcher, end_attempts, events};
+use self::dispatch::{Dispatcher, end_attempts, events, held};
 use self::reply::{NO_LONGER_SERVED, Reply};
 use self::request::{apply_route, begin_exchange, parse_head};
 use self::response::ResponseReader;
@@ -46,7 +46,7 @@ use self::route::body_key::keeps_searching;
 use self::route::incoming_request::{IncomingRequest, RequestSource};
 use self::route::reroute::route_again;
 use self::route::{Routed, route_request};
-use self::step::Step;
+use self::step::{HeadOutcome, Step};
 use crate::context::WorkerContext;
 use crate::exchange::detached::DetachedCounts;
 use crate::exchange::flow::{Deadline, Links, Progress, flow, time_for_slow_peer};
@@ -69,28 +69,6 @@ pub(super) struct Http {
     ending: VecDeque<(u64, ExchangeId, Fault)>,
     /// The connections of an upgraded request, until the worker takes them over.
     switched: Option<Box<Switched>>,
-}
-
-enum HeadOutcome {
-    /// The request goes to a backend, waits for one, or is buffered.
-    Forward {
-        id: ExchangeId,
-        /// The head as its backend gets it; empty if the request is buffered.
-        head: Vec<u8>,
-        /// The length of the head as received.
-        received: usize,
-    },
-    /// weir responds itself. What follows the head is a pipelined request, if the connection stays
-    /// open.
-    Responded {
-        id: ExchangeId,
-        step: Step,
-        received: usize,
-    },
-    /// More bytes are needed.
-    Partial,
-    /// The head is invalid.
-    Rejected(Rejection),
 }
 
 impl Http {
@@ -617,6 +595,10 @@ impl Http {
         };
         if !exchange.is_queued() {
             let step = self.dispatcher.timed_out(cx, exchange);
+            return self.conclude(cx, id, step);
+        }
+        if exchange.placement().waits_for_key() {
+            let step = held::due(cx, exchange);
             return self.conclude(cx, id, step);
         }
         if exchange.ticket().is_none() {

@@ -14,6 +14,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use weir_balance::route::decision::MatchedBy;
 use weir_balance::route::site::RoutePosition;
 use weir_balance::rules::RuleError;
+use weir_balance::rules::head::add_field;
 use weir_balance::table::{ForwardedHeaders, Group};
 use weir_base::address::UNIX_CLIENT;
 use weir_base::cold::unlikely;
@@ -32,7 +33,7 @@ use super::connection_age::retire_if_old;
 use super::dispatch::Dispatcher;
 use super::reply::{REQUEST_RULE_FAILED, early_rejection, respond_locally};
 use super::route::incoming_request::IncomingRequest;
-use super::route::{RouteDecision, Routed, assign, keep_shard_key, prepare_for_moves};
+use super::route::{RouteDecision, Routed, assign, find_owner, keep_shard_key, prepare_for_moves};
 use super::rules::{collect_facts, edit_request, keeps_facts, resolve_request_id};
 use super::step::Step;
 use crate::context::WorkerContext;
@@ -113,7 +114,12 @@ pub(super) fn apply_route<D: Driver>(
     if unlikely(listener.tls.is_some()) {
         note_handshake(cx, exchange, listener);
     }
-    if let RouteDecision::Group(group) = decision {
+    if let RouteDecision::Group(mut group) = decision {
+        if let Some(rule) = matched.shard
+            && unlikely(request.table.shard(rule).stateful.is_some())
+        {
+            group = find_owner(cx, exchange, request, rule, group);
+        }
         assign(cx, exchange, request, group, matched.previous);
         if let Some(rule) = matched.shard {
             keep_shard_key(cx, exchange, request, rule);
@@ -263,10 +269,22 @@ pub(super) fn write_head(
     };
     let mut written = Vec::with_capacity(head.head_len() + ADDED_BYTES);
     http::write_request(&mut written, head, &edits);
+    if exchange.placement().stateful().is_some() {
+        add_epoch(&mut written, request.table);
+    }
     match unlikely(exchange.facts()) {
         Some(facts) => edit_request(exchange, facts, written),
         None => Ok(written),
     }
+}
+
+#[cold]
+fn add_epoch(head: &mut Vec<u8>, table: &PinnedTable) {
+    add_field(
+        head,
+        "Weir-Epoch",
+        table.epoch.revision().to_string().as_bytes(),
+    );
 }
 
 /// Returns the Host of a request that has none: the address of its backend, or of the first backend

@@ -1,9 +1,11 @@
 //! The result of a step of an exchange.
 
 use weir_base::fault::Fault;
+use weir_http::Rejection;
 
 use super::reply::Reply;
 use crate::exchange::flow::Progress;
+use crate::transport::ExchangeId;
 use crate::transport::read_buffer::ReadBuffer;
 
 /// The action to take on an exchange after a step. A step never ends its exchange, sets its
@@ -45,4 +47,26 @@ impl Step {
             step => step,
         }
     }
+}
+
+pub(super) enum HeadOutcome {
+    /// The request goes to a backend, waits for one, or is buffered.
+    Forward {
+        id: ExchangeId,
+        /// The head as its backend gets it; empty if the request is buffered.
+        head: Vec<u8>,
+        /// The length of the head as received.
+        received: usize,
+    },
+    /// weir responds itself. What follows the head is a pipelined request, if the connection stays
+    /// open.
+    Responded {
+        id: ExchangeId,
+        step: Step,
+        received: usize,
+    },
+    /// More bytes are needed.
+    Partial,
+    /// The head is invalid.
+    Rejected(Rejection),
 }

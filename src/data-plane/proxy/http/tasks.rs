@@ -363,6 +363,17 @@ impl Http {
         }
     }
 
+    /// Routes a request again if it waits for its shard key.
+    pub(crate) fn key_released<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: ExchangeId) {
+        if self
+            .exchanges
+            .peek(id)
+            .is_some_and(|exchange| exchange.placement().waits_for_key())
+        {
+            self.conclude(cx, id, Step::Reroute);
+        }
+    }
+
     /// Handles a notification of free capacity for a waiting request. If its client has left, the
     /// request is not sent to a backend.
     #[cold]

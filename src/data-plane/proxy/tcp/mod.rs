@@ -16,6 +16,7 @@ mod route;
 mod side;
 mod tunnel;
 mod verification;
+mod view;
 
 use std::os::fd::OwnedFd;
 
@@ -662,6 +663,7 @@ impl Relays {
                 stats.faults[fault as usize].inc();
             }
         }
+        relay.settle_key(cx);
         let upstream = relay.placement.end_attempt(cx.worker);
         let bytes = [Some(relay.client), upstream].map(|key| {
             let side = key.and_then(|key| cx.conns.relay_side(key));
@@ -755,9 +757,29 @@ impl Relay {
             for_listener.inspect(|stats| stats.bytes_sent.add(count));
             for_backend.inspect(|stats| stats.bytes_received.add(count));
         }
+        if self.placement.stateful().is_some() && count > 0 {
+            let is_open = from_client && self.placement.upstream().is_some();
+            if let Some(key) = self.placement.stateful_mut() {
+                key.set_open(is_open);
+            }
+        }
         if !matches!(self.origin, Origin::Queued(_)) {
             cx.conns.set_deadline(self.client, self.idle());
         }
+    }
+
+    /// Marks a stateful key as unanswered if the backend has not closed its side, although weir has
+    /// asked it to or the client has sent the last bytes.
+    fn settle_key<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {
+        let is_ending = self.is_ending();
+        let upstream = self.placement.upstream();
+        let Some(key) = self.placement.stateful_mut() else {
+            return;
+        };
+        let is_connected = upstream.is_some_and(|upstream| !cx.conns.has_ended(upstream));
+        key.set_open(is_connected && (is_ending || key.has_open_attempts()));
+        cx.stateful
+            .settle(&self.placement, cx.conns.clock.now.micros);
     }
 
     /// Sets the preference for a backend of the group by the address of the client.

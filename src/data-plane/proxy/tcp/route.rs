@@ -12,15 +12,13 @@
 //! Meanwhile weir reads from it at most once. Until a backend has taken one of its bytes, it is
 //! routed again when the table changes, by the rules that `reroute.rs` has for requests.
 
-use std::net::IpAddr;
-
 use weir_balance::admission::access::Denial;
 use weir_balance::backends::attempt::Affinity;
 use weir_balance::backends::queue::{Ticket, Wakeup};
 use weir_balance::route::handshake::SiteHandshake;
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::Reject;
-use weir_balance::route::shard::key::{Extracted, RequestView, chance};
+use weir_balance::route::shard::key::{Extracted, chance};
 use weir_balance::route::site::{RoutePosition, Site};
 use weir_balance::route::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
 use weir_balance::table::{Listener, Protocol};
@@ -33,6 +31,7 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_telemetry::top::shard_keys::RoutedKey;
 
+use super::view::ConnectionView;
 use super::{ConnectionName, Origin, Relay, RelayId, Relays};
 use crate::context::WorkerContext;
 use crate::journal::shard_keys::routed_key;
@@ -40,52 +39,13 @@ use crate::transport::peer::Arrival;
 use crate::transport::read_buffer::ReadBuffer;
 use crate::transport::{Role, Roles, SendQueue};
 use crate::upstreams::placement::{PinnedTable, Placement, PreviousOwner};
+use crate::upstreams::stateful::{KeyWaiter, places_max};
 use crate::upstreams::wait_end::WaitEnd;
 use crate::upstreams::{AttemptConnection, header_for};
 
-/// A TCP connection, as seen by shard rules.
-struct ConnectionView<'v> {
-    client: Option<IpAddr>,
-    chance: u64,
-    hello: Extracted<'v>,
-}
-
-impl RequestView for ConnectionView<'_> {
-    fn client(&self) -> Option<IpAddr> {
-        self.client
-    }
-
-    fn fields_named<'r>(&'r self, _name: &str) -> impl Iterator<Item = &'r [u8]> {
-        std::iter::empty()
-    }
-
-    fn host(&self) -> &[u8] {
-        b""
-    }
-
-    fn method(&self) -> &[u8] {
-        b""
-    }
-
-    fn path(&self) -> &[u8] {
-        b""
-    }
-
-    fn target(&self) -> &[u8] {
-        b""
-    }
-
-    fn hello(&self) -> Extracted<'_> {
-        self.hello
-    }
-
-    fn chance(&self) -> u64 {
-        self.chance
-    }
-}
-
 pub(crate) struct QueuedRelay {
-    ticket: Ticket,
+    /// `None` if it waits for its shard key.
+    ticket: Option<Ticket>,
     /// The bytes to send to the backend.
     pub(crate) first: SendQueue,
     since_micros: u64,
@@ -239,7 +199,7 @@ impl Relays {
     }
 
     /// Routes a waiting relay again if there is a newer table. This may end its wait.
-    fn follow_table<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: RelayId) {
+    pub(crate) fn follow_table<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: RelayId) {
         let Some(relay) = self.at_mut(id) else {
             return;
         };
@@ -248,8 +208,12 @@ impl Relays {
         };
         let mut first = std::mem::take(&mut waiting.first);
         let end = waiting.end;
+        let was_held = waiting.ticket.is_none();
         match (relay.route_again(cx, &mut first), &mut relay.origin) {
-            (Ok(QueuePlace::Kept), Origin::Queued(waiting)) => {
+            (Ok(QueuePlace::Kept), Origin::Queued(waiting))
+                if was_held == cx.stateful.blocks(&relay.placement)
+                    && was_held == relay.placement.waits_for_key() =>
+            {
                 waiting.first = first;
                 relay.find_claim(cx);
             }
@@ -261,6 +225,7 @@ impl Relays {
                 // A move to another queue does not prolong the wait.
                 if let Some(Origin::Queued(waiting)) =
                     self.find_mut(id).map(|relay| &mut relay.origin)
+                    && was_held == waiting.ticket.is_none()
                 {
                     waiting.end = waiting.end.min(end);
                 }
@@ -284,6 +249,7 @@ impl Relays {
         };
         match waiting.end.next_check(cx.conns.clock.now.micros) {
             Some(wait) => cx.conns.set_deadline(relay.client, wait),
+            None if waiting.ticket.is_none() => self.reset(cx, id, Fault::KeyMoving),
             None => self.reset(cx, id, Fault::GroupFull),
         }
     }
@@ -299,6 +265,12 @@ impl Relays {
         let Some(relay) = self.at_mut(id) else {
             return cx.conns.give_back_all(first);
         };
+        if cx.stateful.blocks(&relay.placement) {
+            if let Err(fault) = relay.wait_for_key(cx, first) {
+                self.reset(cx, id, fault);
+            }
+            return;
+        }
         loop {
             relay.find_affinity(cx);
             let group = relay.placement.group();
@@ -341,7 +313,11 @@ impl Relays {
             return;
         };
         match &relay.origin {
-            Origin::Queued(waiting) if waiting.ticket.is_woken_by(wakeup) => {}
+            Origin::Queued(waiting)
+                if waiting
+                    .ticket
+                    .as_ref()
+                    .is_some_and(|ticket| ticket.is_woken_by(wakeup)) => {}
             _ => return,
         }
         if cx.conns.has_left(relay.client) {
@@ -354,7 +330,9 @@ impl Relays {
         match relay.start_attempt(cx, id) {
             Ok(upstream) => {
                 if let Some(waited) = relay.end_wait(cx) {
-                    waited.ticket.served(cx.conns.clock.now.unix_micros());
+                    if let Some(ticket) = waited.ticket {
+                        ticket.served(cx.conns.clock.now.unix_micros());
+                    }
                     if let Some(backend) = relay.placement.backend() {
                         let bytes = waited.first.bytes() as u64;
                         backend.stats.for_worker(cx.worker).bytes_sent.add(bytes);
@@ -366,8 +344,10 @@ impl Relays {
             }
             Err(Fault::GroupFull) if relay.placement.keeps_place() => {
                 let backend = relay.placement.wait_again();
-                if let Origin::Queued(waiting) = &mut relay.origin {
-                    waiting.ticket.wait_for(backend, wakeup);
+                if let Origin::Queued(waiting) = &mut relay.origin
+                    && let Some(ticket) = &mut waiting.ticket
+                {
+                    ticket.wait_for(backend, wakeup);
                 }
             }
             Err(fault) => self.reset(cx, id, fault),
@@ -389,6 +369,9 @@ impl Relay {
             return None;
         };
         self.origin = Origin::Tcp(waited.name.take());
+        if let Some(key) = self.placement.stateful_mut() {
+            key.stop_waiting();
+        }
         let micros = cx
             .conns
             .clock
@@ -426,11 +409,14 @@ impl Relay {
 
     /// Sends the first bytes of the client to its backend.
     fn send_first<D: Driver>(
-        &self,
+        &mut self,
         cx: &mut WorkerContext<D>,
         upstream: Key,
         mut first: SendQueue,
     ) {
+        if let Some(key) = self.placement.stateful_mut() {
+            key.set_open(!first.is_empty());
+        }
         while let Some(segment) = first.pop() {
             cx.conns.send(upstream, segment);
         }
@@ -455,11 +441,53 @@ impl Relay {
         let Ok(ticket) = upstreams.enter_queue(&mut self.placement, self.client, false, now) else {
             return Err(first);
         };
+        let end = WaitEnd::after(self.placement.queue_timeout(), now.micros);
+        self.begin_wait(cx, Some(ticket), first, end);
+        Ok(())
+    }
+
+    /// Makes the relay wait while its shard key is held.
+    ///
+    /// # Errors
+    /// If too many wait already.
+    #[cold]
+    fn wait_for_key<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        first: SendQueue,
+    ) -> Result<(), Fault> {
+        let table = self.placement.table();
+        let waiter = KeyWaiter {
+            client: self.client,
+            started_micros: self.started_micros,
+            bytes: first.bytes(),
+            places_max: places_max(
+                table,
+                table.listener(self.listener).map(|listener| &**listener),
+            ),
+        };
+        let waited = cx
+            .stateful
+            .wait(&mut self.placement, &waiter, cx.conns.clock.now.micros);
+        match waited {
+            Ok(end) => self.begin_wait(cx, None, first, end),
+            Err(_) => cx.conns.give_back_all(first),
+        }
+        waited.map(drop)
+    }
+
+    fn begin_wait<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        ticket: Option<Ticket>,
+        first: SendQueue,
+        end: WaitEnd,
+    ) {
+        let now = cx.conns.clock.now;
         if !first.is_empty() {
             cx.conns.pause_reading(self.client);
         }
         let name = self.replace_name(None);
-        let end = WaitEnd::after(self.placement.queue_timeout(), now.micros);
         self.origin = Origin::Queued(Box::new(QueuedRelay {
             ticket,
             first,
@@ -469,7 +497,6 @@ impl Relay {
         }));
         cx.conns
             .set_deadline(self.client, end.first_check(now.micros));
-        Ok(())
     }
 
     /// Returns the priority of its site.
@@ -489,8 +516,10 @@ impl Relay {
     fn find_claim<D: Driver>(&mut self, cx: &WorkerContext<D>) {
         let client = cx.conns.address(self.client).map(|address| address.ip());
         self.placement.claim_by_address(client, self.priority());
-        if let (Origin::Queued(waiting), Some(claim)) = (&mut self.origin, self.placement.claim()) {
-            waiting.ticket.set_claim(claim);
+        if let (Origin::Queued(waiting), Some(claim)) = (&mut self.origin, self.placement.claim())
+            && let Some(ticket) = &mut waiting.ticket
+        {
+            ticket.set_claim(claim);
         }
     }
 
@@ -552,7 +581,9 @@ impl Relay {
                 })
             }
             RelayTarget::Group(_) | RelayTarget::Unread => {
-                if previous_site.is_some_and(|previous| cx.listeners.has_moved(previous, site)) {
+                if previous.stateful().is_some()
+                    || previous_site.is_some_and(|previous| cx.listeners.has_moved(previous, site))
+                {
                     self.replace_name(name);
                     return Err(Fault::NoRoute);
                 }
@@ -619,14 +650,17 @@ impl Relay {
         if !is_accepted || !is_terminated {
             return RelayTarget::Rejected(Fault::Denied);
         }
-        let hello = name.map_or(Extracted::Missing, |name| Extracted::Key(name.as_bytes()));
+        let name = name.map(str::to_owned);
+        let hello = name
+            .as_ref()
+            .map_or(Extracted::Missing, |name| Extracted::Key(name.as_bytes()));
         self.choose_by_name(cx, listener, hello, routing)
     }
 
     /// Finds the target of a connection that weir does not decrypt.
     fn choose_by_hello<D: Driver>(
         &mut self,
-        cx: &WorkerContext<D>,
+        cx: &mut WorkerContext<D>,
         listener: &Listener,
         bytes: &[u8],
         routing: Routing,
@@ -654,7 +688,7 @@ impl Relay {
     /// or the listener routes it.
     fn choose_by_name<D: Driver>(
         &mut self,
-        cx: &WorkerContext<D>,
+        cx: &mut WorkerContext<D>,
         listener: &Listener,
         hello: Extracted<'_>,
         routing: Routing,
@@ -724,12 +758,12 @@ impl Relay {
     /// previous owner during a handover.
     fn choose_owner<D: Driver>(
         &mut self,
-        cx: &WorkerContext<D>,
+        cx: &mut WorkerContext<D>,
         first: ShardIndex,
         hello: Extracted<'_>,
     ) -> RelayTarget {
         let view = self.view(cx, hello);
-        let table = self.placement.table();
+        let table = PinnedTable::clone(self.placement.table());
         let now = cx.conns.clock.now.unix_time();
         let Ok(found) = table.follow(first, &view, now) else {
             return RelayTarget::Unread;
@@ -749,7 +783,14 @@ impl Relay {
             self.placement.keep_keys(first, &view);
         }
         match found.group {
-            Ok(group) => RelayTarget::Group(group),
+            Ok(group) => {
+                let rule = table.shard(found.rule);
+                let now = cx.conns.clock.now.micros;
+                let named = cx
+                    .stateful
+                    .identify(&mut self.placement, rule, group, &view, now);
+                RelayTarget::Group(named.unwrap_or(group))
+            }
             Err(Reject::Unplaced) => RelayTarget::Rejected(Fault::NoRoute),
             Err(_) => RelayTarget::Rejected(Fault::ClientBadRequest),
         }

@@ -37,6 +37,7 @@ mod grpc;
 mod heads;
 mod health;
 mod hedging;
+mod holds;
 mod http2_backends;
 mod http2_end;
 mod http3;

@@ -21,6 +21,7 @@ pub(super) mod private;
 pub(super) mod reserved;
 pub(crate) mod sent_attempt;
 pub mod shared_pool;
+pub(super) mod stateful;
 pub(crate) mod wait_end;
 
 use std::os::fd::{AsFd, OwnedFd};

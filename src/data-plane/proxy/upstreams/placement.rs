@@ -37,6 +37,7 @@ use weir_telemetry::top::shard_keys::RoutedKey;
 use super::held_text::HeldText;
 use super::reserved::Reservation;
 use super::sent_attempt::SentAttempt;
+use super::stateful::StatefulKey;
 use crate::transport::clock::LoopTime;
 use crate::transport::pooling::ConnectionNeeds;
 
@@ -67,6 +68,7 @@ struct RarePlacement {
     /// Its shard keys, if it has to follow them.
     keys: Option<KeptKeys>,
     reservation: Option<Reservation>,
+    stateful: Option<Box<StatefulKey>>,
 }
 
 /// Where a request or a relayed connection goes: its group, and its attempts there.
@@ -198,6 +200,38 @@ impl Placement {
 
     pub(crate) fn reserve(&mut self, reservation: Reservation) {
         self.rare.get_or_insert_default().reservation = Some(reservation);
+    }
+
+    /// Returns its key, if a stateful rule has routed it.
+    #[inline]
+    pub(crate) fn stateful(&self) -> Option<&StatefulKey> {
+        unlikely(self.rare.as_ref())?.stateful.as_deref()
+    }
+
+    #[inline]
+    pub(crate) fn stateful_mut(&mut self) -> Option<&mut StatefulKey> {
+        unlikely(self.rare.as_mut())?.stateful.as_deref_mut()
+    }
+
+    pub(crate) fn set_stateful(&mut self, key: Box<StatefulKey>) {
+        self.rare.get_or_insert_default().stateful = Some(key);
+    }
+
+    pub(crate) fn take_stateful(&mut self) -> Option<Box<StatefulKey>> {
+        self.rare.as_mut()?.stateful.take()
+    }
+
+    pub(crate) fn waits_for_key(&self) -> bool {
+        self.stateful().is_some_and(StatefulKey::is_waiting)
+    }
+
+    /// Forgets its attempts, which have ended, and returns all permits of its group.
+    pub(crate) fn leave_group(&mut self) {
+        if let Some(held) = held_claim(&mut self.rare) {
+            held.stop_counting();
+        }
+        self.replace_attempts(Attempts::default());
+        self.attempt = None;
     }
 
     pub(crate) fn set_shard_key(&mut self, key: RoutedKey) {
@@ -576,7 +610,7 @@ impl Placement {
         };
         let queue = &group.queue.waiting;
         match fault {
-            Fault::ClientAborted | Fault::DeadlineExceeded => {
+            Fault::ClientAborted | Fault::DeadlineExceeded if !self.waits_for_key() => {
                 let claim = self.claim().unwrap_or(Claim::anonymous(priority));
                 queue.client_left(&claim, now_micros);
             }

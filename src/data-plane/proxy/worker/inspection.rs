@@ -15,7 +15,8 @@ use weir_base::limits::HANGING_AFTER;
 use weir_base::slab::Key;
 use weir_base::time::closing_window::ClosingWindow;
 use weir_link::connection_dump::{
-    ClosingForecast, DumpResponder, HangingRequests, Inquiry, RequestDump, RequestFilter,
+    ClosingForecast, DumpResponder, HangingRequests, HoldFindings, Inquiry, RequestDump,
+    RequestFilter,
 };
 use weir_runtime::driver::Driver;
 use weir_telemetry::top::shard_keys::{ShardKeyCounts, TakenKeys};
@@ -25,6 +26,7 @@ use self::hanging::HangingWalk;
 use super::closing::{ClosingQueue, Forecaster};
 use super::connection_dump::list_connections;
 use super::data_plane::DataPlane;
+use super::holds::HoldScan;
 use crate::transport::ConnectionWalk;
 
 /// Handles inquiries, one after the other.
@@ -47,6 +49,7 @@ enum ScanPurpose {
     /// The number of connections found so far, and the time over which they are closed.
     Close(u64, ClosingWindow, SyncSender<u64>),
     Forecast(Box<Forecaster>, SyncSender<ClosingForecast>),
+    Holds(HoldScan, SyncSender<HoldFindings>),
     /// The counts of shard keys: of what has ended, and of the open connections so far.
     ShardKeys(ShardKeyCounts, ShardKeyCounts, SyncSender<TakenKeys>),
 }
@@ -100,8 +103,11 @@ impl Inspector {
                 }
             }
             ScanPurpose::Forecast(forecaster, _) => forecaster.count(plane, &keys),
+            ScanPurpose::Holds(holds, _) => holds.step(plane, &keys),
         }
-        if !scan.walk.is_over() {
+        let is_ending =
+            matches!(&scan.purpose, ScanPurpose::Holds(holds, _) if holds.is_ending_connections());
+        if !scan.walk.is_over() || is_ending {
             self.scan = Some(scan);
             return;
         }
@@ -109,6 +115,12 @@ impl Inspector {
             ScanPurpose::List(dump, _, reply) => send(&reply, dump),
             ScanPurpose::Close(closed, _, reply) => send(&reply, closed),
             ScanPurpose::Forecast(forecaster, reply) => send(&reply, forecaster.finish()),
+            ScanPurpose::Holds(holds, reply) => {
+                send(
+                    &reply,
+                    holds.finish(&plane.cx.stateful, plane.cx.conns.clock.now.micros),
+                );
+            }
             ScanPurpose::ShardKeys(ended, open, reply) => {
                 let taken = TakenKeys {
                     ended: ended.into_summaries(),
@@ -143,6 +155,12 @@ impl Inspector {
             Inquiry::Forecast(table, reply) => {
                 let forecaster = Box::new(Forecaster::new(table));
                 return scan(Arc::default(), ScanPurpose::Forecast(forecaster, reply));
+            }
+            Inquiry::Holds(reply) => {
+                return scan(
+                    Arc::default(),
+                    ScanPurpose::Holds(HoldScan::new(&cx.stateful), reply),
+                );
             }
             Inquiry::Connections(reply) => {
                 send(&reply, list_connections(&cx.conns, &plane.relays));

@@ -6,6 +6,7 @@ mod closing;
 mod connection_dump;
 pub(super) mod data_plane;
 mod eviction;
+mod holds;
 mod http3;
 mod inspection;
 pub(super) mod memory;
@@ -42,6 +43,7 @@ use crate::listeners::pressure::{HOUSEKEEPING_TICKS, Pressure};
 use crate::tcp::Relays;
 use crate::transport::Connections;
 use crate::transport::spool::space::BufferStore;
+use crate::upstreams::stateful::StatefulKeys;
 use crate::upstreams::{self, Upstreams};
 
 /// Longest sleep. A control message whose wake-up was lost is noticed after this time at the
@@ -79,6 +81,7 @@ impl<D: Driver> Worker<D> {
                 cx: WorkerContext {
                     worker,
                     listeners: Listeners::new(worker),
+                    stateful: StatefulKeys::new(Arc::clone(&stats)),
                     upstreams: Upstreams::new(worker, seed, wakeups, setup.shared_pool),
                     journal: Journal::new(worker, seed, log, traces, Arc::clone(&stats)),
                     pressure: Pressure::new(worker, Arc::clone(&stats), setup.gauges, &driver),
@@ -144,6 +147,7 @@ impl<D: Driver> Worker<D> {
             listeners.for_each(|listener| listener.gate.queue().open());
         }
         self.data_plane.cx.pressure.apply_table(&table);
+        self.data_plane.cx.stateful.apply_table(&table);
         self.link.adopt(table);
     }
 
@@ -246,6 +250,7 @@ impl<D: Driver> Worker<D> {
         }
         let cx = &mut self.data_plane.cx;
         cx.listeners.drop_removed();
+        cx.stateful.clean_up(cx.conns.clock.now.micros);
         http3::clean_up(cx);
         self.data_plane.http.notice_departures(cx);
         if let Some(table) = self.link.current()
@@ -281,7 +286,8 @@ impl<D: Driver> EventLoop for Worker<D> {
     fn tick(&mut self) -> bool {
         let is_inspected = unlikely(self.inspector.has_work());
         let cx = &self.data_plane.cx;
-        let most = if is_inspected || unlikely(cx.pressure.eviction.is_needed()) {
+        let has_released = unlikely(cx.stateful.has_released());
+        let most = if is_inspected || has_released || unlikely(cx.pressure.eviction.is_needed()) {
             Duration::ZERO
         } else {
             self.closing
@@ -296,6 +302,9 @@ impl<D: Driver> EventLoop for Worker<D> {
         cx.conns.clock.advance(&cx.conns.driver);
         cx.journal.follow_log_settings();
         let forwarded = cx.journal.forwarded;
+        if has_released {
+            holds::resume(&mut self.data_plane);
+        }
         self.data_plane.run_once();
         if is_inspected {
             self.inspector.step(&mut self.data_plane, &mut self.closing);

@@ -23,6 +23,7 @@ use crate::tcp::record::shard_name;
 use crate::tcp::{Origin, Relay, Relays};
 use crate::transport::{Connections, Role};
 use crate::upstreams::placement::{PinnedTable, Placement};
+use crate::upstreams::stateful::StatefulKey;
 
 /// Maximum number of connections that are checked in one round of housekeeping. This takes about a
 /// millisecond.
@@ -80,7 +81,11 @@ impl OldTables {
 
 /// Whether a request can no longer be sent to another backend.
 fn needs_no_other<D: Driver>(exchange: &Exchange, conns: &Connections<D>) -> bool {
-    if exchange.attempts().is_hedged() || exchange.request().replay().is_kept() {
+    let key = exchange.placement().stateful();
+    let may_be_redirected =
+        exchange.is_awaiting() && key.is_some_and(StatefulKey::follows_redirects);
+    if may_be_redirected || exchange.attempts().is_hedged() || exchange.request().replay().is_kept()
+    {
         return false;
     }
     match exchange.upstream() {

@@ -90,7 +90,8 @@ pub fn replace_secret(path: &Path, text: String) -> io::Result<()> {
         let mut file = open_regular(&new, flags)?.0;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(new, path)
+        fs::rename(new, &path)?;
+        File::open(path.with_file_name("."))?.sync_all()
     })?
 }
 

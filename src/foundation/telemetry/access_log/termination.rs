@@ -36,7 +36,9 @@ fn who(record: &AccessRecord) -> u8 {
             | Fault::GroupFull
             | Fault::UpstreamTimeout,
         ) => b's',
-        Some(Fault::BreakerOpen | Fault::BreakerOverflow | Fault::Overload) => b'R',
+        Some(Fault::BreakerOpen | Fault::BreakerOverflow | Fault::Overload | Fault::KeyMoving) => {
+            b'R'
+        }
         Some(Fault::Shutdown | Fault::Moved) => b'K',
     }
 }

@@ -61,6 +61,8 @@ pub(super) fn node(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
         /// 1 if the configuration file has settings that are not in effect, because the store does
         /// not contain them.
         Gauge "weir_config_file_ignored" => page.value(control.file_ignored.read());
+        /// Keys of stateful shard rules that are held.
+        Gauge "weir_shard_holds" => page.value(control.holds.read());
         /// 1 while this node gives some clients a change on trial.
         Gauge "weir_trial_running" => page.value(control.trial_running.read());
         /// Trials of changes that have ended, by result.

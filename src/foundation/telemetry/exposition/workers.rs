@@ -50,6 +50,19 @@ pub(super) fn workers(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
             };
     }
     times(page, facts);
+    stateful_rules(page, facts);
+}
+
+fn stateful_rules(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
+    let workers = facts.workers.iter().map(|worker| &worker.stateful);
+    let waiting = workers.clone().map(|stats| u64::from(stats.waiting.read()));
+    let redirects = workers.map(|stats| stats.redirects.read());
+    metrics! { page;
+        /// Requests and connections that wait because their shard key is held.
+        Gauge "weir_shard_held_requests" => page.value(waiting.sum::<u64>());
+        /// Requests that were passed on to another group after a 421 with Weir-Group.
+        Counter "weir_shard_redirects_total" => page.value(redirects.sum::<u64>());
+    }
 }
 
 fn times(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {

@@ -11,11 +11,13 @@ use weir_balance::route::shard::function::{
 use weir_balance::route::shard::handover::Handover;
 use weir_balance::route::shard::key::KeySource;
 use weir_balance::route::shard::pointer::Pointer;
+use weir_balance::route::shard::stateful::{KeyHold, StatefulRule, WaitingRoom};
 use weir_balance::route::shard::{KeyOutcome, Outcomes, ShardRule, ShardTarget};
 use weir_base::id::ShardIndex;
 use weir_config::{
-    Bound, Config, DestinationRef, KeyRange, MapEntry, ObjectList, ShardConfig, ShardFunction,
-    ShardHash, ShardKey, ShardKeySource, ShardMap, ShardOutcome, ShardRebalance, ShardRef,
+    Bound, Config, DestinationRef, KeyRange, MapEntry, ObjectList, OnMove, ShardConfig,
+    ShardFunction, ShardHash, ShardKey, ShardKeySource, ShardMap, ShardOutcome, ShardRebalance,
+    ShardRef,
 };
 
 use super::reuse::{CompiledList, Outdated};
@@ -248,7 +250,33 @@ fn compile_shard(
             unplaced: default,
         },
         handover: None,
-        on_move: shard.on_move,
+        on_move: if shard.stateful {
+            OnMove::Close
+        } else {
+            shard.on_move
+        },
+        stateful: shard
+            .stateful
+            .then(|| Arc::new(compile_stateful(shard, subsets))),
+    }
+}
+
+fn compile_stateful(shard: &ShardConfig, subsets: &GroupSubsets) -> StatefulRule {
+    let index = |group| subsets.group_index(group, &shard.require);
+    let holds = shard.holds.iter().map(|hold| {
+        let compiled = KeyHold {
+            id: hold.id,
+            limit: hold.limit,
+            room: WaitingRoom::default(),
+        };
+        (hold.key.as_bytes().into(), compiled)
+    });
+    StatefulRule {
+        holds: holds.collect(),
+        hold_timeout: shard.hold_timeout,
+        redirect_to: shard.redirect_to.iter().copied().map(index).collect(),
+        groups: shard.groups().into_iter().map(index).collect(),
+        room: WaitingRoom::default(),
     }
 }
 

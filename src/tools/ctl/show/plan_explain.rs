@@ -356,8 +356,13 @@ fn shard_step(step: &ShardStep) -> String {
         (_, Some(rule)) => format!("shard rule {}", in_one_line(rule)),
         _ => format!("rejected: {}", or_dash(step.rejected.as_deref())),
     };
+    let held = if step.held {
+        " (held: the request would wait)"
+    } else {
+        ""
+    };
     format!(
-        "shard rule {}: {key}{hash} -> {to}\n",
+        "shard rule {}: {key}{hash} -> {to}{held}\n",
         in_one_line(&step.rule)
     )
 }

@@ -181,6 +181,7 @@ function stepsOf(found) {
           {},
           shard.found === "key" ? ["key ", el("code", {}, shard.key)] : `the key is ${shard.found}`,
           shard.rejected ? ": rejected" : ` \u2192 ${shard.group ?? `rule ${shard.next}`}`,
+          shard.held ? " (held: the request would wait)" : "",
         ),
       ),
     ),

@@ -243,6 +243,10 @@ impl EndpointDescription<'_> {
         self.shared(&["Trial", "Share", "IfUnsure"])
     }
 
+    pub(super) fn force(self) -> Self {
+        self.shared(&["Force"])
+    }
+
     pub(super) fn position(self) -> Self {
         self.shared(&["Before", "After"])
     }

@@ -21,6 +21,7 @@
 //! incomplete pauses meanwhile, so a waiting request needs at most the memory of one receive.
 
 pub(crate) mod events;
+pub(crate) mod held;
 pub(crate) mod mirror;
 pub(crate) mod restart;
 
@@ -71,6 +72,9 @@ impl Dispatcher {
         exchange: &mut Exchange,
         reason: DispatchReason,
     ) -> Result<(), Fault> {
+        if reason == DispatchReason::NewRequest && cx.stateful.blocks(exchange.placement()) {
+            return held::begin(cx, exchange);
+        }
         let must_wait = reason == DispatchReason::NewRequest
             && exchange.placement().must_wait(true, cx.worker)
             && !restart::is_outage(exchange.placement(), cx.conns.clock.now);
@@ -216,6 +220,9 @@ impl Dispatcher {
         cx: &mut WorkerContext<D>,
         exchange: &mut Exchange,
     ) -> Result<(), Fault> {
+        if cx.stateful.blocks(exchange.placement()) {
+            return held::begin(cx, exchange);
+        }
         let Some(waited) = exchange.end_wait(cx.conns.clock.now.micros) else {
             return Ok(());
         };
@@ -453,10 +460,13 @@ fn may_reuse<D: Driver>(cx: &mut WorkerContext<D>, exchange: &Exchange) -> bool 
 fn assign_connection<D: Driver>(
     cx: &mut WorkerContext<D>,
     id: ExchangeId,
-    placement: &Placement,
+    placement: &mut Placement,
     mut attempt: Attempt,
     connection: AttemptConnection,
 ) -> Option<SentAttempt> {
+    if let Some(key) = placement.stateful_mut() {
+        key.open_attempt();
+    }
     let group: &Group = placement.group()?;
     let profile = placement.attempts().profile()?;
     let backend = attempt.backend;

@@ -102,7 +102,7 @@ pub(super) fn interim_response<D: Driver>(
 
 /// Drops the other attempt of a hedged request, because the response to the selected one has begun.
 #[inline(always)]
-fn settle<D: Driver>(cx: &mut WorkerContext<D>, exchange: &mut Exchange) {
+pub(super) fn settle<D: Driver>(cx: &mut WorkerContext<D>, exchange: &mut Exchange) {
     if let Some(other) = unlikely(
         exchange
             .attempts_mut()

@@ -7,6 +7,7 @@
 mod filter;
 pub(super) mod head;
 mod legacy;
+mod redirect;
 pub(super) mod sessions;
 pub(super) mod slow_clients;
 
@@ -130,6 +131,14 @@ impl<D: Driver> ResponseReader<'_, D> {
             Err(NoHead::Rejected(rejection)) => return ResponseOutcome::Bad(rejection.reason),
         };
         let status = head.status();
+        if let Some(key) = self.exchange.placement_mut().stateful_mut()
+            && !head.is_interim()
+        {
+            key.close_attempt();
+            if let Some(step) = redirect::follow(self.cx, self.exchange, head, bytes.len()) {
+                return ResponseOutcome::Again(step);
+            }
+        }
         // This includes 101 (Switching Protocols).
         if unlikely(status < 200) {
             return interim_response(self.cx, self.exchange, head);

@@ -144,6 +144,40 @@ pub(super) fn assign<D: Driver>(
     }
 }
 
+/// Keeps the key by which a stateful rule has routed a request to `group`. Returns that group, or
+/// the one that a backend has named instead.
+#[cold]
+pub(super) fn find_owner<D: Driver>(
+    cx: &mut WorkerContext<D>,
+    exchange: &mut Exchange,
+    request: &IncomingRequest<'_, '_, '_>,
+    rule: ShardIndex,
+    group: GroupIndex,
+) -> GroupIndex {
+    let table = request.table;
+    let mut placement = exchange.placement_mut().take();
+    let mut view = HeadView::new(request, &cx.conns);
+    if let Some(body) = searched_body(exchange) {
+        view = view.with_body(body);
+    }
+    let now = cx.conns.clock.now.micros;
+    let named = cx
+        .stateful
+        .identify(&mut placement, table.shard(rule), group, &view, now);
+    *exchange.placement_mut() = placement;
+    let target = request.head.target();
+    match named.zip(exchange.info().route) {
+        Some((named, at))
+            if !request
+                .listener
+                .rejects_new_path(at, table.group(named), target) =>
+        {
+            named
+        }
+        _ => group,
+    }
+}
+
 /// Keeps the key by which a rule has routed a request, if that rule is counted or the request may
 /// open a tunnel.
 #[inline]

@@ -16,7 +16,8 @@
 //! - the shard key is in a part of the body that is not at hand.
 //!
 //! It also keeps that table if it goes on after its HTTP/2 connection has ended
-//! (`ignore_client_abort`), because nothing is left by which its client could be judged.
+//! (`ignore_client_abort`), because nothing is left by which its client could be judged. A request
+//! of a stateful rule gets 503 in all three cases, because its key may have moved.
 //!
 //! The request gets 503 if the address at which it arrived no longer serves HTTP, or if its site
 //! has moved to another host or listener and left its host to another site.
@@ -40,8 +41,8 @@ use crate::exchange::detached::is_given_up;
 use crate::exchange::flow::Progress;
 use crate::exchange::{Exchange, Phase, request_limits};
 use crate::http::buffering;
-use crate::http::dispatch::Dispatcher;
 use crate::http::dispatch::mirror::NO_LISTENER;
+use crate::http::dispatch::{Dispatcher, held};
 use crate::http::reply::{
     NO_LONGER_SERVED, REQUEST_RULE_FAILED, Reply, TOO_LARGE, early_rejection, respond_locally,
 };
@@ -103,6 +104,10 @@ pub(crate) fn route_again<D: Driver>(
         return Step::Abort(Fault::NoRoute);
     }
     let client = exchange.client();
+    held::end(exchange);
+    if cx.conns.has_lost_parent(client) && exchange.placement().stateful().is_some() {
+        return Step::respond(Fault::KeyMoving);
+    }
     if !cx.conns.has_lost_parent(client)
         && let Break(step) = apply_latest_table(cx, authentications, exchange)
     {
@@ -179,6 +184,9 @@ fn apply_latest_table<D: Driver>(
                 waiting.ticket = None;
             }
             Break(Step::Continue(Progress::Dispatched))
+        }
+        Rerouted::AsBefore if exchange.placement().stateful().is_some() => {
+            Break(Step::respond(Fault::KeyMoving))
         }
         Rerouted::AsBefore => Continue(()),
         Rerouted::SiteMoved => {
@@ -295,7 +303,14 @@ fn switch_table<D: Driver>(
     request: &IncomingRequest<'_, '_, '_>,
     routed: Routed,
 ) -> Result<(), RuleError> {
-    let previous = exchange.change_table(PinnedTable::clone(request.table), request.listener.slot);
+    let mut previous =
+        exchange.change_table(PinnedTable::clone(request.table), request.listener.slot);
+    cx.stateful.settle(&previous, cx.conns.clock.now.micros);
+    if let (Some(key), Some(rule)) = (previous.take_stateful(), routed.matched.shard)
+        && request.table.shard(rule).stateful.is_some()
+    {
+        exchange.placement_mut().set_stateful(key);
+    }
     *exchange.facts_mut() = None;
     let number = exchange.log().number;
 
@@ -304,7 +319,7 @@ fn switch_table<D: Driver>(
         // A mirror may have got the request with this id.
         exchange.log_mut().number = number;
     }
-    if !exchange.placement_mut().inherit(previous) {
+    if !exchange.placement_mut().inherit(previous) || cx.stateful.blocks(exchange.placement()) {
         exchange.attempts_mut().set_pause(None);
         if let Some(waiting) = exchange.waiting_mut() {
             waiting.ticket = None;

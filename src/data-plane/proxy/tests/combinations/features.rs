@@ -501,6 +501,18 @@ fn shards() -> Vec<Feature> {
     };
     vec![
         shard(
+            "stateful shard",
+            Site,
+            "key = { host = true }
+            map = [{ key = 'acme', group = 'GROUP' }]
+            default = 'GROUP'
+            missing = 'default'
+            stateful = true
+            hold_timeout = '5s'
+            redirect_to = ['GROUP']",
+        )
+        .changes(&["weir-epoch"]),
+        shard(
             "shard by body",
             Route,
             "key = { json = '/tenant', body_bytes = '64KiB' }

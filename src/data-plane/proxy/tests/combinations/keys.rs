@@ -7,7 +7,11 @@ use super::settings::{Settings, is_within, setting_key};
 use crate::tests::world::load;
 
 /// Keys and whole sections that stay out of the table, with the reason.
-const OUTSIDE: [(&str, &str); 7] = [
+const OUTSIDE: [(&str, &str); 8] = [
+    (
+        "no request is served meanwhile; `tests/holds.rs` covers them",
+        "shard.holds",
+    ),
     (
         "they configure the process or the control plane",
         "include user workers control_cpu io busy_poll_us listen admin heartbeat cluster store \

@@ -314,7 +314,8 @@ impl Run {
     /// Returns the pause in an interrupted exchange. If its client leaves, the backend stays
     /// silent, so that weir has to notice that by itself.
     fn pause(&self, role: Role) -> u64 {
-        let is_detached = self.settings.has(Section::Site, "ignore_client_abort")
+        let is_detached = (self.settings.has(Section::Site, "ignore_client_abort")
+            || self.settings.has(Section::Shard, "stateful"))
             && role.persona.tenant == Tenant::First;
         if self.event == Event::ClientsLeave && !is_detached {
             FOR_EVER

@@ -47,7 +47,11 @@ fn alerts_and_dashboard_use_only_existing_metrics() {
 }
 
 /// Metrics that neither alerts nor the dashboard use, with the reason.
-const LEFT_OUT: [(&str, &[&str]); 14] = [
+const LEFT_OUT: [(&str, &[&str]); 15] = [
+    (
+        "holds and redirects are routine; requests that stay held have an alert",
+        &["weir_shard_holds", "weir_shard_redirects_total"],
+    ),
     (
         "deprecated",
         &[

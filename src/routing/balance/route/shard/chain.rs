@@ -4,7 +4,8 @@
 //! request is the group that owned its key before the current owner. To find that group, the rules
 //! are followed again as they were before the latest change to any of them. If that yields the
 //! current owner, they are followed as they were before the previous change, and so on. This costs
-//! time only while a handover is open.
+//! time only while a handover is open. A chain that ends or ended in a stateful rule has no second
+//! choice.
 
 use std::time::Duration;
 
@@ -70,7 +71,9 @@ impl Table {
     ) -> Result<ShardRoute, Unread> {
         let end = self.follow_chain(first, request, now, None)?;
         let previous = match (end.group, unlikely(end.change)) {
-            (Ok(owner), Some(change)) => self.previous(first, request, now, owner, change)?,
+            (Ok(owner), Some(change)) if self.shard(end.rule).stateful.is_none() => {
+                self.previous(first, request, now, owner, change)?
+            }
             _ => None,
         };
         Ok(ShardRoute {
@@ -138,6 +141,9 @@ impl Table {
         for _ in 0..SHARD_CHAIN_MAX {
             let Some(change) = latest else { break };
             let end = self.follow_chain(first, request, now, Some(change.at))?;
+            if self.shard(end.rule).stateful.is_some() {
+                break;
+            }
             match end.group {
                 Ok(group) if group == owner => latest = end.change,
                 Ok(group) => {

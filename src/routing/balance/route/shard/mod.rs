@@ -14,6 +14,7 @@ pub mod json;
 pub mod kept;
 pub mod key;
 pub mod pointer;
+pub mod stateful;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use weir_config::OnMove;
 use self::function::{KeyFunction, KeyPlacement};
 use self::handover::Handover;
 use self::key::{Extracted, KeyRoom, KeySource, RequestView};
+use self::stateful::{KeyHold, StatefulRule};
 
 #[derive(Debug)]
 pub struct ShardRule {
@@ -41,6 +43,8 @@ pub struct ShardRule {
     pub handover: Option<Handover>,
     /// The handling of long-lived connections whose key moves to another owner.
     pub on_move: OnMove,
+    /// Set if its groups own the data of their keys.
+    pub stateful: Option<Arc<StatefulRule>>,
 }
 
 /// The target that a shard rule routes to.
@@ -112,11 +116,28 @@ impl ShardRule {
         } = &self.outcomes;
         let outcomes = [compressed, malformed, missing, oversized, unplaced];
         let mut targets = self.function.targets();
+        let redirects = self.stateful.iter().flat_map(|rule| &rule.redirect_to);
+        targets.extend(redirects.copied().map(ShardTarget::Group));
         targets.extend(outcomes.into_iter().filter_map(|outcome| match outcome {
             KeyOutcome::Reject => None,
             KeyOutcome::To(target) => Some(*target),
         }));
         targets
+    }
+
+    /// Returns the group of a key, if the rule routes it to one.
+    #[must_use]
+    pub fn owner(&self, key: &[u8]) -> Option<GroupIndex> {
+        match self.decide_by(Extracted::Key(key), |_| 0) {
+            ShardDecision::To(ShardTarget::Group(group)) => Some(group),
+            _ => None,
+        }
+    }
+
+    /// Returns the held keys with their holds.
+    pub fn holds(&self) -> impl Iterator<Item = (&[u8], &KeyHold)> {
+        let holds = self.stateful.iter().flat_map(|rule| &rule.holds);
+        holds.map(|(key, hold)| (&**key, hold))
     }
 
     /// Decides about a request; `load_of` returns the requests in flight of a group.
@@ -176,6 +197,7 @@ mod tests {
             outcomes,
             handover: None,
             on_move: OnMove::Keep,
+            stateful: None,
         };
         let routed = rule(Outcomes {
             compressed: group(1),

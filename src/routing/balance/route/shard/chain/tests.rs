@@ -105,6 +105,7 @@ fn mapping(header: &str, keys: &[(&str, ShardTarget)]) -> ShardRule {
         },
         handover: None,
         on_move: weir_config::OnMove::Keep,
+        stateful: None,
     }
 }
 

@@ -1,0 +1,232 @@
+//! `/v1/shards/NAME/holds`: the held keys of a stateful shard rule.
+//!
+//! A move needs the id of its hold, and only the response that confirms the hold has that id. So no
+//! client can move a key whose requests may still be at a backend.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Extension, Path, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use weir_balance::route::shard::ShardRule;
+use weir_balance::table::Table;
+use weir_config::{AdminRole, HIDDEN};
+use weir_control::changes::request::{ChangeConditions, ChangeError};
+use weir_control::cluster::random_bytes;
+use weir_control::holds::confirm;
+use weir_document::{ObjectPath, Operation, Section};
+use weir_state::{ConfirmedHold, ListedHold, ListedHolds};
+
+use crate::ApiContext;
+use crate::access::ApiUser;
+use crate::problem::{problem, rejected};
+use crate::v1::extract::{ChangeParams, ObjectPathParam, OptionalJsonObject};
+use crate::v1::objects::PathBody;
+use crate::v1::pages;
+use crate::v1::waiting::Made;
+
+/// Default time for the nodes to confirm a hold. It is below the default `hold_timeout`, so that a
+/// hold that fails costs no request.
+const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct HoldTerms {
+    /// The time after which weir ends the hold, and the key stays where it was: 1s to 1h. Default:
+    /// 30s.
+    #[serde(rename = "for")]
+    limit: Option<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReleaseTerms {
+    /// The id of the hold; required with to.
+    id: Option<u64>,
+    /// The new group of the key. Default: it stays where it was.
+    to: Option<String>,
+}
+
+pub(crate) fn hold(path: ObjectPath, key: String, body: Section) -> serde_json::Result<Operation> {
+    let terms: HoldTerms = serde_json::from_value(body.into())?;
+    // With 40 bits, the id is short enough to be copied by hand.
+    let id = u64::from_le_bytes(random_bytes()) >> 24;
+    let limit = terms.limit.unwrap_or_else(|| "30s".to_owned());
+    Ok(Operation::Hold {
+        path,
+        key,
+        id,
+        limit,
+    })
+}
+
+pub(crate) fn release(
+    path: ObjectPath,
+    key: String,
+    body: Section,
+) -> serde_json::Result<Operation> {
+    let ReleaseTerms { id, to } = serde_json::from_value(body.into())?;
+    Ok(Operation::Release { path, key, id, to })
+}
+
+pub(crate) async fn list(
+    State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
+    ObjectPathParam(path): ObjectPathParam,
+) -> Response {
+    let table = sources.table();
+    let Some(rule) = find_rule(&table, &path) else {
+        return rejected(&ChangeError::Absent(path), &[]);
+    };
+    let status = sources.node.handle.holds().status();
+    let is_hidden = rule.source.may_be_secret() && user.role != AdminRole::Admin;
+    let items = rule.holds().map(|(key, hold)| ListedHold {
+        key: if is_hidden {
+            HIDDEN.to_owned()
+        } else {
+            String::from_utf8_lossy(key).into_owned()
+        },
+        age_ms: status.age(hold.id).as_millis() as u64,
+        limit_ms: hold.limit.as_millis() as u64,
+    });
+    pages::json(&ListedHolds {
+        items: items.collect(),
+    })
+}
+
+pub(crate) async fn write(
+    State(sources): State<Arc<ApiContext>>,
+    Path((rule, key)): Path<(String, String)>,
+    params: ChangeParams,
+    OptionalJsonObject(body): OptionalJsonObject,
+) -> Result<Response, Response> {
+    let op = hold(ObjectPath::Shard(rule.into()), key, body).map_err(invalid_body)?;
+    let conditions = params.conditions(std::slice::from_ref(op.path()));
+    let (made, holds) = change(&sources, &params, vec![op], conditions).await?;
+    Ok(made.respond(StatusCode::OK, &holds.first()))
+}
+
+pub(crate) async fn remove(
+    State(sources): State<Arc<ApiContext>>,
+    Path((rule, key)): Path<(String, String)>,
+    params: ChangeParams,
+    OptionalJsonObject(body): OptionalJsonObject,
+) -> Result<Response, Response> {
+    let path = format!("shards/{rule}/holds/{key}");
+    let op = release(ObjectPath::Shard(rule.into()), key, body).map_err(invalid_body)?;
+    let conditions = params.conditions(std::slice::from_ref(op.path()));
+    let made = params.change(&sources, vec![op], conditions).await?;
+    Ok(made.respond(StatusCode::OK, &PathBody { path }))
+}
+
+/// Makes a change. If it consists of holds, waits until all are confirmed, or removes them again.
+pub(in crate::v1) async fn change(
+    sources: &Arc<ApiContext>,
+    params: &ChangeParams,
+    ops: Vec<Operation>,
+    conditions: ChangeConditions,
+) -> Result<(Made, Vec<ConfirmedHold>), Response> {
+    let holds: Vec<NewHold> = ops.iter().filter_map(NewHold::from_operation).collect();
+    if holds.is_empty() {
+        return Ok((params.change(sources, ops, conditions).await?, Vec::new()));
+    }
+    let node = &sources.node;
+    if holds.len() < ops.len() {
+        let why = "holds need a transaction of their own, because they can fail after the commit";
+        return Err(problem(StatusCode::CONFLICT, why));
+    }
+    if node.cluster.is_some() != node.store.following.is_some() {
+        let why = "several nodes can hold a key only with both [cluster] and a [store] in etcd";
+        return Err(problem(StatusCode::CONFLICT, why));
+    }
+    let author = conditions.author.clone().unwrap_or_default().name;
+    let done = node
+        .handle
+        .change(ops, conditions)
+        .await
+        .map_err(|why| params.rejected(&why, &[]))?;
+    tracing::info!(
+        count = holds.len(),
+        "{author} holds keys of {}",
+        holds[0].path
+    );
+    let ids: Vec<u64> = holds.iter().map(|hold| hold.id).collect();
+    let confirmed = confirm(node, &ids, params.timeout.unwrap_or(CONFIRM_WITHIN)).await;
+    let table = sources.table();
+    let current: Vec<_> = holds.iter().filter_map(|hold| hold.shown(&table)).collect();
+    let why = match confirmed {
+        Ok(()) if current.len() == holds.len() => {
+            return Ok((params.made(sources, Ok(done), &[]).await?, current));
+        }
+        Err(reasons) if current.len() == holds.len() => reasons.join("; "),
+        _ => "it has ended before all nodes had confirmed it".to_owned(),
+    };
+    let left = holds
+        .into_iter()
+        .filter(|hold| hold.shown(&table).is_some());
+    let releases = left.map(NewHold::into_release).collect();
+    let mut detail = format!("the hold has failed, and nothing was moved: {why}");
+    if let Err(error) = node
+        .handle
+        .change(releases, ChangeConditions::by("holds"))
+        .await
+    {
+        detail += &format!(". It lasts until it is released or expires, because {error}");
+    }
+    tracing::warn!("{detail}");
+    Err(problem(StatusCode::CONFLICT, &detail))
+}
+
+struct NewHold {
+    path: ObjectPath,
+    key: String,
+    id: u64,
+}
+
+impl NewHold {
+    fn from_operation(op: &Operation) -> Option<NewHold> {
+        let Operation::Hold { path, key, id, .. } = op else {
+            return None;
+        };
+        Some(NewHold {
+            path: path.clone(),
+            key: key.clone(),
+            id: *id,
+        })
+    }
+
+    /// Returns `None` if the hold has ended.
+    fn shown(&self, table: &Table) -> Option<ConfirmedHold> {
+        let rule = find_rule(table, &self.path)?;
+        let hold = rule.stateful.as_ref()?.holds.get(self.key.as_bytes())?;
+        let group = rule.owner(self.key.as_bytes());
+        (hold.id == self.id).then(|| ConfirmedHold {
+            path: format!("{}/holds/{}", self.path, self.key),
+            id: self.id,
+            group: group.map(|group| table.group(group).name.to_string()),
+        })
+    }
+
+    fn into_release(self) -> Operation {
+        Operation::Release {
+            path: self.path,
+            key: self.key,
+            id: Some(self.id),
+            to: None,
+        }
+    }
+}
+
+fn find_rule<'t>(table: &'t Table, path: &ObjectPath) -> Option<&'t Arc<ShardRule>> {
+    table
+        .shards
+        .iter()
+        .find(|rule| Some(&rule.name) == path.name())
+}
+
+fn invalid_body(error: serde_json::Error) -> Response {
+    problem(StatusCode::UNPROCESSABLE_ENTITY, &error.to_string())
+}

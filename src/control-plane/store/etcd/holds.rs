@@ -1,0 +1,138 @@
+//! The nodes that a hold waits for, and their reports.
+//!
+//! | key below the prefix | value |
+//! |---|---|
+//! | `holds/NAME` | the report of a node, signed; it has no lease until the node has stopped |
+//! | `unanswered/NAME` | its last report, while backends may still work for a stopped node |
+//!
+//! A node that has reported only its version or its address counts too: it runs weir 0.9, or has
+//! not seen that a rule has become stateful.
+
+use std::sync::Arc;
+
+use super::Shared;
+use super::members::EtcdError;
+use super::messages::{Compare, KEYS_MAX, Txn, TxnOp, TxnResponse};
+use super::versions::{LEASE_SECONDS, VERSION, VOCABULARY, decode, encode, etcd_key, get, name_in};
+use crate::{HoldReport, HoldReports, StoreError};
+
+const HOLDS: &str = "holds";
+const UNANSWERED: &str = "unanswered";
+const REGISTRATION: &str = "node";
+/// The report of a stopped node must outlast that of its version.
+const STOPPED_SECONDS: i64 = LEASE_SECONDS + 3600;
+
+pub(super) async fn report(
+    etcd: Arc<Shared>,
+    name: Arc<str>,
+    mut report: HoldReport,
+) -> Result<Option<HoldReport>, StoreError> {
+    let previous = get(&etcd, HOLDS, &name).await.map_err(failure)?;
+    let put = |kind, report: &HoldReport, lease| {
+        TxnOp::put_leased(
+            etcd_key(&etcd, kind, &name),
+            encode(&etcd, kind, &name, report),
+            lease,
+        )
+    };
+    // A delayed write must not mark a node as stopped that has started again.
+    let revision = previous.as_ref().map_or(0, |kv| kv.mod_revision);
+    let mut txn = Txn {
+        when: vec![Compare::revision_is(
+            etcd_key(&etcd, HOLDS, &name),
+            revision,
+        )],
+        ..Txn::default()
+    };
+    let mut lease = 0;
+    if let Some(seconds) = report.stopped {
+        if seconds > 0 {
+            let lease = grant(&etcd, seconds.cast_signed()).await?;
+            txn.and_then.push(put(UNANSWERED, &report, lease));
+        }
+        report.stopped = Some(0);
+        lease = grant(&etcd, STOPPED_SECONDS).await?;
+    }
+    txn.and_then.push(put(HOLDS, &report, lease));
+    if !send(&etcd, txn).await?.succeeded {
+        return Err(StoreError::Failed(format!(
+            "another process reports as {name}"
+        )));
+    }
+    Ok(previous.map(|kv| decode(&etcd, HOLDS, &name, &kv).unwrap_or_default()))
+}
+
+pub(super) async fn read(etcd: Arc<Shared>) -> Result<HoldReports, StoreError> {
+    // A later kind replaces an earlier one.
+    let kinds = [REGISTRATION, VERSION, HOLDS, UNANSWERED];
+    let ranges = kinds.map(|kind| {
+        TxnOp::get(
+            etcd_key(&etcd, kind, ""),
+            Some(format!("{}{kind}0", etcd.keys.0)),
+        )
+    });
+    let response = send(
+        &etcd,
+        Txn {
+            and_then: ranges.into(),
+            ..Txn::default()
+        },
+    )
+    .await?;
+    let mut ranges = response.responses.into_iter().flat_map(|part| part.get);
+    let mut reports = HoldReports::new();
+    for kind in kinds {
+        let Some(range) = ranges
+            .next()
+            .filter(|range| range.kvs.len() < KEYS_MAX as usize)
+        else {
+            return Err(StoreError::Failed(
+                "the list of nodes is too long".to_owned(),
+            ));
+        };
+        let prefix = etcd_key(&etcd, kind, "");
+        for kv in &range.kvs {
+            if let Some(name) = name_in(kv, &prefix) {
+                let report = match kind {
+                    HOLDS | UNANSWERED => decode(&etcd, kind, name, kv),
+                    _ => None,
+                };
+                reports.insert(name.to_owned(), report);
+            }
+        }
+    }
+    Ok(reports)
+}
+
+pub(super) async fn forget(etcd: Arc<Shared>, name: Arc<str>) -> Result<(), StoreError> {
+    let kinds = [REGISTRATION, VERSION, VOCABULARY, HOLDS, UNANSWERED];
+    let deletes = kinds.map(|kind| TxnOp::delete(etcd_key(&etcd, kind, &name), None));
+    send(
+        &etcd,
+        Txn {
+            and_then: deletes.into(),
+            ..Txn::default()
+        },
+    )
+    .await
+    .map(drop)
+}
+
+async fn grant(etcd: &Shared, seconds: i64) -> Result<i64, StoreError> {
+    let granted = etcd
+        .members
+        .ask_all(|mut client| async move { client.grant_lease(seconds).await });
+    granted.await.map_err(failure)
+}
+
+async fn send(etcd: &Shared, txn: Txn) -> Result<TxnResponse, StoreError> {
+    let sent = etcd.members.ask_all(|mut client| {
+        let txn = txn.clone();
+        async move { client.txn(txn).await }
+    });
+    sent.await.map_err(failure)
+}
+
+fn failure(error: EtcdError) -> StoreError {
+    StoreError::Failed(error.text())
+}

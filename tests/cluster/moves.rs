@@ -1,0 +1,293 @@
+//! A tenant moves with its data while clients write. Each group keeps the writes in a file, and the
+//! file of the last owner must have every acknowledged write exactly once.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{scope, sleep};
+use std::time::Duration;
+
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::support::{
+    Etcd, Nodes, PATIENCE, Proxy, ServerResponse, Settings, Upstream, Wire, eventually,
+};
+
+const RULE: &str = "name = 't'\nkey = { json = '/tenant' }\nstateful = true\n\
+                    map = [{ key = 'acme', group = 'a' }]";
+const WRITERS: u64 = 8;
+
+struct Ledgers {
+    folder: tempfile::TempDir,
+    backends: [Upstream; 2],
+}
+
+#[derive(Debug, Default, PartialEq)]
+struct Damage {
+    lost: usize,
+    doubled: usize,
+    failed: usize,
+}
+
+/// Stops the writers, even if the test panics.
+struct StopWriters<'s>(&'s AtomicBool);
+
+impl Drop for StopWriters<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Ledgers {
+    fn new() -> Ledgers {
+        let folder = tempfile::tempdir().unwrap();
+        let backends = ["a", "b"].map(|name| {
+            let file = File::options()
+                .create(true)
+                .append(true)
+                .open(folder.path().join(name))
+                .unwrap();
+            Upstream::http(move |request| {
+                let number: u64 = request.target()[1..].parse().unwrap();
+                sleep(Duration::from_millis(if number % 50 == 49 {
+                    200
+                } else {
+                    20
+                }));
+                (&file).write_all(format!("{number}\n").as_bytes()).unwrap();
+                ServerResponse::text(name)
+            })
+        });
+        Ledgers { folder, backends }
+    }
+
+    fn settings(&self, rule: &str) -> Settings {
+        let mut settings = Settings::new()
+            .listener("web", "http")
+            .with("shard", "\"t\"")
+            .shard(rule);
+        for (name, backend) in ["a", "b"].into_iter().zip(&self.backends) {
+            settings = settings
+                .group(name, &[backend])
+                .group_timeout("response", "3s");
+        }
+        settings
+    }
+
+    /// Moves the tenant, or returns the error output.
+    fn move_to(&self, node: &Proxy, group: &str, timeout: &str) -> Result<(), String> {
+        let copy = format!("cd {:?} && cp $WEIR_FROM $WEIR_TO", self.folder.path());
+        let said = node.ctl().weir(&[
+            "ctl",
+            "shard",
+            "move",
+            "t",
+            "acme",
+            group,
+            "--timeout",
+            timeout,
+            "--run",
+            &copy,
+        ]);
+        if said.code == 0 {
+            Ok(())
+        } else {
+            Err(said.err)
+        }
+    }
+
+    /// Writes during `moves`, after which `b` must own the tenant.
+    fn check(&self, address: SocketAddr, moves: impl FnOnce()) -> Damage {
+        let is_over = &AtomicBool::new(false);
+        let results: Vec<(u64, bool)> = scope(|scope| {
+            let stop = StopWriters(is_over);
+            let writers = (0..WRITERS).map(|first| {
+                scope.spawn(move || {
+                    let numbers = (first..)
+                        .step_by(WRITERS as usize)
+                        .take_while(|_| !is_over.load(Ordering::Relaxed));
+                    Vec::from_iter(
+                        numbers.map(|number| (number, write(address, number) == Some(200))),
+                    )
+                })
+            });
+            let writers: Vec<_> = writers.collect();
+            eventually("clients write", || self.backends[0].request_count() > 10);
+            moves();
+            drop(stop);
+            writers
+                .into_iter()
+                .flat_map(|writer| writer.join().unwrap())
+                .collect()
+        });
+        let ledger = fs::read_to_string(self.folder.path().join("b")).unwrap();
+        let stored: BTreeSet<u64> = ledger.lines().map(|line| line.parse().unwrap()).collect();
+        let acknowledged = results
+            .iter()
+            .filter(|(_, is_acknowledged)| *is_acknowledged);
+        Damage {
+            failed: results.len() - acknowledged.clone().count(),
+            lost: acknowledged
+                .filter(|(number, _)| !stored.contains(number))
+                .count(),
+            doubled: ledger.lines().count() - stored.len(),
+        }
+    }
+}
+
+fn write(address: SocketAddr, number: u64) -> Option<u16> {
+    let mut wire = Wire::try_connect(address).ok()?;
+    wire.try_send(format!(
+        "POST /{number} HTTP/1.1\r\nHost: h\r\nContent-Length: 17\r\n\r\n{{\"tenant\":\"acme\"}}"
+    ));
+    Some(wire.read_response("POST").ok()?.status())
+}
+
+#[test]
+fn forced_move_loses_writes() {
+    let ledgers = Ledgers::new();
+    let node = ledgers.settings(RULE).start();
+    let damage = ledgers.check(node.address(), || {
+        let folder = ledgers.folder.path();
+        fs::copy(folder.join("a"), folder.join("b")).unwrap();
+        assert!(
+            node.ctl()
+                .rejected("shard map set t acme b")
+                .contains("--force")
+        );
+        node.ctl().run("shard map set t acme b --force");
+    });
+    assert!(damage.lost > 0);
+}
+
+#[test]
+fn moves_on_one_node_lose_no_write_across_an_upgrade() {
+    let ledgers = Ledgers::new();
+    let mut node = ledgers.settings(RULE).workers("2").with_store().start();
+    let damage = ledgers.check(node.address(), || {
+        ledgers.move_to(&node, "b", "5s").unwrap();
+        node.upgrade();
+        ledgers.move_to(&node, "a", "5s").unwrap();
+        assert!(
+            node.ctl()
+                .rejected("shard move t acme b --run false")
+                .contains("stays where it was")
+        );
+        ledgers.move_to(&node, "b", "5s").unwrap();
+        assert!(node.ctl().rejected("undo --yes").contains("is stateful"));
+    });
+    assert_eq!(damage, Damage::default());
+}
+
+#[test]
+fn hold_expires_and_its_late_release_moves_nothing() {
+    let ledgers = Ledgers::new();
+    let node = ledgers.settings(RULE).start();
+    let hold = json!({"op": "put", "path": "shards/t/holds/acme", "value": {"for": "2s"}});
+    let held = node
+        .api()
+        .post("/v1/transaction", json!({"operations": [hold]}))
+        .expect(200);
+    assert!(
+        node.status()["attention"]
+            .to_string()
+            .contains("has been held")
+    );
+    assert_eq!(write(node.address(), 1), Some(200));
+    let late = format!(
+        "shard release t acme --id {} --to b",
+        held["holds"][0]["id"]
+    );
+    assert!(node.ctl().rejected(&late).contains("409"));
+    assert_eq!(ledgers.backends[0].request_count(), 1);
+}
+
+#[test]
+fn cluster_without_etcd_holds_no_key() {
+    let ledgers = Ledgers::new();
+    let nodes = Nodes::new(1);
+    let node = nodes.start(0, &ledgers.settings(RULE));
+    assert!(
+        ledgers
+            .move_to(&node, "b", "1s")
+            .unwrap_err()
+            .contains("etcd")
+    );
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn moves_on_three_nodes_lose_no_write_and_wait_for_every_node() {
+    let etcd = Etcd::start(1);
+    let ledgers = Ledgers::new();
+    let nodes = Nodes::new(3);
+    let settings = ledgers.settings(RULE).section(&etcd.section());
+    let [first, mut second, mut third] = [0, 1, 2].map(|node| nodes.start(node, &settings));
+    let damage = ledgers.check(first.address(), || {
+        for (node, group) in [(&first, "b"), (&second, "a"), (&third, "b")] {
+            ledgers.move_to(node, group, "9s").unwrap();
+        }
+        third.signal(Signal::STOP);
+        assert!(
+            ledgers
+                .move_to(&first, "a", "1s")
+                .unwrap_err()
+                .contains("node n2")
+        );
+        third.kill_and_start();
+        second.upgrade();
+        ledgers.move_to(&second, "a", "9s").unwrap();
+        third.signal(Signal::TERM);
+        third.wait_for_exit(PATIENCE);
+        ledgers.move_to(&first, "b", "9s").unwrap();
+    });
+    assert_eq!((damage.lost, damage.doubled), (0, 0));
+
+    // This is what a node of 0.9.0 leaves in the store.
+    let version = etcd
+        .keys(0, "")
+        .into_iter()
+        .find(|key| key.ends_with("version/n0"))
+        .unwrap();
+    etcd.ctl(0, &["put", &version.replace("n0", "old"), "{}"]);
+    assert!(
+        ledgers
+            .move_to(&first, "a", "1s")
+            .unwrap_err()
+            .contains("node old")
+    );
+    first.ctl().rejected("node forget n0");
+    first.ctl().run("node forget old");
+    ledgers.move_to(&first, "a", "9s").unwrap();
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn stopped_node_serves_no_stateful_rule_until_it_reaches_etcd() {
+    let mut etcd = Etcd::start(1);
+    let ledgers = Ledgers::new();
+    let nodes = Nodes::new(1);
+    let settings = ledgers.settings(&format!("{RULE}\nhold_timeout = '1s'"));
+    let mut node = nodes.start(0, &settings.section(&etcd.section()));
+    eventually("it serves", || write(node.address(), 1) == Some(200));
+    node.signal(Signal::TERM);
+    node.wait_for_exit(PATIENCE);
+    etcd.kill(0);
+    node.kill_and_start();
+    assert_eq!(write(node.address(), 2), Some(503));
+    assert!(
+        node.ctl()
+            .run("status")
+            .contains("serves no stateful shard rule")
+    );
+    etcd.run(0);
+    eventually("it serves again", || write(node.address(), 3) == Some(200));
+
+    // Holds still wait for a node that was killed, so it needs no etcd.
+    etcd.kill(0);
+    node.kill_and_start();
+    eventually("it serves alone", || write(node.address(), 4) == Some(200));
+}
