@@ -59,7 +59,8 @@ pub use sections::group::scrape::{Metric, Scrape};
 pub use sections::group::sticky::{COOKIE_TTL_MAX, SameSite, SessionField, StickyConfig};
 pub use sections::group::tls::GroupTls;
 pub use sections::group::{
-    BackupWhen, GroupConfig, GroupLimits, GroupTimeouts, OnDown, ProxyProtocol, RETRIES_MAX, Reuse,
+    BackupWhen, GroupConfig, GroupLimits, GroupTimeouts, Locality, OnDown, ProxyProtocol,
+    RETRIES_MAX, Reuse,
 };
 pub use sections::listener::http2::Http2;
 pub use sections::listener::http3::{AltSvc, CongestionControl, Http3};

@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::{Client, Etcd, Nodes, Proxy, Settings, Upstream, Wire, eventually, port};
+use crate::support::{
+    Client, Etcd, Nodes, PATIENCE, Proxy, Settings, Upstream, Wire, eventually, eventually_within,
+    port,
+};
 
 fn settings(etcd: &Etcd, upstream: &Upstream) -> Settings {
     let settings = Settings::http_to(&[upstream]).with("share_port", "true");
@@ -264,4 +267,47 @@ fn killed_node_returns_with_the_newest_revision_or_is_not_ready() {
     etcd.run(0);
     second.wait_until_ready();
     assert_eq!(second.epoch(), Some(3));
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn isolated_node_needs_attention_and_is_unready_only_if_configured() {
+    for (stays_ready, status) in [(true, 200), (false, 503)] {
+        let mut etcd = Etcd::start(1);
+        let upstream = Upstream::named("one");
+        let nodes = Nodes::new(2);
+        let settings = settings(&etcd, &upstream);
+        let section = format!("{}\nready_when_isolated = {stays_ready}", nodes.section(0));
+        let node = Nodes::beside(&settings).section(&section).start();
+        let other = nodes.start(1, &settings);
+        eventually("the nodes know each other", || node.nodes("alive") == 1);
+        node.ctl().run("group set app retries=3 --wait=cluster");
+
+        other.signal(Signal::KILL);
+        etcd.kill(0);
+        eventually_within(3 * PATIENCE, "the node says that it is isolated", || {
+            node.status()["attention"]
+                .to_string()
+                .contains("so it misses changes")
+        });
+        assert_eq!(node.admin("/ready").status(), status);
+    }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn change_that_a_node_has_not_applied_has_its_own_exit_code() {
+    let etcd = Etcd::start(1);
+    let upstream = Upstream::named("one");
+    let nodes = Nodes::new(2);
+    let settings = settings(&etcd, &upstream);
+    let node = nodes.start(0, &settings);
+    let other = nodes.start(1, &settings);
+    eventually("the nodes know each other", || node.nodes("alive") == 1);
+    other.signal(Signal::TERM);
+    eventually("the other node has left", || node.nodes("left") == 1);
+    let said = node
+        .ctl()
+        .weir(&["ctl", "group", "set", "app", "retries=3", "--wait=cluster"]);
+    assert_eq!(said.code, 3, "{said:?}");
 }

@@ -80,6 +80,9 @@ section! {
         /// Microseconds for which a worker polls the queues of network cards before it sleeps (NAPI
         /// busy polling, Linux 6.9); 0 turns it off. This trades CPU for latency: see tuning/.
         busy_poll_us: u32 = 0, in 0..=10_000, needs restart;
+        /// The zone of this node, for groups with locality = "zone". With [kubernetes], the default
+        /// is the zone of this pod among the endpoints of kubernetes.service.
+        zone: Option<Arc<str>>, as text::name, like "eu-west-1a", needs restart;
         /// Addresses of listeners on this node, where they differ from those in the [[listener]]
         /// sections, which are the same on all nodes that share a store.
         node_addresses["listen"]: Vec<NodeAddress>, like [

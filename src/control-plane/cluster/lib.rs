@@ -45,7 +45,9 @@ pub use messages::auto_limit_message::{
     AUTO_LIMITS_MAX, AutoLimitMessage, LimitAssignment, LimitReport,
 };
 pub use messages::key_message::{GroupKeyReport, ShardKeyMessage};
-pub use messages::measurement::{Measurement, NodeStats, ReportedStats, SharedBackendStats};
+pub use messages::measurement::{
+    Measurement, NodeStats, ReportedStats, SharedBackendStats, ZoneReport,
+};
 pub use messages::rate_message::{COUNTED_REQUESTS_MAX, RateMessagePacer};
 pub use messages::traffic_message::{Durations, TrafficMessage};
 pub use peers::{Peer, PeerStatus};

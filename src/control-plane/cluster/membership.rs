@@ -78,7 +78,7 @@ pub(super) enum DatagramKind {
     Swim = 4,
     /// Responds to a `Hello`.
     Welcome = 5,
-    /// Requests that small rate limits have admitted.
+    /// Requests that rate limits have admitted.
     Rates = 7,
     /// A message about groups with an automatic limit.
     AutoLimits = 8,
@@ -166,6 +166,12 @@ impl Membership {
     /// Returns the other nodes, sorted by name.
     pub fn peers(&self) -> impl Iterator<Item = &Peer> {
         self.peers.iter()
+    }
+
+    /// Returns whether the status or the state of another node has changed since the last call,
+    /// apart from its load.
+    pub fn take_news(&mut self) -> bool {
+        std::mem::take(&mut self.peers.has_news)
     }
 
     /// Sets the addresses at which other nodes may be found.

@@ -77,6 +77,8 @@ pub struct Peer {
 #[derive(Default)]
 pub(super) struct Peers {
     peers: BTreeMap<Arc<str>, Peer>,
+    /// True if more has changed than the load of a node and the time at which it was heard.
+    pub(super) has_news: bool,
 }
 
 impl Peer {
@@ -166,6 +168,7 @@ impl Peers {
         }
         if sender.generation > peer.member.generation {
             peer.begin(sender.clone(), now);
+            self.has_news = true;
         }
         if !peer.window.take(number) {
             return Err(DatagramRejection::Replayed);
@@ -194,6 +197,7 @@ impl Peers {
 
     pub(super) fn heard_version(&mut self, sender: &NodeIdentity, version: NodeVersion) {
         if let Some(peer) = self.peers.get_mut(&sender.name) {
+            self.has_news |= peer.version.is_none();
             peer.version = Some(version);
         }
     }
@@ -220,6 +224,10 @@ impl Peers {
             return;
         }
         peer.state_number = number;
+        self.has_news |= peer
+            .state
+            .as_ref()
+            .is_none_or(|before| state.is_news(before));
         (peer.state, peer.state_at) = (Some(state), now);
         if peer.known && peer.standing.is_there() {
             let is_suspected = peer.suspected.is_some();
@@ -251,7 +259,9 @@ impl Peers {
                 peer.begin(member.clone(), now);
             }
             if member.generation == peer.member.generation {
+                let before = peer.standing;
                 come |= peer.stands(state, now);
+                self.has_news |= come || peer.standing != before;
             }
         }
         for peer in self.peers.values_mut() {

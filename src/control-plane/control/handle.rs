@@ -47,6 +47,8 @@ pub struct Handle {
     holds: Holds,
     awaits_kubernetes: Arc<AtomicBool>,
     behind: Arc<ArcSwapOption<Behind>>,
+    /// True while the node is isolated, if that makes it unready.
+    pub(super) is_fenced: Arc<AtomicBool>,
 }
 
 impl std::fmt::Debug for Handle {
@@ -71,6 +73,7 @@ impl Handle {
             awaits_kubernetes: Arc::new(snapshot.process.contains_key("kubernetes").into()),
             behind: Arc::default(),
             waiting_records: Arc::default(),
+            is_fenced: Arc::default(),
             snapshot: Arc::new(ArcSwap::from_pointee(snapshot)),
             view,
             progress,
@@ -133,6 +136,9 @@ impl Handle {
     /// begins with "this node".
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
+        if self.is_fenced.load(Ordering::Relaxed) {
+            return Some("has lost the store and most other nodes".to_owned());
+        }
         let behind = self.behind.load().as_deref().map(Behind::to_string);
         behind.or_else(|| self.health.not_ready())
     }

@@ -13,7 +13,7 @@ use super::path::ObjectPath;
 use super::{Document, Family, LISTS, Section, apply, unnamed};
 
 /// Top-level keys of a file that belong to the process.
-pub const PROCESS_KEYS: [&str; 16] = [
+pub const PROCESS_KEYS: [&str; 17] = [
     "access_log",
     "admin",
     "buffer",
@@ -30,6 +30,7 @@ pub const PROCESS_KEYS: [&str; 16] = [
     "upgrade",
     "user",
     "workers",
+    "zone",
 ];
 
 /// A configuration file in its two parts.

@@ -136,7 +136,7 @@ impl Controller {
         let now = Instant::now();
         Controller {
             known: read_cache(&settings),
-            endpoints: EndpointWriter::new(&settings, pod_name()),
+            endpoints: EndpointWriter::new(&settings, pod_name(), handle.health().zone()),
             translator: Some(Translator::new(settings.clone())),
             translating: JoinSet::new(),
             untranslated: BTreeSet::new(),
@@ -307,6 +307,9 @@ impl Controller {
                 let text = self.known.record(&id).map(|record| &*record.text);
                 if let Err(error) = self.endpoints.set(&id, text) {
                     tracing::warn!("{id} is ignored: {error}");
+                }
+                if let Some(zone) = self.endpoints.zone() {
+                    self.handle.health().set_zone(zone);
                 }
             }
             // The translator reads the addresses of weir's own pods.

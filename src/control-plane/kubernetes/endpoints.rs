@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use weir_config::{ALL_BACKENDS_MAX, BACKENDS_MAX, KubernetesConfig};
-use weir_document::{Document, ObjectError, ObjectPath, Operation};
+use weir_document::{Document, ObjectError, ObjectPath, Operation, Section};
 
 use crate::budget::{all_namespaces, one_namespace};
 use crate::kinds::ResourceId;
@@ -50,11 +50,15 @@ type GroupCaps = BTreeMap<Arc<str>, usize>;
 type KnownPods<'o> = BTreeMap<(&'o ResourceId, &'o str), Vec<UsablePod>>;
 
 impl EndpointWriter {
-    pub(crate) fn new(settings: &KubernetesConfig, pod: String) -> EndpointWriter {
+    pub(crate) fn new(
+        settings: &KubernetesConfig,
+        pod: String,
+        zone: Option<&str>,
+    ) -> EndpointWriter {
         EndpointWriter {
             pod,
             own_service: own_service(settings),
-            zone: settings.zone.as_deref().map(str::to_owned),
+            zone: zone.map(str::to_owned),
             budget: one_namespace(settings, ALL_BACKENDS_MAX),
             slices: EndpointSlices::default(),
             rejected: BTreeSet::new(),
@@ -84,6 +88,11 @@ impl EndpointWriter {
         }
         self.moved.extend(service);
         Ok(())
+    }
+
+    /// Returns the zone of this node, once it is known.
+    pub(crate) fn zone(&self) -> Option<&str> {
+        self.zone.as_deref()
     }
 
     pub(crate) fn have_moved(&self) -> bool {
@@ -200,8 +209,12 @@ impl EndpointWriter {
             let object = &objects[path];
             let mut value = object.keys();
             if let Some(source) = &object.endpoints {
-                let backends = self.backends(path, source, self.usable_pods(source, &mut pods));
-                value.insert("backend".into(), backends);
+                self.fill(
+                    &mut value,
+                    path,
+                    source,
+                    self.usable_pods(source, &mut pods),
+                );
             }
             Operation::Put {
                 path: path.clone(),
@@ -272,7 +285,25 @@ impl EndpointWriter {
         })
     }
 
-    fn backends(&self, group: &ObjectPath, source: &EndpointSource, pods: &[UsablePod]) -> Value {
+    /// Adds the backends to the `keys` of a group. Policies that place requests by their content
+    /// cannot use `locality`, so there the pods of other zones are backups.
+    fn fill(
+        &self,
+        keys: &mut Section,
+        group: &ObjectPath,
+        source: &EndpointSource,
+        pods: &[UsablePod],
+    ) {
+        let is_near = |pod: &UsablePod| pod.zone.is_some() && pod.zone == self.zone;
+        let policy = keys.get("policy").and_then(Value::as_str);
+        let is_placing = matches!(
+            policy,
+            Some("failover" | "maglev" | "prefix" | "rendezvous" | "ring_hash")
+        );
+        let has_backups = is_placing && pods.iter().any(is_near);
+        if !is_placing && pods.iter().any(|pod| pod.zone.is_some()) {
+            keys.insert("locality".into(), "zone".into());
+        }
         let cap = self.next_caps.get(&source.service.namespace);
         let cap = cap.copied().unwrap_or(BACKENDS_MAX);
         let mut chosen = pods.to_vec();
@@ -283,17 +314,18 @@ impl EndpointWriter {
                 hash.wrapping_mul(31).wrapping_add(byte.into())
             });
             chosen.rotate_left(hash % pods.len());
-            chosen.sort_by_key(|pod| pod.is_backup);
+            chosen.sort_by_key(|pod| !is_near(pod));
             chosen.truncate(cap);
         }
         let backends = chosen.into_iter().map(|pod| {
             Value::Object(section(json!({
                 "address": pod.address.to_string(),
-                "backup": pod.is_backup.then_some(true),
+                "backup": (has_backups && !is_near(&pod)).then_some(true),
+                "labels": pod.zone.as_ref().map(|zone| [format!("zone={zone}")]),
                 "requests_max": source.requests_max,
             })))
         });
-        backends.collect()
+        keys.insert("backend".into(), backends.collect());
     }
 }
 

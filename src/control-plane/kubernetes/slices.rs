@@ -1,8 +1,7 @@
 //! From EndpointSlices to the pods that get requests, by the rules of kube-proxy.
 //!
 //! Pods that are ready get the requests. A pod that terminates gets none, unless it still serves
-//! and no pod is ready. If all pods have hints and some are for the zone of this node, the others
-//! are backups.
+//! and no pod is ready. If all pods have hints for zones, their group prefers this node's zone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -20,10 +19,11 @@ pub(crate) struct EndpointSlices {
     ids: BTreeMap<ResourceId, BTreeSet<ResourceId>>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) struct UsablePod {
     pub(crate) address: SocketAddr,
-    pub(crate) is_backup: bool,
+    /// The zone that it is meant to serve.
+    pub(crate) zone: Option<String>,
 }
 
 impl EndpointSlices {
@@ -115,20 +115,24 @@ impl EndpointSlices {
         usable.retain(|address, _| address.is_ipv4() == has_ipv4 && !rejected.contains(address));
         let has_hints = usable
             .values()
-            .all(|endpoint| !endpoint.hints.for_zones.is_empty())
-            && usable.values().any(|endpoint| is_for(endpoint, zone));
+            .all(|endpoint| hinted_zone(endpoint, zone).is_some());
         let pods = usable.into_iter().map(|(address, endpoint)| UsablePod {
             address,
-            is_backup: has_hints && !is_for(endpoint, zone),
+            zone: if has_hints {
+                hinted_zone(endpoint, zone).map(str::to_owned)
+            } else {
+                None
+            },
         });
         pods.collect()
     }
 }
 
-fn is_for(endpoint: &EndpointSpec, zone: Option<&str>) -> bool {
-    endpoint
-        .hints
-        .for_zones
-        .iter()
-        .any(|hint| Some(&*hint.name) == zone)
+/// Returns a zone that an endpoint is meant to serve, if possible the `own` one. The API server
+/// accepts only the values of labels as zones, which are valid in weir's labels too.
+fn hinted_zone<'e>(endpoint: &'e EndpointSpec, own: Option<&str>) -> Option<&'e str> {
+    let zones = endpoint.hints.for_zones.iter().map(|hint| &*hint.name);
+    zones
+        .filter(|zone| !zone.is_empty())
+        .min_by_key(|zone| Some(*zone) != own)
 }

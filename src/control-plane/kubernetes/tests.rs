@@ -61,7 +61,7 @@ impl TestCluster {
         let config = weir_config::load(&file, "weir.toml").unwrap();
         let settings = config.kubernetes.unwrap();
         let mut cluster = TestCluster {
-            endpoints: EndpointWriter::new(&settings, "pod".to_owned()),
+            endpoints: EndpointWriter::new(&settings, "pod".to_owned(), Some("x")),
             translator: Translator::new(settings),
             process: split(&file).unwrap().process,
             document: Document::default(),

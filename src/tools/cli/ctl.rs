@@ -23,7 +23,8 @@ Exit codes:
   0  success; the response is on stdout
   1  the node is unreachable or rejected the request, or the response cannot be written; the
      reason is on stderr
-  2  the command line is invalid";
+  2  the command line is invalid
+  3  with --wait=cluster: the change is stored, but some nodes have not applied it";
 
 /// The node to connect to, and the output format.
 #[derive(Args, Clone, Debug)]

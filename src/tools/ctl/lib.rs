@@ -51,6 +51,8 @@ pub enum CtlExit {
     Rejected = 1,
     /// The command line is invalid.
     Usage = Exit::Usage as u8,
+    /// The change is stored, but some nodes have not applied it.
+    NotEverywhere = 3,
 }
 
 impl From<CtlExit> for ExitCode {
@@ -110,13 +112,16 @@ pub fn run(ctl: &Ctl) -> CtlExit {
     match built {
         Ok(Some((request, shape))) => match (send(&ctl.node, &request, shape), &ctl.command) {
             (
-                CtlExit::Done,
+                sent @ (CtlExit::Done | CtlExit::NotEverywhere),
                 CtlCommand::Backend(BackendCommand::Drain {
                     backend,
                     until_idle: Some(within),
                     ..
                 }),
-            ) => idle::wait(&ctl.node, backend, *within),
+            ) => match idle::wait(&ctl.node, backend, *within) {
+                CtlExit::Done => sent,
+                ending => ending,
+            },
             (ending, _) => ending,
         },
         Ok(None) => CtlExit::Done,
@@ -291,7 +296,13 @@ fn print_reply(
     reply: &ApiReply,
 ) -> CtlExit {
     if !reply.done {
-        return rejected(asking, request, reply);
+        let ending = rejected(asking, request, reply);
+        let is_stored = reply.status == 504 && reply.body["missing"].is_array();
+        return if is_stored {
+            CtlExit::NotEverywhere
+        } else {
+            ending
+        };
     }
     let ending = if asking.json {
         printed(&format!("{:#}\n", reply.body))
@@ -325,6 +336,9 @@ fn print_reply(
             let line = line.as_str().unwrap_or_default();
             stderr::print_line(format_args!("  {}", harmless(line)));
         }
+    }
+    if request.method != Method::GET && reply.body["not_waited_for"].get(0).is_some() {
+        return CtlExit::NotEverywhere;
     }
     match shape {
         // A script must notice that the edited file is not in effect.

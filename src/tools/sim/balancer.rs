@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_balance::backends::attempt::LocalGroup;
+use weir_balance::backends::policy::GroupRequestCount;
 use weir_balance::table::{BackendState, Group, Table};
 use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, WorkerId};
@@ -30,6 +31,7 @@ pub(super) struct Balancer {
     pub(super) tracker: HealthTracker,
     pub(super) auto_limits: AutoLimits,
     pub(super) started: Moment,
+    pub(super) recent: GroupRequestCount,
     pub(super) rival: Option<Rival>,
     /// The extra worker whose load is that of other nodes.
     others: Option<WorkerId>,
@@ -75,6 +77,7 @@ impl Balancer {
             workers: (0..workers)
                 .map(|at| LocalGroup::new(seed, WorkerId(at as u16), group.slot))
                 .collect(),
+            recent: GroupRequestCount::new(group),
             counts: uses_counters(group, config),
             tracker,
             rival: match entrant.chooser {

@@ -119,6 +119,8 @@ pub struct RunResult {
     pub retries: u64,
     /// Attempts, the first included.
     pub attempts: u64,
+    /// Attempts at a backend in another zone than the node.
+    pub across_zones: u64,
     /// Durations in microseconds of requests that succeeded, timed out or were given up.
     pub times: Histogram<u64>,
     sum: f64,
@@ -163,6 +165,7 @@ impl RunResult {
             failed: [0; Failed::VARIANTS.len()],
             retries: 0,
             attempts: 0,
+            across_zones: 0,
             times: histogram(),
             sum: 0.0,
             timed: 0,

@@ -273,6 +273,7 @@ fn fit(entries: &[Entry], backend: usize, most: u32) -> Fit {
 fn like(fit: &Fit, typical: f64) -> BackendBatch {
     let speed = typical / fit.base;
     BackendBatch {
+        zone: 0,
         count: 1,
         weight: 1,
         capacity: fit.capacity * speed,

@@ -127,7 +127,27 @@ pub fn table(rows: &[Row]) -> String {
             format!("{:.2}%", retried.mean * 100.0),
         ]);
     }
-    aligned(&lines) + &kinds_table(rows)
+    aligned(&lines) + &kinds_table(rows) + &zones_table(rows)
+}
+
+/// Formats the share of the attempts that cross zones; empty if none does.
+fn zones_table(rows: &[Row]) -> String {
+    if rows
+        .iter()
+        .flat_map(|row| &row.outcomes)
+        .all(|outcome| outcome.across_zones == 0)
+    {
+        return String::new();
+    }
+    let mut lines = vec![vec!["policy".to_owned(), "across zones".to_owned()]];
+    for row in rows {
+        let share = row.figure(|run| run.across_zones as f64 / run.attempts.max(1) as f64);
+        lines.push(vec![
+            row.name.clone(),
+            format!("{:.1}%", 100.0 * share.mean),
+        ]);
+    }
+    format!("\n{}", aligned(&lines))
 }
 
 /// Formats the results of each kind of requests; empty if they would add nothing.

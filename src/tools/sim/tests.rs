@@ -9,6 +9,7 @@ mod kinds;
 mod mixed;
 mod target;
 mod telling;
+mod zones;
 
 use super::scenario::{self, Scenario};
 use super::{Entrant, Failed, FinishedRequest, RunResult, RunSettings};

@@ -9,6 +9,7 @@ mod propagation;
 mod queue;
 mod request;
 mod run;
+mod zones;
 
 use std::collections::VecDeque;
 use std::task::Waker;

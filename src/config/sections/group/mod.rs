@@ -89,6 +89,9 @@ section! {
         failback: Option<Duration> = Some(30 * SECOND), in Duration::ZERO..=24 * HOUR;
         /// When the next tier of backends is used: backups, or the next priority of SRV records.
         backup_when: BackupWhen = BackupWhen::Down;
+        /// Whether a node prefers the backends in its own zone. Not for the hashing policies,
+        /// "prefix" and "failover", in which all nodes must choose alike.
+        locality: Locality = Locality::None;
         backends: Backends;
         /// A file with further backends, read again whenever it changes: a JSON list of objects
         /// with the keys of [[group.backend]], or, if its name ends in .toml, [[backend]] sections.
@@ -211,6 +214,16 @@ choices! {
 }
 
 choices! {
+    pub enum Locality {
+        /// Zones are ignored.
+        None = "none",
+        /// Requests go to backends whose label zone=NAME matches the top-level key zone, as far as
+        /// these have capacity. Sticky clients keep their backends.
+        Zone = "zone",
+    }
+}
+
+choices! {
     pub enum Reuse {
         /// All.
         Always = "always",
@@ -277,6 +290,7 @@ fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_
     check_backends(group, keys, reader);
     deprecated::convert(group, keys, reader);
     check_failover(group, keys, reader);
+    check_locality(group, keys, reader);
     // A file that has the settings of a shadow policy must still load.
     let policies = [group.policy, group.shadow.get().unwrap_or(group.policy)];
     if let Some(written) = keys.get("choices")
@@ -348,6 +362,15 @@ fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_
     };
     if let Some(written) = keys.get("hash_on") {
         reader.error(written.place, "has a source that groups cannot use", fix);
+    }
+}
+
+fn check_locality(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    if group.policy.needs_key() || matches!(group.policy, PolicyKind::Failover | PolicyKind::Prefix)
+    {
+        let what = "does not apply to a policy in which all nodes must choose alike";
+        let fix = "remove it, or write policy = \"adaptive\"";
+        group.reject("locality", keys, what, fix, reader);
     }
 }
 

@@ -37,11 +37,14 @@ section! {
         /// others take over the part of a dead node after 30 s. With false, or with neither
         /// [kubernetes] nor a [store] in etcd, each node applies the limits separately.
         global_limits: bool = true;
-        /// Number of nodes that check each backend; the majority result applies to all nodes.
-        /// Rendezvous hashing over the serving nodes selects them. If there are no more nodes than
-        /// this, every node checks all backends. The same number of nodes queries each agent, and
-        /// the latest reply applies to all.
+        /// Number of nodes that check each backend; the majority result applies to all nodes. If
+        /// they cannot reach a backend, each other node tries for itself. All nodes check a group
+        /// with the policy "failover" or with check.selects_primary. The same number of nodes
+        /// queries each agent, and the latest reply applies to all.
         checking_nodes: u32 = 3, in 1..=64;
+        /// Whether /ready still returns 200 while this node has lost both etcd and most other
+        /// nodes. It then misses changes, but it may be the last node that works.
+        ready_when_isolated: bool = true;
         /// Name of the cluster. Messages from other clusters with the same key are ignored.
         name: Arc<str> = "weir".into(), as name;
     }

@@ -29,6 +29,13 @@ pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, status: &Stat
         list.add(Warning, Kind::ConfigIgnored, text)
             .advise("remove the cause, then run weir ctl reload");
     }
+    if let Some(cluster) = &sources.node.cluster
+        && cluster.roll.borrow().is_isolated()
+    {
+        let text = "this node has lost the store and most other nodes, so it misses changes";
+        list.add(Critical, Kind::Node, text.to_owned())
+            .advise("check its network; if the other nodes work, send its clients to them");
+    }
     let snapshot = sources.node.handle.snapshot();
     let now = Duration::from_millis(status.at_ms);
     certificates(list, &snapshot.facts.resolved.tls.files, now);

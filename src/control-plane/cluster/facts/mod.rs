@@ -157,8 +157,10 @@ impl<F: Fact> FactTable<F> {
             let peer = peer_entry(&mut self.peers, active.member, &mut ended);
             peer.newest = peer.newest.max(active.version);
         }
-        self.peers
-            .retain(|name, _| there.iter().any(|active| active.member.name == *name));
+        if self.peers.len() > there.len() {
+            self.peers
+                .retain(|name, _| there.iter().any(|active| active.member.name == *name));
+        }
         ended
     }
 

@@ -71,6 +71,41 @@ pub struct SharedBackendStats {
     pub claimed: Option<ReportedStats>,
 }
 
+/// The recent requests of a node to a group with zones.
+///
+/// It travels in the record of a backend, under a key that no backend has. weir 0.9 skips such a
+/// record, but would reject a whole datagram with a new kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ZoneReport {
+    /// Identifies the group.
+    pub key: u64,
+    /// Identifies the zone of the node.
+    pub zone: u32,
+    pub requests: u32,
+}
+
+impl From<ZoneReport> for SharedBackendStats {
+    fn from(report: ZoneReport) -> SharedBackendStats {
+        SharedBackendStats {
+            key: report.key,
+            in_flight: (report.requests >> 16) as u16,
+            responses: report.requests as u16,
+            latency_micros: report.zone,
+            claimed: None,
+        }
+    }
+}
+
+impl From<SharedBackendStats> for ZoneReport {
+    fn from(record: SharedBackendStats) -> ZoneReport {
+        ZoneReport {
+            key: record.key,
+            zone: record.latency_micros,
+            requests: u32::from(record.in_flight) << 16 | u32::from(record.responses),
+        }
+    }
+}
+
 const UNKNOWN: u16 = u16::MAX;
 
 impl Measurement {

@@ -1,4 +1,4 @@
-//! Messages with the requests that small rate limits have admitted.
+//! Messages with the requests that rate limits have admitted.
 //!
 //! They are sent once. If one is lost, its receiver permits the clients in it that many requests
 //! more.

@@ -19,8 +19,14 @@ use super::messages::{LIMITS_MAX, QuotaMessage, Round, SlotAssignment, SlotRepor
 use super::shared_limit::{SharedLimit, Supply};
 use super::{ASK_AGAIN, LIMITS_SHARED_MAX, NodeKey};
 
-/// Interval between two rounds.
+/// Interval between two rounds; twice as long while there are no limits.
 const ROUND_EVERY: Duration = Duration::from_millis(500);
+
+/// A limit without news is counted again in one of this many rounds.
+const RECOUNT_EVERY: u64 = 32;
+
+/// Interval at which limits that are not settled are divided again, even without news.
+const RETRY_EVERY: Duration = Duration::from_millis(50);
 
 /// Time after which a silent follower gets no more slots.
 const RESPONDS_WITHIN: Duration = Duration::from_secs(2);
@@ -57,9 +63,22 @@ pub(super) struct SlotAssigner {
     /// The time of the last request to the followers to confirm this round; `None` if one is due.
     asked_at: Option<Moment>,
     limits: BTreeMap<u64, SharedLimit>,
-    /// Limits that may need assignments.
-    due: BTreeSet<u64>,
+    agenda: LimitAgenda,
     supply: Supply,
+}
+
+/// The limits that need work, which few of thousands do.
+#[derive(Default)]
+struct LimitAgenda {
+    /// Those that may need assignments now.
+    due: BTreeSet<u64>,
+    /// Those that are due again at `retry_at`.
+    unsettled: BTreeSet<u64>,
+    retry_at: Moment,
+    /// Those with news since the last complete round.
+    changed: BTreeSet<u64>,
+    /// The followers in that round.
+    counted_among: BTreeMap<Arc<str>, u64>,
 }
 
 struct QuotaFollower {
@@ -69,6 +88,12 @@ struct QuotaFollower {
     /// The last round that it has confirmed.
     confirmed: u64,
     heard_at: Moment,
+}
+
+impl QuotaFollower {
+    fn responds(&self, now: Moment) -> bool {
+        now < self.heard_at + RESPONDS_WITHIN
+    }
 }
 
 impl SlotAssigner {
@@ -87,7 +112,7 @@ impl SlotAssigner {
             is_open: true,
             asked_at: None,
             limits: BTreeMap::new(),
-            due: BTreeSet::new(),
+            agenda: LimitAgenda::default(),
             supply: Supply::Known,
         }
     }
@@ -172,14 +197,19 @@ impl SlotAssigner {
                 .limits
                 .entry(report.key)
                 .or_insert_with(|| SharedLimit::new(now));
-            limit.reported(name, follower.number, sequence, report, now);
+            if !limit.reported(name, follower.number, sequence, report, now) {
+                continue;
+            }
             if limit.is_gone() {
                 self.limits.remove(&report.key);
-                self.due.remove(&report.key);
+                self.agenda.due.remove(&report.key);
+                self.agenda.unsettled.remove(&report.key);
+                self.agenda.changed.remove(&report.key);
                 continue;
             }
             is_new |= !limit.is_counted;
-            self.due.insert(report.key);
+            self.agenda.due.insert(report.key);
+            self.agenda.changed.insert(report.key);
         }
         if is_new && !self.is_open {
             self.begin_round(now);
@@ -189,7 +219,9 @@ impl SlotAssigner {
     /// Completes the round if all nodes have confirmed it, and begins a new one when that is due.
     /// `store_read_at` is when the registered nodes were last read.
     pub(super) fn step(&mut self, store_read_at: Option<Moment>, now: Moment) {
-        let responding = self.responding(now).len();
+        let followers = self.followers.values();
+        let responding = followers.filter(|follower| follower.responds(now)).count();
+        let pause = ROUND_EVERY * if self.limits.is_empty() { 2 } else { 1 };
         if responding != std::mem::replace(&mut self.responding, responding) {
             self.begin_round(now);
         }
@@ -204,23 +236,41 @@ impl SlotAssigner {
             })
         {
             self.is_open = false;
-            self.limits.retain(|_, limit| !limit.is_gone());
-            let followers = self.responding(now);
-            for (key, limit) in &mut self.limits {
-                limit.recount(&followers);
-                self.due.insert(*key);
-            }
-        } else if !self.is_open && now >= self.round_at + ROUND_EVERY {
+            self.recount(now);
+        } else if !self.is_open && now >= self.round_at + pause {
             self.begin_round(now);
         }
     }
 
+    /// Counts the free slots at the end of a round.
+    fn recount(&mut self, now: Moment) {
+        let followers = self.responding(now);
+        let changed = std::mem::take(&mut self.agenda.changed);
+        let are_others = followers != self.agenda.counted_among;
+        self.limits.retain(|key, limit| {
+            let has_turn = key % RECOUNT_EVERY == self.round % RECOUNT_EVERY;
+            if are_others || has_turn || changed.contains(key) {
+                limit.recount(&followers);
+                if limit.is_gone() {
+                    return false;
+                }
+                self.agenda.due.insert(*key);
+            }
+            true
+        });
+        self.agenda.counted_among = followers;
+    }
+
     /// Returns the messages that are due.
     pub(super) fn assignments(&mut self, now: Moment) -> Vec<(Arc<str>, QuotaMessage)> {
-        let responding = self.responding(now);
-        let supply = self.supply(responding.len(), now);
+        let supply = self.supply(self.responding, now);
         if supply != std::mem::replace(&mut self.supply, supply) {
-            self.due.extend(self.limits.keys());
+            self.agenda.due.extend(self.limits.keys());
+            self.agenda.changed.extend(self.limits.keys());
+        }
+        if now >= self.agenda.retry_at {
+            self.agenda.retry_at = now + RETRY_EVERY;
+            self.agenda.due.append(&mut self.agenda.unsettled);
         }
         let mut all: BTreeMap<Arc<str>, Vec<SlotAssignment>> = BTreeMap::new();
         if self.is_open && self.asked_at.is_none_or(|at| now >= at + ASK_AGAIN) {
@@ -231,7 +281,13 @@ impl SlotAssigner {
                     .map(|name| (Arc::clone(name), Vec::new())),
             );
         }
-        for key in std::mem::take(&mut self.due) {
+        let due = std::mem::take(&mut self.agenda.due);
+        let responding = if due.is_empty() {
+            BTreeMap::new()
+        } else {
+            self.responding(now)
+        };
+        for key in due {
             let Some(limit) = self.limits.get_mut(&key) else {
                 continue;
             };
@@ -239,7 +295,7 @@ impl SlotAssigner {
                 all.entry(name).or_default().push(assignment);
             }
             if !limit.is_settled {
-                self.due.insert(key);
+                self.agenda.unsettled.insert(key);
             }
         }
         let messages = all.into_iter().flat_map(|(name, assignments)| {
@@ -290,7 +346,7 @@ impl SlotAssigner {
     /// Returns the numbers of the followers that respond.
     fn responding(&self, now: Moment) -> BTreeMap<Arc<str>, u64> {
         let followers = self.followers.iter();
-        let responding = followers.filter(|(_, it)| now < it.heard_at + RESPONDS_WITHIN);
+        let responding = followers.filter(|(_, follower)| follower.responds(now));
         let numbers = responding.map(|(name, it)| (Arc::clone(name), it.number));
         numbers.collect()
     }
@@ -298,6 +354,6 @@ impl SlotAssigner {
     pub(super) fn check(&self) {
         assert!(self.limits.len() <= LIMITS_SHARED_MAX);
         assert!(self.followers.len() <= self.expected.len());
-        assert!(self.due.len() <= self.limits.len() + 1);
+        assert!(self.agenda.due.len() <= self.limits.len() + 1);
     }
 }

@@ -6,12 +6,8 @@
 #[must_use]
 pub fn divide(total: u32, needs: &[u32], turn: usize) -> Vec<u32> {
     let count = needs.len();
-    let (most, turn) = if (total as usize) < count {
-        (1, turn)
-    } else {
-        (u32::MAX, 0)
-    };
-    let needs: Vec<u32> = needs.iter().map(|need| (*need).min(most)).collect();
+    let turn = if (total as usize) < count { turn } else { 0 };
+    let needs: Vec<u32> = needs.iter().map(|need| (*need).min(total)).collect();
     let mut order: Vec<usize> = (0..count).collect();
     order.sort_by_key(|node| (needs[*node], (node + turn) % count));
     let mut slots = vec![0; count];
@@ -66,8 +62,7 @@ mod tests {
             prop_assert_eq!(slots.iter().sum::<u32>(), total);
             let lacks = slots.iter().zip(&needs).any(|(slots, need)| slots < need);
             let exceeds = slots.iter().zip(&needs).any(|(slots, need)| slots > need);
-            let are_few = (total as usize) < needs.len();
-            prop_assert!(are_few || !(lacks && exceeds), "{:?} for {:?}", slots, needs);
+            prop_assert!(!(lacks && exceeds), "{:?} for {:?}", slots, needs);
         }
     }
 }

@@ -1,12 +1,13 @@
 //! The slots that this node holds. The node reports its need to the assigning node, and applies the
 //! assignments that it receives.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::super::Moment;
 use super::messages::{LIMITS_MAX, QuotaMessage, Round, SlotAssignment, SlotReport};
 use super::recent_need::RecentNeed;
+use super::scarce::is_scarce;
 use super::{ASK_AGAIN, Limit, LimitedSlots, NodeKey, QuotaTotals};
 
 /// Shortest interval between two reports if only the need has grown and this node has enough slots
@@ -15,6 +16,16 @@ const TELL_EVERY: Duration = Duration::from_secs(1);
 
 /// Interval at which a limit is reported although nothing has changed, in case a report was lost.
 const REPEAT_EVERY: Duration = Duration::from_secs(5);
+
+/// Time after an assignment in which the end of a request at a scarce limit is reported at once.
+const WATCH_FOR: Duration = Duration::from_secs(1);
+
+/// The limits that a step examines.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum LimitScope {
+    All,
+    Watched,
+}
 
 /// Time without a response after which the assigning node counts as silent.
 const RESPONSES_WITHIN: Duration = Duration::from_secs(2);
@@ -38,6 +49,8 @@ pub(super) struct HeldSlots {
     limits: BTreeMap<u64, HeldLimit>,
     /// Reports to send about limits that this node does not know, or no longer knows.
     unknown: Vec<SlotReport>,
+    /// The limits whose slots are moving.
+    watched: BTreeSet<u64>,
 }
 
 struct HeldLimit {
@@ -48,6 +61,7 @@ struct HeldLimit {
     number: u32,
     /// True if the last assignment said that the other nodes use all the rest.
     is_rest_used: bool,
+    assigned_at: Moment,
     needed: RecentNeed,
     last_report: Option<(SlotReport, Moment)>,
 }
@@ -82,6 +96,7 @@ impl HeldSlots {
                     slots: part,
                     number: 0,
                     is_rest_used: false,
+                    assigned_at: Moment::ZERO,
                     needed: RecentNeed::default(),
                     last_report: None,
                 }
@@ -170,28 +185,67 @@ impl HeldSlots {
                 continue;
             };
             limit.last_report = None;
+            self.watched.insert(key);
             if number > limit.number
                 && let Some(assigned) = assigned
             {
                 (limit.number, limit.slots) = (number, Some(assigned));
                 limit.is_rest_used = is_rest_used;
+                limit.assigned_at = now;
                 slots.set(key, assigned);
             }
         }
     }
 
+    pub(super) fn watch(&mut self, key: u64) {
+        self.watched.insert(key);
+    }
+
+    pub(super) fn watched(&self) -> usize {
+        self.watched.len()
+    }
+
     /// Returns the reports that are due.
     pub(super) fn reports(
         &mut self,
+        scope: LimitScope,
+        nodes: usize,
         now: Moment,
         slots: &mut dyn LimitedSlots,
     ) -> Vec<QuotaMessage> {
         let mut due = std::mem::take(&mut self.unknown);
         // A removed limit may have been added again.
         due.retain(|report| !self.limits.contains_key(&report.key));
-        for (key, limit) in &mut self.limits {
-            slots.set_rest_used(*key, limit.is_rest_used);
-            due.extend(limit.report_if_due(*key, now, slots));
+        let watched = std::mem::take(&mut self.watched);
+        // Repetitions are spread over time, or those of all nodes would overflow one socket.
+        let mut repeats_left = LIMITS_MAX.max(self.limits.len() / 32);
+        let mut examine = |key: u64, limit: &mut HeldLimit| {
+            slots.set_rest_used(key, limit.is_rest_used);
+            let is_scarce = is_scarce(limit.max, nodes);
+            let report = limit.report(key, is_scarce, now, slots);
+            let repeats = repeats_left > 0
+                && limit
+                    .last_report
+                    .is_some_and(|(_, at)| now >= at + REPEAT_EVERY);
+            if repeats || limit.is_due(report, is_scarce, now) {
+                repeats_left -= usize::from(repeats);
+                limit.last_report = Some((report, now));
+                due.push(report);
+            }
+            if is_scarce && limit.is_moving(report, now) {
+                self.watched.insert(key);
+            }
+        };
+        if scope == LimitScope::All {
+            for (key, limit) in &mut self.limits {
+                examine(*key, limit);
+            }
+        } else {
+            for key in watched {
+                if let Some(limit) = self.limits.get_mut(&key) {
+                    examine(key, limit);
+                }
+            }
         }
         let pause = match self.round.number {
             0 => ASK_AGAIN,
@@ -255,43 +309,58 @@ impl HeldSlots {
 }
 
 impl HeldLimit {
-    fn report_if_due(
+    fn report(
         &mut self,
         key: u64,
+        is_scarce: bool,
         now: Moment,
         slots: &mut dyn LimitedSlots,
-    ) -> Option<SlotReport> {
+    ) -> SlotReport {
         // After the slots were lowered, requests in flight may still use more.
         let held = self.slots.unwrap_or(0).max(slots.taken(key));
         let needed = slots.needed(key);
-        let report = SlotReport {
+        let recent = self.needed.record(needed, now);
+        SlotReport {
             key,
             max: self.max,
             number: self.number,
             held,
-            needed: self.needed.record(needed, now),
-            is_busy: needed >= held,
-        };
-        let is_due = self.last_report.is_none_or(|(last, at)| {
-            let is_same_but_for_need = report
-                == SlotReport {
-                    needed: report.needed,
-                    ..last
-                };
-            let pause = if self.number == 0 {
-                ASK_AGAIN
-            } else if last == report {
-                REPEAT_EVERY
-            } else if (last.needed..=report.held).contains(&report.needed) {
-                TELL_EVERY
+            // One more than the limit shows that it is exceeded, and stays the same in an overload.
+            needed: if is_scarce {
+                needed.min(self.max + 1)
             } else {
-                Duration::ZERO
-            };
-            !is_same_but_for_need || now >= at + pause
-        });
-        if is_due {
-            self.last_report = Some((report, now));
+                recent
+            },
+            is_busy: needed >= held,
         }
-        is_due.then_some(report)
+    }
+
+    fn is_due(&self, report: SlotReport, is_scarce: bool, now: Moment) -> bool {
+        let Some((last, at)) = self.last_report else {
+            return true;
+        };
+        let needed = report.needed;
+        let is_short = needed > report.held;
+        let pause = if report != (SlotReport { needed, ..last }) {
+            Duration::ZERO
+        } else if self.number == 0 {
+            ASK_AGAIN
+        } else if last == report {
+            // Requests must not wait for long because a report was lost.
+            return is_short && !self.is_rest_used && now >= at + ASK_AGAIN;
+        } else if is_scarce && is_short && self.is_rest_used {
+            ASK_AGAIN
+        } else if !is_scarce && (last.needed..=report.held).contains(&needed) {
+            TELL_EVERY
+        } else {
+            Duration::ZERO
+        };
+        now >= at + pause
+    }
+
+    /// Reports whether this node owes a slot, or uses one that others have recently competed for.
+    fn is_moving(&self, report: SlotReport, now: Moment) -> bool {
+        self.slots.is_some_and(|slots| report.held > slots)
+            || report.needed.min(report.held) > 0 && now < self.assigned_at + WATCH_FOR
     }
 }

@@ -2,7 +2,7 @@
 //! backend or a group.
 //!
 //! A limit is divided into slots, each of which is held by one node at a time. A node uses only the
-//! slots that it holds, so a request never waits for another node to respond. All nodes report what
+//! slots that it holds, so a request that finds one waits for no other node. All nodes report what
 //! they need to the one that has run longest, the *assigning* node. If a node lacks slots, the
 //! assigning node first takes them back from others.
 //!
@@ -28,6 +28,7 @@ mod held;
 mod messages;
 mod processes;
 mod recent_need;
+mod scarce;
 mod shared_limit;
 #[cfg(test)]
 mod tests;
@@ -40,9 +41,10 @@ use super::Moment;
 use super::member::NodeIdentity;
 use assigner::SlotAssigner;
 pub use division::divide;
-use held::HeldSlots;
+use held::{HeldSlots, LimitScope};
 pub use messages::QuotaMessage;
 pub use processes::{ProcessSlots, SlotGrant, SlotUse};
+pub use scarce::{SlotSearch, is_scarce};
 
 /// Time after which a message that was not confirmed is repeated.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
@@ -124,8 +126,10 @@ pub struct Quotas {
     /// The time at which each node was last seen. Departed nodes stay until the store is read
     /// again.
     seen: BTreeMap<Arc<str>, Moment>,
-    /// The number of nodes that may hold slots; 0 while this node may not know all of them.
-    nodes: u32,
+    /// The number of nodes that may hold slots.
+    nodes: usize,
+    /// False while this node may not know all of them.
+    knows_others: bool,
     store_read_at: Option<Moment>,
     output: VecDeque<(Arc<str>, Vec<u8>)>,
 }
@@ -133,7 +137,8 @@ pub struct Quotas {
 impl Quotas {
     /// Sets the limits. Limits that are known already keep their slots.
     pub fn adopt(&mut self, limits: &BTreeMap<u64, Limit>, slots: &mut dyn LimitedSlots) {
-        self.held.adopt(limits, self.nodes, slots);
+        let nodes = if self.knows_others { self.nodes } else { 0 };
+        self.held.adopt(limits, nodes as u32, slots);
     }
 
     /// Sets the nodes of the cluster, and determines which one assigns the slots.
@@ -165,9 +170,8 @@ impl Quotas {
             .extend(active.map(|node| (Arc::clone(&node.name), now)));
         let expected: BTreeSet<_> = self.seen.keys().chain(others.registered).cloned().collect();
         let begun = *self.begun.get_or_insert(now);
-        if now >= begun + KNOWS_OTHERS_AFTER {
-            self.nodes = expected.len() as u32;
-        }
+        self.knows_others = now >= begun + KNOWS_OTHERS_AFTER;
+        self.nodes = expected.len();
         if let Some(assigner) = &mut self.assigner {
             assigner.expect(expected, now);
         }
@@ -183,7 +187,7 @@ impl Quotas {
         }
     }
 
-    /// Processes a message of another node; [`Quotas::step`] responds to it.
+    /// Processes a message of another node; [`Quotas::respond`] responds to it.
     pub fn handle(
         &mut self,
         from: &NodeIdentity,
@@ -226,8 +230,35 @@ impl Quotas {
         }
     }
 
-    /// Queues the reports and assignments that are due.
+    /// Returns the number of nodes that may hold slots.
+    #[must_use]
+    pub fn nodes(&self) -> usize {
+        self.nodes
+    }
+
+    /// Has [`Quotas::respond`] examine a limit, because its need has changed.
+    pub fn watch(&mut self, key: u64) {
+        self.held.watch(key);
+    }
+
+    /// Returns the number of limits whose slots are moving. While there are any,
+    /// [`Quotas::respond`] should be called every few milliseconds.
+    #[must_use]
+    pub fn watched(&self) -> usize {
+        self.held.watched()
+    }
+
+    /// Examines all limits, and queues the reports and assignments that are due.
     pub fn step(&mut self, now: Moment, slots: &mut dyn LimitedSlots) {
+        self.exchange(LimitScope::All, now, slots);
+    }
+
+    /// Does the same for the limits that are watched, or about which a message has arrived.
+    pub fn respond(&mut self, now: Moment, slots: &mut dyn LimitedSlots) {
+        self.exchange(LimitScope::Watched, now, slots);
+    }
+
+    fn exchange(&mut self, mut scope: LimitScope, now: Moment, slots: &mut dyn LimitedSlots) {
         let Some(to) = self.held.assigner().cloned() else {
             return;
         };
@@ -239,7 +270,8 @@ impl Quotas {
             self.ask_oldest_at = now + ASK_OLDEST_EVERY;
         }
         for _ in 0..OWN_EXCHANGES_MAX {
-            let reports = self.held.reports(now, slots);
+            let reports = self.held.reports(scope, self.nodes, now, slots);
+            scope = LimitScope::Watched;
             if self.assigner.is_none() {
                 let messages = reports
                     .iter()

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 use super::super::Moment;
 use super::ASK_AGAIN;
 use super::division::divide;
 use super::messages::{SlotAssignment, SlotReport, UNKNOWN};
-
-/// Nodes take turns if there are fewer slots than nodes that need one. This is the length of a
-/// turn.
-const TURN_MILLIS: u128 = 500;
+use super::scarce::{SlotContender, divide_scarce, is_scarce};
 
 /// A node that has not reported a limit for this long may have removed it, and is asked for a
 /// report.
@@ -51,6 +50,10 @@ struct Quota {
     /// The largest number of slots in assignments that the node has not confirmed.
     unconfirmed: u32,
     sent_at: Moment,
+    /// When its slots last changed, or it began to wait for more.
+    since: Moment,
+    /// When it last needed a slot.
+    needed_at: Option<Moment>,
 }
 
 impl Quota {
@@ -61,6 +64,17 @@ impl Quota {
 
     fn is_confirmed(&self) -> bool {
         self.report.number >= self.number
+    }
+
+    fn contender(&self, name: &str) -> SlotContender {
+        SlotContender {
+            needed: self.report.needed,
+            assigned: self.slots.unwrap_or(self.report.held),
+            held: self.bound(),
+            since: self.since,
+            needed_at: self.needed_at,
+            rank: xxh3_64_with_seed(name.as_bytes(), self.report.key),
+        }
     }
 
     /// Returns the slots that the node should get: a quarter more than it needs, and at least the
@@ -99,7 +113,7 @@ impl SharedLimit {
         }
     }
 
-    /// Processes the report of a node.
+    /// Processes the report of a node. Returns whether it contains news.
     pub(super) fn reported(
         &mut self,
         name: &Arc<str>,
@@ -107,7 +121,7 @@ impl SharedLimit {
         sequence: u64,
         report: SlotReport,
         now: Moment,
-    ) {
+    ) -> bool {
         let known = self.quotas.get_mut(name);
         let Some(quota) = known.filter(|quota| quota.follower == follower) else {
             let quota = Quota {
@@ -120,20 +134,30 @@ impl SharedLimit {
                 is_rest_used: false,
                 unconfirmed: 0,
                 sent_at: Moment::ZERO,
+                since: now,
+                needed_at: None,
             };
             self.quotas.insert(Arc::clone(name), quota);
-            return;
+            return true;
         };
         if sequence <= quota.sequence {
-            return;
+            return false;
         }
         let before = quota.bound();
+        let previous = quota.report;
         (quota.sequence, quota.report, quota.heard_at) = (sequence, report, now);
         if quota.is_confirmed() {
             quota.unconfirmed = 0;
         }
         let after = quota.bound();
         self.free = self.free.saturating_add(before).saturating_sub(after);
+        if after != before || previous.needed <= before && report.needed > after {
+            quota.since = now;
+        }
+        if previous.needed > 0 || report.needed > 0 {
+            quota.needed_at = Some(now);
+        }
+        report != previous
     }
 
     /// Recounts the free slots: the limit less what the nodes hold. `followers` must contain every
@@ -187,28 +211,23 @@ impl SharedLimit {
             total = if is_most { part } else { total.max(part) };
         }
         self.free = total.saturating_sub(held);
-        // Nodes have a slot in reserve only if no other node needs it.
         let needed = sum(quotas.iter().map(|(_, quota)| quota.report.needed));
-        let reserve = u32::from(needed as usize + quotas.len() <= max as usize);
-        let mut wanted: Vec<u32> = quotas
-            .iter()
-            .map(|(_, quota)| quota.wanted(reserve))
-            .collect();
-        // The same applies to the quarter on top of a need.
-        if sum(wanted.iter().copied()) > total {
-            let needs = quotas.iter().map(|(_, quota)| quota.report.needed);
-            wanted = needs.map(|needed| needed.max(reserve)).collect();
-        }
-        let bounds = quotas.iter().map(|(_, quota)| quota.bound());
-        let lacks = wanted
-            .iter()
-            .zip(bounds)
-            .any(|(wanted, held)| *wanted > held);
-        // Slots are taken from a node only if another node lacks slots, or if all together hold too
-        // many.
-        let lowers = lacks || total < held;
-        let turn = (now.as_millis() / TURN_MILLIS) as usize % quotas.len();
-        let parts = divide(total, &wanted, turn);
+        let is_scarce = is_scarce(max, quotas.len());
+        let (parts, lacks) = if is_scarce {
+            // A slot that is free goes to the node that has waited longest.
+            quotas.sort_by_key(|(_, quota)| quota.since);
+            let nodes = Vec::from_iter(quotas.iter().map(|(name, quota)| quota.contender(name)));
+            let lacks = nodes.iter().any(|node| node.needed > node.held);
+            (divide_scarce(total, &nodes, now), lacks)
+        } else {
+            let wanted = wanted_slots(quotas.iter().map(|(_, quota)| &**quota), max, total);
+            let mut pairs = wanted.iter().zip(&quotas);
+            let lacks = pairs.any(|(wanted, (_, quota))| *wanted > quota.bound());
+            (divide(total, &wanted, 0), lacks)
+        };
+        // A reserve is taken from a node only if another node lacks slots, or if all together hold
+        // too many.
+        let lowers = is_scarce || lacks || total < held;
         let not_busy = quotas
             .iter()
             .filter(|(_, quota)| !quota.report.is_busy)
@@ -226,7 +245,13 @@ impl SharedLimit {
                 part.clamp(bound, most)
             };
             let are_others_busy = not_busy == usize::from(!quota.report.is_busy);
-            let is_rest_used = held >= max && are_others_busy && quota.report.needed > part;
+            // Scarce slots are often on their way from one waiting node to the next.
+            let is_used_up = if is_scarce {
+                total >= max && needed > max
+            } else {
+                held >= max && are_others_busy
+            };
+            let is_rest_used = is_used_up && quota.report.needed > part;
             if let Some(assignment) = quota.assign(part, is_rest_used, now) {
                 self.free -= quota.bound() - bound;
                 assigned.push((Arc::clone(name), assignment));
@@ -289,8 +314,8 @@ impl Quota {
     /// Returns the assignment of `slots`, unless the node has confirmed it or it was sent a moment
     /// ago.
     fn assign(&mut self, slots: u32, is_rest_used: bool, now: Moment) -> Option<SlotAssignment> {
-        let is_rest_used =
-            is_rest_used && (self.is_rest_used || now >= self.sent_at + REST_USED_AFTER);
+        let is_rest_used = is_rest_used
+            && (self.is_rest_used || now >= self.sent_at.max(self.since) + REST_USED_AFTER);
         let is_told = self.slots == Some(slots) && self.is_rest_used == is_rest_used;
         if is_told && (self.is_confirmed() || now < self.sent_at + ASK_AGAIN) {
             return None;
@@ -300,6 +325,9 @@ impl Quota {
             self.slots = Some(slots);
             self.is_rest_used = is_rest_used;
         }
+        if slots > self.bound() {
+            self.since = now;
+        }
         self.unconfirmed = self.unconfirmed.max(slots);
         self.sent_at = now;
         Some(SlotAssignment {
@@ -308,6 +336,23 @@ impl Quota {
             slots: Some(slots),
             is_rest_used,
         })
+    }
+}
+
+/// Returns the slots that each node should get. It has a slot in reserve, and a quarter on top of
+/// its need, only if no other node needs them.
+fn wanted_slots<'q>(
+    quotas: impl ExactSizeIterator<Item = &'q Quota> + Clone,
+    max: u32,
+    total: u32,
+) -> Vec<u32> {
+    let needs = quotas.clone().map(|quota| quota.report.needed);
+    let reserve = u32::from(sum(needs.clone()) as usize + quotas.len() <= max as usize);
+    let wanted = quotas.map(|quota| quota.wanted(reserve));
+    if sum(wanted.clone()) <= total {
+        wanted.collect()
+    } else {
+        needs.map(|needed| needed.max(reserve)).collect()
     }
 }
 

@@ -10,6 +10,7 @@ use super::messages::Round;
 use super::*;
 use weir_fixtures::simulated::{NetworkFaults, SeededRng, SimulatedNetwork, for_seeds};
 
+mod budgets;
 mod counted;
 mod exhaustion;
 mod generations;
@@ -106,6 +107,7 @@ impl OldProcess {
     /// Ends requests, and begins one if `sends`.
     fn live(&mut self, now: Moment, sends: bool) {
         self.backend.under_way.retain(|end| *end > now);
+        self.backend.waiting = 0;
         if sends {
             self.backend.begin(now + LONGEST / 5);
         }
@@ -221,7 +223,7 @@ impl World {
                 } = node;
                 let mut slots = processes.with(backend);
                 quotas.handle(&from, message, self.now, &mut slots);
-                quotas.step(self.now, &mut slots);
+                quotas.respond(self.now, &mut slots);
             }
             self.send_all(to);
             self.count();
@@ -256,6 +258,9 @@ impl World {
             (node.registered, node.read_at) = (registered, now);
         }
         node.backend.under_way.retain(|end| *end > now);
+        if node.demand > 0 {
+            node.backend.waiting = 0;
+        }
         for request in 0..node.demand {
             let time = if request % 4 == 0 { lasts } else { short };
             self.rejected += u64::from(!node.backend.begin(now + time));
@@ -354,6 +359,7 @@ impl World {
         for (node, demand) in self.nodes.iter_mut().zip(demand) {
             if let Some(node) = node {
                 node.demand = *demand;
+                node.backend.waiting = 0;
             }
         }
     }
@@ -597,7 +603,7 @@ fn limit_that_is_new_to_running_nodes_begins_with_equal_parts() {
 
 #[test]
 fn idle_nodes_keep_no_slot_that_a_busy_one_needs() {
-    for (nodes, max) in [(2, 2), (3, 3), (10, 10)] {
+    for (nodes, max) in [(2, 2), (3, 3), (5, 4), (10, 10)] {
         let mut world = World::new(nodes, max, 3);
         world.run(SOON);
         world.demand(&[5]);

@@ -12,6 +12,7 @@ pub(super) struct CheckedBackend {
     pub(super) verdict: Finding,
     pub(super) mine: bool,
     pub(super) look: bool,
+    pub(super) is_disputed: bool,
     pub(super) observers: Vec<Arc<str>>,
     /// Nodes that were chosen as observers but have not reported yet, and when they were chosen.
     pub(super) expected: Vec<(Arc<str>, Moment)>,
@@ -26,6 +27,7 @@ impl CheckedBackend {
             verdict: Finding::Unknown,
             mine: false,
             look: false,
+            is_disputed: false,
             observers: Vec::new(),
             expected: Vec::new(),
             against: Vec::new(),
@@ -37,7 +39,7 @@ impl CheckedBackend {
     pub(super) fn is_late(&self, since: Moment, now: Moment) -> bool {
         match self.subject {
             Subject::Agent | Subject::Ejection => false,
-            Subject::Backend(patience) => now >= since + patience,
+            Subject::Backend(patience) | Subject::Writer(patience) => now >= since + patience,
         }
     }
 }

@@ -18,6 +18,9 @@ pub enum Subject {
     Agent,
     /// A backend that nodes check. The duration is the time in which its checks detect a change.
     Backend(Duration),
+    /// The same in a group with a single writer. No node may deviate from the verdict, so all nodes
+    /// check the backend.
+    Writer(Duration),
     /// The ejection of a backend. Each node judges by its own traffic, and informs the others.
     Ejection,
 }

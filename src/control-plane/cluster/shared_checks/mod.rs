@@ -18,6 +18,10 @@
 //! the verdict for longer than the checks of that backend take to detect a change. Its findings
 //! still count.
 //!
+//! **Any node may dispute a verdict.** The observers may be the ones whose network is broken. A
+//! node that reaches a backend which is down says so. That changes no verdict, but it shows the
+//! others that the fault is theirs.
+//!
 //! **Agents have observers too.** They poll the backend's agent, and its replies (`agent_topics`)
 //! are shared like findings. There is no vote: the newest reply counts, whichever node received it.
 //! Every observer repeats the newest reply it knows, so that the reply outlives the node that
@@ -60,6 +64,9 @@ pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// Time in which a new observer must report its first finding, or another node replaces it.
 const TAKE_WITHIN: Duration = Duration::from_secs(3);
 
+/// Longest wait for the registered nodes after a start.
+const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
+
 /// If a node has not run for this long, its process was suspended.
 const STOPPED_AFTER: Duration = Duration::from_secs(1);
 
@@ -78,6 +85,8 @@ pub struct SharedCheckState {
     /// True if another observer's finding contradicts that of this node, so that an early check is
     /// due.
     pub look: bool,
+    /// True if the backend is down, but passes the checks of another node.
+    pub is_disputed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,6 +128,10 @@ pub struct SharedChecks {
     looked: Moment,
     /// The time until which no node counts as silent.
     lenient_until: Moment,
+    /// The time until which verdicts may be those of a minority of the nodes.
+    minority_until: Moment,
+    /// The time until which this node waits to learn how many nodes there are.
+    uncounted_until: Moment,
 }
 
 impl SharedChecks {
@@ -137,6 +150,8 @@ impl SharedChecks {
             changed: BTreeSet::new(),
             looked: Moment::ZERO,
             lenient_until: Moment::ZERO,
+            minority_until: Moment::ZERO,
+            uncounted_until: Moment::ZERO,
         }
     }
 
@@ -145,7 +160,11 @@ impl SharedChecks {
         for (key, subject) in changed {
             let known = self.backends.get_mut(key);
             match (subject, known) {
-                (Some(subject), Some(known)) => known.subject = *subject,
+                (Some(subject), Some(known)) => {
+                    if std::mem::replace(&mut known.subject, *subject) != *subject {
+                        self.refresh(*key, now);
+                    }
+                }
                 (Some(subject), None) => drop(self.left_out.insert(*key, *subject)),
                 (None, Some(_)) => self.remove(*key),
                 (None, None) => drop(self.left_out.remove(key)),
@@ -183,7 +202,7 @@ impl SharedChecks {
         if let Some(backend) = self.backends.get_mut(&key) {
             backend.verdict = match backend.subject {
                 Subject::Agent => newest([&backend.verdict, &verdict].into_iter()),
-                Subject::Backend(_) | Subject::Ejection => verdict,
+                Subject::Backend(_) | Subject::Writer(_) | Subject::Ejection => verdict,
             };
             self.changed.insert(key);
             self.refresh(key, now);
@@ -219,9 +238,35 @@ impl SharedChecks {
         keys.into_iter().for_each(|key| self.refresh(key, now));
     }
 
-    /// Records a finding of this node: the result of a check, or an ejection. The result of a check
-    /// is ignored if this node is not an observer of the backend. For an ejection, `Unknown` means
-    /// that it has ended.
+    /// Notes that a store will soon say which other nodes exist.
+    pub fn await_registrations(&mut self, now: Moment) {
+        self.uncounted_until = now + REGISTERED_WITHIN;
+    }
+
+    /// Compares the nodes that are heard with the other nodes that are `registered` in the store.
+    pub fn count_nodes(&mut self, there: &[ActiveNode<'_>], registered: &[Arc<str>], now: Moment) {
+        let heard: BTreeSet<_> = there
+            .iter()
+            .filter(|node| node.heard.is_some_and(|at| now <= at + SILENT_AFTER))
+            .map(|node| &node.member.name)
+            .collect();
+        let silent = registered.iter().filter(|name| !heard.contains(name));
+        if silent.count() > heard.len() {
+            // Nodes that return need a moment to send their findings.
+            self.minority_until = now + TAKE_WITHIN;
+        }
+        self.uncounted_until = Moment::ZERO;
+    }
+
+    /// Reports whether the verdicts of this node rest on more than half of the nodes.
+    #[must_use]
+    pub fn has_majority(&self, now: Moment) -> bool {
+        now >= self.minority_until.max(self.uncounted_until)
+    }
+
+    /// Records a finding of this node: the result of a check, or an ejection. If this node is not
+    /// an observer of the backend, only a result that disputes the verdict is kept. For an
+    /// ejection, `Unknown` means that it has ended.
     pub fn found(&mut self, key: u64, finding: Finding, now: Moment) {
         match self.backends.get(&key) {
             Some(backend) if backend.subject == Subject::Ejection => {
@@ -232,7 +277,11 @@ impl SharedChecks {
                 self.findings.set(key, Some(finding));
                 self.refresh(key, now);
             }
-            _ => {}
+            Some(backend) => {
+                let disputes = backend.verdict.is_down() && finding == Finding::Up;
+                self.findings.set(key, disputes.then_some(finding));
+            }
+            None => {}
         }
     }
 
@@ -291,6 +340,7 @@ impl SharedChecks {
             mine: backend.mine,
             verdict: backend.verdict.clone(),
             look: backend.look,
+            is_disputed: backend.is_disputed,
         })
     }
 
@@ -332,7 +382,7 @@ impl SharedChecks {
         for backend in self.backends.values() {
             match backend.subject {
                 Subject::Agent => sums.agents += u64::from(backend.mine),
-                Subject::Backend(_) => sums.held += u64::from(backend.mine),
+                Subject::Backend(_) | Subject::Writer(_) => sums.held += u64::from(backend.mine),
                 Subject::Ejection => {}
             }
             for (name, since) in &backend.against {
@@ -351,9 +401,17 @@ impl SharedChecks {
                 assert!(backend.observers.is_empty() && !backend.mine);
                 continue;
             }
-            assert!(backend.observers.len() <= self.observers_max);
+            assert!(backend.observers.len() <= self.observers_max(backend));
             assert_eq!(backend.mine, backend.observers.contains(&self.me));
-            assert_eq!(backend.mine, self.findings.own(*key).is_some());
+            let has_finding = self.findings.own(*key).is_some();
+            assert!(backend.mine == has_finding || has_finding && backend.verdict.is_down());
+        }
+    }
+
+    fn observers_max(&self, backend: &CheckedBackend) -> usize {
+        match backend.subject {
+            Subject::Writer(_) => usize::MAX,
+            Subject::Agent | Subject::Backend(_) | Subject::Ejection => self.observers_max,
         }
     }
 
@@ -400,8 +458,24 @@ impl SharedChecks {
         if mine && backend.subject == Subject::Agent {
             self.findings.set(key, Some(backend.verdict.clone()));
         }
+        if matches!(backend.subject, Subject::Backend(_)) {
+            self.follow_dispute(key, &mut backend);
+        }
         self.compare(key, &mut backend, now);
         self.backends.insert(key, backend);
+    }
+
+    fn follow_dispute(&mut self, key: u64, backend: &mut CheckedBackend) {
+        let is_down = backend.verdict.is_down();
+        if !is_down && !backend.mine {
+            self.findings.set(key, None);
+        }
+        let mut nodes = self.bidders.keys();
+        let is_disputed =
+            is_down && nodes.any(|name| self.findings.peer_fact(name, key) == Some(&Finding::Up));
+        if std::mem::replace(&mut backend.is_disputed, is_disputed) != is_disputed {
+            self.changed.insert(key);
+        }
     }
 
     /// Returns the common verdict. For an agent that is the newest reply that any node has
@@ -414,7 +488,7 @@ impl SharedChecks {
                     .chain(self.findings.all_nodes(key)),
             ),
             Subject::Ejection => self.ejection_elsewhere(key),
-            Subject::Backend(_) => {
+            Subject::Backend(_) | Subject::Writer(_) => {
                 let unknown = Finding::Unknown;
                 let findings: Vec<_> = backend
                     .observers
@@ -442,7 +516,7 @@ impl SharedChecks {
         let expected = std::mem::take(&mut backend.expected);
         backend.observers.clear();
         for name in ranked(key, &self.bidders) {
-            if backend.observers.len() == self.observers_max {
+            if backend.observers.len() == self.observers_max(backend) {
                 break;
             }
             let taken = *name == self.me || self.finding(name, key).is_some();

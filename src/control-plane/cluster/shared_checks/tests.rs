@@ -487,3 +487,36 @@ fn node_that_was_stopped_does_not_take_all_seats_at_once() {
     }
     assert_eq!(stopped.observers.sums(world.now).held, 30);
 }
+
+#[test]
+fn node_has_no_majority_while_half_of_the_registered_nodes_are_silent() {
+    let world = World::new(5, 0, 3, 1);
+    let members = Vec::from_iter(world.running().map(|node| &node.member));
+    for (heard, registered, has_majority) in [
+        (0, 0, true),
+        (0, 1, false),
+        (1, 2, true),
+        (1, 3, false),
+        (2, 4, true),
+    ] {
+        let there = Vec::from_iter(
+            members[..registered]
+                .iter()
+                .enumerate()
+                .map(|(at, member)| ActiveNode {
+                    member,
+                    heard: Some(if at < heard { world.now } else { Moment::ZERO }),
+                    serves: true,
+                    version: 0,
+                }),
+        );
+        let names = Vec::from_iter(there.iter().map(|node| Arc::clone(&node.member.name)));
+        let mut checks = SharedChecks::new("me".into(), 3);
+        checks.count_nodes(&there, &names, world.now);
+        assert_eq!(
+            checks.has_majority(world.now + TICK),
+            has_majority,
+            "{heard} of {registered}"
+        );
+    }
+}

@@ -270,7 +270,7 @@ fn fifty_nodes_with_a_thousand_backends_send_little_traffic() {
          later; each sends {datagrams} datagrams and {bytes} bytes a second"
     );
     assert!(
-        bytes < 50_000,
+        bytes < 12_000,
         "{bytes} bytes a second of each node at rest"
     );
     fleet.say(7, 2);

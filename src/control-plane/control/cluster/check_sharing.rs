@@ -75,11 +75,27 @@ impl CheckSharing {
         self.0.heard.notified().await;
     }
 
-    /// Updates which nodes are present, and whether this node serves.
-    pub(super) fn look_around(&self, circle: &Membership, now: Moment) {
+    /// Notes that a store will soon say which other nodes exist.
+    pub(crate) fn await_registrations(&self) {
+        let now = self.now();
+        self.lock().await_registrations(now);
+    }
+
+    /// Updates which nodes are present, and whether this node serves. `registered` are the other
+    /// nodes in the store, if they were read.
+    pub(super) fn look_around(
+        &self,
+        circle: &Membership,
+        registered: Option<&[Arc<str>]>,
+        now: Moment,
+    ) {
         let there = circle.active(Topic::Findings);
         let serves = circle.state().phase == NodePhase::Serving;
-        self.lock().look_around(&there, serves, now);
+        let mut checks = self.lock();
+        if let Some(registered) = registered {
+            checks.count_nodes(&there, registered, now);
+        }
+        checks.look_around(&there, serves, now);
     }
 
     /// Makes this process check all backends itself, because the findings of the other nodes now go
@@ -163,6 +179,11 @@ impl CheckExchange for CheckSharing {
 
     fn poll_change(&self) -> Option<(u64, SharedCheckState)> {
         self.lock().poll_change()
+    }
+
+    fn has_majority(&self) -> bool {
+        let now = self.now();
+        self.lock().has_majority(now)
     }
 
     fn others(&self, key: u64) -> [usize; 2] {

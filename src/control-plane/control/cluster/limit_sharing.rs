@@ -4,6 +4,7 @@
 //! A table is processed before the workers get it, so that no request to a new backend starts
 //! without its limit.
 
+mod demand;
 mod processes;
 mod shortage;
 
@@ -13,15 +14,16 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use demand::{ScarceGroups, SlotDemand};
 pub(crate) use processes::HandedLimits;
 use processes::{ProcessRole, Processes};
 use shortage::SlotShortage;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use weir_balance::backends::availability::BackendAvailability;
 use weir_balance::backends::limit::{LimitCounter, Limited};
 use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Backend, Group, Table};
-use weir_base::id::BackendSlot;
+use weir_base::id::{BackendSlot, GroupSlot};
 use weir_cluster::quota::{
     LIMITS_SHARED_MAX, Limit, LimitedSlots, OtherNodes, QuotaMessage, QuotaTotals, Quotas,
 };
@@ -54,6 +56,7 @@ struct Shared {
     /// The table with these limits.
     table: Option<Arc<Table>>,
     limits: NodeLimits,
+    scarce: ScarceGroups,
     /// The limits for all nodes together.
     maxima: BTreeMap<u64, Limit>,
     /// The capacities that backends report.
@@ -70,6 +73,11 @@ struct NodeLimits(BTreeMap<u64, NodeLimit>);
 struct NodeLimit {
     counter: Arc<LimitCounter>,
     what: Limited,
+    group: GroupSlot,
+    /// `None` for a limit of the whole group.
+    backend: Option<BackendSlot>,
+    /// Present if the limit is scarce.
+    demand: Option<SlotDemand>,
     configured: Option<u32>,
     /// The backend whose reported capacity is a limit as well.
     reported: Option<(BackendSlot, BackendAvailability)>,
@@ -81,6 +89,12 @@ struct NodeLimit {
 }
 
 impl NodeLimit {
+    fn is_exhausted(&self) -> bool {
+        self.shortage
+            .as_ref()
+            .is_some_and(SlotShortage::is_confirmed)
+    }
+
     /// Returns the limit for all nodes together: the configured one or the capacity that the
     /// backend reports, whichever is lower. The capacity is not reduced by the requests of direct
     /// clients. Each node estimates these by itself, so that a wrong estimate does not limit the
@@ -113,6 +127,7 @@ impl LimitedSlots for NodeLimits {
             what,
             load,
             shortage,
+            demand,
             ..
         }) = self.0.get_mut(&key)
         else {
@@ -125,16 +140,18 @@ impl LimitedSlots for NodeLimits {
             Limited::Requests | Limited::Retries => taken,
         };
         let waiting = counter.queue().len();
-        let is_short = counter.take_short(*what) || waiting > 0 && taken >= counter.part(*what);
+        let asked = if let Some(demand) = demand {
+            demand.asked
+        } else if counter.take_short(*what) || waiting > 0 && taken >= counter.part(*what) {
+            waiting.max(1)
+        } else {
+            0
+        };
         let is_exhausted = shortage
             .as_mut()
-            .is_some_and(|shortage| shortage.lasts(is_short, Instant::now()));
+            .is_some_and(|shortage| shortage.lasts(asked > 0, Instant::now()));
         counter.set_exhausted(*what, is_exhausted);
-        if is_short {
-            used.saturating_add(waiting.max(1))
-        } else {
-            used
-        }
+        used.saturating_add(asked)
     }
 
     fn set(&mut self, key: u64, slots: u32) {
@@ -203,10 +220,30 @@ impl LimitSharing {
         shared.with_quotas(|quotas, slots| quotas.handle(from, message, now, slots));
     }
 
-    /// Responds to all messages of other nodes at once, because each call examines every limit.
+    /// Responds to messages of other nodes, and follows the slots that move.
     pub(super) fn respond(&self, now: Moment) {
-        let mut shared = self.lock();
-        shared.with_quotas(|quotas, slots| quotas.step(now, slots));
+        let shared = &mut *self.lock();
+        if let Some(quotas) = &mut shared.quotas {
+            shared.scarce.follow_queues(&mut shared.limits, quotas, now);
+        }
+        shared.with_quotas(|quotas, slots| quotas.respond(now, slots));
+    }
+
+    /// Waits until it is time to [`respond`](Self::respond) without a message. `origin` is the
+    /// start of the cluster's clock.
+    pub(super) async fn slots_move(&self, origin: Instant) {
+        let (next_look, signal) = {
+            let shared = self.lock();
+            let watched = shared.quotas.as_ref().map_or(0, Quotas::watched);
+            (
+                shared.scarce.next_look(watched),
+                Arc::clone(&shared.scarce.signal),
+            )
+        };
+        match next_look {
+            Some(at) => sleep_until(origin + at).await,
+            None => signal.0.notified().await,
+        }
     }
 
     /// Reports use and assigns slots where that is due. `capacities` returns what backends report.
@@ -217,13 +254,24 @@ impl LimitSharing {
         capacities: impl FnOnce() -> BTreeMap<BackendSlot, u32>,
         now: Moment,
     ) {
-        let mut shared = self.lock();
+        let shared = &mut *self.lock();
         if now >= shared.read_at + READ_CAPACITY_EVERY {
-            (shared.read_at, shared.capacities) = (now, capacities());
-            shared.read_limits();
+            shared.read_at = now;
+            let before = std::mem::replace(&mut shared.capacities, capacities());
+            if !before.is_empty() || !shared.capacities.is_empty() {
+                shared.read_limits();
+            }
+        }
+        if !shared.is_replaced()
+            && let Some(quotas) = &mut shared.quotas
+        {
+            quotas.look_around(me, others, now);
+            shared
+                .scarce
+                .select(&mut shared.limits, &shared.maxima, quotas.nodes());
+            shared.scarce.follow_all(&mut shared.limits, quotas, now);
         }
         shared.with_quotas(|quotas, slots| {
-            quotas.look_around(me, others, now);
             quotas.step(now, slots);
             quotas.check();
         });
@@ -270,12 +318,14 @@ impl Shared {
         for key in previous.keys() {
             if let (Some(before), Some(after)) = (self.limits.0.remove(key), new.get_mut(key)) {
                 after.shortage = before.shortage;
+                after.demand = before.demand;
             }
         }
         self.limits.0.extend(new);
         if !divides {
             return;
         }
+        self.scarce.nodes = None;
         let left_out = self.read_limits();
         if left_out > 0 {
             tracing::warn!(
@@ -301,6 +351,9 @@ impl Shared {
             }
         }
         self.with_quotas(|quotas, slots| quotas.adopt(&maxima, slots));
+        if self.maxima != maxima {
+            self.scarce.nodes = None;
+        }
         self.maxima = maxima;
         if self.quotas.is_none() || self.is_replaced() {
             self.divide();
@@ -383,6 +436,9 @@ fn limits_of_group(group: &Group) -> impl Iterator<Item = (u64, NodeLimit)> {
             counter: Arc::clone(&group.breaker.gate),
             what,
             configured,
+            group: group.slot,
+            backend: None,
+            demand: None,
             reported: None,
             load: group.load.clone(),
             waits: what == Limited::Connections || group.breaker.queues_above.is_some(),
@@ -403,6 +459,9 @@ fn limits_of_backend(group: &Group, backend: &Backend) -> [(u64, NodeLimit); 2] 
             counter: Arc::clone(&backend.gate),
             what,
             configured,
+            group: group.slot,
+            backend: Some(backend.slot),
+            demand: None,
             reported: (what == Limited::Requests).then(|| (backend.slot, backend.standing.clone())),
             load: backend.load.clone(),
             waits: true,

@@ -10,6 +10,7 @@ mod limit_sharing;
 mod own_state;
 mod prefix_sharing;
 mod rate_sharing;
+mod readiness;
 mod result_sharing;
 mod seeds;
 mod socket;

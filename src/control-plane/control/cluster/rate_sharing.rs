@@ -1,4 +1,4 @@
-//! Lets the nodes count small rate limits together: sends the requests that this node has admitted,
+//! Lets the nodes count rate limits together: sends the requests that this node has admitted,
 //! and counts those of the others.
 
 use std::future::{pending, poll_fn};

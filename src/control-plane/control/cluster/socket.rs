@@ -14,8 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use weir_cluster::facts::FactTable;
 use weir_cluster::{
-    ClusterKeys, KeyError, Membership, NAME_BYTES_MAX, NodeIdentity, NodeSettings, RevisionLag,
-    derived_keys,
+    ClusterKeys, KeyError, Membership, NAME_BYTES_MAX, NodeIdentity, NodeSettings, derived_keys,
 };
 use weir_document::Vault;
 use weir_runtime::fs::files::{SECRET_BYTES_MAX, read_text};
@@ -26,6 +25,7 @@ use super::check_sharing::CheckSharing;
 use super::limit_sharing::LimitSharing;
 use super::own_state::OwnState;
 use super::rate_sharing::RateSharing;
+use super::readiness::ClusterReadiness;
 use super::task::ClusterTask;
 use super::warnings::Warnings;
 use super::{ClusterHandle, ClusterView, seeds};
@@ -34,6 +34,8 @@ use crate::tables::publisher::PublishProgress;
 
 /// Time limit for leaving the cluster.
 const LEAVE_WITHIN: Duration = Duration::from_millis(500);
+
+const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 
 /// The socket and the tasks of a node in a cluster.
 pub struct ClusterSocket {
@@ -64,6 +66,8 @@ impl ClusterSocket {
     ) -> io::Result<ClusterSocket> {
         let keys = read_keys(settings)?;
         let socket = bind(settings.bind, handed).await?;
+        // Many nodes respond to one event at the same time. The kernel may grant less.
+        let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER_BYTES);
         let duplicate = socket.as_fd().try_clone_to_owned()?;
         let origin = observing.origin();
         let me = NodeIdentity {
@@ -94,6 +98,8 @@ impl ClusterSocket {
         };
         if own.store.is_none() {
             own.handle.shared_results.start();
+        } else {
+            observing.await_registrations();
         }
         let life = ClusterTask {
             circle: new_membership(me, keys),
@@ -110,7 +116,7 @@ impl ClusterSocket {
             measurements: FactTable::default(),
             registered: None,
             warnings: Warnings::default(),
-            lag: RevisionLag::default(),
+            readiness: ClusterReadiness::new(settings),
         };
         Ok(ClusterSocket {
             address: settings.bind,

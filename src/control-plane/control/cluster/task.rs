@@ -13,10 +13,8 @@ use weir_cluster::facts::{FactTable, Topic};
 use weir_cluster::quota::OtherNodes;
 use weir_cluster::{
     DATAGRAM_BYTES_MAX, Measurement, Membership, Moment, NodeIdentity, NodePhase, Peer,
-    PeerMessage, PeerStatus, RevisionLag,
+    PeerMessage, PeerStatus,
 };
-use weir_health::tracker::readiness_key;
-use weir_health::tracker::shared_checks::CheckExchange as _;
 use weir_store::RegisteredNodes;
 use weir_telemetry::cluster::ClusterStats;
 
@@ -26,6 +24,7 @@ use super::limit_sharing::LimitSharing;
 use super::own_state::OwnState;
 use super::prefix_sharing::PrefixReports;
 use super::rate_sharing::RateSharing;
+use super::readiness::ClusterReadiness;
 use super::seeds;
 use super::warnings::Warnings;
 use crate::monitor::{Monitor, TELL_EVERY};
@@ -34,12 +33,13 @@ use crate::tables::publisher::PublishProgress;
 /// Interval at which the node's load is updated.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Interval at which this node updates the list of nodes that share checks, and sends its
-/// measurements.
+/// Interval at which this node updates the list of nodes that share checks, sends its measurements,
+/// and compares what it uses of shared limits with its part of them.
 const SHARE_EVERY: Duration = TELL_EVERY;
 
-/// Interval at which this node compares what it uses of shared limits with its part of them.
-const LIMIT_EVERY: Duration = Duration::from_millis(100);
+/// A node that was silent for this long no longer assigns slots. If the others waited for SWIM's
+/// verdict, each would meanwhile assign slots to itself.
+const ASSIGNER_SILENT_AFTER: Duration = Duration::from_millis(1500);
 
 /// Maximum number of datagrams that are handled before timers and other events get their turn.
 const TURN_MAX: usize = 64;
@@ -60,7 +60,7 @@ pub(super) struct ClusterTask {
     /// Other nodes that are registered in the shared store.
     pub(super) registered: Option<watch::Receiver<RegisteredNodes>>,
     pub(super) warnings: Warnings,
-    pub(super) lag: RevisionLag,
+    pub(super) readiness: ClusterReadiness,
 }
 
 impl ClusterTask {
@@ -74,70 +74,75 @@ impl ClusterTask {
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut share = interval(SHARE_EVERY);
         share.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut limit = interval(LIMIT_EVERY);
-        limit.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut prefixes = PrefixReports::new();
         let mut seeding = true;
         loop {
             let due = self.origin + self.circle.next_deadline();
             let mut may_have_more = false;
+            let mut shows = false;
             tokio::select! {
-                ready = self.socket.readable() => match ready {
-                    Ok(()) => may_have_more = self.receive(),
-                    Err(error) => tracing::debug!(%error, "datagram not received"),
-                },
-                () = sleep_until(due) => {
-                    let now = self.now();
-                    self.circle.handle_deadline(now);
-                }
-                _ = look.tick() => {
-                    self.say();
-                    let now = self.now();
-                    let roll = Arc::clone(&self.show.borrow());
-                    self.warnings.look_at(&roll, now);
-                    self.warnings.look_at_seeds(&roll, &seeds.borrow(), now);
-                }
-                _ = share.tick() => {
-                    self.observing.look_around(&self.circle, self.now());
-                    self.send_measurements();
-                }
-                _ = limit.tick(), if self.sharing.is_some() => self.share_limits(),
-                requests = self.rates.admitted(self.origin) => {
-                    let now = self.now();
-                    self.rates.send(&requests, &mut self.circle, now);
-                }
-                () = prefixes.due() => {
-                    let now = self.now();
-                    prefixes.send(&mut self.circle, now);
-                }
-                () = self.observing.found_something() => {}
-                () = seeds::changed(&mut self.registered) => {}
-                changed = self.progress.changed() => match changed {
-                    Ok(()) => self.say(),
-                    Err(_) => return,
-                },
-                told = seeds.changed(), if seeding => match told {
-                    Ok(()) => {
-                        let given = seeds.borrow_and_update().clone();
-                        let now = self.now();
-                        self.circle.change_seeds(given, now);
-                    }
-                    Err(_) => seeding = false,
-                },
-                _ = &mut leave => {
-                    let now = self.now();
-                    self.circle.leave(now);
-                    self.send_all();
-                    return;
-                }
-            }
+                            ready = self.socket.readable() => match ready {
+                                Ok(()) => may_have_more = self.receive(),
+                                Err(error) => tracing::debug!(%error, "datagram not received"),
+                            },
+                            () = sleep_until(due) => {
+                                let now = self.now();
+                                self.circle.handle_deadline(now);
+                            }
+                            _ = look.tick() => {
+                                self.say();
+            shows = true;
+                                let now = self.now();
+                                let roll = Arc::clone(&self.show.borrow());
+                                self.warnings.look_at(&roll, now);
+                                self.warnings.look_at_seeds(&roll, &seeds.borrow(), now);
+                            }
+                            _ = share.tick() => self.share(),
+                            () = slots_move(self.sharing.as_ref(), self.origin) => {
+                                if let Some(sharing) = &self.sharing {
+                                    sharing.respond(self.now());
+                                }
+                            }
+                            requests = self.rates.admitted(self.origin) => {
+                                let now = self.now();
+                                self.rates.send(&requests, &mut self.circle, now);
+                            }
+                            () = prefixes.due() => {
+                                let now = self.now();
+                                prefixes.send(&mut self.circle, now);
+                            }
+                            () = self.observing.found_something() => {}
+                            () = seeds::changed(&mut self.registered) => shows = true,
+                            changed = self.progress.changed() => match changed {
+                                Ok(()) => {
+                                    self.say();
+                                    shows = true;
+                                }
+                                Err(_) => return,
+                            },
+                            told = seeds.changed(), if seeding => match told {
+                                Ok(()) => {
+                                    let given = seeds.borrow_and_update().clone();
+                                    let now = self.now();
+                                    self.circle.change_seeds(given, now);
+                                }
+                                Err(_) => seeding = false,
+                            },
+                            _ = &mut leave => {
+                                let now = self.now();
+                                self.circle.leave(now);
+                                self.send_all();
+                                return;
+                            }
+                        }
             if let Some(view) = self.own.view.load().as_ref() {
                 prefixes.follow(&view.table);
             }
             self.handle_messages(&mut prefixes);
             self.send_all();
-            self.compare_revisions();
-            self.show();
+            if self.circle.take_news() || shows {
+                self.show();
+            }
             if may_have_more {
                 // As long as datagrams wait, `readable` never yields to the other tasks.
                 yield_now().await;
@@ -179,25 +184,46 @@ impl ClusterTask {
         true
     }
 
+    /// Shares checks, measurements and limits with the nodes that are present.
+    fn share(&mut self) {
+        // After a pause of this process, the other nodes must not seem silent.
+        self.receive();
+        let mut registered = Vec::new();
+        let mut read_at = None;
+        if let Some(receiver) = &self.registered {
+            let others = receiver.borrow();
+            registered.extend(others.nodes.iter().map(|other| Arc::clone(&other.node)));
+            registered.retain(|name| *name != self.circle.me().name);
+            read_at = others
+                .read_at
+                .map(|at| at.saturating_duration_since(self.origin));
+        }
+        let counted = read_at.is_some().then_some(&registered[..]);
+        self.observing
+            .look_around(&self.circle, counted, self.now());
+        self.send_measurements();
+        self.share_limits(registered, read_at);
+    }
+
     /// Updates this node's part of the limits that nodes share.
-    fn share_limits(&mut self) {
+    fn share_limits(&mut self, mut registered: Vec<Arc<str>>, read_at: Option<Moment>) {
         let Some(sharing) = &self.sharing else {
             return;
         };
         sharing.automatic().step(&mut self.circle);
-        let there = self.circle.peers().filter(|peer| peer.standing.is_there());
-        let active: Vec<&NodeIdentity> = there.map(|peer| &peer.member).collect();
-        let registered = self
-            .registered
-            .as_ref()
-            .map(|receiver| receiver.borrow().clone())
-            .unwrap_or_default();
-        let names = registered.nodes.into_iter().map(|other| other.node);
-        let read_at = registered.read_at;
+        let now = self.now();
+        let mut active: Vec<&NodeIdentity> = Vec::new();
+        for peer in self.circle.peers().filter(|peer| peer.standing.is_there()) {
+            if now <= peer.heard.unwrap_or(peer.changed_at) + ASSIGNER_SILENT_AFTER {
+                active.push(&peer.member);
+            } else if !registered.contains(&peer.member.name) {
+                registered.push(Arc::clone(&peer.member.name));
+            }
+        }
         let others = OtherNodes {
             active: &active,
-            registered: &names.collect::<Vec<_>>(),
-            read_at: read_at.map(|at| at.saturating_duration_since(self.origin)),
+            registered: &registered,
+            read_at,
         };
         sharing.step(
             self.circle.me(),
@@ -259,9 +285,9 @@ impl ClusterTask {
         let handle = &self.own.handle;
         let now = self.now();
         handle.shared_results.step(&mut self.circle, handle, now);
-        self.measurements
-            .look_around(&self.circle.active(Topic::Measurements));
-        for measurement in self.monitor.measurements() {
+        let active = self.circle.active(Topic::Measurements);
+        self.measurements.look_around(&active);
+        for measurement in self.monitor.measurements(active.len()) {
             self.measurements.set(measurement.key(), Some(measurement));
         }
         self.measurements.step(now);
@@ -285,24 +311,7 @@ impl ClusterTask {
         }
     }
 
-    /// Makes this node not ready while it serves an older revision of the store than its peers.
-    fn compare_revisions(&mut self) {
-        let Some(store) = &self.own.store else {
-            return;
-        };
-        let now = self.now();
-        let own = self.circle.state();
-        let is_stuck = own.is_cut_off || store.unserved.load().is_some();
-        let there = self.circle.peers().filter(|peer| peer.standing.is_there());
-        let peers = there.filter_map(|peer| peer.state.as_ref());
-        let impaired = || {
-            let [_, impaired] = self.observing.others(readiness_key());
-            impaired
-        };
-        let behind = self.lag.judge(own, is_stuck, peers, impaired, now);
-        self.own.handle.set_behind(behind);
-    }
-
+    /// Publishes the state of the cluster.
     fn show(&mut self) {
         let before = Arc::clone(&self.show.borrow());
         let there = self.circle.peers().filter(|peer| peer.standing.is_there());
@@ -327,13 +336,24 @@ impl ClusterTask {
         for peer in &roll.peers {
             let known = before
                 .peers
-                .iter()
-                .find(|known| known.member == peer.member);
+                .binary_search_by_key(&&peer.member.name, |known| &known.member.name)
+                .ok()
+                .map(|at| &before.peers[at])
+                .filter(|known| known.member == peer.member);
             if known.map(|known| known.standing) != Some(peer.standing) {
                 log_peer_status(peer.standing, &peer.member.name, peer.member.address);
             }
         }
+        let now = self.now();
+        self.readiness.judge(&roll, &self.own, &self.observing, now);
         self.show.send_replace(Arc::new(roll));
+    }
+}
+
+async fn slots_move(sharing: Option<&LimitSharing>, origin: Instant) {
+    match sharing {
+        Some(sharing) => sharing.slots_move(origin).await,
+        None => std::future::pending().await,
     }
 }
 

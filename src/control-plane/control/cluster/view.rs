@@ -37,6 +37,13 @@ impl ClusterView {
         self.peers.iter().filter(|peer| serves(peer))
     }
 
+    /// Reports whether this node has lost both the store and most of the other nodes, so that it
+    /// would not notice a change.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        self.state.is_cut_off && 2 * self.there().count() < self.awaited_names().len()
+    }
+
     /// Reports whether a peer uses another store, or has different content at this node's revision.
     pub fn differs(&self, peer: &Peer) -> bool {
         let theirs = peer.state.as_ref();

@@ -46,6 +46,9 @@ impl Warnings {
     /// Warns about nodes with other certificates or clocks, and about those that are registered in
     /// the store and were not heard from.
     pub(super) fn look_at(&mut self, roll: &ClusterView, now: Moment) {
+        if self.lasts("isolated", roll.is_isolated(), Duration::ZERO, now) {
+            tracing::error!("this node has lost the store and most other nodes: it misses changes");
+        }
         let others = roll.with_other_certificates();
         if self.lasts("certificates", !others.is_empty(), EQUAL_WITHIN, now) {
             tracing::warn!(

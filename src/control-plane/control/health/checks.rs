@@ -36,7 +36,7 @@ use weir_http::proxy_protocol::{ProxyVersion, write_proxy_header};
 use weir_tls::TlsError;
 
 use crate::health::fetch::open;
-use crate::health::{database_checks, grpc_check};
+use crate::health::{database_checks, grpc_check, status_check};
 
 /// The configured health check of a group.
 pub(super) struct HealthCheck {
@@ -65,6 +65,16 @@ struct CheckCall<'c> {
     host: String,
     protocol: GroupProtocol,
     deadline: Instant,
+}
+
+impl CheckCall<'_> {
+    fn not_connected(&self, error: std::io::Error) -> HealthReason {
+        if is_local(&error, self.address) {
+            NO_LOCAL_RESOURCES.into()
+        } else {
+            not_connected(error)
+        }
+    }
 }
 
 impl HealthCheck {
@@ -152,22 +162,39 @@ impl HealthCheck {
         call: &CheckCall<'_>,
         tls: Option<&BackendTls>,
     ) -> Result<(), HealthReason> {
-        let mut stream = match open(call.address).await {
-            Ok(stream) => stream,
-            Err(error) if is_local(&error, call.address) => return Err(NO_LOCAL_RESOURCES.into()),
-            Err(error) => return Err(not_connected(error)),
-        };
+        if let Address::Ip(address) = call.address
+            && self.check.kind == CheckKind::Http
+            && call.protocol == GroupProtocol::Http1
+            && tls.is_none()
+            && self.regex.is_none()
+            && self.proxy_header.is_empty()
+        {
+            let request = request(&self.check, call.protocol, "http", &call.host)
+                .map_err(|_| "cannot build the request")?;
+            let stream = status_check::connect(*address)
+                .await
+                .map_err(|error| call.not_connected(error))?;
+            let status = status_check::status(stream, request).await;
+            return self.verify_status(status.ok_or(NO_HTTP1_RESPONSE)?, &call.host);
+        }
+        let mut stream = open(call.address)
+            .await
+            .map_err(|error| call.not_connected(error))?;
         let sent = stream.write_all(&self.proxy_header).await;
         sent.map_err(|_| "connection closed")?;
         let Some(tls) = tls else {
             return self.talk(stream, "http", call).await;
         };
         let connector = TlsConnector::from(tls.client.config_with_system_time());
-        let stream = connector
-            .connect(tls.name.clone(), stream)
-            .await
-            .map_err(|error| not_secured(&error))?;
-        self.talk(stream, "https", call).await
+        // Boxed, because the task of every check would otherwise have room for several sessions.
+        Box::pin(async {
+            let stream = connector
+                .connect(tls.name.clone(), stream)
+                .await
+                .map_err(|error| not_secured(&error))?;
+            self.talk(stream, "https", call).await
+        })
+        .await
     }
 
     /// Sends the request, if there is one, and verifies the response.
@@ -194,7 +221,7 @@ impl HealthCheck {
             }
         };
         let request = request.map_err(|_| "cannot build the request")?;
-        let exchanged = exchange(stream, protocol, request).await;
+        let exchanged = Box::pin(exchange(stream, protocol, request)).await;
         let (response, _connection) = exchanged.map_err(|_| match protocol {
             GroupProtocol::Http1 => NO_HTTP1_RESPONSE,
             GroupProtocol::Http2 => NO_HTTP2_RESPONSE,
@@ -202,7 +229,15 @@ impl HealthCheck {
         if check.kind == CheckKind::Grpc {
             return grpc_check::verify(response).await;
         }
-        let status = response.status();
+        self.verify_status(response.status(), host)?;
+        match &self.regex {
+            Some(regex) => look_for(regex, response.into_body()).await,
+            None => Ok(()),
+        }
+    }
+
+    fn verify_status(&self, status: StatusCode, host: &str) -> Result<(), HealthReason> {
+        let check = &self.check;
         if !is_expected(status, &check.expect) {
             let hint = match (status.as_u16(), &check.host) {
                 // Django, for example, serves only hosts that it knows.
@@ -213,10 +248,7 @@ impl HealthCheck {
             };
             return Err(format!("status {}{hint}", status.as_u16()).into());
         }
-        match &self.regex {
-            Some(regex) => look_for(regex, response.into_body()).await,
-            None => Ok(()),
-        }
+        Ok(())
     }
 }
 

@@ -19,13 +19,14 @@ mod pages;
 mod reported_load;
 mod runner;
 mod shared_tracker;
+mod status_check;
 pub(crate) mod thread;
 mod udp_listener;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
@@ -64,6 +65,7 @@ pub struct HealthHandle {
     /// True once another process has the state of the backends, which later changes here do not
     /// reach.
     is_handed_over: Arc<AtomicBool>,
+    zone: Arc<OnceLock<Box<str>>>,
 }
 
 impl HealthHandle {
@@ -94,6 +96,7 @@ impl HealthHandle {
             tracker,
             loads: LoadProber::new(stats),
             is_handed_over: Arc::default(),
+            zone: Arc::default(),
         }
     }
 
@@ -101,6 +104,17 @@ impl HealthHandle {
     pub(super) fn start(&self) {
         tokio::spawn(Arc::clone(&self.runner).run());
         tokio::spawn(self.loads.clone().run());
+    }
+
+    /// Returns the zone of this node.
+    #[must_use]
+    pub fn zone(&self) -> Option<&str> {
+        self.zone.get().map(Box::as_ref)
+    }
+
+    /// Sets the zone of this node, unless it has one.
+    pub fn set_zone(&self, zone: &str) {
+        self.zone.get_or_init(|| zone.into());
     }
 
     pub fn heartbeats(&self) -> &HeartbeatReceiver {

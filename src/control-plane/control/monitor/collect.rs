@@ -26,19 +26,13 @@ pub(super) struct CountedBackend {
     totals: BackendTotals,
     /// Index of its group, and its index in that group.
     pub(super) place: (usize, BackendIndex),
-    /// True if its group uses statistics from the other nodes: for dynamic weights, or for
-    /// `adaptive` without load probes.
+    /// True if its policy is `adaptive` without load probes, which can use loads of other nodes.
     pub(super) fed: bool,
     /// True if the backend reports its load, which includes the requests of the other nodes.
-    reports: bool,
+    pub(super) reports: bool,
 }
 
 impl CountedBackend {
-    /// Reports whether the other nodes need this node's statistics of the backend at once.
-    pub(super) fn is_urgent(&self) -> bool {
-        self.fed || self.reports
-    }
-
     /// Starts counting from the current totals of `backend`.
     fn new(backend: &Backend, place: (usize, BackendIndex), fed: bool) -> CountedBackend {
         CountedBackend {
@@ -125,8 +119,7 @@ impl Sampler {
             let Some(group) = change.after else {
                 continue;
             };
-            let learns = group.adaptive().is_some() && group.config.probe.is_none();
-            let fed = learns || group.config.dynamic_weights.is_some();
+            let fed = group.adaptive().is_some() && group.config.probe.is_none();
             for (at, backend) in (0..).map(BackendIndex).zip(yielding(group.backends.iter())) {
                 self.count(group, backend, (change.index, at), fed, &mut changed);
                 stays[backend.slot.index()] = true;
@@ -223,24 +216,16 @@ impl Sampler {
         Some(counted.load.in_flight().saturating_add(old))
     }
 
-    /// Records which backends report their load. Returns those for which that has changed.
-    pub(super) fn note_reports(
-        &mut self,
-        claims: &BTreeMap<BackendSlot, ReportedStats>,
-    ) -> BTreeSet<u64> {
-        let mut changed = BTreeSet::new();
+    /// Records which backends report their load.
+    pub(super) fn note_reports(&mut self, claims: &BTreeMap<BackendSlot, ReportedStats>) {
         let had_claims = std::mem::replace(&mut self.had_claims, !claims.is_empty());
         if !had_claims && claims.is_empty() {
-            return changed;
+            return;
         }
-        for (key, counted) in &mut self.backends {
+        for counted in self.backends.values_mut() {
             let claimed = claims.get(&counted.slot);
-            let reports = claimed.is_some_and(|claimed| claimed.active.is_some());
-            if std::mem::replace(&mut counted.reports, reports) != reports {
-                changed.insert(*key);
-            }
+            counted.reports = claimed.is_some_and(|claimed| claimed.active.is_some());
         }
-        changed
     }
 
     /// Measures the backends and stores the results in `book`. Returns the measurements of this

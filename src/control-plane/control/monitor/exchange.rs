@@ -1,67 +1,89 @@
 //! Exchanges statistics with other nodes and passes them to the policies.
 //!
-//! Requests in flight change within milliseconds. So the statistics of backends whose policies use
-//! them, or that report their own load, are sent ten times a second, in a few messages that hold
-//! some two hundred backends; if there are more, they take turns. The other backends take turns in
-//! one message a second. The statistics of the node itself are sent once a second as well.
+//! A backend that a node does not mention is idle there. Once a second, a node sends its own
+//! statistics and those of its busy backends. Requests in flight change within milliseconds, so
+//! they are sent ten times a second, but only where they are used: for backends that report their
+//! own load, and for groups whose responses take long enough.
+//!
+//! Each kind has a budget for all receivers together. Backends that exceed it take turns.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
+use weir_balance::table::Group;
 use weir_base::id::BackendSlot;
-use weir_cluster::{Measurement, Moment, NodeStats};
+use weir_cluster::{Measurement, Moment};
 use weir_health::tracker::backend::load_reports::RemoteStats;
 
+use super::MEASURE_EVERY;
 use super::collect::Sampler;
-use super::history::MonitorHistory;
+use super::history::{BELIEVED_FOR, IN_FLIGHT_FOR, MonitorHistory};
 
 /// Interval between two rounds of messages.
 pub(crate) const TELL_EVERY: Duration = Duration::from_millis(100);
 
 /// The requests in flight of other nodes are used only if at least this many updates arrive within
 /// one usual response time.
-const OFTEN: f32 = 4.0;
+const OFTEN: u32 = 4;
 
-/// Number of backends that fit into one message.
-const BACKENDS_MAX: usize = 48;
+/// Records of requests in flight in each round.
+const QUICK_BUDGET: usize = 1200;
 
-/// Maximum number of messages to each node in one round.
-const MESSAGES_MAX: usize = 4;
+/// Records of busy backends in a second.
+const BUSY_BUDGET: usize = 4800;
 
-/// Messages with backends whose policies do not need the data are sent only once in this many
-/// rounds.
-const SLOW_EVERY: u64 = 10;
+/// Records of idle backends in a second. A drain waits for an explicit zero from each node.
+const IDLE_BUDGET: usize = 96;
+
+/// A smaller cluster does not use the whole budget.
+const PEERS_MIN: usize = 6;
+
+/// How often a backend is sent after it was busy, and after a drain or maintenance has begun.
+const BUSY_REPEATS: u8 = 3;
+const WITHDRAWN_REPEATS: u8 = 30;
 
 /// Statistics to send, and received ones that have not reached the policies yet.
 #[derive(Default)]
 pub(super) struct StatsExchange {
-    /// Backends that are sent often.
-    pub(super) quick: SendingOrder,
-    pub(super) slow: SendingOrder,
-    /// Backends for which a drain may be waiting. They get further turns if the others are many.
+    peers: usize,
+    /// Backends whose requests in flight the other nodes use.
+    quick: SendingOrder,
+    /// The time in which each of those that are busy has a turn.
+    quick_period: Duration,
+    /// The numbers of requests in flight that were last sent, except for zeros, and when.
+    told: BTreeMap<u64, (u32, Moment)>,
+    busy: SendingOrder,
+    /// How often each of these is yet to be sent.
+    repeats: BTreeMap<u64, u8>,
+    /// Backends for which a drain may be waiting.
     withdrawn: SendingOrder,
-    /// The measurements of this node, which are sent in the next round.
-    pub(super) node: Option<NodeStats>,
+    pub(super) all: SendingOrder,
+    /// The backends and the other measurements for the next round.
+    planned: BTreeSet<u64>,
+    pub(super) unsent: Vec<Measurement>,
     /// The backends for which another node has sent statistics.
     pub(super) heard: BTreeSet<u64>,
-    turns: u64,
 }
 
-/// Backends that take turns, by key.
+/// Keys that take turns.
 #[derive(Default)]
 pub(super) struct SendingOrder {
     pub(super) keys: BTreeSet<u64>,
-    /// The backend that had the last turn.
+    /// The key that had the last turn.
     last: u64,
 }
 
 impl SendingOrder {
-    /// Returns the next backends, at most `most`.
-    fn take(&mut self, most: usize) -> Vec<u64> {
+    /// Returns the next keys, at most `most`.
+    pub(super) fn take(&mut self, most: usize) -> Vec<u64> {
+        self.take_if(most, |_| true)
+    }
+
+    fn take_if(&mut self, most: usize, is_due: impl FnMut(&u64) -> bool) -> Vec<u64> {
         let after = self.keys.range((Excluded(self.last), Unbounded));
         let next = after.chain(self.keys.range(..=self.last));
-        let taken: Vec<u64> = next.take(most).copied().collect();
+        let taken: Vec<u64> = next.copied().filter(is_due).take(most).collect();
         self.last = taken.last().copied().unwrap_or_default();
         taken
     }
@@ -71,20 +93,80 @@ impl StatsExchange {
     /// Follows the backends with these keys, which were added, removed or changed.
     pub(super) fn adopt(&mut self, measuring: &Sampler, changed: &BTreeSet<u64>) {
         for key in changed {
-            self.quick.keys.remove(key);
-            self.slow.keys.remove(key);
-            match measuring.backends.get(key) {
-                Some(counted) if counted.is_urgent() => self.quick.keys.insert(*key),
-                Some(_) => self.slow.keys.insert(*key),
-                None => continue,
-            };
+            if measuring.backends.contains_key(key) {
+                self.all.keys.insert(*key);
+            } else {
+                self.all.keys.remove(key);
+            }
+        }
+    }
+
+    fn per_peer(&self, budget: usize) -> usize {
+        (budget / self.peers.max(PEERS_MIN)).max(1)
+    }
+
+    /// Returns the time for which the statistics of a backend are valid.
+    pub(super) fn validity(&self) -> Duration {
+        BELIEVED_FOR + MEASURE_EVERY * (self.all.keys.len() / self.per_peer(BUSY_BUDGET)) as u32
+    }
+
+    /// Chooses the backends to send in this second.
+    pub(super) fn plan(&mut self, book: &MonitorHistory, measuring: &Sampler, now: Moment) {
+        let Some(table) = &measuring.table else {
+            return;
+        };
+        if self.peers == 0 {
+            return;
+        }
+        let was_withdrawn = std::mem::take(&mut self.withdrawn.keys);
+        let mut wanted = Vec::new();
+        for ((key, counted), known) in measuring.backends.iter().zip(book.backends.values()) {
+            let is_busy = known.own.in_flight > 0 || known.own.responses > 0;
+            if measuring.is_withdrawn(counted) {
+                self.withdrawn.keys.insert(*key);
+                if !was_withdrawn.contains(key) || measuring.in_flight(*key) > Some(0) {
+                    self.repeats.insert(*key, WITHDRAWN_REPEATS);
+                }
+            }
+            if is_busy {
+                let repeats = self.repeats.entry(*key).or_default();
+                *repeats = BUSY_REPEATS.max(*repeats);
+            }
+            let group = &table.groups[counted.place.0];
+            if counted.reports || counted.fed && uses_remote_load(group, TELL_EVERY) {
+                wanted.push((*key, counted.reports, group));
+            }
+        }
+
+        // Each request changes the number at its backend twice.
+        let changing = wanted.len().min(2 * book.most_in_flight(now) as usize);
+        let rounds = changing.div_ceil(self.per_peer(QUICK_BUDGET)).max(1);
+        self.quick_period = TELL_EVERY * rounds as u32;
+        self.quick.keys = wanted
+            .into_iter()
+            .filter(|(_, reports, group)| *reports || uses_remote_load(group, self.quick_period))
+            .map(|(key, ..)| key)
+            .collect();
+        self.told.retain(|key, _| self.quick.keys.contains(key));
+
+        self.repeats
+            .retain(|key, left| *left > 0 && self.all.keys.contains(key));
+        self.busy.keys = self.repeats.keys().copied().collect();
+        self.planned = BTreeSet::from_iter(self.busy.take(self.per_peer(BUSY_BUDGET)));
+        for key in &self.planned {
+            self.repeats.entry(*key).and_modify(|left| *left -= 1);
+        }
+    }
+
+    /// Adds some backends to the next round although they may be idle.
+    pub(super) fn plan_idle(&mut self) {
+        if let Some(count) = IDLE_BUDGET.checked_div(self.peers) {
+            self.planned.extend(self.all.take(count.max(1)));
+            self.planned.extend(self.withdrawn.take(2 * count.max(1)));
         }
     }
 
     /// Passes the other nodes' requests in flight to the policies, for the backends with new data.
-    /// A group gets them only if at least four updates arrive during one of its response times.
-    /// With fewer, the values are outdated on arrival, which is worse than no values: all nodes
-    /// would send their requests to the same backends.
     pub(super) fn feed(
         &mut self,
         book: &MonitorHistory,
@@ -92,91 +174,81 @@ impl StatsExchange {
         now: Moment,
         micros: u64,
     ) {
-        let rounds = self
-            .quick
-            .keys
-            .len()
-            .div_ceil(MESSAGES_MAX * BACKENDS_MAX)
-            .max(1);
-        let period = TELL_EVERY.as_micros() as f32 * rounds as f32;
         let Some(table) = &measuring.table else {
             return;
         };
         for key in std::mem::take(&mut self.heard) {
-            let counted = measuring.backends.get(&key).filter(|counted| counted.fed);
-            let others = book
-                .backends
-                .get(&key)
-                .and_then(|backend| backend.others(now));
-            let (Some(counted), Some(others)) = (counted, others) else {
-                continue;
-            };
-            let (group, index) = counted.place;
-            let group = &table.groups[group];
-            let usual = group.norm.usual_micros();
-            if usual.is_some_and(|usual| usual >= OFTEN * period) {
-                group.record_remote_load(index, others, micros);
+            if self.quick.keys.contains(&key)
+                && let Some(counted) = measuring.backends.get(&key).filter(|counted| counted.fed)
+                && let Some(others) = book.backends.get(&key).and_then(|known| known.others(now))
+            {
+                let (group, index) = counted.place;
+                if uses_remote_load(&table.groups[group], self.quick_period) {
+                    table.groups[group].record_remote_load(index, others, micros);
+                }
             }
         }
     }
 
-    /// Returns the measurements of this round.
+    /// Returns the measurements of this round, for this many other nodes.
     pub(super) fn measurements(
         &mut self,
         book: &MonitorHistory,
         measuring: &Sampler,
+        peers: usize,
+        now: Moment,
     ) -> Vec<Measurement> {
-        self.turns += 1;
-        let mut keys = self.quick.take(MESSAGES_MAX * BACKENDS_MAX);
-        if self.turns.is_multiple_of(SLOW_EVERY) {
-            keys.extend(self.slow.take(BACKENDS_MAX));
-            if keys.len() < measuring.backends.len() {
-                let withdrawn = measuring
-                    .backends
-                    .iter()
-                    .filter(|(_, counted)| measuring.is_withdrawn(counted));
-                self.withdrawn.keys = withdrawn.map(|(key, _)| *key).collect();
-                keys.extend(self.withdrawn.take(BACKENDS_MAX));
+        self.peers = peers;
+        let mut keys = std::mem::take(&mut self.planned);
+        keys.extend(self.quick.take_if(self.per_peer(QUICK_BUDGET), |key| {
+            let (told, at) = self.told.get(key).copied().unwrap_or((0, now));
+            measuring.in_flight(*key) != Some(told) || now >= at + IN_FLIGHT_FOR / 2
+        }));
+        let mut all = std::mem::take(&mut self.unsent);
+        for key in keys {
+            let (Some(known), Some(in_flight)) =
+                (book.backends.get(&key), measuring.in_flight(key))
+            else {
+                continue;
+            };
+            if in_flight > 0 {
+                self.told.insert(key, (in_flight, now));
+            } else {
+                self.told.remove(&key);
             }
+            let mut figures = known.own;
+            figures.in_flight = u16::try_from(in_flight).unwrap_or(u16::MAX);
+            all.push(Measurement::Backend(figures));
         }
-        keys.iter()
-            .filter_map(|key| {
-                let mut figures = book.backends.get(key)?.own;
-                let under_way = measuring.in_flight(*key)?;
-                figures.in_flight = u16::try_from(under_way).unwrap_or(u16::MAX);
-                Some(Measurement::Backend(figures))
-            })
-            .chain(self.node.take().map(Measurement::Node))
-            .collect()
+        all
+    }
+
+    /// Returns the measurements of the other nodes for each backend that needs them.
+    pub(super) fn remote_stats(
+        &self,
+        book: &MonitorHistory,
+        measuring: &Sampler,
+        now: Moment,
+    ) -> BTreeMap<BackendSlot, RemoteStats> {
+        let backends = measuring.backends.values().zip(book.backends.values());
+        let stats = backends.filter_map(|(counted, known)| {
+            let is_current = counted.reports && self.quick_period <= IN_FLIGHT_FOR;
+            let latency = known.latency_elsewhere(now);
+            let in_flight = is_current.then(|| known.most_elsewhere(now));
+            (is_current || latency.is_some())
+                .then_some((counted.slot, RemoteStats { in_flight, latency }))
+        });
+        stats.collect()
     }
 }
 
-/// Returns the measurements of the other nodes for each backend that needs them, and the
-/// placeholder for all other backends.
-pub(super) fn remote_stats(
-    book: &MonitorHistory,
-    measuring: &Sampler,
-    now: Moment,
-) -> (BTreeMap<BackendSlot, RemoteStats>, RemoteStats) {
-    let others = book.active_nodes(now).saturating_sub(1);
-    if others == 0 {
-        return Default::default();
-    }
-    let used = measuring
-        .backends
-        .iter()
-        .filter(|(_, counted)| counted.is_urgent());
-    let stats = used.filter_map(|(key, counted)| {
-        let backend = book.backends.get(key)?;
-        let stats = RemoteStats {
-            in_flight: backend.most_elsewhere(others, now),
-            latency: backend.latency_elsewhere(now),
-        };
-        Some((counted.slot, stats))
-    });
-    let unheard = RemoteStats {
-        in_flight: None,
-        latency: None,
-    };
-    (stats.collect(), unheard)
+/// Reports whether numbers that arrive once in this `period` help the policy of a group. Outdated
+/// ones are worse than none, because all nodes would send their requests to the same backends.
+fn uses_remote_load(group: &Group, period: Duration) -> bool {
+    let least = (OFTEN * period).as_micros() as f32;
+    period <= IN_FLIGHT_FOR
+        && group
+            .norm
+            .usual_micros()
+            .is_some_and(|usual| usual >= least)
 }

@@ -13,11 +13,11 @@ use weir_cluster::{Moment, NodeStats, ReportedStats, SharedBackendStats};
 
 use super::series::{SERIES_MAX, Series, room_for};
 
-/// Time for which statistics from another node are valid; it sends new ones every second.
-pub(super) const BELIEVED_FOR: Duration = Duration::from_secs(3);
+/// Time for which statistics from another node are valid; it sends new ones every second or two.
+pub(super) const BELIEVED_FOR: Duration = Duration::from_secs(5);
 
 /// Time for which another node's requests in flight are valid.
-const IN_FLIGHT_FOR: Duration = Duration::from_secs(1);
+pub(super) const IN_FLIGHT_FOR: Duration = Duration::from_secs(1);
 
 /// Time for which a peak of another node's requests in flight counts, because the newest sample may
 /// be from a pause between two bursts.
@@ -54,6 +54,8 @@ pub(super) struct BackendStatistics {
     elsewhere: BTreeMap<Arc<str>, (SharedBackendStats, Moment)>,
     /// For each of the other nodes: the recent peak of its requests in flight, and when that was.
     bursts: BTreeMap<Arc<str>, (u16, Moment)>,
+    /// The time for which the figures of other nodes are valid.
+    validity: Duration,
     pub(super) series: Series<MonitorSample>,
 }
 
@@ -86,14 +88,11 @@ impl BackendStatistics {
         (*at >= since).then_some(figures.in_flight.into())
     }
 
-    /// Returns the sum of the other nodes' recent peaks of requests in flight; `None` if fewer than
-    /// `nodes` of them have reported lately.
-    pub(super) fn most_elsewhere(&self, nodes: usize, now: Moment) -> Option<u32> {
-        let said = self.elsewhere.iter();
-        let fresh = said.filter(|(_, (_, at))| now.saturating_sub(*at) <= IN_FLIGHT_FOR);
-        let most = fresh.filter_map(|(node, _)| self.bursts.get(node));
-        let most: Vec<u32> = most.map(|(most, _)| u32::from(*most)).collect();
-        (most.len() >= nodes).then(|| most.into_iter().fold(0, u32::saturating_add))
+    /// Returns the sum of the other nodes' recent peaks of requests in flight.
+    pub(super) fn most_elsewhere(&self, now: Moment) -> u32 {
+        let peaks = self.bursts.values();
+        let recent = peaks.filter(|(_, at)| now <= *at + BURST_FOR + IN_FLIGHT_FOR);
+        recent.map(|(most, _)| u32::from(*most)).sum()
     }
 
     fn record(&mut self, node: &Arc<str>, figures: SharedBackendStats, now: Moment) {
@@ -116,7 +115,11 @@ impl BackendStatistics {
         let (responses, micros) = response_sums([&self.own].into_iter().chain(self.reported(now)));
         let mut claims = self.reported(now).filter_map(|figures| figures.claimed);
         MonitorSample {
-            in_flight: u32::from(self.own.in_flight) + self.others(now).unwrap_or(0),
+            in_flight: u32::from(self.own.in_flight)
+                + self
+                    .reported(now)
+                    .map(|figures| u32::from(figures.in_flight))
+                    .sum::<u32>(),
             responses,
             latency_micros: match responses {
                 0 => 0,
@@ -132,7 +135,7 @@ impl BackendStatistics {
 
     fn reported(&self, now: Moment) -> impl Iterator<Item = &SharedBackendStats> {
         let said = self.elsewhere.values();
-        let fresh = said.filter(move |(_, at)| now.saturating_sub(*at) <= BELIEVED_FOR);
+        let fresh = said.filter(move |(_, at)| now.saturating_sub(*at) <= self.validity);
         fresh.map(|(figures, _)| figures)
     }
 }
@@ -158,6 +161,7 @@ impl MonitorHistory {
                 },
                 elsewhere: BTreeMap::new(),
                 bursts: BTreeMap::new(),
+                validity: BELIEVED_FOR,
                 series: Series::default(),
             });
     }
@@ -183,6 +187,15 @@ impl MonitorHistory {
         active.count()
     }
 
+    /// Returns the requests in flight of the busiest node.
+    pub(super) fn most_in_flight(&self, now: Moment) -> u32 {
+        let active = self
+            .nodes
+            .values()
+            .filter(|node| now <= node.heard + BELIEVED_FOR);
+        active.map(|node| node.figures.in_flight).max().unwrap_or(0)
+    }
+
     /// Stores the measurements of a node.
     pub(super) fn see(&mut self, node: &Arc<str>, figures: NodeStats, now: Moment) {
         let known = self
@@ -196,8 +209,9 @@ impl MonitorHistory {
         (known.figures, known.heard) = (figures, now);
     }
 
-    /// Adds the current values to the history, and removes nodes that left long ago.
-    pub(super) fn keep(&mut self, second: u64, now: Moment) {
+    /// Adds the current values to the history, and removes nodes that left long ago. From now on,
+    /// the figures of backends have this `validity`.
+    pub(super) fn keep(&mut self, second: u64, validity: Duration, now: Moment) {
         self.nodes
             .retain(|_, node| now.saturating_sub(node.heard) <= FORGOTTEN_AFTER);
         for node in self.nodes.values_mut() {
@@ -207,11 +221,12 @@ impl MonitorHistory {
         }
         let room = room_for(self.backends.len());
         for backend in self.backends.values_mut() {
+            backend.validity = validity;
             let sample = backend.sample(now);
             backend.series.add(second, sample, room);
             backend
                 .elsewhere
-                .retain(|_, (_, at)| now.saturating_sub(*at) <= BELIEVED_FOR);
+                .retain(|_, (_, at)| now.saturating_sub(*at) <= validity);
             let elsewhere = &backend.elsewhere;
             backend
                 .bursts
@@ -280,13 +295,12 @@ mod tests {
         let (one, two): (Arc<str>, Arc<str>) = ("one".into(), "two".into());
         book.record(&one, said(0, 4, 0, 0), SECOND);
         book.record(&one, said(0, 0, 0, 0), 2 * SECOND);
-        assert_eq!(book.backends[&0].most_elsewhere(1, 2 * SECOND), Some(4));
-        assert_eq!(book.backends[&0].most_elsewhere(2, 2 * SECOND), None);
+        assert_eq!(book.backends[&0].most_elsewhere(2 * SECOND), 4);
         book.record(&two, said(0, 3, 0, 0), 2 * SECOND);
-        assert_eq!(book.backends[&0].most_elsewhere(2, 2 * SECOND), Some(7));
+        assert_eq!(book.backends[&0].most_elsewhere(2 * SECOND), 7);
         book.record(&one, said(0, 0, 0, 0), 3 * SECOND);
-        assert_eq!(book.backends[&0].most_elsewhere(2, 3 * SECOND), Some(3));
-        assert_eq!(book.backends[&0].most_elsewhere(2, 5 * SECOND), None);
+        assert_eq!(book.backends[&0].most_elsewhere(3 * SECOND), 3);
+        assert_eq!(book.backends[&0].most_elsewhere(6 * SECOND), 0);
     }
 
     #[test]
@@ -304,7 +318,7 @@ mod tests {
                 now,
             );
             book.backends.get_mut(&0).unwrap().own.responses = second as u16;
-            book.keep(u64::from(second), now);
+            book.keep(u64::from(second), BELIEVED_FOR, now);
         }
         let responses = |book: &MonitorHistory| -> Vec<u32> {
             let samples = book.backends[&0].series.after(1);
@@ -316,9 +330,9 @@ mod tests {
         assert_eq!((responses(&book), book.backends.len()), (vec![2, 3, 4], 2));
         assert_eq!(book.nodes[&one].series.after(0).count(), 4);
         // A node that has left adds nothing to its history, which is deleted after an hour.
-        book.keep(20, 20 * SECOND);
+        book.keep(20, BELIEVED_FOR, 20 * SECOND);
         assert_eq!(book.nodes[&one].series.after(0).count(), 4);
-        book.keep(4000, 4000 * SECOND);
+        book.keep(4000, BELIEVED_FOR, 4000 * SECOND);
         assert!(book.nodes.is_empty());
     }
 

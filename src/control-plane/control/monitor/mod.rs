@@ -19,7 +19,9 @@ mod readings;
 mod scraping;
 mod series;
 mod traffic;
+mod zones;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -30,8 +32,10 @@ pub use in_flight::OldRequests;
 pub use page::MonitorQuery;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};
+use weir_balance::backends::policy::ZoneId;
 use weir_balance::table::Table;
 use weir_cluster::{Measurement, Moment, NodeIdentity};
+use weir_health::tracker::backend::load_reports::RemoteStats;
 use weir_state::{AttentionSubject, History, SystemTraffic, TrafficHistory};
 use weir_telemetry::stats::WorkerStats;
 use weir_telemetry::traffic::{Incident, Rates};
@@ -41,6 +45,7 @@ use self::exchange::StatsExchange;
 use self::history::MonitorHistory;
 use self::readings::NodeReadings;
 use self::traffic::ClusterTraffic;
+use self::zones::ZoneTraffic;
 use crate::health::HealthHandle;
 use crate::shard_keys::ShardKeys;
 use weir_runtime::clock::unix_time;
@@ -51,6 +56,9 @@ const MEASURE_EVERY: Duration = Duration::from_secs(1);
 
 /// One of this many measurements is kept in the history.
 const KEEP_EVERY: u64 = 5;
+
+/// In a larger cluster, a node without requests reports only every other second.
+const SMALL_CLUSTER: usize = 16;
 
 /// A handle to the monitoring service; clones share its state.
 #[derive(Clone)]
@@ -73,9 +81,10 @@ struct State {
     readings: NodeReadings,
     traffic: ClusterTraffic,
     scraped: scraping::ScrapePlan,
+    zones: ZoneTraffic,
     measured: u64,
-    /// True if there were no other nodes at the last measurement.
-    was_alone: bool,
+    /// If the tracker has no statistics of other nodes: whether that is because there are none.
+    without_remote: Option<bool>,
 }
 
 impl Monitor {
@@ -92,7 +101,8 @@ impl Monitor {
                 traffic: ClusterTraffic::default(),
                 scraped: scraping::ScrapePlan::default(),
                 measured: 0,
-                was_alone: false,
+                zones: ZoneTraffic::default(),
+                without_remote: None,
             }),
             health: health.clone(),
             shard_keys: ShardKeys::default(),
@@ -131,6 +141,8 @@ impl Monitor {
         telling.adopt(measuring, &changed);
         yield_to_workers();
         scraped.adopt(table.changed_groups(before.as_deref()), now);
+        state.zones.adopt(table, self.zone());
+        state.without_remote = None;
         drop(state);
         self.0.changed.notify_one();
     }
@@ -163,32 +175,57 @@ impl Monitor {
             readings,
             traffic,
             measured,
-            was_alone,
+            zones,
+            without_remote,
             ..
         } = &mut *state;
-        let changed = measuring.note_reports(&claims);
-        telling.adopt(measuring, &changed);
+        measuring.note_reports(&claims);
         let figures = measuring.measure(book, &claims, now);
         book.see(&Arc::clone(me), figures, now);
-        telling.node = Some(figures);
         *measured += 1;
-        traffic.measure(me, &readings.last_minute(now), now);
+        let nodes = book.active_nodes(now);
+        let is_alone = nodes <= 1;
+        let report = traffic.measure(me, &readings.last_minute(now), now);
+        let of_zones = zones.measure(self.zone(), is_alone, now).into_iter();
+        telling.unsent = of_zones
+            .map(|zone| Measurement::Backend(zone.into()))
+            .collect();
+        telling.plan(book, measuring, now);
+        if nodes <= SMALL_CLUSTER || report.requests > 0 || measured.is_multiple_of(2) {
+            telling.unsent.extend([
+                Measurement::Node(figures),
+                Measurement::Traffic(Box::new(report)),
+            ]);
+            telling.plan_idle();
+        }
         if measured.is_multiple_of(KEEP_EVERY) {
             readings.keep(now, unix.as_millis() as u64);
-            book.keep(unix.as_secs(), now);
+            book.keep(unix.as_secs(), telling.validity(), now);
         }
-        let is_alone = book.active_nodes(now) <= 1;
-        if std::mem::replace(was_alone, is_alone) && is_alone {
-            return;
-        }
-        let (others, unheard) = exchange::remote_stats(book, measuring, now);
+
+        let remote = if is_alone {
+            BTreeMap::new()
+        } else {
+            telling.remote_stats(book, measuring, now)
+        };
+        let before = std::mem::replace(without_remote, remote.is_empty().then_some(is_alone));
         drop(state);
-        self.0.health.set_remote_stats(&others, unheard);
+        if !remote.is_empty() || before != Some(is_alone) {
+            let others = RemoteStats {
+                in_flight: is_alone.then_some(0),
+                latency: None,
+            };
+            self.0.health.set_remote_stats(&remote, others);
+        }
+    }
+
+    fn zone(&self) -> Option<ZoneId> {
+        self.0.health.zone().map(ZoneId::new)
     }
 
     /// Returns the measurements and heartbeats to send to the other nodes now, and passes their
     /// statistics to the policies.
-    pub(crate) fn measurements(&self) -> Vec<Measurement> {
+    pub(crate) fn measurements(&self, peers: usize) -> Vec<Measurement> {
         let mut all: Vec<_> = self.0.health.heartbeats().take_relayed().collect();
         all.extend(self.0.shard_keys.take_messages());
         let now = self.now();
@@ -197,17 +234,11 @@ impl Monitor {
             book,
             measuring,
             telling,
-            traffic,
             ..
         } = &mut *state;
         let micros = u64::try_from(unix_time().as_micros()).unwrap_or(u64::MAX);
         telling.feed(book, measuring, now, micros);
-        all.extend(telling.measurements(book, measuring));
-        all.extend(
-            traffic
-                .take_unsent()
-                .map(|traffic| Measurement::Traffic(Box::new(traffic))),
-        );
+        all.extend(telling.measurements(book, measuring, peers, now));
         all
     }
 
@@ -227,8 +258,11 @@ impl Monitor {
                 Measurement::Traffic(report) => state.traffic.record(node, *report, now),
                 Measurement::ShardKeys(message) => self.0.shard_keys.receive(node, message),
                 Measurement::Backend(figures) => {
-                    let is_known = state.book.record(node, figures, now);
-                    state.telling.heard.extend(is_known.then_some(figures.key));
+                    if state.book.record(node, figures, now) {
+                        state.telling.heard.insert(figures.key);
+                    } else {
+                        state.zones.record(node, figures.into(), now);
+                    }
                 }
                 Measurement::Heartbeat { json, .. } => heartbeats.push(json),
             }

@@ -1,8 +1,11 @@
 //! Compares a monitor that follows changes with one that begins with the last table.
 
+use weir_balance::backends::availability::ExchangeResult;
 use weir_balance::route::site::{EndedRequest, RoutePosition};
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
+use weir_cluster::NodeStats;
+use weir_cluster::facts::Fact as _;
 use weir_fixtures::simulated::{SeededRng, for_seeds};
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
@@ -28,7 +31,7 @@ fn followed(monitor: &Monitor) -> String {
         .collect();
     let history = state.book.backends.iter();
     let history: Vec<_> = history.map(|(key, it)| (key, &it.place)).collect();
-    let told = [&state.telling.quick.keys, &state.telling.slow.keys];
+    let told = &state.telling.all.keys;
     let scraped = state.scraped.targets.iter();
     let scraped: Vec<_> = scraped
         .map(|(slot, target)| (slot, &target.address, &target.scrape))
@@ -68,7 +71,7 @@ async fn idle_node_measures_its_backends_again_after_a_connection() {
     monitor.adopt(&table);
     let responses = || {
         monitor.measure();
-        monitor.state().telling.node.unwrap().responses
+        monitor.state().book.nodes["node"].figures.responses
     };
     assert_eq!([responses(), responses()], [0, 0]);
 
@@ -121,4 +124,97 @@ fn requests_stay_in_the_window_for_a_minute_whatever_happens_to_their_site_and_l
         let incidents = if second < 20 { 2 } else { 0 };
         assert_eq!(readings.incidents(now).len(), incidents, "{second}");
     }
+}
+
+fn table_with(group: &str) -> Arc<Table> {
+    let text = format!(
+        "[[listener]]\nname = 'web'\naddress = '127.0.0.1:80'\n[[site]]\ngroup = 'app'\n\
+         [[group]]\nname = 'app'\n{group}"
+    );
+    let config = weir_config::load(&text, "weir.toml").unwrap();
+    plan(
+        &config,
+        &Resolved::default(),
+        Epoch(1),
+        &mut Registry::new(1),
+    )
+    .table
+}
+
+fn peer(number: usize) -> NodeIdentity {
+    NodeIdentity {
+        name: format!("n{number}").into(),
+        generation: 1,
+        address: ([127, 0, 0, 1], 1).into(),
+    }
+}
+
+/// Returns the bytes that a node sends to all its peers in a second, without those of datagrams.
+fn bytes_per_second(monitor: &Monitor, peers: usize) -> usize {
+    let mut bytes = Vec::new();
+    for number in 0..peers {
+        monitor.record(
+            &peer(number),
+            [Measurement::Node(NodeStats::default())].into_iter(),
+        );
+    }
+    for _ in 0..2 {
+        monitor.measure();
+        for measurement in (0..10).flat_map(|_| monitor.measurements(peers)) {
+            bytes.extend(measurement.key().to_be_bytes());
+            measurement.put(&mut bytes);
+        }
+    }
+    bytes.len() * peers / 2
+}
+
+#[tokio::test]
+async fn measurements_of_a_thousand_backends_stay_within_one_budget_in_any_cluster() {
+    let addresses = Vec::from_iter((1000..2000).map(|port| format!("127.0.0.1:{port}")));
+    for nodes in [3, 10, 50] {
+        let table = table_with(&format!("backends = {addresses:?}"));
+        let monitor = new_monitor();
+        monitor.adopt(&table);
+        bytes_per_second(&monitor, nodes - 1);
+        let idle = bytes_per_second(&monitor, nodes - 1);
+        assert!(idle < 2500, "{nodes} idle nodes: {idle}");
+
+        let listener = table.listeners.iter().flatten().next().unwrap();
+        listener.stats.for_worker(WorkerId(0)).connections.inc();
+        for backend in &table.groups[0].backends {
+            backend.load.set(WorkerId(0), 1);
+        }
+        let busy = bytes_per_second(&monitor, nodes - 1);
+        assert!(
+            (20_000..90_000).contains(&busy),
+            "{nodes} busy nodes: {busy}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn node_gives_requests_away_if_the_other_zone_reports_fewer() {
+    let group = "locality = 'zone'\nbackend = [{ address = '10.0.0.1:80', labels = 'zone=a' }, \
+                 { address = '10.0.0.2:80', labels = 'zone=b' }]";
+    let nodes = [("a", 210_000), ("b", 70_000)].map(|(zone, requests)| {
+        let monitor = new_monitor();
+        let table = table_with(group);
+        monitor.0.health.set_zone(zone);
+        monitor.adopt(&table);
+        bytes_per_second(&monitor, 1);
+        for _ in 0..requests {
+            table.groups[0]
+                .standing
+                .count(WorkerId(0), ExchangeResult::Responded);
+        }
+        (monitor, table)
+    });
+    let [(busy, table), (quiet, _)] = &nodes;
+    quiet.measure();
+    busy.record(&peer(0), quiet.measurements(1).into_iter());
+    busy.measure();
+    let percents = table.groups[0]
+        .zone_shares()
+        .map(|(_, share)| (100.0 * share).round());
+    assert_eq!(Vec::from_iter(percents), [72.0, 26.0]);
 }

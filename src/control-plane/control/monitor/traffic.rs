@@ -21,13 +21,11 @@ use super::history::BELIEVED_FOR;
 pub(super) struct ClusterTraffic {
     /// The newest report of each node, this one included, with its time.
     reports: BTreeMap<Arc<str>, (TrafficMessage, Moment)>,
-    /// The newest report of this node, until it is sent.
-    unsent: Option<TrafficMessage>,
 }
 
 impl ClusterTraffic {
-    /// Renews the report of this node from its traffic in the last minute.
-    pub(super) fn measure(&mut self, me: &Arc<str>, rates: &Rates, now: Moment) {
+    /// Renews the report of this node from its traffic in the last minute, and returns it.
+    pub(super) fn measure(&mut self, me: &Arc<str>, rates: &Rates, now: Moment) -> TrafficMessage {
         let volume = rates.volume();
         let report = TrafficMessage {
             millis: u32::try_from(rates.span.as_millis()).unwrap_or(u32::MAX),
@@ -37,18 +35,13 @@ impl ClusterTraffic {
             to_backend: rates.to_backend.iter().collect(),
             to_client: rates.to_client.iter().collect(),
         };
-        self.unsent = Some(report.clone());
-        self.record(me, report, now);
-    }
-
-    /// Returns the report of this node if it has not been sent yet.
-    pub(super) fn take_unsent(&mut self) -> Option<TrafficMessage> {
-        self.unsent.take()
+        self.reports.retain(|_, (_, at)| is_current(*at, now));
+        self.record(me, report.clone(), now);
+        report
     }
 
     /// Stores the report of a node.
     pub(super) fn record(&mut self, node: &Arc<str>, report: TrafficMessage, now: Moment) {
-        self.reports.retain(|_, (_, at)| is_current(*at, now));
         self.reports.insert(Arc::clone(node), (report, now));
     }
 

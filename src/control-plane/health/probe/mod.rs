@@ -261,12 +261,12 @@ struct ResponseTimes {
 
 impl ResponseTimes {
     /// Adds a response time; returns whether it is unusually slow: whether it exceeds the mean by
-    /// four deviations, by half the mean and by a millisecond, so that a steady backend on a quiet
+    /// four deviations, by half the mean and by 10 ms, so that a steady backend on a quiet
     /// network is not suspected because of a hiccup.
     fn note(&mut self, took: Duration) -> bool {
         let took = took.as_secs_f64();
         let error = took - self.mean;
-        let expected = (4.0 * self.deviation).max(self.mean * 0.5).max(0.001);
+        let expected = (4.0 * self.deviation).max(self.mean * 0.5).max(0.01);
         let departs = self.seen >= TIMES_MIN && error > expected;
         if self.seen == 0 {
             self.mean = took;

@@ -9,6 +9,9 @@ use weir_base::address::Address;
 use weir_base::id::{BackendSlot, GroupSlot};
 use weir_base::limits::CHECKS_MAX;
 
+/// Number of due checks that wait for no further ones.
+const BATCH_MAX: usize = 32;
+
 /// A health check or agent poll that is due.
 pub struct DueCheck {
     /// Released when the check has ended.
@@ -86,6 +89,13 @@ impl CheckQueue {
     pub(crate) fn next(&self) -> Option<Moment> {
         let (due, _) = self.due.first()?;
         (self.free() > 0).then_some(*due)
+    }
+
+    /// Returns when the next check has waited for `delay`, or a full batch is due.
+    pub(crate) fn next_batch(&self, delay: Duration) -> Option<Moment> {
+        let latest = self.next()? + delay;
+        let full = self.due.iter().nth(BATCH_MAX);
+        Some(full.map_or(latest, |(due, _)| latest.min(*due)))
     }
 
     /// Takes a check that is due at `now`. `group_of` returns the group of a target, or `None` if

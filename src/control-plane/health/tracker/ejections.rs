@@ -101,6 +101,12 @@ pub(crate) fn follow_other_nodes(table: &mut TrackedTable, now: Moment) {
             (EjectionReason::Traffic, Group::eject)
         };
         table.update(slot, now, |backend, context| {
+            if is_unreachable
+                && let Some(check) = &mut backend.check
+                && !check.has_just_failed()
+            {
+                return check.doubt(context);
+            }
             let group = &*context.group.compiled;
             let mut indexed = (0..).map(BackendIndex).zip(&group.backends);
             let index = indexed.find(|(_, compiled)| compiled.slot == slot);

@@ -5,6 +5,9 @@
 //!
 //! With `failback = "none"`, a backend that is passed over goes into maintenance: on this node at
 //! once, and then in the configuration, so that other nodes and later processes follow.
+//!
+//! A node that hears no majority of the nodes follows only operators. Its own network may be
+//! broken, while the others go on writing to the backend that it cannot reach.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,10 +16,12 @@ use std::time::Duration;
 use weir_balance::backends::policy::FailoverState;
 use weir_balance::table::{Backend, Group};
 use weir_base::id::{BackendSlot, GroupSlot};
+use weir_base::time::throttle::Throttle;
 
 use crate::Moment;
 use crate::status::{HealthSource, HealthStatus, OperatorState};
 use crate::tracker::backend::TrackedBackend;
+use crate::tracker::shared_checks::CheckSubscriptions;
 use crate::tracker::table::TrackedTable;
 
 /// Minimum duration of a switch. Workers notice one within a second, and so do those of other nodes
@@ -30,6 +35,7 @@ pub struct Failovers {
     groups: BTreeMap<GroupSlot, Moment>,
     /// Backends whose maintenance is not in the configuration yet.
     retired: BTreeSet<BackendSlot>,
+    warned: Throttle<Moment>,
 }
 
 impl Failovers {
@@ -71,7 +77,12 @@ impl Failovers {
     }
 
     /// Begins and completes switches.
-    pub(crate) fn advance(&mut self, table: &mut TrackedTable, now: Moment) {
+    pub(crate) fn advance(
+        &mut self,
+        table: &mut TrackedTable,
+        shared: Option<&CheckSubscriptions>,
+        now: Moment,
+    ) {
         self.groups
             .retain(|slot, _| table.groups.contains_key(slot));
         for (slot, began) in &mut self.groups {
@@ -80,6 +91,16 @@ impl Failovers {
                 continue;
             };
             let state = group.standing.failover().get();
+            if state != FailoverState::Active(next.slot)
+                && !is_configured_choice(next, &group, table)
+                && shared.is_some_and(|shared| !shared.exchange.has_majority())
+            {
+                if state != FailoverState::Undecided && self.warned.admit(now) {
+                    let name = &group.name;
+                    tracing::warn!("group {name} does not fail over: too few nodes respond");
+                }
+                continue;
+            }
             let is_alone = group.load.in_flight() <= next.load.in_flight();
             let may_begin = match state {
                 FailoverState::Undecided => is_alone,
@@ -137,6 +158,14 @@ fn choose<'g>(group: &'g Group, table: &TrackedTable, now: Moment) -> Option<&'g
     usable.find(|backend| {
         backend.slot == active.slot || is_settled(&table.backends[&backend.slot], delay, now)
     })
+}
+
+/// Reports whether `next` follows from the configuration alone, whatever checks have found.
+fn is_configured_choice(next: &Backend, group: &Group, table: &TrackedTable) -> bool {
+    let active = group.active_backend().map(|active| active.slot);
+    slots_before(next, group)
+        .chain(active)
+        .all(|slot| slot == next.slot || !table.backends[&slot].is_in_service())
 }
 
 /// Reports whether a backend has been up for `delay`, or was brought back by an operator.

@@ -149,6 +149,11 @@ impl TrackedGroup {
         is_tcp && check.port.is_none() && connects_only
     }
 
+    /// Reports whether all nodes must use the same backend, and no other.
+    pub(crate) fn has_single_writer(&self) -> bool {
+        self.compiled.is_failover() || self.check().selects_primary
+    }
+
     /// Returns the longest time that continuous checks need to detect a change.
     pub(crate) fn patience(&self) -> Duration {
         let results = self.usual_pace.rise.max(self.usual_pace.fall) + 1;
@@ -181,6 +186,7 @@ impl TrackedGroup {
     pub(crate) fn has_same_rules(&self, before: &TrackedGroup) -> bool {
         self.check() == before.check()
             && self.agent() == before.agent()
+            && self.has_single_writer() == before.has_single_writer()
             && self.compiled.outlier == before.compiled.outlier
             && self.compiled.adaptive() == before.compiled.adaptive()
             && self.compares == before.compares

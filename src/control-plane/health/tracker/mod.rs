@@ -65,6 +65,10 @@ use crate::tracker::table::TrackedTable;
 /// end of ejections, slow starts.
 pub const TICK: Duration = Duration::from_millis(200);
 
+/// The time for which a check waits for others grows with the backends, up to 50 ms.
+const BATCH_DELAY_PER_BACKEND: Duration = Duration::from_micros(50);
+const BATCHED_BACKENDS_MAX: usize = 1000;
+
 /// A metrics page is valid for this many intervals, in case reads of the next pages fail.
 const SCRAPES_MISSED_MAX: u32 = 3;
 
@@ -147,7 +151,8 @@ impl HealthTracker {
                     .retire_newcomers(before, group, &mut self.table, now);
             }
         }
-        self.failovers.advance(&mut self.table, now);
+        self.failovers
+            .advance(&mut self.table, self.shared.as_ref(), now);
     }
 
     #[must_use]
@@ -175,11 +180,17 @@ impl HealthTracker {
         checks
     }
 
-    /// Returns when `turn` has work to do next.
+    /// Returns when `turn` has work to do next. With many backends, checks begin in batches,
+    /// because waking the thread costs more than a check.
     #[must_use]
     pub fn next(&self) -> Moment {
         let tick = self.table.ticked + TICK;
-        self.table.queue.next().map_or(tick, |due| tick.min(due))
+        let backends = self.table.backends.len().min(BATCHED_BACKENDS_MAX);
+        let batch = self
+            .table
+            .queue
+            .next_batch(BATCH_DELAY_PER_BACKEND * backends as u32);
+        batch.map_or(tick, |due| tick.min(due))
     }
 
     fn tick(&mut self, now: Moment) {
@@ -187,7 +198,7 @@ impl HealthTracker {
         let table = &mut self.table;
         let relays_silence = exchange.is_some() && !table.reception.is_lost(now);
         let mut expected = ExpectedHeartbeats::default();
-        for slot in Vec::from_iter(table.agenda.changing.iter().copied()) {
+        for slot in table.ticking(now) {
             table.update(slot, now, |backend, context| {
                 backend.tick(context);
                 expected.add(backend, context.group.check().heartbeat_timeout);
@@ -207,7 +218,7 @@ impl HealthTracker {
         for (group, ()) in table.select_groups(|group| group.awaits_first_checks().then_some(())) {
             table.agenda.unjudged.insert(group.slot);
         }
-        self.failovers.advance(table, now);
+        self.failovers.advance(table, self.shared.as_ref(), now);
         table.judge_groups();
         if let Some(exchange) = exchange {
             for slot in &table.agenda.changing {
@@ -301,7 +312,8 @@ impl HealthTracker {
             if !group.first_checks.are_pending() || group.check().selects_primary {
                 self.table.agenda.unjudged.insert(slot);
                 self.table.judge_groups();
-                self.failovers.advance(&mut self.table, now);
+                self.failovers
+                    .advance(&mut self.table, self.shared.as_ref(), now);
             }
         }
         self.follow_other_nodes(now);
@@ -489,14 +501,14 @@ impl HealthTracker {
     /// Returns the capacities that backends report, without regard to requests of direct clients.
     #[must_use]
     pub fn capacities(&self, now: Moment) -> BTreeMap<BackendSlot, u32> {
-        let capacities = self.table.backends.iter().filter_map(|(slot, backend)| {
+        let capacities = self.table.reporting().filter_map(|backend| {
             let reported = backend
                 .reports
                 .joined(now)
                 .capacity
                 .map(|capacity| capacity as u32);
             Some((
-                *slot,
+                backend.entry.slot,
                 reported.into_iter().chain(backend.agent_capacity()).min()?,
             ))
         });

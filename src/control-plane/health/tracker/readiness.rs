@@ -17,7 +17,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::Moment;
-use crate::status::Opinion;
 use weir_base::id::GroupSlot;
 use weir_cluster::hash_strings;
 use weir_cluster::shared_checks::Finding;
@@ -37,6 +36,9 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 /// with a network that does.
 const READY_AFTER: Duration = Duration::from_secs(10);
 
+/// Shortest interval at which a node checks all backends because its own checks fail.
+const SURVEY_EVERY: Duration = Duration::from_secs(30);
+
 /// Maximum number of groups that are named in a message.
 const NAMES_MAX: usize = 3;
 
@@ -44,6 +46,7 @@ const NAMES_MAX: usize = 3;
 #[derive(Default)]
 pub(crate) struct NodeReadiness {
     judged: Moment,
+    next_survey: Moment,
     /// The groups whose backends this node does not reach, although others do, and since when.
     out_of_reach: BTreeMap<GroupSlot, Moment>,
     /// The groups among them that were logged.
@@ -109,7 +112,7 @@ impl NodeReadiness {
     }
 
     /// Returns what this node cannot do although other nodes can.
-    fn impairment(&mut self, table: &TrackedTable, now: Moment) -> Option<String> {
+    fn impairment(&mut self, table: &mut TrackedTable, now: Moment) -> Option<String> {
         let reached_by_others = self.find_groups_out_of_reach(table, now);
         let mut lasting = Vec::new();
         for (slot, since) in &self.out_of_reach {
@@ -135,9 +138,11 @@ impl NodeReadiness {
     }
 
     /// Updates which groups are out of reach. Returns the number of groups that others reach.
-    fn find_groups_out_of_reach(&mut self, table: &TrackedTable, now: Moment) -> usize {
+    fn find_groups_out_of_reach(&mut self, table: &mut TrackedTable, now: Moment) -> usize {
         // For each group, whether this node may reach one of the backends that others reach.
         let mut groups = BTreeMap::<GroupSlot, bool>::new();
+        let mut checked = 0;
+        let mut failing = 0;
         for backend in table
             .backends
             .values()
@@ -146,10 +151,17 @@ impl NodeReadiness {
             if let Some(check) = backend
                 .check
                 .as_ref()
-                .filter(|check| *check.opinion() == Opinion::Up)
+                .filter(|check| check.passes_somewhere())
             {
                 *groups.entry(backend.entry.group).or_default() |= !check.fails_here();
+                checked += usize::from(check.runs_here());
+                failing += usize::from(check.fails_here());
             }
+        }
+        // One of fifty nodes checks too few backends to judge whole groups.
+        if 3 * failing > checked && now >= self.next_survey {
+            self.next_survey = now + SURVEY_EVERY;
+            check_all(table, now);
         }
         self.out_of_reach
             .retain(|slot, _| groups.get(slot) == Some(&false));
@@ -157,6 +169,19 @@ impl NodeReadiness {
             self.out_of_reach.entry(*slot).or_insert(now);
         }
         groups.len()
+    }
+}
+
+fn check_all(table: &mut TrackedTable, now: Moment) {
+    for slot in Vec::from_iter(table.backends.keys().copied()) {
+        table.update(slot, now, |backend, context| {
+            if let Some(check) = &mut backend.check
+                && check.assignment.is_some()
+                && !check.runs_here()
+            {
+                check.doubt(context);
+            }
+        });
     }
 }
 

@@ -49,6 +49,9 @@ pub trait CheckExchange: Send + Sync {
     /// Returns how many other nodes serve, and how many of them report this as down.
     fn others(&self, key: u64) -> [usize; 2];
 
+    /// Reports whether this node hears more than half of the nodes.
+    fn has_majority(&self) -> bool;
+
     /// Returns the newest known report of a backend's agent.
     fn agent_topics(&self, key: u64) -> Arc<AgentTopics> {
         let verdict = self.state(key).map(|state| state.verdict);
@@ -141,7 +144,7 @@ impl CheckSubscriptions {
             }
             // After a rename, a backend stays down until checks under its new key have a result.
             let failure = backend.and_then(|backend| backend.check_opinion().down_reason());
-            if let (Subject::Backend(_), Some(reason)) = (subject, failure) {
+            if let (Subject::Backend(_) | Subject::Writer(_), Some(reason)) = (subject, failure) {
                 self.exchange
                     .restore(key, Finding::Down((&**reason).into()));
             }
@@ -166,7 +169,8 @@ impl CheckSubscriptions {
     /// Publishes the result of a check made here to the other nodes.
     pub(crate) fn publish(&self, backend: &TrackedBackend) {
         if let Some(check) = &backend.check
-            && let Some(assignment) = check.assignment.filter(|assignment| assignment.mine)
+            && let Some(assignment) = check.assignment
+            && (assignment.mine || check.has_second_opinion())
             && let Some(finding) = check.finding(&self.exchange.own(assignment.key))
         {
             self.exchange.found(assignment.key, finding);
@@ -177,7 +181,7 @@ impl CheckSubscriptions {
         let Some((slot, subject)) = self.targets.get(&key).copied() else {
             return;
         };
-        if matches!(subject, Subject::Backend(_)) && shared.verdict.is_down() {
+        if matches!(subject, Subject::Backend(_) | Subject::Writer(_)) && shared.verdict.is_down() {
             table.failing.insert(slot);
         }
         table.update(slot, now, |backend, context| match subject {
@@ -190,7 +194,7 @@ impl CheckSubscriptions {
                     backend.update_status(HealthSource::Agent, "reported by its agent", context);
                 }
             }
-            Subject::Backend(_) => {
+            Subject::Backend(_) | Subject::Writer(_) => {
                 if backend
                     .check
                     .as_mut()
@@ -229,7 +233,11 @@ fn assign(backend: &mut TrackedBackend, context: StepContext<'_>) -> Vec<(u64, S
             (
                 &mut check.assignment,
                 hash,
-                Subject::Backend(group.patience()),
+                if group.has_single_writer() {
+                    Subject::Writer(group.patience())
+                } else {
+                    Subject::Backend(group.patience())
+                },
             )
         }),
         backend.agent.as_mut().map(|agent| {

@@ -30,6 +30,9 @@ use crate::tracker::{first_checks, unix_millis};
 pub(crate) struct TickAgenda {
     /// Backends whose state may change without any event, just because time passes.
     pub(crate) changing: BTreeSet<BackendSlot>,
+    /// The sum of the results of all groups when backends were last searched for traffic, and when
+    /// that was.
+    searched: (u32, Moment),
     /// At least the groups for which the same is true.
     pub(crate) changing_groups: BTreeSet<GroupSlot>,
     /// The groups whose backends are compared, by the time at which that may be due.
@@ -203,6 +206,32 @@ impl TrackedTable {
         }
         let slots = self.slots_at(group, &id.parse().ok()?);
         Some(self.backends.get(slots.first()?)?.local.state)
+    }
+
+    /// Returns the backends that need a tick: those that change with time, and those whose checks
+    /// must follow their traffic. An idle node searches for the latter only once a second.
+    pub(crate) fn ticking(&mut self, now: Moment) -> BTreeSet<BackendSlot> {
+        let mut slots = self.agenda.changing.clone();
+        let mut sum = 0_u32;
+        let mut is_busy = false;
+        for group in self.groups.values().map(|group| &group.compiled) {
+            let results = group.standing.results();
+            sum = sum.wrapping_add(results.well).wrapping_add(results.failed);
+            is_busy |= group.load.in_flight() > 0 || !group.queue.waiting.is_empty();
+        }
+        let (before, searched_at) = self.agenda.searched;
+        if is_busy || sum != before || now >= searched_at + Duration::from_secs(1) {
+            self.agenda.searched = (sum, now);
+            for (slot, backend) in &self.backends {
+                if let Some(check) = &backend.check
+                    && let Some(group) = self.groups.get(&backend.entry.group)
+                    && check.has_traffic(&backend.entry, group)
+                {
+                    slots.insert(*slot);
+                }
+            }
+        }
+        slots
     }
 
     /// Returns at least the backends that report something about themselves.

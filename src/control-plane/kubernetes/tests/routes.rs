@@ -176,8 +176,8 @@ fn group_gets_no_more_endpoints_than_the_node_accepts() {
 }
 
 #[test]
-fn pods_that_end_serve_only_without_ready_ones_and_other_zones_are_backups() {
-    let mut cluster = TestCluster::new("zone = \"x\"");
+fn pods_that_end_serve_only_without_ready_ones_and_hints_become_zones() {
+    let mut cluster = TestCluster::new("");
     cluster.apply(&(GATEWAY.to_owned() + &route("r", "", &rule("Exact", "/", "one"))));
     let ends = "{addresses: [10.0.0.1], conditions: {serving: true, terminating: true}}";
     let gone = "{addresses: [10.0.0.2], conditions: {serving: false, terminating: true}}";
@@ -185,21 +185,23 @@ fn pods_that_end_serve_only_without_ready_ones_and_other_zones_are_backups() {
     let near = "{addresses: [10.0.0.4], hints: {forZones: [{name: x}]}}";
     let far = "{addresses: [10.0.0.5], hints: {forZones: [{name: y}]}}";
     for (endpoints, expected) in [
-        (vec![ends, gone, starts, far], "10.0.0.5:8"),
+        (vec![ends, gone, starts, far], "10.0.0.5:8 zone=y"),
         (vec![ends, gone, starts], "10.0.0.1:8"),
-        (vec![near, far], "10.0.0.4:8 (10.0.0.5:8)"),
+        (vec![near, far], "10.0.0.4:8 zone=x 10.0.0.5:8 zone=y"),
         (vec![gone], ""),
     ] {
         cluster.apply(&slice(&endpoints.join(",")));
         let group = cluster.destination(&cluster.site(80, "")["route"][0]);
         let backends = group["backend"].as_array().into_iter().flatten();
-        let found = backends.map(
-            |it| match (it["address"].as_str().unwrap(), it.get("backup")) {
-                (address, Some(_)) => format!("({address})"),
-                (address, None) => address.to_owned(),
-            },
-        );
+        let found =
+            backends.map(
+                |it| match (it["address"].as_str().unwrap(), it["labels"][0].as_str()) {
+                    (address, Some(label)) => format!("{address} {label}"),
+                    (address, None) => address.to_owned(),
+                },
+            );
         assert_eq!(found.collect::<Vec<_>>().join(" "), expected);
+        assert_eq!(group["locality"] == "zone", expected.contains("zone"));
     }
 }
 

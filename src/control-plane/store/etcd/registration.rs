@@ -92,7 +92,11 @@ impl NodeRegistration {
             *lease = None;
         }
         if lease.is_none() {
-            *lease = Some(self.register().await?);
+            match self.register().await {
+                Ok(granted) => *lease = Some(granted),
+                // An etcd that is full can still be read.
+                Err(error) => return self.read().await.and(Err(error)),
+            }
         }
         if matches!(self.read().await?, OwnRegistration::Missing) {
             // The key was removed, or etcd was restored to an earlier state.

@@ -528,13 +528,14 @@ impl Upstreams {
     #[cold]
     fn offer<D: Driver>(&mut self, conns: &mut Connections<D>, group: &Group, backend: &Backend) {
         self.pools[backend.slot.index()].publish(self.worker);
+        for gate in [&backend.gate, &group.breaker.gate] {
+            gate.reclaim_by(|| Arc::clone(&self.shared).into());
+        }
         // Pairs with the fence of a new ticket: either this worker sees the ticket, or the worker
         // with the ticket sees the idle connection and asks for it.
         fence(Ordering::SeqCst);
         let waiting = &group.queue.waiting;
-        // True if this node has more connections than its part of a shared limit. Then another node
-        // needs them.
-        let exceeds = backend.gate.exceeds_part() || group.breaker.gate.exceeds_part();
+        let exceeds = group.owes_connections(backend);
         if !exceeds & waiting.is_empty() & !backend.is_starved() & !group.breaker.is_starved() {
             return;
         }
@@ -714,6 +715,11 @@ impl Upstreams {
             let (group, backend) = self.limited[at];
             let group = table.group(group);
             let backend = &group.backends[backend.index()];
+            while group.owes_connections(backend)
+                && let Some(unused) = self.shared.take(backend.slot)
+            {
+                conns.driver.close_now(unused.socket);
+            }
             if !self.pools[backend.slot.index()].idle.is_empty() {
                 self.offer(conns, group, backend);
             }

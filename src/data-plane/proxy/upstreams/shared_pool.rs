@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::Waker;
+use std::task::{Wake, Waker};
 
 use parking_lot::Mutex;
 use weir_balance::backends::connection_settings::ConnectionSettings;
@@ -43,6 +43,12 @@ struct State {
     idle: BTreeMap<BackendSlot, Vec<SharedConnection>>,
     /// Wakes each worker.
     workers: Vec<Waker>,
+}
+
+impl Wake for SharedPool {
+    fn wake(self: Arc<Self>) {
+        self.request();
+    }
 }
 
 impl SharedPool {

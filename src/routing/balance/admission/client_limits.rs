@@ -27,7 +27,7 @@ pub struct ClientLimits {
     /// A seed that clients do not know, so that they cannot find keys that count as those of
     /// another client. It is the same on all nodes of a cluster.
     seed: u64,
-    /// Number of nodes that divide each rate, this node included.
+    /// Number of nodes that share each rate, this node included.
     nodes: AtomicU32,
     rates: OnceLock<RateTable>,
     reports: RateReports,
@@ -48,7 +48,7 @@ impl ClientLimits {
         }
     }
 
-    /// Sets the number of nodes that divide each rate.
+    /// Sets the number of nodes that share each rate.
     pub fn share_with(&self, nodes: usize) {
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX).max(1);
         self.nodes.store(nodes, Ordering::Relaxed);
@@ -68,10 +68,10 @@ impl ClientLimits {
 
     /// Returns the pace by which this node counts the requests for a limit of all nodes.
     pub(super) fn pace_here(&self, pace: Pace) -> Pace {
-        if pace.is_slower_than(REPORTED_INTERVAL_MIN) {
+        if self.nodes() == 1 || pace.is_slower_than(REPORTED_INTERVAL_MIN) {
             pace.counted_by(self.nodes())
         } else {
-            pace.shared_by(self.nodes())
+            pace.summed_by(self.nodes())
         }
     }
 
@@ -79,8 +79,7 @@ impl ClientLimits {
     pub fn count_reported(&self, request: &CountedRequest, now_micros: u64) {
         // Without a rate limit on this node, the table takes no memory.
         if let Some(rates) = self.rates.get() {
-            let pace = Pace::reported(request).counted_by(self.nodes());
-            rates.charge(request.hash, pace, now_micros);
+            rates.count_reported(request, self.nodes(), now_micros);
         }
     }
 
@@ -91,8 +90,19 @@ impl ClientLimits {
     /// The time until the client may send a request.
     pub(super) fn take(&self, hash: u64, pace: Pace, now_micros: u64) -> Result<(), Duration> {
         let nodes = self.nodes();
-        if nodes == 1 || !pace.is_slower_than(REPORTED_INTERVAL_MIN) {
-            return self.rates().take(hash, pace.shared_by(nodes), now_micros);
+        if nodes == 1 {
+            return self.rates().take(hash, pace.shared_by(1), now_micros);
+        }
+        if !pace.is_slower_than(REPORTED_INTERVAL_MIN) {
+            let pace = pace.summed_by(nodes);
+            let has_room = self.reports.has_room_for_sums();
+            if let Some(report) = self
+                .rates()
+                .take_summed(hash, pace, nodes, has_room, now_micros)?
+            {
+                self.reports.add_to_sum(report);
+            }
+            return Ok(());
         }
         let pace = pace.counted_by(nodes);
         if !self.reports.has_room() {
@@ -282,17 +292,68 @@ mod tests {
     }
 
     #[test]
-    fn limit_is_divided_if_it_is_large_or_reports_pile_up() {
+    fn limit_is_divided_if_reports_pile_up() {
         let [node, ..] = three_nodes();
         let passed = |hash, pace| {
             let tries = (0..1000).filter(|_| node.take(hash, pace, NOW).is_ok());
             tries.count()
         };
-        assert_eq!(passed(1, a_minute(900)), 300);
         assert!((0..REPORTS_MAX as u64).all(|client| passed(100 + client, a_minute(1)) == 1));
         assert_eq!(passed(2, a_minute(6)), 2);
         exchange(std::slice::from_ref(&node), NOW);
         assert_eq!(passed(3, a_minute(6)), 6);
+    }
+
+    /// Sends `rate` requests a second to the first `used` of `count` nodes, which report as often
+    /// as they may in a busy cluster. Returns how many pass a `limit` in each of ten seconds.
+    fn passed_by_second(count: u64, used: u64, limit: u32, rate: u64) -> [u64; 10] {
+        let nodes = Vec::from_iter((0..count).map(|_| ClientLimits {
+            rates: RateTable::with_sets(2).into(),
+            nodes: AtomicU32::new(count as u32),
+            ..ClientLimits::new(1)
+        }));
+        let pace = Pace::new(limit, Duration::from_secs(1), limit);
+        let mut context = Context::from_waker(Waker::noop());
+        let mut passed = [0; 10];
+        for step in 0..5000 {
+            for request in step * rate / 500..(step + 1) * rate / 500 {
+                let node = &nodes[(hash_key(1, &request.to_le_bytes()) % used) as usize];
+                let taken = node.take(1, pace, NOW + request * SECOND / rate);
+                passed[step as usize / 500] += u64::from(taken.is_ok());
+            }
+            let sender = &nodes[(step % count) as usize];
+            if let Poll::Ready(reports) = sender.reports().poll_take(&mut context, 60) {
+                for node in nodes.iter().filter(|node| !std::ptr::eq(*node, sender)) {
+                    node.count_reported(&reports[0], NOW + (step + 1) * 2000);
+                }
+            }
+        }
+        passed
+    }
+
+    #[test]
+    fn high_limit_applies_to_the_sum_of_all_nodes_however_a_client_is_spread() {
+        for (count, used, limit) in [
+            (3, 1, 100),
+            (3, 3, 5000),
+            (10, 10, 20),
+            (50, 1, 100),
+            (50, 2, 100),
+            (50, 50, 100),
+        ] {
+            let rate = u64::from(limit);
+            let below = rate * 95 / 100;
+            assert_eq!(passed_by_second(count, used, limit, below), [below; 10]);
+
+            let passed = passed_by_second(count, used, limit, 3 * rate);
+            let first: u64 = passed[..2].iter().sum();
+            let later: u64 = passed[2..].iter().sum();
+            assert!(first <= rate * 9 / 2, "{used} of {count}: {passed:?}");
+            assert!(
+                later.abs_diff(8 * rate) <= rate / 2,
+                "{used} of {count}: {passed:?}"
+            );
+        }
     }
 
     #[test]

@@ -45,6 +45,28 @@ const AHEAD_MAX: u64 = 1 << 47;
 /// set back.
 const SKEW_MAX: u64 = 1_000_000 * UNITS;
 
+/// Marks the `burst` of a report that sums up requests. Its `interval_micros` is then the time that
+/// they have used up, and the rest of `burst` the tolerance in milliseconds. It has the hash of the
+/// client's meter, so that weir 0.9, which divides high rates, counts it for nobody.
+const SUM: u32 = 1 << 31;
+
+/// A sum can be late by this much for each node of the cluster, and a client may be that much
+/// further ahead.
+const DELAY_PER_NODE: u64 = 10_000 * UNITS;
+
+/// Sums grow in steps of at least this time, so that most requests at a very high rate take no
+/// lock.
+const SUM_STEP: u64 = 256 * UNITS;
+
+/// Requests are reported while the meter of their client is further ahead than this.
+const METER_THRESHOLD: u64 = 1_000_000 * UNITS;
+
+/// Returns the hash of a client's meter, and the reverse. The meter is a second word, which shows
+/// whether the client exceeds half of one node's part of its rate.
+fn meter_hash(hash: u64) -> u64 {
+    hash ^ 1
+}
+
 /// The state of all clients.
 pub(super) struct RateTable {
     sets: Box<[Set]>,
@@ -118,11 +140,6 @@ impl Pace {
         Pace::from_interval(interval, burst)
     }
 
-    /// Returns the pace of a limit of which another node has reported a request.
-    pub(super) fn reported(request: &CountedRequest) -> Pace {
-        Pace::from_interval(request.interval_micros.saturating_mul(UNITS), request.burst)
-    }
-
     fn from_interval(interval: u64, burst: u32) -> Pace {
         let interval = interval.min(AHEAD_MAX / 2);
         let tolerance = interval.saturating_mul(burst.into()).min(AHEAD_MAX / 2);
@@ -154,6 +171,12 @@ impl Pace {
             ceiling: ceiling.min(AHEAD_MAX / 2),
             ..self
         }
+    }
+
+    /// Returns the pace for `nodes` nodes that send each other sums of requests.
+    pub(super) fn summed_by(self, nodes: u32) -> Pace {
+        let tolerance = self.tolerance + DELAY_PER_NODE * u64::from(nodes);
+        Pace { tolerance, ..self }.counted_by(nodes)
     }
 
     /// Returns how far a client's time is ahead after one more request.
@@ -188,8 +211,13 @@ impl Pace {
 
 impl RateTable {
     pub(super) fn new() -> RateTable {
+        RateTable::with_sets(SETS)
+    }
+
+    /// Creates a table with a number of sets that is a power of two.
+    pub(super) fn with_sets(sets: usize) -> RateTable {
         RateTable {
-            sets: (0..SETS).map(|_| Set::default()).collect(),
+            sets: (0..sets).map(|_| Set::default()).collect(),
         }
     }
 
@@ -200,12 +228,74 @@ impl RateTable {
     /// counted.
     pub(super) fn take(&self, hash: u64, pace: Pace, now_micros: u64) -> Result<(), Duration> {
         self.advance(hash, pace, now_micros, |next| pace.admit(next))
+            .map(drop)
     }
 
-    /// Counts a request that another node has admitted, even if it was one too many. The client
-    /// then waits longer for its next one.
-    pub(super) fn charge(&self, hash: u64, pace: Pace, now_micros: u64) {
-        let _ = self.advance(hash, pace, now_micros, |next| Ok(next.min(pace.ceiling)));
+    /// Counts a request at a high rate that `nodes` share, and returns what to report to them. If
+    /// there is no room for a report, the client gets only this node's part.
+    ///
+    /// # Errors
+    /// As [`RateTable::take`].
+    pub(super) fn take_summed(
+        &self,
+        hash: u64,
+        pace: Pace,
+        nodes: u32,
+        has_room: bool,
+        now_micros: u64,
+    ) -> Result<Option<CountedRequest>, Duration> {
+        if !has_room {
+            return self
+                .take(hash, pace.shared_by(nodes), now_micros)
+                .map(|()| None);
+        }
+        let ahead = self.advance(hash, pace, now_micros, |next| pace.admit(next))?;
+        let used = if pace.interval >= SUM_STEP {
+            pace.interval
+        } else if (to_units(now_micros) + ahead) % SUM_STEP < pace.interval {
+            SUM_STEP
+        } else {
+            return Ok(None);
+        };
+        let report = CountedRequest {
+            hash: meter_hash(hash),
+            interval_micros: used / UNITS,
+            burst: SUM | (pace.tolerance / UNITS / 1000).min(u64::from(!SUM)) as u32,
+        };
+        Ok(self
+            .meter(report.hash, used, nodes, now_micros)
+            .then_some(report))
+    }
+
+    /// Adds to a meter, and returns whether it is above its threshold.
+    fn meter(&self, hash: u64, used: u64, nodes: u32, now_micros: u64) -> bool {
+        let pace = Pace {
+            interval: used.min(METER_THRESHOLD) * 2 * u64::from(nodes),
+            tolerance: METER_THRESHOLD,
+            ceiling: 3 * METER_THRESHOLD,
+        };
+        self.charge(hash, pace, now_micros) > METER_THRESHOLD
+    }
+
+    /// Counts what another of `nodes` has admitted, even if it was too much. The client then waits
+    /// longer for its next request.
+    pub(super) fn count_reported(&self, report: &CountedRequest, nodes: u32, now_micros: u64) {
+        let used = report.interval_micros.saturating_mul(UNITS);
+        let mut pace = Pace::from_interval(used, report.burst);
+        let mut hash = report.hash;
+        if report.burst & SUM != 0 {
+            // So once one node reports a client, all do.
+            self.meter(hash, used, nodes, now_micros);
+            hash = meter_hash(hash);
+            pace.tolerance = u64::from(report.burst & !SUM) * 1000 * UNITS;
+        }
+        self.charge(hash, pace.counted_by(nodes), now_micros);
+    }
+
+    /// Moves the time of a client up to the ceiling, and returns how far it is ahead.
+    fn charge(&self, hash: u64, pace: Pace, now_micros: u64) -> u64 {
+        self.advance(hash, pace, now_micros, |next| Ok(next.min(pace.ceiling)))
+            .unwrap_or_default()
     }
 
     /// Checks whether the client with this hash may send a request, without counting one.
@@ -242,7 +332,7 @@ impl RateTable {
         pace: Pace,
         now_micros: u64,
         decide: impl Fn(u64) -> Result<u64, Duration>,
-    ) -> Result<(), Duration> {
+    ) -> Result<u64, Duration> {
         let (set, now) = (self.select_set(hash), to_units(now_micros));
         // `replace` fails only if another worker has changed the word, so some worker always makes
         // progress.
@@ -250,13 +340,13 @@ impl RateTable {
             let found = set.find(hash, now);
             let ahead = decide(pace.advance(found.ahead))?;
             if set.replace(&found, hash, now + ahead) {
-                return Ok(());
+                return Ok(ahead);
             }
         }
     }
 
     fn select_set(&self, hash: u64) -> &Set {
-        &self.sets[hash as usize % SETS]
+        &self.sets[hash as usize & (self.sets.len() - 1)]
     }
 }
 

@@ -83,6 +83,7 @@ impl ConnectionSettings {
             on_down: _,
             failback: _,
             backup_when: _,
+            locality: _,
             rebalance: _,
             old_rebalance: _,
             legacy_responses: _,

@@ -9,15 +9,16 @@
 //! therefore holds from the first moment, with one exception: while there are requests without a
 //! permit, workers that start a request at the same instant may exceed it by one each.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 
 use weir_base::id::BackendSlot;
 use weir_config::Queue;
 
 use super::queue::{FreedCapacity, WaitQueue};
 use crate::backends::queue::claim::Fairness;
-use crate::table::Group;
+use crate::table::{Backend, Group};
 
 /// The kind of use that is limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +46,8 @@ pub struct LimitCounter {
     /// One for each [`Limited`].
     permits: [PermitCounter; 3],
     starved: AtomicBool,
+    /// Has the workers close idle connections.
+    reclaimer: OnceLock<Waker>,
 }
 
 /// The permits of one kind.
@@ -132,8 +135,14 @@ impl LimitCounter {
         let before = account.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |account| {
             Some(u64::from(!part) << 32 | account & u64::from(u32::MAX))
         });
-        if before.is_ok_and(|account| parts(account).1 < part) {
+        if before.is_ok_and(|account| parts(account).1 != part) {
+            // After a loss, waiting requests must find out again which slots they lack.
             self.queue.open();
+            if self.exceeds_part()
+                && let Some(reclaimer) = self.reclaimer.get()
+            {
+                reclaimer.wake_by_ref();
+            }
         }
     }
 
@@ -189,9 +198,14 @@ impl LimitCounter {
 
     /// Returns whether there are more connections than this node's part of the limit.
     #[must_use]
-    pub fn exceeds_part(&self) -> bool {
+    fn exceeds_part(&self) -> bool {
         let (taken, part) = self.permits[Limited::Connections as usize].parts();
         taken > part
+    }
+
+    /// Sets what is woken when this node's part falls below its connections, unless that is set.
+    pub fn reclaim_by(&self, waker: impl FnOnce() -> Waker) {
+        self.reclaimer.get_or_init(waker);
     }
 
     /// Takes a permit if fewer than `max` are taken, and fewer than this node's part.
@@ -369,6 +383,13 @@ impl QueueLimit {
 }
 
 impl Group {
+    /// Reports whether this node has more connections than its part of a shared limit, so that
+    /// another node needs them.
+    #[must_use]
+    pub fn owes_connections(&self, backend: &Backend) -> bool {
+        backend.gate.exceeds_part() || self.breaker.gate.exceeds_part()
+    }
+
     /// Returns the most requests that this process can have in flight in the group, by its limits
     /// of requests and connections and those of its backends. Returns `None` if there is no limit.
     #[must_use]

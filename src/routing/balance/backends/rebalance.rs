@@ -328,6 +328,8 @@ fn serving(group: &Group) -> impl Iterator<Item = &Backend> + Clone {
 
 /// Divides the connections of the backends that serve by their weights. Returns nothing while only
 /// backups take connections, because those are chosen by the policy.
+///
+/// With zones, each zone keeps its connections: a client that was closed would return to it.
 fn shares(group: &Group, count_of: impl Fn(&Backend) -> u64) -> Vec<(&Backend, BackendShare)> {
     let weight_of =
         |backend: &Backend| u64::from(backend.weight) * u64::from(!backend.tier.is_backup());
@@ -338,9 +340,23 @@ fn shares(group: &Group, count_of: impl Fn(&Backend) -> u64) -> Vec<(&Backend, B
     if weights == 0 {
         return Vec::new();
     }
-    let total: u64 = counts.iter().map(|(_, count)| count).sum();
+    let mut of_backups = 0;
+    let mut zones = BTreeMap::<_, (u64, u64)>::new();
+    for (backend, count) in &counts {
+        if weight_of(backend) == 0 {
+            of_backups += count;
+        } else {
+            let zone = zones.entry(group.has_zones().then(|| backend.zone()));
+            let (total, weight) = zone.or_default();
+            *total += count;
+            *weight += weight_of(backend);
+        }
+    }
     let shares = counts.into_iter().map(|(backend, count)| {
-        let share = (total * weight_of(backend)).div_ceil(weights);
+        let zone = zones.get(&group.has_zones().then(|| backend.zone()));
+        let share = zone.map_or(0, |(total, weight)| {
+            ((total + of_backups * weight / weights) * weight_of(backend)).div_ceil(*weight)
+        });
         (backend, BackendShare { count, share })
     });
     shares.collect()

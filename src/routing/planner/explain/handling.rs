@@ -21,6 +21,7 @@ pub(super) fn explain(
     };
     let group = table.group(group);
     let mut sentences = Vec::from_iter(queueing(group, listener, at, request));
+    sentences.extend(zones(group));
     let (Some(at), Protocol::Http) = (at, listener.config.protocol) else {
         return sentences;
     };
@@ -52,6 +53,22 @@ pub(super) fn explain(
         sentences.push(format!("after {age} the client is asked to reconnect"));
     }
     sentences
+}
+
+/// Returns how this node divides the requests of a group among its zones.
+fn zones(group: &Group) -> Option<String> {
+    if !group.has_zones() {
+        return None;
+    }
+    let mut rest = 1.0;
+    let mut parts = Vec::new();
+    for (zone, share) in group.zone_shares() {
+        let zone = zone.unwrap_or("backends without a zone");
+        parts.push(format!("{:.0} % to {zone}", 100.0 * share));
+        rest -= share;
+    }
+    parts.push(format!("{:.0} % to any zone", 100.0 * rest));
+    Some(format!("zones: {}", parts.join(", ")))
 }
 
 /// Returns the priority and the key of a request, if its group has a limit or its priority is set.

@@ -10,6 +10,8 @@ use crate::server::Discipline;
 pub struct BackendBatch {
     pub count: usize,
     pub weight: u16,
+    /// The number of their zone.
+    pub zone: usize,
     /// Number of cores of each backend.
     pub capacity: f64,
     /// The capacity is multiplied by this while there is no contention: with 2, a backend has twice
@@ -112,6 +114,7 @@ pub(super) fn read_backends(section: &mut Section<'_, '_>) -> BackendBatch {
     BackendBatch {
         count: section.count("count", 1..=10_000).unwrap_or(1),
         weight: section.count("weight", 1..=1000).unwrap_or(1) as u16,
+        zone: section.count("zone", 0..=15).unwrap_or(0),
         capacity: section.number("capacity", 0.001..=10_000.0).unwrap_or(1.0),
         room: section.number("room", 0.001..=1000.0).unwrap_or(1.0),
         speed: section.number("speed", 0.001..=1000.0).unwrap_or(1.0),

@@ -70,6 +70,7 @@ fn backend((at, (like, weight)): (u32, (&BackendBatch, i64))) -> toml::Value {
     backend.insert("id".to_owned(), format!("b{at}").into());
     backend.insert("address".to_owned(), format!("{address}:80").into());
     backend.insert("weight".to_owned(), weight.into());
+    backend.insert("labels".to_owned(), format!("zone={}", like.zone).into());
     if let Some(max) = like.requests_max {
         let max = i64::try_from(max).unwrap_or(i64::MAX);
         backend.insert("requests_max".to_owned(), max.into());

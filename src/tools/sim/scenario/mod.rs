@@ -79,6 +79,10 @@ pub struct Nodes {
     pub delay: f64,
     /// Seconds until the clients of a lost node turn to others. Their requests wait until then.
     pub reconnect: f64,
+    /// Number of zones, to which the nodes belong in turn.
+    pub zones: usize,
+    /// Share of the requests that go to the first node, besides its part of the rest.
+    pub skew: f64,
 }
 
 /// The requests in flight that a pick takes into account.

@@ -42,6 +42,8 @@ fn read(section: &mut Section<'_, '_>, plain: &toml::Table) -> Scenario {
         gossip: None,
         delay: 0.0,
         reconnect: 0.0,
+        zones: 1,
+        skew: 0.0,
     };
     let nodes = section
         .section("nodes", |section| read_nodes(section, default_nodes))
@@ -132,6 +134,8 @@ pub(super) fn read_nodes(section: &mut Section<'_, '_>, nodes: Nodes) -> Nodes {
             .filter(|period| *period > 0.0),
         delay: section.time("delay").unwrap_or(nodes.delay),
         reconnect: section.time("reconnect").unwrap_or(nodes.reconnect),
+        zones: section.count("zones", 1..=16).unwrap_or(nodes.zones),
+        skew: section.number("skew", 0.0..=1.0).unwrap_or(nodes.skew),
     }
 }
 

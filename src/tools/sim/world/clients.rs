@@ -228,7 +228,7 @@ impl World<'_> {
             let event = Event::LosesPatience(id, number);
             self.events.add(self.now + patience, event);
         }
-        let node = self.places.below(self.up.len());
+        let node = self.draw_node();
         if self.up[node] || self.noticed[node] <= self.now {
             self.enter(id, node);
         } else {

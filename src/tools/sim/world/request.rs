@@ -70,6 +70,9 @@ impl World<'_> {
             request.last = Some(index.0);
             if request.counts && is_measured {
                 self.outcome.count_attempt(index.index());
+                let zone = request.node as usize % self.entrant.nodes.zones;
+                self.outcome.across_zones +=
+                    u64::from(zone != self.backends[index.index()].like.zone);
                 self.outcome.retries += u64::from(request.attempts.has_failed());
             }
             let local = &mut self.balancers[balancer].workers[usize::from(request.worker)];

@@ -253,6 +253,7 @@ impl World<'_> {
                 balancer.tracker.checked(slot, address, &result, now);
             }
         }
+        self.divide_among_zones();
         self.events.add(self.now + TICK.as_secs_f64(), Event::Tick);
     }
 

@@ -8,7 +8,7 @@ pub(crate) struct SimulatedSlots {
     pub(crate) limit: u32,
     /// When each request ends, on the simulated clock.
     pub(crate) under_way: Vec<Moment>,
-    /// Requests that found no slot since the last report.
+    /// Requests that found no slot since the simulation last reset this.
     pub(crate) waiting: u32,
     pub(crate) is_rest_used: bool,
 }
@@ -32,7 +32,7 @@ impl LimitedSlots for SimulatedSlots {
     }
 
     fn needed(&mut self, key: u64) -> u32 {
-        self.taken(key) + std::mem::take(&mut self.waiting)
+        self.taken(key) + self.waiting
     }
 
     fn set(&mut self, _: u64, limit: u32) {

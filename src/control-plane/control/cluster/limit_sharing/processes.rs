@@ -84,6 +84,14 @@ impl LimitSharing {
         if let Some(processes) = &mut shared.processes {
             processes.role = ProcessRole::Replaced;
         }
+        // From now on the new process asks the other nodes.
+        let Shared {
+            scarce,
+            limits,
+            maxima,
+            ..
+        } = &mut *shared;
+        scarce.select(limits, maxima, 1);
         HandedLimits {
             slots: slots.unwrap_or_default(),
             uses: shared.uses(),

@@ -30,6 +30,10 @@ impl SlotShortage {
             self.span
                 .take_if(|(_, last)| now >= *last + CONFIRMED_AFTER);
         }
+        self.is_confirmed()
+    }
+
+    pub(super) fn is_confirmed(&self) -> bool {
         self.span
             .is_some_and(|(first, last)| last >= first + CONFIRMED_AFTER)
     }

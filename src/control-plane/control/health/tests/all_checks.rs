@@ -39,7 +39,8 @@ fn timeouts_at_other_nodes_count_once_the_backend_stops_serving_or_says_no() {
     let keys = world.keys();
     let timeouts = || says(&keys, &Finding::Down(TIMED_OUT.into()));
     sharing.hear_in_test(&others, &[timeouts(), timeouts()]);
-    world.pass(10 * SECOND, |_| true);
+    world.failure = TIMED_OUT;
+    world.pass(10 * SECOND, |_| false);
     assert_eq!(available(&world), [true; 3]);
     let no = || FindingsMessage::Page {
         from: 3,
@@ -50,7 +51,7 @@ fn timeouts_at_other_nodes_count_once_the_backend_stops_serving_or_says_no() {
     world.pass(SECOND, |_| true);
     assert_eq!(available(&world), [false, true, true]);
     world.traffic = None;
-    world.pass(3 * SECOND, |_| true);
+    world.pass(3 * SECOND, |_| false);
     assert_eq!(available(&world), [false; 3]);
 }
 

@@ -1,5 +1,8 @@
 //! Tests that checks run faster after a failure and slower on stable backends, within bounds.
 
+use weir_balance::backends::availability::ExchangeResult;
+use weir_base::id::WorkerId;
+
 use super::*;
 
 const PACES: &str = "[group.check]\nkind = \"http\"\ninterval = \"4s\"\ninterval_fast = \"1s\"\n\
@@ -59,6 +62,10 @@ fn a_failed_connect_of_traffic_is_looked_into_at_once() {
     }
     let stats = world.group().backends[1].stats.clone();
     stats.iter().next().unwrap().connect_failures.inc();
+    world
+        .group()
+        .standing
+        .count(WorkerId(0), ExchangeResult::ConnectFailed);
     checks(&mut world, TICK, MILLI);
     assert!(due(&world) <= world.now + SECOND);
 }

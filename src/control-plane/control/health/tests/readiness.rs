@@ -54,6 +54,78 @@ fn node_is_not_ready_while_only_others_reach_the_backends() {
 }
 
 #[test]
+fn node_keeps_the_backends_that_it_reaches_although_their_observers_do_not() {
+    let (mut world, observing) = World::sharing(1);
+    world.hear_others(&observing, 30, &Finding::Up, false);
+    world.pass(SECOND, |_| true);
+    world.hear_others(&observing, 30, &Finding::Down("timed out".into()), false);
+    world.pass(SECOND, |address| !is_second(address));
+    assert_eq!(world.status(1), HealthStatus::Down);
+    let first = &world.tracker.table.backends[&world.group().backends[0].slot];
+    assert_eq!(first.record.history().count(), 0, "it was never down");
+    assert_eq!(observing.own(world.keys()[0]), Finding::Up);
+
+    world.pass(2 * SECOND, |_| false);
+    assert_eq!(world.status(0), HealthStatus::Down);
+    assert_eq!(observing.own(world.keys()[0]), Finding::Unknown);
+    assert_eq!(
+        world.pass(30 * SECOND, |_| false),
+        0,
+        "the observers are right"
+    );
+    world.pass(40 * SECOND, |_| true);
+    assert_eq!(world.status(1), HealthStatus::Up);
+}
+
+#[test]
+fn idle_node_among_many_notices_that_it_has_lost_its_backends() {
+    let addresses = Vec::from_iter((9001..9041).map(|port| format!("127.0.0.1:{port}")));
+    let (mut world, observing) =
+        World::sharing_of(3, &format!("backends = {addresses:?}\n{CHECK}"));
+    world.hear_others(&observing, 49, &Finding::Up, false);
+    world.pass(10 * SECOND, |_| false);
+    assert!(world.tracker.not_ready().is_some());
+}
+
+fn with_failover() -> (World, CheckSharing) {
+    let group = format!("policy = 'failover'\nfailback = 'none'\n{THREE}{CHECK}");
+    let (mut world, observing) = World::sharing_of(1, &group);
+    world.pass(SECOND, |_| true);
+    (world, observing)
+}
+
+#[test]
+fn node_gives_up_a_primary_that_it_reaches_if_most_nodes_do_not() {
+    for (others, status) in [(1, HealthStatus::Up), (2, HealthStatus::Down)] {
+        let (mut world, observing) = with_failover();
+        world.hear_others(
+            &observing,
+            others,
+            &Finding::Down("timed out".into()),
+            false,
+        );
+        world.pass(SECOND, |_| true);
+        assert_eq!(world.status(0), status);
+    }
+}
+
+#[test]
+fn node_replaces_a_primary_only_with_a_majority_of_the_nodes() {
+    for (has_majority, port) in [(true, 9002), (false, 9001)] {
+        let (mut world, observing) = with_failover();
+        if !has_majority {
+            observing.await_registrations();
+        }
+        world.pass(4 * SECOND, is_second);
+        assert_eq!(world.group().active_backend().unwrap().address.port(), port);
+        assert_eq!(
+            world.tracker.failovers().retired().count(),
+            usize::from(has_majority)
+        );
+    }
+}
+
+#[test]
 fn node_stays_ready_if_no_other_serves_better() {
     let rejected = Finding::Down("refused".into());
     for (others, finding, is_impaired) in [

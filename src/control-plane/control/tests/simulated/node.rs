@@ -264,6 +264,7 @@ impl Node {
         quotas.look_around(circle.me(), others, now);
         quotas.step(now, backend);
         quotas.check();
+        backend.waiting = 0;
         for end in ends.iter().take(wanted as usize) {
             backend.begin(*end);
         }

@@ -6,13 +6,18 @@
 //! A check waits behind the requests of a busy backend, so its timeout does not count while the
 //! backend serves them. The nodes that check a backend may have no traffic, so each node also
 //! overrules their verdict of a timeout for as long as the backend serves its own requests.
+//!
+//! Those nodes may also have lost their own network. So if they get no response, each node checks
+//! the backend once before it follows them, and goes on using and checking one that passes. That
+//! costs one check for each node and outage. Rejected: calling in more observers, who may all be in
+//! the same broken zone. In a group with a single writer, no node deviates from the verdict.
 
 use std::time::Duration;
 
 use crate::Moment;
 use crate::probe::{CheckState, Probe};
 use crate::status::{
-    CONNECTION_REFUSED, HealthReason, NO_HTTP1_RESPONSE, NO_HTTP2_RESPONSE, Opinion,
+    CONNECTION_REFUSED, HealthReason, NO_HTTP1_RESPONSE, NO_HTTP2_RESPONSE, Opinion, is_response,
 };
 use weir_base::fault::Fault;
 use weir_cluster::shared_checks::{Finding, SharedCheckState, TIMED_OUT};
@@ -22,6 +27,9 @@ use crate::tracker::first_checks::{FirstCheck, TrafficGate};
 use crate::tracker::group::TrackedGroup;
 use crate::tracker::shared_checks::CheckAssignment;
 use crate::tracker::{TICK, unix_micros};
+
+/// Pause between the checks of a backend that no node reaches, at a node that is no observer.
+const RECHECK_AFTER: Duration = Duration::from_secs(60);
 
 pub struct ActiveCheck {
     pub probe: Probe,
@@ -44,10 +52,19 @@ pub struct ActiveCheck {
     /// That number at the last tick, and when it last rose. Only a shared check needs them.
     served: u64,
     served_at: Option<Moment>,
-    /// The verdict of a timeout that this node does not follow, because the backend serves it.
-    overruled: Option<Opinion>,
+    second_opinion: Option<SecondOpinion>,
     opinion: Opinion,
     start: CheckStart,
+}
+
+/// This node's view of a backend that its observers do not reach.
+struct SecondOpinion {
+    verdict: Opinion,
+    is_timeout: bool,
+    /// True if another node reaches the backend.
+    is_disputed: bool,
+    /// The result of this node's checks since the verdict.
+    own: CheckState,
 }
 
 /// The state of a check until its backend has been put into use.
@@ -106,7 +123,7 @@ impl ActiveCheck {
             served_before_check: served,
             served,
             served_at: None,
-            overruled: None,
+            second_opinion: None,
             opinion: Opinion::Unknown,
             start: CheckStart::new(is_in_use, context),
         })
@@ -204,10 +221,17 @@ impl ActiveCheck {
     /// Reports whether this node checks the backend.
     #[must_use]
     pub fn runs_here(&self) -> bool {
+        self.runs_regularly() || self.second_opinion.is_some()
+    }
+
+    fn runs_regularly(&self) -> bool {
         let is_mine = self.assignment.is_none_or(|assignment| assignment.mine);
+        let may_pass = self.second_opinion.as_ref().is_some_and(|second| {
+            second.is_disputed || second.own != CheckState::Down || self.failure.is_none()
+        });
         // The nodes that are to check a new backend may not have discovered it yet.
         let is_new = self.start.first != FirstCheck::Passed && self.opinion == Opinion::Unknown;
-        self.doubts || is_new || is_mine && !self.is_on_demand
+        self.doubts || may_pass || is_new || is_mine && !self.is_on_demand
     }
 
     /// Reports whether the backend fails the checks of this node, whatever other nodes find.
@@ -215,9 +239,46 @@ impl ActiveCheck {
         self.runs_here() && self.probe.opinion() == CheckState::Down
     }
 
+    /// Reports whether this node or another one reaches the backend.
+    pub(crate) fn passes_somewhere(&self) -> bool {
+        self.opinion == Opinion::Up
+            || self
+                .second_opinion
+                .as_ref()
+                .is_some_and(|second| second.is_disputed)
+    }
+
+    pub(crate) fn has_second_opinion(&self) -> bool {
+        self.second_opinion.is_some()
+    }
+
+    /// Reports whether the last check has failed, and is recent.
+    pub(crate) fn has_just_failed(&self) -> bool {
+        self.runs_here() && self.failure.is_some()
+    }
+
+    /// Checks the backend soon and until it passes, even if that is the task of other nodes.
+    pub(crate) fn doubt(&mut self, context: StepContext<'_>) {
+        let pace = &context.group.pace;
+        if self.is_on_demand {
+            self.doubts = true;
+        } else if !self.runs_here() && self.opinion == Opinion::Up {
+            self.doubts = true;
+            self.failure = None;
+            self.probe = Probe::taken_over(self.seed, CheckState::Up, pace, context.now);
+        }
+        self.probe.suspect(pace, context.now);
+    }
+
     /// Returns when this node runs the check next; `None` while one is in flight.
     pub(super) fn due(&self) -> Option<Moment> {
-        (!self.is_in_flight && self.runs_here()).then(|| self.start.due.unwrap_or(self.probe.due()))
+        if self.is_in_flight || !self.runs_here() {
+            None
+        } else if self.runs_regularly() {
+            Some(self.start.due.unwrap_or(self.probe.due()))
+        } else {
+            Some(self.probe.due() + RECHECK_AFTER)
+        }
     }
 
     /// Notes that a check is in flight.
@@ -264,8 +325,19 @@ impl ActiveCheck {
         self.conclude_first(self.probe.opinion(), context.group);
         self.doubts &= result.is_err() || self.probe.opinion() != CheckState::Up;
         self.failure = result.as_ref().err().cloned();
+        if let Some(second) = &mut self.second_opinion {
+            // One failure is enough to confirm the verdict.
+            if result.is_err()
+                && second.own != CheckState::Up
+                && self.probe.opinion() == CheckState::Up
+            {
+                self.probe = Probe::already_down(self.seed, &context.group.pace, context.now);
+            }
+            second.own = self.probe.opinion();
+            self.doubts = false;
+        }
         if self.assignment.is_some() {
-            return false;
+            return self.apply_second_opinion(context);
         }
         self.opinion = match (self.probe.opinion(), &self.failure) {
             (CheckState::Down, Some(reason)) => Opinion::Down(reason.clone()),
@@ -305,6 +377,11 @@ impl ActiveCheck {
         }
     }
 
+    /// Reports whether [`ActiveCheck::watch_traffic`] has anything to react to.
+    pub(crate) fn has_traffic(&self, entry: &TableBackend, group: &TrackedGroup) -> bool {
+        self.traffic != traffic_counts(entry, group) || entry.standing.refusing_since().is_some()
+    }
+
     /// Brings the next check forward after failed connects, or postpones it after traffic that
     /// proves as much. `is_unreachable` is true while the backend is ejected for failed connects.
     pub(super) fn watch_traffic(
@@ -326,13 +403,7 @@ impl ActiveCheck {
             entry.standing.refusing_since().is_some() && !group.compiled.queue.waiting.is_empty();
         let needs_passes = is_unreachable && self.is_on_demand && !self.doubts;
         if self.traffic.1 != failures || is_awaited || needs_passes {
-            if self.is_on_demand {
-                self.doubts = true;
-            } else if !self.runs_here() && self.opinion == Opinion::Up {
-                self.doubts = true;
-                self.probe = Probe::taken_over(self.seed, CheckState::Up, &group.pace, now);
-            }
-            self.probe.suspect(&group.pace, now);
+            self.doubt(context);
         } else if group.traffic_is_a_check() && self.traffic.0 != received {
             self.probe.relieve(&group.pace, now);
         }
@@ -372,29 +443,59 @@ impl ActiveCheck {
             self.probe = Probe::taken_over(self.seed, state, pace, now);
             self.failure = None;
         }
-        self.conclude_first(state, context.group);
+        if self.second_opinion.is_none() || state != CheckState::Down {
+            self.conclude_first(state, context.group);
+        }
         self.doubts &= !shared.mine && !shared.verdict.is_down();
         if shared.look {
             self.probe.suspect(pace, now);
         }
-        if shared.verdict.is_timeout() && !self.opinion.is_down() && self.is_serving(context) {
-            self.overruled = Some(opinion);
-            return false;
+        let is_unreachable = opinion
+            .down_reason()
+            .is_some_and(|reason| !is_response(reason));
+        if !is_unreachable || context.group.has_single_writer() {
+            // A failed check may have marked the backend as refusing, which only a pass undoes.
+            if self.second_opinion.take().is_some() && !shared.mine && state == CheckState::Up {
+                self.doubts = self.failure.is_some() || self.probe.opinion() != CheckState::Up;
+                self.probe.suspect(pace, now);
+            }
+            return std::mem::replace(&mut self.opinion, opinion) != self.opinion;
         }
-        self.overruled = None;
-        std::mem::replace(&mut self.opinion, opinion) != self.opinion
+        let own = match &self.second_opinion {
+            Some(second) => second.own,
+            None if self.has_just_failed() => CheckState::Down,
+            None => {
+                if !shared.mine {
+                    self.probe = Probe::new(self.seed, pace, now);
+                }
+                self.start.due = Some(now);
+                CheckState::Unknown
+            }
+        };
+        self.second_opinion = Some(SecondOpinion {
+            verdict: opinion,
+            is_timeout: shared.verdict.is_timeout(),
+            is_disputed: shared.is_disputed,
+            own,
+        });
+        self.apply_second_opinion(context)
     }
 
-    /// Follows an overruled verdict once the backend has stopped serving requests. Returns whether
-    /// the opinion has changed.
-    pub(super) fn accept_overruled(&mut self, context: StepContext<'_>) -> bool {
-        if !self.is_serving(context)
-            && let Some(opinion) = self.overruled.take()
-        {
-            self.opinion = opinion;
-            return true;
-        }
-        false
+    /// Decides between the verdict and this node's own view. Returns whether the opinion has
+    /// changed.
+    pub(super) fn apply_second_opinion(&mut self, context: StepContext<'_>) -> bool {
+        let Some(second) = &self.second_opinion else {
+            return false;
+        };
+        let is_only_busy = second.is_timeout && self.is_serving(context);
+        let opinion = if second.own == CheckState::Up {
+            Opinion::Up
+        } else if self.has_passed() && (second.own == CheckState::Unknown || is_only_busy) {
+            return false;
+        } else {
+            second.verdict.clone()
+        };
+        std::mem::replace(&mut self.opinion, opinion) != self.opinion
     }
 
     fn is_serving(&self, context: StepContext<'_>) -> bool {

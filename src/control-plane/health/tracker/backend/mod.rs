@@ -370,6 +370,7 @@ impl TrackedBackend {
             self.update_status(HealthSource::Check, "checks passed", context);
         }
         if let (Ok(_), Some(check)) = (result, &self.check) {
+            self.passive.shared.check_passed();
             check.publish_rejections(&self.entry, context);
         }
         if self
@@ -451,9 +452,11 @@ impl TrackedBackend {
     }
 
     /// Reports whether time alone may change the backend's state. Most of ten thousand backends are
-    /// healthy, have no checks and send no heartbeats; they are skipped.
+    /// healthy and send no heartbeats; they are skipped.
     pub(crate) fn changes_with_time(&self, group: &TrackedGroup) -> bool {
-        self.check.is_some()
+        self.check
+            .as_ref()
+            .is_some_and(ActiveCheck::has_second_opinion)
             || !self.passive.circuit.is_closed()
             || self.passive.shared.is_some()
             || self.heartbeats.are_expected(group)
@@ -471,7 +474,7 @@ impl TrackedBackend {
         self.judge_heartbeats(context);
         if let Some(check) = &mut self.check {
             check.watch_traffic(&self.entry, self.passive.is_unreachable(), context);
-            if check.accept_overruled(context) {
+            if check.apply_second_opinion(context) {
                 self.update_status(HealthSource::Check, "checks passed", context);
             }
         }

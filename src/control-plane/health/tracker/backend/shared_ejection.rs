@@ -5,6 +5,7 @@
 //! backend responds to this node, perhaps only the other node has lost its connection to it. This
 //! node then keeps using the backend, and names the other node in the log. Otherwise it ejects the
 //! backend as well, until the other node readmits it.
+//! If the other node could not connect, a health check of this node must fail first.
 
 use std::time::Duration;
 
@@ -80,6 +81,13 @@ impl SharedEjection {
             elsewhere.totals = BackendTotals::from_stats(&entry.stats);
         }
         self.postpone(now);
+    }
+
+    /// Notes that this node can connect to the backend.
+    pub(super) fn check_passed(&mut self) {
+        if let Some(elsewhere) = &mut self.elsewhere {
+            elsewhere.responds |= elsewhere.cause == Some(EjectionCause::ConnectFailures);
+        }
     }
 
     /// Uses the backend for a while before the ejection by another node is considered again.

@@ -15,7 +15,7 @@ const OUTSIDE: [(&str, &str); 8] = [
     (
         "they configure the process or the control plane",
         "include user workers control_cpu io busy_poll_us listen admin heartbeat cluster store \
-         kubernetes shutdown upgrade overload buffer dns tls acme certificate",
+         zone kubernetes shutdown upgrade overload buffer dns tls acme certificate",
     ),
     (
         "they only observe",
@@ -45,7 +45,7 @@ const OUTSIDE: [(&str, &str); 8] = [
     (
         "they tune a policy",
         "hash_seed group.hash_by_id group.adaptive group.dynamic_weights shard.rebalance \
-         shard.rebalance_every",
+         shard.rebalance_every group.locality",
     ),
     (
         "they select among certificates, or the table has them in another form or place",

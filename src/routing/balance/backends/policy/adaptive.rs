@@ -401,6 +401,11 @@ impl Policy {
         probed: bool,
         now_micros: u64,
     ) {
+        for zone in self.zone_policies() {
+            if zone.candidates[index.index()].ready {
+                zone.record_load(index, own, others, probed, now_micros);
+            }
+        }
         if let Rule::Adaptive(rule) = &self.rule {
             let now = stamp(now_micros);
             rule.outside.record(own, others, now);

@@ -16,7 +16,12 @@ pub(crate) fn pick_fewest(
     state: &mut PickState,
     ask: &PickRequest<'_>,
 ) -> Option<BackendIndex> {
-    let policy = &group.policy;
+    let zone = group
+        .policy
+        .zones
+        .as_ref()
+        .and_then(|zones| zones.draw(state, ask));
+    let policy = zone.map_or(&group.policy, |(_, policy)| policy);
     if ask.tried.is_full() || policy.ready.is_empty() {
         return None;
     }

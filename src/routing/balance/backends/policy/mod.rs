@@ -38,6 +38,7 @@ mod state;
 pub(super) mod tests;
 mod tier;
 mod weighted_schedule;
+mod zones;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -52,14 +53,16 @@ pub use state::PickState;
 pub use tier::Tier;
 use weir_base::cold::unlikely;
 use weir_base::id::{BackendIndex, BackendSlot};
-use weir_config::PolicyKind;
+use weir_config::{Locality, PolicyKind};
 use weir_hashing::{HashAlgorithm, PlacementCache};
+pub use zones::{GroupRequestCount, ZoneId};
 
 use self::alias::{Alias, below};
 use self::hashed::Places;
 use self::least_load::ReadyBackends;
 use self::sample::CHOICES_MAX;
 use self::weighted_schedule::Cycle;
+use self::zones::GroupZones;
 use crate::backends::attempt::Affinity;
 use crate::backends::availability::{AvailabilityBits, AvailabilityBoard, RAMP_FULL};
 use crate::backends::judgement::Reputation;
@@ -130,6 +133,8 @@ pub struct Policy {
     standings: AvailabilityBoard,
     /// The same policy for the next tier, if there is one.
     backups: Option<Box<Policy>>,
+    /// The same policy for each zone, if the group prefers that of the node.
+    zones: Option<Box<GroupZones>>,
 }
 
 /// The data that most picks read about a backend, packed so that a thousand fit the fast caches.
@@ -177,31 +182,43 @@ impl Policy {
         standings: &AvailabilityBoard,
         placements: &mut PlacementCache,
     ) -> Policy {
-        let mut among = |tier, backups| Policy {
-            backups,
-            ..Policy::among(settings, backends, tier, board, standings, placements)
+        let mut among = |tier, is_member: &dyn Fn(&Backend) -> bool| {
+            Policy::among(
+                settings, backends, tier, is_member, board, standings, placements,
+            )
         };
         let tiers = backends.iter().map(|backend| backend.tier);
         let later: BTreeSet<Tier> = tiers.filter(|tier| tier.is_backup()).collect();
         let mut backups = None;
         for tier in later.into_iter().rev() {
-            backups = Some(Box::new(among(tier, backups)));
+            backups = Some(Box::new(Policy {
+                backups,
+                ..among(tier, &|_| true)
+            }));
         }
-        among(Tier::REGULAR, backups)
+        let zones = (settings.locality == Locality::Zone)
+            .then(|| GroupZones::new(backends, |is_member| among(Tier::REGULAR, is_member)));
+        Policy {
+            backups,
+            zones: zones.map(Box::new),
+            ..among(Tier::REGULAR, &|_| true)
+        }
     }
 
-    /// Creates a policy that chooses among the backends of one tier.
+    /// Creates a policy that chooses among some backends of one tier.
     fn among(
         settings: PolicySettings,
         backends: &[Backend],
         tier: Tier,
+        is_member: &dyn Fn(&Backend) -> bool,
         board: &LoadBoard,
         standings: &AvailabilityBoard,
         placements: &mut PlacementCache,
     ) -> Policy {
         // Backends in maintenance or draining are skipped by their availability, so that keys are
         // placed alike on every node, whenever its table was made.
-        let is_ready = |backend: &Backend| backend.tier == tier && backend.weight > 0;
+        let is_ready =
+            |backend: &Backend| backend.tier == tier && backend.weight > 0 && is_member(backend);
         let candidates = backends.iter().map(|backend| Candidate {
             slot: backend.slot.0,
             weight: backend.weight,
@@ -225,6 +242,7 @@ impl Policy {
             board: board.clone(),
             standings: standings.clone(),
             backups: None,
+            zones: None,
         }
     }
 
@@ -281,7 +299,12 @@ impl Policy {
             .backups
             .as_ref()
             .map_or(0, |policy| policy.memory_bytes());
-        rule + size_of_val(&*self.candidates) + size_of_val(&*self.ready) + backups
+        let zones: usize = self.zone_policies().map(Policy::memory_bytes).sum();
+        rule + zones + size_of_val(&*self.candidates) + size_of_val(&*self.ready) + backups
+    }
+
+    fn zone_policies(&self) -> impl Iterator<Item = &Policy> {
+        self.zones.iter().flat_map(|zones| zones.policies())
     }
 
     fn in_flight(&self, index: u32) -> u32 {
@@ -426,6 +449,11 @@ pub fn pick(
     state: &mut PickState,
     ask: &PickRequest<'_>,
 ) -> Result<BackendIndex, NoPick> {
+    if let Some(zones) = unlikely(group.policy.zones.as_deref())
+        && let Some(index) = zones.pick(group, state, ask)
+    {
+        return Ok(index);
+    }
     match pick_by(group, &group.policy, state, ask) {
         Err(NoPick::Nobody) => pick_returning(group, state, ask),
         found => found,

@@ -1,6 +1,6 @@
 //! A policy with its parameters.
 
-use weir_config::{Adaptive, GroupConfig, PolicyKind};
+use weir_config::{Adaptive, GroupConfig, Locality, PolicyKind};
 
 /// A policy with the parameters of its group. Each policy uses its own and ignores the others.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -13,6 +13,7 @@ pub struct PolicySettings {
     /// The load below which `bounded_load` does not apply.
     pub bounded_load_floor: u32,
     pub adaptive: Adaptive,
+    pub locality: Locality,
 }
 
 impl PolicySettings {
@@ -25,6 +26,7 @@ impl PolicySettings {
             bounded_load: group.bounded_load,
             bounded_load_floor: group.bounded_load_floor,
             adaptive: group.adaptive,
+            locality: group.locality,
         }
     }
 }

@@ -58,6 +58,16 @@ impl PickState {
         self.cursor = before.cursor;
     }
 
+    /// Returns a state with a random cursor, for a pick that must not use up a turn.
+    pub(super) fn fork(&mut self) -> PickState {
+        let random = self.random();
+        PickState {
+            cursor: (random >> 32) as u32,
+            random,
+            ..*self
+        }
+    }
+
     /// Returns the worker that keeps this state.
     #[inline]
     pub(super) fn worker(&self) -> WorkerId {

@@ -15,8 +15,8 @@
 
 use std::collections::VecDeque;
 use std::fmt::{Debug, Formatter};
-use std::sync::PoisonError;
 use std::sync::atomic::AtomicU64;
+use std::sync::{OnceLock, PoisonError};
 use std::task::Waker;
 
 use weir_base::id::{BackendSlot, ListenerSlot};
@@ -44,6 +44,7 @@ struct Queue {
     tickets: AtomicU32,
     scheduler: Mutex<QueueScheduler<TicketHolder>>,
     loads: KeyLoads,
+    watcher: OnceLock<Waker>,
     /// The requests that were rejected for lack of capacity, by priority.
     rejected: [AtomicU64; Priority::ALL.len()],
 }
@@ -95,6 +96,7 @@ impl Default for Queue {
             tickets: AtomicU32::new(0),
             scheduler: Mutex::new(QueueScheduler::new(loads.clone())),
             loads,
+            watcher: OnceLock::new(),
             rejected: Default::default(),
         }
     }
@@ -115,6 +117,11 @@ impl WaitQueue {
         self.len() == 0
     }
 
+    /// Wakes `watcher` whenever a ticket enters the empty queue. Only the first call has an effect.
+    pub fn watch(&self, watcher: &Waker) {
+        self.0.watcher.get_or_init(|| watcher.clone());
+    }
+
     /// Returns whether new requests must wait, because others wait in this subqueue.
     #[cold]
     #[must_use]
@@ -127,6 +134,12 @@ impl WaitQueue {
     #[must_use]
     pub fn has_any_subqueue(&self, condition: impl FnMut(SubqueueId) -> bool) -> bool {
         self.lock().subqueues().any(condition)
+    }
+
+    /// Returns the subqueues in which requests wait.
+    #[must_use]
+    pub fn subqueues(&self) -> Vec<SubqueueId> {
+        self.lock().subqueues().collect()
     }
 
     /// Adds a ticket. If the queue already holds `max` tickets, the new ticket may displace one of
@@ -176,6 +189,11 @@ impl WaitQueue {
             });
         }
         send_wakeups(&mut scheduler);
+        if self.len() == 1
+            && let Some(watcher) = self.0.watcher.get()
+        {
+            watcher.wake_by_ref();
+        }
         Ok(Ticket {
             queue: self.clone(),
             entry,

@@ -26,6 +26,7 @@ mod promises;
 mod shares;
 mod standings;
 mod turns;
+mod zones;
 
 pub(in super::super) const WORKERS: usize = 2;
 

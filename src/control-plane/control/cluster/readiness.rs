@@ -1,0 +1,47 @@
+//! Takes a node out of service if it may be routing by an old configuration.
+
+use std::sync::atomic::Ordering;
+
+use weir_cluster::{Moment, RevisionLag};
+use weir_health::tracker::readiness_key;
+use weir_health::tracker::shared_checks::CheckExchange as _;
+
+use super::{CheckSharing, ClusterView, OwnState};
+
+pub(super) struct ClusterReadiness {
+    lag: RevisionLag,
+    ready_when_isolated: bool,
+}
+
+impl ClusterReadiness {
+    pub(super) fn new(settings: &weir_config::Cluster) -> ClusterReadiness {
+        ClusterReadiness {
+            lag: RevisionLag::default(),
+            ready_when_isolated: settings.ready_when_isolated,
+        }
+    }
+
+    /// Makes this node unready while it serves an older revision than its peers or, if that is
+    /// configured, while it is isolated.
+    pub(super) fn judge(
+        &mut self,
+        view: &ClusterView,
+        own: &OwnState,
+        checks: &CheckSharing,
+        now: Moment,
+    ) {
+        let Some(store) = &own.store else {
+            return;
+        };
+        let is_stuck = view.state.is_cut_off || store.unserved.load().is_some();
+        let peers = view.there().filter_map(|peer| peer.state.as_ref());
+        let impaired = || {
+            let [_, impaired] = checks.others(readiness_key());
+            impaired
+        };
+        own.handle
+            .set_behind(self.lag.judge(&view.state, is_stuck, peers, impaired, now));
+        let is_fenced = !self.ready_when_isolated && view.is_isolated();
+        own.handle.is_fenced.store(is_fenced, Ordering::Relaxed);
+    }
+}
