@@ -96,7 +96,7 @@ pub use sections::rules::response::{Replacements, ResponseCondition, TextPart, T
 pub use sections::rules::template::Template;
 pub use sections::rules::{
     HeaderLine, PathPart, PathReplacement, RequestRules, ResponseRules, TemplatePart, Variable,
-    credential, without_credential,
+    credential, possible_credential, without_credential,
 };
 pub use sections::shard::map::{MapChanges, ShardMap};
 pub use sections::shard::moved::{MOVED_KEYS_MAX, MovedKey, ShardRebalance, may_name_secret};

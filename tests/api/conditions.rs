@@ -94,16 +94,16 @@ fn draining_node_rejects_changes_with_503() {
 }
 
 #[test]
-fn put_replaces_another_server_only_with_if_match() {
+fn put_that_replaces_another_server_gets_a_warning() {
     let upstream = Upstream::named("x");
     let proxy = Settings::http_to(&[&upstream]).start();
     let target = "/v1/groups/app/backends/b";
     let api = proxy.api();
     api.put(target, json!({"address": "127.0.0.1:9"}))
         .expect(201);
-    api.put(target, json!({"address": "127.0.0.1:9", "weight": 2}))
-        .expect(200);
-    let other = json!({"address": "127.0.0.2:9"});
-    api.put(target, other.clone()).rejected(412);
-    api.with("If-Match", "*").put(target, other).expect(200);
+    for (address, is_other) in [("127.0.0.1:9", false), ("127.0.0.2:9", true)] {
+        let reply = api.put(target, json!({"address": address, "weight": 2}));
+        assert_eq!(reply.status(), 200);
+        assert_eq!(reply.json()["warnings"].is_array(), is_other);
+    }
 }

@@ -163,6 +163,35 @@ fn state_for_one_node_and_reported_health_have_an_author_and_an_undo() {
 }
 
 #[test]
+fn header_that_may_be_a_credential_is_hidden_and_can_be_written_back() {
+    let node = NodeWithUsers::start();
+    let admin = node.user("admin");
+    let viewer = node.user("viewer");
+    let rules = |value: &str| {
+        let key = format!("X-ApiKey: {value}");
+        json!({"request": {"set_header": [key, "X-Auth-Host: {host}"]}})
+    };
+    admin
+        .patch("/v1/sites/web", rules("(hidden)"))
+        .rejected(422);
+    for value in [SECRET, "(hidden)"] {
+        admin.patch("/v1/sites/web", rules(value)).expect(200);
+    }
+    for page in ["export", "changes", "sites"] {
+        let text = viewer.get(&format!("/v1/{page}")).text;
+        assert!(text.contains("{host}") && !text.contains(SECRET), "{text}");
+    }
+    let explained = viewer.post("/v1/explain", json!({})).text;
+    assert!(
+        explained.contains("(hidden)") && !explained.contains(SECRET),
+        "{explained}"
+    );
+    viewer
+        .post("/v1/plan", patch("sites/web", &rules("guess")))
+        .rejected(403);
+}
+
+#[test]
 fn viewer_can_neither_read_nor_guess_the_keys_of_routes_and_shard_rules() {
     let node = NodeWithUsers::start();
     let admin = node.user("admin");
@@ -194,6 +223,8 @@ fn viewer_can_neither_read_nor_guess_the_keys_of_routes_and_shard_rules() {
             .rejected(403);
         for (target, body) in [
             ("/v1/explain", json!({"headers": {"x-api-key": guess}})),
+            ("/v1/explain", json!({"path": format!("/?a=token={guess}")})),
+            ("/v1/explain", json!({"path": format!("/?xsid={guess}")})),
             (
                 "/v1/explain",
                 json!({"path": "/s", "body": {"token": guess}}),

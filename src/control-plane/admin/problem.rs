@@ -110,9 +110,7 @@ pub(super) fn rejected(rejection: &ChangeError, removed: &[ObjectPath]) -> Respo
         | ChangeError::Trial(_)
         | ChangeError::Undo(_) => StatusCode::CONFLICT,
         ChangeError::Forbidden(_) => StatusCode::FORBIDDEN,
-        ChangeError::Exists(_) | ChangeError::NotAt(_) | ChangeError::OtherAddress(_) => {
-            StatusCode::PRECONDITION_FAILED
-        }
+        ChangeError::Exists(_) | ChangeError::NotAt(_) => StatusCode::PRECONDITION_FAILED,
         ChangeError::Busy
         | ChangeError::Ending
         | ChangeError::HandingOver

@@ -34,8 +34,8 @@ pub(super) struct ApiRequest {
     pub body: Option<Value>,
     /// The epoch that the node must have for the request to apply.
     pub if_epoch: Option<u64>,
-    /// Whether the object must exist, or must not; `None` if both are accepted.
-    pub exists: Option<bool>,
+    /// Whether the object must not exist yet.
+    pub creates: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -170,10 +170,8 @@ fn http_request(
     if let Some(epoch) = request.if_epoch {
         built = built.header(header::IF_MATCH, format!("\"{epoch}\""));
     }
-    match request.exists {
-        Some(true) => built = built.header(header::IF_MATCH, "*"),
-        Some(false) => built = built.header(header::IF_NONE_MATCH, "*"),
-        None => {}
+    if request.creates {
+        built = built.header(header::IF_NONE_MATCH, "*");
     }
     let body = match &request.body {
         Some(body) => {

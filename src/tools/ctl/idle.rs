@@ -32,7 +32,7 @@ pub(super) fn wait(node: &NodeOptions, backend: &BackendName, within: Duration) 
             target: format!("{}?timeout={seconds}", backend_path(backend, &["idle"])),
             body: None,
             if_epoch: None,
-            exists: None,
+            creates: false,
         };
         let reply = match ask(node, &request) {
             Ok(reply) if reply.done && node.json => return CtlExit::Done,

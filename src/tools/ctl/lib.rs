@@ -271,14 +271,6 @@ fn send(asking: &NodeOptions, request: &ApiRequest, shape: ResponseFormat) -> Ct
         Ok(reply) => reply,
         Err(error) => return failed(&error),
     };
-    // Only `backend add --replace` gets this without a condition: the backend has another address.
-    if reply.status == 412 && request.exists.is_none() && request.if_epoch.is_none() {
-        let replacing = ApiRequest {
-            exists: Some(true),
-            ..request.clone()
-        };
-        return send(asking, &replacing, shape);
-    }
     if reply.status == 404
         && let Some((request, shape)) = request::for_discovered_backend(request)
         && let Ok(reply) = ask(asking, &request)
@@ -357,7 +349,7 @@ fn rejected(
     }
     complain(&rejection(*status, body));
     // A failed precondition is about the epoch if it names one, and otherwise about the object.
-    if request.exists == Some(false) && *status == 412 && body.get("epoch").is_none() {
+    if request.creates && *status == 412 && body.get("epoch").is_none() {
         stderr::print_line("  use --replace to replace it");
     }
     CtlExit::Rejected

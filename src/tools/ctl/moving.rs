@@ -127,7 +127,7 @@ fn request(method: Method, target: String, body: Option<Value>) -> ApiRequest {
         target,
         body,
         if_epoch: None,
-        exists: None,
+        creates: false,
     }
 }
 

@@ -61,7 +61,7 @@ fn post(target: &str, body: Value, if_epoch: Option<u64>) -> ApiRequest {
         target: target.to_owned(),
         body: Some(body),
         if_epoch,
-        exists: None,
+        creates: false,
     }
 }
 

@@ -86,7 +86,7 @@ pub(super) fn build_request(
         method,
         body,
         if_epoch: if changes { ctl.if_epoch } else { None },
-        exists: creates(&ctl.command).then_some(false),
+        creates: creates(&ctl.command),
     };
     Ok(Some((request, shape)))
 }
@@ -773,7 +773,7 @@ mod tests {
             let Task::Ctl(ctl) = task else {
                 panic!("{line}: {task:?}");
             };
-            build_request(&ctl, None).unwrap().unwrap().0.exists == Some(false)
+            build_request(&ctl, None).unwrap().unwrap().0.creates
         };
         for add in [
             "backend add app 127.0.0.1:1",

@@ -61,7 +61,7 @@ pub(super) fn wait(node: &NodeOptions) -> CtlExit {
         target: "/v1/trial".to_owned(),
         body: None,
         if_epoch: None,
-        exists: None,
+        creates: false,
     };
     let runtime = match Builder::new_current_thread().enable_time().build() {
         Ok(runtime) => runtime,

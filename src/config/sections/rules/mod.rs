@@ -250,10 +250,27 @@ pub fn credential(line: &str) -> Option<(&str, &str)> {
     (is_secret && !value.is_empty()).then_some((name, value))
 }
 
-/// Returns a header with its value hidden if that is a credential.
+/// Returns the name and the value of a header if the value should be hidden. Only a [`credential`]
+/// is also encrypted in a store, because weir 0.9 would send any other as it is stored.
+#[must_use]
+pub fn possible_credential(line: &str) -> Option<(&str, &str)> {
+    let (name, value) = line.split_once(':')?;
+    let value = value.trim_matches([' ', '\t']);
+    let is_public = ["access-control-allow-credentials", "www-authenticate"]
+        .iter()
+        .any(|public| name.eq_ignore_ascii_case(public));
+    let has_text = value.contains("{{")
+        || value
+            .split_terminator('}')
+            .any(|part| !part.starts_with('{'));
+    let is_doubtful = crate::may_name_secret(name) && has_text && !is_public;
+    credential(line).or(is_doubtful.then_some((name, value)))
+}
+
+/// Returns a header with its value hidden if that may be a credential.
 #[must_use]
 pub fn without_credential(line: &str) -> String {
-    match credential(line) {
+    match possible_credential(line) {
         Some((name, _)) => format!("{name}: {HIDDEN}"),
         None => line.to_owned(),
     }
@@ -263,7 +280,7 @@ pub(super) fn header_line(text: &str) -> Result<HeaderLine, Complaint> {
     let Some((name, value)) = text.split_once(':') else {
         return reject("has no colon", "write it like \"X-Name: value\"");
     };
-    if credential(text).is_some_and(|(_, value)| value == HIDDEN) {
+    if possible_credential(text).is_some_and(|(_, value)| value == HIDDEN) {
         return reject(
             "is hidden: this was exported without secrets",
             "write the value, or use weir export --with-secrets",

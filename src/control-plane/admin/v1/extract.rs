@@ -361,6 +361,7 @@ impl ChangeParams {
             done,
             not_waited_for,
             set_keys: Vec::new(),
+            warnings: Vec::new(),
             this_node_only: sources.node.cluster.is_some()
                 && sources.node.store.following.is_none(),
         })

@@ -390,7 +390,7 @@ endpoints! {
             read();
         /// Create or replace a backend
         ///
-        /// Replacing one that has another address needs If-Match (412).
+        /// The response has `warnings` if it replaces one that has another address.
         put "/v1/groups/{group}/backends/{backend}" => objects::write as write_backend for Operator,
             write("Backend"), trial(), position();
         /// Change keys of a backend

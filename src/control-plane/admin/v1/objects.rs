@@ -16,6 +16,7 @@ use weir_health::status::OperatorState;
 use weir_runtime::cpu::yield_cpu::YieldingWriter;
 
 use super::extract::{ChangeParams, CollectionPathParam, JsonObject, ObjectPathParam};
+use super::plan::replacement_warnings;
 use super::waiting::Made;
 use crate::access::ApiUser;
 use crate::problem::{problem, rejected};
@@ -118,17 +119,14 @@ pub(super) async fn changed(
     path: ObjectPath,
     op: Operation,
 ) -> Response {
-    let mut conditions = asked.conditions(std::slice::from_ref(&path));
-    // Without If-Match, the client may believe that it adds a server.
-    if let (ObjectPath::Backend { .. }, Operation::Put { value, .. }) = (&path, &op)
-        && conditions.epochs.is_none()
-        && conditions.current.is_empty()
-        && let Some(address) = value.get("address").or_else(|| value.get("srv"))
-    {
-        conditions.same_address = Some((path.clone(), address.clone()));
-    }
+    let conditions = asked.conditions(std::slice::from_ref(&path));
+    let warnings = replacement_warnings(
+        &sources.node.handle.snapshot().document,
+        std::slice::from_ref(&op),
+    );
     match asked.change(sources, vec![op], conditions).await {
-        Ok(made) => {
+        Ok(mut made) => {
+            made.warnings = warnings;
             let status = if made.done.before.contains(&path) {
                 StatusCode::OK
             } else {

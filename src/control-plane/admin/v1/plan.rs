@@ -133,7 +133,7 @@ pub(super) async fn run(
 }
 
 /// Warns of backends that are replaced by another server, which may be meant as an addition.
-fn replacement_warnings(current: &Document, ops: &[Operation]) -> Vec<String> {
+pub(super) fn replacement_warnings(current: &Document, ops: &[Operation]) -> Vec<String> {
     let warnings = ops.iter().filter_map(|op| {
         let Operation::Put {
             path: path @ ObjectPath::Backend { .. },
@@ -143,8 +143,13 @@ fn replacement_warnings(current: &Document, ops: &[Operation]) -> Vec<String> {
         else {
             return None;
         };
-        (current.value(path)?.get("address") != value.get("address"))
-            .then(|| format!("{path} already exists with another address, and would be replaced"))
+        let old = current.value(path)?;
+        ["address", "srv"]
+            .into_iter()
+            .any(|key| old.get(key) != value.get(key))
+            .then(|| {
+                format!("{path} already exists with another address, which this change replaces")
+            })
     });
     warnings.collect()
 }

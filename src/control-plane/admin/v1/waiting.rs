@@ -34,6 +34,7 @@ pub(super) struct Made {
     pub(super) this_node_only: bool,
     /// The trial that the change has begun.
     pub(super) trial: Option<weir_state::Trial>,
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -50,6 +51,8 @@ struct Waited<'b, B> {
     file_differs: &'b [String],
     #[serde(skip_serializing_if = "Option::is_none")]
     trial: Option<&'b weir_state::Trial>,
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    warnings: &'b [String],
 }
 
 impl Made {
@@ -70,6 +73,7 @@ impl Made {
             this_node_only: self.this_node_only,
             file_differs: &file_differs,
             trial: self.trial.as_ref(),
+            warnings: &self.warnings,
         };
         tagged(status, after.epoch, &body)
     }

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 use weir_base::epoch::Epoch;
 use weir_base::limits::CHANGES_MAX;
@@ -162,8 +161,6 @@ pub struct ChangeConditions {
     pub absent: Vec<ObjectPath>,
     /// Objects that must exist.
     pub current: Vec<ObjectPath>,
-    /// A backend that must have this address if it exists.
-    pub same_address: Option<(ObjectPath, Value)>,
     /// The trial that the change must pass before it applies to all clients.
     pub trial: Option<TrialTerms>,
     /// The author for the history; `None` for a program that embeds weir.
@@ -236,12 +233,6 @@ pub enum ChangeError {
     /// The node is at this epoch, which the conditions do not allow.
     #[error("the node is at epoch {0}")]
     NotAt(Epoch),
-    /// A backend would replace another server with the same id.
-    #[error(
-        "{0} already exists with another address; choose another id, or send If-Match: * to \
-         replace it"
-    )]
-    OtherAddress(ObjectPath),
     /// The store failed.
     #[error("{0}")]
     Store(String),
@@ -300,7 +291,6 @@ impl ChangeError {
             | ChangeError::NoHandover(_)
             | ChangeError::NoMapEntry(..)
             | ChangeError::NotAt(_)
-            | ChangeError::OtherAddress(_)
             | ChangeError::Trial(_)
             | ChangeError::Undo(_) => true,
             ChangeError::Busy
@@ -486,12 +476,6 @@ impl ChangeConditions {
         }
         if let Some(path) = self.absent.iter().find(|path| document.contains(path)) {
             return Err(ChangeError::Exists(path.clone()));
-        }
-        if let Some((path, address)) = &self.same_address
-            && let Some(backend) = document.value(path)
-            && backend.get("address").or_else(|| backend.get("srv")) != Some(address)
-        {
-            return Err(ChangeError::OtherAddress(path.clone()));
         }
         match self.current.iter().find(|path| !document.contains(path)) {
             Some(path) => Err(ChangeError::Absent(path.clone())),

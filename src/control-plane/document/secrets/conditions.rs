@@ -14,12 +14,18 @@ use crate::Section;
 type ConditionValues<'s> = BTreeMap<String, Vec<&'s mut String>>;
 
 /// Reports whether a query, or a pattern for one, has a parameter that may be a credential.
+/// A pattern also matches inside a name or a value, so the text before every `=` counts.
 #[must_use]
 pub fn has_secret_parameter(target: &str) -> bool {
     target
         .split(['?', '&'])
-        .filter_map(|parameter| parameter.split_once('='))
-        .any(|(name, _)| name.contains('%') || name.split(['^', ')', ']']).any(may_name_secret))
+        .filter_map(|parameter| parameter.rsplit_once('='))
+        .flat_map(|(names, _)| names.split(['=', '^', ')', ']']))
+        .any(|name| {
+            name.contains('%')
+                || may_name_secret(name)
+                || name.to_ascii_lowercase().ends_with("sid")
+        })
 }
 
 /// Returns a route, a site with routes or a patch for either with its credentials hidden; `None`

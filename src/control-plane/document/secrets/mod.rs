@@ -17,7 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use serde_json::Value;
-use weir_config::{HIDDEN, credential, is_secret};
+use weir_config::{HIDDEN, credential, is_secret, possible_credential};
 
 use super::{Document, Entry, ObjectPath, Section};
 use crate::shards::stored_maps;
@@ -29,6 +29,9 @@ pub(super) const NONCE_BYTES: usize = 24;
 
 /// Changes a secret at a place, or returns `None` to leave it as it is.
 pub(super) type SecretChange<'c> = dyn FnMut(&str, &str) -> Option<String> + 'c;
+
+/// Returns the name and the value of a header that counts as a secret.
+type FindCredential = fn(&str) -> Option<(&str, &str)>;
 
 /// The keys that seal secrets for a store and open them; without keys, secrets stay as they are.
 #[derive(Clone, Default)]
@@ -151,7 +154,7 @@ pub(super) fn restore_secrets(mut document: Document, before: &Document) -> Docu
                 .then(|| text_at(&old.value, inside))
                 .flatten()
         };
-        let mut restored = now.with_secrets(path, reveal);
+        let mut restored = now.with_changed(path, possible_credential, reveal);
         if let ObjectPath::Route { .. } = path
             && let Some(route) =
                 conditions::restored(&restored.as_ref().unwrap_or(now).value, &old.value)
@@ -170,7 +173,7 @@ pub(super) fn restore_secrets(mut document: Document, before: &Document) -> Docu
 pub(super) fn with_all_hidden(document: &Document) -> Document {
     let hide = &mut |_: &str, _: &str| Some(HIDDEN.to_owned());
     let changed = document.entries.iter().filter_map(|(path, entry)| {
-        let shown = entry.with_secrets(path, hide);
+        let shown = entry.with_changed(path, possible_credential, hide);
         let route = shown.as_ref().unwrap_or(entry).with_hidden_conditions(path);
         Some((path.clone(), Arc::new(route.or(shown)?)))
     });
@@ -192,17 +195,26 @@ impl Entry {
         Some(Entry::new(self.order, conditions::hidden(&self.value)?))
     }
 
-    /// Returns the entry with its secrets changed, or `None` if nothing changes.
+    /// Returns the entry with the secrets that a store seals changed; `None` if nothing changes.
     pub(super) fn with_secrets(
         &self,
         path: &ObjectPath,
         change: &mut dyn FnMut(&str, &str) -> Option<String>,
     ) -> Option<Entry> {
+        self.with_changed(path, credential, change)
+    }
+
+    fn with_changed(
+        &self,
+        path: &ObjectPath,
+        find: FindCredential,
+        change: &mut SecretChange<'_>,
+    ) -> Option<Entry> {
         let has_some = self
             .value
             .iter()
             .any(|(key, value)| value.is_object() || is_secret(key));
-        let changed = has_some.then(|| changed(&self.value, &path.to_string(), change));
+        let changed = has_some.then(|| changed(&self.value, &path.to_string(), find, change));
         Some(Entry {
             order: self.order,
             value: changed.flatten()?,
@@ -214,7 +226,9 @@ impl Entry {
 /// Returns a section of a process or an object with every secret hidden.
 #[must_use]
 pub fn without_secrets(section: &Section) -> Section {
-    let hidden = changed(section, "", &mut |_, _| Some(HIDDEN.to_owned()));
+    let hidden = changed(section, "", possible_credential, &mut |_, _| {
+        Some(HIDDEN.to_owned())
+    });
     hidden.unwrap_or_else(|| section.clone())
 }
 
@@ -222,9 +236,10 @@ pub fn without_secrets(section: &Section) -> Section {
 pub(super) fn hidden(key: &str, value: &Value) -> Option<Value> {
     match value {
         Value::String(_) if is_secret(key) => Some(HIDDEN.into()),
-        Value::Object(section) => {
-            changed(section, "", &mut |_, _| Some(HIDDEN.to_owned())).map(Value::Object)
-        }
+        Value::Object(section) => changed(section, "", possible_credential, &mut |_, _| {
+            Some(HIDDEN.to_owned())
+        })
+        .map(Value::Object),
         _ => None,
     }
 }
@@ -235,6 +250,7 @@ pub(super) fn hidden(key: &str, value: &Value) -> Option<Value> {
 fn changed(
     section: &Section,
     place: &str,
+    find: FindCredential,
     change: &mut dyn FnMut(&str, &str) -> Option<String>,
 ) -> Option<Section> {
     let mut result = None;
@@ -244,11 +260,11 @@ fn changed(
         {
             change(&format!("{place}/{key}"), text).map(Value::String)
         } else if let Value::Object(inner) = value {
-            changed(inner, &format!("{place}/{key}"), change).map(Value::Object)
+            changed(inner, &format!("{place}/{key}"), find, change).map(Value::Object)
         } else if HEADER_KEYS.contains(&key.trim_end_matches(['+', '-'])) {
-            changed_headers(value, &format!("{place}/{key}"), change)
+            changed_headers(value, &format!("{place}/{key}"), find, change)
         } else if let Value::Array(tables) = value {
-            changed_tables(tables, &format!("{place}/{key}"), change)
+            changed_tables(tables, &format!("{place}/{key}"), find, change)
         } else {
             None
         };
@@ -265,12 +281,13 @@ fn changed(
 fn changed_tables(
     tables: &[Value],
     place: &str,
+    find: FindCredential,
     change: &mut dyn FnMut(&str, &str) -> Option<String>,
 ) -> Option<Value> {
     let mut result = None;
     for (number, table) in tables.iter().enumerate() {
         if let Some(section) = table.as_object()
-            && let Some(new) = changed(section, &format!("{place}/{number}"), change)
+            && let Some(new) = changed(section, &format!("{place}/{number}"), find, change)
         {
             result.get_or_insert_with(|| tables.to_vec())[number] = Value::Object(new);
         }
@@ -283,15 +300,16 @@ fn changed_tables(
 fn changed_headers(
     headers: &Value,
     place: &str,
+    find: FindCredential,
     change: &mut dyn FnMut(&str, &str) -> Option<String>,
 ) -> Option<Value> {
     let mut names = Vec::new();
     let Value::Array(lines) = headers else {
-        return changed_header(headers, place, &mut names, change);
+        return changed_header(headers, place, &mut names, find, change);
     };
     let changed: Vec<_> = lines
         .iter()
-        .map(|line| changed_header(line, place, &mut names, change))
+        .map(|line| changed_header(line, place, &mut names, find, change))
         .collect();
     let has_changed = changed.iter().any(Option::is_some);
     let lines = changed
@@ -307,9 +325,10 @@ fn changed_header(
     line: &Value,
     place: &str,
     names: &mut Vec<String>,
+    find: FindCredential,
     change: &mut dyn FnMut(&str, &str) -> Option<String>,
 ) -> Option<Value> {
-    let (name, secret) = credential(line.as_str()?)?;
+    let (name, secret) = find(line.as_str()?)?;
     let number = names.iter().filter(|before| *before == name).count();
     names.push(name.to_owned());
     let new = change(&format!("{place}/{name}/{number}"), secret)?;
@@ -319,7 +338,7 @@ fn changed_header(
 /// Returns the secret at a place such as `/sticky/secret` in a section.
 fn text_at(section: &Section, place: &str) -> Option<String> {
     let mut found = None;
-    changed(section, "", &mut |at, text| {
+    changed(section, "", possible_credential, &mut |at, text| {
         if at == place {
             found = Some(text.to_owned());
         }

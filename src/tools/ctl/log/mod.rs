@@ -67,7 +67,7 @@ fn query_log_file(
         },
         body: None,
         if_epoch: None,
-        exists: None,
+        creates: false,
     };
     let reply = ask(node, &request)?;
     if !reply.done {

@@ -135,7 +135,7 @@ fn call<T: DeserializeOwned>(
         target: target.to_owned(),
         body,
         if_epoch: None,
-        exists: None,
+        creates: false,
     };
     let ApiReply { done, status, body } = ask(node, &request).map_err(|error| error.to_string())?;
     if done {

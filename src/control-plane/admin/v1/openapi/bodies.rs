@@ -155,6 +155,8 @@ pub(super) struct ObjectBody {
     /// After a change of a backend: the state that was set on this node only, which still applies.
     #[schemars(extend("enum" = ["drain", "maint"]))]
     node_state: Option<String>,
+    /// After a change: effects that may not be intended.
+    warnings: Option<Vec<String>>,
 }
 
 #[derive(JsonSchema)]
