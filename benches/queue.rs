@@ -5,7 +5,7 @@
 use std::task::Waker;
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
-use weir_balance::backends::queue::claim::Claim;
+use weir_balance::backends::queue::claim::{Claim, UrlName};
 use weir_balance::backends::queue::{
     FreedCapacity, SubqueueId, Ticket, TicketRequest, WaitQueue, Waiter, Wakeups,
 };
@@ -32,6 +32,7 @@ impl Clients {
             subqueue: SubqueueId::new(GroupSlot(0)),
             waiter: Waiter::Client(Key::new(client, 0)),
             claim,
+            url: UrlName::default(),
             order: QueueOrder::Auto,
             now_micros: self.arrived,
         };

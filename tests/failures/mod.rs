@@ -10,12 +10,14 @@
 //! | [`no_harm`] | generated traffic without failures, which the protections must leave alone |
 //! | [`suspensions`] | single situations in which a backend must lose its traffic, or must not |
 //! | [`sessions`] | sticky clients with limits, retries and hostile neighbours |
+//! | [`overload`] | floods, costly URLs and clients that leave, under fixed and adaptive limits |
 //! | [`failover`] | one backend at a time, and tiers of backups |
 
 mod clients;
 mod failover;
 mod no_harm;
 mod node;
+mod overload;
 mod servers;
 mod sessions;
 mod suspensions;

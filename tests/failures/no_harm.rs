@@ -75,7 +75,7 @@ fn simulated_defaults_do_no_harm() {
         if served < 99.5 {
             let plain = mix.run(
                 seed,
-                "policy = \"round_robin\"\noutlier.max_ejection_percent = 0",
+                "policy = \"round_robin\"\noutlier.max_ejection_percent = 0\nrequests_max = 'none'",
             );
             loss = plain.percent(0..DURATION, Visit::is_served) - served;
         }

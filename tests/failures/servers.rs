@@ -46,6 +46,8 @@ pub(super) struct Server {
     responses: BTreeMap<LinkId, String>,
     /// True if it sets a cookie for each client that does not send the one of this server.
     pub(super) names_sessions: bool,
+    /// True if it does not notice that a client has left, like gunicorn or PHP.
+    pub(super) is_blocking: bool,
     pub(super) requests: usize,
     pub(super) crashes: usize,
 }
@@ -71,6 +73,7 @@ impl Server {
             received: BTreeMap::new(),
             responses: BTreeMap::new(),
             names_sessions: false,
+            is_blocking: false,
             requests: 0,
             crashes: 0,
         }
@@ -230,6 +233,7 @@ impl Peer for Server {
                     network.send(link, response.as_bytes());
                 }
             }
+            Notice::Ended if self.is_blocking && self.responses.contains_key(&link) => {}
             Notice::Ended => {
                 self.responses.remove(&link);
                 network.close(link, End::Peer, false);

@@ -442,8 +442,11 @@ impl Row {
             (Failure::None, _) => (node.percent(0..settled.end, Visit::is_served), 100.0),
             (Failure::Crashes, _) => (node.percent(settled, Visit::is_served), 100.0),
             (_, Extent::AllBackends) => return,
-            // Requests that hang fill a fixed limit, which has no shares for URLs.
-            (Failure::Hangs, Extent::OneUrl) if self.has_limit() => return,
+            // Requests that hang may fill a fixed limit at first (guarantee 4).
+            (Failure::Hangs, Extent::OneUrl) if self.has_limit() => {
+                let is_spared = |visit: &Visit| visit.is_served() || visit.call.path == "/cart";
+                (node.percent(settled, is_spared), 100.0)
+            }
             (_, Extent::OneUrl) => {
                 let is_spared = |visit: &Visit| visit.is_served() || visit.call.path == "/cart";
                 (node.percent(0..settled.end, is_spared), 100.0)

@@ -30,6 +30,9 @@ class Row:
         return None if proxy in self.faults else paired.middle(self.values.get(proxy, []))
 
 
+# A table with more peers would be too wide for their ratios.
+RATIOS_MAX = 3
+
 INTRODUCTION = """\
 # weir beside its peers
 
@@ -55,8 +58,8 @@ def publish(directory, questions):
         if not path.exists():
             continue
         document = json.loads(path.read_text())
-        proxies = list(document["proxies"])
         rows = [Row(**row) for row in document["rows"]]
+        proxies = columns(document["proxies"], rows)
         path.with_suffix(".svg").write_text(figure(question.title, proxies, rows))
         parts += [
             f"## {question.title}\n\n{question.text}\n",
@@ -67,8 +70,15 @@ def publish(directory, questions):
     (directory / "README.md").write_text("\n".join(parts))
 
 
+def columns(proxies, rows):
+    """Returns the names of the proxies, and then those of their other configurations."""
+    return list(dict.fromkeys([*proxies, *(name for row in rows for name in row.values)]))
+
+
 def table(proxies, rows):
     subject, *peers = proxies
+    if len(peers) > RATIOS_MAX:
+        peers = []
     header = ["", "", *proxies, *(f"{subject} / {peer}" for peer in peers)]
     lines = [header, ["---"] * len(header)]
     notes = []

@@ -18,6 +18,9 @@ class Settings:
     finds_limit: bool = False
     # Concurrent requests that the peers permit to each address; weir needs no such key.
     client_max: int | None = None
+    # The peers check, retry and time out as suits clients that wait for 3 s, and keep the place of
+    # a request whose client has left.
+    handles_failures: bool = False
 
 
 def start(stage, contestant, place, backends, settings=Settings()):
@@ -71,6 +74,15 @@ listen web
     tcp-request connection track-sc0 src
     tcp-request connection reject if {{ sc0_conn_cur gt {settings.client_max} }}
 """
+    if settings.handles_failures:
+        text += """    no option abortonclose
+    option httpchk GET /health
+    option redispatch 1
+    retry-on all-retryable-errors
+    timeout queue 2s
+    timeout server 3s
+    default-server check inter 1s fall 2 rise 2 observe layer7 on-error mark-down
+"""
     limit = f" maxconn {settings.requests_max}" if settings.requests_max else ""
     text += "".join(f"    server b{backend} 127.0.0.1:{backend}{limit}\n" for backend in backends)
     path = workdir / "haproxy.cfg"
@@ -80,6 +92,14 @@ listen web
 
 def nginx(_contestant, workdir, port, backends, settings):
     limit = f" max_conns={settings.requests_max}" if settings.requests_max else ""
+    failures = ""
+    if settings.handles_failures:
+        # nginx has no queue, so some requests have to wait in the backend.
+        limit = f" max_conns={3 * settings.requests_max} max_fails=5"
+        failures = (
+            "proxy_next_upstream error timeout http_503; proxy_read_timeout 3s; "
+            "proxy_ignore_client_abort on;"
+        )
     servers = " ".join(f"server 127.0.0.1:{backend}{limit};" for backend in backends)
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     path = workdir / "nginx.conf"
@@ -94,6 +114,7 @@ http {{
     {" ".join(f"{kind}_temp_path {kind};" for kind in kinds)}
     limit_conn_zone $binary_remote_addr zone=clients:1m;
     {f"limit_conn clients {settings.client_max};" if settings.client_max else ""}
+    {failures}
     upstream app {{ least_conn; {servers} keepalive 256; }}
     server {{
         listen 127.0.0.1:{port};

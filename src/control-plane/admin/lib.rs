@@ -34,7 +34,7 @@ mod traffic;
 mod v1;
 
 use std::borrow::Cow;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -49,6 +49,7 @@ use axum::routing::get;
 pub use interface::open;
 pub use v1::description;
 use weir_balance::table::Table;
+use weir_base::client::ClientPrefix;
 use weir_control::interfaces::admin_interface::ControlState;
 use weir_control::tables::publisher::LifecyclePhase;
 use weir_state::SystemTraffic;
@@ -140,10 +141,7 @@ impl ClientAddress {
         if address.is_loopback() {
             return Some(Ipv4Addr::LOCALHOST.into());
         }
-        Some(match address {
-            IpAddr::V4(_) => address,
-            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        })
+        Some(ClientPrefix::subnet(address).first_address())
     }
 }
 

@@ -41,9 +41,6 @@ pub use key::hash_strings;
 pub use lag::{Behind, RevisionLag};
 pub use member::NodeIdentity;
 pub use membership::{Membership, NodeSettings, PeerMessage};
-pub use messages::auto_limit_message::{
-    AUTO_LIMITS_MAX, AutoLimitMessage, LimitAssignment, LimitReport,
-};
 pub use messages::key_message::{GroupKeyReport, ShardKeyMessage};
 pub use messages::measurement::{
     Measurement, NodeStats, ReportedStats, SharedBackendStats, ZoneReport,

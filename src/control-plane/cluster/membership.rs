@@ -28,7 +28,6 @@ use super::swim::Swim;
 use super::version::{DATAGRAM_FORMATS, NodeVersion};
 use super::wire::{MalformedValue, WireReader, put_member};
 use super::{DATAGRAM_BYTES_MAX, DatagramRejection, Moment, NODES_MAX};
-use crate::messages::auto_limit_message::AutoLimitMessage;
 use crate::messages::measurement::Measurement;
 use crate::messages::rate_message;
 
@@ -80,7 +79,7 @@ pub(super) enum DatagramKind {
     Welcome = 5,
     /// Requests that rate limits have admitted.
     Rates = 7,
-    /// A message about groups with an automatic limit.
+    /// A message of release 0.9 about the adaptive limit.
     AutoLimits = 8,
     /// Reports of groups with the policy `prefix`.
     Prefixes = 9,
@@ -95,7 +94,6 @@ pub enum PeerMessage {
     ExternalResults(FactMessage<ExternalResult>),
     Measurements(FactMessage<Measurement>),
     Quota(QuotaMessage),
-    AutoLimits(AutoLimitMessage),
     /// Requests that rate limits have admitted.
     CountedRequests(Vec<CountedRequest>),
     /// Reports of groups with the policy `prefix`, in the encoding of that policy.
@@ -310,10 +308,8 @@ impl Membership {
                 let requests = rate_message::read(&mut from)?;
                 self.keep(sender, PeerMessage::CountedRequests(requests));
             }
-            DatagramKind::AutoLimits => {
-                let message = AutoLimitMessage::read(&mut from)?;
-                self.keep(sender, PeerMessage::AutoLimits(message));
-            }
+            // A node of 0.9 that gets no response finds its limit alone.
+            DatagramKind::AutoLimits => {}
             DatagramKind::Prefixes => self.keep(sender, PeerMessage::Prefixes(from.0.to_vec())),
             DatagramKind::Hello => return Err(DatagramRejection::Malformed),
             DatagramKind::Welcome => {
@@ -424,11 +420,6 @@ impl Membership {
     /// Sends a quota message to a node, if it is present.
     pub fn say_slots(&mut self, to: &str, words: &[u8]) {
         self.say(Some(to), DatagramKind::Slots, words);
-    }
-
-    /// Sends a message about automatic limits to a node, if it is present.
-    pub fn say_auto_limits(&mut self, to: &str, message: &AutoLimitMessage) {
-        self.say(Some(to), DatagramKind::AutoLimits, &message.bytes());
     }
 
     /// Queues a received message. A full queue drops its oldest message, because senders repeat

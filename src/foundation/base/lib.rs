@@ -2,7 +2,7 @@
 //! other module of weir.
 
 pub mod address;
-pub mod auto_limit;
+pub mod client;
 pub mod cold;
 pub mod connection_id;
 pub mod counted_request;

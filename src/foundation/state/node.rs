@@ -315,17 +315,20 @@ pub struct Group {
     /// Present if requests have been waiting for capacity for half a second or more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overload: Option<GroupOverload>,
-    /// Present if the group has `requests_max = "auto"`.
+    /// Present while the adaptive limit is in force, and always with `requests_max = "auto"`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auto_limit: Option<GroupAutoLimit>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct GroupAutoLimit {
-    /// The limit on requests in flight for all nodes together; none while the backends keep up.
+    /// The limit on requests in flight on this node; none while the backends keep up.
     pub limit: Option<u32>,
     /// The typical response time of the backends without a queue, once it is known.
     pub base_micros: Option<u64>,
+    /// How long the requests that started the limit had waited for a response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waited_micros: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
@@ -344,6 +347,12 @@ pub struct GroupOverload {
     pub key_waiting: u32,
     /// Requests in flight with that key.
     pub key_in_flight: u32,
+    /// The start of a path in the URL class with the most waiting requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    /// Waiting requests in that class.
+    #[serde(default)]
+    pub url_waiting: u32,
 }
 
 /// A change of the health of a backend.

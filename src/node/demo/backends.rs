@@ -11,6 +11,7 @@ use axum::handler::HandlerWithoutStateExt as _;
 use axum::http::StatusCode;
 use tokio::net::TcpListener;
 use tokio::runtime;
+use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::stage::{StageState, StagedIncident};
@@ -22,6 +23,9 @@ const SICK_DELAY: Duration = Duration::from_millis(600);
 /// The group that has a bug, and the path at which it shows.
 pub(super) const BUGGY_GROUP: &str = "web-v2";
 const BUGGY_PATH: &str = "/cart";
+
+/// Number of requests that a backend of the search works on at a time.
+const SEARCH_WORKERS: usize = 3;
 
 /// Each group, its backends, and their response time in milliseconds.
 const GROUPS: [(&str, &[&str], u64); 7] = [
@@ -59,7 +63,21 @@ pub(super) fn start(
                 delay: Duration::from_millis(millis),
             };
             let state = Arc::clone(state);
-            let handler = move |request| backend.respond(state.has(StagedIncident::Sick), request);
+            let workers = Arc::new(Semaphore::new(if group == "search" {
+                SEARCH_WORKERS
+            } else {
+                Semaphore::MAX_PERMITS
+            }));
+            let handler = move |request| async move {
+                // Like most applications, it finishes a request even if the client has left.
+                let work = tokio::spawn(async move {
+                    let _worker = workers.acquire().await;
+                    backend
+                        .respond(state.has(StagedIncident::Sick), request)
+                        .await
+                });
+                work.await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+            };
             let server = axum::serve(
                 TcpListener::from_std(listener)?,
                 handler.into_make_service(),

@@ -129,16 +129,11 @@ fn groups(stage: &Stage) -> String {
     for backends in stage.backends().chunk_by(|a, b| a.group == b.group) {
         let group = backends[0].group;
         text += &format!("\n[[group]]\nname = \"{group}\"\n");
-        let mut limit = "";
-        if group == "search" {
-            text += "queue = { fair_by = { header = \"x-tenant\" }, timeout = \"2s\" }\n";
-            limit = ", requests_max = 2";
-        }
         text += "backend = [\n";
         for backend in backends {
             let name = backend.name;
             let address = backend.address;
-            text += &format!("  {{ id = \"{name}\", address = \"{address}\"{limit} }},\n");
+            text += &format!("  {{ id = \"{name}\", address = \"{address}\" }},\n");
         }
         text += "]\n";
     }

@@ -162,12 +162,16 @@ impl<'s> Story<'s> {
     fn flood(&self) -> StepResult {
         let before = self.sample(40, is_of_others)?.only(is_of_others);
         self.start(StagedIncident::Flood)?;
+        self.await_attention("group search has an adaptive limit")?;
+        // The backends first have to work off what they have received.
+        self.sample(30, |request| is_of_others(request) && request.is_served)?;
         self.await_attention("group search is overloaded")?;
-        let during = self.sample(150, is_of_others)?;
+        let during = self.sample(80, is_of_others)?;
         let flood = during.only(is_of_flood);
         let others = during.only(is_of_others);
         let text = format!(
-            "The other tenants got {} of {} requests served; the median took {} ms ({} ms before). \
+            "No limit is configured, so weir found one when clients began to give up. After that, \
+             the other tenants got {} of {} requests served; the median took {} ms ({} ms before). \
              {FLOODING_TENANT} got the capacity that was left: {} of {}.",
             others.len() - others.failed(),
             others.len(),

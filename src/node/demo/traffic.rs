@@ -61,6 +61,7 @@ const CALM_FACTOR: f64 = 3.0;
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const BODY_BYTES_MAX: usize = 64 << 10;
 const IN_FLIGHT_MAX: usize = 400;
 const IDLE_CONNECTIONS_MAX: usize = 16;
@@ -203,7 +204,12 @@ impl DemoTraffic {
     async fn send(&self, source: &'static DemoSource, random: u64) {
         let recorder = locked(&self.recorder).clone();
         let began = Instant::now();
-        let response = timeout(RESPONSE_TIMEOUT, self.exchange(source, random)).await;
+        let patience = if source.host == SEARCH {
+            SEARCH_TIMEOUT
+        } else {
+            RESPONSE_TIMEOUT
+        };
+        let response = timeout(patience, self.exchange(source, random)).await;
         if let Some(recorder) = recorder {
             let (is_served, body) = response.ok().and_then(Result::ok).unwrap_or_default();
             let _ = recorder.try_send(SeenRequest {

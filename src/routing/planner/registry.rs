@@ -124,20 +124,12 @@ pub(super) struct GroupState {
     /// The permits of the group's circuit breaker.
     pub(super) gate: Arc<LimitCounter>,
     pub(super) overflows: Arc<Overflows>,
-    /// Created when the group first has `requests_max = "auto"`.
-    auto_limit: Arc<OnceLock<Arc<AutoLimit>>>,
+    pub(super) auto_limit: Arc<AutoLimit>,
     /// Created when the group first has the policy `prefix`.
     prefixes: Arc<OnceLock<Arc<PrefixState>>>,
 }
 
 impl GroupState {
-    pub(super) fn auto_limit(&self, workers: usize) -> Arc<AutoLimit> {
-        let limit = self
-            .auto_limit
-            .get_or_init(|| Arc::new(AutoLimit::new(&self.waiting, workers)));
-        Arc::clone(limit)
-    }
-
     pub(super) fn prefixes(&self, workers: usize) -> Arc<PrefixState> {
         Arc::clone(
             self.prefixes
@@ -532,10 +524,10 @@ impl Registry {
                 norm: norms.claim(slot),
                 history: GroupHistory::default(),
                 gate: Arc::new(LimitCounter::for_group(&waiting)),
+                auto_limit: Arc::new(AutoLimit::new(&waiting)),
                 waiting,
                 standing: GroupStanding::new(workers),
                 overflows: Arc::default(),
-                auto_limit: Arc::default(),
                 prefixes: Arc::default(),
             }
         });

@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 
+use weir_base::client::ClientPrefix;
 use weir_hashing::hash_key;
 
 /// The largest share of clients on trial, in percent. The others are needed for comparison.
@@ -39,11 +40,7 @@ impl ClientSplit {
     /// Returns the cell of a client; `None` if it is neither on trial nor needed for comparison.
     #[must_use]
     pub fn client_cell(self, client: IpAddr) -> Option<ClientCell> {
-        let hash = match client.to_canonical() {
-            IpAddr::V4(address) => hash_key(self.seed, &address.octets()),
-            // One customer can have a whole /48, and must not count as thousands of clients.
-            IpAddr::V6(address) => hash_key(self.seed, &address.octets()[..6]),
-        };
+        let hash = hash_key(self.seed, ClientPrefix::customer(client).as_bytes());
         let steps = 100 * CELLS_ON_TRIAL;
         let width = usize::from(self.percent);
         let cell = (hash % steps as u64) as usize / width;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use weir_balance::backends::attempt::LocalGroup;
 use weir_balance::backends::policy::GroupRequestCount;
+use weir_balance::backends::queue::LimitUpkeep;
 use weir_balance::table::{BackendState, Group, Table};
 use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, WorkerId};
@@ -17,7 +18,6 @@ use weir_config::Config;
 use weir_health::Moment;
 use weir_health::status::OperatorState;
 use weir_health::tracker::HealthTracker;
-use weir_health::tracker::auto_limit::AutoLimits;
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
 
@@ -29,9 +29,8 @@ pub(super) struct Balancer {
     table: Arc<Table>,
     pub(super) workers: Vec<LocalGroup>,
     pub(super) tracker: HealthTracker,
-    pub(super) auto_limits: AutoLimits,
-    pub(super) started: Moment,
     pub(super) recent: GroupRequestCount,
+    pub(super) upkeep: LimitUpkeep,
     pub(super) rival: Option<Rival>,
     /// The extra worker whose load is that of other nodes.
     others: Option<WorkerId>,
@@ -69,11 +68,8 @@ impl Balancer {
             now,
             &mut || (),
         );
-        let mut auto_limits = AutoLimits::default();
-        auto_limits.adopt(planned.table.changed_groups(None), now);
         Balancer {
-            auto_limits,
-            started: now,
+            upkeep: LimitUpkeep::default(),
             workers: (0..workers)
                 .map(|at| LocalGroup::new(seed, WorkerId(at as u16), group.slot))
                 .collect(),

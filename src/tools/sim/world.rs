@@ -3,7 +3,6 @@
 //! Virtual time jumps from event to event. All random numbers come from streams of the seed, and
 //! events at the same time have a fixed order, so a run is reproducible by its seed.
 
-mod auto_limit;
 mod clients;
 mod propagation;
 mod queue;
@@ -14,7 +13,7 @@ mod zones;
 use std::collections::VecDeque;
 use std::task::Waker;
 
-use weir_balance::backends::attempt::{AttemptGuard, Attempts, HeldClaim};
+use weir_balance::backends::attempt::{AbandonedWork, AttemptGuard, Attempts, HeldClaim};
 use weir_balance::backends::queue::{Ticket, Wakeups};
 use weir_base::id::BackendIndex;
 use weir_config::Config;
@@ -41,8 +40,6 @@ enum Event {
     Response(Job, u16),
     /// Contention of a backend begins or ends.
     Antagonist(u32),
-    /// The controller of `requests_max = "auto"` takes a step.
-    AutoLimit,
     /// An upgraded connection is closed.
     Closes(Job),
     Fails(usize),
@@ -74,6 +71,10 @@ enum Event {
     Snapshot,
     /// Health trackers update.
     Tick,
+    /// The timers of limits are due.
+    Upkeep,
+    /// A node stops waiting for the response to the abandoned request with this entry and number.
+    WorkExpires(u32, u64),
     /// The request with this entry and number has been in the queue for too long.
     WaitEnds(u32, u64),
     /// The speed of a warming backend is updated.
@@ -118,6 +119,8 @@ struct Request {
     claim: Option<HeldClaim>,
     /// The attempt in flight, or the last one.
     attempt: Option<AttemptGuard>,
+    /// The places that it keeps after its client has left.
+    abandoned: Option<AbandonedWork>,
     /// Its place in the queue of the group.
     ticket: Option<Ticket>,
 }
@@ -149,6 +152,7 @@ struct World<'s> {
     events: EventQueue<Event>,
     /// The wakeups of all queues.
     wakeups: Wakeups,
+    is_upkeep_planned: bool,
     reports: Reports,
     arrivals: Rng,
     places: Rng,
@@ -237,6 +241,7 @@ impl<'s> World<'s> {
             timeout,
             events: EventQueue::new(),
             wakeups: Wakeups::new(Waker::noop().clone()),
+            is_upkeep_planned: false,
             reports: Reports::new(if probes { backends.len() } else { 0 }),
             arrivals: Rng::new(seed, Purpose::Arrivals),
             places: Rng::new(seed, Purpose::Places),

@@ -125,9 +125,10 @@ section! {
         /// Further requests wait in [group.queue], or get 503 at once if that is turned off. A
         /// number also counts the connections of tcp listeners.
         ///
-        /// With "auto", weir sets a limit when responses take three times as long as usual. That
-        /// limit keeps the backends busy, and ends when they keep up again. A request counts until
-        /// its response begins; connections of tcp listeners do not count.
+        /// By default, weir finds a limit by itself when responses are late and clients give up. It
+        /// applies only to the URLs that are late, and ends when the backends keep up again. With
+        /// "auto", that limit starts as soon as responses take three times as long as usual. "none"
+        /// turns it off.
         requests_max: Option<RequestsMax>, like "auto";
         /// Maximum idle connections to keep, per worker and backend; 0 keeps none.
         idle_connections_max: u32 = 1024, in 0..=1_000_000;
@@ -160,7 +161,8 @@ section! {
         /// whatever its size, and a chunked body gets a Content-Length. Of a longer body this much
         /// is received first, and the rest passes as it arrives; so does every body without this
         /// key, or with "none". After its first minute, a body that arrives at less than 256 bytes
-        /// a second gets 408. gRPC calls and upgrades are never buffered. See also [buffer].
+        /// a second gets 408. gRPC calls to backends with HTTP/2 are never buffered. See also
+        /// [buffer].
         request_buffering: Option<BufferLimit>, like "100MiB";
         /// Maximum size of the response data that weir buffers for a slow client, so that the
         /// backend is free for the next request. Nothing is delayed by this: clients get each byte

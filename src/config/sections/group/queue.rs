@@ -10,15 +10,19 @@ use crate::reader::switch::Switch;
 use crate::reader::value::Value;
 use crate::sections::shard::ShardKey;
 
+const LENGTH_MAX: u32 = 1024;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 section! {
     /// The queue in which requests and TCP connections wait while all their backends are at a limit
     /// of requests or connections. A free place goes to the highest priority (see site.priority),
-    /// and there to the client with the fewest requests in flight. A request that waits too long
-    /// gets 503 with Retry-After; a TCP connection is reset. If the queue is full, that happens to
-    /// a request of the client with the most waiting ones in the lowest priority. A client that
-    /// ends its connection while it waits, or only its sending half, leaves the queue.
+    /// and there to the client and the URL with the fewest requests in flight. A request that waits
+    /// too long gets 503 with Retry-After; a TCP connection is reset. If the queue is full, that
+    /// happens to a request of the client with the most waiting ones. A client that ends its
+    /// connection while it waits, or only its sending half, leaves the queue.
+    ///
+    /// If you have set no limit and changed neither length_max nor timeout, any number of requests
+    /// may wait for the adaptive limit, for as long as timeouts.response.
     ///
     /// Requests also wait while all backends refuse connections or close them at once, so that a
     /// restart of the application is a pause for its clients. One of them tries a backend every
@@ -26,7 +30,7 @@ section! {
     pub struct Queue {
         /// Maximum number of waiting requests, over all workers; 0 turns the queue off. Requests
         /// that only wait for this node's part of a shared limit do not count.
-        length_max: u32 = 1024, in 0..=1_000_000;
+        length_max: u32 = LENGTH_MAX, in 0..=1_000_000;
         /// Maximum time that a request may wait for a free place.
         timeout: Duration = TIMEOUT;
         /// Maximum time that a request may wait for a restart. When all backends have refused
@@ -35,7 +39,7 @@ section! {
         restart_timeout: Duration = if timeout == TIMEOUT { 30 * SECOND } else { timeout };
         /// Share the backends by this key instead of the client's address; it is written like the
         /// key of a rate limit. Requests without the key, and TCP connections, count by address, an
-        /// IPv6 address by its first 64 bits. A client that can choose its key can take many
+        /// IPv6 address by its first 48 bits. A client that can choose its key can take many
         /// shares. With false, all requests count as those of one client.
         fair_by: Option<Switch<ShardKey>>, like { header = "x-tenant" };
         /// Which waiting request of a client is served first. Default: "auto", and "oldest" for TCP
@@ -46,6 +50,14 @@ section! {
             deprecated "write length_max";
     }
     then check
+}
+
+impl Queue {
+    /// Reports whether `length_max` and `timeout` have their default values.
+    #[must_use]
+    pub fn has_default_bounds(&self) -> bool {
+        self.length_max == LENGTH_MAX && self.timeout == TIMEOUT
+    }
 }
 
 choices! {

@@ -13,8 +13,10 @@ const RANGE: RangeInclusive<u32> = 1..=100_000_000;
 /// The limit on requests in flight in a whole group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestsMax {
-    /// The limit follows the response times of the backends.
+    /// The adaptive limit starts even before clients give up.
     Auto,
+    /// There is no limit, not even the adaptive one.
+    Off,
     Fixed(u32),
 }
 
@@ -23,7 +25,7 @@ impl GroupConfig {
     #[must_use]
     pub fn fixed_requests_max(&self) -> Option<u32> {
         match self.requests_max? {
-            RequestsMax::Auto => None,
+            RequestsMax::Auto | RequestsMax::Off => None,
             RequestsMax::Fixed(max) => Some(max),
         }
     }
@@ -32,11 +34,11 @@ impl GroupConfig {
 impl Field for RequestsMax {
     type Rule = ();
 
-    const HAS_NONE: bool = true;
-
     fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
-        if value.text() == Some("auto") {
-            return Some(RequestsMax::Auto);
+        match value.text() {
+            Some("auto") => return Some(RequestsMax::Auto),
+            Some("none" | "never") => return Some(RequestsMax::Off),
+            _ => {}
         }
         if let Data::Integer(_) = value.data {
             return u32::read(value, Some(&RANGE), reader).map(RequestsMax::Fixed);
@@ -49,6 +51,7 @@ impl Field for RequestsMax {
     fn show(&self, names: &Names<'_>) -> Option<Shown> {
         match self {
             RequestsMax::Auto => Some(Shown::text("auto")),
+            RequestsMax::Off => Some(Shown::text("none")),
             RequestsMax::Fixed(max) => max.show(names),
         }
     }
@@ -58,13 +61,15 @@ impl Field for RequestsMax {
     }
 
     fn allowed(_: Option<&()>) -> String {
-        format!("{}, \"auto\"", u32::allowed(Some(&RANGE)))
+        format!("{}, \"auto\", or \"none\"", u32::allowed(Some(&RANGE)))
     }
 
     fn forms(_: Option<&()>) -> Vec<ValueForm> {
         vec![
             ValueForm::Words(&[("auto", &[])]),
             ValueForm::integers(*RANGE.start(), *RANGE.end()),
+            ValueForm::Words(&[("none", &[])]),
+            ValueForm::Aliases(&["never"]),
         ]
     }
 }

@@ -222,11 +222,15 @@ pub(super) fn limits(list: &mut AttentionList, group: &state::Group) {
     if let Some(found) = &group.auto_limit
         && let Some(limit) = found.limit
     {
-        let mut text = format!(
-            "group {name} is limited to {limit} requests in flight by requests_max = \"auto\""
-        );
+        let mut text = format!("group {name} has an adaptive limit of {limit} requests in flight");
+        if let Some(micros) = found.waited_micros {
+            text += &format!(
+                ", because requests got no response for {} ms",
+                micros / 1000
+            );
+        }
         if let Some(micros) = found.base_micros {
-            text += &format!("; base {} ms", (micros + 500) / 1000);
+            text += &format!("; {} ms is usual", (micros + 500) / 1000);
         }
         list.add(Notice, Kind::GroupLimited, text)
             .about(subject())
@@ -248,6 +252,9 @@ fn overload_text(group: &state::Group, overload: &state::GroupOverload) -> Strin
         if let Some(client) = overload.client.as_ref().filter(|client| *client != key) {
             text += &format!(" at {client}");
         }
+    }
+    if let Some(url) = &overload.url {
+        text += &format!(", {} for {url}", overload.url_waiting.min(group.waiting));
     }
     text + &format!("; {} first", overload.order)
 }

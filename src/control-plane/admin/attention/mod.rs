@@ -212,7 +212,7 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
         ),
         Kind::TrialRunning | Kind::TrialReverted => ("trials", "weir ctl trial show"),
         Kind::GroupLimited => (
-            "groups are limited by requests_max = \"auto\"",
+            "groups have an adaptive limit",
             "weir ctl request list --phase queue",
         ),
         Kind::Other => ("problems", "they appear when those above are solved"),

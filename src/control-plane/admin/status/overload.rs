@@ -26,14 +26,25 @@ pub(super) fn group_overload(group: &Group) -> Option<GroupOverload> {
         client: congestion.longest.client().map(|client| client.to_string()),
         key_waiting: congestion.waiting,
         key_in_flight: congestion.in_flight,
+        url: congestion.url.shown().map(str::to_owned),
+        url_waiting: congestion.url_waiting,
     })
 }
 
-/// Returns what the controller of `requests_max = "auto"` has found.
+/// Returns the state of the adaptive limit, if it is in force or was asked for.
 pub(super) fn auto_limit(group: &Group) -> Option<GroupAutoLimit> {
-    let state = group.auto_limit.as_ref()?.state();
-    Some(GroupAutoLimit {
-        limit: state.limit,
-        base_micros: state.base.map(|base| base.as_micros() as u64),
-    })
+    let limit = group.auto_limit.as_ref()?;
+    // No worker does this for a group whose traffic has stopped.
+    limit.advance(unix_time().as_micros() as u64);
+    match limit.active() {
+        Some(active) => Some(GroupAutoLimit {
+            limit: Some(active.size),
+            base_micros: Some(active.base.as_micros() as u64),
+            waited_micros: active.patience.map(|time| time.as_micros() as u64),
+        }),
+        None => group.limits_early().then(|| GroupAutoLimit {
+            base_micros: group.norm.usual_micros().map(|micros| micros as u64),
+            ..GroupAutoLimit::default()
+        }),
+    }
 }

@@ -1,6 +1,5 @@
 //! The messages in which nodes report their measurements and limits.
 
-pub(crate) mod auto_limit_message;
 pub(crate) mod key_message;
 pub(crate) mod measurement;
 pub(crate) mod rate_message;

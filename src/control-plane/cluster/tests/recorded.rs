@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_base::auto_limit::{LimitState, LimitUsage, TimeSamples};
 use weir_base::counted_request::CountedRequest;
 use weir_base::epoch::Epoch;
 use weir_base::key_load::{GroupKeys, KeyUsage};
@@ -50,7 +49,8 @@ fn recorded_datagrams_are_read_and_written_alike() {
             let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
             let datagram: Vec<u8> = (0..digits.len()).step_by(2).map(byte).collect();
             assert_eq!(receiver.handle(&datagram, Moment::ZERO), Ok(()), "{name}");
-            if name == JOIN {
+            // Nodes no longer exchange the adaptive limit.
+            if name == JOIN || name.starts_with("limit-") {
                 continue;
             }
             let at = samples.iter().position(|sample| sample.name == name);
@@ -159,11 +159,6 @@ fn samples() -> Vec<Sample> {
     for (name, message, body) in QuotaMessage::samples() {
         let message = PeerMessage::Quota(message);
         all.push(sample(name, DatagramKind::Slots, body, message));
-    }
-    for (name, message) in auto_limits() {
-        let body = message.bytes();
-        let message = PeerMessage::AutoLimits(message);
-        all.push(sample(name, DatagramKind::AutoLimits, body, message));
     }
     let requests = vec![CountedRequest {
         hash: 1,
@@ -285,33 +280,5 @@ fn measurements() -> [Measurement; 6] {
             key: 12,
             json: b"{}".to_vec(),
         },
-    ]
-}
-
-fn auto_limits() -> [(&'static str, AutoLimitMessage); 2] {
-    let assignment = LimitAssignment {
-        key: 1,
-        state: LimitState {
-            limit: Some(2),
-            base: Some(Duration::from_millis(3)),
-            confirmed_base: Some(Duration::from_millis(4)),
-        },
-        part: Some(5),
-    };
-    let report = LimitReport {
-        key: 1,
-        usage: LimitUsage {
-            in_flight: 2,
-            waiting: 3,
-            responded: TimeSamples::from_micros(40_000),
-            abandoned: TimeSamples::from_micros(500_000),
-        },
-    };
-    [
-        (
-            "limit-assignment",
-            AutoLimitMessage::Assign(vec![assignment]),
-        ),
-        ("limit-report", AutoLimitMessage::Report(vec![report])),
     ]
 }

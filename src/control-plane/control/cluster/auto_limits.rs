@@ -1,141 +1,60 @@
-//! Runs the controllers of groups with `requests_max = "auto"`, and connects them to other nodes.
-//!
-//! The cluster task drives them while this node shares limits. Otherwise a task of their own does.
+//! Passes the adaptive limits that are in force to the next process. Otherwise an upgrade during a
+//! flood would fill the backends again.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
-use weir_balance::table::Table;
-use weir_base::auto_limit::LimitState;
-use weir_cluster::{AutoLimitMessage, Membership, Moment, NodeIdentity};
-use weir_health::tracker::auto_limit::{AutoLimits, STEP_EVERY};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use weir_balance::table::{Group, Table};
+use weir_runtime::clock::unix_time;
 
-/// Time after which the cluster task counts as ended, if it has not driven the controllers.
-const CLUSTER_PAUSE_MAX: Duration = Duration::from_secs(1);
-
-/// The automatic limits of this process; clones share them.
+/// The adaptive limits of the current table; clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct AutoLimitHandle(Arc<Shared>);
+pub(super) struct AutoLimits(Arc<Mutex<Weak<Table>>>);
 
-#[derive(Default)]
-struct Shared {
-    state: Mutex<State>,
-    /// Notified when a table has automatic limits.
-    needed: Notify,
+/// Release 0.9 also sends limits that are not in force, which lack these values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct HandedAutoLimit {
+    limit: Option<u32>,
+    base: Option<Duration>,
 }
 
-struct State {
-    limits: AutoLimits,
-    table: Option<Arc<Table>>,
-    origin: Instant,
-    /// The time at which the cluster task last drove the controllers.
-    shared_at: Option<Moment>,
-}
-
-impl Default for State {
-    fn default() -> State {
-        State {
-            limits: AutoLimits::default(),
-            table: None,
-            origin: Instant::now(),
-            shared_at: None,
-        }
-    }
-}
-
-impl AutoLimitHandle {
-    pub(crate) fn adopt(&self, table: &Arc<Table>) {
-        let (mut state, now) = self.lock();
-        let before = state.table.replace(Arc::clone(table));
-        let changes = table.changed_groups(before.as_deref());
-        state.limits.adopt(changes, now);
-        if !state.limits.is_empty() {
-            self.0.needed.notify_one();
-        }
+impl AutoLimits {
+    pub(super) fn adopt(&self, table: &Arc<Table>) {
+        *self.0.lock() = Arc::downgrade(table);
     }
 
-    /// Drives the controllers whenever the cluster task does not.
-    pub(crate) async fn run(self) {
-        loop {
-            self.0.needed.notified().await;
-            while self.step_alone() {
-                sleep(STEP_EVERY).await;
+    pub(super) fn hand_over(&self) -> BTreeMap<u64, HandedAutoLimit> {
+        let table = self.0.lock().upgrade();
+        table
+            .iter()
+            .flat_map(|table| table.groups.iter())
+            .filter_map(|group| {
+                let active = group.auto_limit.as_ref()?.active()?;
+                let handed = HandedAutoLimit {
+                    limit: Some(active.size),
+                    base: Some(active.base),
+                };
+                Some((group_key(group), handed))
+            })
+            .collect()
+    }
+
+    pub(super) fn take_over(&self, limits: &BTreeMap<u64, HandedAutoLimit>) {
+        let table = self.0.lock().upgrade();
+        for group in table.iter().flat_map(|table| table.groups.iter()) {
+            if let Some(handed) = limits.get(&group_key(group))
+                && let (Some(limit), Some(size), Some(base)) =
+                    (&group.auto_limit, handed.limit, handed.base)
+            {
+                limit.resume(size, base, unix_time().as_micros() as u64);
             }
         }
     }
-
-    /// Returns false if there is nothing to control.
-    fn step_alone(&self) -> bool {
-        let (mut state, now) = self.lock();
-        if state
-            .shared_at
-            .is_none_or(|at| now > at + CLUSTER_PAUSE_MAX)
-        {
-            state.limits.step(now);
-        }
-        !state.limits.is_empty()
-    }
-
-    /// Drives the controllers as a member of a cluster.
-    pub(super) fn step(&self, members: &mut Membership) {
-        let (mut state, now) = self.lock();
-        state.shared_at = Some(now);
-        if oldest(members) != members.me() {
-            return state.limits.step(now);
-        }
-        let followers: Vec<_> = others(members).map(|node| Arc::clone(&node.name)).collect();
-        for (to, message) in state.limits.lead(&followers, now) {
-            members.say_auto_limits(&to, &message);
-        }
-    }
-
-    /// Handles a message of another node.
-    pub(super) fn handle(
-        &self,
-        from: &NodeIdentity,
-        message: &AutoLimitMessage,
-        members: &mut Membership,
-    ) {
-        let (mut state, now) = self.lock();
-        match message {
-            AutoLimitMessage::Assign(assignments) => {
-                // Two nodes may lead for a moment, until they know of each other.
-                if oldest(members).name == from.name {
-                    let report = state.limits.assigned(assignments, now);
-                    members.say_auto_limits(&from.name, &report);
-                }
-            }
-            AutoLimitMessage::Report(reports) => state.limits.reported(&from.name, reports, now),
-        }
-    }
-
-    pub(super) fn hand_over(&self) -> BTreeMap<u64, LimitState> {
-        self.lock().0.limits.hand_over()
-    }
-
-    pub(super) fn take_over(&self, states: &BTreeMap<u64, LimitState>) {
-        let (mut state, now) = self.lock();
-        state.limits.take_over(states, now);
-    }
-
-    /// Returns the state, and the time on its clock.
-    fn lock(&self) -> (MutexGuard<'_, State>, Moment) {
-        let state = self.0.state.lock();
-        let now = state.origin.elapsed();
-        (state, now)
-    }
 }
 
-/// Returns the other nodes that are present.
-fn others(members: &Membership) -> impl Iterator<Item = &NodeIdentity> {
-    let active = members.peers().filter(|peer| peer.standing.is_there());
-    active.map(|peer| &peer.member)
-}
-
-fn oldest(members: &Membership) -> &NodeIdentity {
-    NodeIdentity::oldest(members.me(), others(members))
+fn group_key(group: &Group) -> u64 {
+    weir_cluster::hash_strings(&[&group.name])
 }

@@ -31,7 +31,7 @@ use weir_cluster::{Moment, NodeIdentity};
 
 use weir_runtime::cpu::yield_cpu::yielding;
 
-use super::auto_limits::AutoLimitHandle;
+use super::auto_limits::AutoLimits;
 
 /// Interval at which the capacities that backends report are read.
 const READ_CAPACITY_EVERY: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 #[derive(Clone, Default)]
 pub struct LimitSharing {
     shared: Arc<Mutex<Shared>>,
-    automatic: AutoLimitHandle,
+    automatic: AutoLimits,
 }
 
 #[derive(Default)]
@@ -174,11 +174,6 @@ impl LimitedSlots for NodeLimits {
 }
 
 impl LimitSharing {
-    /// Returns the limits of groups with `requests_max = "auto"`.
-    pub(crate) fn automatic(&self) -> &AutoLimitHandle {
-        &self.automatic
-    }
-
     /// Shares the limits with the other nodes of the cluster.
     pub(super) fn share_with_nodes(&self) {
         self.lock().quotas = Some(Quotas::default());

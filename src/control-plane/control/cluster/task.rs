@@ -210,7 +210,6 @@ impl ClusterTask {
         let Some(sharing) = &self.sharing else {
             return;
         };
-        sharing.automatic().step(&mut self.circle);
         let now = self.now();
         let mut active: Vec<&NodeIdentity> = Vec::new();
         for peer in self.circle.peers().filter(|peer| peer.standing.is_there()) {
@@ -253,13 +252,6 @@ impl ClusterTask {
                 }
                 PeerMessage::CountedRequests(requests) => self.rates.receive(&requests),
                 PeerMessage::Prefixes(message) => prefixes.receive(&from, &message, now),
-                PeerMessage::AutoLimits(message) => {
-                    if let Some(sharing) = &self.sharing {
-                        sharing
-                            .automatic()
-                            .handle(&from, &message, &mut self.circle);
-                    }
-                }
                 PeerMessage::Quota(message) => {
                     if let Some(sharing) = &self.sharing {
                         sharing.handle(&from, message, now);

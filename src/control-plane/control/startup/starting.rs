@@ -146,7 +146,6 @@ pub(crate) async fn start(
     }
     changes.tables.borrow().planner.issuers().forget_inherited();
     supervisor.services.trials = Some(trials.start());
-    tokio::spawn(changes.tables.borrow().limits.automatic().clone().run());
     Ok((changes, supervisor))
 }
 

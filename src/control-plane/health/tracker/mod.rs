@@ -9,7 +9,6 @@
 //! This file leads each event to its backend. [`backend`] decides whether that is up or down.
 
 mod adopting;
-pub mod auto_limit;
 pub mod avoidance;
 pub mod backend;
 pub mod check_queue;

@@ -354,6 +354,16 @@ impl Exchange {
         is_waiting.then(|| times.uploaded.max(times.started + times.head))
     }
 
+    /// Whether the client may wait for the response before it sends all of its body. A header alone
+    /// does not make a gRPC call, because any client could then evade the rules for slow uploads.
+    pub(crate) fn is_duplex(&self) -> bool {
+        self.info.grpc.is_some()
+            && self
+                .placement()
+                .group()
+                .is_some_and(|group| group.http2.is_some())
+    }
+
     /// Whether this is a stream of events or an old gRPC call, and its end is not in sight.
     pub(super) fn is_long(&self, now_micros: u64) -> bool {
         let is_stream = match self.info.grpc {

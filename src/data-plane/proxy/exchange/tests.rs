@@ -111,7 +111,7 @@ pub(super) fn queued(mut exchange: Exchange) -> Exchange {
     let ticket = exchange
         .attempts
         .placement
-        .enter_queue(client, true, WORKER, &wakeups, 0)
+        .enter_queue(client, Some(Default::default()), WORKER, &wakeups, 0)
         .unwrap();
     exchange.attempts.placement.forget_attempt();
     exchange.phase = Phase::Queued(Box::new(QueuedRequest {

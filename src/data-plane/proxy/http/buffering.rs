@@ -50,10 +50,9 @@ pub(super) fn request_buffer_limit(exchange: &Exchange, received: usize) -> Opti
     let length = exchange.request().body().remaining();
     let total = length.map(|length| length.saturating_add(exchange.summary().bytes_received));
     let is_here = received <= BUFFER_BYTES && total.is_some_and(|total| total <= received as u64);
-    // These may wait for the response before they send all of their body.
-    let is_duplex = exchange.info().wants_upgrade || exchange.info().grpc.is_some();
-    let is_buffered =
-        (may_be_redirected || !is_here) && !is_duplex && !exchange.request().body().is_oversized();
+    let is_buffered = (may_be_redirected || !is_here)
+        && !exchange.is_duplex()
+        && !exchange.request().body().is_oversized();
     is_buffered.then_some(limit)
 }
 

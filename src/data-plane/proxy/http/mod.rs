@@ -632,12 +632,14 @@ impl Http {
         }
         let is_first = upstream.stash.is_empty();
         let Some(id) = upstream.exchange else {
-            let is_closing = upstream.closing;
-            cx.conns.give_back(segment);
-            if !is_closing {
+            if upstream.closing {
+                cx.upstreams
+                    .received_while_closing(&mut cx.conns, key, segment.bytes());
+            } else {
                 // Unsolicited bytes could be taken for the response to the next request.
                 cx.upstreams.close(&mut cx.conns, key);
             }
+            cx.conns.give_back(segment);
             return None;
         };
         let Some(mut reader) = self.reader(cx, id, key) else {

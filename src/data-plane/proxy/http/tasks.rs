@@ -73,6 +73,21 @@ impl Http {
         }
     }
 
+    /// Ends an exchange before its timeout has expired.
+    pub(crate) fn time_out<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        id: ExchangeId,
+        fault: Fault,
+    ) {
+        let step = match self.exchanges.peek(id) {
+            Some(exchange) if exchange.is_awaiting() => Step::respond(fault),
+            Some(_) => Step::Abort(fault),
+            None => return,
+        };
+        self.conclude(cx, id, step);
+    }
+
     /// Aborts exchanges that hold a backend for a client that has left. If its connection is
     /// paused, no event shows that.
     pub(crate) fn notice_departures<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {

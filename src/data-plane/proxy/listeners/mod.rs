@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 use weir_balance::backends::limit::{ListenerPermits, Permit};
-use weir_balance::backends::queue::claim::Claim;
+use weir_balance::backends::queue::claim::{Claim, UrlName};
 use weir_balance::backends::queue::{SubqueueId, Ticket, TicketRequest, Waiter, Wakeup, Wakeups};
 use weir_balance::route::site::Site;
 use weir_balance::route::successors::SiteSuccessors;
@@ -631,6 +631,7 @@ impl ListenerState {
             && let Some(listener) = self.table.listener(slot)
         {
             let request = TicketRequest {
+                url: UrlName::default(),
                 subqueue: SubqueueId::new(GroupSlot(0)),
                 waiter: Waiter::Listener(slot),
                 claim: Claim::anonymous(Priority::Normal),

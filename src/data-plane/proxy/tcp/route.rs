@@ -274,7 +274,7 @@ impl Relays {
         loop {
             relay.find_affinity(cx);
             let group = relay.placement.group();
-            if unlikely(group.is_some_and(|group| group.queue.needs_claims())) {
+            if unlikely(group.is_some_and(|group| group.needs_claims())) {
                 relay.find_claim(cx);
             }
             let is_new = relay.placement.attempts().tried() == 0;
@@ -343,11 +343,11 @@ impl Relays {
                 cx.conns.resume_reading(relay.client);
             }
             Err(Fault::GroupFull) if relay.placement.keeps_place() => {
-                let backend = relay.placement.wait_again();
+                let needs = relay.placement.wait_again();
                 if let Origin::Queued(waiting) = &mut relay.origin
                     && let Some(ticket) = &mut waiting.ticket
                 {
-                    ticket.wait_for(backend, wakeup);
+                    ticket.wait_for(needs, wakeup);
                 }
             }
             Err(fault) => self.reset(cx, id, fault),
@@ -436,9 +436,9 @@ impl Relay {
         first: SendQueue,
     ) -> Result<(), SendQueue> {
         self.find_claim(cx);
-        let upstreams = &cx.upstreams;
+        let upstreams = &mut cx.upstreams;
         let now = cx.conns.clock.now;
-        let Ok(ticket) = upstreams.enter_queue(&mut self.placement, self.client, false, now) else {
+        let Ok(ticket) = upstreams.enter_queue(&mut self.placement, self.client, None, now) else {
             return Err(first);
         };
         let end = WaitEnd::after(self.placement.queue_timeout(), now.micros);

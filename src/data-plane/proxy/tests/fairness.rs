@@ -183,3 +183,28 @@ fn tcp_connections_share_the_backends_by_address() {
     });
     assert_eq!(is_greeted, [true, true, false, false, false, true]);
 }
+
+#[test]
+fn stalled_transfer_loses_its_place_only_while_another_client_waits() {
+    let upload = send("POST /up HTTP/1.1\r\nhost: a\r\ncontent-length: 99000\r\n\r\nx");
+    let steady = (0..40).flat_map(|_| [send(&"x".repeat(1000)), Act::Wait(500_000)]);
+    for (acts, status) in [
+        (vec![upload.clone()], 200),
+        (vec![Act::Read(false), send(&request("GET", "/large"))], 200),
+        ([upload].into_iter().chain(steady).collect(), 503),
+    ] {
+        let mut world = world(1, &config("", "", "requests_max = 1"));
+        world.backend(1, |request, _| {
+            vec![reply(&"x".repeat(if request.target() == "/large" {
+                2 << 20
+            } else {
+                0
+            }))]
+        });
+        let _holder = connect(&mut world, 1, acts);
+        world.run_for(millis(12_000));
+        assert_eq!(world.tables[0].1.groups[0].load.in_flight(), 1);
+        let other = get(&mut world, 2, "/");
+        assert_eq!(world.wait_for(&other, 0).unwrap().status(), status);
+    }
+}

@@ -24,6 +24,7 @@ pub mod shared_pool;
 pub(super) mod stateful;
 pub(crate) mod wait_end;
 
+use std::collections::HashMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
@@ -31,11 +32,12 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use weir_balance::backends::attempt::{
-    Attempt, AttemptRequest, Attempts, ConnectionPermits, HealthReport, LocalGroup,
+    AbandonedWork, Attempt, AttemptRequest, Attempts, ConnectionPermits, HealthReport, LocalGroup,
 };
 use weir_balance::backends::availability::{ClientMark, ExchangeResult, HalfOpenProbe};
 use weir_balance::backends::limit::LimitReached;
-use weir_balance::backends::queue::{FreedCapacity, Ticket, Wakeups};
+use weir_balance::backends::queue::claim::UrlName;
+use weir_balance::backends::queue::{FreedCapacity, LimitUpkeep, Ticket, Wakeups};
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
@@ -95,6 +97,9 @@ pub(super) struct Upstreams {
     exhausted: Option<Errno>,
     /// Notifications of free capacity for requests and connections that wait on this worker.
     pub(super) wakeups: Wakeups,
+    pub(super) upkeep: LimitUpkeep,
+    /// The requests whose clients have left, by the connections on which they may yet get a response.
+    abandoned: HashMap<Key, AbandonedWork>,
 }
 
 /// Whether a connect that failed says something about the backend. A unix socket whose queue is
@@ -123,6 +128,8 @@ impl Upstreams {
             reports: Vec::new(),
             failures: FailureCounts::default(),
             exhausted: None,
+            upkeep: LimitUpkeep::default(),
+            abandoned: HashMap::new(),
         }
     }
 
@@ -606,16 +613,17 @@ impl Upstreams {
     /// # Errors
     /// If the queue is full.
     pub(super) fn enter_queue(
-        &self,
+        &mut self,
         placement: &mut Placement,
         client: Key,
-        pooled: bool,
+        url: Option<UrlName>,
         now: LoopTime,
     ) -> Result<Ticket, LimitReached> {
         let now = now.unix_micros();
-        let ticket = placement.enter_queue(client, pooled, self.worker, &self.wakeups, now);
+        let ticket = placement.enter_queue(client, url, self.worker, &self.wakeups, now);
         if let Some(group) = placement.group() {
             self.request_connection(group);
+            self.upkeep.watch(group);
         }
         ticket
     }
@@ -668,6 +676,64 @@ impl Upstreams {
         self.close_now(conns, key);
     }
 
+    /// Tells a backend that the client of a request has left, and keeps the places of its `work`.
+    ///
+    /// Only the sending half is closed. A backend that watches its connections sees the same as with
+    /// a close. Any other responds when it is done, which shows when the places are really free.
+    #[cold]
+    pub(super) fn abandon<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        key: Key,
+        work: AbandonedWork,
+    ) {
+        let is_open = !conns.has_ended(key);
+        match conns.upstream(key) {
+            Some(upstream) if is_open && !upstream.is_stream => {
+                upstream.exchange = None;
+                upstream.closing = true;
+                self.abandoned.insert(key, work);
+                conns.cancel_transfer(key);
+                conns.finish(key);
+                conns.set_deadline(key, ticks(AbandonedWork::HELD_MAX));
+                conns.resume_reading(key);
+            }
+            _ => {
+                self.upkeep.hold(work);
+                self.close(conns, key);
+            }
+        }
+    }
+
+    /// Handles bytes on a connection that weir is closing.
+    #[cold]
+    pub(super) fn received_while_closing<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        key: Key,
+        bytes: &[u8],
+    ) {
+        // A client can ask for an interim response, which comes before the work.
+        let is_interim = bytes
+            .get("HTTP/1.1".len()..)
+            .is_some_and(|rest| rest.starts_with(b" 1"));
+        if is_interim {
+            return;
+        }
+        let Some(work) = self.abandoned.remove(&key) else {
+            return;
+        };
+        work.responded(conns.clock.now.unix_micros());
+        if conns
+            .upstream(key)
+            .is_some_and(|upstream| upstream.permits.is_some())
+        {
+            conns.set_deadline(key, ticks(CLOSING_MAX));
+        } else {
+            self.close_now(conns, key);
+        }
+    }
+
     /// Closes a connection to a backend without waiting for the backend.
     pub(super) fn close_now<D: Driver>(&mut self, conns: &mut Connections<D>, key: Key) {
         let Some(upstream) = conns.upstream(key) else {
@@ -682,6 +748,11 @@ impl Upstreams {
             stats.connections_open.down();
         }
         conns.close(key);
+        if unlikely(!self.abandoned.is_empty())
+            && let Some(work) = self.abandoned.remove(&key)
+        {
+            self.upkeep.hold(work);
+        }
         // A permit notifies the queue when it is returned, but a connection that was opened before
         // there was a limit has none.
         if let Some(queue) = unlikely(self.pools[slot.index()].queue.as_ref())

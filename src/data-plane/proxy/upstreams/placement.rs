@@ -5,16 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_balance::backends::attempt::{
-    Affinity, Attempts, BackendPermits, HealthReport, HeldClaim,
+    AbandonedWork, Affinity, Attempts, BackendPermits, HealthReport, HeldClaim,
 };
-use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::backends::breaker::Overflow;
 use weir_balance::backends::judgement::RequestProfile;
 use weir_balance::backends::limit::LimitReached;
 use weir_balance::backends::prefix::text::MarkedText;
-use weir_balance::backends::queue::claim::Claim;
-use weir_balance::backends::queue::{SubqueueId, Ticket, TicketRequest, Waiter, Wakeups};
+use weir_balance::backends::queue::claim::{Claim, UrlName};
+use weir_balance::backends::queue::{
+    SubqueueId, Ticket, TicketRequest, Waiter, WaiterNeeds, Wakeups,
+};
 use weir_balance::backends::shared_limits::{self, SLOTS_MOVE_WITHIN};
 use weir_balance::route::shard::chain::PreviousGroup;
 use weir_balance::route::shard::kept::KeptKeys;
@@ -436,7 +437,7 @@ impl Placement {
             self.count_as_long(worker);
         }
         if let (Some(held), Some(group)) = (held_claim(&mut self.rare), self.group) {
-            held.count_in_flight(self.table.group(group));
+            held.count_in_flight(self.table.group(group), self.attempts.profile());
         }
     }
 
@@ -479,13 +480,7 @@ impl Placement {
     /// Records that the response to the attempt has begun. The time until `uploaded` is not
     /// measured, because the client has spent it.
     #[inline(always)]
-    pub(crate) fn responded(
-        &mut self,
-        status: u16,
-        worker: WorkerId,
-        uploaded: u64,
-        now: LoopTime,
-    ) {
+    pub(crate) fn responded(&mut self, status: u16, uploaded: u64, now: LoopTime) {
         let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) else {
             return;
         };
@@ -494,7 +489,7 @@ impl Placement {
         let micros = now.micros.saturating_sub(attempt.sent_micros.max(uploaded));
         attempt
             .guard
-            .responded(group, worker, claim, status, micros, now.unix_micros());
+            .responded(group, claim, status, micros, now.unix_micros());
     }
 
     /// Records that the attempt in flight ends with an outcome other than a good response.
@@ -590,6 +585,10 @@ impl Placement {
     }
 
     pub(crate) fn set_claim(&mut self, claim: Claim) {
+        let claim = self
+            .attempts
+            .profile()
+            .map_or(claim, |profile| claim.with_class(profile.class));
         self.rare.get_or_insert_default().claim = Some(HeldClaim::new(claim));
     }
 
@@ -619,15 +618,25 @@ impl Placement {
         }
     }
 
-    /// Records for the automatic limit of its group that no response is awaited any more.
-    pub(crate) fn abandoned(&mut self, worker: WorkerId, uploaded: u64, now_micros: u64) {
-        if let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) {
-            let micros = now_micros.saturating_sub(attempt.sent_micros.max(uploaded));
-            let end = AttemptEnd::Abandoned { micros };
-            attempt
-                .guard
-                .leave_auto_limit(self.table.group(group), worker, end);
+    /// Records that the response to the attempt in flight is no longer awaited. If its client
+    /// `has_left`, returns the places that it keeps while the backend works on.
+    pub(crate) fn give_up(
+        &mut self,
+        has_left: bool,
+        uploaded: u64,
+        now: LoopTime,
+    ) -> Option<AbandonedWork> {
+        let group = self.table.group(self.group?);
+        let attempt = self.attempt.as_mut()?;
+        let micros = now.micros.saturating_sub(attempt.sent_micros.max(uploaded));
+        attempt.guard.given_up(group, micros, now.unix_micros());
+        if !has_left {
+            return None;
         }
+        let claim = held_claim(&mut self.rare);
+        attempt
+            .guard
+            .take_work(group, &mut self.attempts, claim, micros, now.unix_micros())
     }
 
     /// Whether a new request must wait because other requests of its group do. `pooled` is false if
@@ -637,27 +646,29 @@ impl Placement {
     pub(crate) fn must_wait(&self, pooled: bool, worker: WorkerId) -> bool {
         self.group().is_some_and(|group| {
             let queue = &group.queue.waiting;
-            unlikely(!queue.is_empty())
-                && queue.has_subqueue(self.subqueue(group, !pooled || self.needs_http1(), worker))
+            unlikely(queue.is_contended())
+                && (queue.has_subqueue(self.subqueue(group, !pooled || self.needs_http1(), worker))
+                    || self.claim().is_some_and(|claim| queue.is_capped(&claim)))
                 && !group.breaker.lacks_slots()
         })
     }
 
-    /// Takes a place in the queue of its group for the connection of its client. `pooled` is false
-    /// for a relayed connection.
+    /// Takes a place in the queue of its group for the connection of its client. A relayed
+    /// connection has no `url`.
     ///
     /// # Errors
     /// If the queue is full.
     pub(crate) fn enter_queue(
         &mut self,
         client: Key,
-        pooled: bool,
+        url: Option<UrlName>,
         worker: WorkerId,
         wakeups: &Wakeups,
         now_micros: u64,
     ) -> Result<Ticket, LimitReached> {
         let group = self.group().ok_or(LimitReached)?;
         group.note_waiting(now_micros);
+        let pooled = url.is_some();
         let needs_new = !pooled
             || self.needs_http1()
             || self.reservation().is_some()
@@ -673,11 +684,12 @@ impl Placement {
             subqueue: self.subqueue(group, needs_new, worker),
             waiter: Waiter::Client(client),
             claim: self.claim().unwrap_or(Claim::anonymous(Priority::Normal)),
+            url: url.unwrap_or_default(),
             order: queue.limits.order.unwrap_or(default_order),
             now_micros,
         };
         let room = shared_limits::room(group).unwrap_or(0);
-        let max = queue.limits.length_max.saturating_add(room);
+        let max = self.queue_length_max(group).saturating_add(room);
         match queue.waiting.enter(request, wakeups, max) {
             Ok(ticket) => {
                 if let Some(held) = held_claim(&mut self.rare) {
@@ -702,14 +714,26 @@ impl Placement {
             needs_new_connection,
             worker: group.http2.map(|_| worker),
             backend: self.attempts.awaited_backend(group, &self.affinity),
+            is_throttled: group.throttles(self.attempts.profile()),
         }
     }
 
-    /// Gives back the permit of its group, because it stays in the queue. Returns the backend that
-    /// it waits for, if no other will do.
-    pub(crate) fn wait_again(&mut self) -> Option<BackendSlot> {
+    fn queue_length_max(&self, group: &Group) -> u32 {
+        if group.waits_patiently(self.attempts.profile()) {
+            u32::MAX
+        } else {
+            group.queue.limits.length_max
+        }
+    }
+
+    /// Gives back the permit of its group, because it stays in the queue. Returns what it waits for.
+    pub(crate) fn wait_again(&mut self) -> WaiterNeeds {
         self.attempts.wait();
-        self.attempts.awaited_backend(self.group()?, &self.affinity)
+        self.group()
+            .map_or_else(WaiterNeeds::default, |group| WaiterNeeds {
+                backend: self.attempts.awaited_backend(group, &self.affinity),
+                is_throttled: group.throttles(self.attempts.profile()),
+            })
     }
 
     /// Reports whether it has a connection to a backend that `failover` no longer uses.
@@ -734,7 +758,11 @@ impl Placement {
             let queue = &group.queue;
             let is_too_short = queue.limits.timeout < SLOTS_MOVE_WITHIN
                 && shared_limits::room(group).is_some_and(|room| queue.waiting() <= room);
-            if is_too_short {
+            if group.waits_patiently(self.attempts.profile()) {
+                self.own_timeout()
+                    .unwrap_or(group.timeouts.response)
+                    .duration()
+            } else if is_too_short {
                 SLOTS_MOVE_WITHIN
             } else {
                 queue.limits.timeout
@@ -747,8 +775,8 @@ impl Placement {
     pub(crate) fn keeps_place(&self) -> bool {
         self.group().is_some_and(|group| {
             let queue = &group.queue;
-            let is_lost =
-                queue.waiting() > queue.limits.length_max && shared_limits::room(group) == Some(0);
+            let is_lost = queue.waiting() > self.queue_length_max(group)
+                && shared_limits::room(group) == Some(0);
             if is_lost {
                 group.breaker.overflows.inc(Overflow::Pending);
             }
@@ -807,12 +835,6 @@ impl Placement {
                     // subsets of the group.
                     before.leave(attempt.backend(), worker);
                     after.enter(backend, worker);
-                }
-                if after.auto_limit.is_none() {
-                    // The limit outlives its key, and the new table does not lead to it.
-                    attempt
-                        .guard
-                        .leave_auto_limit(before, worker, AttemptEnd::Dropped);
                 }
                 attempt.guard.move_to(backend);
             }

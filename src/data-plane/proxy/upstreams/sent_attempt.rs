@@ -95,6 +95,6 @@ impl SentAttempt {
             let stats = &group.backends[self.backend().index()].stats;
             stats.for_worker(worker).long_connections.down();
         }
-        self.guard.end(group, worker, claim);
+        self.guard.end(group, claim);
     }
 }

@@ -50,6 +50,10 @@ impl<D: Driver> DataPlane<D> {
             most = conns.quic.time_to_next_task(conns.clock.instant(), most);
         }
         most = self.http.time_to_next_task(conns.clock.now.micros, most);
+        let upkeep = &self.cx.upstreams.upkeep;
+        if unlikely(!upkeep.is_idle()) {
+            most = most.min(upkeep.time_to_next_task(conns.clock.now.unix_micros()));
+        }
         if most.is_zero() || !self.cx.upstreams.wakeups.may_sleep() {
             return Duration::ZERO;
         }
@@ -83,6 +87,12 @@ impl<D: Driver> DataPlane<D> {
         }
         if unlikely(self.cx.upstreams.has_requests()) {
             self.yield_connections();
+        }
+        if unlikely(!self.cx.upstreams.upkeep.is_idle()) {
+            self.cx
+                .upstreams
+                .upkeep
+                .run(self.cx.conns.clock.now.unix_micros());
         }
         if unlikely(self.cx.upstreams.wakeups.are_expected()) {
             self.serve_waiting();

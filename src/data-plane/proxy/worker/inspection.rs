@@ -6,6 +6,7 @@
 
 mod activity;
 mod hanging;
+mod stalls;
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -69,7 +70,7 @@ impl Inspector {
     }
 
     /// Begins to count the requests that hang.
-    pub(super) fn count_hanging<D: Driver>(&mut self, plane: &DataPlane<D>) {
+    pub(super) fn count_hanging<D: Driver>(&mut self, plane: &mut DataPlane<D>) {
         self.hanging.start(plane);
     }
 

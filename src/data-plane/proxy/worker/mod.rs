@@ -260,7 +260,7 @@ impl<D: Driver> Worker<D> {
             let relays = &mut self.data_plane.relays;
             self.old_tables.leave(table, cx, http, relays);
         }
-        self.inspector.count_hanging(&self.data_plane);
+        self.inspector.count_hanging(&mut self.data_plane);
         self.report_failures();
         self.link.give_back();
         let cx = &mut self.data_plane.cx;

@@ -40,12 +40,12 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
         /// priority.
         Counter "weir_group_queue_rejected_total" =>
             counts(page, groups, "priority", |facts| &facts.rejected);
-        /// The automatic limit on requests in flight, for all nodes together; 0 while there is
-        /// none.
+        /// The adaptive limit on requests in flight on this node. While there is none, it is 0 with
+        /// requests_max = "auto", and absent otherwise.
         Gauge "weir_group_auto_limit" => values(page, groups, |facts| {
             Some(facts.group.auto_limit.as_ref()?.limit.map_or(0, u64::from))
         });
-        /// The typical response time of backends without a queue, as the automatic limit knows it.
+        /// The typical response time of backends without a queue, as the adaptive limit knows it.
         Gauge "weir_group_auto_limit_base_seconds" => for facts in groups {
             let limit = facts.group.auto_limit.as_ref();
             if let Some(micros) = limit.and_then(|limit| limit.base_micros) {

@@ -138,6 +138,7 @@ fn page_of(world: &World, detail: BackendDetail) -> String {
             group: Group {
                 name: "app".to_owned(),
                 auto_limit: Some(weir_state::GroupAutoLimit {
+                    waited_micros: None,
                     limit: Some(9),
                     base_micros: Some(50_000),
                 }),

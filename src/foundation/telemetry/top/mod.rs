@@ -14,6 +14,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 use weir_base::address::ShownClient;
+use weir_base::client::ClientPrefix;
 use weir_base::id::BackendSlot;
 use weir_state::RequestSums;
 
@@ -122,9 +123,9 @@ impl LimitedClient {
 #[inline]
 #[must_use]
 pub fn client_key(client: IpAddr) -> [u8; 16] {
-    match client.to_canonical() {
+    match ClientPrefix::subnet(client).first_address() {
         IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
-        IpAddr::V6(address) => (address.to_bits() >> 64 << 64).to_be_bytes(),
+        IpAddr::V6(address) => address.octets(),
     }
 }
 

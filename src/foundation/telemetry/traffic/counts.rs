@@ -5,8 +5,10 @@
 //! hashed into a few buckets, whose counters can be added and subtracted like any others. Leaving
 //! out the worst bucket leaves out all errors of the worst client.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::OnceLock;
+
+use weir_base::client::ClientPrefix;
 
 use strum::VariantArray;
 
@@ -38,11 +40,7 @@ struct BucketCounters {
 impl From<Option<SocketAddr>> for ClientBucket {
     #[inline]
     fn from(client: Option<SocketAddr>) -> ClientBucket {
-        let bits = match client.map(|client| client.ip().to_canonical()) {
-            Some(IpAddr::V4(address)) => u64::from(address.to_bits()),
-            Some(IpAddr::V6(address)) => (address.to_bits() >> 80) as u64,
-            None => 0,
-        };
+        let bits = client.map_or(0, |client| ClientPrefix::customer(client.ip()).to_bits());
         // Fibonacci hashing puts neighbouring addresses into different buckets.
         let hash = bits.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         ClientBucket((hash >> (u64::BITS - CLIENT_BUCKETS.ilog2())) as u8)

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use weir_base::client::ClientPrefix;
 use weir_base::counted_request::CountedRequest;
 use weir_hashing::hash_key;
 
@@ -133,24 +134,17 @@ impl ClientLimits {
     }
 }
 
-/// Returns the hash of a client's address. The last 64 bits of an IPv6 address do not count,
-/// because the client can choose them.
+/// Returns the hash of [`ClientPrefix::subnet`].
 #[must_use]
 pub fn hash_of_client(seed: u64, client: IpAddr) -> u64 {
-    match client.to_canonical() {
-        IpAddr::V4(address) => hash_key(seed, &address.octets()),
-        IpAddr::V6(address) => hash_key(seed, &address.octets()[..8]),
-    }
+    hash_key(seed, ClientPrefix::subnet(client).as_bytes())
 }
 
-/// Returns the hash of a client's address, but of an IPv6 address only of its first 48 bits. These
-/// are the same in all networks that a provider gives to one customer.
+/// Returns the hash of [`ClientPrefix::customer`].
+#[inline]
 #[must_use]
 pub fn hash_of_customer(seed: u64, client: IpAddr) -> u64 {
-    match client.to_canonical() {
-        IpAddr::V4(_) => hash_of_client(seed, client),
-        IpAddr::V6(address) => hash_key(seed, &address.octets()[..6]),
-    }
+    hash_key(seed, ClientPrefix::customer(client).as_bytes())
 }
 
 /// Number of sets of [`WAYS`] words: 16 MB in total.

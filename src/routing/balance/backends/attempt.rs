@@ -12,7 +12,7 @@
 //!
 //! 1. the circuit breaker of the group, once, and again after waiting in the queue;
 //! 2. for a retry: the number of retries;
-//! 3. the group's automatic limit, then the choice: the backend the client sticks to, else the pick
+//! 3. the group's adaptive limit, then the choice: the backend the client sticks to, else the pick
 //!    of the policy. Both pass over backends that were tried, or are unavailable or suspended.
 //!    The policy also passes over full ones. A backend that has failed is tried again only if it
 //!    has the client's session, or if the group has no other;
@@ -32,7 +32,7 @@ use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, BackendSlot, GroupSlot, WorkerId};
 
-pub use self::guard::{AttemptGuard, HeldClaim};
+pub use self::guard::{AbandonedWork, AttemptGuard, HeldClaim};
 use self::resets::Resets;
 pub(crate) use self::resets::Substitute;
 use super::availability::{
@@ -601,7 +601,9 @@ impl Attempts {
         kind: Kind,
         pick: impl FnMut(Kind, &AttemptedBackends, &mut LocalGroup) -> Result<BackendIndex, NoPick>,
     ) -> Result<Attempt, NoPick> {
-        if unlikely(request.group.auto_limit.as_ref()).is_some_and(|limit| !limit.has_room()) {
+        if let (Some(limit), Some(profile)) = (&request.group.auto_limit, self.profile)
+            && limit.is_reached(profile.class)
+        {
             return Err(NoPick::Full);
         }
         let mut pick = pick;

@@ -367,14 +367,6 @@ pub struct QueueLimit {
 }
 
 impl QueueLimit {
-    /// Returns whether new requests need a claim. Without a configured limit they need one only
-    /// while others wait: for a limit that was set at run time, or for a restart.
-    #[inline]
-    #[must_use]
-    pub fn needs_claims(&self) -> bool {
-        self.fairness.is_limited() || !self.waiting.is_empty()
-    }
-
     /// Returns the number of waiting requests.
     #[must_use]
     pub fn waiting(&self) -> u32 {
@@ -388,6 +380,16 @@ impl Group {
     #[must_use]
     pub fn owes_connections(&self, backend: &Backend) -> bool {
         backend.gate.exceeds_part() || self.breaker.gate.exceeds_part()
+    }
+
+    /// Returns whether new requests need a claim. Without a configured limit they need one only
+    /// under the adaptive limit, or while others wait: for a reported capacity, or for a restart.
+    #[inline]
+    #[must_use]
+    pub fn needs_claims(&self) -> bool {
+        self.queue.fairness.is_limited()
+            || self.queue.waiting.is_contended()
+            || !self.throttled_classes().is_empty()
     }
 
     /// Returns the most requests that this process can have in flight in the group, by its limits
@@ -413,8 +415,8 @@ impl Group {
             breaker.requests_max(),
             breaker.connections_max(),
         );
-        let automatic = self.auto_limit.as_ref().and_then(|limit| limit.part());
-        let for_group = of_breaker.min(automatic.unwrap_or(u32::MAX));
+        let automatic = self.auto_limit.as_ref().and_then(|limit| limit.active());
+        let for_group = of_breaker.min(automatic.map_or(u32::MAX, |limit| limit.size));
         Some(of_backends.min(for_group)).filter(|limit| *limit < u32::MAX)
     }
 }

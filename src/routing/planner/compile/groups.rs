@@ -442,8 +442,8 @@ fn plan_group(
             group: Arc::clone(&group.name),
         });
     }
-    let is_automatic = group.requests_max == Some(RequestsMax::Auto);
-    let auto_limit = is_automatic.then(|| state.auto_limit(registry.workers()));
+    let is_adaptive = matches!(group.requests_max, None | Some(RequestsMax::Auto));
+    let auto_limit = is_adaptive.then_some(state.auto_limit);
     let whole = Group {
         slot,
         config: Arc::clone(&context.config.groups[members.at.0]),

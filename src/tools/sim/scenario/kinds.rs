@@ -26,6 +26,10 @@ pub struct RequestKind {
     /// Number of keys that only this kind uses, such as its tenants. Without it, keys are drawn as
     /// for ordinary requests.
     pub keys: Option<usize>,
+    /// The number of the kind whose URL class it shares; 0 for the ordinary requests.
+    pub url: Option<usize>,
+    /// Whether the clients are behind a proxy, so that all such kinds have the same key.
+    pub proxied: bool,
     /// Whether the requests count for the figures of the whole run.
     pub measured: bool,
 }
@@ -90,6 +94,8 @@ impl RequestKind {
             patience,
             retries: 0,
             keys: None,
+            url: None,
+            proxied: false,
             measured: true,
         }
     }
@@ -129,6 +135,8 @@ pub(super) fn read(
         patience: section.time("patience").or(ordinary.patience),
         retries: section.count("retries", 0..=100).unwrap_or(0),
         keys: section.count("keys", 1..=100_000_000),
+        url: section.count("url", 0..=63),
+        proxied: section.boolean("proxied").unwrap_or(false),
         measured: section.boolean("measured").unwrap_or(true),
     };
     if kind.retries > 0 && matches!(kind.arrivals, Arrivals::Clients { .. }) {

@@ -1,20 +1,8 @@
-//! `requests_max = "auto"`: small versions of the scenarios in `benches/scenarios/overload`, and
-//! the controller's behaviour when tables, processes and nodes change.
-
-use std::sync::Arc;
-use std::time::Duration;
-
-use weir_balance::backends::auto_limit::AutoLimit;
-use weir_balance::table::Table;
-use weir_base::auto_limit::LimitState;
-use weir_base::epoch::Epoch;
-use weir_base::id::WorkerId;
-use weir_cluster::AutoLimitMessage;
-use weir_health::tracker::auto_limit::{AutoLimits, STEP_EVERY};
-use weir_planner::compile::{Resolved, plan};
-use weir_planner::registry::Registry;
+//! The adaptive limit: the scenarios in `benches/scenarios/incidents`, generated traffic without an
+//! overload, and `requests_max = "auto"`.
 
 use super::*;
+use crate::rng::{Purpose, Rng};
 
 /// Runs 20 requests a second that take 50 ms, beside the `kinds`. Clients leave after a second.
 fn served(warmup: u32, workers: u32, kinds: &str, more: &str) -> RunResult {
@@ -47,7 +35,7 @@ fn cold_start_into_a_flood_recovers() {
 }
 
 #[test]
-fn nodes_share_a_controller_that_survives_the_loss_of_its_node() {
+fn nodes_find_their_limits_alone_and_adapt_to_the_loss_of_one() {
     let more = "[nodes]\ncount = 3\n[[failure]]\nkind = \"node\"\nbackend = 0\nat = \"12s\"";
     let outcome = served(13, 8, &tenant(280, 5), more);
     assert!(outcome.availability() > 0.95, "{}", outcome.availability());
@@ -69,114 +57,157 @@ fn client_that_leaves_early_does_not_start_a_limit() {
     assert!(outcome.kinds[0].quantile(0.95) < 0.15);
 }
 
-const FOUND: LimitState = LimitState {
-    limit: Some(60),
-    base: Some(Duration::from_millis(40)),
-    confirmed_base: Some(Duration::from_millis(40)),
-};
-
-/// A node without traffic.
-struct Node {
-    registry: Registry,
-    table: Option<Arc<Table>>,
-    limits: AutoLimits,
+/// Returns the percentages of the measured requests that are served: in all, and in the last 10 s.
+fn shares(scenario: &Scenario, entrant: &Entrant, seeds: std::ops::Range<u64>) -> [f64; 2] {
+    let mut requests = Vec::from_iter(seeds.flat_map(|seed| seen(scenario, entrant, seed).1));
+    requests.retain(|request| scenario.traffic.kinds[request.kind].measured);
+    [0.0, scenario.warmup + scenario.duration - 10.0].map(|from| {
+        let counted = requests.iter().filter(|request| request.arrived >= from);
+        100.0
+            * counted
+                .clone()
+                .filter(|request| request.failed.is_none())
+                .count() as f64
+            / counted.count() as f64
+    })
 }
 
-impl Node {
-    fn new() -> Node {
-        let mut node = Node {
-            registry: Registry::new(1),
-            table: None,
-            limits: AutoLimits::default(),
+#[test]
+#[ignore]
+fn tmp_files() {
+    let seeds: u64 = std::env::var("N").map_or(3, |n| n.parse().unwrap());
+    let first: u64 = std::env::var("S").map_or(1, |n| n.parse().unwrap());
+    for path in std::env::var("FILES").unwrap().split_whitespace() {
+        let scenario = load(&std::fs::read_to_string(path).unwrap());
+        print!("{:20}", scenario.name);
+        for e in &scenario.entrants {
+            if std::env::var("E").is_ok_and(|n| !n.contains(&*e.name)) {
+                continue;
+            }
+            print!(
+                " {} {:5.1?}",
+                e.name,
+                shares(&scenario, e, first..first + seeds)
+            );
+        }
+        println!();
+    }
+}
+
+/// The least percentages that each incident must leave: in all, and in its last 10 s.
+const INCIDENTS: [(&str, f64, f64); 23] = [
+    ("flood", 80.0, 99.0),
+    ("flood-static", 80.0, 99.0),
+    ("flood-one-address", 78.0, 99.0),
+    ("crawler", 78.0, 99.0),
+    ("patient-flood", 88.0, 99.0),
+    ("crowd", 57.0, 63.0),
+    ("costly-url", 65.0, 97.0),
+    ("slow-url", 45.0, 80.0),
+    ("leaving", 60.0, 97.0),
+    ("retry-storm", 90.0, 100.0),
+    ("flood-sharing", 60.0, 85.0),
+    ("flood-3-nodes", 75.0, 97.0),
+    ("flood-10-nodes", 65.0, 90.0),
+    ("hung-backend", 99.0, 100.0),
+    ("pauses", 96.5, 95.0),
+    ("slower-8", 95.5, 95.0),
+    ("slower-14", 63.0, 60.0),
+    ("hung-url", 100.0, 100.0),
+    ("abandoned-polls", 100.0, 100.0),
+    ("misled-by-losses", 91.0, 95.0),
+    ("misled-by-delay", 60.0, 65.0),
+    ("misled-by-polls", 32.0, 30.0),
+    ("misled-by-parking", 99.0, 99.0),
+];
+
+#[test]
+#[ignore = "takes a while"]
+fn incidents_are_survived_without_a_key() {
+    let mut report = String::new();
+    for (name, overall, at_end) in INCIDENTS {
+        let root = env!("CARGO_MANIFEST_DIR");
+        let path = format!("{root}/../../../benches/scenarios/incidents/{name}.toml");
+        let scenario = load(&std::fs::read_to_string(path).unwrap());
+        let served = shares(&scenario, &scenario.entrants[0], 1..4);
+        if served[0] < overall || served[1] < at_end {
+            report += &format!("\n{name}: {served:.1?}");
+        }
+    }
+    assert!(report.is_empty(), "{report}");
+}
+
+/// After tuning a rule, run seeds that you have not looked at: `WEIR_SEEDS` of them from `WEIR_SEED`.
+#[test]
+#[ignore = "takes a while"]
+fn limit_does_no_harm_to_generated_traffic() {
+    let number =
+        |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    let first = number("WEIR_SEED", 0);
+    let mut report = String::new();
+    for seed in first..first + number("WEIR_SEEDS", 100) {
+        let text = draw_mix(seed);
+        let served = |keys: &str| {
+            let scenario = load(&format!("{text}\n[group]\n{keys}"));
+            100.0 * run(&scenario, &weir(&scenario, "adaptive"), seed).availability()
         };
-        node.configure("auto", "10.0.0.1:80");
-        node
+        let with_limit = served("");
+        let loss = if with_limit < 99.5 {
+            served("requests_max = 'none'") - with_limit
+        } else {
+            0.0
+        };
+        if loss > 0.5 {
+            report += &format!("\nWEIR_SEED={seed}: {loss:.1} points lost\n{text}");
+        }
     }
-
-    /// Returns a node whose controller has [`FOUND`] a limit.
-    fn limited() -> Node {
-        let mut node = Node::new();
-        let keys = node.limits.hand_over().into_keys();
-        let states = keys.map(|key| (key, FOUND)).collect();
-        node.limits.take_over(&states, Duration::ZERO);
-        node
-    }
-
-    fn configure(&mut self, requests_max: &str, backend: &str) {
-        let text = format!(
-            "[[listener]]\nname = 'web'\naddress = '127.0.0.1:80'\n[[site]]\ngroup = 'app'\n\
-             [[group]]\nname = 'app'\nrequests_max = '{requests_max}'\nbackends = ['{backend}']"
-        );
-        let config = weir_config::load(&text, "weir.toml").unwrap();
-        let epoch = Epoch(self.table.as_ref().map_or(1, |table| table.epoch.0 + 1));
-        let table = plan(&config, &Resolved::default(), epoch, &mut self.registry).table;
-        let changes = table.changed_groups(self.table.as_deref());
-        self.limits.adopt(changes, Duration::ZERO);
-        self.table = Some(table);
-    }
-
-    fn limit(&self) -> Arc<AutoLimit> {
-        let group = &self.table.as_ref().unwrap().groups[0];
-        group.auto_limit.clone().unwrap()
-    }
+    assert!(report.is_empty(), "{report}");
 }
 
-#[test]
-fn state_survives_a_change_of_backends_and_an_upgrade() {
-    let mut old = Node::limited();
-    old.configure("auto", "10.0.0.2:80");
-    old.limits.step(Duration::from_secs(1));
-    assert_eq!(old.limit().state(), FOUND);
-
-    let mut new = Node::new();
-    let handed = serde_json::to_string(&old.limits.hand_over()).unwrap();
-    let states = serde_json::from_str(&handed).unwrap();
-    new.limits.take_over(&states, Duration::ZERO);
-    new.limits.step(Duration::from_secs(1));
-    assert_eq!((new.limit().state(), new.limit().part()), (FOUND, Some(60)));
-}
-
-#[test]
-fn limit_ends_with_its_key_or_when_nothing_waits() {
-    let mut node = Node::limited();
-    let limit = node.limit();
-    node.configure("none", "10.0.0.1:80");
-    assert!(node.limits.is_empty() && limit.part().is_none());
-
-    let mut node = Node::limited();
-    node.limits.step(Duration::from_secs(11));
-    assert_eq!(node.limit().part(), None);
-    assert_eq!(node.limit().state().base, FOUND.base);
-}
-
-#[test]
-fn limit_rises_if_requests_that_do_not_end_hold_all_places() {
-    let mut node = Node::limited();
-    let limit = node.limit();
-    (0..60).for_each(|_| limit.enter(WorkerId(0)));
-    let mut steps = (1..30).map(|step| STEP_EVERY * step);
-    while !limit.has_room() {
-        node.limits.step(steps.next().expect("room within 3 s"));
+/// Returns a scenario without a failure, in which the backends have at most 85 % load.
+fn draw_mix(seed: u64) -> String {
+    let mut rng = Rng::new(!seed, Purpose::Kinds);
+    let mut one_of = |values: &[f64]| values[rng.below(values.len())];
+    let mut kinds = String::new();
+    let mut busy_workers = 0.0;
+    for number in 0..one_of(&[1.0, 2.0, 3.0, 4.0, 6.0]) as usize {
+        let rate = one_of(&[0.5, 2.0, 5.0, 10.0, 25.0]);
+        let url = one_of(&[1.0, 2.0, 3.0, 4.0, 5.0, 6.0]);
+        let at = one_of(&[0.0, 0.0, 0.0, 10.0]);
+        let sigma = one_of(&[0.1, 0.4, 0.8, 1.2]);
+        let work = one_of(&[2.0, 10.0, 50.0, 200.0, 800.0, 3000.0, 6000.0]);
+        let patience = 8.0 * work + one_of(&[1000.0, 3000.0, 30_000.0]);
+        // The shape, and the share and patience of the clients that leave early.
+        let (shape, leaving, early) = match one_of(&[0.0, 0.0, 0.0, 1.0, 1.0, 2.0, 3.0, 4.0]) as u8
+        {
+            0 => (String::new(), 0.1, work * one_of(&[0.5, 1.0, 2.0])),
+            1 => {
+                let wait = one_of(&[3000.0, 10_000.0, 25_000.0]);
+                (
+                    format!("poll = '{wait}ms',"),
+                    one_of(&[0.1, 0.3]),
+                    wait / 4.0,
+                )
+            }
+            2 => ("head = '20ms',".to_owned(), 0.1, 500.0),
+            3 => ("upgrade = '10s',".to_owned(), 0.1, 500.0),
+            _ => (String::new(), 0.75, one_of(&[80.0, 150.0, 350.0])),
+        };
+        let keys = one_of(&[1.0, 30.0, 1000.0]);
+        for (share, patience) in [(1.0 - leaving, patience + 4.0 * early), (leaving, early)] {
+            kinds += &format!(
+                "{{ name = '{number}/{share}', rate = {:.3}, url = {url}, at = '{at}s', {shape} \
+                 keys = {keys}, patience = '{patience}ms', \
+                 work = {{ distribution = 'lognormal', mean = '{work}ms', sigma = {sigma} }} }},\n",
+                rate * share
+            );
+        }
+        busy_workers += rate * work / 1000.0;
     }
-}
-
-#[test]
-fn follower_keeps_its_part_when_the_leader_is_silent() {
-    let mut leader = Node::limited();
-    let mut follower = Node::new();
-    leader.limits.lead(&[], Duration::ZERO);
-    let messages = leader.limits.lead(&["follower".into()], Duration::ZERO);
-    let [(_, AutoLimitMessage::Assign(assignments))] = &messages[..] else {
-        panic!("{messages:?}");
-    };
-    follower.limits.assigned(assignments, Duration::ZERO);
-    follower.limits.step(Duration::from_secs(1));
-    assert_eq!(follower.limit().state(), FOUND);
-    assert_eq!(follower.limit().part(), Some(30));
-
-    for seconds in [3, 4] {
-        follower.limits.step(Duration::from_secs(seconds));
-    }
-    let alone = follower.limit().state();
-    assert_eq!((alone.limit, alone.base), (Some(30), FOUND.base));
+    let count = one_of(&[1.0, 2.0, 3.0, 8.0]);
+    let capacity = 4.0 + (busy_workers / count / one_of(&[0.2, 0.5, 0.7, 0.85])).ceil();
+    format!(
+        "warmup = '0s'\nduration = '30s'\ntraffic.kind = [\n{kinds}]\n\
+         backends = [{{ count = {count}, capacity = {capacity}, discipline = 'queue' }}]"
+    )
 }

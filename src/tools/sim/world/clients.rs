@@ -2,6 +2,7 @@
 
 use weir_base::id::BackendIndex;
 use weir_hashing::hash_key;
+use weir_telemetry::outcome::Outcome;
 
 use super::{Event, Request, World};
 use crate::outcome::Failed;
@@ -116,6 +117,7 @@ impl World<'_> {
             group.queue.waiting.client_left(&claim, self.micros());
         }
         self.abandon_attempt(id);
+        self.keep_places(id);
         if working {
             // The entry is freed when the backend has finished the work.
             self.release_backend(id);
@@ -124,6 +126,23 @@ impl World<'_> {
         } else {
             self.leave(id);
             self.over(id, Some(Failed::ClientLeft));
+        }
+    }
+
+    /// Records that the response to a request is no longer awaited.
+    pub(super) fn abandon_attempt(&mut self, id: u32) {
+        let now_micros = self.micros();
+        let request = &mut self.requests[id as usize];
+        if let (Some(attempt), Some(profile)) = (&mut request.attempt, request.attempts.profile())
+            && request.backend.is_some()
+            && !request.has_head
+        {
+            let group = self.balancers[request.balancer as usize].group();
+            let micros = ((self.now - request.handed) * 1e6) as u64;
+            if group.is_overdue(Some(attempt.backend()), profile, micros, now_micros) {
+                attempt.failed(group, Outcome::Abandoned, now_micros);
+            }
+            attempt.given_up(group, micros, now_micros);
         }
     }
 
@@ -175,6 +194,9 @@ impl World<'_> {
     /// Returns the hash of a random key. With a Zipf distribution some keys are drawn more often.
     fn draw_key(&mut self, kind: usize) -> u64 {
         let traffic = &self.scenario.traffic;
+        if traffic.kinds[kind].proxied {
+            return 0;
+        }
         if let Some(keys) = traffic.kinds[kind].keys {
             let number = self.keys.below(keys) as u64;
             return hash_key(1 + kind as u64, &number.to_le_bytes());

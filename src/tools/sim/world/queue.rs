@@ -2,8 +2,9 @@
 
 use std::net::Ipv4Addr;
 
-use weir_balance::backends::queue::claim::Claim;
-use weir_balance::backends::queue::{SubqueueId, TicketRequest, Waiter};
+use weir_balance::backends::attempt::AbandonedWork;
+use weir_balance::backends::queue::claim::{Claim, UrlName};
+use weir_balance::backends::queue::{SubqueueId, TicketRequest, Waiter, WaiterNeeds};
 use weir_balance::table::Group;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
@@ -12,20 +13,37 @@ use weir_config::{Priority, QueueOrder};
 use super::{Event, Request, World};
 use crate::outcome::Failed;
 
+/// Seconds between two runs of the timers of limits.
+const UPKEEP_EVERY: f64 = 0.02;
+
 impl Request {
     /// Returns the claim of a client whose address stands for the key of the request.
     pub(super) fn claim(&self, group: &Group) -> Claim {
         let client = Ipv4Addr::from_bits(self.key as u32).into();
         let fairness = &group.queue.fairness;
-        fairness.claim_of_client(Some(client), Priority::Normal)
+        let claim = fairness.claim_of_client(Some(client), Priority::Normal);
+        self.attempts
+            .profile()
+            .map_or(claim, |profile| claim.with_class(profile.class))
+    }
+
+    fn subqueue(&self, group: &Group) -> SubqueueId {
+        SubqueueId {
+            is_throttled: group.throttles(self.attempts.profile()),
+            ..SubqueueId::new(group.slot)
+        }
     }
 }
 
 impl World<'_> {
     /// Returns whether a new request must wait because others do.
     pub(super) fn must_wait(&self, id: u32) -> bool {
-        let balancer = &self.balancers[self.requests[id as usize].balancer as usize];
-        !balancer.group().queue.waiting.is_empty()
+        let request = &self.requests[id as usize];
+        let group = self.balancers[request.balancer as usize].group();
+        let queue = &group.queue.waiting;
+        queue.is_contended()
+            && (queue.has_subqueue(request.subqueue(group))
+                || queue.is_capped(&request.claim(group)))
     }
 
     /// Queues a request, or rejects it if the queue is full.
@@ -35,20 +53,86 @@ impl World<'_> {
         let group = self.balancers[request.balancer as usize].group();
         let limits = &group.queue.limits;
         let ticket_request = TicketRequest {
-            subqueue: SubqueueId::new(group.slot),
+            subqueue: request.subqueue(group),
+            url: UrlName::default(),
             waiter: Waiter::Client(Key::new(id, 0)),
             claim: request.claim(group),
             order: limits.order.unwrap_or(QueueOrder::Auto),
             now_micros,
         };
         let queue = &group.queue.waiting;
-        let Ok(ticket) = queue.enter(ticket_request, &self.wakeups, limits.length_max) else {
+        let (length_max, timeout) = if group.waits_patiently(request.attempts.profile()) {
+            (u32::MAX, self.timeout)
+        } else {
+            (limits.length_max, limits.timeout.as_secs_f64())
+        };
+        let Ok(ticket) = queue.enter(ticket_request, &self.wakeups, length_max) else {
             return self.over(id, Some(Failed::Full));
         };
         request.ticket = Some(ticket);
         request.attempts.wait();
-        let end = self.now + limits.timeout.as_secs_f64();
+        let end = self.now + timeout;
         self.events.add(end, Event::WaitEnds(id, request.number));
+        let balancer = &mut self.balancers[request.balancer as usize];
+        let table = balancer.table();
+        balancer.upkeep.watch(&table.groups[0]);
+        self.plan_upkeep();
+    }
+
+    /// Lets a request whose client has left keep its places, as a worker does. A backend that is
+    /// working on it responds in the end; any other closes the connection.
+    pub(super) fn keep_places(&mut self, id: u32) {
+        let now_micros = self.micros();
+        let request = &mut self.requests[id as usize];
+        let balancer = &mut self.balancers[request.balancer as usize];
+        let micros = ((self.now - request.handed) * 1e6) as u64;
+        let Some(work) = request.attempt.as_mut().and_then(|attempt| {
+            attempt.take_work(
+                balancer.group(),
+                &mut request.attempts,
+                request.claim.as_mut(),
+                micros,
+                now_micros,
+            )
+        }) else {
+            return;
+        };
+        if request.working {
+            request.abandoned = Some(work);
+            let end = self.now + AbandonedWork::HELD_MAX.as_secs_f64();
+            self.events.add(end, Event::WorkExpires(id, request.number));
+        } else {
+            balancer.upkeep.hold(work);
+            self.plan_upkeep();
+        }
+    }
+
+    pub(super) fn expire_work(&mut self, id: u32, number: u64) {
+        let request = &mut self.requests[id as usize];
+        if request.number == number {
+            request.abandoned = None;
+        }
+    }
+
+    pub(super) fn run_upkeep(&mut self) {
+        let now_micros = self.micros();
+        for balancer in &mut self.balancers {
+            balancer.upkeep.run(now_micros);
+        }
+        self.is_upkeep_planned = false;
+        if self
+            .balancers
+            .iter()
+            .any(|balancer| !balancer.upkeep.is_idle())
+        {
+            self.plan_upkeep();
+        }
+    }
+
+    fn plan_upkeep(&mut self) {
+        if !std::mem::replace(&mut self.is_upkeep_planned, true) {
+            self.events.add(self.now + UPKEEP_EVERY, Event::Upkeep);
+        }
     }
 
     /// Rejects the request with this number, if it is still in the queue.
@@ -69,7 +153,7 @@ impl World<'_> {
             };
             let id = key.index();
             let held = &mut self.requests[id as usize].ticket;
-            let Some(ticket) = held.take_if(|ticket| ticket.is_woken_by(&wakeup)) else {
+            let Some(mut ticket) = held.take_if(|ticket| ticket.is_woken_by(&wakeup)) else {
                 continue;
             };
             if wakeup.is_displaced {
@@ -79,8 +163,13 @@ impl World<'_> {
             match self.try_dispatch(id) {
                 Ok(()) => ticket.served(self.micros()),
                 Err(Fault::GroupFull) => {
-                    ticket.wait_again(&wakeup);
                     let request = &mut self.requests[id as usize];
+                    let group = self.balancers[request.balancer as usize].group();
+                    let needs = WaiterNeeds {
+                        backend: None,
+                        is_throttled: group.throttles(request.attempts.profile()),
+                    };
+                    ticket.wait_for(needs, &wakeup);
                     request.attempts.wait();
                     request.ticket = Some(ticket);
                 }

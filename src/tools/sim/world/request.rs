@@ -6,7 +6,6 @@
 use weir_balance::backends::attempt::{
     Affinity, Attempt, AttemptGuard, AttemptRequest, Attempts, HeldClaim,
 };
-use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult as Shown};
 use weir_balance::backends::judgement::{RequestProfile, UrlClass};
 use weir_balance::backends::policy::NoPick;
@@ -33,7 +32,9 @@ impl World<'_> {
         }
         let worker = self.places.below(self.entrant.nodes.workers);
         let (balancer, worker) = locate_worker(self.entrant, node, worker);
+        let profile = self.profile(id);
         let request = &mut self.requests[id as usize];
+        request.attempts.set_profile(profile);
         request.open = true;
         request.node = node as u32;
         request.balancer = balancer as u32;
@@ -60,7 +61,6 @@ impl World<'_> {
         let table = self.balancers[balancer].table();
         let group = &table.groups[0];
         let profile = self.profile(id);
-        self.requests[id as usize].attempts.set_profile(profile);
         loop {
             let attempt = self.next_attempt(id, group)?;
             let is_measured = self.request_kind(id).measured;
@@ -83,7 +83,7 @@ impl World<'_> {
                 stats.for_worker(worker).connect_failures.inc();
                 let mut guard = AttemptGuard::for_request(attempt, group, worker, profile, micros);
                 guard.failed(group, Outcome::Failed(FailureKind::Connect), micros);
-                guard.end(group, worker, None);
+                guard.end(group, None);
                 request.attempt = Some(guard);
                 request.attempts.failed(index, Fault::ConnectFailed);
                 self.show(id, index, Shown::ConnectFailed);
@@ -93,9 +93,12 @@ impl World<'_> {
             request.handed = self.now;
             let guard = AttemptGuard::for_request(attempt, group, worker, profile, micros);
             request.attempt.insert(guard).await_response(group, micros);
-            if group.queue.needs_claims() {
+            if group.needs_claims() {
                 let claim = HeldClaim::new(request.claim(group));
-                request.claim.insert(claim).count_in_flight(group);
+                request
+                    .claim
+                    .insert(claim)
+                    .count_in_flight(group, Some(profile));
             }
             request.met = self.present[index.index()];
             group.succeeded(index, Shown::Connected);
@@ -104,16 +107,20 @@ impl World<'_> {
         }
     }
 
-    /// Returns the profile of a request. Each kind of the scenario is a URL class.
-    fn profile(&self, id: u32) -> RequestProfile {
+    /// Returns the profile of a request. By default, each kind of the scenario is a URL class.
+    pub(super) fn profile(&self, id: u32) -> RequestProfile {
         let request = &self.requests[id as usize];
-        let client = match self.request_kind(id).arrivals {
-            Arrivals::Clients { .. } => !((request.kind as u64) << 32 | request.client as u64),
+        let kind = self.request_kind(id);
+        let client = if kind.keys.is_some() || kind.proxied {
+            request.key
+        } else if let Arrivals::Clients { .. } = kind.arrivals {
+            !((request.kind as u64) << 32 | request.client as u64)
+        } else {
             // Each request has a client of its own.
-            _ => request.number,
+            request.number
         };
         RequestProfile {
-            class: UrlClass::from(request.kind as u64),
+            class: UrlClass::from(kind.url.unwrap_or(request.kind) as u64),
             client: ClientMark::from(client),
             // The simulator sends no hedges.
             is_repeatable: false,
@@ -226,11 +233,6 @@ impl World<'_> {
             stats.latency.record_micros(latency);
         }
         if group.retry.retries_status(status) {
-            let end = AttemptEnd::Responded {
-                micros: latency,
-                status,
-            };
-            attempt.leave_auto_limit(group, worker, end);
             attempt.failed(group, Outcome::from_status(status), micros);
             self.leave(id);
             self.show(id, index, Shown::from_status(status));
@@ -239,7 +241,7 @@ impl World<'_> {
         let is_upgrade = matches!(response, ResponseShape::Upgrade { .. }) && status < 400;
         let sent_status = if is_upgrade { 101 } else { status };
         let claim = request.claim.as_mut();
-        attempt.responded(group, worker, claim, sent_status, latency, micros);
+        attempt.responded(group, claim, sent_status, latency, micros);
         self.show(id, index, Shown::from_status(status));
         self.record(id, (status >= 400).then_some(Failed::Error));
         let request = &mut self.requests[id as usize];
@@ -328,8 +330,7 @@ impl World<'_> {
         let balancer = &mut self.balancers[request.balancer as usize];
         balancer.leave(index, request.worker);
         let attempt = request.attempt.as_mut()?;
-        let worker = WorkerId(request.worker);
-        attempt.end(balancer.group(), worker, request.claim.take().as_mut());
+        attempt.end(balancer.group(), request.claim.take().as_mut());
         Some(index)
     }
 

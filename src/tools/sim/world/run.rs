@@ -55,7 +55,6 @@ impl World<'_> {
         }
         self.begin_propagation();
         self.begin_kinds();
-        self.plan_auto_limit();
         self.plan_arrival();
     }
 
@@ -120,7 +119,8 @@ impl World<'_> {
                 self.contend(backend as usize);
                 self.plan_antagonist(backend as usize);
             }
-            Event::AutoLimit => self.adjust_auto_limit(),
+            Event::Upkeep => self.run_upkeep(),
+            Event::WorkExpires(id, number) => self.expire_work(id, number),
             Event::Closes(job) => {
                 if World::is_alive(&self.requests, job) {
                     self.complete(job.request);
@@ -162,6 +162,7 @@ impl World<'_> {
             return;
         };
         let id = job.request;
+        let now_micros = self.micros();
         let kind = self.request_kind(id);
         let request = &mut self.requests[id as usize];
         let server = &mut self.backends[backend].server;
@@ -179,6 +180,9 @@ impl World<'_> {
         if !is_awaited {
             // Nobody gets the response. Only the work on it goes on.
             request.has_head = true;
+            if let Some(work) = request.abandoned.take() {
+                work.responded(now_micros);
+            }
             if !request.working {
                 self.free_entry(id);
             }

@@ -7,10 +7,10 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use weir_balance::table::Table;
-use weir_base::auto_limit::LimitState;
 use weir_cluster::quota::{LimitedSlots as _, ProcessSlots, SlotGrant, SlotUse};
 
 use super::{LimitSharing, Shared};
+use crate::cluster::auto_limits::HandedAutoLimit;
 
 /// The slots of the processes of this node.
 pub(super) struct Processes {
@@ -37,9 +37,9 @@ pub struct HandedLimits {
     slots: BTreeMap<u64, u32>,
     /// The remaining usage of the old process.
     uses: BTreeMap<u64, SlotUse>,
-    /// The state that the controllers of automatic limits have reached.
+    /// The adaptive limits that are in force.
     #[serde(default)]
-    automatic: BTreeMap<u64, LimitState>,
+    automatic: BTreeMap<u64, HandedAutoLimit>,
 }
 
 impl Processes {

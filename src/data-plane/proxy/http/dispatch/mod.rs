@@ -29,10 +29,10 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use weir_balance::backends::attempt::{Attempt, AttemptGuard};
-use weir_balance::backends::auto_limit::AttemptEnd;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::backends::limit::LimitReached;
 use weir_balance::backends::queue::Wakeup;
+use weir_balance::backends::queue::claim::UrlName;
 use weir_balance::table::{Group, Reuse};
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
@@ -190,11 +190,11 @@ impl Dispatcher {
         };
         match started {
             Err(fault) if restart::keeps_waiting(cx, exchange, fault) => {
-                let backend = exchange.placement_mut().wait_again();
+                let needs = exchange.placement_mut().wait_again();
                 if let Some(waiting) = exchange.waiting_mut()
                     && let (Some(ticket), Some(wakeup)) = (&mut waiting.ticket, wakeup)
                 {
-                    ticket.wait_for(backend, wakeup);
+                    ticket.wait_for(needs, wakeup);
                 }
             }
             Err(fault) => return Err(fault),
@@ -374,12 +374,10 @@ impl Dispatcher {
         }
         if let Some(group) = exchange.placement().group() {
             event.count(group, &replaced, worker, now.micros);
-            let micros = now.micros.saturating_sub(replaced.sent_micros);
-            let end = match event {
-                Event::Responded { status } => AttemptEnd::Responded { micros, status },
-                _ => AttemptEnd::Abandoned { micros },
-            };
-            replaced.guard.leave_auto_limit(group, worker, end);
+            if let Event::TimedOut(_) = event {
+                let micros = now.micros.saturating_sub(replaced.sent_micros);
+                replaced.guard.given_up(group, micros, now.unix_micros());
+            }
             replaced.end(group, worker, None);
             let backend = replaced.backend();
             // A status below 500 that is retried is no matter of health, but it costs trust.
@@ -422,10 +420,14 @@ pub(crate) fn enqueue<D: Driver>(
     let client = exchange.client();
     let address = exchange.log().label.client.map(|address| address.ip());
     let priority = exchange.priority();
+    let [_, _, target] = exchange.log().label.strings();
+    let url = UrlName::new(target);
     let placement = exchange.placement_mut();
     placement.claim_by_address(address, priority);
     let now = cx.conns.clock.now;
-    let ticket = cx.upstreams.enter_queue(placement, client, true, now)?;
+    let ticket = cx
+        .upstreams
+        .enter_queue(placement, client, Some(url), now)?;
     let end = WaitEnd::after(placement.queue_timeout(), now.micros);
     placement.forget_attempt();
     exchange.queue(Some(ticket), end, now.micros);
@@ -523,15 +525,28 @@ pub(super) fn end_attempts<D: Driver>(
         Fault::ClientAborted | Fault::DeadlineExceeded => exchange.has_request(),
         _ => fault == Fault::UpstreamTimeout,
     };
+    let mut work = None;
     if awaits_backend {
-        let uploaded = exchange.summary().times.uploaded;
-        let now = cx.conns.clock.now.micros;
-        exchange.note_wait(cx.conns.clock.now);
-        exchange.placement_mut().abandoned(cx.worker, uploaded, now);
+        let times = exchange.summary().times;
+        let now = cx.conns.clock.now;
+        exchange.note_wait(now);
+        if let Some(upstream) = exchange.upstream()
+            && times.responded == 0
+        {
+            let has_left = fault != Fault::UpstreamTimeout && cx.conns.is_connected(upstream);
+            work = exchange
+                .placement_mut()
+                .give_up(has_left, times.uploaded, now);
+        }
     }
     let other = exchange.attempts_mut().end_other(cx.worker);
     let selected = exchange.placement_mut().end_attempt(cx.worker);
-    for upstream in other.into_iter().chain(selected) {
+    if let Some(upstream) = other {
         cx.upstreams.close(&mut cx.conns, upstream);
+    }
+    match (selected, work) {
+        (Some(upstream), Some(work)) => cx.upstreams.abandon(&mut cx.conns, upstream, work),
+        (Some(upstream), None) => cx.upstreams.close(&mut cx.conns, upstream),
+        (None, _) => {}
     }
 }

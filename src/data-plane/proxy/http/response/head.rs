@@ -71,9 +71,7 @@ pub(super) fn interim_response<D: Driver>(
         exchange.upgraded(protocol, cx.conns.clock.now.micros);
         let now = cx.conns.clock.now;
         let uploaded = exchange.summary().times.uploaded;
-        exchange
-            .placement_mut()
-            .responded(101, cx.worker, uploaded, now);
+        exchange.placement_mut().responded(101, uploaded, now);
         count_move(exchange, now);
         cx.journal.capture(&mut exchange.log_mut().record, head);
         cx.record_result(exchange, ExchangeResult::Responded);
@@ -158,7 +156,7 @@ pub(super) fn begin_response<D: Driver>(
     let uploaded = exchange.summary().times.uploaded;
     exchange
         .placement_mut()
-        .responded(judged.unwrap_or(status), worker, uploaded, now);
+        .responded(judged.unwrap_or(status), uploaded, now);
     count_move(exchange, now);
     if let Some(status) = judged {
         cx.record_result(exchange, ExchangeResult::from_status(status));

@@ -79,7 +79,7 @@ impl PreparedQuestion {
         if group.looks_at_requests() {
             placement.set_affinity(sticky::affinity(group, &view));
         }
-        if group.queue.needs_claims() {
+        if group.needs_claims() {
             placement.set_claim(group.queue.fairness.claim_of_request(&view, route.priority));
         }
         if group.retry.per_try_timeout.is_none() {

@@ -125,7 +125,7 @@ pub(super) fn assign<D: Driver>(
         exchange.placement_mut().set_text(text);
     }
     let queue = &serving.queue;
-    if unlikely(queue.needs_claims()) {
+    if unlikely(serving.needs_claims()) {
         let claim = queue.fairness.claim_of_request(&view, exchange.priority());
         exchange.placement_mut().set_claim(claim);
     }

@@ -1,4 +1,5 @@
-//! Counts the requests that hang, for their listeners and sites and for a trial.
+//! Counts the requests that hang, for their listeners and sites and for a trial. The same walk finds
+//! [stalls](super::stalls).
 //!
 //! Other counters see a request only when it ends, and a patient client waits until a timeout. So
 //! the worker walks through its exchanges once a second, a bounded number in each iteration. That
@@ -12,6 +13,7 @@ use weir_telemetry::outcome::OutcomeKind;
 use weir_telemetry::stats::{ListenerStats, PerWorker, RouteStats};
 use weir_telemetry::traffic::ClientBucket;
 
+use super::stalls::find_stall;
 use crate::context::WorkerContext;
 use crate::exchange::Exchange;
 use crate::worker::data_plane::DataPlane;
@@ -42,7 +44,7 @@ impl HangingWalk {
     }
 
     /// Begins a walk, unless one is running.
-    pub(super) fn start<D: Driver>(&mut self, plane: &DataPlane<D>) {
+    pub(super) fn start<D: Driver>(&mut self, plane: &mut DataPlane<D>) {
         if !self.is_running() {
             self.previous_began_micros = self.began_micros;
             self.began_micros = plane.cx.conns.clock.now.micros;
@@ -52,15 +54,28 @@ impl HangingWalk {
     }
 
     /// Looks at the next exchanges, if a walk is running.
-    pub(super) fn step<D: Driver>(&mut self, plane: &DataPlane<D>) {
+    pub(super) fn step<D: Driver>(&mut self, plane: &mut DataPlane<D>) {
         let Some(first) = self.next else {
             return;
         };
+        let mut stalled = Vec::new();
         let mut exchanges = plane.http.exchanges_from(first);
         for (_, exchange) in exchanges.by_ref().take(WALKED_MAX) {
             self.visit(&plane.cx, exchange);
+            if find_stall(&plane.cx.conns, exchange).is_some() {
+                stalled.push(exchange.id());
+            }
         }
         self.next = exchanges.next().map(|(position, _)| position);
+        drop(exchanges);
+        for id in stalled {
+            // The ones before it may have freed enough places.
+            let exchange = plane.http.exchange(id);
+            if let Some(fault) = exchange.and_then(|exchange| find_stall(&plane.cx.conns, exchange))
+            {
+                plane.http.time_out(&mut plane.cx, id, fault);
+            }
+        }
         if !self.is_running() {
             self.publish(plane.cx.worker);
         }

@@ -1,18 +1,21 @@
-//! What an attempt counts for while it is in flight: the automatic limit, the fair queue, the
+//! What an attempt counts for while it is in flight: the adaptive limit, the fair queue, the
 //! judgement and the permits of its backend. Workers and the simulator both count here.
 //!
 //! The order in which counts end matters. Each place that becomes free goes to a waiting request at
 //! once, by the requests in flight of each key. So the count of the key ends first.
+
+use std::time::Duration;
 
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::id::{BackendIndex, WorkerId};
 use weir_telemetry::outcome::Outcome;
 
-use super::{Attempt, BackendPermits};
-use crate::backends::auto_limit::AttemptEnd;
+use super::{Attempt, Attempts, BackendPermits};
+use crate::backends::auto_limit::LimitPlace;
 use crate::backends::availability::HalfOpenProbe;
 use crate::backends::judgement::{AttemptProgress, RequestProfile};
+use crate::backends::limit::Permit;
 use crate::backends::queue::claim::Claim;
 use crate::backends::queue::{FreedCapacity, InFlightGuard};
 use crate::table::Group;
@@ -27,8 +30,6 @@ pub struct AttemptGuard {
     permits: BackendPermits,
     /// `None` for a relayed connection.
     progress: Option<AttemptProgress>,
-    /// True while it counts against the automatic limit of its group.
-    uses_auto_limit: bool,
 }
 
 /// The claim of a request in the fair queue, and its count among the requests in flight of its key.
@@ -36,6 +37,19 @@ pub struct AttemptGuard {
 pub struct HeldClaim {
     claim: Claim,
     in_flight: Option<InFlightGuard>,
+    place: Option<LimitPlace>,
+}
+
+/// The places of a request whose client has left. They stay taken until this is dropped, because
+/// many backends finish what they have received. Otherwise a client could evade every limit by
+/// leaving early.
+pub struct AbandonedWork {
+    in_flight: Option<InFlightGuard>,
+    place: Option<LimitPlace>,
+    /// Those of the backend and of the group.
+    permits: [Option<Permit>; 2],
+    sent_micros: u64,
+    expected_end_micros: u64,
 }
 
 impl AttemptGuard {
@@ -49,8 +63,8 @@ impl AttemptGuard {
         profile: RequestProfile,
         now_micros: u64,
     ) -> Self {
-        if let Some(limit) = unlikely(group.auto_limit.as_ref()) {
-            limit.enter(worker);
+        if let Some(limit) = &group.auto_limit {
+            limit.record_sent(profile, now_micros);
         }
         let progress = AttemptProgress::begin(
             group,
@@ -65,12 +79,11 @@ impl AttemptGuard {
             reason: attempt.reason,
             permits: attempt.permits,
             progress: Some(progress),
-            uses_auto_limit: group.auto_limit.is_some(),
         }
     }
 
     /// Holds the permits of an attempt that awaits no response, and so counts neither for the
-    /// automatic limit nor for the adaptive policy.
+    /// adaptive limit nor for the adaptive policy.
     #[must_use]
     pub fn for_connection(attempt: Attempt) -> Self {
         AttemptGuard {
@@ -78,7 +91,6 @@ impl AttemptGuard {
             reason: attempt.reason,
             permits: attempt.permits,
             progress: None,
-            uses_auto_limit: false,
         }
     }
 
@@ -133,27 +145,31 @@ impl AttemptGuard {
     pub fn responded(
         &mut self,
         group: &Group,
-        worker: WorkerId,
         claim: Option<&mut HeldClaim>,
         status: u16,
         micros: u64,
         now_micros: u64,
     ) {
-        if let Some(progress) = &mut self.progress {
-            let outcome = Outcome::from_status(status);
-            progress.responded(group, self.backend, outcome, micros, now_micros);
-            if unlikely(status == 101) {
-                progress.upgraded(group, self.backend, now_micros);
-            }
+        let Some(progress) = &mut self.progress else {
+            return;
+        };
+        let outcome = Outcome::from_status(status);
+        let is_served = outcome == Outcome::Served;
+        if let Some(limit) = &group.auto_limit {
+            limit.record_response(group, progress.profile(), is_served, micros, now_micros);
         }
-        if unlikely(self.uses_auto_limit) {
+        progress.responded(group, self.backend, outcome, micros, now_micros);
+        if unlikely(status == 101) {
+            progress.upgraded(group, self.backend, now_micros);
+        }
+        if let Some(claim) = claim
+            && let Some(place) = claim.place.take()
+        {
             // It holds no place any more, so it must not put the other requests of its key behind.
-            if let Some(claim) = claim
-                && !group.queue.fairness.is_limited()
-            {
+            if !group.queue.fairness.is_limited() {
                 claim.stop_counting();
             }
-            self.leave_auto_limit(group, worker, AttemptEnd::Responded { micros, status });
+            place.responded(is_served, micros, now_micros);
         }
     }
 
@@ -179,26 +195,52 @@ impl AttemptGuard {
         }
     }
 
-    /// Stops counting against the automatic limit, unless it has already. Call it before
-    /// [`end`](Self::end) if the time of an attempt without a usable response is known.
-    #[inline(always)]
-    pub fn leave_auto_limit(&mut self, group: &Group, worker: WorkerId, end: AttemptEnd) {
-        if unlikely(self.uses_auto_limit)
-            && let Some(limit) = &group.auto_limit
-        {
-            self.uses_auto_limit = false;
-            limit.leave(worker, end);
+    /// Records for the adaptive limit that the response is no longer awaited after `micros`.
+    #[cold]
+    pub fn given_up(&self, group: &Group, micros: u64, now_micros: u64) {
+        if let (Some(limit), Some(progress)) = (&group.auto_limit, &self.progress) {
+            limit.record_departure(group, progress.profile(), micros, now_micros);
         }
+    }
+
+    /// Takes what the attempt holds of any limit, because its client has left `micros` after it was
+    /// sent and the backend may work on. Returns `None` if no limit applies.
+    #[cold]
+    pub fn take_work(
+        &mut self,
+        group: &Group,
+        attempts: &mut Attempts,
+        claim: Option<&mut HeldClaim>,
+        micros: u64,
+        now_micros: u64,
+    ) -> Option<AbandonedWork> {
+        let usual = group
+            .history
+            .usual_time(self.progress.as_ref()?.profile().class);
+        let expected = usual
+            .unwrap_or(AbandonedWork::UNKNOWN)
+            .min(AbandonedWork::HELD_MAX);
+        let sent_micros = now_micros.saturating_sub(micros);
+        let (in_flight, place) = claim.map_or((None, None), |claim| {
+            (claim.in_flight.take(), claim.place.take())
+        });
+        let work = AbandonedWork {
+            in_flight,
+            place,
+            permits: [self.permits.request.take(), attempts.permit.take()],
+            sent_micros,
+            expected_end_micros: sent_micros + expected.as_micros() as u64,
+        };
+        (work.in_flight.is_some() || work.permits.iter().any(Option::is_some)).then_some(work)
     }
 
     /// Ends all counts, and offers the free capacity to waiting requests. `claim` is `None` if the
     /// request has none, or goes on with another attempt. A half-open probe is kept for its result.
     #[inline(always)]
-    pub fn end(&mut self, group: &Group, worker: WorkerId, claim: Option<&mut HeldClaim>) {
+    pub fn end(&mut self, group: &Group, claim: Option<&mut HeldClaim>) {
         if let Some(claim) = claim {
             claim.stop_counting();
         }
-        self.leave_auto_limit(group, worker, AttemptEnd::Dropped);
         if let Some(progress) = &mut self.progress {
             progress.end(group, self.backend);
         }
@@ -220,8 +262,11 @@ impl AttemptGuard {
 impl HeldClaim {
     #[must_use]
     pub fn new(claim: Claim) -> HeldClaim {
-        let in_flight = None;
-        HeldClaim { claim, in_flight }
+        HeldClaim {
+            claim,
+            in_flight: None,
+            place: None,
+        }
     }
 
     #[must_use]
@@ -229,13 +274,46 @@ impl HeldClaim {
         self.claim
     }
 
-    /// Counts the request as in flight for its key, unless it already is.
-    pub fn count_in_flight(&mut self, group: &Group) {
-        self.in_flight
-            .get_or_insert_with(|| group.queue.waiting.count_in_flight(&self.claim));
+    /// Counts the request as in flight for its key and for the adaptive limit, unless it already is.
+    pub fn count_in_flight(&mut self, group: &Group, profile: Option<RequestProfile>) {
+        if let (None, Some(limit), Some(profile)) = (&self.place, &group.auto_limit, profile) {
+            self.place = limit.take_place(profile.class);
+        }
+        let bypasses_limit = self.place.is_none()
+            && !group.throttled_classes().is_empty()
+            && !group.queue.fairness.is_limited();
+        if self.in_flight.is_none() && !bypasses_limit {
+            self.in_flight = Some(group.queue.waiting.count_in_flight(&self.claim));
+        }
     }
 
     pub fn stop_counting(&mut self) {
         self.in_flight = None;
+        self.place = None;
+    }
+}
+
+impl AbandonedWork {
+    /// The longest wait for the backend, so that a URL that hangs cannot keep the places.
+    pub const HELD_MAX: Duration = Duration::from_secs(10);
+
+    /// The duration that is assumed for a URL class that has never had a response.
+    const UNKNOWN: Duration = Duration::from_secs(1);
+
+    /// Returns when the work is probably done, if the backend does not tell.
+    pub(crate) fn expected_end_micros(&self) -> u64 {
+        self.expected_end_micros
+    }
+
+    /// Returns the places, because the backend has responded.
+    pub fn responded(mut self, now_micros: u64) {
+        self.in_flight = None;
+        if let Some(place) = self.place.take() {
+            place.responded(
+                false,
+                now_micros.saturating_sub(self.sent_micros),
+                now_micros,
+            );
+        }
     }
 }

@@ -51,9 +51,7 @@ impl ClassTable {
     #[inline]
     pub(super) fn classify(&self, host: &[u8], path: &[u8], now_micros: u64) -> UrlClass {
         let is_file = is_static_file(path);
-        let hash = path
-            .split(|byte| *byte == b'/')
-            .filter(|segment| !segment.is_empty() && !segment.iter().any(u8::is_ascii_digit))
+        let hash = significant_segments(path)
             .take(if is_file { 1 } else { 2 })
             .fold(hash_key(0, host), hash_key);
         let index = if is_file {
@@ -93,6 +91,13 @@ impl ClassTable {
         self.owners[index].store(owner, Relaxed);
         index
     }
+}
+
+/// Returns the segments of a path that are not empty and have no digit.
+#[inline]
+pub(crate) fn significant_segments(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    path.split(|byte| *byte == b'/')
+        .filter(|segment| !segment.is_empty() && !segment.iter().any(u8::is_ascii_digit))
 }
 
 #[inline]

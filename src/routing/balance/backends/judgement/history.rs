@@ -9,13 +9,14 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
 use super::atomics::{AtomicStamp, MilliStamp};
 use super::classifier::ClassTable;
 use super::suspension::Suspension;
-use super::url_class::{CLASSES, ClassHistory, RequestProfile, UrlClass};
+use super::url_class::{CLASSES, ClassHistory, ClassSet, RequestProfile, UrlClass};
 
 /// Requests become strikes once an earlier one has been without a response for this long.
 const GRACE_MILLIS: u32 = 250;
@@ -27,6 +28,11 @@ const STRIKE_INTERVAL_MILLIS: u32 = 100;
 /// [`CLASS_STRIKES_MIN`], so that long polls or a broken URL cannot crowd out the others.
 pub(super) const STRIKES_MAX: usize = 128;
 const CLASS_STRIKES_MIN: usize = 16;
+
+/// A class that usually takes less than the first of these times may come from a cache or a file.
+/// One that takes the second may consist of long polls.
+const WORK_MILLIS_MIN: u32 = 20;
+const POLL_MILLIS_MIN: u32 = 2000;
 
 /// Fewer clients that leave show nothing about a class.
 const DESERTED_MIN: u32 = 3;
@@ -100,6 +106,34 @@ impl GroupHistory {
     pub fn classify(&self, host: &[u8], path: &[u8], now_micros: u64) -> UrlClass {
         let classes = self.0.classes.get_or_init(Box::default);
         classes.classify(host, path, now_micros)
+    }
+
+    /// Returns the usual time to the head of a response in a class, once it is known.
+    pub(crate) fn usual_time(&self, class: UrlClass) -> Option<Duration> {
+        let millis = self.class(class).usual_millis();
+        (millis > 0).then(|| Duration::from_millis(millis.into()))
+    }
+
+    /// Reports whether a class is known to get nearly all its responses in time.
+    pub(crate) fn is_prompt(&self, class: UrlClass) -> bool {
+        self.class(class).is_prompt()
+    }
+
+    /// Reports whether a later request was served while one of `class` waited for `micros`, which shows
+    /// that the backends have a free worker. Other classes count if they need about as much time. If
+    /// this one may consist of long polls, they all do.
+    pub(crate) fn was_overtaken(&self, class: UrlClass, micros: u64, now_micros: u64) -> bool {
+        let sent = MilliStamp::from_micros(now_micros.saturating_sub(micros));
+        let now = MilliStamp::from_micros(now_micros);
+        let comparable = match self.class(class).usual_millis() {
+            0 | POLL_MILLIS_MIN.. => 0..=u32::MAX,
+            usual => (usual / 4).max(WORK_MILLIS_MIN)..=usual * 4,
+        };
+        ClassSet::ALL.iter().any(|other| {
+            let history = self.class(other);
+            (other == class || comparable.contains(&history.usual_millis()))
+                && history.was_served_since(Milestone::Head, sent, now)
+        })
     }
 
     /// Records the time of an event, and returns it.

@@ -29,6 +29,7 @@ mod url_class;
 mod victims;
 
 pub use avoidance::{Avoidance, Estimate, estimate};
+pub(super) use classifier::significant_segments;
 pub use filter::AttemptPurpose;
 pub(super) use filter::SuspensionFilter;
 pub use history::GroupHistory;
@@ -36,4 +37,5 @@ pub use norm::{GroupNorm, Norms};
 pub use observer::{AttemptProgress, ProbedLoad};
 pub use trust::Reputation;
 pub(super) use trust::{Reputations, SharedReputation};
+pub(super) use url_class::{CLASSES, ClassSet};
 pub use url_class::{RequestProfile, UrlClass};

@@ -95,6 +95,11 @@ impl AttemptProgress {
         }
     }
 
+    #[inline]
+    pub(crate) fn profile(&self) -> RequestProfile {
+        self.profile
+    }
+
     /// Records that the whole request has arrived from the client. Further calls have no effect.
     #[inline(always)]
     pub fn await_response(&mut self, group: &Group, index: BackendIndex, now_micros: u64) {

@@ -14,7 +14,7 @@ use super::history::Milestone;
 use crate::backends::availability::ClientMark;
 
 /// Number of classes in a group. URLs that have to share one are judged as their mixture.
-pub(super) const CLASSES: usize = u64::BITS as usize;
+pub(crate) const CLASSES: usize = u64::BITS as usize;
 
 /// A response is late after this many usual times, but not before [`LATE_MILLIS_MIN`].
 const LATE_FACTOR: f32 = 4.0;
@@ -48,31 +48,50 @@ pub struct UrlClass(u8);
 
 impl UrlClass {
     #[inline]
-    pub(super) fn index(self) -> usize {
+    pub(crate) fn index(self) -> usize {
         usize::from(self.0) % CLASSES
     }
 }
 
 /// A set of URL classes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct ClassSet(u64);
+pub(crate) struct ClassSet(u64);
 
 impl ClassSet {
-    pub(super) const ALL: ClassSet = ClassSet(u64::MAX);
+    pub(crate) const ALL: ClassSet = ClassSet(u64::MAX);
 
-    pub(super) fn contains(self, class: UrlClass) -> bool {
+    #[inline]
+    pub(crate) fn from_bits(bits: u64) -> ClassSet {
+        ClassSet(bits)
+    }
+
+    pub(crate) fn to_bits(self) -> u64 {
+        self.0
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    pub(crate) fn without(self, class: UrlClass) -> ClassSet {
+        ClassSet(self.0 & !(1 << class.index()))
+    }
+
+    #[inline]
+    pub(crate) fn contains(self, class: UrlClass) -> bool {
         self.0 >> class.index() & 1 == 1
     }
 
-    pub(super) fn with(self, class: UrlClass) -> ClassSet {
+    pub(crate) fn with(self, class: UrlClass) -> ClassSet {
         ClassSet(self.0 | 1 << class.index())
     }
 
-    pub(super) fn union(self, other: ClassSet) -> ClassSet {
+    pub(crate) fn union(self, other: ClassSet) -> ClassSet {
         ClassSet(self.0 | other.0)
     }
 
-    pub(super) fn iter(self) -> impl Iterator<Item = UrlClass> {
+    pub(crate) fn iter(self) -> impl Iterator<Item = UrlClass> {
         (0..CLASSES as u8)
             .map(UrlClass)
             .filter(move |class| self.contains(*class))

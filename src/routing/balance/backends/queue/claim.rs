@@ -1,5 +1,5 @@
-//! What the queue knows about a request: its priority, and the key by which it shares the backends
-//! with other requests.
+//! What the queue knows about a request: its priority, and the key and URL class by which it shares
+//! the backends with other requests.
 //!
 //! Keys are hashed into [`KEYS`] counters, so their number affects neither memory nor time. Two
 //! keys with the same counter share one share. Clients do not know the seed, so they cannot choose
@@ -8,17 +8,23 @@
 //! Hashing flows into a fixed number of queues is from McKenney, "Stochastic Fairness Queueing",
 //! 1990.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
+use weir_base::client::ClientPrefix;
 use weir_base::limits::SHARD_KEY_BYTES_MAX;
 use weir_config::Priority;
 use weir_hashing::hash_key;
 
-use crate::admission::client_limits::{ClientLimits, hash_of_client};
+use crate::admission::client_limits::{ClientLimits, hash_of_customer};
+use crate::backends::judgement::{CLASSES, UrlClass, significant_segments};
 use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
 
 /// Number of keys that the queue of a group can distinguish.
 pub const KEYS: usize = 4096;
+
+/// The counters of the keys are followed by those of the URL classes, and one for claims without.
+pub(super) const COUNTERS: usize = KEYS + CLASSES + 1;
+const NO_URL: KeyIndex = KeyIndex(COUNTERS as u16 - 1);
 
 /// Maximum length of a key that is shown.
 const SHOWN_BYTES_MAX: usize = 40;
@@ -32,7 +38,12 @@ pub struct Claim {
     hash: u64,
     client: Option<IpAddr>,
     name: KeyName,
+    url: KeyIndex,
 }
+
+/// The part of a path by which its URL class is shown to operators; padded with zeros.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UrlName([u8; 32]);
 
 /// The form in which a key is shown to operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +55,7 @@ enum KeyName {
     Text([u8; SHOWN_BYTES_MAX]),
 }
 
-/// The number of a key's counter, less than [`KEYS`].
+/// The number of the counter of a key or a URL class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyIndex(u16);
 
@@ -76,6 +87,7 @@ impl Claim {
             hash,
             client: None,
             name: KeyName::Fingerprint,
+            url: NO_URL,
         }
     }
 
@@ -96,13 +108,7 @@ impl Claim {
     pub fn shown_key(&self) -> Option<String> {
         Some(match self.name {
             KeyName::None => return None,
-            KeyName::Address => match self.client? {
-                IpAddr::V4(address) => address.to_string(),
-                IpAddr::V6(address) => {
-                    let network = address.to_bits() & !u128::from(u64::MAX);
-                    format!("{}/64", Ipv6Addr::from_bits(network))
-                }
-            },
+            KeyName::Address => ClientPrefix::customer(self.client?).to_string(),
             KeyName::Fingerprint => format!("#{:08x}", self.hash >> 32),
             KeyName::Text(padded) => {
                 let bytes = padded.into_iter().take_while(|byte| *byte != 0);
@@ -111,12 +117,67 @@ impl Claim {
         })
     }
 
+    /// Adds the class of the request. A claim without a key stays as it is, since fairness is off.
+    #[must_use]
+    pub fn with_class(mut self, class: UrlClass) -> Claim {
+        if self.name != KeyName::None {
+            self.url = class.into();
+        }
+        self
+    }
+
+    pub(crate) fn url(&self) -> KeyIndex {
+        self.url
+    }
+
     pub(crate) fn key(&self) -> KeyIndex {
         KeyIndex((self.hash % KEYS as u64) as u16)
     }
 }
 
+impl UrlName {
+    /// Takes the segments of a request target that decide its class, as far as they are short and
+    /// plain. Others may be secrets.
+    #[must_use]
+    pub fn new(target: &[u8]) -> UrlName {
+        let path = target
+            .split(|byte| *byte == b'?')
+            .next()
+            .unwrap_or_default();
+        let is_plain = |byte: &u8| byte.is_ascii_alphabetic() || b"-._".contains(byte);
+        let bytes = significant_segments(path)
+            .take(2)
+            .take_while(|segment| {
+                segment.len() <= SHOWN_VALUE_BYTES_MAX && segment.iter().all(is_plain)
+            })
+            .flat_map(|segment| b"/".iter().chain(segment));
+        let mut name = UrlName::default();
+        name.0[0] = b'/';
+        for (to, byte) in name.0.iter_mut().zip(bytes) {
+            *to = *byte;
+        }
+        name
+    }
+
+    /// Returns `None` for a connection, which has no URL.
+    #[must_use]
+    pub fn shown(&self) -> Option<&str> {
+        let name = str::from_utf8(&self.0).ok()?.trim_end_matches('\0');
+        (!name.is_empty()).then_some(name)
+    }
+}
+
+impl From<UrlClass> for KeyIndex {
+    fn from(class: UrlClass) -> KeyIndex {
+        KeyIndex((KEYS + class.index()) as u16)
+    }
+}
+
 impl KeyIndex {
+    pub(super) fn clients() -> impl Iterator<Item = KeyIndex> {
+        (0..KEYS as u16).map(KeyIndex)
+    }
+
     pub(crate) fn index(self) -> usize {
         usize::from(self.0)
     }
@@ -178,9 +239,10 @@ impl Fairness {
         };
         Claim {
             priority,
-            hash: hash_of_client(self.seed, client),
+            hash: hash_of_customer(self.seed, client),
             client: Some(client.to_canonical()),
             name: KeyName::Address,
+            url: NO_URL,
         }
     }
 
@@ -246,12 +308,23 @@ mod tests {
     }
 
     #[test]
+    fn url_is_shown_without_ids_secrets_and_hostile_bytes() {
+        for (target, shown) in [
+            ("/api/v2/search/all?q=a", "/api/search"),
+            ("/reset/abcdefghijklmnopqrstuvwxyz", "/reset"),
+            ("/\x1b[J", "/"),
+        ] {
+            assert_eq!(UrlName::new(target.as_bytes()).shown(), Some(shown));
+        }
+    }
+
+    #[test]
     fn an_ipv6_network_is_one_client() {
         let by_address = fairness(Some(KeySource::ClientAddress));
-        let [first, second, other] = ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"]
+        let [first, second, other] = ["2001:db8::1", "2001:db8:0:1::2", "2001:db8:1::1"]
             .map(|address| by_address.claim_of_client(address.parse().ok(), Priority::Normal));
         assert_eq!(first.hash, second.hash);
         assert_ne!(first.hash, other.hash);
-        assert_eq!(first.shown_key().as_deref(), Some("2001:db8::/64"));
+        assert_eq!(first.shown_key().as_deref(), Some("2001:db8::/48"));
     }
 }

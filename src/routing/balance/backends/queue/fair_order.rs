@@ -4,18 +4,24 @@
 //! key with costly requests gets fewer of them. Keys with equally many take turns. Rejected:
 //! preferring the key with fewer waiting requests, which starves every key that has two.
 //!
-//! Each operation takes logarithmic time.
+//! The requests in flight of a URL class count too, so a flood of one URL leaves room for the
+//! others, from however many addresses it comes. They weigh less than those of the key: otherwise
+//! a client that invents URLs would get as much as all visitors of a busy page together.
+//!
+//! Each operation takes logarithmic time for each of the few URL classes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::claim::KeyIndex;
 
+/// A request in flight counts this many times as much for its key as for its URL class.
+const KEY_WEIGHT: u32 = 4;
+
 /// Entries by key. An entry is identified by its number, which rises with the time of its arrival.
 pub(crate) struct FairOrder<T> {
     keys: BTreeMap<KeyIndex, WaitingKey<T>>,
-    /// The first key is served next.
-    by_rank: BTreeSet<(Rank, KeyIndex)>,
+    urls: BTreeMap<KeyIndex, WaitingUrl>,
     /// The number of entries of each key, and its oldest entry. The last key is the longest.
     by_length: BTreeSet<(usize, Reverse<u64>, KeyIndex)>,
 }
@@ -23,6 +29,27 @@ pub(crate) struct FairOrder<T> {
 struct WaitingKey<T> {
     rank: Rank,
     entries: BTreeMap<u64, T>,
+    /// The numbers of the entries in each URL class.
+    by_url: BTreeMap<KeyIndex, BTreeSet<u64>>,
+}
+
+#[derive(Default)]
+struct WaitingUrl {
+    length: usize,
+    /// The first key is served next.
+    by_rank: BTreeSet<(Rank, KeyIndex)>,
+}
+
+/// An entry that could be served next. The least one is.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct NextEntry {
+    load: u32,
+    turn: Turn,
+    /// The number, or its complement if the newest goes first.
+    position: u64,
+    number: u64,
+    key: KeyIndex,
+    url: KeyIndex,
 }
 
 /// The key with the lowest rank is served next.
@@ -53,7 +80,7 @@ impl<T> Default for FairOrder<T> {
     fn default() -> FairOrder<T> {
         FairOrder {
             keys: BTreeMap::new(),
-            by_rank: BTreeSet::new(),
+            urls: BTreeMap::new(),
             by_length: BTreeSet::new(),
         }
     }
@@ -69,13 +96,63 @@ impl<T> FairOrder<T> {
         self.keys.get(&key).map_or(0, |key| key.entries.len())
     }
 
-    /// Returns the rank of the key that is served next.
-    pub(crate) fn next_rank(&self) -> Option<Rank> {
-        self.by_rank.first().map(|(rank, _)| *rank)
+    /// Returns the entry that is served next, among the keys and URL classes that are not capped.
+    pub(crate) fn next(
+        &self,
+        url_load: impl Fn(KeyIndex) -> u32,
+        is_capped: impl Fn(KeyIndex) -> bool,
+        is_newest_first: impl Fn(KeyIndex) -> bool,
+    ) -> Option<NextEntry> {
+        self.urls
+            .iter()
+            .filter(|(url, _)| !is_capped(**url))
+            .filter_map(|(&url, waiting)| {
+                let &(rank, key) = waiting.by_rank.iter().find(|(_, key)| !is_capped(*key))?;
+                let numbers = self.keys.get(&key)?.by_url.get(&url)?;
+                let (number, position) = if is_newest_first(key) {
+                    numbers.last().map(|&number| (number, !number))?
+                } else {
+                    numbers.first().map(|&number| (number, number))?
+                };
+                Some(NextEntry {
+                    load: KEY_WEIGHT * rank.in_flight + url_load(url),
+                    turn: rank.turn,
+                    position,
+                    number,
+                    key,
+                    url,
+                })
+            })
+            .min()
     }
 
-    pub(crate) fn next_key(&self) -> Option<KeyIndex> {
-        self.by_rank.first().map(|(_, key)| *key)
+    /// Returns the number of entries.
+    pub(crate) fn len(&self) -> usize {
+        self.urls.values().map(|url| url.length).sum()
+    }
+
+    /// Returns for each URL class its number of entries, and the oldest entry of its next key.
+    pub(crate) fn urls(&self) -> impl Iterator<Item = (usize, &T)> {
+        self.urls.iter().filter_map(|(url, waiting)| {
+            let (_, key) = waiting.by_rank.first()?;
+            Some((waiting.length, self.oldest(*key, *url)?))
+        })
+    }
+
+    /// Returns the oldest entries of the next `count` keys in each URL class.
+    pub(crate) fn fronts(&self, count: usize) -> impl Iterator<Item = &T> {
+        self.urls.iter().flat_map(move |(url, waiting)| {
+            waiting
+                .by_rank
+                .iter()
+                .take(count)
+                .filter_map(|(_, key)| self.oldest(*key, *url))
+        })
+    }
+
+    fn oldest(&self, key: KeyIndex, url: KeyIndex) -> Option<&T> {
+        let waiting = self.keys.get(&key)?;
+        waiting.entries.get(waiting.by_url.get(&url)?.first()?)
     }
 
     pub(crate) fn longest(&self) -> Option<Longest<'_, T>> {
@@ -89,73 +166,104 @@ impl<T> FairOrder<T> {
 
     /// Adds a new entry. A key that already waits keeps its turn if that is earlier. So does one
     /// that was served: otherwise the key with the most requests would always be the newest.
-    pub(crate) fn push(&mut self, key: KeyIndex, rank: Rank, number: u64, entry: T) {
+    pub(crate) fn push(&mut self, key: KeyIndex, url: KeyIndex, rank: Rank, number: u64, entry: T) {
         let turn = match self.keys.get(&key).map(|waiting| waiting.rank.turn) {
             Some(turn @ Turn::Since { was_served, .. }) if was_served => turn,
             _ => rank.turn,
         };
-        self.put_back(key, Rank { turn, ..rank }, number, entry);
+        self.put_back(key, url, Rank { turn, ..rank }, number, entry);
     }
 
     /// Adds an entry, and moves its key forward to the turn in `rank`.
-    pub(crate) fn put_back(&mut self, key: KeyIndex, rank: Rank, number: u64, entry: T) {
-        self.keys.entry(key).or_insert_with(|| WaitingKey {
+    pub(crate) fn put_back(
+        &mut self,
+        key: KeyIndex,
+        url: KeyIndex,
+        rank: Rank,
+        number: u64,
+        entry: T,
+    ) {
+        let waiting = self.keys.entry(key).or_insert_with(|| WaitingKey {
             rank,
             entries: BTreeMap::new(),
+            by_url: BTreeMap::new(),
         });
-        self.update(key, |waiting| {
-            waiting.rank.in_flight = rank.in_flight;
-            waiting.rank.turn = waiting.rank.turn.min(rank.turn);
-            waiting.entries.insert(number, entry)
+        if let Some(before) = waiting.length_entry(key) {
+            self.by_length.remove(&before);
+        }
+        waiting.entries.insert(number, entry);
+        waiting.by_url.entry(url).or_default().insert(number);
+        self.by_length.extend(waiting.length_entry(key));
+        let class = self.urls.entry(url).or_default();
+        class.length += 1;
+        class.by_rank.insert((waiting.rank, key));
+        self.change_rank(key, |before| Rank {
+            turn: before.turn.min(rank.turn),
+            ..rank
         });
     }
 
-    /// Removes the oldest or the newest entry of the next key, which then goes last. Returns the
-    /// number of the entry, the entry, and the turn that the key had.
-    pub(crate) fn pop(&mut self, is_newest_first: bool, step: u64) -> Option<(u64, T, Turn)> {
-        let &(rank, key) = self.by_rank.first()?;
-        let (number, entry) = self.update(key, |waiting| {
-            waiting.rank.turn = Turn::Since {
-                step,
-                was_served: true,
-            };
-            if is_newest_first {
-                waiting.entries.pop_last()
-            } else {
-                waiting.entries.pop_first()
-            }
-        })??;
-        Some((number, entry, rank.turn))
+    /// Removes the next entry, whose key then goes last. Returns it with the turn that the key had.
+    pub(crate) fn pop(&mut self, next: NextEntry, step: u64) -> Option<(T, Turn)> {
+        let entry = self.remove(next.key, next.url, next.number)?;
+        let turn = Turn::Since {
+            step,
+            was_served: true,
+        };
+        self.change_rank(next.key, |rank| Rank { turn, ..rank });
+        Some((entry, next.turn))
     }
 
-    pub(crate) fn remove(&mut self, key: KeyIndex, number: u64) -> Option<T> {
-        self.update(key, |waiting| waiting.entries.remove(&number))?
+    pub(crate) fn remove(&mut self, key: KeyIndex, url: KeyIndex, number: u64) -> Option<T> {
+        let waiting = self.keys.get_mut(&key)?;
+        let before = waiting.length_entry(key)?;
+        let class = self.urls.get_mut(&url)?;
+        let numbers = waiting.by_url.get_mut(&url)?;
+        let entry = waiting.entries.remove(&number)?;
+        numbers.remove(&number);
+        if numbers.is_empty() {
+            waiting.by_url.remove(&url);
+            class.by_rank.remove(&(waiting.rank, key));
+        }
+        class.length -= 1;
+        if class.length == 0 {
+            self.urls.remove(&url);
+        }
+        self.by_length.remove(&before);
+        self.by_length.extend(waiting.length_entry(key));
+        if waiting.entries.is_empty() {
+            self.keys.remove(&key);
+        }
+        Some(entry)
     }
 
     pub(crate) fn set_in_flight(&mut self, key: KeyIndex, in_flight: u32) {
-        self.update(key, |waiting| waiting.rank.in_flight = in_flight);
+        self.change_rank(key, |rank| Rank { in_flight, ..rank });
     }
 
-    /// Changes a key, if it waits, and updates the indexes.
-    fn update<R>(
-        &mut self,
-        key: KeyIndex,
-        change: impl FnOnce(&mut WaitingKey<T>) -> R,
-    ) -> Option<R> {
-        let waiting = self.keys.get_mut(&key)?;
-        if let Some((&oldest, _)) = waiting.entries.first_key_value() {
-            let length = waiting.entries.len();
-            self.by_rank.remove(&(waiting.rank, key));
-            self.by_length.remove(&(length, Reverse(oldest), key));
+    /// Changes the rank of a key, if it waits.
+    fn change_rank(&mut self, key: KeyIndex, change: impl FnOnce(Rank) -> Rank) {
+        let Some(waiting) = self.keys.get_mut(&key) else {
+            return;
+        };
+        let before = waiting.rank;
+        waiting.rank = change(before);
+        if waiting.rank == before {
+            return;
         }
-        let result = change(waiting);
-        if let Some((&oldest, _)) = waiting.entries.first_key_value() {
-            let length = waiting.entries.len();
-            self.by_rank.insert((waiting.rank, key));
-            self.by_length.insert((length, Reverse(oldest), key));
-        } else {
-            self.keys.remove(&key);
+        for url in waiting.by_url.keys() {
+            if let Some(class) = self.urls.get_mut(url) {
+                class.by_rank.remove(&(before, key));
+                class.by_rank.insert((waiting.rank, key));
+            }
         }
-        Some(result)
+    }
+}
+
+impl<T> WaitingKey<T> {
+    /// Returns its element of `by_length`.
+    fn length_entry(&self, key: KeyIndex) -> Option<(usize, Reverse<u64>, KeyIndex)> {
+        let (oldest, _) = self.entries.first_key_value()?;
+        Some((self.entries.len(), Reverse(*oldest), key))
     }
 }

@@ -1,9 +1,12 @@
 //! The queue of a group, in which requests and connections wait for capacity.
 
+pub(super) mod caps;
 pub mod claim;
 mod fair_order;
+pub(super) mod loads;
 mod losses;
 pub mod scheduler;
+mod upkeep;
 mod wait_queue;
 
 // `wait_queue.rs` imports its locks and atomics from its parent module, so that
@@ -11,6 +14,7 @@ mod wait_queue;
 use std::sync;
 
 pub use self::scheduler::{Congestion, FreedCapacity, SubqueueId};
+pub use self::upkeep::LimitUpkeep;
 pub use self::wait_queue::{
-    InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter, Wakeup, Wakeups,
+    InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter, WaiterNeeds, Wakeup, Wakeups,
 };

@@ -6,7 +6,8 @@
 //! do those that need a new connection: retries and relayed connections. For backends with HTTP/2
 //! the requests of each worker have their own subqueue, too, because only that worker can open
 //! streams on its connections. Sticky clients wait in a subqueue for their backend, which the
-//! places at other backends do not wake.
+//! places at other backends do not wake. Requests that wait for the adaptive limit do not hold up
+//! the URLs that it leaves alone.
 //!
 //! **One wakeup is sent for each free place**, to the next ticket of all subqueues. More wakeups
 //! would race for the place, and the worker that has freed it would win whatever the order says. A
@@ -19,21 +20,22 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU32;
-use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use weir_base::id::{BackendSlot, GroupSlot, WorkerId};
 use weir_config::{Priority, QueueOrder};
 
-use super::claim::{Claim, KEYS, KeyIndex};
-use super::fair_order::{FairOrder, Longest, Rank, Turn};
+use super::caps::{Caps, Scarcity};
+use super::claim::{Claim, KeyIndex, UrlName};
+use super::fair_order::{FairOrder, Longest, NextEntry, Rank, Turn};
+use super::loads::KeyLoads;
 use super::losses::{GivingUp, Losses};
 
 const PRIORITIES: usize = Priority::ALL.len();
 /// Number of places that a priority gets for each place of the lower ones.
 const PLACES_BEFORE_LOWER: u32 = 9;
+/// Number of keys in each URL class whose waits are looked at for the caps.
+const KEYS_REVIEWED: usize = 16;
 
 /// What the requests in a subqueue have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +47,8 @@ pub struct SubqueueId {
     pub worker: Option<WorkerId>,
     /// The only backend that they can use.
     pub backend: Option<BackendSlot>,
+    /// True if the adaptive limit applies to them.
+    pub is_throttled: bool,
 }
 
 impl SubqueueId {
@@ -56,6 +60,7 @@ impl SubqueueId {
             needs_new_connection: false,
             worker: None,
             backend: None,
+            is_throttled: false,
         }
     }
 
@@ -90,12 +95,10 @@ pub struct Congestion {
     pub waiting: u32,
     /// The number of requests in flight with that key.
     pub in_flight: u32,
+    /// The URL class with the most waiting requests, and their number.
+    pub url: UrlName,
+    pub url_waiting: u32,
 }
-
-/// The number of requests in flight for each key; woken tickets count as well. The counters are
-/// allocated at their first use, and a clone has the same ones.
-#[derive(Clone, Default)]
-pub(crate) struct KeyLoads(Arc<OnceLock<Box<[AtomicU32; KEYS]>>>);
 
 /// A ticket, as the scheduler knows it. `H` is the means to wake its holder.
 #[derive(Clone)]
@@ -103,6 +106,8 @@ pub(crate) struct QueueEntry<H> {
     pub(crate) subqueue: SubqueueId,
     pub(crate) number: u64,
     pub(crate) claim: Claim,
+    pub(crate) url: UrlName,
+    pub(crate) since_micros: u64,
     pub(crate) holder: H,
 }
 
@@ -124,6 +129,9 @@ pub(crate) struct QueueScheduler<H> {
     lead: [u32; PRIORITIES],
     losses: Losses,
     giving_up: GivingUp,
+    caps: Caps,
+    /// The URL class that was served last. It yields to others, even with nothing in flight.
+    last_url: Option<KeyIndex>,
 }
 
 /// Tickets that wait for the same capacity.
@@ -148,27 +156,6 @@ enum SubqueueState {
     Blocked { by: u64 },
 }
 
-impl KeyLoads {
-    pub(crate) fn up(&self, key: KeyIndex) {
-        self.counter(key).fetch_add(1, SeqCst);
-    }
-
-    pub(crate) fn down(&self, key: KeyIndex) {
-        self.counter(key).fetch_sub(1, SeqCst);
-    }
-
-    fn get(&self, key: KeyIndex) -> u32 {
-        self.counter(key).load(SeqCst)
-    }
-
-    fn counter(&self, key: KeyIndex) -> &AtomicU32 {
-        let counters = self
-            .0
-            .get_or_init(|| Box::new([const { AtomicU32::new(0) }; KEYS]));
-        &counters[key.index()]
-    }
-}
-
 impl<H> QueueScheduler<H> {
     pub(crate) fn new(loads: KeyLoads) -> QueueScheduler<H> {
         QueueScheduler {
@@ -183,6 +170,8 @@ impl<H> QueueScheduler<H> {
             lead: [0; PRIORITIES],
             losses: Losses::default(),
             giving_up: GivingUp::Nobody,
+            caps: Caps::default(),
+            last_url: None,
         }
     }
 
@@ -214,17 +203,27 @@ impl<H> QueueScheduler<H> {
     }
 
     /// Returns the ticket whose place in a full queue goes to `newcomer`: the oldest of the longest
-    /// key in the lowest priority. Returns `None` if that would not be fairer than to reject the
-    /// newcomer, whose client has not waited yet.
+    /// key in the lowest priority that has more than a tenth of the queue. Returns `None` if that
+    /// would not be fairer than to reject the newcomer, whose client has not waited yet.
     pub(crate) fn displaced_by(
         &self,
         newcomer: &Claim,
         order: QueueOrder,
     ) -> Option<&QueueEntry<H>> {
         let own_priority = newcomer.priority() as usize;
-        let longest = (own_priority..PRIORITIES)
+        let reserved = (0..PRIORITIES)
+            .map(|priority| self.priority_length(priority))
+            .sum::<usize>()
+            .div_ceil(PLACES_BEFORE_LOWER as usize + 1);
+        let priority = (0..PRIORITIES)
             .rev()
-            .find_map(|priority| self.longest(priority))?;
+            .find(|priority| {
+                self.priority_length(*priority) + usize::from(*priority == own_priority) > reserved
+            })
+            .or_else(|| {
+                (own_priority..PRIORITIES).rfind(|priority| self.priority_length(*priority) > 0)
+            })?;
+        let longest = self.longest(priority)?;
         let gives_way = longest.oldest.claim.priority() != newcomer.priority()
             || self.is_newest_first(order, longest.oldest.claim.key())
             || longest.length > self.key_length(newcomer.key(), own_priority) + 1;
@@ -257,7 +256,13 @@ impl<H> QueueScheduler<H> {
         });
         subqueue.order = order;
         let waiting = &mut subqueue.waiting[entry.claim.priority() as usize];
-        waiting.push(key, Rank { in_flight, turn }, entry.number, entry);
+        waiting.push(
+            key,
+            entry.claim.url(),
+            Rank { in_flight, turn },
+            entry.number,
+            entry,
+        );
     }
 
     /// Returns the next ticket to wake, if there may be a place for it.
@@ -266,26 +271,23 @@ impl<H> QueueScheduler<H> {
         let has_place = self.woken.len() < counted.max(self.may_have_more.into()) as usize;
         let mut next = None;
         for priority in 0..PRIORITIES {
-            let Some(subqueue) = self.next_subqueue(priority, has_place) else {
+            let Some((entry, id)) = self.next_entry(priority, has_place) else {
                 continue;
             };
-            next = Some((priority, subqueue));
+            next = Some((priority, entry, id));
             if !self.yields_to_lower(priority) {
                 break;
             }
         }
-        let (priority, id) = next?;
-        let subqueue = self.subqueues.get(&id)?;
-        let is_newest_first =
-            self.is_newest_first(subqueue.order, subqueue.waiting[priority].next_key()?);
+        let (priority, next, id) = next?;
         let subqueue = self.subqueues.get_mut(&id)?;
         self.steps += 1;
-        let (number, entry, turn) = subqueue.waiting[priority].pop(is_newest_first, self.steps)?;
+        let (entry, turn) = subqueue.waiting[priority].pop(next, self.steps)?;
         subqueue.woken += 1;
-        self.woken.insert(number, turn);
+        self.woken.insert(entry.number, turn);
         self.woken_by_priority[priority] += 1;
         // Otherwise one key would get all places that become free together.
-        self.loads.up(entry.claim.key());
+        self.loads.count_woken(&entry.claim);
         self.rank_again(entry.claim.key());
         Some(entry)
     }
@@ -303,7 +305,13 @@ impl<H> QueueScheduler<H> {
                 subqueue.state = SubqueueState::Blocked { by: entry.number };
             }
             let waiting = &mut subqueue.waiting[entry.claim.priority() as usize];
-            waiting.put_back(key, Rank { in_flight, turn }, entry.number, entry);
+            waiting.put_back(
+                key,
+                entry.claim.url(),
+                Rank { in_flight, turn },
+                entry.number,
+                entry,
+            );
         }
         self.forget_useless_capacity();
     }
@@ -314,6 +322,7 @@ impl<H> QueueScheduler<H> {
         self.may_have_more |= self.free.iter().filter(|units| **units > 0).count() > 1;
         self.free = self.free.map(|units| units.saturating_sub(1));
 
+        self.last_url = Some(claim.url());
         let priority = claim.priority() as usize;
         for lead in &mut self.lead[..priority] {
             *lead = lead.saturating_sub(PLACES_BEFORE_LOWER);
@@ -409,6 +418,36 @@ impl<H> QueueScheduler<H> {
         }
     }
 
+    /// Adjusts the caps. Only the highest priority that waits can get others capped.
+    pub(crate) fn review_caps(&mut self, scarcity: Scarcity, now_micros: u64) {
+        let priority = (0..PRIORITIES)
+            .find(|priority| self.longest(*priority).is_some())
+            .unwrap_or(0);
+        let waiting = self
+            .subqueues
+            .values()
+            .flat_map(|subqueue| subqueue.waiting[priority].fronts(KEYS_REVIEWED));
+        self.caps.review(&self.loads, waiting, scarcity, now_micros);
+    }
+
+    pub(crate) fn has_caps(&self) -> bool {
+        !self.caps.is_empty()
+    }
+
+    pub(crate) fn is_capped(&self, claim: &Claim) -> bool {
+        self.caps.is_reached(claim.key(), &self.loads)
+            || self.caps.is_reached(claim.url(), &self.loads)
+    }
+
+    pub(crate) fn holds_up_others(&self, claim: &Claim) -> bool {
+        self.caps.is_contested(claim.key()) || self.caps.is_contested(claim.url())
+    }
+
+    pub(crate) fn locks_out_others(&self, claim: &Claim) -> bool {
+        self.caps.is_monopoly(claim.key(), &self.loads)
+            || self.caps.is_monopoly(claim.url(), &self.loads)
+    }
+
     pub(crate) fn congestion(&self, now_micros: u64) -> Option<Congestion> {
         let lasted = self.losses.congested_for(now_micros)?;
         let longest = (0..PRIORITIES)
@@ -417,7 +456,10 @@ impl<H> QueueScheduler<H> {
         let claim = longest.oldest.claim;
         let lengths = (0..PRIORITIES).map(|priority| self.key_length(claim.key(), priority));
         let mut subqueues = self.subqueues.values();
+        let (url_waiting, url) = self.longest_url()?;
         Some(Congestion {
+            url,
+            url_waiting: url_waiting as u32,
             lasted,
             is_newest_first: subqueues
                 .any(|subqueue| self.is_newest_first(subqueue.order, claim.key())),
@@ -427,8 +469,8 @@ impl<H> QueueScheduler<H> {
         })
     }
 
-    /// Returns the subqueue with the next ticket of a priority, among those that may be woken.
-    fn next_subqueue(&self, priority: usize, has_place: bool) -> Option<SubqueueId> {
+    /// Returns the next ticket of a priority and its subqueue, among those that may be woken.
+    fn next_entry(&self, priority: usize, has_place: bool) -> Option<(NextEntry, SubqueueId)> {
         let wakeable = self
             .subqueues
             .iter()
@@ -438,9 +480,15 @@ impl<H> QueueScheduler<H> {
                 SubqueueState::Blocked { .. } => false,
             });
         wakeable
-            .filter_map(|(id, subqueue)| Some((subqueue.waiting[priority].next_rank()?, *id)))
+            .filter_map(|(id, subqueue)| {
+                let next = subqueue.waiting[priority].next(
+                    |url| self.loads.get(url) + u32::from(self.last_url == Some(url)),
+                    |key| self.caps.is_reached(key, &self.loads),
+                    |key| self.is_newest_first(subqueue.order, key),
+                );
+                Some((next?, *id))
+            })
             .min()
-            .map(|(_, id)| id)
     }
 
     fn update_order(&mut self, now_micros: u64) {
@@ -474,6 +522,26 @@ impl<H> QueueScheduler<H> {
             .max_by_key(|longest| (longest.length, Reverse(longest.number)))
     }
 
+    /// Returns the most tickets that one URL class has, and its name.
+    fn longest_url(&self) -> Option<(usize, UrlName)> {
+        let mut urls = BTreeMap::new();
+        let orders = self
+            .subqueues
+            .values()
+            .flat_map(|subqueue| &subqueue.waiting);
+        for (length, entry) in orders.flat_map(FairOrder::urls) {
+            urls.entry(entry.claim.url()).or_insert((0, entry.url)).0 += length;
+        }
+        urls.into_values().max_by_key(|(length, _)| *length)
+    }
+
+    fn priority_length(&self, priority: usize) -> usize {
+        self.subqueues
+            .values()
+            .map(|subqueue| subqueue.waiting[priority].len())
+            .sum()
+    }
+
     fn key_length(&self, key: KeyIndex, priority: usize) -> usize {
         let subqueues = self.subqueues.values();
         subqueues
@@ -489,7 +557,9 @@ impl<H> QueueScheduler<H> {
                 .get_mut(&entry.subqueue)
                 .is_some_and(|subqueue| {
                     let waiting = &mut subqueue.waiting[entry.claim.priority() as usize];
-                    waiting.remove(entry.claim.key(), entry.number).is_some()
+                    waiting
+                        .remove(entry.claim.key(), entry.claim.url(), entry.number)
+                        .is_some()
                 })
     }
 
@@ -498,7 +568,7 @@ impl<H> QueueScheduler<H> {
         let turn = self.woken.remove(&entry.number)?;
         self.subqueues.get_mut(&entry.subqueue)?.woken -= 1;
         self.woken_by_priority[entry.claim.priority() as usize] -= 1;
-        self.loads.down(entry.claim.key());
+        self.loads.down(entry.claim.key(), entry.claim.url());
         self.rank_again(entry.claim.key());
         Some(turn)
     }

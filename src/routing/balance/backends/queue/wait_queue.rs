@@ -7,15 +7,16 @@
 //! lock.
 //!
 //! A free place goes to the highest priority that waits, except that every tenth goes to a lower
-//! one. Within a priority it goes to the key with the fewest requests in flight (`fair_order.rs`),
-//! and there to the oldest request, or to the newest while clients give up (`losses.rs`).
+//! one. Within a priority it goes to the key and URL class with the fewest requests in flight
+//! (`fair_order.rs`) unless they are capped (`caps.rs`), and there to the oldest request, or to the
+//! newest while clients give up (`losses.rs`).
 //!
 //! Releases are not counted while nothing waits. So the first ticket of a subqueue is woken at
 //! once, because there may be free capacity, and so are the next ones until a wakeup finds none.
 
 use std::collections::VecDeque;
 use std::fmt::{Debug, Formatter};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{OnceLock, PoisonError};
 use std::task::Waker;
 
@@ -27,9 +28,11 @@ use super::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
 use super::sync::atomic::{AtomicU32, fence};
 use super::sync::{Arc, Mutex, MutexGuard};
 use crate::backends::limit::LimitReached;
-use crate::backends::queue::claim::{Claim, KeyIndex};
+use crate::backends::queue::caps::Scarcity;
+use crate::backends::queue::claim::{Claim, KeyIndex, UrlName};
+use crate::backends::queue::loads::KeyLoads;
 use crate::backends::queue::scheduler::{Congestion, FreedCapacity, SubqueueId};
-use crate::backends::queue::scheduler::{KeyLoads, QueueEntry, QueueScheduler};
+use crate::backends::queue::scheduler::{QueueEntry, QueueScheduler};
 
 /// The number of the next ticket. All queues share it, because a wakeup can arrive after its waiter
 /// has moved to another queue, and must not be taken for one from there.
@@ -45,6 +48,8 @@ struct Queue {
     scheduler: Mutex<QueueScheduler<TicketHolder>>,
     loads: KeyLoads,
     watcher: OnceLock<Waker>,
+    /// Changed only while `scheduler` is locked.
+    has_caps: AtomicBool,
     /// The requests that were rejected for lack of capacity, by priority.
     rejected: [AtomicU64; Priority::ALL.len()],
 }
@@ -55,10 +60,18 @@ pub struct TicketRequest {
     pub subqueue: SubqueueId,
     pub waiter: Waiter,
     pub claim: Claim,
+    pub url: UrlName,
     /// The order of its subqueue.
     pub order: QueueOrder,
     /// The time, on a clock that all workers share.
     pub now_micros: u64,
+}
+
+/// The parts of a [`SubqueueId`] that can change during a wait.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WaiterNeeds {
+    pub backend: Option<BackendSlot>,
+    pub is_throttled: bool,
 }
 
 /// The owner of a ticket.
@@ -97,6 +110,7 @@ impl Default for Queue {
             scheduler: Mutex::new(QueueScheduler::new(loads.clone())),
             loads,
             watcher: OnceLock::new(),
+            has_caps: AtomicBool::new(false),
             rejected: Default::default(),
         }
     }
@@ -120,6 +134,45 @@ impl WaitQueue {
     /// Wakes `watcher` whenever a ticket enters the empty queue. Only the first call has an effect.
     pub fn watch(&self, watcher: &Waker) {
         self.0.watcher.get_or_init(|| watcher.clone());
+    }
+
+    /// Returns whether new requests may have to wait although there is capacity.
+    #[inline]
+    #[must_use]
+    pub fn is_contended(&self) -> bool {
+        !self.is_empty() || self.has_caps()
+    }
+
+    #[inline]
+    pub(crate) fn has_caps(&self) -> bool {
+        self.0.has_caps.load(Relaxed)
+    }
+
+    /// Returns whether a new request must wait, because its client or URL class is at its cap.
+    #[must_use]
+    pub fn is_capped(&self, claim: &Claim) -> bool {
+        self.has_caps() && self.lock().is_capped(claim)
+    }
+
+    /// Returns whether others are waiting for places that this client or URL class has held for long.
+    #[must_use]
+    pub fn holds_up_others(&self, claim: &Claim) -> bool {
+        self.has_caps() && self.lock().holds_up_others(claim)
+    }
+
+    /// Like [`holds_up_others`](Self::holds_up_others), if those are nearly all places.
+    #[must_use]
+    pub fn locks_out_others(&self, claim: &Claim) -> bool {
+        self.has_caps() && self.lock().locks_out_others(claim)
+    }
+
+    pub(super) fn review_caps(&self, scarcity: Scarcity, now_micros: u64) {
+        if self.is_contended() {
+            self.change(|scheduler| {
+                scheduler.review_caps(scarcity, now_micros);
+                self.0.has_caps.store(scheduler.has_caps(), Relaxed);
+            });
+        }
     }
 
     /// Returns whether new requests must wait, because others wait in this subqueue.
@@ -175,6 +228,8 @@ impl WaitQueue {
             subqueue: request.subqueue,
             number: NEXT_TICKET.fetch_add(1, Relaxed),
             claim: request.claim,
+            url: request.url,
+            since_micros: request.now_micros,
             holder: TicketHolder {
                 waiter: request.waiter,
                 wakeups: wakeups.clone(),
@@ -237,11 +292,12 @@ impl WaitQueue {
     #[must_use]
     pub fn count_in_flight(&self, claim: &Claim) -> InFlightGuard {
         let key = claim.key();
-        self.0.loads.up(key);
+        self.0.loads.count_sent(claim);
         self.rank_again(key);
         InFlightGuard {
             queue: self.clone(),
             key,
+            url: claim.url(),
         }
     }
 
@@ -276,7 +332,7 @@ impl WaitQueue {
     fn rank_again(&self, key: KeyIndex) {
         // Either this sees a new ticket of the key, or `enter` sees the new count.
         if self.0.tickets.load(SeqCst) > 0 {
-            self.lock().rank_again(key);
+            self.change(|scheduler| scheduler.rank_again(key));
         }
     }
 
@@ -349,13 +405,18 @@ impl Ticket {
             .change(|scheduler| scheduler.put_back(entry, wakeup.releases));
     }
 
-    /// Like [`wait_again`](Self::wait_again), for a holder that now needs this `backend`, or any.
-    pub fn wait_for(&mut self, backend: Option<BackendSlot>, wakeup: &Wakeup) {
-        if self.entry.subqueue.backend == backend {
+    /// Like [`wait_again`](Self::wait_again), for a holder whose needs may have changed.
+    pub fn wait_for(&mut self, needs: WaiterNeeds, wakeup: &Wakeup) {
+        let subqueue = SubqueueId {
+            backend: needs.backend,
+            is_throttled: needs.is_throttled,
+            ..self.entry.subqueue
+        };
+        if self.entry.subqueue == subqueue {
             return self.wait_again(wakeup);
         }
         let old = self.entry.clone();
-        self.entry.subqueue.backend = backend;
+        self.entry.subqueue = subqueue;
         let new = self.entry.clone();
         self.queue.change(|scheduler| scheduler.replace(&old, new));
     }
@@ -391,11 +452,12 @@ impl Drop for Ticket {
 pub struct InFlightGuard {
     queue: WaitQueue,
     key: KeyIndex,
+    url: KeyIndex,
 }
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.queue.0.loads.down(self.key);
+        self.queue.0.loads.down(self.key, self.url);
         self.queue.rank_again(self.key);
     }
 }

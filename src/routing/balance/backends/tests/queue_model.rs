@@ -16,7 +16,7 @@ use weir_config::{Priority, QueueOrder};
 
 use crate::backends::queue::FreedCapacity;
 use crate::backends::queue::SubqueueId;
-use crate::backends::queue::claim::Claim;
+use crate::backends::queue::claim::{Claim, UrlName};
 
 // The real source file, compiled with the types of `loom` instead of those of `std`.
 #[expect(
@@ -115,6 +115,7 @@ fn request(worker: u16, subqueue_of: u16, priority: Priority) -> TicketRequest {
         },
         waiter: Waiter::Client(Key::new(worker.into(), 0)),
         claim: Claim::from_hash(worker.into(), priority),
+        url: UrlName::default(),
         order: QueueOrder::Newest,
         now_micros: 0,
     }

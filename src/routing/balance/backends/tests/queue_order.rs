@@ -149,15 +149,15 @@ fn every_tenth_place_goes_to_the_next_lower_priority() {
 
 #[test]
 fn full_queue_rejects_the_longest_key_of_the_lowest_priority() {
-    let mut group = Group::new(4);
+    let mut group = Group::new(5);
     group.arrive([1, 1, 1], Normal);
-    group.arrive([2], Low);
+    group.arrive([2, 2], Low);
     group.arrive([3, 4, 1, 3], Normal);
     // The last two would not make the queue fairer.
-    assert_eq!(group.rejected, [3, 0, 6, 7]);
+    assert_eq!(group.rejected, [3, 0, 7, 8]);
     group.arrive([5], Low);
     group.arrive([1], High);
-    assert_eq!(group.rejected[4..], [8, 1]);
+    assert_eq!(group.rejected[4..], [9, 1]);
 }
 
 #[test]
@@ -223,4 +223,13 @@ fn any_number_of_keys_shares_the_same_counters() {
     group.arrive((0..9).map(|number| 7 + number * KEYS as u64), Normal);
     let congestion = group.queue.congestion(600 * MILLISECOND);
     assert_eq!(congestion.map(|congestion| congestion.waiting), Some(9));
+}
+
+#[test]
+fn high_priority_cannot_take_the_whole_queue() {
+    let mut group = Group::new(20);
+    group.arrive(0..20, High);
+    group.arrive([21, 22, 23], Normal);
+    group.arrive([24], High);
+    assert_eq!(group.rejected, [0, 1, 22, 23]);
 }

@@ -1,0 +1,329 @@
+//! Finds the size of a limit that is in force.
+//!
+//! It begins with a few places, so that the backends can work off their queues. If responses then
+//! get quicker, the backends were full. From there on the limit keeps responses at about twice the
+//! *base*, which is their time without a queue, much as FAST TCP does (Wei et al., 2006). If they
+//! do not, the backends are only slow, and the limit ends.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::detector::{LATE_MIN, OverloadEvidence};
+
+/// Number of responses that show whether the limit helps.
+const SAMPLES: usize = 4;
+
+/// The most places that a limit begins with.
+const SMALL: f32 = 6.0;
+
+/// A place is free again after this many base times, so that long polls, uploads and hung requests
+/// do not use the limit up.
+const HELD_BASES: u32 = 8;
+const HELD_MIN: Duration = Duration::from_secs(1);
+
+/// The time that other nodes may need to start their limits.
+const PROVING_MIN: Duration = Duration::from_millis(1500);
+
+/// The shortest [`ControlPeriod`].
+const PERIOD_MIN: Duration = Duration::from_secs(3);
+
+/// The limit ends when it has hardly been reached for this long.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+
+/// If the backends stay silent for this long, even the first few places may be too many.
+const DRAINING_MAX: Duration = Duration::from_secs(15);
+
+pub(super) struct LimitController {
+    size: f32,
+    base: Duration,
+    /// `None` if a previous process has started the limit.
+    evidence: Option<OverloadEvidence>,
+    stage: ControlStage,
+    /// The earliest time at which it may turn out useless.
+    due: Duration,
+    places: BTreeSet<PlaceId>,
+    next_number: u64,
+    /// The number of the newest place that has had a response.
+    responded: u64,
+    /// The share of recent samples in which it was reached, and when that share was last high.
+    reached: f32,
+    was_reached_at: Duration,
+}
+
+/// Identifies a place. The first in order is the next to expire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PlaceId {
+    expires: Duration,
+    number: u64,
+}
+
+enum ControlStage {
+    /// No request with a place has had a response yet.
+    Draining {
+        since: Duration,
+    },
+    /// Collects the times of the places from the number `first` on, to compare them with the time
+    /// `before` the limit.
+    Proving {
+        before: Duration,
+        first: u64,
+        times: Vec<Duration>,
+    },
+    Steady(ControlPeriod),
+    /// The backends take this long even without a queue, so the limit does not help.
+    Useless(Duration),
+}
+
+/// The responses of a few seconds.
+struct ControlPeriod {
+    began: Duration,
+    first_size: f32,
+    largest_size: f32,
+    responses: u32,
+    /// The sum of the logarithms of their times in seconds.
+    log_sum: f32,
+}
+
+impl LimitController {
+    /// `is_repeated` is true if a limit has lately seemed useless, and things got worse without it.
+    pub(super) fn new(
+        evidence: OverloadEvidence,
+        is_repeated: bool,
+        now: Duration,
+    ) -> LimitController {
+        // A node with few requests may be one of many.
+        let size = (evidence.rate / 4.0).clamp(1.0, SMALL);
+        LimitController {
+            evidence: Some(evidence),
+            due: now
+                + if is_repeated {
+                    DRAINING_MAX
+                } else {
+                    PROVING_MIN
+                },
+            stage: ControlStage::Draining { since: now },
+            ..LimitController::resume(size as u32, evidence.usual, now)
+        }
+    }
+
+    /// Continues with a size and a base that are known.
+    pub(super) fn resume(size: u32, base: Duration, now: Duration) -> LimitController {
+        // The places of an earlier limit may still be returned, and must have lower numbers.
+        let first = now.as_nanos() as u64;
+        LimitController {
+            size: size.max(1) as f32,
+            base: base.max(LATE_MIN / 2),
+            evidence: None,
+            due: now,
+            stage: ControlStage::Steady(ControlPeriod::new(size as f32, now)),
+            places: BTreeSet::new(),
+            next_number: first + 1,
+            responded: first,
+            reached: 1.0,
+            was_reached_at: now,
+        }
+    }
+
+    pub(super) fn size(&self) -> u32 {
+        self.size.round() as u32
+    }
+
+    pub(super) fn base(&self) -> Duration {
+        self.base
+    }
+
+    pub(super) fn patience(&self) -> Option<Duration> {
+        Some(self.evidence?.patience)
+    }
+
+    pub(super) fn free_places(&self) -> u32 {
+        self.size().saturating_sub(self.places.len() as u32)
+    }
+
+    /// Returns the time of responses without a queue, if that is too long for the limit to help.
+    pub(super) fn slow_time(&self) -> Option<Duration> {
+        match self.stage {
+            ControlStage::Useless(time) => Some(time),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_idle(&self, now: Duration) -> bool {
+        now >= self.was_reached_at + IDLE_MAX.max(2 * self.base)
+    }
+
+    /// Reports whether at least half of the places are taken.
+    fn is_used(&self) -> bool {
+        2 * self.places.len() as u32 >= self.size()
+    }
+
+    /// Looks whether requests are held back, by the limit or by the caps of its queue.
+    pub(super) fn sample_demand(&mut self, has_caps: bool, now: Duration) {
+        let is_reached = has_caps || self.free_places() == 0;
+        self.reached += (f32::from(is_reached) - self.reached) / 16.0;
+        if is_reached && self.reached > 0.25 {
+            self.was_reached_at = now;
+        }
+    }
+
+    pub(super) fn take_place(&mut self, now: Duration) -> PlaceId {
+        let place = PlaceId {
+            expires: now + HELD_MIN.max(self.base * HELD_BASES),
+            number: self.next_number,
+        };
+        self.next_number += 1;
+        self.places.insert(place);
+        place
+    }
+
+    pub(super) fn return_place(&mut self, place: PlaceId) {
+        self.places.remove(&place);
+    }
+
+    /// Frees the places that have expired. Each counts as a late response unless a later request
+    /// was served, because the backends may never respond.
+    pub(super) fn expire_places(&mut self, now: Duration) {
+        while let Some(&place) = self.places.first()
+            && place.expires <= now
+        {
+            self.places.remove(&place);
+            let may_shrink = match self.stage {
+                ControlStage::Draining { since } => now >= since + DRAINING_MAX,
+                ControlStage::Steady(_) => true,
+                ControlStage::Proving { .. } | ControlStage::Useless(_) => false,
+            };
+            if may_shrink && place.number > self.responded {
+                self.size = (self.size - 0.5).max(1.0);
+            }
+        }
+    }
+
+    pub(super) fn is_late(&self, took: Duration) -> bool {
+        took > 2 * self.base
+    }
+
+    /// Adjusts the limit to the time of a response, before its place is returned.
+    pub(super) fn record_response(&mut self, place: PlaceId, took: Duration, now: Duration) {
+        let was_overtaken = place.number < self.responded && !self.places.contains(&place);
+        self.responded = self.responded.max(place.number);
+        let patience = self.patience().unwrap_or(16 * self.base);
+        match &mut self.stage {
+            ControlStage::Draining { .. } => {
+                self.stage = ControlStage::Proving {
+                    before: took.max(patience),
+                    first: self.next_number,
+                    times: Vec::new(),
+                };
+            }
+            ControlStage::Proving { before, .. } if took < (*before / 2).max(self.base) => {
+                // The usual time may have been learned during the overload.
+                self.base = self.base.min(3 * took).max(LATE_MIN / 2);
+                self.stage = ControlStage::Steady(ControlPeriod::new(self.size, now));
+            }
+            ControlStage::Proving {
+                before,
+                first,
+                times,
+            } if place.number >= *first => {
+                times.push(took);
+                if times.len() < SAMPLES {
+                    return;
+                }
+                let quickest = times.drain(..).fold(took, Duration::min);
+                if quickest > *before * 3 / 2 || now < self.due {
+                    // Other nodes have not begun to limit yet.
+                    *before = quickest.max(*before);
+                    *first = self.next_number;
+                } else {
+                    self.stage = ControlStage::Useless(quickest);
+                }
+            }
+            // A request that others have overtaken was slow for a reason of its own.
+            ControlStage::Steady(period) if !was_overtaken => {
+                period.add(took, self.size);
+                self.resize(took);
+                self.review_period(patience, now);
+            }
+            _ => {}
+        }
+    }
+
+    /// The second term of the step favours small limits. So nodes that know nothing of each other end
+    /// up with equal shares.
+    fn resize(&mut self, took: Duration) {
+        let headroom = (2 * self.base).div_duration_f32(took) - 1.0;
+        let step = (headroom.clamp(-0.5, 1.0) + 0.5 / self.size) / 2.0;
+        if step < 0.0 || self.is_used() {
+            self.size = (self.size + step).max(1.0);
+        }
+        // A limit far below the demand may mean that the base is too low, or lower than that of other
+        // nodes. Raising it is harmless as long as clients wait far longer.
+        if let Some(OverloadEvidence {
+            usual,
+            patience,
+            rate,
+            ..
+        }) = self.evidence
+            && step < 0.0
+            && self.size < (rate * usual.max(LATE_MIN / 2).as_secs_f32() * 0.75).max(SMALL)
+            && self.base < (3 * usual).min(patience.max(HELD_MIN) / 8)
+        {
+            self.base = self.base.mul_f32(1.0 + 0.1 / self.size.max(SMALL));
+        }
+    }
+
+    /// Checks at the end of a period whether the backends have become slower.
+    fn review_period(&mut self, patience: Duration, now: Duration) {
+        let ControlStage::Steady(period) = &self.stage else {
+            return;
+        };
+        let length = now.saturating_sub(period.began);
+        if length < PERIOD_MIN.max(self.base * HELD_BASES) || period.responses < SAMPLES as u32 {
+            return;
+        }
+        let typical = period.typical();
+        let is_minimal = period.largest_size < 1.5;
+        let is_stuck = self.free_places() == 0 && self.size < 1.5 * period.first_size;
+        let throughput = period.responses as f32 / length.as_secs_f32();
+        let serves_fewer = is_stuck
+            && self
+                .evidence
+                .is_some_and(|evidence| 3.0 * throughput < evidence.throughput);
+        if serves_fewer || is_minimal && 2 * typical > patience.max(4 * self.base) {
+            if now >= self.due {
+                self.stage = ControlStage::Useless(typical);
+                return;
+            }
+        } else {
+            // One bad period may be the doing of another node.
+            self.due = self.due.max(now + 2 * PERIOD_MIN);
+            if is_minimal {
+                self.base = self.base.max(typical * 2 / 3);
+            }
+        }
+        self.stage = ControlStage::Steady(ControlPeriod::new(self.size, now));
+    }
+}
+
+impl ControlPeriod {
+    fn new(size: f32, now: Duration) -> ControlPeriod {
+        ControlPeriod {
+            began: now,
+            first_size: size,
+            largest_size: size,
+            responses: 0,
+            log_sum: 0.0,
+        }
+    }
+
+    fn add(&mut self, took: Duration, size: f32) {
+        self.largest_size = self.largest_size.max(size);
+        self.responses += 1;
+        self.log_sum += took.max(LATE_MIN / 2).as_secs_f32().ln();
+    }
+
+    /// Returns the geometric mean of the times.
+    fn typical(&self) -> Duration {
+        Duration::from_secs_f32((self.log_sum / self.responses as f32).exp())
+    }
+}

@@ -1,0 +1,232 @@
+//! Decides when the adaptive limit starts, and to which URL classes it applies.
+//!
+//! Nothing is counted until a client gives up. That begins a [`Survey`] of about a second, which
+//! compares the requests of each class with its prompt responses and its losses. A busy class that
+//! responds promptly leaves the survey early, so that workers rarely meet at the lock.
+
+use std::time::Duration;
+
+use crate::backends::availability::ClientMark;
+use crate::backends::judgement::{CLASSES, ClassSet, RequestProfile, UrlClass};
+
+/// No response that is this quick is late.
+pub(super) const LATE_MIN: Duration = Duration::from_millis(100);
+
+/// A survey gives no result before the first of these times. It ends after the second if it has
+/// seen enough requests, and else after the third.
+const SURVEY_MIN: Duration = Duration::from_millis(500);
+const SURVEY_USUAL: Duration = Duration::from_millis(1500);
+const SURVEY_MAX: Duration = Duration::from_secs(10);
+const REQUESTS_ENOUGH: u32 = 20;
+
+const LOSSES_MIN: u32 = 5;
+
+/// How the wait for the head of a response has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WaitResult {
+    Prompt,
+    Late,
+    /// The response was late, and that counts as a loss (`requests_max = "auto"`).
+    TooLate,
+    /// The client left before the response was late.
+    Cancelled,
+    /// The client gave up, although a later request was served. That is normal for long polls, and
+    /// for backends that are slow but not full.
+    Overtaken,
+    /// The client gave up, and no later request was served.
+    Lost,
+    /// The same in a class that is not known to respond promptly, and so may consist of long polls.
+    Unanswered,
+}
+
+/// The wait of one request at its backend.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ResponseWait {
+    pub(super) profile: RequestProfile,
+    pub(super) took: Duration,
+    /// The usual time of its class.
+    pub(super) usual: Option<Duration>,
+    pub(super) result: WaitResult,
+}
+
+/// The findings that start a limit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OverloadEvidence {
+    /// The usual time of the requests that were lost.
+    pub(super) usual: Duration,
+    /// The mean time after which they were lost.
+    pub(super) patience: Duration,
+    /// Requests a second.
+    pub(super) rate: f32,
+    /// Late responses a second.
+    pub(super) throughput: f32,
+}
+
+pub(super) struct Survey {
+    began: Duration,
+    watched: ClassSet,
+    sent: u32,
+    classes: Box<[ClassTally; CLASSES]>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct ClassTally {
+    usual: Option<Duration>,
+    prompt: u32,
+    late: u32,
+    cancelled: u32,
+    unanswered: u32,
+    sent: RequestTally,
+    /// All losses, and the sum of their times.
+    given_up: u32,
+    waited: Duration,
+    lost: RequestTally,
+}
+
+/// A number of requests, and roughly the set of their clients.
+#[derive(Clone, Copy, Default)]
+struct RequestTally {
+    requests: u32,
+    clients: u128,
+}
+
+impl ResponseWait {
+    pub(super) fn is_loss(&self) -> bool {
+        matches!(
+            self.result,
+            WaitResult::Lost | WaitResult::Unanswered | WaitResult::Overtaken | WaitResult::TooLate
+        )
+    }
+}
+
+impl Survey {
+    pub(super) fn new(began: Duration) -> Survey {
+        Survey {
+            began,
+            watched: ClassSet::ALL,
+            sent: 0,
+            classes: Box::new([ClassTally::default(); CLASSES]),
+        }
+    }
+
+    /// Returns the classes whose requests it still needs to see.
+    pub(super) fn watched(&self) -> ClassSet {
+        self.watched
+    }
+
+    pub(super) fn is_over(&self, now: Duration) -> bool {
+        let age = now.saturating_sub(self.began);
+        age >= SURVEY_MAX || age >= SURVEY_USUAL && self.sent >= REQUESTS_ENOUGH
+    }
+
+    pub(super) fn count_sent(&mut self, profile: RequestProfile) {
+        self.sent += 1;
+        self.classes[profile.class.index()].sent.add(profile.client);
+    }
+
+    pub(super) fn count(&mut self, wait: &ResponseWait) {
+        let RequestProfile { class, client, .. } = wait.profile;
+        let tally = &mut self.classes[class.index()];
+        tally.usual = wait.usual;
+        match wait.result {
+            WaitResult::Prompt => tally.prompt += 1,
+            WaitResult::Late => tally.late += 1,
+            WaitResult::TooLate => {
+                tally.late += 1;
+                tally.lost.add(client);
+            }
+            WaitResult::Cancelled => tally.cancelled += 1,
+            WaitResult::Overtaken => {}
+            WaitResult::Unanswered => tally.unanswered += 1,
+            WaitResult::Lost => tally.lost.add(client),
+        }
+        if wait.is_loss() {
+            tally.given_up += 1;
+            tally.waited += wait.took;
+        }
+        if tally.prompt >= 2 * REQUESTS_ENOUGH && !tally.is_late() {
+            self.watched = self.watched.without(class);
+        }
+    }
+
+    pub(super) fn is_late(&self, class: UrlClass, now: Duration) -> bool {
+        now >= self.began + SURVEY_MIN
+            && self.watched.contains(class)
+            && self.classes[class.index()].is_late()
+    }
+
+    pub(super) fn late_classes(&self, now: Duration) -> ClassSet {
+        self.watched
+            .iter()
+            .filter(|class| self.is_late(*class, now))
+            .collect()
+    }
+
+    /// Returns evidence if the late classes lose a quarter of their requests, or of their clients.
+    /// Counting only requests, a patient flood would hide the losses of everybody else.
+    pub(super) fn find_overload(&self, now: Duration) -> Option<OverloadEvidence> {
+        let mut all = ClassTally::default();
+        let mut usual_times = Vec::new();
+        for class in self.late_classes(now).iter() {
+            let tally = &self.classes[class.index()];
+            all.sent.merge(tally.sent);
+            all.given_up += tally.given_up;
+            all.late += tally.late;
+            all.lost.merge(tally.lost);
+            all.waited += tally.waited;
+            usual_times.extend(tally.usual);
+        }
+        let loses_quarter = |count: fn(RequestTally) -> u32| {
+            count(all.lost) >= LOSSES_MIN && 4 * count(all.lost) >= count(all.sent)
+        };
+        // This needs no knowledge of what is usual. It also holds for backends that share their CPU
+        // among all requests, and so still serve the smallest ones.
+        let loses_most = all.given_up >= REQUESTS_ENOUGH + 4 * all.late
+            && 4 * all.given_up >= 3 * all.sent.requests;
+        let is_overloaded = loses_most
+            || loses_quarter(|tally| tally.requests)
+            || loses_quarter(RequestTally::client_count);
+        if !is_overloaded || all.sent.requests < LOSSES_MIN {
+            return None;
+        }
+        usual_times.sort_unstable();
+        let median = usual_times.get(usual_times.len().saturating_sub(1) / 2);
+        let patience = all.waited / all.given_up;
+        let seconds = (now - self.began).as_secs_f32();
+        Some(OverloadEvidence {
+            throughput: all.late as f32 / seconds,
+            usual: median.copied().unwrap_or(patience / 8),
+            patience,
+            rate: self.sent as f32 / seconds,
+        })
+    }
+}
+
+impl ClassTally {
+    /// One lost request is enough, or two late responses, or eight that were cancelled. Each prompt
+    /// response outweighs twice as much.
+    fn is_late(&self) -> bool {
+        8 * (self.lost.requests + self.unanswered) + 4 * self.late + self.cancelled
+            >= 8 + 16 * self.prompt
+    }
+}
+
+impl RequestTally {
+    fn add(&mut self, client: ClientMark) {
+        self.requests += 1;
+        self.clients |= 1 << client.bucket(u128::BITS as usize);
+    }
+
+    fn merge(&mut self, other: RequestTally) {
+        self.requests += other.requests;
+        self.clients |= other.clients;
+    }
+
+    /// Estimates the number of clients by linear counting (Whang et al., 1990). Once all bits are
+    /// set, each request counts as a client.
+    fn client_count(self) -> u32 {
+        let bits = u128::BITS as f32;
+        let estimate = bits * (bits / self.clients.count_zeros() as f32).ln();
+        (estimate.round() as u32).min(self.requests)
+    }
+}

@@ -1,0 +1,453 @@
+//! The adaptive limit on the requests in flight of a group.
+//!
+//! It starts when clients give up on late responses ([`detector`]), and applies only to the URL
+//! classes that are late. Their requests then wait in the fair queue instead of in the backends,
+//! and the [`controller`] finds how many to let through. README.md has the decisions.
+//!
+//! At rest, a request only reads two words. All else is behind one lock, which the workers of a
+//! node share. Workers that start a request at the same instant may exceed the limit by one each.
+
+mod controller;
+mod detector;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use weir_base::cold::unlikely;
+use weir_config::RequestsMax;
+
+use self::controller::{LimitController, PlaceId};
+use self::detector::{LATE_MIN, ResponseWait, Survey, WaitResult};
+use super::judgement::{ClassSet, RequestProfile, UrlClass};
+use super::queue::{FreedCapacity, WaitQueue};
+use crate::table::Group;
+
+/// A client that has waited this long, and longer than usual, has given up. Before that it may just
+/// have cancelled, as type-ahead does.
+const PATIENCE_MIN: Duration = Duration::from_millis(500);
+
+/// A shorter time without a response may be chance, however soon clients give up.
+const SILENCE_MICROS_MIN: u64 = 1_000_000;
+
+/// How long after their last slow response backends still count as slow but not full.
+const SLOW_MEMORY: Duration = Duration::from_secs(60);
+
+/// The adaptive limit of one group; outlives every table.
+pub struct AutoLimit {
+    queue: WaitQueue,
+    /// Copies of what `state` implies: the classes that need a place, those that a survey counts,
+    /// and whether all places are taken.
+    limited: AtomicU64,
+    watched: AtomicU64,
+    is_full: AtomicBool,
+    /// `None` at rest.
+    state: Mutex<Option<Box<LimitState>>>,
+}
+
+#[derive(Default)]
+struct LimitState {
+    /// The time of the latest event.
+    now: Duration,
+    survey: Option<Survey>,
+    controller: Option<LimitController>,
+    limited: ClassSet,
+    slowness: Option<Slowness>,
+    /// The name of the group, once the limit has been logged.
+    logged_as: Option<Arc<str>>,
+}
+
+/// The finding that the backends are slow even without a queue.
+#[derive(Clone, Copy)]
+struct Slowness {
+    /// A response that takes no longer is not late.
+    time_max: Duration,
+    seen_at: Duration,
+}
+
+/// A limit that is in force.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ActiveLimit {
+    pub size: u32,
+    /// The typical response time of backends that have no queue.
+    pub base: Duration,
+    /// How long the requests that started it had waited.
+    pub patience: Option<Duration>,
+}
+
+/// The place of one request within the limit; returned on drop.
+pub(super) struct LimitPlace {
+    limit: Arc<AutoLimit>,
+    id: PlaceId,
+}
+
+impl AutoLimit {
+    /// Creates a limit that is not in force. Requests will wait for it in `queue`.
+    #[must_use]
+    pub fn new(queue: &WaitQueue) -> AutoLimit {
+        AutoLimit {
+            queue: queue.clone(),
+            limited: AtomicU64::new(0),
+            watched: AtomicU64::new(0),
+            is_full: AtomicBool::new(false),
+            state: Mutex::new(None),
+        }
+    }
+
+    /// Returns the limit, if it is in force.
+    #[must_use]
+    pub fn active(&self) -> Option<ActiveLimit> {
+        let state = self.state.lock();
+        let controller = state.as_ref()?.controller.as_ref()?;
+        Some(ActiveLimit {
+            size: controller.size(),
+            base: controller.base(),
+            patience: controller.patience(),
+        })
+    }
+
+    /// Continues the limit of a previous process. It applies to each class that turns out late.
+    pub fn resume(&self, size: u32, base: Duration, now_micros: u64) {
+        self.change(|state| {
+            state.advance(now_micros);
+            state.controller = Some(LimitController::resume(size, base, state.now));
+        });
+    }
+
+    /// Lets time pass: places expire, and a limit that is rarely reached ends.
+    pub fn advance(&self, now_micros: u64) {
+        if self.active().is_none() {
+            return;
+        }
+        self.change(|state| {
+            state.advance(now_micros);
+            if let Some(controller) = &mut state.controller {
+                controller.sample_demand(self.queue.has_caps(), state.now);
+            }
+        });
+    }
+
+    /// Logs the limit once, when the queue shows who waits for it.
+    pub(super) fn log_start(&self, name: &Arc<str>, now_micros: u64) {
+        let mut state = self.state.lock();
+        if let Some(state) = state.as_mut()
+            && state.logged_as.is_none()
+            && let Some(controller) = &state.controller
+            && let Some(congestion) = self.queue.congestion(now_micros)
+        {
+            let cause = match controller.patience() {
+                Some(waited) => format!("requests got no response for {} ms", waited.as_millis()),
+                None => "it was before the upgrade".to_owned(),
+            };
+            tracing::warn!(
+                url = congestion.url.shown(),
+                client = congestion.longest.shown_key(),
+                "group {name} is overloaded ({cause}): requests for late URLs now wait in weir; \
+                 requests_max = \"none\" turns this off"
+            );
+            state.logged_as = Some(Arc::clone(name));
+        }
+    }
+
+    #[inline]
+    pub(super) fn limited_classes(&self) -> ClassSet {
+        ClassSet::from_bits(self.limited.load(Relaxed))
+    }
+
+    #[inline]
+    fn watches(&self, class: UrlClass) -> bool {
+        ClassSet::from_bits(self.watched.load(Relaxed)).contains(class)
+    }
+
+    /// Reports whether a request of this class has to wait for a place.
+    #[inline]
+    pub(super) fn is_reached(&self, class: UrlClass) -> bool {
+        unlikely(self.limited_classes().contains(class)) && self.is_full.load(SeqCst)
+    }
+
+    /// Takes a place for a request that is being sent, if its class needs one.
+    pub(super) fn take_place(self: &Arc<Self>, class: UrlClass) -> Option<LimitPlace> {
+        if !self.limited_classes().contains(class) {
+            return None;
+        }
+        let id = self.change(|state| Some(state.controller.as_mut()?.take_place(state.now)))?;
+        Some(LimitPlace {
+            limit: Arc::clone(self),
+            id,
+        })
+    }
+
+    #[inline]
+    pub(super) fn record_sent(&self, profile: RequestProfile, now_micros: u64) {
+        if unlikely(self.watches(profile.class)) {
+            self.change(|state| {
+                state.advance(now_micros);
+                if let Some(survey) = &mut state.survey {
+                    survey.count_sent(profile);
+                }
+            });
+        }
+    }
+
+    /// Records the head of a response that took `micros`.
+    #[inline]
+    pub(super) fn record_response(
+        &self,
+        group: &Group,
+        profile: RequestProfile,
+        is_served: bool,
+        micros: u64,
+        now_micros: u64,
+    ) {
+        let may_be_loss = u128::from(micros) > LATE_MIN.as_micros() && group.limits_early();
+        if !unlikely(may_be_loss || self.watches(profile.class)) {
+            return;
+        }
+        let took = Duration::from_micros(micros);
+        let usual = group.history.usual_time(profile.class);
+        let exceeds =
+            |factor: u32| took > usual.map_or(PATIENCE_MIN, |usual| LATE_MIN.max(usual * factor));
+        let result = if may_be_loss && exceeds(3) && group.history.is_prompt(profile.class) {
+            WaitResult::TooLate
+        } else if exceeds(4) {
+            WaitResult::Late
+        } else if is_served && !exceeds(2) {
+            WaitResult::Prompt
+        } else {
+            // Even an overloaded backend can fail a request at once.
+            return;
+        };
+        let mut wait = ResponseWait {
+            profile,
+            took,
+            usual,
+            result,
+        };
+        if wait.is_loss() || self.watches(profile.class) {
+            self.change(|state| {
+                state.advance(now_micros);
+                state.excuse_slowness(&mut wait);
+                state.count(&wait);
+            });
+        }
+    }
+
+    /// Records that the client or a timeout has ended the wait for a response after `micros`.
+    pub(super) fn record_departure(
+        &self,
+        group: &Group,
+        profile: RequestProfile,
+        micros: u64,
+        now_micros: u64,
+    ) {
+        let took = Duration::from_micros(micros);
+        let usual = group.history.usual_time(profile.class);
+        let given_up_after = usual.map_or(PATIENCE_MIN, |usual| {
+            (4 * usual).clamp(LATE_MIN, PATIENCE_MIN).max(usual)
+        });
+        let result = if took < given_up_after {
+            WaitResult::Cancelled
+        } else if group.history.was_overtaken(
+            profile.class,
+            micros.max(SILENCE_MICROS_MIN),
+            now_micros,
+        ) {
+            WaitResult::Overtaken
+        } else if group.history.is_prompt(profile.class) {
+            WaitResult::Lost
+        } else {
+            WaitResult::Unanswered
+        };
+        let wait = ResponseWait {
+            profile,
+            took,
+            usual,
+            result,
+        };
+        if wait.is_loss() || self.watches(profile.class) {
+            self.change(|state| {
+                state.advance(now_micros);
+                state.count(&wait);
+            });
+        }
+    }
+
+    /// Changes the state, publishes the result, and offers new places to the queue.
+    #[cold]
+    fn change<R>(&self, change: impl FnOnce(&mut LimitState) -> R) -> R {
+        let mut guard = self.state.lock();
+        let state = guard.get_or_insert_default();
+        let free_before = state.free_places();
+        let result = change(state);
+        state.settle();
+        let free = state.free_places();
+        let watched = state
+            .survey
+            .as_ref()
+            .map(Survey::watched)
+            .unwrap_or_default();
+        self.watched
+            .store(watched.union(state.limited).to_bits(), Relaxed);
+        self.limited.store(state.limited.to_bits(), Relaxed);
+        self.is_full.store(free == Some(0), SeqCst);
+        if state.survey.is_none() && state.slowness.is_none() {
+            *guard = None;
+        }
+        drop(guard);
+        match (free_before, free) {
+            (Some(_), None) => self.queue.open(),
+            (Some(before), Some(free)) if free > before => {
+                self.queue
+                    .release_many(FreedCapacity::GroupRequest, free - before);
+            }
+            _ => {}
+        }
+        result
+    }
+}
+
+impl LimitState {
+    fn free_places(&self) -> Option<u32> {
+        self.controller.as_ref().map(LimitController::free_places)
+    }
+
+    fn advance(&mut self, now_micros: u64) {
+        let now = Duration::from_micros(now_micros);
+        // The clocks of workers differ a little. A larger step means that the time was set back.
+        if now + Duration::from_secs(2) < self.now {
+            *self = LimitState::default();
+        }
+        self.now = self.now.max(now);
+        self.survey.take_if(|survey| survey.is_over(self.now));
+        self.slowness
+            .take_if(|slowness| self.now >= slowness.seen_at + SLOW_MEMORY);
+        if let Some(controller) = &mut self.controller {
+            controller.expire_places(self.now);
+        }
+    }
+
+    /// Counts a late response as prompt if a limit has shown that the backends can do no better.
+    fn excuse_slowness(&mut self, wait: &mut ResponseWait) {
+        if let Some(slowness) = &mut self.slowness
+            && wait.result != WaitResult::Prompt
+            && wait.took <= slowness.time_max
+        {
+            wait.result = WaitResult::Prompt;
+            if 6 * wait.took >= slowness.time_max {
+                slowness.seen_at = self.now;
+            }
+        }
+    }
+
+    fn count(&mut self, wait: &ResponseWait) {
+        if wait.is_loss() && self.survey.is_none() {
+            self.survey = Some(Survey::new(self.now));
+        }
+        let Some(survey) = &mut self.survey else {
+            return;
+        };
+        survey.count(wait);
+        if self.controller.is_some() {
+            if survey.is_late(wait.profile.class, self.now) {
+                self.limited = self.limited.with(wait.profile.class);
+            }
+        } else if wait.is_loss()
+            && self
+                .slowness
+                .is_none_or(|slowness| self.now > slowness.seen_at + slowness.time_max / 2)
+            && survey.is_late(wait.profile.class, self.now)
+            && let Some(evidence) = survey.find_overload(self.now)
+        {
+            self.limited = survey.late_classes(self.now);
+            let is_repeated = self.slowness.take().is_some();
+            self.controller = Some(LimitController::new(evidence, is_repeated, self.now));
+        }
+    }
+
+    /// Ends a limit that is not needed or does not help. One that goes on always has a survey.
+    fn settle(&mut self) {
+        let Some(controller) = &self.controller else {
+            return;
+        };
+        let reason = if let Some(time) = controller.slow_time() {
+            self.slowness = Some(Slowness {
+                time_max: 4 * time,
+                seen_at: self.now,
+            });
+            self.survey = Some(Survey::new(self.now));
+            "is slow even with few requests"
+        } else if controller.is_idle(self.now) {
+            self.survey = None;
+            "keeps up again"
+        } else {
+            self.survey.get_or_insert_with(|| Survey::new(self.now));
+            return;
+        };
+        if let Some(name) = self.logged_as.take() {
+            tracing::info!("group {name} {reason}: the adaptive limit has ended");
+        }
+        self.controller = None;
+        self.limited = ClassSet::default();
+    }
+}
+
+impl LimitPlace {
+    /// Records the head of a response, and returns the place. Unless the request `is_served`, a
+    /// quick response shows nothing, because the backend may not have worked on it.
+    pub(super) fn responded(self, is_served: bool, micros: u64, now_micros: u64) {
+        let took = Duration::from_micros(micros);
+        self.limit.change(|state| {
+            state.advance(now_micros);
+            if let Some(controller) = &mut state.controller
+                && (is_served || controller.is_late(took))
+            {
+                controller.record_response(self.id, took, state.now);
+            }
+        });
+    }
+}
+
+impl Drop for LimitPlace {
+    fn drop(&mut self) {
+        self.limit.change(|state| {
+            if let Some(controller) = &mut state.controller {
+                controller.return_place(self.id);
+            }
+        });
+    }
+}
+
+impl Group {
+    /// Reports whether late responses start the adaptive limit even if their clients wait.
+    #[must_use]
+    pub fn limits_early(&self) -> bool {
+        self.config.requests_max == Some(RequestsMax::Auto)
+    }
+
+    /// Returns the classes to which the adaptive limit applies now.
+    #[inline]
+    pub(super) fn throttled_classes(&self) -> ClassSet {
+        self.auto_limit
+            .as_deref()
+            .map(AutoLimit::limited_classes)
+            .unwrap_or_default()
+    }
+
+    /// Reports whether the adaptive limit applies to a request. A relayed connection has no profile.
+    #[must_use]
+    pub fn throttles(&self, profile: Option<RequestProfile>) -> bool {
+        profile.is_some_and(|profile| self.throttled_classes().contains(profile.class))
+    }
+
+    /// Reports whether a request may wait in the queue as it could in a backend: beside any number
+    /// of others, and until its response timeout. A limit that was not asked for rejects nobody.
+    #[must_use]
+    pub fn waits_patiently(&self, profile: Option<RequestProfile>) -> bool {
+        self.throttles(profile)
+            && !self.limits_early()
+            && !self.queue.fairness.is_limited()
+            && self.queue.limits.has_default_bounds()
+    }
+}

@@ -1,0 +1,122 @@
+//! The timers of limits, which each worker runs for the groups in which its requests have waited.
+//!
+//! A group in trouble may have no events at all: its requests hang, and its clients wait. Running
+//! the timers here instead of on the control thread costs idle groups nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use weir_base::id::GroupSlot;
+
+use super::WaitQueue;
+use super::caps::Scarcity;
+use crate::backends::attempt::AbandonedWork;
+use crate::backends::auto_limit::AutoLimit;
+use crate::table::Group;
+
+const INTERVAL_MICROS: u64 = 50_000;
+
+/// The timers of one worker. Times are on the clock that all workers share.
+#[derive(Default)]
+pub struct LimitUpkeep {
+    groups: BTreeMap<GroupSlot, ContendedGroup>,
+    /// When the groups were last looked at.
+    reviewed_micros: u64,
+    /// By the time at which it is probably done.
+    work: BTreeMap<u64, Vec<AbandonedWork>>,
+}
+
+struct ContendedGroup {
+    name: Arc<str>,
+    queue: WaitQueue,
+    limit: Option<Arc<AutoLimit>>,
+    /// As of the latest request that had to wait.
+    scarcity: Scarcity,
+}
+
+impl LimitUpkeep {
+    /// Looks after a group until its queue and its adaptive limit are at rest.
+    pub fn watch(&mut self, group: &Group) {
+        let mut scarcity = Scarcity::default();
+        if group.queue.fairness.is_limited() {
+            let mut with_room = 0;
+            for backend in &group.backends {
+                if !backend.is_in_rotation() || backend.is_suspended() {
+                    scarcity.stranded += backend.load.in_flight();
+                } else if !backend.is_full(&|_| true) {
+                    with_room += 1;
+                }
+            }
+            scarcity.is_local = 2 * with_room >= group.backends.len();
+        }
+        let contended = ContendedGroup {
+            scarcity,
+            name: Arc::clone(&group.name),
+            queue: group.queue.waiting.clone(),
+            limit: group.auto_limit.clone(),
+        };
+        self.groups.insert(group.slot, contended);
+    }
+
+    /// Keeps the places of work whose backend will not report its end, for its usual duration.
+    pub fn hold(&mut self, work: AbandonedWork) {
+        self.work
+            .entry(work.expected_end_micros())
+            .or_default()
+            .push(work);
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.groups.is_empty() && self.work.is_empty()
+    }
+
+    /// Returns the time until [`run`](Self::run) is due, provided that it is not idle.
+    #[must_use]
+    pub fn time_to_next_task(&self, now_micros: u64) -> Duration {
+        let review = self.reviewed_micros.min(now_micros) + INTERVAL_MICROS;
+        let due = self
+            .work
+            .keys()
+            .next()
+            .map_or(review, |end| review.min(*end));
+        Duration::from_micros(due.saturating_sub(now_micros))
+    }
+
+    #[cold]
+    pub fn run(&mut self, now_micros: u64) {
+        // An end can only be later than this if the clock was set back.
+        let latest = now_micros + 2 * AbandonedWork::HELD_MAX.as_micros() as u64;
+        while let Some(first) = self.work.first_entry()
+            && (*first.key() <= now_micros || *first.key() > latest)
+        {
+            first.remove();
+        }
+        if now_micros.abs_diff(self.reviewed_micros) >= INTERVAL_MICROS {
+            self.reviewed_micros = now_micros;
+            self.groups.retain(|_, group| group.review(now_micros));
+        }
+    }
+}
+
+impl ContendedGroup {
+    /// Returns whether the group needs further reviews.
+    fn review(&self, now_micros: u64) -> bool {
+        let limit = self.limit.as_deref();
+        if let Some(limit) = limit {
+            limit.advance(now_micros);
+            limit.log_start(&self.name, now_micros);
+        }
+        let throttled = limit.map(AutoLimit::limited_classes).unwrap_or_default();
+        self.queue.review_caps(
+            Scarcity {
+                throttled,
+                ..self.scarcity
+            },
+            now_micros,
+        );
+        self.queue.is_contended() || !throttled.is_empty()
+    }
+}
