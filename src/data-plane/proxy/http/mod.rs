@@ -527,7 +527,10 @@ impl Http {
         };
         let pipelined = !client.stash.is_empty();
         match client.exchange {
-            Some(id) => self.on_event(cx, id, Event::ClientEnded { pipelined }),
+            Some(id) => {
+                self.note_departure(cx, id);
+                self.on_event(cx, id, Event::ClientEnded { pipelined });
+            }
             None if client.waits_for_authentication().is_some()
                 && client.has_request_that_outlives_it() => {}
             None => {

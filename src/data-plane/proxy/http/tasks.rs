@@ -432,6 +432,19 @@ impl Http {
         }
     }
 
+    /// Tells the adaptive limit that a client has given up, if its request goes on without it.
+    pub(super) fn note_departure<D: Driver>(&mut self, cx: &WorkerContext<D>, id: ExchangeId) {
+        if let Some(exchange) = self.exchanges.find(id)
+            && exchange.is_awaiting()
+            && outlives_client(exchange)
+        {
+            let uploaded = exchange.summary().times.uploaded;
+            exchange
+                .placement_mut()
+                .give_up(false, uploaded, cx.conns.clock.now);
+        }
+    }
+
     /// Lets an exchange go on although the connection of its client has failed. Returns false if it
     /// must end instead.
     pub(super) fn abandon<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: ExchangeId) -> bool {
@@ -443,6 +456,7 @@ impl Http {
             let client = cx.client_address(exchange).map(|address| address.ip());
             if self.detached.admits(DetachedKind::Abandoned, client) {
                 self.detach(cx, id, DetachedKind::Abandoned, client);
+                self.note_departure(cx, id);
             }
         }
         let Some(exchange) = self

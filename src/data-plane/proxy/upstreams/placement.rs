@@ -618,11 +618,11 @@ impl Placement {
         }
     }
 
-    /// Records that the response to the attempt in flight is no longer awaited. If its client
-    /// `has_left`, returns the places that it keeps while the backend works on.
+    /// Records that the response to the attempt in flight is no longer awaited. If it
+    /// `keeps_places` while the backend works on, returns those.
     pub(crate) fn give_up(
         &mut self,
-        has_left: bool,
+        keeps_places: bool,
         uploaded: u64,
         now: LoopTime,
     ) -> Option<AbandonedWork> {
@@ -630,7 +630,7 @@ impl Placement {
         let attempt = self.attempt.as_mut()?;
         let micros = now.micros.saturating_sub(attempt.sent_micros.max(uploaded));
         attempt.guard.given_up(group, micros, now.unix_micros());
-        if !has_left {
+        if !keeps_places {
             return None;
         }
         let claim = held_claim(&mut self.rare);

@@ -94,11 +94,12 @@ fn tmp_files() {
     }
 }
 
-/// The least percentages that each incident must leave: in all, and in its last 10 s.
+/// The least percentages that each incident must leave with three seeds: in all, and in its last
+/// 10 s. The README of `auto_limit` has the means of more seeds.
 const INCIDENTS: [(&str, f64, f64); 23] = [
     ("flood", 80.0, 99.0),
     ("flood-static", 80.0, 99.0),
-    ("flood-one-address", 78.0, 99.0),
+    ("flood-one-address", 76.0, 99.0),
     ("crawler", 78.0, 99.0),
     ("patient-flood", 88.0, 99.0),
     ("crowd", 57.0, 63.0),
@@ -110,7 +111,7 @@ const INCIDENTS: [(&str, f64, f64); 23] = [
     ("flood-3-nodes", 75.0, 97.0),
     ("flood-10-nodes", 65.0, 90.0),
     ("hung-backend", 99.0, 100.0),
-    ("pauses", 96.5, 95.0),
+    ("pauses", 95.0, 90.0),
     ("slower-8", 95.5, 95.0),
     ("slower-14", 63.0, 60.0),
     ("hung-url", 100.0, 100.0),

@@ -35,7 +35,7 @@ pub(super) enum WaitResult {
     Overtaken,
     /// The client gave up, and no later request was served.
     Lost,
-    /// The same in a class that is not known to respond promptly, and so may consist of long polls.
+    /// The same after a short wait, or in a class that may consist of long polls.
     Unanswered,
 }
 

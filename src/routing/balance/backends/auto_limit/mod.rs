@@ -247,7 +247,12 @@ impl AutoLimit {
         let given_up_after = usual.map_or(PATIENCE_MIN, |usual| {
             (4 * usual).clamp(LATE_MIN, PATIENCE_MIN).max(usual)
         });
-        let result = if took < given_up_after {
+        // Type-ahead looks like short deadlines, except that other requests get responses.
+        let may_be_typing = took < PATIENCE_MIN
+            && !group
+                .history
+                .is_silent_for(2 * SILENCE_MICROS_MIN, now_micros);
+        let result = if took < given_up_after || may_be_typing {
             WaitResult::Cancelled
         } else if group.history.was_overtaken(
             profile.class,
@@ -255,7 +260,7 @@ impl AutoLimit {
             now_micros,
         ) {
             WaitResult::Overtaken
-        } else if group.history.is_prompt(profile.class) {
+        } else if took >= PATIENCE_MIN && group.history.is_prompt(profile.class) {
             WaitResult::Lost
         } else {
             WaitResult::Unanswered

@@ -114,6 +114,10 @@ impl GroupHistory {
         (millis > 0).then(|| Duration::from_millis(millis.into()))
     }
 
+    pub(crate) fn is_silent_for(&self, micros: u64, now_micros: u64) -> bool {
+        u64::from(self.silence_millis(MilliStamp::from_micros(now_micros))) >= micros / 1000
+    }
+
     /// Reports whether a class is known to get nearly all its responses in time.
     pub(crate) fn is_prompt(&self, class: UrlClass) -> bool {
         self.class(class).is_prompt()

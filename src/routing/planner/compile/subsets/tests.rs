@@ -147,6 +147,7 @@ fn a_backend_is_one_backend_however_it_is_reached() {
     assert_eq!(loads(), [0, 0, 0]);
     let wakeups = Wakeups::new(Waker::noop().clone());
     let request = TicketRequest {
+        url: Default::default(),
         subqueue: SubqueueId::new(gpu.slot),
         waiter: Waiter::Listener(ListenerSlot(0)),
         claim: Claim::anonymous(Priority::Normal),
