@@ -84,9 +84,7 @@ fn end_attempt<D: Driver>(
     settle(cx, exchange);
     exchange.attempts_mut().forget_planned_hedge();
     let uploaded = exchange.summary().times.uploaded;
-    exchange
-        .placement_mut()
-        .responded(200, cx.worker, uploaded, now);
+    exchange.placement_mut().responded(200, uploaded, now);
     cx.record_result(exchange, ExchangeResult::Responded);
     let placement = exchange.placement();
     if let (Some(group), Some(attempt)) = (placement.group(), placement.attempt()) {

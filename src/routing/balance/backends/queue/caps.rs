@@ -27,6 +27,8 @@ pub(crate) struct Scarcity {
     pub(super) stranded: u32,
     /// True if most backends have room, so that a session only waits for its own.
     pub(super) is_local: bool,
+    /// The number of places under the fixed limits; 0 if there are none.
+    pub(super) places: u32,
 }
 
 #[derive(Default)]
@@ -45,6 +47,8 @@ struct Cap {
     in_flight_max: f32,
     /// It rises no higher than this for `rest_micros` from `changed_micros`.
     ceiling: f32,
+    /// All requests in flight when it was set.
+    total: u32,
     /// True if others were held up at the last review.
     is_contested: bool,
     changed_micros: u64,
@@ -155,10 +159,15 @@ impl Caps {
                     key,
                     in_flight_max: (held / 2).max(1) as f32,
                     ceiling: earlier.max((held * 7 / 8) as f32),
+                    total: self.total,
                     is_contested: true,
                     changed_micros: now_micros,
                     rest_micros: (waited * REST_FACTOR).min(REST_MICROS_MAX),
                 });
+            }
+            // Others have waited for a restart, or backends have joined since.
+            if !is_throttled && !scarcity.is_local {
+                cap.take_if(|cap| scarcity.places > 2 * cap.total);
             }
         }
     }

@@ -48,7 +48,8 @@ impl LimitUpkeep {
                     with_room += 1;
                 }
             }
-            scarcity.is_local = 2 * with_room >= group.backends.len();
+            scarcity.places = group.requests_limit().unwrap_or(u32::MAX);
+            scarcity.is_local = group.keeps_sessions() && 2 * with_room >= group.backends.len();
         }
         let contended = ContendedGroup {
             scarcity,
