@@ -79,6 +79,15 @@ fn result_of_an_external_check_reaches_all_nodes_but_a_new_server_does_not() {
             .rejected("backend maint app one")
             .contains("two writers")
     );
+    let path = "/v1/groups/app/backends/one";
+    late.api()
+        .patch(path, json!({"state": "maint"}))
+        .expect(409);
+    let drained = json!({"address": "127.0.0.1:9", "state": "drain"});
+    late.api().put(path, drained).expect(409);
+    late.api()
+        .patch(path, json!({"state": "ready"}))
+        .expect(200);
 
     let server = json!({"server_id": "new", "address": "127.0.0.1:9"});
     assert_eq!(call(&first, "add_server", server)["this_node_only"], true);

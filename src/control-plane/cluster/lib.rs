@@ -45,7 +45,7 @@ pub use messages::key_message::{GroupKeyReport, ShardKeyMessage};
 pub use messages::measurement::{
     Measurement, NodeStats, ReportedStats, SharedBackendStats, ZoneReport,
 };
-pub use messages::rate_message::{COUNTED_REQUESTS_MAX, RateMessagePacer};
+pub use messages::rate_message::{COUNTED_REQUESTS_MAX, RateMessageBacklog, RateMessagePacer};
 pub use messages::traffic_message::{Durations, TrafficMessage};
 pub use peers::{Peer, PeerStatus};
 pub use state::{NodeLoad, NodePhase, NodeState};

@@ -25,6 +25,7 @@ use weir_host::config_file::CONFIG_BYTES_MAX;
 use weir_trial::PERCENT_MAX;
 
 use super::large_body::{LargeBodyPermit, UPLOAD_TIMEOUT};
+use super::shortcuts::reject_two_writers;
 use super::trial;
 use super::waiting::{self, Made};
 use crate::ApiContext;
@@ -311,6 +312,9 @@ impl ChangeParams {
             conditions
                 .check_secrets(document, &ops)
                 .map_err(|why| rejected(&why, &[]))?;
+        }
+        if let Some(rejection) = reject_two_writers(sources, &ops) {
+            return Err(rejection);
         }
         self.check_trial(sources, &ops).await?;
         let removed = removed_by(&ops);

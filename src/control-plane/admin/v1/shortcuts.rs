@@ -152,14 +152,6 @@ async fn patch(
     path: ObjectPath,
     value: Section,
 ) -> Response {
-    let handle = &sources.node.handle;
-    if let ObjectPath::Backend { group, .. } = &path
-        && value.get("state").is_some_and(Value::is_string)
-        && handle.shares_writer(group)
-        && !handle.snapshot().has_shared_store()
-    {
-        return two_writers(group, &handle.snapshot());
-    }
     let op = Operation::Patch {
         path: path.clone(),
         value,
@@ -256,6 +248,28 @@ pub(super) async fn node_state(
             tagged(StatusCode::OK, sources.node.handle.snapshot().epoch, &body)
         }
     }
+}
+
+/// Returns the rejection of operations that would take a shared writer out of service on this node
+/// only, because the nodes have no common store.
+pub(super) fn reject_two_writers(sources: &ApiContext, ops: &[Operation]) -> Option<Response> {
+    let handle = &sources.node.handle;
+    let snapshot = handle.snapshot();
+    if snapshot.has_shared_store() {
+        return None;
+    }
+    ops.iter().find_map(|op| {
+        let (Operation::Patch { path, value } | Operation::Put { path, value, .. }) = op else {
+            return None;
+        };
+        let ObjectPath::Backend { group, .. } = path else {
+            return None;
+        };
+        let state = value.get("state")?;
+        let takes_out = (state == "maint" || state == "drain")
+            && snapshot.document.value(path)?.get("state") != Some(state);
+        (takes_out && handle.shares_writer(group)).then(|| two_writers(group, &snapshot))
+    })
 }
 
 /// Rejects a state that would reach only one of the nodes that share a writer.

@@ -19,6 +19,39 @@ const RECEIVE_EVERY: Duration = Duration::from_millis(2);
 /// Number of messages that a node may send at once after a pause.
 const BURST: u32 = 32;
 
+/// A node that has not looked for messages for this long has stalled.
+const STALLED_AFTER: Duration = Duration::from_millis(500);
+
+/// Time in which a node reads the messages that have piled up during a stall.
+const CATCHES_UP_WITHIN: Duration = Duration::from_millis(200);
+
+/// Recognizes reports that have expired while this node was stalled. Counted all at once, they
+/// would look like a burst, and lock out clients that have kept to their limits.
+#[derive(Default)]
+pub struct RateMessageBacklog {
+    looked_at: Moment,
+    stalled_for: Duration,
+    read_by: Moment,
+}
+
+impl RateMessageBacklog {
+    /// Notes that this node looks for messages.
+    pub fn look(&mut self, now: Moment) {
+        let pause = now.saturating_sub(std::mem::replace(&mut self.looked_at, now));
+        if pause >= STALLED_AFTER {
+            self.stalled_for = pause;
+            self.read_by = now + CATCHES_UP_WITHIN;
+        }
+    }
+
+    /// Reports whether the time that a request has used up may have passed already.
+    #[must_use]
+    pub fn has_expired(&self, request: &CountedRequest) -> bool {
+        self.looked_at < self.read_by
+            && Duration::from_micros(request.interval_micros) < self.stalled_for
+    }
+}
+
 /// Limits how often a node sends these messages.
 #[derive(Default)]
 pub struct RateMessagePacer {
@@ -79,6 +112,22 @@ mod tests {
         assert_eq!(bytes.len(), crate::FACT_BYTES_MAX);
         assert_eq!(read(&mut WireReader(&bytes)).unwrap(), requests);
         assert!(read(&mut WireReader(&bytes[1..])).is_err());
+    }
+
+    #[test]
+    fn only_short_lived_reports_expire_and_only_right_after_a_stall() {
+        let mut backlog = RateMessageBacklog::default();
+        for (millis, expected) in [(100, false), (3000, true), (3100, true), (3200, false)] {
+            backlog.look(Duration::from_millis(millis));
+            let expired = [100_000, 60_000_000].map(|interval_micros| {
+                backlog.has_expired(&CountedRequest {
+                    hash: 1,
+                    interval_micros,
+                    burst: 5,
+                })
+            });
+            assert_eq!(expired, [expected, false], "at {millis} ms");
+        }
     }
 
     #[test]

@@ -130,8 +130,9 @@ pub struct SharedChecks {
     lenient_until: Moment,
     /// The time until which verdicts may be those of a minority of the nodes.
     minority_until: Moment,
-    /// The time until which this node waits to learn how many nodes there are.
-    uncounted_until: Moment,
+    /// The time until which this node waits to learn how many nodes there are; `None` once it
+    /// knows, or without a store.
+    uncounted_until: Option<Moment>,
 }
 
 impl SharedChecks {
@@ -151,7 +152,7 @@ impl SharedChecks {
             looked: Moment::ZERO,
             lenient_until: Moment::ZERO,
             minority_until: Moment::ZERO,
-            uncounted_until: Moment::ZERO,
+            uncounted_until: None,
         }
     }
 
@@ -225,6 +226,10 @@ impl SharedChecks {
                 bidders.insert(Arc::clone(name), bidder(name));
             }
         }
+        if bidders.is_empty() && self.uncounted_until.is_some() {
+            // A node that has started without the store and hears nobody is probably cut off.
+            self.minority_until = now + TAKE_WITHIN;
+        }
         if serves || bidders.is_empty() {
             bidders.insert(Arc::clone(&self.me), bidder(&self.me));
         }
@@ -240,7 +245,7 @@ impl SharedChecks {
 
     /// Notes that a store will soon say which other nodes exist.
     pub fn await_registrations(&mut self, now: Moment) {
-        self.uncounted_until = now + REGISTERED_WITHIN;
+        self.uncounted_until = Some(now + REGISTERED_WITHIN);
     }
 
     /// Compares the nodes that are heard with the other nodes that are `registered` in the store.
@@ -255,13 +260,13 @@ impl SharedChecks {
             // Nodes that return need a moment to send their findings.
             self.minority_until = now + TAKE_WITHIN;
         }
-        self.uncounted_until = Moment::ZERO;
+        self.uncounted_until = None;
     }
 
     /// Reports whether the verdicts of this node rest on more than half of the nodes.
     #[must_use]
     pub fn has_majority(&self, now: Moment) -> bool {
-        now >= self.minority_until.max(self.uncounted_until)
+        now >= self.minority_until && self.uncounted_until.is_none_or(|until| now >= until)
     }
 
     /// Records a finding of this node: the result of a check, or an ejection. If this node is not

@@ -520,3 +520,21 @@ fn node_has_no_majority_while_half_of_the_registered_nodes_are_silent() {
         );
     }
 }
+
+#[test]
+fn node_that_starts_without_the_store_has_no_majority_on_its_own() {
+    let world = World::new(1, 0, 3, 1);
+    let now = seconds(60);
+    let peer = [ActiveNode {
+        member: &world.running().next().unwrap().member,
+        heard: Some(now),
+        serves: true,
+        version: 0,
+    }];
+    for (there, has_majority) in [(&peer[..0], false), (&peer[..], true)] {
+        let mut checks = SharedChecks::new("me".into(), 3);
+        checks.await_registrations(Moment::ZERO);
+        checks.look_around(there, true, now);
+        assert_eq!(checks.has_majority(now + TICK), has_majority);
+    }
+}

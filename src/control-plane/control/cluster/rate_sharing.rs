@@ -7,7 +7,9 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
 use weir_balance::admission::client_limits::ClientLimits;
 use weir_base::counted_request::CountedRequest;
-use weir_cluster::{COUNTED_REQUESTS_MAX, Membership, Moment, RateMessagePacer};
+use weir_cluster::{
+    COUNTED_REQUESTS_MAX, Membership, Moment, RateMessageBacklog, RateMessagePacer,
+};
 use weir_runtime::clock::unix_micros;
 
 #[derive(Default)]
@@ -17,6 +19,7 @@ pub(super) struct RateSharing {
     /// The number of nodes that serve, this one included.
     nodes: u32,
     pacer: RateMessagePacer,
+    backlog: RateMessageBacklog,
 }
 
 impl RateSharing {
@@ -45,12 +48,19 @@ impl RateSharing {
         self.pacer.sent(self.nodes, now);
     }
 
+    /// Notes that this node looks for messages, whether or not there are any.
+    pub(super) fn look(&mut self, now: Moment) {
+        self.backlog.look(now);
+    }
+
     /// Counts the requests that another node has reported.
     pub(super) fn receive(&self, requests: &[CountedRequest]) {
         let Some(limits) = &self.limits else { return };
         let now = unix_micros();
         for request in requests {
-            limits.count_reported(request, now);
+            if !self.backlog.has_expired(request) {
+                limits.count_reported(request, now);
+            }
         }
     }
 }

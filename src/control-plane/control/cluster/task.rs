@@ -81,60 +81,60 @@ impl ClusterTask {
             let mut may_have_more = false;
             let mut shows = false;
             tokio::select! {
-                            ready = self.socket.readable() => match ready {
-                                Ok(()) => may_have_more = self.receive(),
-                                Err(error) => tracing::debug!(%error, "datagram not received"),
-                            },
-                            () = sleep_until(due) => {
-                                let now = self.now();
-                                self.circle.handle_deadline(now);
-                            }
-                            _ = look.tick() => {
-                                self.say();
-            shows = true;
-                                let now = self.now();
-                                let roll = Arc::clone(&self.show.borrow());
-                                self.warnings.look_at(&roll, now);
-                                self.warnings.look_at_seeds(&roll, &seeds.borrow(), now);
-                            }
-                            _ = share.tick() => self.share(),
-                            () = slots_move(self.sharing.as_ref(), self.origin) => {
-                                if let Some(sharing) = &self.sharing {
-                                    sharing.respond(self.now());
-                                }
-                            }
-                            requests = self.rates.admitted(self.origin) => {
-                                let now = self.now();
-                                self.rates.send(&requests, &mut self.circle, now);
-                            }
-                            () = prefixes.due() => {
-                                let now = self.now();
-                                prefixes.send(&mut self.circle, now);
-                            }
-                            () = self.observing.found_something() => {}
-                            () = seeds::changed(&mut self.registered) => shows = true,
-                            changed = self.progress.changed() => match changed {
-                                Ok(()) => {
-                                    self.say();
-                                    shows = true;
-                                }
-                                Err(_) => return,
-                            },
-                            told = seeds.changed(), if seeding => match told {
-                                Ok(()) => {
-                                    let given = seeds.borrow_and_update().clone();
-                                    let now = self.now();
-                                    self.circle.change_seeds(given, now);
-                                }
-                                Err(_) => seeding = false,
-                            },
-                            _ = &mut leave => {
-                                let now = self.now();
-                                self.circle.leave(now);
-                                self.send_all();
-                                return;
-                            }
-                        }
+                ready = self.socket.readable() => match ready {
+                    Ok(()) => may_have_more = self.receive(),
+                    Err(error) => tracing::debug!(%error, "datagram not received"),
+                },
+                () = sleep_until(due) => {
+                    let now = self.now();
+                    self.circle.handle_deadline(now);
+                }
+                _ = look.tick() => {
+                    self.say();
+                    shows = true;
+                    let now = self.now();
+                    let roll = Arc::clone(&self.show.borrow());
+                    self.warnings.look_at(&roll, now);
+                    self.warnings.look_at_seeds(&roll, &seeds.borrow(), now);
+                }
+                _ = share.tick() => self.share(),
+                () = slots_move(self.sharing.as_ref(), self.origin) => {
+                    if let Some(sharing) = &self.sharing {
+                        sharing.respond(self.now());
+                    }
+                }
+                requests = self.rates.admitted(self.origin) => {
+                    let now = self.now();
+                    self.rates.send(&requests, &mut self.circle, now);
+                }
+                () = prefixes.due() => {
+                    let now = self.now();
+                    prefixes.send(&mut self.circle, now);
+                }
+                () = self.observing.found_something() => {}
+                () = seeds::changed(&mut self.registered) => shows = true,
+                changed = self.progress.changed() => match changed {
+                    Ok(()) => {
+                        self.say();
+                        shows = true;
+                    }
+                    Err(_) => return,
+                },
+                told = seeds.changed(), if seeding => match told {
+                    Ok(()) => {
+                        let given = seeds.borrow_and_update().clone();
+                        let now = self.now();
+                        self.circle.change_seeds(given, now);
+                    }
+                    Err(_) => seeding = false,
+                },
+                _ = &mut leave => {
+                    let now = self.now();
+                    self.circle.leave(now);
+                    self.send_all();
+                    return;
+                }
+            }
             if let Some(view) = self.own.view.load().as_ref() {
                 prefixes.follow(&view.table);
             }
@@ -237,6 +237,7 @@ impl ClusterTask {
         let handle = &self.own.handle;
         let now = self.now();
         let mut has_quotas = false;
+        self.rates.look(now);
         while let Some((from, message)) = self.circle.poll_message() {
             match message {
                 PeerMessage::Findings(message) => self.observing.handle(&from, message, now),
