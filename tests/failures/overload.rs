@@ -84,3 +84,13 @@ fn url_that_hangs_loses_some_of_its_places() {
         });
     }
 }
+
+#[test]
+fn polls_that_many_clients_cancel_do_not_fill_a_fixed_limit() {
+    assert_withstands(FIXED, 4, 5, |call| Call {
+        work: MILLI,
+        wait: 100 * SECOND,
+        patience: 300 * MILLI,
+        ..call
+    });
+}

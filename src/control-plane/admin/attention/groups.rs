@@ -224,13 +224,10 @@ pub(super) fn limits(list: &mut AttentionList, group: &state::Group) {
     {
         let mut text = format!("group {name} has an adaptive limit of {limit} requests in flight");
         if let Some(micros) = found.waited_micros {
-            text += &format!(
-                ", because requests got no response for {} ms",
-                micros / 1000
-            );
+            text += &format!(", because requests had to wait for {} ms", micros / 1000);
         }
         if let Some(micros) = found.base_micros {
-            text += &format!("; {} ms is usual", (micros + 500) / 1000);
+            text += &format!("; base {} ms", (micros + 500) / 1000);
         }
         list.add(Notice, Kind::GroupLimited, text)
             .about(subject())

@@ -4,7 +4,6 @@
 //! a recorded one must stay as it is. All numbers differ, so that swapped fields are noticed.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use weir_base::counted_request::CountedRequest;
 use weir_base::epoch::Epoch;

@@ -19,6 +19,8 @@ pub(super) struct AutoLimits(Arc<Mutex<Weak<Table>>>);
 pub(super) struct HandedAutoLimit {
     limit: Option<u32>,
     base: Option<Duration>,
+    /// Absent from 0.9, whose limit applied to all URLs.
+    classes: Option<u64>,
 }
 
 impl AutoLimits {
@@ -36,6 +38,7 @@ impl AutoLimits {
                 let handed = HandedAutoLimit {
                     limit: Some(active.size),
                     base: Some(active.base),
+                    classes: Some(active.classes),
                 };
                 Some((group_key(group), handed))
             })
@@ -49,7 +52,8 @@ impl AutoLimits {
                 && let (Some(limit), Some(size), Some(base)) =
                     (&group.auto_limit, handed.limit, handed.base)
             {
-                limit.resume(size, base, unix_time().as_micros() as u64);
+                let classes = handed.classes.unwrap_or(u64::MAX);
+                limit.resume(size, base, classes, unix_time().as_micros() as u64);
             }
         }
     }

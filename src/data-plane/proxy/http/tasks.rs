@@ -80,6 +80,12 @@ impl Http {
         id: ExchangeId,
         fault: Fault,
     ) {
+        if fault == Fault::ClientTimeout
+            && let Some(exchange) = self.exchanges.find(id)
+            && let Some(penalty) = exchange.placement_mut().take_penalty(cx.conns.clock.now)
+        {
+            cx.upstreams.upkeep.hold(penalty);
+        }
         let step = match self.exchanges.peek(id) {
             Some(exchange) if exchange.is_awaiting() => Step::respond(fault),
             Some(_) => Step::Abort(fault),
@@ -439,9 +445,7 @@ impl Http {
             && outlives_client(exchange)
         {
             let uploaded = exchange.summary().times.uploaded;
-            exchange
-                .placement_mut()
-                .give_up(false, uploaded, cx.conns.clock.now);
+            exchange.placement().give_up(uploaded, cx.conns.clock.now);
         }
     }
 

@@ -685,11 +685,17 @@ impl Upstreams {
         &mut self,
         conns: &mut Connections<D>,
         key: Key,
-        work: AbandonedWork,
+        mut work: AbandonedWork,
     ) {
-        let is_open = !conns.has_ended(key);
+        let mut may_linger = !conns.has_ended(key);
+        if let Some(permits) = work.take_trusted_permits() {
+            self.upkeep.hold(permits);
+            may_linger &= conns
+                .upstream(key)
+                .is_some_and(|upstream| upstream.permits.is_none());
+        }
         match conns.upstream(key) {
-            Some(upstream) if is_open && !upstream.is_stream => {
+            Some(upstream) if may_linger && !upstream.is_stream => {
                 upstream.exchange = None;
                 upstream.closing = true;
                 self.abandoned.insert(key, work);

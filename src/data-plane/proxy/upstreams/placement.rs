@@ -618,25 +618,29 @@ impl Placement {
         }
     }
 
-    /// Records that the response to the attempt in flight is no longer awaited. If it
-    /// `keeps_places` while the backend works on, returns those.
-    pub(crate) fn give_up(
-        &mut self,
-        keeps_places: bool,
-        uploaded: u64,
-        now: LoopTime,
-    ) -> Option<AbandonedWork> {
+    /// Records that the response to the attempt in flight is no longer awaited.
+    pub(crate) fn give_up(&self, uploaded: u64, now: LoopTime) {
+        if let (Some(group), Some(attempt)) = (self.group(), &self.attempt)
+            && attempt.upstream.is_some()
+        {
+            let micros = now.micros.saturating_sub(attempt.sent_micros.max(uploaded));
+            attempt.guard.given_up(group, micros, now.unix_micros());
+        }
+    }
+
+    /// Takes the places that the attempt in flight keeps after its client has left.
+    pub(crate) fn take_work(&mut self, uploaded: u64, now: LoopTime) -> Option<AbandonedWork> {
         let group = self.table.group(self.group?);
         let attempt = self.attempt.as_mut()?;
         let micros = now.micros.saturating_sub(attempt.sent_micros.max(uploaded));
-        attempt.guard.given_up(group, micros, now.unix_micros());
-        if !keeps_places {
-            return None;
-        }
         let claim = held_claim(&mut self.rare);
         attempt
             .guard
             .take_work(group, &mut self.attempts, claim, micros, now.unix_micros())
+    }
+
+    pub(crate) fn take_penalty(&mut self, now: LoopTime) -> Option<AbandonedWork> {
+        Some(held_claim(&mut self.rare)?.take_penalty(now.unix_micros()))
     }
 
     /// Whether a new request must wait because other requests of its group do. `pooled` is false if

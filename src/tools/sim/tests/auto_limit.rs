@@ -72,28 +72,6 @@ fn shares(scenario: &Scenario, entrant: &Entrant, seeds: std::ops::Range<u64>) -
     })
 }
 
-#[test]
-#[ignore]
-fn tmp_files() {
-    let seeds: u64 = std::env::var("N").map_or(3, |n| n.parse().unwrap());
-    let first: u64 = std::env::var("S").map_or(1, |n| n.parse().unwrap());
-    for path in std::env::var("FILES").unwrap().split_whitespace() {
-        let scenario = load(&std::fs::read_to_string(path).unwrap());
-        print!("{:20}", scenario.name);
-        for e in &scenario.entrants {
-            if std::env::var("E").is_ok_and(|n| !n.contains(&*e.name)) {
-                continue;
-            }
-            print!(
-                " {} {:5.1?}",
-                e.name,
-                shares(&scenario, e, first..first + seeds)
-            );
-        }
-        println!();
-    }
-}
-
 /// The least percentages that each incident must leave with three seeds: in all, and in its last
 /// 10 s. The README of `auto_limit` has the means of more seeds.
 const INCIDENTS: [(&str, f64, f64); 23] = [

@@ -86,7 +86,7 @@ impl World<'_> {
         let request = &mut self.requests[id as usize];
         let balancer = &mut self.balancers[request.balancer as usize];
         let micros = ((self.now - request.handed) * 1e6) as u64;
-        let Some(work) = request.attempt.as_mut().and_then(|attempt| {
+        let Some(mut work) = request.attempt.as_mut().and_then(|attempt| {
             attempt.take_work(
                 balancer.group(),
                 &mut request.attempts,
@@ -97,14 +97,17 @@ impl World<'_> {
         }) else {
             return;
         };
+        if let Some(permits) = work.take_trusted_permits() {
+            balancer.upkeep.hold(permits);
+        }
         if request.working {
             request.abandoned = Some(work);
             let end = self.now + AbandonedWork::HELD_MAX.as_secs_f64();
             self.events.add(end, Event::WorkExpires(id, request.number));
         } else {
             balancer.upkeep.hold(work);
-            self.plan_upkeep();
         }
+        self.plan_upkeep();
     }
 
     pub(super) fn expire_work(&mut self, id: u32, number: u64) {

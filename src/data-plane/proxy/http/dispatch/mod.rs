@@ -525,20 +525,25 @@ pub(super) fn end_attempts<D: Driver>(
         Fault::ClientAborted | Fault::DeadlineExceeded => exchange.has_request(),
         _ => fault == Fault::UpstreamTimeout,
     };
-    let mut work = None;
+    let times = exchange.summary().times;
+    let now = cx.conns.clock.now;
     if awaits_backend {
-        let times = exchange.summary().times;
-        let now = cx.conns.clock.now;
         exchange.note_wait(now);
-        if let Some(upstream) = exchange.upstream()
-            && times.responded == 0
-        {
-            let has_left = fault != Fault::UpstreamTimeout && cx.conns.is_connected(upstream);
-            work = exchange
-                .placement_mut()
-                .give_up(has_left, times.uploaded, now);
+        if times.responded == 0 {
+            exchange.placement().give_up(times.uploaded, now);
         }
     }
+    // A backend may work on a request even if a part of its body is missing.
+    let may_work_on = matches!(fault, Fault::ClientAborted | Fault::DeadlineExceeded)
+        && times.responded == 0
+        && exchange
+            .upstream()
+            .is_some_and(|upstream| cx.conns.is_connected(upstream));
+    let work = if may_work_on {
+        exchange.placement_mut().take_work(times.uploaded, now)
+    } else {
+        None
+    };
     let other = exchange.attempts_mut().end_other(cx.worker);
     let selected = exchange.placement_mut().end_attempt(cx.worker);
     if let Some(upstream) = other {

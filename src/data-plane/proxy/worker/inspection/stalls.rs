@@ -1,7 +1,7 @@
 //! Ends requests that make no progress while others wait for their places.
 //!
-//! This applies only to a client or URL that the queue has found to hold others up. Everything else
-//! gets its usual timeouts, and so does every transfer that moves at a reasonable rate.
+//! Apart from uploads, this applies only to a client or URL that the queue has found to hold others
+//! up. A transfer that moves at a reasonable rate is never ended.
 
 use std::time::Duration;
 
@@ -33,7 +33,8 @@ pub(super) fn find_stall<D: Driver>(conns: &Connections<D>, exchange: &Exchange)
     let queue = &group.queue;
     // A place within the adaptive limit ends with the head of the response.
     let has_place = exchange.is_awaiting() || queue.fairness.is_limited();
-    if !has_place || exchange.is_detached() || !queue.waiting.holds_up_others(&claim) {
+    let is_hog = queue.waiting.holds_up_others(&claim);
+    if !has_place || exchange.is_detached() || !(is_hog || queue.waiting.is_starving()) {
         return None;
     }
     let since = |micros: u64| Duration::from_micros(conns.clock.now.micros.saturating_sub(micros));
@@ -42,7 +43,7 @@ pub(super) fn find_stall<D: Driver>(conns: &Connections<D>, exchange: &Exchange)
     let earned = Duration::from_secs(exchange.request().body().bytes() / BUFFERED_RATE_MIN);
     let is_slow = silence > PAUSE_MAX || since(sent_micros) > earned + UPLOAD_GRACE;
     if is_slow && awaits_body(conns, exchange, upstream)
-        || is_unread(conns, exchange.client(), upstream)
+        || is_hog && is_unread(conns, exchange.client(), upstream)
     {
         return Some(Fault::ClientTimeout);
     }

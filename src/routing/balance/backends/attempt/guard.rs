@@ -287,6 +287,17 @@ impl HeldClaim {
         }
     }
 
+    /// Takes the count of a request that has stalled, so that its client goes last for a while.
+    pub fn take_penalty(&mut self, now_micros: u64) -> AbandonedWork {
+        AbandonedWork {
+            in_flight: self.in_flight.take(),
+            place: None,
+            permits: [None, None],
+            sent_micros: now_micros,
+            expected_end_micros: now_micros + AbandonedWork::HELD_MAX.as_micros() as u64,
+        }
+    }
+
     pub fn stop_counting(&mut self) {
         self.in_flight = None;
         self.place = None;
@@ -299,6 +310,26 @@ impl AbandonedWork {
 
     /// The duration that is assumed for a URL class that has never had a response.
     const UNKNOWN: Duration = Duration::from_secs(1);
+
+    /// A client with at most this many requests in flight or abandoned is trusted to have cancelled
+    /// honestly. Its permits are free after the usual time, or else this long after it was sent.
+    const TRUSTED_MAX: u32 = 3;
+    const TRUSTED_MICROS_MAX: u64 = 2_000_000;
+
+    /// Splits off the permits of a trusted client, which need not wait for the backend. Otherwise
+    /// cancelled long polls would fill a fixed limit. The work still counts for its client.
+    pub fn take_trusted_permits(&mut self) -> Option<AbandonedWork> {
+        let load = self.in_flight.as_ref().map_or(0, InFlightGuard::key_load);
+        (load <= Self::TRUSTED_MAX).then(|| AbandonedWork {
+            in_flight: None,
+            place: None,
+            permits: std::mem::take(&mut self.permits),
+            sent_micros: self.sent_micros,
+            expected_end_micros: self
+                .expected_end_micros
+                .min(self.sent_micros + Self::TRUSTED_MICROS_MAX),
+        })
+    }
 
     /// Returns when the work is probably done, if the backend does not tell.
     pub(crate) fn expected_end_micros(&self) -> u64 {

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::detector::{LATE_MIN, OverloadEvidence};
+use super::detector::{LATE_MIN, OverloadEvidence, WORK_MIN};
 
 /// Number of responses that show whether the limit helps.
 const SAMPLES: usize = 4;
@@ -204,6 +204,14 @@ impl LimitController {
 
     /// Adjusts the limit to the time of a response, before its place is returned.
     pub(super) fn record_response(&mut self, place: PlaceId, took: Duration, now: Duration) {
+        let is_cache_hit = took < WORK_MIN
+            && self
+                .evidence
+                .is_some_and(|evidence| evidence.usual >= WORK_MIN.max(4 * took));
+        if is_cache_hit && self.places.first() != Some(&place) {
+            // It has bypassed the queue of its backend, so it shows nothing about that.
+            return;
+        }
         let was_overtaken = place.number < self.responded && !self.places.contains(&place);
         self.responded = self.responded.max(place.number);
         let patience = self.patience().unwrap_or(16 * self.base);

@@ -12,6 +12,9 @@ use crate::backends::judgement::{CLASSES, ClassSet, RequestProfile, UrlClass};
 /// No response that is this quick is late.
 pub(super) const LATE_MIN: Duration = Duration::from_millis(100);
 
+/// A quicker response may come from a cache or a file, and need no worker.
+pub(super) const WORK_MIN: Duration = Duration::from_millis(20);
+
 /// A survey gives no result before the first of these times. It ends after the second if it has
 /// seen enough requests, and else after the third.
 const SURVEY_MIN: Duration = Duration::from_millis(500);
@@ -174,14 +177,22 @@ impl Survey {
             all.late += tally.late;
             all.lost.merge(tally.lost);
             all.waited += tally.waited;
-            usual_times.extend(tally.usual);
+            // A client that invents URLs must not outvote the others.
+            let votes = 1 + CLASSES * tally.lost.client_count().min(LOSSES_MIN) as usize;
+            usual_times.extend(std::iter::repeat_n(tally.usual, votes).flatten());
         }
         let loses_quarter = |count: fn(RequestTally) -> u32| {
             count(all.lost) >= LOSSES_MIN && 4 * count(all.lost) >= count(all.sent)
         };
         // This needs no knowledge of what is usual. It also holds for backends that share their CPU
         // among all requests, and so still serve the smallest ones.
-        let loses_most = all.given_up >= REQUESTS_ENOUGH + 4 * all.late
+        let worked: u32 = self
+            .classes
+            .iter()
+            .filter(|tally| tally.usual >= Some(WORK_MIN))
+            .map(|tally| tally.prompt)
+            .sum();
+        let loses_most = all.given_up >= REQUESTS_ENOUGH + 4 * all.late + 8 * worked
             && 4 * all.given_up >= 3 * all.sent.requests;
         let is_overloaded = loses_most
             || loses_quarter(|tally| tally.requests)
@@ -204,10 +215,11 @@ impl Survey {
 
 impl ClassTally {
     /// One lost request is enough, or two late responses, or eight that were cancelled. Each prompt
-    /// response outweighs twice as much.
+    /// response outweighs twice as much. But a few cache hits do not hide that nearly all give up.
     fn is_late(&self) -> bool {
         8 * (self.lost.requests + self.unanswered) + 4 * self.late + self.cancelled
             >= 8 + 16 * self.prompt
+            || self.given_up >= REQUESTS_ENOUGH + 8 * self.prompt
     }
 }
 

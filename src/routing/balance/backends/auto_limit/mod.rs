@@ -75,6 +75,8 @@ pub struct ActiveLimit {
     pub base: Duration,
     /// How long the requests that started it had waited.
     pub patience: Option<Duration>,
+    /// A bit for each URL class that it applies to.
+    pub classes: u64,
 }
 
 /// The place of one request within the limit; returned on drop.
@@ -105,13 +107,16 @@ impl AutoLimit {
             size: controller.size(),
             base: controller.base(),
             patience: controller.patience(),
+            classes: self.limited_classes().to_bits(),
         })
     }
 
-    /// Continues the limit of a previous process. It applies to each class that turns out late.
-    pub fn resume(&self, size: u32, base: Duration, now_micros: u64) {
+    /// Continues the limit of a previous process. Most URLs get the same classes again, and the
+    /// others join when they are late.
+    pub fn resume(&self, size: u32, base: Duration, classes: u64, now_micros: u64) {
         self.change(|state| {
             state.advance(now_micros);
+            state.limited = ClassSet::from_bits(classes);
             state.controller = Some(LimitController::resume(size, base, state.now));
         });
     }
@@ -138,7 +143,7 @@ impl AutoLimit {
             && let Some(congestion) = self.queue.congestion(now_micros)
         {
             let cause = match controller.patience() {
-                Some(waited) => format!("requests got no response for {} ms", waited.as_millis()),
+                Some(waited) => format!("requests had to wait for {} ms", waited.as_millis()),
                 None => "it was before the upgrade".to_owned(),
             };
             tracing::warn!(

@@ -35,6 +35,8 @@ pub(crate) struct Scarcity {
 pub(super) struct Caps {
     reviewed_micros: u64,
     was_throttled: bool,
+    /// True if a client with nothing in flight was held up at the last review.
+    is_starving: bool,
     /// All requests in flight at the last review.
     total: u32,
     client: Option<Cap>,
@@ -64,7 +66,11 @@ struct Heaviest {
 
 impl Caps {
     pub(super) fn is_empty(&self) -> bool {
-        self.client.is_none() && self.url.is_none()
+        self.client.is_none() && self.url.is_none() && !self.is_starving
+    }
+
+    pub(super) fn is_starving(&self) -> bool {
+        self.is_starving
     }
 
     /// Reports whether a client or URL class may have no further request in flight.
@@ -123,6 +129,7 @@ impl Caps {
         };
         let client = Heaviest::find(KeyIndex::clients(), loads, stranded);
         let url = Heaviest::find(classes.iter().map(KeyIndex::from), loads, stranded);
+        self.is_starving = false;
         let mut wait_for_client = 0;
         let mut wait_for_url = 0;
         for entry in waiting {
@@ -131,6 +138,7 @@ impl Caps {
             let is_local = scarcity.is_local && entry.subqueue.backend.is_some();
             // A flood must not get others capped. But all clients may be behind one address.
             let has_nothing = loads.get(claim.key()) == 0;
+            self.is_starving |= has_nothing && waited >= REVIEW_MICROS;
             let is_proxy = client.is_major && client.key == Some(claim.key());
             if has_nothing && (client.is_major || is_local) && !self.is_reached(claim.url(), loads)
             {

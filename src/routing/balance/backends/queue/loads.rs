@@ -53,7 +53,7 @@ impl KeyLoads {
         self.counter(url).fetch_sub(1, SeqCst);
     }
 
-    pub(super) fn get(&self, key: KeyIndex) -> u32 {
+    pub(crate) fn get(&self, key: KeyIndex) -> u32 {
         self.counter(key).load(SeqCst) as u32
     }
 

@@ -430,6 +430,10 @@ impl<H> QueueScheduler<H> {
         self.caps.review(&self.loads, waiting, scarcity, now_micros);
     }
 
+    pub(crate) fn is_starving(&self) -> bool {
+        self.caps.is_starving()
+    }
+
     pub(crate) fn has_caps(&self) -> bool {
         !self.caps.is_empty()
     }

@@ -154,7 +154,7 @@ impl WaitQueue {
         self.has_caps() && self.lock().is_capped(claim)
     }
 
-    /// Returns whether others are waiting for places that this client or URL class has held for long.
+    /// Returns whether others wait for places that this client or URL class has held for long.
     #[must_use]
     pub fn holds_up_others(&self, claim: &Claim) -> bool {
         self.has_caps() && self.lock().holds_up_others(claim)
@@ -164,6 +164,12 @@ impl WaitQueue {
     #[must_use]
     pub fn locks_out_others(&self, claim: &Claim) -> bool {
         self.has_caps() && self.lock().locks_out_others(claim)
+    }
+
+    /// Returns whether clients with nothing in flight are held up.
+    #[must_use]
+    pub fn is_starving(&self) -> bool {
+        self.has_caps() && self.lock().is_starving()
     }
 
     pub(super) fn review_caps(&self, scarcity: Scarcity, now_micros: u64) {
@@ -453,6 +459,13 @@ pub struct InFlightGuard {
     queue: WaitQueue,
     key: KeyIndex,
     url: KeyIndex,
+}
+
+impl InFlightGuard {
+    /// Returns the requests in flight of its key.
+    pub(crate) fn key_load(&self) -> u32 {
+        self.queue.0.loads.get(self.key)
+    }
 }
 
 impl Drop for InFlightGuard {
