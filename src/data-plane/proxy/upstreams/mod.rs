@@ -98,7 +98,8 @@ pub(super) struct Upstreams {
     /// Notifications of free capacity for requests and connections that wait on this worker.
     pub(super) wakeups: Wakeups,
     pub(super) upkeep: LimitUpkeep,
-    /// The requests whose clients have left, by the connections on which they may yet get a response.
+    /// The requests whose clients have left, by the connections on which they may yet get a
+    /// response.
     abandoned: HashMap<Key, AbandonedWork>,
 }
 
@@ -678,8 +679,9 @@ impl Upstreams {
 
     /// Tells a backend that the client of a request has left, and keeps the places of its `work`.
     ///
-    /// Only the sending half is closed. A backend that watches its connections sees the same as with
-    /// a close. Any other responds when it is done, which shows when the places are really free.
+    /// Only the sending half is closed. A backend that watches its connections sees the same as
+    /// with a close. Any other responds when it is done, which shows when the places are really
+    /// free.
     #[cold]
     pub(super) fn abandon<D: Driver>(
         &mut self,

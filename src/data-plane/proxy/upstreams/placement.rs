@@ -730,7 +730,8 @@ impl Placement {
         }
     }
 
-    /// Gives back the permit of its group, because it stays in the queue. Returns what it waits for.
+    /// Gives back the permit of its group, because it stays in the queue. Returns what it waits
+    /// for.
     pub(crate) fn wait_again(&mut self) -> WaiterNeeds {
         self.attempts.wait();
         self.group()

@@ -116,7 +116,8 @@ fn incidents_are_survived_without_a_key() {
     assert!(report.is_empty(), "{report}");
 }
 
-/// After tuning a rule, run seeds that you have not looked at: `WEIR_SEEDS` of them from `WEIR_SEED`.
+/// After tuning a rule, run seeds that you have not looked at: `WEIR_SEEDS` of them from
+/// `WEIR_SEED`.
 #[test]
 #[ignore = "takes a while"]
 fn limit_does_no_harm_to_generated_traffic() {

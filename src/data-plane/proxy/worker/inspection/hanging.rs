@@ -1,5 +1,5 @@
-//! Counts the requests that hang, for their listeners and sites and for a trial. The same walk finds
-//! [stalls](super::stalls).
+//! Counts the requests that hang, for their listeners and sites and for a trial. The same walk
+//! finds [stalls](super::stalls).
 //!
 //! Other counters see a request only when it ends, and a patient client waits until a timeout. So
 //! the worker walks through its exchanges once a second, a bounded number in each iteration. That

@@ -274,7 +274,8 @@ impl HeldClaim {
         self.claim
     }
 
-    /// Counts the request as in flight for its key and for the adaptive limit, unless it already is.
+    /// Counts the request as in flight for its key and for the adaptive limit, unless it already
+    /// is.
     pub fn count_in_flight(&mut self, group: &Group, profile: Option<RequestProfile>) {
         if let (None, Some(limit), Some(profile)) = (&self.place, &group.auto_limit, profile) {
             self.place = limit.take_place(profile.class);
@@ -294,7 +295,7 @@ impl HeldClaim {
             place: None,
             permits: [None, None],
             sent_micros: now_micros,
-            expected_end_micros: now_micros + AbandonedWork::HELD_MAX.as_micros() as u64,
+            expected_end_micros: now_micros + 2 * AbandonedWork::HELD_MAX.as_micros() as u64,
         }
     }
 

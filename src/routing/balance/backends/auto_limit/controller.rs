@@ -256,16 +256,16 @@ impl LimitController {
         }
     }
 
-    /// The second term of the step favours small limits. So nodes that know nothing of each other end
-    /// up with equal shares.
+    /// The second term of the step favours small limits. So nodes that know nothing of each other
+    /// end up with equal shares.
     fn resize(&mut self, took: Duration) {
         let headroom = (2 * self.base).div_duration_f32(took) - 1.0;
         let step = (headroom.clamp(-0.5, 1.0) + 0.5 / self.size) / 2.0;
         if step < 0.0 || self.is_used() {
             self.size = (self.size + step).max(1.0);
         }
-        // A limit far below the demand may mean that the base is too low, or lower than that of other
-        // nodes. Raising it is harmless as long as clients wait far longer.
+        // A limit far below the demand may mean that the base is too low, or lower than that of
+        // other nodes. Raising it is harmless as long as clients wait far longer.
         if let Some(OverloadEvidence {
             usual,
             patience,

@@ -445,7 +445,8 @@ impl Group {
             .unwrap_or_default()
     }
 
-    /// Reports whether the adaptive limit applies to a request. A relayed connection has no profile.
+    /// Reports whether the adaptive limit applies to a request. A relayed connection has no
+    /// profile.
     #[must_use]
     pub fn throttles(&self, profile: Option<RequestProfile>) -> bool {
         profile.is_some_and(|profile| self.throttled_classes().contains(profile.class))

@@ -123,9 +123,9 @@ impl GroupHistory {
         self.class(class).is_prompt()
     }
 
-    /// Reports whether a later request was served while one of `class` waited for `micros`, which shows
-    /// that the backends have a free worker. Other classes count if they need about as much time. If
-    /// this one may consist of long polls, they all do.
+    /// Reports whether a later request was served while one of `class` waited for `micros`, which
+    /// shows that the backends have a free worker. Other classes count if they need about as much
+    /// time. If this one may consist of long polls, they all do.
     pub(crate) fn was_overtaken(&self, class: UrlClass, micros: u64, now_micros: u64) -> bool {
         let sent = MilliStamp::from_micros(now_micros.saturating_sub(micros));
         let now = MilliStamp::from_micros(now_micros);

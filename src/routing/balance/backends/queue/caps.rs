@@ -182,8 +182,8 @@ impl Caps {
 }
 
 impl Cap {
-    /// Raises the cap by a part of the requests that have begun, so the longer they take, the slower
-    /// it rises.
+    /// Raises the cap by a part of the requests that have begun, so the longer they take, the
+    /// slower it rises.
     fn relax(mut self, loads: &KeyLoads, stranded: u32, now_micros: u64) -> Option<Cap> {
         let usage = loads.usage(self.key);
         let is_resting = now_micros.abs_diff(self.changed_micros) < self.rest_micros;

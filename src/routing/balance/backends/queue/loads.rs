@@ -18,21 +18,21 @@ pub(crate) struct KeyLoads(Arc<OnceLock<Box<[AtomicU64]>>>);
 
 /// The requests of a key in an interval.
 #[derive(Clone, Copy)]
-pub(super) struct KeyUsage {
+pub(super) struct IntervalLoad {
     pub(super) in_flight: u32,
     pub(super) begun: u32,
 }
 
-impl From<u64> for KeyUsage {
-    fn from(counts: u64) -> KeyUsage {
-        KeyUsage {
+impl From<u64> for IntervalLoad {
+    fn from(counts: u64) -> IntervalLoad {
+        IntervalLoad {
             in_flight: counts as u32,
             begun: (counts / BEGUN) as u32,
         }
     }
 }
 
-impl KeyUsage {
+impl IntervalLoad {
     /// Returns how many requests must have been in flight for the whole interval.
     pub(super) fn long(self) -> u32 {
         self.in_flight.saturating_sub(self.begun)
@@ -57,18 +57,18 @@ impl KeyLoads {
         self.counter(key).load(SeqCst) as u32
     }
 
-    pub(super) fn usage(&self, key: KeyIndex) -> KeyUsage {
-        KeyUsage::from(self.counter(key).load(SeqCst))
+    pub(super) fn usage(&self, key: KeyIndex) -> IntervalLoad {
+        IntervalLoad::from(self.counter(key).load(SeqCst))
     }
 
     /// Returns the usage of a key, and begins the next interval.
-    pub(super) fn take_usage(&self, key: KeyIndex) -> KeyUsage {
+    pub(super) fn take_usage(&self, key: KeyIndex) -> IntervalLoad {
         let counter = self.counter(key);
         let mut counts = counter.load(SeqCst);
         if counts >= BEGUN {
             counts = counter.fetch_and(IN_FLIGHT, SeqCst);
         }
-        KeyUsage::from(counts)
+        IntervalLoad::from(counts)
     }
 
     fn add(&self, claim: &Claim, amount: u64) {
