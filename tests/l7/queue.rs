@@ -80,7 +80,7 @@ fn status_names_an_overloaded_group_and_its_longest_key() {
         ));
         client
     });
-    let expected = "is overloaded (limit 1): 3 waiting, 2 of them from acme at 127.0.0.1; oldest";
+    let expected = "is overloaded (limit 1): 3 waiting, 2 of them from acme at 127.0.0.1, 3 for /;";
     eventually("the group is named", || {
         proxy.ctl().run("status").contains(expected)
     });

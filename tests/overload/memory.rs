@@ -76,9 +76,9 @@ fn fill_and_drain(proxy: &Proxy) {
 #[test]
 fn requests_are_shed_at_memory_max_until_memory_is_free() {
     let upstream = echo();
-    // The code of an unoptimised program alone takes some 50 MiB. The threshold is below the
+    // The code of an unoptimised program alone takes some 75 MiB. The threshold is below the
     // reserve, where weir would abort the client instead.
-    let overload = "[overload]\nclose_idle_at = \"never\"\nreject_at = 72\nmemory_max = \"120MiB\"";
+    let overload = "[overload]\nclose_idle_at = \"never\"\nreject_at = 72\nmemory_max = \"160MiB\"";
     let proxy = settings(&upstream, overload).start();
     fill_and_drain(&proxy);
 }

@@ -198,6 +198,8 @@ pub struct RouteStats {
     pub site: OutcomeCounts,
 }
 
+const _: () = assert!(Fault::KeyMoving as usize + 1 == Fault::VARIANTS.len());
+
 /// One worker's counters for one backend.
 #[derive(Default)]
 pub struct BackendStats {
@@ -230,8 +232,9 @@ pub struct BackendStats {
     pub requests: StatusCounts,
     /// Requests for which this was the last backend, by route and by the status sent to the client.
     pub responded: RouteCounts,
-    /// Exchanges that failed while they were at this backend, by [`Fault`].
-    pub faults: [Counter; Fault::VARIANTS.len()],
+    /// Exchanges that failed while they were at this backend, by [`Fault`]. The last fault is never
+    /// that of a backend, and its counter would take another cache line for each worker.
+    pub faults: [Counter; Fault::KeyMoving as usize],
     /// Attempts whose outcome shows whether the backend works.
     pub judged_attempts: Counter,
     /// Those that have failed, possibly after their response had begun.
@@ -241,6 +244,14 @@ pub struct BackendStats {
     pub discounted: Counter,
     /// Time from dispatch to the response head.
     pub latency: LatencyHistogram,
+}
+
+impl BackendStats {
+    pub fn count_fault(&self, fault: Fault) {
+        if let Some(counter) = self.faults.get(fault as usize) {
+            counter.inc();
+        }
+    }
 }
 
 /// Counters of one worker's event loop and thread.

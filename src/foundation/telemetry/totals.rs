@@ -128,10 +128,11 @@ pub fn overload_totals(workers: &[Arc<WorkerStats>]) -> Overload {
 }
 
 /// Returns the errors by kind; kinds without errors are omitted.
-fn by_fault(counts: &[Counter; Fault::VARIANTS.len()]) -> impl Iterator<Item = (Word, u64)> {
+fn by_fault(counts: &[Counter]) -> impl Iterator<Item = (Word, u64)> {
     Fault::VARIANTS
         .iter()
-        .map(|fault| (fault.name().into(), counts[*fault as usize].read()))
+        .zip(counts)
+        .map(|(fault, count)| (fault.name().into(), count.read()))
         .filter(|(_, count)| *count > 0)
 }
 

@@ -122,7 +122,7 @@ impl Event {
                 let latency = now_micros.saturating_sub(attempt.sent_micros);
                 stats.latency.record_micros(latency);
             }
-            _ => stats.faults[self.fault() as usize].inc(),
+            _ => stats.count_fault(self.fault()),
         }
     }
 }

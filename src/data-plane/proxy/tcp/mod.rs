@@ -660,7 +660,7 @@ impl Relays {
             let stats = backend.stats.for_worker(cx.worker);
             stats.connections_open.down();
             if let Some(fault) = fault {
-                stats.faults[fault as usize].inc();
+                stats.count_fault(fault);
             }
         }
         relay.settle_key(cx);

@@ -432,12 +432,13 @@ impl Placement {
     /// one, as a long connection.
     #[inline(always)]
     pub(crate) fn begin_attempt(&mut self, attempt: SentAttempt, worker: WorkerId) {
+        let backend = attempt.backend();
         self.attempt = Some(attempt);
         if unlikely(self.attempts.is_long()) {
             self.count_as_long(worker);
         }
         if let (Some(held), Some(group)) = (held_claim(&mut self.rare), self.group) {
-            held.count_in_flight(self.table.group(group), self.attempts.profile());
+            held.count_in_flight(self.table.group(group), backend, self.attempts.profile());
         }
     }
 

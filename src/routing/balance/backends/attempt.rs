@@ -213,7 +213,7 @@ impl Attempts {
         local: &mut LocalGroup,
     ) -> Result<Attempt, Fault> {
         let filter = SuspensionFilter::new(request, self.profile);
-        if unlikely(self.is_long || filter.is_some()) {
+        if unlikely(self.is_long || filter.is_some() || request.group.throttles(self.profile)) {
             return self.next_filtered(request, local, filter.as_ref());
         }
         self.next_with(request, local, |kind, tried, local| {
@@ -230,6 +230,8 @@ impl Attempts {
     ) -> Result<Attempt, Fault> {
         let pick = if self.is_long {
             by_long_connections
+        } else if request.group.throttles(self.profile) {
+            without_backlogs
         } else {
             by_policy
         };
@@ -757,6 +759,32 @@ fn substitute(
             may_accept(backend) && !backend.is_full(ask.has_idle) && !backend.is_failing()
         }
     })
+}
+
+/// Prefers backends without a long queue, for a request under the adaptive limit that may go to
+/// any. Policies do not see that queue, because its clients have left.
+fn without_backlogs(
+    request: &AttemptRequest<'_>,
+    local: &mut LocalGroup,
+    tried: &AttemptedBackends,
+    excluded: Option<Exclusion<'_>>,
+    kind: Kind,
+) -> Result<BackendIndex, NoPick> {
+    let group = request.group;
+    let is_tied = group.sticky.is_some()
+        || group.needs_key()
+        || group.is_failover()
+        || group.policy.has_backups();
+    if !is_tied && let Some(limit) = &group.auto_limit {
+        let is_excluded = |index: BackendIndex| {
+            excluded.is_some_and(|excluded| excluded(index))
+                || limit.is_backlogged(group.backends[index.index()].slot)
+        };
+        if let Ok(index) = by_policy(request, local, tried, Some(&is_excluded), kind) {
+            return Ok(index);
+        }
+    }
+    by_policy(request, local, tried, excluded, kind)
 }
 
 /// Returns the backend with the fewest long connections, unless a key or a cookie decides.

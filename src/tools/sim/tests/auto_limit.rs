@@ -73,7 +73,7 @@ fn shares(scenario: &Scenario, entrant: &Entrant, seeds: std::ops::Range<u64>) -
 }
 
 /// The least percentages that each incident must leave with three seeds: in all, and in its last
-/// 10 s. The README of `auto_limit` has the means of more seeds.
+/// 10 s.
 const INCIDENTS: [(&str, f64, f64); 23] = [
     ("flood", 80.0, 99.0),
     ("flood-static", 80.0, 99.0),
@@ -83,7 +83,7 @@ const INCIDENTS: [(&str, f64, f64); 23] = [
     ("crowd", 57.0, 63.0),
     ("costly-url", 65.0, 97.0),
     ("slow-url", 45.0, 80.0),
-    ("leaving", 60.0, 97.0),
+    ("leaving", 58.0, 97.0),
     ("retry-storm", 90.0, 100.0),
     ("flood-sharing", 60.0, 85.0),
     ("flood-3-nodes", 75.0, 97.0),

@@ -50,7 +50,7 @@ fn polls_and_upgraded_connections_hold_a_place_but_no_core() {
 #[test]
 fn work_for_clients_that_left_is_wasted_unless_they_wait_in_the_queue() {
     let traffic = "rate = 20\npatience = \"1s\"";
-    let (flooded, _) = one_core(traffic, "");
+    let (flooded, _) = one_core(traffic, "[group]\nrequests_max = 'none'");
     assert!(flooded.responded < 40, "{}", flooded.responded);
     assert!(flooded.utilisation_mean() > 0.95);
     let left = flooded.failed[Failed::ClientLeft as usize];

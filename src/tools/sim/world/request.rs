@@ -98,7 +98,7 @@ impl World<'_> {
                 request
                     .claim
                     .insert(claim)
-                    .count_in_flight(group, Some(profile));
+                    .count_in_flight(group, index, Some(profile));
             }
             request.met = self.present[index.index()];
             group.succeeded(index, Shown::Connected);

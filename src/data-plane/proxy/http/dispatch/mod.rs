@@ -519,7 +519,7 @@ pub(super) fn end_attempts<D: Driver>(
     if let Some(backend) = exchange.placement().backend()
         && exchange.blames_backend()
     {
-        backend.stats.for_worker(cx.worker).faults[fault as usize].inc();
+        backend.stats.for_worker(cx.worker).count_fault(fault);
     }
     let awaits_backend = match fault {
         Fault::ClientAborted | Fault::DeadlineExceeded => exchange.has_request(),

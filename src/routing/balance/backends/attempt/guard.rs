@@ -276,9 +276,14 @@ impl HeldClaim {
 
     /// Counts the request as in flight for its key and for the adaptive limit, unless it already
     /// is.
-    pub fn count_in_flight(&mut self, group: &Group, profile: Option<RequestProfile>) {
+    pub fn count_in_flight(
+        &mut self,
+        group: &Group,
+        backend: BackendIndex,
+        profile: Option<RequestProfile>,
+    ) {
         if let (None, Some(limit), Some(profile)) = (&self.place, &group.auto_limit, profile) {
-            self.place = limit.take_place(profile.class);
+            self.place = limit.take_place(profile.class, group.backends[backend.index()].slot);
         }
         let bypasses_limit = self.place.is_none()
             && !group.throttled_classes().is_empty()

@@ -5,8 +5,10 @@
 //! *base*, which is their time without a queue, much as FAST TCP does (Wei et al., 2006). If they
 //! do not, the backends are only slow, and the limit ends.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+
+use weir_base::id::BackendSlot;
 
 use super::detector::{LATE_MIN, OverloadEvidence, WORK_MIN};
 
@@ -43,8 +45,7 @@ pub(super) struct LimitController {
     due: Duration,
     places: BTreeSet<PlaceId>,
     next_number: u64,
-    /// The number of the newest place that has had a response.
-    responded: u64,
+    backends: BTreeMap<BackendSlot, BackendProgress>,
     /// The share of recent samples in which it was reached, and when that share was last high.
     reached: f32,
     was_reached_at: Duration,
@@ -55,6 +56,15 @@ pub(super) struct LimitController {
 pub(super) struct PlaceId {
     expires: Duration,
     number: u64,
+    backend: BackendSlot,
+}
+
+#[derive(Default)]
+struct BackendProgress {
+    /// The number of its newest place that has had a response.
+    responded: u64,
+    /// Its newest place that has expired.
+    expired: Option<PlaceId>,
 }
 
 enum ControlStage {
@@ -118,7 +128,7 @@ impl LimitController {
             stage: ControlStage::Steady(ControlPeriod::new(size as f32, now)),
             places: BTreeSet::new(),
             next_number: first + 1,
-            responded: first,
+            backends: BTreeMap::new(),
             reached: 1.0,
             was_reached_at: now,
         }
@@ -166,10 +176,11 @@ impl LimitController {
         }
     }
 
-    pub(super) fn take_place(&mut self, now: Duration) -> PlaceId {
+    pub(super) fn take_place(&mut self, backend: BackendSlot, now: Duration) -> PlaceId {
         let place = PlaceId {
             expires: now + HELD_MIN.max(self.base * HELD_BASES),
             number: self.next_number,
+            backend,
         };
         self.next_number += 1;
         self.places.insert(place);
@@ -181,7 +192,7 @@ impl LimitController {
     }
 
     /// Frees the places that have expired. Each counts as a late response unless a later request
-    /// was served, because the backends may never respond.
+    /// was served by its backend, because that may never respond.
     pub(super) fn expire_places(&mut self, now: Duration) {
         while let Some(&place) = self.places.first()
             && place.expires <= now
@@ -192,10 +203,22 @@ impl LimitController {
                 ControlStage::Steady(_) => true,
                 ControlStage::Proving { .. } | ControlStage::Useless(_) => false,
             };
-            if may_shrink && place.number > self.responded {
+            let backend = self.backends.entry(place.backend).or_default();
+            backend.expired = Some(place);
+            if may_shrink && place.number > backend.responded {
                 self.size = (self.size - 0.5).max(1.0);
             }
         }
+    }
+
+    /// Reports whether a backend has a long queue: a place has lately expired there, and no later
+    /// request has had a response.
+    pub(super) fn is_backlogged(&self, backend: BackendSlot, now: Duration) -> bool {
+        self.backends.get(&backend).is_some_and(|backend| {
+            backend.expired.is_some_and(|place| {
+                place.number > backend.responded && now < place.expires + 2 * PERIOD_MIN
+            })
+        })
     }
 
     pub(super) fn is_late(&self, took: Duration) -> bool {
@@ -212,8 +235,9 @@ impl LimitController {
             // It has bypassed the queue of its backend, so it shows nothing about that.
             return;
         }
-        let was_overtaken = place.number < self.responded && !self.places.contains(&place);
-        self.responded = self.responded.max(place.number);
+        let backend = self.backends.entry(place.backend).or_default();
+        let was_overtaken = place.number < backend.responded && !self.places.contains(&place);
+        backend.responded = backend.responded.max(place.number);
         let patience = self.patience().unwrap_or(16 * self.base);
         match &mut self.stage {
             ControlStage::Draining { .. } => {
@@ -238,8 +262,10 @@ impl LimitController {
                     return;
                 }
                 let quickest = times.drain(..).fold(took, Duration::min);
-                if quickest > *before * 3 / 2 || now < self.due {
-                    // Other nodes have not begun to limit yet.
+                // Without the limit these clients would not be served either, so it can try longer.
+                let is_hopeless = quickest > 2 * patience && now < self.due + 2 * DRAINING_MAX;
+                if quickest > *before * 3 / 2 || now < self.due || is_hopeless {
+                    // The queues are long, or other nodes have not begun to limit yet.
                     *before = quickest.max(*before);
                     *first = self.next_number;
                 } else {

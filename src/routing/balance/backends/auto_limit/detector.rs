@@ -28,6 +28,8 @@ const LOSSES_MIN: u32 = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WaitResult {
     Prompt,
+    /// The response was neither prompt nor late.
+    Slow,
     Late,
     /// The response was late, and that counts as a loss (`requests_max = "auto"`).
     TooLate,
@@ -76,7 +78,9 @@ pub(super) struct Survey {
 struct ClassTally {
     usual: Option<Duration>,
     prompt: u32,
+    slow: u32,
     late: u32,
+    too_late: u32,
     cancelled: u32,
     unanswered: u32,
     sent: RequestTally,
@@ -133,8 +137,10 @@ impl Survey {
         tally.usual = wait.usual;
         match wait.result {
             WaitResult::Prompt => tally.prompt += 1,
+            WaitResult::Slow => tally.slow += 1,
             WaitResult::Late => tally.late += 1,
             WaitResult::TooLate => {
+                tally.too_late += 1;
                 tally.late += 1;
                 tally.lost.add(client);
             }
@@ -169,12 +175,15 @@ impl Survey {
     /// Counting only requests, a patient flood would hide the losses of everybody else.
     pub(super) fn find_overload(&self, now: Duration) -> Option<OverloadEvidence> {
         let mut all = ClassTally::default();
+        let mut responses = 0;
         let mut usual_times = Vec::new();
         for class in self.late_classes(now).iter() {
             let tally = &self.classes[class.index()];
             all.sent.merge(tally.sent);
             all.given_up += tally.given_up;
             all.late += tally.late;
+            all.too_late += tally.too_late;
+            responses += tally.prompt + tally.slow + tally.late;
             all.lost.merge(tally.lost);
             all.waited += tally.waited;
             // A client that invents URLs must not outvote the others.
@@ -190,14 +199,17 @@ impl Survey {
             .classes
             .iter()
             .filter(|tally| tally.usual >= Some(WORK_MIN))
-            .map(|tally| tally.prompt)
+            .map(|tally| tally.prompt + tally.slow)
             .sum();
         let loses_most = all.given_up >= REQUESTS_ENOUGH + 4 * all.late + 8 * worked
             && 4 * all.given_up >= 3 * all.sent.requests;
         let is_overloaded = loses_most
             || loses_quarter(|tally| tally.requests)
             || loses_quarter(RequestTally::client_count);
-        if !is_overloaded || all.sent.requests < LOSSES_MIN {
+        // Late responses alone are no overload while they come as often as the requests.
+        let keeps_up =
+            all.given_up - all.too_late < LOSSES_MIN && 3 * responses >= 2 * all.sent.requests;
+        if !is_overloaded || keeps_up || all.sent.requests < LOSSES_MIN {
             return None;
         }
         usual_times.sort_unstable();

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use weir_base::cold::unlikely;
+use weir_base::id::BackendSlot;
 use weir_config::RequestsMax;
 
 use self::controller::{LimitController, PlaceId};
@@ -172,12 +173,26 @@ impl AutoLimit {
         unlikely(self.limited_classes().contains(class)) && self.is_full.load(SeqCst)
     }
 
+    pub(super) fn is_backlogged(&self, backend: BackendSlot) -> bool {
+        self.state.lock().as_ref().is_some_and(|state| {
+            state
+                .controller
+                .as_ref()
+                .is_some_and(|controller| controller.is_backlogged(backend, state.now))
+        })
+    }
+
     /// Takes a place for a request that is being sent, if its class needs one.
-    pub(super) fn take_place(self: &Arc<Self>, class: UrlClass) -> Option<LimitPlace> {
+    pub(super) fn take_place(
+        self: &Arc<Self>,
+        class: UrlClass,
+        backend: BackendSlot,
+    ) -> Option<LimitPlace> {
         if !self.limited_classes().contains(class) {
             return None;
         }
-        let id = self.change(|state| Some(state.controller.as_mut()?.take_place(state.now)))?;
+        let id =
+            self.change(|state| Some(state.controller.as_mut()?.take_place(backend, state.now)))?;
         Some(LimitPlace {
             limit: Arc::clone(self),
             id,
@@ -218,7 +233,9 @@ impl AutoLimit {
             WaitResult::TooLate
         } else if exceeds(4) {
             WaitResult::Late
-        } else if is_served && !exceeds(2) {
+        } else if exceeds(2) {
+            WaitResult::Slow
+        } else if is_served {
             WaitResult::Prompt
         } else {
             // Even an overloaded backend can fail a request at once.
@@ -447,6 +464,7 @@ impl Group {
 
     /// Reports whether the adaptive limit applies to a request. A relayed connection has no
     /// profile.
+    #[inline]
     #[must_use]
     pub fn throttles(&self, profile: Option<RequestProfile>) -> bool {
         profile.is_some_and(|profile| self.throttled_classes().contains(profile.class))
