@@ -159,7 +159,7 @@ class Backend:
         since = time.monotonic() - self.fails_at
         fault = self.fault if since >= 0 else None
         if fault == "hang" or fault == "hang URL" and path == "/cart":
-            await asyncio.Event().wait()
+            await asyncio.sleep(3600)
         if fault == "pause":
             await asyncio.sleep(4 - since)
         if work and fault != "errors":

@@ -71,13 +71,15 @@ fn collect<'s>(section: &'s mut Section, place: &str, found: &mut ConditionValue
         .to_owned();
     for (key, value) in section {
         match (key.trim_end_matches(['+', '-']), value) {
-            ("value" | "prefix" | "regex", Value::String(text))
-                if may_name_secret(&name) || text == HIDDEN || has_secret_parameter(text) =>
-            {
-                found
-                    .entry(format!("{place}/{key} {name}"))
-                    .or_default()
-                    .push(text);
+            ("value" | "prefix" | "regex", Value::String(text)) => {
+                let is_secret =
+                    may_name_secret(&name) || text == HIDDEN || has_secret_parameter(text);
+                if is_secret {
+                    found
+                        .entry(format!("{place}/{key} {name}"))
+                        .or_default()
+                        .push(text);
+                }
             }
             (list @ ("route" | "not" | "header" | "query" | "target"), value) => {
                 let items = match value {
