@@ -58,9 +58,16 @@ fn users_of_a_file_may_pass_with_their_passwords() {
 #[test]
 fn forward_auth_decides_over_kept_connections_and_fails_closed() {
     let upstream = Upstream::named("ok");
-    let judge = Upstream::http(|request| match request.field("cookie") {
-        Some("good") => ServerResponse::new(200, "Remote-User: alice\r\nSet-Cookie: s=2\r\n", b""),
-        _ => ServerResponse::new(302, "Location: /login\r\n", b"please log in"),
+    // Each connection has a thread. Those of health checks carry no question.
+    let (report, connections) = std::sync::mpsc::channel();
+    let judge = Upstream::http(move |request| {
+        report.send(std::thread::current().id()).unwrap();
+        match request.field("cookie") {
+            Some("good") => {
+                ServerResponse::new(200, "Remote-User: alice\r\nSet-Cookie: s=2\r\n", b"")
+            }
+            _ => ServerResponse::new(302, "Location: /login\r\n", b"please log in"),
+        }
     });
     let route = |path: &str, address: &str| {
         format!(
@@ -104,7 +111,8 @@ fn forward_auth_decides_over_kept_connections_and_fails_closed() {
     assert_eq!(asked[0].field("x-forwarded-for"), Some("192.0.2.7"));
     assert_eq!(asked[0].field("x-original-url"), None);
     assert_eq!(asked[0].field("x_original_url"), None);
-    assert_eq!(judge.accepted(), 1);
+    let connections = Vec::from_iter(connections.try_iter());
+    assert_eq!(connections, [connections[0]; 4]);
     assert!(
         upstream
             .requests()
