@@ -648,7 +648,7 @@ fn every_step_of_the_demo_goes_as_expected() {
     for expected in [
         "backend web/gamma is avoided",
         "trial reverted",
-        "of them from mallory",
+        "of them from 203.0.113.19",
         "4 of 4 steps went as expected",
     ] {
         assert!(demo.banner.contains(expected), "{}", demo.banner);

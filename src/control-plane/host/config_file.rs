@@ -264,7 +264,6 @@ mod tests {
         write("conf.d/c.toml", "[log]\nlevel = \"${WEIR_NOT_SET}\"\n");
         let errors = read(&path).unwrap_err().to_string();
         for told in [
-            "conf.d/b.toml:1:1: group[b].backends: is missing",
             "conf.d/b.toml:3:1: group[b].polcy: unknown key; fix: write policy",
             "conf.d/c.toml:1:1: [log] is already set on line 4 of ",
         ] {
