@@ -5,6 +5,7 @@
 //! This keeps each error message in one place and allows the checks here to be stricter than those
 //! of a full load.
 
+pub(crate) mod rerouting;
 pub(crate) mod trial;
 
 use std::collections::{BTreeSet, HashMap};

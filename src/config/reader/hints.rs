@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use super::declare::{Key, Section as _, Shape};
-use super::problem::{Reader, nearest};
+use super::problem::{Reader, nearest, UNKNOWN_KEY};
 use super::value::{Data, Place, TableEntry, Value};
 use crate::Config;
 
@@ -245,7 +245,7 @@ pub(super) fn note_unknown(
     reader: &mut Reader<'_>,
 ) {
     if reader.is_full() {
-        return reader.wrong_key(entry, "unknown key", "");
+        return reader.wrong_key(entry, UNKNOWN_KEY, "");
     }
     let word = entry.key.to_ascii_lowercase();
     if let Some((feature, _, instead)) =
@@ -285,7 +285,7 @@ pub(super) fn note_unknown(
         let names: Vec<&str> = current_names(keys).collect();
         format!("use one of the known keys: {}", names.join(", "))
     };
-    reader.wrong_key(entry, "unknown key", fix);
+    reader.wrong_key(entry, UNKNOWN_KEY, fix);
 }
 
 /// Returns the path of the key that an unknown key in `section` probably stands for. In this order:

@@ -169,6 +169,23 @@ impl Note {
     }
 }
 
+pub(super) const UNKNOWN_KEY: &str = "unknown key";
+
+/// Keys that checks require, each with those that can make it unnecessary.
+const REPLACING_KEYS: [(&str, &str); 11] = [
+    ("advertise", "bind"),
+    ("backends", "backend backends_file empty_status"),
+    ("ca_file", "ca mode"),
+    ("group", "route shard redirect return percent"),
+    ("listener", "site include store etcd kubernetes"),
+    ("names", "cert_file certificate"),
+    ("password_file", "password"),
+    ("secret", "source session"),
+    ("set_header", "add_header remove_header replace_header"),
+    ("status", "header"),
+    ("url", "group"),
+];
+
 /// A configuration reader. It collects errors and tracks the names that keys can refer to.
 pub struct Reader<'v> {
     origin: ConfigOrigin<'v>,
@@ -437,7 +454,7 @@ impl<'v> Reader<'v> {
     fn is_consequence(&self, note: &Note, root: &Value<'_>) -> bool {
         let is_unread = |place| self.unread_in(place).next().is_some();
         let ProblemKind::UnknownName { list, .. } = note.kind else {
-            return note.stage == ReadingStage::DoubtfulCheck;
+            return note.stage == ReadingStage::DoubtfulCheck && !self.is_missing_anyway(note);
         };
         match root.get(list) {
             Some(objects) if objects.items().is_empty() => is_unread(objects.place),
@@ -448,6 +465,18 @@ impl<'v> Reader<'v> {
                 .any(|object| is_unread(object.get("name").unwrap_or(object).place)),
             None => self.meant.iter().any(|(_, name)| name == list),
         }
+    }
+
+    /// Reports whether a key would still be missing after the unknown ones beside it are corrected.
+    fn is_missing_anyway(&self, note: &Note) -> bool {
+        let replaces = |name: &str| {
+            REPLACING_KEYS.iter().any(|(missing, others)| *missing == note.missing && others.split(' ').any(|other| other == name))
+        };
+        !note.missing.is_empty()
+            && self.errors.iter()
+                .filter(|other| other.stage == ReadingStage::Keys && note.place.contains(other.place))
+                .all(|other| other.what == UNKNOWN_KEY)
+            && !self.meant.iter().any(|(place, name)| note.place.contains(*place) && replaces(name))
     }
 
     /// Returns the notes in the order of the file, with lines and columns.

@@ -21,6 +21,8 @@ use crate::validate::rate_zones::RateZones;
 use crate::validate::shard_chains::Chains;
 use crate::validate::table_space::TableSpace;
 
+pub(crate) type SitesByHost = HashMap<Option<HostPattern>, Vec<usize>>;
+
 /// An index of a configuration. Copies share what they have in common.
 #[derive(Clone, Debug)]
 pub struct ObjectIndex {
@@ -31,7 +33,7 @@ pub struct ObjectIndex {
     pub(crate) sites: HashMap<Arc<str>, usize>,
     /// The positions of the sites with each host, which may be on different listeners; `None` is
     /// every other host.
-    pub(crate) hosts: HashMap<Option<HostPattern>, Vec<usize>>,
+    pub(crate) hosts: SitesByHost,
     /// Number of sites on each listener.
     pub(crate) served: Vec<usize>,
     /// Number of times that each group and shard rule is named.
@@ -207,6 +209,21 @@ impl ObjectIndex {
 
     pub(crate) fn is_used(&self, destination: DestinationRef) -> bool {
         self.uses.contains_key(&destination)
+    }
+}
+
+impl Config {
+    pub(crate) fn sites_by_host(&self) -> SitesByHost {
+        if let Some(index) = &*self.index {
+            return index.hosts.clone();
+        }
+        let mut hosts = SitesByHost::new();
+        for (position, site) in self.sites.positioned() {
+            for host in site.host_keys() {
+                hosts.entry(host.cloned()).or_default().push(position);
+            }
+        }
+        hosts
     }
 }
 

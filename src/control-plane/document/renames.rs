@@ -93,6 +93,12 @@ impl Renames {
         renamed.get(path).unwrap_or(path)
     }
 
+    /// Returns the name that a shard rule has after the change.
+    pub(super) fn rule_name(&self, name: &Arc<str>) -> Arc<str> {
+        let renamed = self.destinations.get(&ObjectPath::Shard(Arc::clone(name)));
+        Arc::clone(renamed.and_then(ObjectPath::name).unwrap_or(name))
+    }
+
     /// Gives the group or rule in the entry of a shard key its new name.
     pub(super) fn update_destination(&self, destination: &mut Section) {
         for (key, family) in [("group", Family::Groups), ("shard", Family::Shards)] {

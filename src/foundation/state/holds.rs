@@ -9,7 +9,7 @@ pub struct ConfirmedHold {
     pub path: String,
     /// Permits a release to another group. No other response has it.
     pub id: u64,
-    /// The group that the rule gives the key.
+    /// The group that has the key. With `redirect_to` only the groups know that.
     pub group: Option<String>,
 }
 

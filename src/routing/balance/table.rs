@@ -76,6 +76,8 @@ pub struct Table {
     pub session_groups: Vec<Arc<Group>>,
     /// Shard rules by [`ShardIndex`].
     pub shards: Vec<Arc<ShardRule>>,
+    /// The last epoch that may have routed further requests to a stateful rule.
+    pub rerouted_at: Epoch,
     /// True if a shard rule has `on_move = "close"`, or a group has `rebalance`.
     pub moves_connections: bool,
     /// The last part of a time limit over which connections are closed, in percent.

@@ -207,8 +207,11 @@ pub fn plan_with_pauses(
         shards,
         sites,
         listeners,
-        trial,
+        trial, previous, rerouted_at,
     } = &mut compiled;
+    if previous.replace(Arc::new(config.clone())).is_some_and(|before| config.reroutes_since(&before)) {
+        *rerouted_at = epoch;
+    }
     *trial = trial::compile(config, trial.take());
     let context = &mut PlanContext {
         config,
@@ -248,6 +251,7 @@ pub fn plan_with_pauses(
         moves_connections: rules.iter().any(|rule| rule.on_move == OnMove::Close)
             || groups.table.iter().any(|group| group.rebalances()),
         shards: rules,
+rerouted_at: *rerouted_at,
         spread_percent: config.shutdown.spread_percent,
         client_limits: Some(Arc::clone(&registry.client_limits)),
         overload: config.overload.clone(),
@@ -282,6 +286,8 @@ pub(super) struct Compiled {
     sites: CompiledSites,
     listeners: CompiledListeners,
     trial: Option<Arc<LiveTrial>>,
+previous: Option<Arc<Config>>,
+rerouted_at: Epoch,
 }
 
 /// Whether groups of the last table now have other positions.

@@ -31,6 +31,9 @@ pub struct MoveArgs {
     /// WEIR_RULE, WEIR_KEY, WEIR_FROM and WEIR_TO set. If it fails, the key stays
     #[arg(long, value_name = "COMMAND")]
     pub run: Option<String>,
+    /// The group that has the data now. --run needs it if the rule has redirect_to
+    #[arg(long, value_name = "GROUP")]
+    pub from: Option<String>,
 }
 
 /// Arguments of `weir ctl shard release`.

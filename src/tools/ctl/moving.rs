@@ -27,11 +27,11 @@ pub(super) fn run(node: &NodeOptions, args: &MoveArgs, hold: &ApiRequest) -> io:
     let key = &args.hold.entry.key;
     let to = &args.group;
     // A mistyped group must not pause the key.
-    let lookup = request(Method::GET, path(&["groups", to]), None);
+    for group in args.from.iter().chain([to]) { let lookup = request(Method::GET, path(&["groups", group]), None);
     let reply = ask(node, &lookup)?;
     if !reply.done {
         return Ok(rejected(node, &lookup, &reply));
-    }
+    }}
     progress(&format!(
         "holding {key:?}, and waiting for its requests in flight"
     ));
@@ -40,7 +40,14 @@ pub(super) fn run(node: &NodeOptions, args: &MoveArgs, hold: &ApiRequest) -> io:
         return Ok(rejected(node, hold, &reply));
     }
     let held: ConfirmedHold = serde_json::from_value(reply.body)?;
-    let from = held.group.as_deref().unwrap_or_default();
+    let from = match source(args, &held) {
+        Ok(from) => from,
+        Err(why) => {
+            release(node, args, held.id, None)?;
+            complain(&format!("{why}; {key:?} stays where it was"));
+            return Ok(CtlExit::Rejected);
+        }
+    };
     progress(&format!("no node has a request of {key:?} at a backend"));
     // A copy from a group to itself could destroy the data.
     if from == to {
@@ -67,6 +74,16 @@ pub(super) fn run(node: &NodeOptions, args: &MoveArgs, hold: &ApiRequest) -> io:
         ResponseFormat::Change("released"),
         &reply,
     ))
+}
+
+/// Returns the group that has the data of a key; empty if that is unknown and not needed.
+fn source<'a>(args: &'a MoveArgs, held: &'a ConfirmedHold) -> Result<&'a str, String> {
+    match (&held.group, &args.from) {
+        (Some(group), Some(from)) if group != from => Err(format!("the key is in group {group}, not in {from}")),
+        (Some(group), _) | (None, Some(group)) => Ok(group),
+        (None, None) if args.run.is_some() => Err("the rule does not know which group has the data, so add --from GROUP".to_owned()),
+        (None, None) => Ok(""),
+    }
 }
 
 fn copy(command: &str, args: &MoveArgs, from: &str) -> io::Result<()> {

@@ -321,3 +321,11 @@ fn found_backends_get_only_the_room_that_hash_tables_may_take() {
     assert_eq!(capacity.take(GroupRef(11), &found, 0), rejected);
     assert_eq!(capacity.take(GroupRef(12), &found[..1], 0), Ok(()));
 }
+
+#[test]
+fn unknown_key_hides_a_missing_one_only_if_it_may_replace_it() {
+    for (key, count) in [("polcy", 2), ("xyzzy", 2), ("backends_fle", 1)] {
+        let found = errors(&format!("{LISTENER}[[group]]\nname = 'app'\n{key} = 'x'"));
+        assert_eq!(found.len(), count, "{found:?}");
+    }
+}

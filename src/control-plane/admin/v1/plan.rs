@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 use weir_balance::table::Table;
 use weir_control::changes::request::{ChangeConditions, ChangeError, Snapshot};
 use weir_document::{
-    Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, check_moves,
+    CheckedDocument, validate_change, Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, check_moves,
     require_effect, require_open_routes, validate, validate_trial,
 };
 use weir_planner::compare::{
@@ -102,8 +102,9 @@ pub(super) async fn run(
     let kept = kept(&ops, on_trial.as_ref().unwrap_or(&document));
     let current = snapshot.document.clone();
     let tried = spawn_blocking(move || {
-        check_trial(&snapshot.process, &document, begins_trial)?;
-        tried(&snapshot, on_trial.as_ref().unwrap_or(&document), keys)
+        check_trial(&snapshot.process, &document, begins_trial).map_err(ChangeError::Invalid)?;
+check_stateful(&snapshot, &document, &ops, conditions.force)?;
+tried(&snapshot, on_trial.as_ref().unwrap_or(&document), keys).map_err(ChangeError::Invalid)
     });
     let tried = tried.await;
     match tried {
@@ -127,7 +128,7 @@ pub(super) async fn run(
             };
             pages::json_with_etag(epoch, &plan)
         }
-        Ok(Err(errors)) => rejected(&ChangeError::Invalid(errors), &removed),
+        Ok(Err(rejection)) => rejected(&rejection, &removed),
         Err(_) => problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"),
     }
 }
@@ -191,11 +192,26 @@ fn changed(
         Some(document) => document.preserve_trial(current)?,
         None => current.changed(ops, unix_time())?,
     };
-    check_moves(current, &changed, ops, conditions.force)?;
     Ok(match conditions.trial {
         Some(terms) => current.with_trial(&changed, terms, unix_time())?,
         None => changed,
     })
+}
+
+/// Rejects a document that moves keys of a stateful rule, as the change itself would.
+fn check_stateful(snapshot: &Snapshot, document: &Document, ops: &[Operation], force: bool) -> Result<(), ChangeError> {
+    if !snapshot.document.has_stateful_rules() && !document.has_stateful_rules() {
+        return Ok(());
+    }
+    let process = &snapshot.process;
+    let before = CheckedDocument {
+        process,
+        document: &snapshot.document,
+        config: &validate(process, &snapshot.document).map_err(ChangeError::Invalid)?,
+    };
+    let config = &validate_change(process, before.document, before.config, document).map_err(ChangeError::Invalid)?;
+    let after = CheckedDocument { process, document, config };
+    Ok(check_moves(before, after, ops, force)?)
 }
 
 /// Validates the trial of a document, if it has one.

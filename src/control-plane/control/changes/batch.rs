@@ -124,12 +124,6 @@ fn evaluate(
         .check_secrets(&before.document, &request.ops)?;
     let mut changed = before.document.changed(&request.ops, unix_time())?;
     request.conditions.check_role(&before.document, &changed)?;
-    check_moves(
-        &before.document,
-        &changed,
-        &request.ops,
-        request.conditions.force,
-    )?;
     if let Some(terms) = request.conditions.trial {
         // Other errors are reported below, as those of the trial.
         if let Ok(accepted) =
@@ -156,6 +150,8 @@ fn evaluate(
     yield_to_workers();
     let after = after.map_err(ChangeError::Invalid)?;
     require_open_routes(&before.config, &after.config).map_err(ChangeError::Invalid)?;
+    let force = request.conditions.force;
+ check_moves(before.checked(), after.checked(), &request.ops, force)?;
     if request.conditions.trial.is_some() {
         require_effect(after.with_trial.as_ref()).map_err(ChangeError::Invalid)?;
     }

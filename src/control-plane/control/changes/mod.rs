@@ -30,7 +30,7 @@ use weir_config::Config;
 use weir_document::{
     ChangeAuthor, ChangeStamp, Document, Family, ObjectError, ObjectPath, Section, Split,
 };
-use weir_document::{check_moves, validate, validate_change, validate_trial};
+use weir_document::{CheckedDocument, check_moves, validate, validate_change, validate_trial};
 use weir_planner::discovered::Resolved;
 use weir_runtime::clock::unix_time;
 use weir_runtime::cpu::yield_cpu::yield_to_workers;
@@ -182,9 +182,9 @@ impl Changes {
                     .reloaded(self.file.document(), split)
                     .preserve_trial(before)?
                     .recorded(before, &[], stamp);
-                check_moves(before, &document, &[], false)?;
-                let next = self.current.followed_by(split.process.clone(), document);
-                next.map(Some).map_err(ChangeError::Invalid)
+                                let next = self.current.followed_by(split.process.clone(), document).map_err(ChangeError::Invalid)?;
+check_moves(self.current.checked(), next.checked(), &[], false)?;
+Ok(Some(next))
             }
             ChangeOrigin::Store(content) => {
                 let next = self.store.validate(content, &self.current).await;
@@ -509,6 +509,8 @@ impl Changes {
 }
 
 impl ValidConfig {
+fn checked(&self) -> CheckedDocument<'_> { CheckedDocument { process: &self.process, document: &self.document, config: &self.config } }
+
     /// Returns the configuration from which tables are made.
     fn served(&self) -> &Config {
         self.with_trial.as_ref().unwrap_or(&self.config)

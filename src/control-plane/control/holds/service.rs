@@ -417,7 +417,8 @@ fn worker_obstacle(findings: &HoldFindings, id: u64) -> Option<HoldObstacle> {
             HoldObstacle::new(format!("request {request} is still at group {group}"))
         }
         BusyKey::Unknown(request, group) => HoldObstacle::new(format!(
-            "request {request} at group {group} is older than the rule, and may have the key"
+            "request {request} at group {group} is older than the route to the rule, and may have \
+             the key"
         )),
         BusyKey::Unanswered(left) => {
             let seconds = whole_seconds(*left);

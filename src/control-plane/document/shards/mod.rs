@@ -5,5 +5,6 @@ pub(crate) mod holds;
 pub(crate) mod kept_entries;
 pub(crate) mod map_entries;
 pub(crate) mod moved_keys;
+pub(crate) mod moves;
 pub(crate) mod shared_map;
 pub(crate) mod stored_maps;

@@ -2,7 +2,7 @@
 
 use super::shard_entries::{HASH, MAP, file, owners, patch_rule, rule, set, text};
 use super::*;
-use crate::{ChangeAuthor, ChangeStamp, check_moves};
+use crate::{ChangeAuthor, ChangeStamp, CheckedDocument, TrialTerms, check_moves};
 
 const UNDO: Operation = Operation::Undo { change: None };
 
@@ -28,10 +28,18 @@ fn release(key: &str, id: Option<u64>, to: Option<&str>) -> Operation {
     }
 }
 
+fn check(before: &Document, after: &Document, ops: &[Operation], force: bool) -> Result<(), OperationError> {
+    let process = &Section::new();
+    let old = validate(process, before).unwrap();
+    let new = crate::validate_change(process, before, &old, after).unwrap();
+    let checked = |document, config| CheckedDocument { process, document, config };
+    check_moves(checked(before, &old), checked(after, &new), ops, force)
+}
+
 fn make(before: &Document, op: Operation, force: bool) -> Result<Document, OperationError> {
     let ops = [op];
     let after = before.changed(&ops, Duration::ZERO)?;
-    check_moves(before, &after, &ops, force)?;
+    check(before, &after, &ops, force)?;
     let stamp = ChangeStamp {
         author: ChangeAuthor::user("ann"),
         node: "n".into(),
@@ -81,10 +89,8 @@ fn other_moves_need_force_and_never_apply_to_a_held_key() {
             set("k2", Some("c")),
             set("k2", None),
             set("k4", Some("c")),
-            patch_rule(json!({"default": "c"})),
             patch_rule(json!({"key": {"header": "x-other"}})),
-            patch_rule(json!({"stateful": false})),
-            Operation::Delete { path: rule() },
+            Operation::Merge { file: split("[[site]]\nreturn.status = 404").unwrap(), prune: true },
             Operation::Merge {
                 file: stateful(&function.replace("'b'", "'c'")),
                 prune: false,
@@ -155,4 +161,102 @@ fn undo_moves_no_key_and_neither_drops_nor_revives_a_hold() {
         make(&moved, UNDO, true),
         Err(OperationError::Hold(_))
     ));
+}
+
+const ROUTED: &str = "\
+    listener = [{ name = 'web', address = '127.0.0.1:1' },
+        { name = 'inner', address = '127.0.0.1:9' },
+        { name = 'db', address = '127.0.0.1:8', protocol = 'tcp', shard = 'u' }]
+    group = [{ name = 'a', backends = '127.0.0.1:2' }, { name = 'b', backends = '127.0.0.1:3' }]
+    [[shard]]\nname = 's'\nkey.header = 'x-tenant'\nstateful = true\ndefault = 'a'
+    map = [{ key = 'k0', group = 'a' }]
+    [[shard]]\nname = 'u'\nstateful = true\nkey.client_address = true\nhash.groups.group = 'b'
+    [[shard]]\nname = 'first'\nkey.header = 'x-region'
+    map = [{ key = 'eu', shard = 's' }, { key = 'us', group = 'b' }]
+    [[site]]\nhosts = 'other.test'\ngroup = 'a'
+    [[site]]\nhosts = 'chain.test'\nshard = 'first'
+    [[site]]\nhosts = '*.shop.test'\nlisteners = 'web'\nshard = 's'
+    [[site.route]]\npath_prefix = '/img'\ngroup = 'b'\n#";
+
+fn edited(from: &str, to: &str) -> Split {
+    assert!(ROUTED.contains(from), "{from}");
+    split(&ROUTED.replace(from, to)).unwrap()
+}
+
+#[test]
+fn rerouting_needs_force_and_never_applies_beside_a_hold() {
+    let before = split(ROUTED).unwrap().document;
+    let held = after(&before, [hold("k0", 1)]);
+    let swapped = ROUTED.replace(":1'", ":x'").replace(":9'", ":1'").replace(":x'", ":9'");
+    for (from, to) in [
+        ("\nshard = 's'", "\ngroup = 'b'"),
+        ("\nshard = 's'", "\nshard = 'u'"),
+        ("\nshard = 's'", "\nreturn.status = 503"),
+        ("\ngroup = 'a'", "\nshard = 's'"),
+        ("\nshard = 'first'", "\nshard = 's'"),
+        ("*.shop", "*.store"),
+        ("listeners = 'web'", "listeners = 'inner'"),
+        ("/img", "/"),
+        ("#", "[[site.route]]\nmethod = 'PUT'\ngroup = 'b'"),
+        ("#", "[[site_defaults.route]]\npath = '/x'\ngroup = 'b'"),
+        ("#", "[[site]]\nhosts = 'A.b.Shop.test'\ngroup = 'b'"),
+        ("#", "[[site]]\nhosts = 'x'\nlisteners = 'db'\ngroup = 'b'"),
+        ("shard = 'u'", "group = 'a'"),
+        ("'eu', shard = 's'", "'eu', group = 'a'"),
+        ("'us', group = 'b'", "'us', shard = 's'"),
+        ("x-region", "x-zone"),
+        ("'x-region'", "'x-region'\nmissing.shard = 's'"),
+        ("default = 'a'", "default = 'b'"),
+        (ROUTED, &swapped),
+    ] {
+        let op = Operation::Merge { file: edited(from, to), prune: true };
+        assert!(make(&before, op.clone(), false).is_err(), "{to}");
+        assert!(make(&held, op.clone(), true).is_err(), "{to}");
+        make(&before, op, true).unwrap();
+    }
+    for file in [edited("stateful = true", ""), edited("listener =", "hash_seed = 7\nlistener =")] {
+        assert!(check(&before, &before.reloaded(&before, &file), &[], false).is_err());
+    }
+}
+
+#[test]
+fn ordinary_edits_need_no_force_even_beside_a_hold() {
+    let held = after(&split(ROUTED).unwrap().document, [hold("k0", 1)]);
+    for (from, to) in [
+        ("\nshard = 's'", "\nshard = 's'\ntimeouts.body = '9s'"),
+        ("\nshard = 's'", "\nshard = 's'\nname = 'renamed'"),
+        ("'*.shop.test'", "['*.shop.test', 'new.test']"),
+        ("\ngroup = 'a'", "\ngroup = 'b'"),
+        ("\ngroup = 'b'", "\ngroup = 'a'"),
+        ("'web'", "'www'"),
+        ("'first'", "'regions'"),
+        (":1'", ":7'"),
+        ("#", "request.set_header = 'A: b'"),
+        ("#", "[[site.route]]\npath = '/slow'\nretries = 0"),
+        ("#", "[[site_defaults.route]]\nreturn.status = 503"),
+        ("#", "[[site]]\ngroup = 'b'"),
+        ("#", "[[site]]\nhosts = 'new.test'\nshard = 's'"),
+        ("'us', group = 'b'", "'us', group = 'a'"),
+        ("'eu'", "['eu', 'uk']"),
+    ] {
+        let op = Operation::Merge { file: edited(from, to), prune: true };
+        make(&held, op, false).unwrap_or_else(|error| panic!("{to}: {error}"));
+    }
+}
+
+#[test]
+fn neither_an_undo_nor_a_trial_reroutes_even_with_force() {
+    let terms = TrialTerms { duration: TrialTerms::DURATION_MAX, percent: 10, keeps_if_unsure: false };
+    let bypass = patch("sites/default", json!({"shard": null, "group": "c"}));
+    let on_trial = |before: &Document| {
+        let changed = before.apply(std::slice::from_ref(&bypass)).unwrap();
+        before.with_trial(&changed, terms, Duration::ZERO).unwrap()
+    };
+    let before = stateful(MAP).document;
+    assert!(check(&before, &on_trial(&before), &[], true).is_err());
+    let earlier = on_trial(&file(MAP).document);
+    let forced = make(&before, bypass, true).unwrap();
+    for (document, op) in [(earlier, patch_rule(json!({"stateful": true}))), (forced, UNDO)] {
+        assert!(matches!(make(&document, op, true), Err(OperationError::Hold(_))));
+    }
 }

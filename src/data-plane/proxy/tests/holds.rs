@@ -163,13 +163,40 @@ fn request_without_a_response_keeps_only_its_own_key_busy_for_the_timeout() {
 }
 
 #[test]
-fn request_from_before_the_rule_was_stateful_keeps_the_key_busy() {
-    let mut world = start(&config(1, "").replace("stateful = true", ""));
+fn request_from_before_its_route_to_the_rule_keeps_the_key_busy() {
+    for (from, to) in [("stateful = true", ""), ("shard = 't'", "group = 'g1'")] {
+    let mut world = start(&config(1, "").replace(from, to));
     let slow = begin(&mut world, &post("acme", 500, 0));
+    change(&mut world, &config(1, ""));
     change(&mut world, &config(1, HELD));
-    assert!(matches!(busy(&mut world), Some(BusyKey::Unknown(..))));
+    assert!(matches!(busy(&mut world), Some(BusyKey::Unknown(..))), "{from}");
     world.wait_for(&slow, 0).unwrap();
     assert_eq!(busy(&mut world), None);
+    }
+}
+
+#[test]
+fn requests_of_other_keys_and_sites_do_not_keep_a_key_busy() {
+    const OTHER: &str = "[[site]]\nhosts = 'other'\ngroup = 'g1'\n";
+    let mut world = start(&config(1, ""));
+    begin(&mut world, &post("other", 500, 0));
+    change(&mut world, &(config(1, "") + OTHER));
+    begin(&mut world, "GET /500 HTTP/1.1\r\nHost: other\r\n\r\n");
+    change(&mut world, &(config(1, HELD) + OTHER));
+    assert_eq!(busy(&mut world), None);
+}
+
+#[test]
+fn aborted_upload_keeps_its_key_busy_for_only_a_second() {
+    for leaving in [Act::Close, Act::Reset] {
+        let mut world = start(&config(1, ""));
+        let client = begin(&mut world, post("acme", 0, 9).trim_end());
+        world.go_on(&client, vec![leaving]);
+        change(&mut world, &config(1, HELD));
+        assert!(busy(&mut world).is_some());
+        world.run_for(millis(1000));
+        assert_eq!(busy(&mut world), None);
+    }
 }
 
 #[test]

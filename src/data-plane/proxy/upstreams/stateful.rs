@@ -2,7 +2,8 @@
 //! backend, and where backends have said that they are.
 //!
 //! A request counts as being at its backend until the head of a response arrives. If it ends
-//! without one, the backend may work on, so its key stays *unanswered* for `timeouts.response`.
+//! without one, the backend may work on, so its key stays *unanswered* for `timeouts.response`. A
+//! request whose body breaks off is different: its backend notices that with its next read.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -32,6 +33,10 @@ const UNANSWERED_MAX: usize = 100_000;
 /// Maximum number of times that backends can pass one request on.
 const REDIRECTS_MAX: u8 = 2;
 
+/// Time for a backend to notice that the body of a request has broken off. A hold can wait that
+/// long, so aborted uploads cannot prevent it.
+const ABORT_NOTICED_WITHIN: Duration = Duration::from_secs(1);
+
 /// The hashes of the keys that clients wait for, by the start of the request and its connection.
 type WaitingClients = Rc<RefCell<BTreeMap<(u64, Key), u64>>>;
 
@@ -56,9 +61,13 @@ pub(crate) struct StatefulKeys {
 #[derive(Clone)]
 pub(crate) struct HeldKey {
     pub(crate) id: u64,
-    pub(crate) group: Option<Arc<str>>,
+    pub(crate) rule: Arc<str>,
+/// The groups that may have its data.
+pub(crate) groups: Vec<Arc<str>>,
     /// Requests of earlier epochs may have this key without knowing it.
     pub(crate) known_since: Epoch,
+/// The same for requests that have not passed its rule.
+pub(crate) rerouted_at: Epoch,
 }
 
 /// The key by which a stateful rule has routed a request or a connection.
@@ -129,15 +138,13 @@ impl StatefulKeys {
                 .insert(Arc::clone(&rule.name), (rule.source.clone(), known_since));
             for (key, hold) in rule.holds() {
                 let hash = self.hash(rule, key);
-                let group = rule
-                    .owner(key)
-                    .map(|group| Arc::clone(&table.group(group).name));
+                let redirects = rule.stateful.iter().flat_map(|rule| &rule.redirect_to);
+let groups = redirects.copied().chain(rule.owner(key)).map(|group| Arc::clone(&table.group(group).name)).collect();
                 self.held.insert(
                     hash,
                     HeldKey {
                         id: hold.id,
-                        group,
-                        known_since,
+                        rule: Arc::clone(&rule.name), groups, known_since, rerouted_at: table.rerouted_at,
                     },
                 );
                 self.owners.remove(hash);
@@ -302,6 +309,14 @@ impl StatefulKeys {
         }
     }
 
+    /// Does the same for a request whose client has not sent its whole body.
+    pub(crate) fn settle_incomplete(&mut self, placement: &mut Placement, now: u64) {
+        if let Some(key) = placement.stateful_mut() && key.has_open_attempts() {
+            key.set_open(false);
+            self.add_unanswered(key.hash, now + micros(ABORT_NOTICED_WITHIN));
+        }
+    }
+
     #[cold]
     fn add_unanswered(&mut self, hash: u64, until: u64) {
         let known = if self.unanswered.len() < UNANSWERED_MAX {
@@ -331,6 +346,8 @@ impl StatefulKeys {
 }
 
 impl StatefulKey {
+pub(crate) fn rule_name(&self) -> &Arc<str> { &self.rule.name }
+
     pub(crate) fn hash(&self) -> u64 {
         self.hash
     }

@@ -48,13 +48,16 @@ pub(super) fn resume<D: Driver>(plane: &mut DataPlane<D>) {
     }
 }
 
+/// The request with the oldest table for each stateful rule, and among those without one.
+type OldestByRule = BTreeMap<Option<Arc<str>>, (Epoch, ConnectionId)>;
+
 /// The findings of one walk over all connections.
 pub(super) struct HoldScan {
     /// The keys that were held when it began.
     held: BTreeMap<u64, HeldKey>,
     in_flight: BTreeMap<u64, BusyKey>,
-    /// The request with the oldest table in each group.
-    oldest: BTreeMap<Arc<str>, (Epoch, ConnectionId)>,
+    /// By the name of the group.
+ oldest: BTreeMap<Arc<str>, OldestByRule>,
     /// Long connections that have yet to be ended.
     long: Vec<Key>,
 }
@@ -101,13 +104,10 @@ impl HoldScan {
             key: client,
         };
         let epoch = placement.epoch();
-        if self
-            .oldest
-            .get(&group.name)
-            .is_none_or(|(oldest, _)| epoch < *oldest)
-        {
-            self.oldest.insert(Arc::clone(&group.name), (epoch, id));
-        }
+let rule = placement.stateful().map(|key| Arc::clone(key.rule_name()));
+let in_group = self.oldest.entry(Arc::clone(&group.name)).or_default();
+let oldest = in_group.entry(rule).or_insert((epoch, id));
+if epoch < oldest.0 { *oldest = (epoch, id); }
         if let Some(key) = placement.stateful()
             && self.held.contains_key(&key.hash())
             && (placement.upstream().is_some() || key.has_open_attempts())
@@ -122,10 +122,12 @@ impl HoldScan {
 
     pub(super) fn finish(mut self, keys: &StatefulKeys, now_micros: u64) -> HoldFindings {
         let findings = self.held.into_iter().map(|(hash, held)| {
-            let unknown = held.group.and_then(|group| {
-                let (epoch, id) = *self.oldest.get(&group)?;
-                (epoch < held.known_since).then_some(BusyKey::Unknown(id, group))
-            });
+            let unknown = held.groups.iter().find_map(|group| {
+let (_, (_, id)) = self.oldest.get(group)?.iter().find(|(rule, (epoch, _))| {
+ *epoch < held.known_since || *epoch < held.rerouted_at && rule.as_ref() != Some(&held.rule)
+})?;
+Some(BusyKey::Unknown(*id, Arc::clone(group)))
+});
             let unanswered = keys
                 .unanswered_for(hash, now_micros)
                 .map(BusyKey::Unanswered);
