@@ -305,6 +305,8 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
             return Exit::Config;
         }
     };
+    // Its objects are copies of those that are served.
+    drop(config);
     raise_descriptors(&initial.config);
     let setting = Setting {
         config_path: file.to_owned(),

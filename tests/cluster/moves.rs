@@ -208,11 +208,19 @@ fn hold_expires_and_its_late_release_moves_nothing() {
 #[test]
 fn move_needs_a_possible_key_and_a_known_source() {
     let ledgers = Ledgers::new();
-    let node = ledgers.settings(&format!("{RULE}\nredirect_to = ['b']\nkey_bytes_max = 4")).start();
+    let node = ledgers
+        .settings(&format!("{RULE}\nredirect_to = ['b']\nkey_bytes_max = 4"))
+        .start();
     let ctl = node.ctl();
     assert!(ctl.rejected("shard move t globex b").contains("no request"));
-    assert!(ctl.rejected("shard move t acme a --run true").contains("--from"));
-    assert!(ctl.rejected("shard move t acme a --from b --run false").contains("command has failed"));
+    assert!(
+        ctl.rejected("shard move t acme a --run true")
+            .contains("--from")
+    );
+    assert!(
+        ctl.rejected("shard move t acme a --from b --run false")
+            .contains("command has failed")
+    );
     ctl.run("shard move t acme a --from b --run true");
 }
 

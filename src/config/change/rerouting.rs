@@ -75,14 +75,20 @@ impl Config {
         changed
             .filter_map(|at| self.shards.get(at))
             .any(|rule| !rule.stateful && rules.contains(&rule.name))
-            || !Courses::new(self, &identity).changed_since(&previous).is_empty()
+            || !Courses::new(self, &identity)
+                .changed_since(&previous)
+                .is_empty()
     }
 }
 
 impl<'c> Courses<'c> {
     #[must_use]
     pub fn new(config: &'c Config, identity: RuleIdentity<'c>) -> Courses<'c> {
-        Courses { config, sites: config.sites_by_host(), identity }
+        Courses {
+            config,
+            sites: config.sites_by_host(),
+            identity,
+        }
     }
 
     /// Compares the courses of the hosts that a change can affect.
@@ -94,7 +100,9 @@ impl<'c> Courses<'c> {
             for successor in successors(listener, self.config) {
                 for host in &hosts {
                     let old = before.course(position, *host);
-                    let new = successor.map(|at| self.course(at, *host)).unwrap_or_default();
+                    let new = successor
+                        .map(|at| self.course(at, *host))
+                        .unwrap_or_default();
                     let were_forwarded = !old.is_empty();
                     if shortened(old) != shortened(new) {
                         found.push(ReroutedRequests {
@@ -121,7 +129,10 @@ impl<'c> Courses<'c> {
             let destination = self.config.listeners[listener].destination;
             return Vec::from_iter(destination.map(|destination| step(None, destination)));
         };
-        let routes = site.routes.iter().map(|route| (Some(route), site.route_action(route)));
+        let routes = site
+            .routes
+            .iter()
+            .map(|route| (Some(route), site.route_action(route)));
         routes
             .chain([(None, site.action.as_ref())])
             .filter_map(|(route, action)| Some(step(route, action?.destination()?)))
@@ -149,11 +160,23 @@ fn affected_hosts<'c>(before: &'c Config, after: &'c Config) -> HashSet<Option<&
     // Sites refer to rules by position, so an equal site may have another rule.
     let mut rules = before.shards.iter().zip(&after.shards);
     let sites: Vec<&SiteConfig> = if rules.all(|(old, new)| old.name == new.name) {
-        before.sites_not_in(after).chain(after.sites_not_in(before)).collect()
+        before
+            .sites_not_in(after)
+            .chain(after.sites_not_in(before))
+            .collect()
     } else {
-        before.sites.iter().chain(&after.sites).map(Arc::as_ref).collect()
+        before
+            .sites
+            .iter()
+            .chain(&after.sites)
+            .map(Arc::as_ref)
+            .collect()
     };
-    sites.into_iter().flat_map(SiteConfig::host_keys).chain([None]).collect()
+    sites
+        .into_iter()
+        .flat_map(SiteConfig::host_keys)
+        .chain([None])
+        .collect()
 }
 
 /// Returns the positions of the listeners that get the clients of this one, or a single `None`.
@@ -176,7 +199,9 @@ fn successors(listener: &ListenerConfig, after: &Config) -> Vec<Option<usize>> {
 
 /// Removes the last routes if their requests would have the same rule without them.
 fn shortened(mut steps: Vec<CourseStep<'_>>) -> Vec<CourseStep<'_>> {
-    let rule = steps.pop_if(|step| step.route.is_none()).and_then(|step| step.rule);
+    let rule = steps
+        .pop_if(|step| step.route.is_none())
+        .and_then(|step| step.rule);
     while steps.pop_if(|step| step.rule == rule).is_some() {}
     steps.push(CourseStep { route: None, rule });
     steps

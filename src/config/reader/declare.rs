@@ -290,7 +290,7 @@ pub(crate) trait Field: Sized {
 }
 
 /// A section, declared by `section!`.
-pub(crate) trait Section: Clone + Default {
+pub(crate) trait Section: Clone + Default + PartialEq + Send + Sync + 'static {
     const NAME: &'static str;
     const ABOUT: &'static [&'static str];
     const KEYS: &'static [Key];
@@ -299,6 +299,8 @@ pub(crate) trait Section: Clone + Default {
     /// Returns the value that the section has if a file sets it to `false`; `None` if that is not
     /// allowed.
     fn off() -> Option<Self>;
+
+    fn shared_default() -> Arc<Self>;
 
     /// Reads the keys of this section from a table, and ignores all others.
     fn read_keys(keys: &Value<'_>, reader: &mut Reader<'_>) -> Self;
@@ -592,6 +594,7 @@ impl<T: Field + PartialEq> Field for Vec<T> {
                 list.push(element);
             }
         }
+        list.shrink_to_fit();
         Some(list)
     }
 
@@ -637,13 +640,25 @@ impl Shown {
     }
 }
 
-impl<T: Field> Field for Arc<T> {
-    type Rule = T::Rule;
+/// A section that objects share if they omit it, or write the same as the object before them.
+impl<T: Section> Field for Arc<T> {
+    type Rule = ();
 
     const TABLE: Option<&'static Table> = T::TABLE;
 
     fn read(value: &Value<'_>, rule: Option<&Self::Rule>, reader: &mut Reader<'_>) -> Option<Self> {
-        T::read(value, rule, reader).map(Arc::new)
+        T::read(value, rule, reader).map(|section| reader.share(section))
+    }
+
+    fn inherit(&mut self, keys: &Value<'_>, name: &str, from: &Self) {
+        match keys.get(name) {
+            Some(keys) => Arc::make_mut(self).inherit_keys(keys, from),
+            None => self.clone_from(from),
+        }
+    }
+
+    fn omitted(_: Place, _: &mut Reader<'_>) -> Option<Self> {
+        Some(T::shared_default())
     }
 
     fn show(&self, names: &Names<'_>) -> Option<Shown> {

@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use super::declare::{Key, Section as _, Shape};
-use super::problem::{Reader, nearest, UNKNOWN_KEY};
+use super::problem::{Reader, UNKNOWN_KEY, nearest};
 use super::value::{Data, Place, TableEntry, Value};
 use crate::Config;
 

@@ -74,6 +74,12 @@ macro_rules! section {
 
                 const INLINE: bool = first!($({ let _ = stringify!($inline); true },)? false);
 
+                fn shared_default() -> std::sync::Arc<Self> {
+                    static DEFAULT: std::sync::OnceLock<std::sync::Arc<$name>> =
+                        std::sync::OnceLock::new();
+                    std::sync::Arc::clone(DEFAULT.get_or_init(Default::default))
+                }
+
                 fn off() -> Option<Self> {
                     first!($(Some($off),)? None)
                 }

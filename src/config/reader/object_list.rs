@@ -11,7 +11,7 @@ use std::fmt;
 use std::ops::{Index, IndexMut, Range};
 use std::sync::Arc;
 
-use super::declare::{Field, Names, Shape, Shown, Table};
+use super::declare::{Field, Names, Section, Shape, Shown, Table};
 use super::form::ValueForm;
 use super::problem::Reader;
 use super::value::{Place, Value};
@@ -280,8 +280,8 @@ impl<T> DoubleEndedIterator for Objects<'_, T> {
 
 impl<T> ExactSizeIterator for Objects<'_, T> {}
 
-impl<T: Field + PartialEq> Field for ObjectList<T> {
-    type Rule = T::Rule;
+impl<T: Section> Field for ObjectList<T> {
+    type Rule = ();
 
     const TABLE: Option<&'static Table> = T::TABLE;
 

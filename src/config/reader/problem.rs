@@ -7,10 +7,12 @@
 //! A placeholder makes other keys look wrong. So if a key of a section cannot be read, the errors
 //! from comparing its keys are left out, and so are all warnings.
 
+use std::any::Any;
+use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::sync::Arc;
 
-use super::declare::{Key, Shape};
+use super::declare::{Key, Section, Shape};
 use super::references::References;
 use super::source::File;
 use super::value::{Place, TableEntry, Value};
@@ -207,6 +209,8 @@ pub struct Reader<'v> {
     pub(crate) regex_bytes: usize,
     /// Number of lookups that were made to compare routes.
     pub(crate) route_lookups: usize,
+    /// The last section of each type.
+    last_sections: BTreeMap<&'static str, Arc<dyn Any + Send + Sync>>,
 }
 
 impl<'v> Reader<'v> {
@@ -224,7 +228,20 @@ impl<'v> Reader<'v> {
             meant: Vec::new(),
             regex_bytes: 0,
             route_lookups: 0,
+            last_sections: BTreeMap::new(),
         }
+    }
+
+    /// Returns the last section of this type instead, if that is equal.
+    pub(super) fn share<T: Section>(&mut self, section: T) -> Arc<T> {
+        let shared = self
+            .last_sections
+            .remove(T::NAME)
+            .and_then(|last| last.downcast::<T>().ok())
+            .filter(|last| **last == section)
+            .unwrap_or_else(|| Arc::new(section));
+        self.last_sections.insert(T::NAME, Arc::<T>::clone(&shared));
+        shared
     }
 
     /// Creates a reader that ignores errors.
@@ -470,13 +487,22 @@ impl<'v> Reader<'v> {
     /// Reports whether a key would still be missing after the unknown ones beside it are corrected.
     fn is_missing_anyway(&self, note: &Note) -> bool {
         let replaces = |name: &str| {
-            REPLACING_KEYS.iter().any(|(missing, others)| *missing == note.missing && others.split(' ').any(|other| other == name))
+            REPLACING_KEYS.iter().any(|(missing, others)| {
+                *missing == note.missing && others.split(' ').any(|other| other == name)
+            })
         };
         !note.missing.is_empty()
-            && self.errors.iter()
-                .filter(|other| other.stage == ReadingStage::Keys && note.place.contains(other.place))
+            && self
+                .errors
+                .iter()
+                .filter(|other| {
+                    other.stage == ReadingStage::Keys && note.place.contains(other.place)
+                })
                 .all(|other| other.what == UNKNOWN_KEY)
-            && !self.meant.iter().any(|(place, name)| note.place.contains(*place) && replaces(name))
+            && !self
+                .meant
+                .iter()
+                .any(|(place, name)| note.place.contains(*place) && replaces(name))
     }
 
     /// Returns the notes in the order of the file, with lines and columns.

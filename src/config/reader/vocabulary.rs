@@ -17,12 +17,14 @@ use crate::Config;
 const FIXED_REQUESTS_MAX: &str = "group.requests_max = NUMBER";
 const ADAPTIVE_CHOICES: &str = "group.choices with the adaptive policy";
 const LOGIN_OVER_TLS: &str = "forward_auth.url with https";
+/// The term of a configuration for which [`Config::needs_raised_maxima`] is true.
+pub const RAISED_MAXIMA: &str = "a table with more than 16384 groups or 65536 backends";
 
 /// Returns all terms of this version.
 #[must_use]
 pub fn vocabulary() -> BTreeSet<String> {
     let mut terms = BTreeSet::from([FIXED_REQUESTS_MAX.to_owned(), ADAPTIVE_CHOICES.to_owned()]);
-    terms.insert(LOGIN_OVER_TLS.to_owned());
+    terms.extend([LOGIN_OVER_TLS.to_owned(), RAISED_MAXIMA.to_owned()]);
     visit_keys(Config::KEYS, "", &mut |path, key| {
         terms.insert(path.to_owned());
         terms.extend(key_words(key).map(|word| word_term(path, word)));

@@ -28,7 +28,7 @@ pub const LISTENERS_MAX: usize = 1024;
 pub(crate) const CERTIFICATES_MAX: usize = 100_000;
 pub const SITES_MAX: usize = 100_000;
 pub const SHARDS_MAX: usize = 16_384;
-pub const GROUPS_MAX: usize = 16_384;
+pub const GROUPS_MAX: usize = 65_536;
 
 pub(crate) fn check(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'_>) {
     // The file needs no listeners if a store in etcd may already have them.

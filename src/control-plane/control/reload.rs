@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use weir_config::{Admin, Config};
-use weir_document::{ChangeAuthor, Split};
+use weir_document::{ChangeAuthor, CheckedDocument, Split};
 use weir_host::config_file;
 
 /// The warnings of a reload, or the reason why the configuration stays as it is.
@@ -93,8 +93,8 @@ impl ReloadRequests {
 
 /// Reads and validates the file; logs every error with its position.
 #[must_use]
-pub(crate) fn read(path: &Path) -> Option<(Split, Config)> {
-    match config_file::read(path) {
+pub(crate) fn read(path: &Path, known: CheckedDocument<'_>) -> Option<(Split, Config)> {
+    match config_file::read_after(path, Some(known)) {
         Ok((split, config)) => {
             for warning in &*config.warnings {
                 tracing::warn!(%warning, "configuration");

@@ -68,7 +68,7 @@ pub use secrets::conditions::has_secret_parameter;
 pub use secrets::{NotOpened, Vault, without_secrets};
 pub use shards::handover::HANDOVER_KEY;
 pub use shards::moves::{CheckedDocument, check_moves};
-pub use split::{PROCESS_KEYS, Split, split, split_json, split_source};
+pub use split::{PROCESS_KEYS, Split, split, split_exactly, split_json, split_source};
 pub use trial::{Trial, TrialEnd, TrialResult, TrialTerms, require_effect, validate_trial};
 pub use validate::{ObjectError, require_open_routes, validate, validate_change};
 pub use whole::Whole;
@@ -344,6 +344,18 @@ impl Document {
             Arc::make_mut(settings).value.insert(SEED_KEY.into(), seed);
         }
         self
+    }
+
+    /// Uses the memory of `other` for all equal objects, which later comparisons then skip.
+    pub fn share_with(&mut self, other: &Document) {
+        let mut entries = other.entries.clone();
+        for (path, _, own) in self.differences_from(other) {
+            match own {
+                Some(own) => entries.insert(path.clone(), Arc::clone(own)),
+                None => entries.remove(path),
+            };
+        }
+        self.entries = entries;
     }
 
     /// Adds these entries, or replaces those with the same path.

@@ -7,7 +7,7 @@
 //! address that is meant for all nodes.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::acme_records::{ORDER_KEYS, differ_in_order_state, keep_account};
@@ -45,20 +45,18 @@ pub(super) fn merge(document: &mut Document, file: &Split, prune: bool) {
     } else {
         unnamed::matched(&file.document, document)
     };
-    if prune {
-        let gone: Vec<_> = document
-            .entries
-            .iter()
-            .filter(|(path, entry)| !file.entries.contains_key(*path) && !entry.is_automatic())
-            .filter(|(path, _)| !(has_kubernetes && path.is_from_kubernetes()))
-            .map(|(path, _)| path.clone())
-            .collect();
-        for path in gone {
-            document.entries.remove(&path);
-        }
-    }
-    for (path, entry) in &file.entries {
-        let old = document.entries.get(path);
+    let before = document.clone();
+    let mut families = BTreeSet::new();
+    for (path, old, entry) in file.differences_from(&before) {
+        let Some(entry) = entry else {
+            let stays = old.is_some_and(|old| old.is_automatic())
+                || has_kubernetes && path.is_from_kubernetes();
+            if prune && !stays {
+                document.entries.remove(path);
+            }
+            continue;
+        };
+        families.insert(path.family());
         let mut value = merged(path, &entry.value, old.map(|old| &old.value), prune);
         if let (ObjectPath::Listener(name), Some(old)) = (path, old)
             && own.contains(&&**name)
@@ -75,7 +73,7 @@ pub(super) fn merge(document: &mut Document, file: &Split, prune: bool) {
             document.entries.insert(path.clone(), Arc::new(merged));
         }
     }
-    for family in families(&file) {
+    for family in families {
         arrange(document, &family, &file);
     }
 }
@@ -210,13 +208,6 @@ pub(super) fn edited_since(document: &Document, file: &Document) -> Vec<ObjectPa
         .filter(|path| !path.is_from_kubernetes())
         .cloned()
         .collect()
-}
-
-/// Returns the families of all objects, each once.
-fn families(document: &Document) -> Vec<Family> {
-    let mut families: Vec<Family> = document.entries.keys().map(ObjectPath::family).collect();
-    families.dedup();
-    families
 }
 
 /// Puts the members of a family into the order of the file. Members that are not in the file

@@ -10,7 +10,7 @@ use weir_config::{SITE_DEFAULTS, Source, default_certificate_name};
 
 use super::file_places::FilePlaces;
 use super::path::ObjectPath;
-use super::{Document, Family, LISTS, Section, apply, unnamed};
+use super::{Document, Family, HEALTH_KEY, LISTS, Section, apply, unnamed};
 
 /// Top-level keys of a file that belong to the process.
 pub const PROCESS_KEYS: [&str; 17] = [
@@ -55,11 +55,41 @@ pub fn split(text: &str) -> Result<Split, String> {
 /// # Errors
 /// If the file is not TOML, and as for [`split_json`].
 pub fn split_source(source: &Source) -> Result<Split, String> {
+    split_with_json(source).map(|(split, _)| split)
+}
+
+/// Splits a configuration that was not checked. Returns `None` unless the file is valid whenever
+/// its objects are: they cannot show a name that is used twice, and may have keys that no file has.
+#[must_use]
+pub fn split_exactly(source: &Source) -> Option<Split> {
+    let (split, file) = split_with_json(source).ok()?;
+    let has_own_names = LISTS.iter().all(|(key, family)| {
+        let members = split.document.family_entries(family);
+        members.filter(|(path, _)| !path.is_site_defaults()).count() == items(&file[*key]).len()
+    });
+    let has_plain_backends = items(&file["group"])
+        .iter()
+        .flat_map(|group| items(&group["backend"]))
+        .all(|backend| {
+            backend.get(HEALTH_KEY).is_none()
+                && backend
+                    .get("id")
+                    .is_none_or(|id| *id != backend["address"] && *id != backend["srv"])
+        });
+    (has_own_names && has_plain_backends && file[SITE_DEFAULTS].get("name").is_none())
+        .then_some(split)
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn split_with_json(source: &Source) -> Result<(Split, Value), String> {
     let read = weir_config::to_json_with_places(source);
     let (file, objects) = read.map_err(|error| error.to_string())?;
     let mut split = split_json(&file)?;
     split.document.places = FilePlaces::new(objects);
-    Ok(split)
+    Ok((split, file))
 }
 
 /// Splits a configuration file that is given as JSON.

@@ -174,7 +174,17 @@ impl<'d> Differing<'d> {
     /// Returns `None` if there are many differences, or rare ones that may affect all objects.
     fn between(before: &'d Document, after: &'d Document) -> Option<Differing<'d>> {
         let mut differing = Differing::default();
-        for (number, difference) in after.differences_from(before).enumerate() {
+        // The order of sites and groups decides nothing, and one that is added in the middle of a
+        // file moves all later ones. So they keep their positions in the configuration.
+        let differences = after
+            .differences_from(before)
+            .filter(|difference| match difference {
+                (ObjectPath::Group(_) | ObjectPath::Site(_), Some(old), Some(new)) => {
+                    old.value != new.value
+                }
+                _ => true,
+            });
+        for (number, difference) in differences.enumerate() {
             let (path, old, new) = difference;
             let stays = match (old, new) {
                 (Some(old), Some(new)) => old.order == new.order,
@@ -192,7 +202,7 @@ impl<'d> Differing<'d> {
                 ObjectPath::Certificate(_) if stays && new.is_some() => {
                     differing.certificates.insert(path.clone());
                 }
-                ObjectPath::Group(_) if stays => {
+                ObjectPath::Group(_) => {
                     differing.groups.insert(path.clone());
                 }
                 ObjectPath::Route { site, .. } if **site != *SITE_DEFAULTS => {
@@ -201,7 +211,7 @@ impl<'d> Differing<'d> {
                 ObjectPath::Shard(_) if stays && new.is_some() => {
                     differing.shards.insert(path.clone());
                 }
-                ObjectPath::Site(_) if stays && !path.is_site_defaults() => {
+                ObjectPath::Site(_) if !path.is_site_defaults() => {
                     differing.sites.insert(path.clone());
                 }
                 _ => return None,

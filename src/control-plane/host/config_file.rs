@@ -7,7 +7,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use weir_config::{Config, ConfigErrors, Opened, Problem, ProblemKind, Source};
-use weir_document::{Document, FileVersion, Split, split_source};
+use weir_document::{
+    CheckedDocument, Document, FileVersion, Split, split_exactly, split_source, validate_change,
+};
 use weir_runtime::fs::files::{READ_WITHIN, read_text, within};
 use weir_runtime::process::user::Permission;
 
@@ -22,14 +24,46 @@ const TEXT_FILE_BYTES_MAX: usize = 1024 * 1024;
 /// # Errors
 /// Returns every error in the configuration files, or the reason why a file cannot be read.
 pub fn read(path: &Path) -> Result<(Split, Config), ConfigErrors> {
+    read_after(path, None)
+}
+
+/// Same as [`read`], but validates only the objects that differ from those of `known`.
+///
+/// # Errors
+/// As for [`read`].
+pub fn read_after(
+    path: &Path,
+    known: Option<CheckedDocument<'_>>,
+) -> Result<(Split, Config), ConfigErrors> {
     let opened = OpenedFiles::default();
     let source = opened.source(path)?;
-    let config = weir_config::load_source(&source)?;
-    let mut split =
-        split_source(&source).map_err(|error| unreadable(&path.display().to_string(), &error))?;
+    let (mut split, config) = match known.and_then(|known| read_changes(&source, known)) {
+        Some(read) => read,
+        None => {
+            let config = weir_config::load_source(&source)?;
+            let split = split_source(&source)
+                .map_err(|error| unreadable(&path.display().to_string(), &error))?;
+            (split, config)
+        }
+    };
     let versions: Option<Vec<_>> = opened.0.into_inner().into_iter().collect();
     split.document.read_from = versions.map(Into::into);
     Ok((split, config))
+}
+
+/// Returns `None` if there may be something new to report, because only the text has the lines.
+fn read_changes(source: &Source, known: CheckedDocument<'_>) -> Option<(Split, Config)> {
+    let mut split = split_exactly(source).filter(|split| split.process == *known.process)?;
+    split.document.share_with(known.document);
+    let config =
+        validate_change(known.process, known.document, known.config, &split.document).ok()?;
+    // Some warnings about listeners apply only to files.
+    let has_no_news = config.listeners == known.config.listeners
+        && config
+            .warnings
+            .iter()
+            .all(|warning| known.config.warnings.contains(warning));
+    has_no_news.then_some((split, config))
 }
 
 /// Reports whether [`read`] would certainly return this document again. Opens no file.
@@ -216,6 +250,38 @@ fn matches(pattern: &str, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn file_that_is_read_again_shares_unchanged_objects_and_has_the_same_errors() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("weir.toml");
+        let site = |host: &str| format!("[[site]]\nhosts = '{host}'\nbackends = '10.0.0.1:80'\n");
+        fs::write(&path, site("a")).unwrap();
+        let Split { process, document } = &read(&path).unwrap().0;
+        let config = &weir_document::validate(process, document).unwrap();
+        let known = Some(CheckedDocument {
+            process,
+            document,
+            config,
+        });
+        fs::write(&path, site("b") + &site("a")).unwrap();
+        let (split, next) = read_after(&path, known).unwrap();
+        assert_eq!(split, read(&path).unwrap().0);
+        assert_eq!(next.sites.differences(&config.sites).count(), 1);
+        for added in [
+            &site("a"),
+            "polcy = 1",
+            "[[site]]\nname = 'site_defaults'",
+            "[[site]]\ngroup = 'g'\n[[group]]\nname = 'g'\nbackends = '10.0.0.1:80'\n\
+             backend = [{ address = '10.0.0.2:80', health = 'failed' }]",
+        ] {
+            fs::write(&path, site("a") + added).unwrap();
+            assert_eq!(
+                read_after(&path, known).unwrap_err().errors,
+                read(&path).unwrap_err().errors
+            );
+        }
+    }
 
     #[test]
     fn configuration_is_unchanged_until_a_file_is_edited_or_removed() {

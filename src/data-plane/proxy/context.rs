@@ -100,10 +100,11 @@ impl<D: Driver> WorkerContext<D> {
         if !is_of_backend(fault) {
             let failures = &mut self.upstreams.failures;
             failures.add_unplaced(exchange.placement(), fault);
-// Each message of a gRPC stream may be a complete write.
-if !exchange.has_request() && !exchange.is_duplex() {
- self.stateful.settle_incomplete(exchange.placement_mut(), self.conns.clock.now.micros);
-}
+            // Each message of a gRPC stream may be a complete write.
+            if !exchange.has_request() && !exchange.is_duplex() {
+                self.stateful
+                    .settle_incomplete(exchange.placement_mut(), self.conns.clock.now.micros);
+            }
         }
         let is_refusal = matches!(
             fault,

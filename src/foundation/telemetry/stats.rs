@@ -25,9 +25,9 @@ use crate::route_status::RouteCounts;
 use crate::traffic::OutcomeCounts;
 
 /// One `T` for each worker, each in its own allocation so that two workers never share a cache
-/// line.
+/// line. It is made on first use, because most sites and backends of a large table are idle.
 pub struct PerWorker<T> {
-    workers: Arc<[Box<Padded<T>>]>,
+    workers: Arc<[OnceLock<Box<Padded<T>>>]>,
 }
 
 #[repr(align(128))]
@@ -46,17 +46,23 @@ impl<T: Default> PerWorker<T> {
     #[must_use]
     pub fn new(workers: usize) -> Self {
         PerWorker {
-            workers: (0..workers).map(|_| Box::default()).collect(),
+            workers: (0..workers).map(|_| OnceLock::new()).collect(),
         }
     }
-}
 
-impl<T> PerWorker<T> {
     /// Returns the value of one worker.
     #[inline]
     #[must_use]
     pub fn for_worker(&self, worker: WorkerId) -> &T {
-        &self.workers[worker.index()].0
+        &self.workers[worker.index()].get_or_init(Box::default).0
+    }
+}
+
+impl<T> PerWorker<T> {
+    /// Returns the value of one worker, if that has used it.
+    #[must_use]
+    pub fn get(&self, worker: WorkerId) -> Option<&T> {
+        Some(&self.workers[worker.index()].get()?.0)
     }
 
     #[must_use]
@@ -68,7 +74,7 @@ impl<T> PerWorker<T> {
     /// themselves.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        self.workers.len() * (size_of::<Padded<T>>() + size_of::<Box<Padded<T>>>())
+        size_of_val(&*self.workers) + self.iter().count() * size_of::<Padded<T>>()
     }
 
     /// Reports whether both are handles of the same values.
@@ -83,9 +89,9 @@ impl<T> PerWorker<T> {
         Arc::strong_count(&self.workers) > 1
     }
 
-    /// Returns the values of all workers.
+    /// Returns the values of the workers that have used them.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
-        self.workers.iter().map(|padded| &padded.0)
+        self.workers.iter().filter_map(|cell| Some(&cell.get()?.0))
     }
 }
 

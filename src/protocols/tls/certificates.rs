@@ -238,6 +238,12 @@ impl CertificateSet {
             .max()
             .unwrap_or_default()
     }
+
+    /// Returns at least the host names and wildcards that had other certificates `before`.
+    #[must_use]
+    pub fn changed_names<'s>(&'s self, before: &'s CertificateSet) -> HashSet<&'s str> {
+        changed_names(&before.sources, &self.sources)
+    }
 }
 
 /// Returns the names of all certificates from the first to the last difference of two lists.

@@ -207,9 +207,14 @@ pub fn plan_with_pauses(
         shards,
         sites,
         listeners,
-        trial, previous, rerouted_at,
+        trial,
+        previous,
+        rerouted_at,
     } = &mut compiled;
-    if previous.replace(Arc::new(config.clone())).is_some_and(|before| config.reroutes_since(&before)) {
+    if previous
+        .replace(Arc::new(config.clone()))
+        .is_some_and(|before| config.reroutes_since(&before))
+    {
         *rerouted_at = epoch;
     }
     *trial = trial::compile(config, trial.take());
@@ -251,7 +256,7 @@ pub fn plan_with_pauses(
         moves_connections: rules.iter().any(|rule| rule.on_move == OnMove::Close)
             || groups.table.iter().any(|group| group.rebalances()),
         shards: rules,
-rerouted_at: *rerouted_at,
+        rerouted_at: *rerouted_at,
         spread_percent: config.shutdown.spread_percent,
         client_limits: Some(Arc::clone(&registry.client_limits)),
         overload: config.overload.clone(),
@@ -286,8 +291,8 @@ pub(super) struct Compiled {
     sites: CompiledSites,
     listeners: CompiledListeners,
     trial: Option<Arc<LiveTrial>>,
-previous: Option<Arc<Config>>,
-rerouted_at: Epoch,
+    previous: Option<Arc<Config>>,
+    rerouted_at: Epoch,
 }
 
 /// Whether groups of the last table now have other positions.

@@ -403,7 +403,7 @@ fn explain_changes(
     let levels = [for_site, for_route, for_group];
     let rules: Vec<_> = levels.iter().flatten().map(|(_, rules)| *rules).collect();
     let site = explanation.route.map(|at| listener.site(at));
-    let identity_headers = site.and_then(|site| site.identity_removal.as_ref());
+    let identity_headers = site.and_then(|site| site.identity_removal.as_deref());
     let mut changes = changes::changes(
         identity_headers,
         levels.into_iter().flatten(),

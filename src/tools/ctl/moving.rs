@@ -27,11 +27,13 @@ pub(super) fn run(node: &NodeOptions, args: &MoveArgs, hold: &ApiRequest) -> io:
     let key = &args.hold.entry.key;
     let to = &args.group;
     // A mistyped group must not pause the key.
-    for group in args.from.iter().chain([to]) { let lookup = request(Method::GET, path(&["groups", group]), None);
-    let reply = ask(node, &lookup)?;
-    if !reply.done {
-        return Ok(rejected(node, &lookup, &reply));
-    }}
+    for group in args.from.iter().chain([to]) {
+        let lookup = request(Method::GET, path(&["groups", group]), None);
+        let reply = ask(node, &lookup)?;
+        if !reply.done {
+            return Ok(rejected(node, &lookup, &reply));
+        }
+    }
     progress(&format!(
         "holding {key:?}, and waiting for its requests in flight"
     ));
@@ -79,9 +81,13 @@ pub(super) fn run(node: &NodeOptions, args: &MoveArgs, hold: &ApiRequest) -> io:
 /// Returns the group that has the data of a key; empty if that is unknown and not needed.
 fn source<'a>(args: &'a MoveArgs, held: &'a ConfirmedHold) -> Result<&'a str, String> {
     match (&held.group, &args.from) {
-        (Some(group), Some(from)) if group != from => Err(format!("the key is in group {group}, not in {from}")),
+        (Some(group), Some(from)) if group != from => {
+            Err(format!("the key is in group {group}, not in {from}"))
+        }
         (Some(group), _) | (None, Some(group)) => Ok(group),
-        (None, None) if args.run.is_some() => Err("the rule does not know which group has the data, so add --from GROUP".to_owned()),
+        (None, None) if args.run.is_some() => {
+            Err("the rule does not know which group has the data, so add --from GROUP".to_owned())
+        }
         (None, None) => Ok(""),
     }
 }

@@ -1,5 +1,7 @@
 //! Converts the deprecated keys of a group to those that replace them.
 
+use std::sync::Arc;
+
 use super::GroupConfig;
 use super::policy::PolicyKind;
 use crate::reader::problem::Reader;
@@ -47,7 +49,10 @@ fn convert_policy(group: &mut GroupConfig) {
 }
 
 fn convert_ejection(group: &mut GroupConfig, keys: &Value<'_>) {
-    let outlier = &mut group.outlier;
+    if keys.get("outlier").is_none() && group.breaker.is_none() {
+        return;
+    }
+    let outlier = Arc::make_mut(&mut group.outlier);
     if let Some(failures) = outlier.consecutive_gateway_failure.remove()
         && outlier.consecutive_5xx == 0
     {

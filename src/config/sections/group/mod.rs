@@ -178,7 +178,7 @@ section! {
         shadow_every: Deprecated<u32>, in 1..=1_000_000,
             deprecated "remove it, since it has no effect";
         adaptive: Adaptive;
-        prefix: PrefixConfig;
+        prefix: Arc<PrefixConfig>;
         /// The protocol of HTTP requests to the backends, and of health checks that have no port of
         /// their own. Load probes and metrics always use HTTP/1.1.
         protocol: GroupProtocol = GroupProtocol::Http1;
@@ -189,18 +189,18 @@ section! {
         proxy_protocol: Option<ProxyProtocol>, like "v2";
         timeouts: GroupTimeouts;
         limits: GroupLimits;
-        request: RequestRules;
-        response: ResponseRules;
+        request: Arc<RequestRules>;
+        response: Arc<ResponseRules>;
         queue: Queue;
-        outlier: Outlier;
-        retry: Retry;
+        outlier: Arc<Outlier>;
+        retry: Arc<Retry>;
         breaker: Option<BreakerConfig>;
-        check: Check;
-        agent: AgentConfig;
-        probe: Option<LoadProbe>;
-        scrape: Option<Scrape>;
-        sticky: Option<StickyConfig>;
-        tls: Option<GroupTls>;
+        check: Arc<Check>;
+        agent: Arc<AgentConfig>;
+        probe: Option<Arc<LoadProbe>>;
+        scrape: Option<Arc<Scrape>>;
+        sticky: Option<Arc<StickyConfig>>;
+        tls: Option<Arc<GroupTls>>;
         http2: GroupHttp2;
     }
     then check_group

@@ -128,7 +128,7 @@ impl GroupConfig {
     /// Reports whether the name for TLS with the backends follows the Host of each request.
     #[must_use]
     pub fn tls_follows_host(&self) -> bool {
-        self.tls.as_ref().is_some_and(GroupTls::follows_host)
+        self.tls.as_deref().is_some_and(GroupTls::follows_host)
     }
 
     /// Returns the Host that health checks send, unless that is the name of each backend.
@@ -156,7 +156,7 @@ impl GroupConfig {
             Some(CheckTls::Own(tls)) => Some(&**tls),
             _ => None,
         };
-        let all = [("tls", self.tls.as_ref()), ("check.tls", for_checks)];
+        let all = [("tls", self.tls.as_deref()), ("check.tls", for_checks)];
         all.into_iter().filter_map(|(key, tls)| Some((key, tls?)))
     }
 }

@@ -297,55 +297,58 @@ impl KnownDefaults {
             |own, other| own == other || (own.zone.is_some() && own.zone == other.zone),
         );
 
-        let request = &mut site.request;
-        let inherited = &defaults.request;
-        add_up(
-            &mut request.remove_header,
-            &inherited.remove_header,
-            PartialEq::eq,
-        );
-        add_up(
-            &mut request.set_header,
-            &inherited.set_header,
-            is_same_header,
-        );
-        add_up(
-            &mut request.add_header,
-            &inherited.add_header,
-            PartialEq::eq,
-        );
-        add_up(
-            &mut request.replace_header,
-            &inherited.replace_header,
-            PartialEq::eq,
-        );
-
-        let response = &mut site.response;
-        let inherited = &defaults.response;
-        add_up(
-            &mut response.remove_header,
-            &inherited.remove_header,
-            PartialEq::eq,
-        );
-        add_up(
-            &mut response.set_header,
-            &inherited.set_header,
-            is_same_header,
-        );
-        add_up(
-            &mut response.add_header,
-            &inherited.add_header,
-            PartialEq::eq,
-        );
-        add_up(
-            &mut response.replace_header,
-            &inherited.replace_header,
-            PartialEq::eq,
-        );
-        // The site's rules come last, so that they can override those of the defaults.
-        let written = response.rules.len();
-        add_up(&mut response.rules, &inherited.rules, PartialEq::eq);
-        response.rules.rotate_left(written);
+        if site.request != defaults.request {
+            let request = Arc::make_mut(&mut site.request);
+            let inherited = &defaults.request;
+            add_up(
+                &mut request.remove_header,
+                &inherited.remove_header,
+                PartialEq::eq,
+            );
+            add_up(
+                &mut request.set_header,
+                &inherited.set_header,
+                is_same_header,
+            );
+            add_up(
+                &mut request.add_header,
+                &inherited.add_header,
+                PartialEq::eq,
+            );
+            add_up(
+                &mut request.replace_header,
+                &inherited.replace_header,
+                PartialEq::eq,
+            );
+        }
+        if site.response != defaults.response {
+            let response = Arc::make_mut(&mut site.response);
+            let inherited = &defaults.response;
+            add_up(
+                &mut response.remove_header,
+                &inherited.remove_header,
+                PartialEq::eq,
+            );
+            add_up(
+                &mut response.set_header,
+                &inherited.set_header,
+                is_same_header,
+            );
+            add_up(
+                &mut response.add_header,
+                &inherited.add_header,
+                PartialEq::eq,
+            );
+            add_up(
+                &mut response.replace_header,
+                &inherited.replace_header,
+                PartialEq::eq,
+            );
+            // The site's rules come last, so that they can override those of the defaults.
+            let written = response.rules.len();
+            add_up(&mut response.rules, &inherited.rules, PartialEq::eq);
+            response.rules.rotate_left(written);
+        }
     }
 
     /// Limits the `allow` of a site to the clients that the defaults allow, too.

@@ -57,7 +57,7 @@ impl IdentityHeaders {
             .filter(|(group, _)| may_reach(site, *group));
         let mut names: Vec<Arc<str>> = rules
             .chain([&site.request])
-            .flat_map(RequestRules::certificate_headers)
+            .flat_map(|rules| rules.certificate_headers())
             .chain(&shared.of_defaults)
             .chain(of_groups.map(|(_, name)| name))
             .cloned()

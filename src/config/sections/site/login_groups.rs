@@ -72,9 +72,11 @@ fn new_group(name: Arc<str>, url: &HttpUrl, service: &ForwardAuth) -> GroupConfi
     let mut group = GroupConfig {
         hash_name: Arc::clone(&name),
         name,
-        tls: url.is_tls.then(|| GroupTls {
-            ca_file: service.ca_file.clone(),
-            ..GroupTls::default()
+        tls: url.is_tls.then(|| {
+            Arc::new(GroupTls {
+                ca_file: service.ca_file.clone(),
+                ..GroupTls::default()
+            })
         }),
         ..GroupConfig::default()
     };

@@ -133,8 +133,8 @@ section! {
         authentication: Option<Authentication>;
         timeouts: SiteTimeouts;
         limits: SiteLimits;
-        request: RequestRules;
-        response: ResponseRules;
+        request: Arc<RequestRules>;
+        response: Arc<ResponseRules>;
         tls: Option<SiteTls>;
         routes["route"]: Vec<RouteConfig>;
     }

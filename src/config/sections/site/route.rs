@@ -137,8 +137,8 @@ section! {
         priority: Option<Priority>, like "low";
         /// Use only backends of the group that have these labels, as for shard rules below.
         require: Vec<Arc<str>>, as label, distinct 32, like ["gpu", "zone=eu"];
-        request: RequestRules;
-        response: ResponseRules;
+        request: Arc<RequestRules>;
+        response: Arc<ResponseRules>;
     }
     then check
 }

@@ -294,16 +294,26 @@ fn errors_of_drains_are_named() {
 
 #[test]
 fn number_of_backends_over_all_groups_is_limited() {
-    let group = |name: usize| {
-        let addresses = (0..16_384).map(|at| format!("\"10.{name}.{}.{}:80\"", at / 256, at % 256));
-        let addresses = addresses.collect::<Vec<_>>().join(",");
-        format!("[[group]]\nname = \"g{name}\"\nbackends = [{addresses}]\n")
+    // Each backend counts again for each set of labels that a route requires.
+    let labels: Vec<String> = (0..31).map(|label| format!("l{label}")).collect();
+    let with_subsets = |count: usize| {
+        let mut text = format!("{LISTENER}[[site]]\nhosts = 'a.test'\ngroup = 'app'\n");
+        for route in 0..count {
+            let required = [&labels[route % 16], &labels[16 + route / 16]];
+            text += &format!("[[site.route]]\npath = '/{route}'\nrequire = {required:?}\n");
+        }
+        text += "[[group]]\nname = 'app'\n";
+        for port in 1..=1024 {
+            text += &format!("[[group.backend]]\naddress = '10.0.0.1:{port}'\n");
+            text += &format!("labels = {labels:?}\n");
+        }
+        text
     };
-    let groups = |count| LISTENER.to_owned() + &(0..count).map(group).collect::<String>();
-    sound(&groups(4));
-    let found = errors(&groups(5));
+    assert!(!sound(&with_subsets(63)).needs_raised_maxima());
+    assert!(sound(&with_subsets(127)).needs_raised_maxima());
+    let found = errors(&with_subsets(128));
     assert_eq!(found.len(), 1, "{found:?}");
-    let told = "group[g4]: all groups together have more than 65536 backends; fix: ";
+    let told = "group[app]: all groups together have more than 131072 backends; fix: ";
     assert!(found[0].contains(told), "{found:?}");
 }
 

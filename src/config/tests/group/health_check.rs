@@ -4,7 +4,7 @@ use super::*;
 
 fn check_of(lines: &str) -> Check {
     let config = sound(&format!("{LISTENER}{GROUP}[group.check]\n{lines}"));
-    config.groups[0].check.clone()
+    Check::clone(&config.groups[0].check)
 }
 
 /// Checks that a group with these lines in `[group.check]` produces exactly this error.

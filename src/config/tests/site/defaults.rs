@@ -36,7 +36,7 @@ fn site_has_the_settings_that_it_does_not_say_otherwise() {
     assert_eq!(other.limits.body_bytes, None);
     assert_eq!(one.timeouts, other.timeouts);
     assert_eq!(one.request, config.site_defaults.request);
-    assert_eq!(other.request, RequestRules::default());
+    assert_eq!(*other.request, RequestRules::default());
     let names = |site: &SiteConfig| -> Vec<String> {
         let names = site.routes.iter().filter_map(|route| route.name.as_deref());
         names.map(str::to_owned).collect()

@@ -15,8 +15,8 @@ use tokio::task::spawn_blocking;
 use weir_balance::table::Table;
 use weir_control::changes::request::{ChangeConditions, ChangeError, Snapshot};
 use weir_document::{
-    CheckedDocument, validate_change, Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, check_moves,
-    require_effect, require_open_routes, validate, validate_trial,
+    CheckedDocument, Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section,
+    check_moves, require_effect, require_open_routes, validate, validate_change, validate_trial,
 };
 use weir_planner::compare::{
     self, Comparison, GroupChange, KEYS_DEFAULT, RouteChange, RouteTarget, RuleChange,
@@ -103,8 +103,8 @@ pub(super) async fn run(
     let current = snapshot.document.clone();
     let tried = spawn_blocking(move || {
         check_trial(&snapshot.process, &document, begins_trial).map_err(ChangeError::Invalid)?;
-check_stateful(&snapshot, &document, &ops, conditions.force)?;
-tried(&snapshot, on_trial.as_ref().unwrap_or(&document), keys).map_err(ChangeError::Invalid)
+        check_stateful(&snapshot, &document, &ops, conditions.force)?;
+        tried(&snapshot, on_trial.as_ref().unwrap_or(&document), keys).map_err(ChangeError::Invalid)
     });
     let tried = tried.await;
     match tried {
@@ -199,7 +199,12 @@ fn changed(
 }
 
 /// Rejects a document that moves keys of a stateful rule, as the change itself would.
-fn check_stateful(snapshot: &Snapshot, document: &Document, ops: &[Operation], force: bool) -> Result<(), ChangeError> {
+fn check_stateful(
+    snapshot: &Snapshot,
+    document: &Document,
+    ops: &[Operation],
+    force: bool,
+) -> Result<(), ChangeError> {
     if !snapshot.document.has_stateful_rules() && !document.has_stateful_rules() {
         return Ok(());
     }
@@ -209,8 +214,13 @@ fn check_stateful(snapshot: &Snapshot, document: &Document, ops: &[Operation], f
         document: &snapshot.document,
         config: &validate(process, &snapshot.document).map_err(ChangeError::Invalid)?,
     };
-    let config = &validate_change(process, before.document, before.config, document).map_err(ChangeError::Invalid)?;
-    let after = CheckedDocument { process, document, config };
+    let config = &validate_change(process, before.document, before.config, document)
+        .map_err(ChangeError::Invalid)?;
+    let after = CheckedDocument {
+        process,
+        document,
+        config,
+    };
     Ok(check_moves(before, after, ops, force)?)
 }
 

@@ -104,28 +104,97 @@ impl CertificateOrders {
         });
     }
 
-    /// Follows a configuration with the same certificates and settings as the one `before`. Looks
-    /// only at the hosts of the sites that differ.
-    pub(super) fn follow_sites(&self, before: &Config, config: &Config) {
-        let hosts: BTreeSet<&str> = [(before, config), (config, before)]
-            .into_iter()
-            .flat_map(|(one, other)| {
+    /// Does the same, but looks only at the hosts of the sites and certificates that differ from
+    /// those `before`. Returns false and does nothing if the change may affect other hosts.
+    pub(super) fn follow_change(
+        &self,
+        before: &Config,
+        config: &Config,
+        files: &Arc<TlsFiles>,
+    ) -> bool {
+        let previous = Arc::clone(&self.orders.borrow().files);
+        let Some(mut hosts) = names_of_changed_files(&previous, files) else {
+            return false;
+        };
+        let is_local = (&before.listeners, &before.acme) == (&config.listeners, &config.acme)
+            && before.obstacle_to_orders() == config.obstacle_to_orders()
+            && are_read(&previous, before) == are_read(files, config)
+            && keeps_certificates(before, config);
+        if !is_local {
+            return false;
+        }
+        for (one, other) in [(before, config), (config, before)] {
+            hosts.extend(
                 one.sites_not_in(other)
-                    .flat_map(|site| one.orderable_site_hosts(site))
-            })
-            .collect();
+                    .flat_map(|site| one.orderable_site_hosts(site)),
+            );
+            for certificate in one.certificates.objects_not_in(&other.certificates) {
+                hosts.extend(
+                    certificate
+                        .names
+                        .iter()
+                        .chain(&certificate.name)
+                        .map(|name| &**name),
+                );
+            }
+        }
         self.orders.send_if_modified(|current| {
             for host in &hosts {
                 current.hosts.remove(&current.expiry_key(host));
             }
+            current.files = Arc::clone(files);
             if !hosts.is_empty() {
                 current.add(config, config.automatic_among(&hosts), |name| {
                     hosts.contains(name)
                 });
             }
-            !hosts.is_empty()
+            !hosts.is_empty() || !Arc::ptr_eq(&previous, files)
         });
+        true
     }
+}
+
+/// Returns the names of the certificates that differ, and their hosts; `None` with a wildcard.
+fn names_of_changed_files<'f>(
+    before: &'f TlsFiles,
+    after: &'f TlsFiles,
+) -> Option<BTreeSet<&'f str>> {
+    if std::ptr::eq(before, after) {
+        return Some(BTreeSet::new());
+    }
+    let mut names = BTreeSet::from_iter(after.certificates.changed_names(&before.certificates));
+    for (one, other) in [(before, after), (after, before)] {
+        for (position, source) in one.certificates.sources().iter().enumerate() {
+            if other.certificates.sources().get(position) != Some(source) {
+                names.extend(source.name.as_deref());
+            }
+        }
+    }
+    names
+        .iter()
+        .all(|name| !name.starts_with('*'))
+        .then_some(names)
+}
+
+/// Reports whether every certificate of `before` is still at its position.
+pub(super) fn keeps_certificates(before: &Config, after: &Config) -> bool {
+    before
+        .certificates
+        .differences(&after.certificates)
+        .all(|position| {
+            before.certificates.get(position).is_none_or(|old| {
+                after
+                    .certificates
+                    .get(position)
+                    .is_some_and(|new| new.name == old.name)
+            })
+        })
+}
+
+/// A certificate that has not been read yet may exist, or cover a host. So nothing is ordered until
+/// all are read.
+fn are_read(files: &TlsFiles, config: &Config) -> bool {
+    files.may_order && files.certificates.sources().len() >= config.certificates.len()
 }
 
 impl OrderSettings {
@@ -139,9 +208,6 @@ impl OrderSettings {
     ) {
         let files = Arc::clone(&self.files);
         let sources = files.certificates.sources();
-        // A certificate that has not been read yet may exist, or cover a host. So nothing is
-        // ordered for these.
-        let are_read = files.may_order && sources.len() >= config.certificates.len();
         let now = unix_time();
         for (position, certificate) in config.certificates.positioned() {
             let name = certificate.name.as_deref().unwrap_or_default();
@@ -167,7 +233,7 @@ impl OrderSettings {
                 _ => {}
             }
         }
-        if are_read {
+        if are_read(&files, config) {
             for host in hosts {
                 self.hosts.insert(self.expiry_key(host));
             }
@@ -402,7 +468,7 @@ mod tests {
     use weir_fixtures::simulated::{SeededRng, for_seeds};
     use weir_tls::{CertificateSet, CertificateSource};
 
-    use crate::certificates::CertificateReader;
+    use crate::certificates::{CertificatePlaces, CertificateReader};
 
     #[test]
     fn unreachable_ca_pauses_orders_for_seconds_even_if_one_is_due_again() {
@@ -467,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_sites_lead_to_the_orders_of_the_whole_configuration() {
+    fn changes_of_sites_and_certificates_lead_to_the_orders_of_the_whole_configuration() {
         let file = "[[listener]]\nname = \"a\"\naddress = \"127.0.0.1:80\"\n\
                     [[listener]]\nname = \"b\"\naddress = \"127.0.0.1:443\"\ntls = {}\n\
                     [[listener]]\nname = \"c\"\naddress = \"127.0.0.1:444\"\ntls = {}\n\
@@ -484,7 +550,9 @@ mod tests {
             let process = Section::new();
             let mut document = split(file).unwrap().document;
             let mut config = validate(&process, &document).unwrap();
-            let files = Arc::new(CertificateReader::default().read_now(&config));
+            let reader = CertificateReader::default();
+            let files = Arc::new(reader.read_now(&config));
+            let mut places = Arc::new(CertificatePlaces::from_config(&config));
             let orders = CertificateOrders::default();
             orders.follow(&config, &files);
             for _ in 0..50 {
@@ -494,8 +562,20 @@ mod tests {
                     "listeners": (["a", "b", "c"][rng.below(3) as usize]),
                     "return": {"status": 200},
                 }));
-                let op = match rng.below(3) {
+                let op = match rng.below(4) {
                     0 => Operation::Delete { path },
+                    1 => {
+                        let host = format!("h{}.net", rng.below(3));
+                        let (certificate, key) = weir_tls::self_signed(&[&host]).unwrap();
+                        Operation::Put {
+                            path: Family::Certificates.member(&format!("c{}", rng.below(3))),
+                            value: Section::from_iter([
+                                ("certificate".to_owned(), certificate.into()),
+                                ("private_key".to_owned(), key.into()),
+                            ]),
+                            place: None,
+                        }
+                    }
                     _ => Operation::Put {
                         path,
                         value: value.unwrap(),
@@ -508,7 +588,10 @@ mod tests {
                 let Ok(next) = validate_change(&process, &document, &config, &changed) else {
                     continue;
                 };
-                orders.follow_sites(&config, &next);
+                places = CertificatePlaces::after(&config, places, &next);
+                assert_eq!(*places, CertificatePlaces::from_config(&next));
+                let files = Arc::new(reader.read_now(&next));
+                assert!(orders.follow_change(&config, &next, &files));
                 let expected = CertificateOrders::default();
                 expected.follow(&next, &files);
                 assert_eq!(contents(&orders), contents(&expected));

@@ -39,6 +39,26 @@ impl CertificateUse {
         uses.collect()
     }
 
+    /// Does the same for a configuration whose sites name the same certificates as for `known`.
+    pub(super) fn kept(known: &[CertificateUse], config: &Config) -> Vec<CertificateUse> {
+        let hosts: HashMap<_, _> = known
+            .iter()
+            .map(|known| (&known.name, &known.hosts))
+            .collect();
+        let uses = config
+            .certificates
+            .iter()
+            .map(|certificate| CertificateUse {
+                name: certificate.name.clone(),
+                hosts: hosts
+                    .get(&certificate.name)
+                    .copied()
+                    .cloned()
+                    .unwrap_or_default(),
+            });
+        uses.collect()
+    }
+
     pub(super) fn apply(self, source: CertificateSource) -> CertificateSource {
         CertificateSource {
             name: self.name,

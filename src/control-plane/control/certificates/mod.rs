@@ -63,6 +63,14 @@ enum CertificatePlace {
 }
 
 impl CertificatePlace {
+    fn all(config: &Config) -> Vec<CertificatePlace> {
+        config
+            .certificates
+            .iter()
+            .map(|certificate| CertificatePlace::from_config(certificate))
+            .collect()
+    }
+
     fn from_config(config: &CertificateConfig) -> CertificatePlace {
         let place = acme::certificate_path(config).into();
         match (&config.cert_file, &config.certificate, &config.private_key) {
@@ -114,11 +122,7 @@ impl CertificatePlaces {
             .chain(orders.then(|| config.acme.ca_file.clone()))
             .collect();
         CertificatePlaces {
-            certificates: config
-                .certificates
-                .iter()
-                .map(|certificate| CertificatePlace::from_config(certificate))
-                .collect(),
+            certificates: CertificatePlace::all(config),
             uses: CertificateUse::all(config),
             orders,
             challenges: acme::pending_challenges(config),
@@ -320,7 +324,7 @@ impl CertificateReader {
         read.ok().flatten().unwrap_or_default()
     }
 
-    fn errors_at(&self, places: CertificatePlaces, includes_used: bool) -> Vec<String> {
+    pub(super) fn errors_at(&self, places: CertificatePlaces, includes_used: bool) -> Vec<String> {
         let found = self
             .use_memory(move |memory, progress| memory.errors(&places, includes_used, progress));
         found.unwrap_or_else(|error| vec![format!("cannot read the certificates: {error}")])

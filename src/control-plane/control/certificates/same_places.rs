@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use weir_config::{ClientAuth, Config, GroupTls, SiteCertificate, SiteConfig};
 
-use super::CertificatePlaces;
 use super::groups::{ca_paths, client_identities};
+use super::{CertificatePlace, CertificatePlaces, CertificateUse};
+use crate::acme;
 
 impl CertificatePlaces {
     /// Returns the places for a configuration that follows `before`, whose places are `known`.
@@ -17,19 +18,33 @@ impl CertificatePlaces {
         known: Arc<CertificatePlaces>,
         config: &Config,
     ) -> Arc<CertificatePlaces> {
-        let is_same = (&before.listeners, &before.certificates)
-            == (&config.listeners, &config.certificates)
+        let is_same = before.listeners == config.listeners
             && (&before.acme, &before.tls) == (&config.acme, &config.tls)
             && (&before.store, &before.cluster) == (&config.store, &config.cluster)
             && (has_same_groups(before, config) || known.cover_groups(config))
             && has_same_sites(before, config)
             && known.cover_client_files(before, config)
             && (known.orders || !may_need_orders(before, config));
-        if is_same {
+        if is_same && before.certificates == config.certificates {
             known
+        } else if is_same && known.cover_orders(before, config) {
+            Arc::new(CertificatePlaces {
+                certificates: CertificatePlace::all(config),
+                uses: CertificateUse::kept(&known.uses, config),
+                challenges: acme::pending_challenges(config),
+                ..CertificatePlaces::clone(&known)
+            })
         } else {
             Arc::new(CertificatePlaces::from_config(config))
         }
+    }
+
+    /// Reports whether the certificates that differ cannot cause the first order.
+    fn cover_orders(&self, before: &Config, config: &Config) -> bool {
+        let mut changed = config.certificates.objects_not_in(&before.certificates);
+        self.orders
+            || acme::keeps_certificates(before, config)
+                && changed.all(|certificate| certificate.names.is_empty())
     }
 
     fn cover_groups(&self, config: &Config) -> bool {

@@ -79,16 +79,12 @@ impl CertificateWatch {
         places: Arc<CertificatePlaces>,
         in_use: &Arc<TlsFiles>,
     ) {
-        let followed = self.followed.borrow();
-        let is_same =
-            Arc::ptr_eq(&followed.places, &places) && Arc::ptr_eq(&followed.files, in_use);
-        drop(followed);
         // Which certificates are missing also depends on the time.
-        if !is_same || self.ordered.elapsed() >= ORDER_EVERY {
+        if self.ordered.elapsed() >= ORDER_EVERY
+            || !self.orders.follow_change(&self.config, config, in_use)
+        {
             self.ordered = Instant::now();
             self.orders.follow(config, in_use);
-        } else {
-            self.orders.follow_sites(&self.config, config);
         }
         self.config.clone_from(config);
         self.followed.send_if_modified(|current| {

@@ -151,7 +151,7 @@ fn evaluate(
     let after = after.map_err(ChangeError::Invalid)?;
     require_open_routes(&before.config, &after.config).map_err(ChangeError::Invalid)?;
     let force = request.conditions.force;
- check_moves(before.checked(), after.checked(), &request.ops, force)?;
+    check_moves(before.checked(), after.checked(), &request.ops, force)?;
     if request.conditions.trial.is_some() {
         require_effect(after.with_trial.as_ref()).map_err(ChangeError::Invalid)?;
     }

@@ -19,6 +19,8 @@ use crate::reload::{self, ReloadRequests};
 pub(crate) struct ReloadedFile {
     pub(crate) path: PathBuf,
     pub(crate) split: Split,
+    /// The file of the last reload, if its objects differ from those that are served.
+    pub(crate) last_valid: Option<ValidConfig>,
     /// The settings of the process that are in effect.
     pub(crate) started_with: Config,
     pub(crate) access_log: AccessLogSwitch,
@@ -41,11 +43,20 @@ impl ReloadedFile {
 
     /// Reads the file again, and returns it if it must be applied. With a persistent store it is
     /// not, but its differences from the `current` objects cause warnings.
-    pub(super) fn read(&mut self, current: &Document) -> Option<Split> {
-        let Some((split, config)) = reload::read(&self.path) else {
+    pub(super) fn read(&mut self, served: &ValidConfig) -> Option<Split> {
+        let known = self.last_valid.as_ref().unwrap_or(served).checked();
+        let Some((split, config)) = reload::read(&self.path, known) else {
             self.reload_failed(&"the file has errors, which are in the log");
             return None;
         };
+        // Only a configuration that was made from objects can be changed in parts.
+        self.last_valid = config.index.is_some().then(|| ValidConfig {
+            process: split.process.clone(),
+            document: split.document.clone(),
+            config: config.clone(),
+            with_trial: None,
+        });
+        let current = &served.document;
         if !self.is_overridden {
             return Some(split);
         }
@@ -62,12 +73,15 @@ impl ReloadedFile {
         None
     }
 
-    pub(super) fn set_applied(&mut self, split: Split) {
+    pub(super) fn set_applied(&mut self, split: Split, served: &Document) {
         self.split = split;
+        self.split.document.share_with(served);
     }
 
     /// Reports a reload that has replaced the configuration `before` by the `current` one.
     pub(super) fn reloaded(&mut self, before: &Snapshot, current: &ValidConfig) {
+        self.last_valid
+            .take_if(|file| file.document == current.document);
         let logs = self.change_logs(&current.config);
         let credentials = self.change_credentials(&current.config);
         self.report([

@@ -97,7 +97,7 @@ impl Changes {
     }
 
     async fn reload(&mut self) {
-        if let Some(split) = self.file.read(&self.current.document) {
+        if let Some(split) = self.file.read(&self.current) {
             // A newer file replaces an older one that is still being resolved.
             self.lookups.cancel_reload();
             self.begin(ChangeOrigin::Reload(split)).await;

@@ -134,8 +134,7 @@ impl Changes {
             return Ok(ChangeOutcome::Unchanged);
         };
         if !origin.is_stored() {
-            let current = &self.current.document;
-            self.store.check_readers(current, &next.document).await?;
+            self.store.check_readers(&self.current, &next).await?;
         }
         let epoch = self.next_epoch(origin)?;
         let prepared = if let Some(backends) = self.changed_states(origin, &next) {
@@ -182,9 +181,12 @@ impl Changes {
                     .reloaded(self.file.document(), split)
                     .preserve_trial(before)?
                     .recorded(before, &[], stamp);
-                                let next = self.current.followed_by(split.process.clone(), document).map_err(ChangeError::Invalid)?;
-check_moves(self.current.checked(), next.checked(), &[], false)?;
-Ok(Some(next))
+                let next = self
+                    .current
+                    .followed_by(split.process.clone(), document)
+                    .map_err(ChangeError::Invalid)?;
+                check_moves(self.current.checked(), next.checked(), &[], false)?;
+                Ok(Some(next))
             }
             ChangeOrigin::Store(content) => {
                 let next = self.store.validate(content, &self.current).await;
@@ -330,7 +332,7 @@ Ok(Some(next))
     ) -> Result<ChangeOutcome, ChangeError> {
         match origin {
             ChangeOrigin::Api(_) => log_new_warnings(&self.current.config, &next.config),
-            ChangeOrigin::Reload(split) => self.file.set_applied(split.clone()),
+            ChangeOrigin::Reload(split) => self.file.set_applied(split.clone(), &next.document),
             ChangeOrigin::Store(_) | ChangeOrigin::Successor(_) => {}
         }
         let before = self.handle.snapshot();
@@ -509,7 +511,13 @@ Ok(Some(next))
 }
 
 impl ValidConfig {
-fn checked(&self) -> CheckedDocument<'_> { CheckedDocument { process: &self.process, document: &self.document, config: &self.config } }
+    fn checked(&self) -> CheckedDocument<'_> {
+        CheckedDocument {
+            process: &self.process,
+            document: &self.document,
+            config: &self.config,
+        }
+    }
 
     /// Returns the configuration from which tables are made.
     fn served(&self) -> &Config {

@@ -145,14 +145,18 @@ impl StoreSync {
     /// could serve neither this revision nor any later one.
     pub(super) async fn check_readers(
         &self,
-        before: &Document,
-        after: &Document,
+        before: &ValidConfig,
+        after: &ValidConfig,
     ) -> Result<(), ChangeError> {
         if !self.is_shared() {
             return Ok(());
         }
         let store = self.open().map_err(|_| ChangeError::HandingOver)?;
-        match unknown_to_others(store, before, after).await {
+        let mut new = after.document.new_terms_since(&before.document);
+        if after.served().needs_raised_maxima() && !before.served().needs_raised_maxima() {
+            new.insert(weir_config::RAISED_MAXIMA.to_owned(), ObjectPath::Settings);
+        }
+        match unknown_to_others(store, new).await {
             Ok(errors) if errors.is_empty() => Ok(()),
             Ok(errors) => Err(ChangeError::Invalid(errors)),
             Err(error) => Err(ChangeError::Store(error.to_string())),
@@ -388,10 +392,8 @@ impl StoreSync {
 /// node of the store does not know.
 pub(crate) async fn unknown_to_others(
     store: &dyn Store,
-    before: &Document,
-    after: &Document,
+    new: BTreeMap<String, ObjectPath>,
 ) -> Result<Vec<ObjectError>, StoreError> {
-    let new = after.new_terms_since(before);
     if new.is_empty() {
         return Ok(Vec::new());
     }

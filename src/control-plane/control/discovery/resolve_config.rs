@@ -103,8 +103,8 @@ impl ConfigLookup {
     /// If a file cannot be used: connections with clients or backends would fail.
     pub(crate) async fn check_certificates(&self) -> Result<(), ChangeError> {
         let reader = self.certificates.clone();
-        let config = self.config.clone();
-        let reading = tokio::task::spawn_blocking(move || reader.errors(&config));
+        let places = CertificatePlaces::clone(&self.places);
+        let reading = tokio::task::spawn_blocking(move || reader.errors_at(places, false));
         let errors = reading
             .await
             .unwrap_or_else(|error| vec![error.to_string()]);

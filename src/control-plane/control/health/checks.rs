@@ -42,7 +42,7 @@ use crate::health::{database_checks, grpc_check, status_check};
 pub(super) struct HealthCheck {
     /// The PROXY protocol header that is sent first on each connection; may be empty.
     proxy_header: Vec<u8>,
-    check: Check,
+    check: Arc<Check>,
     /// The expression that the body of a response must match.
     regex: Option<Regex>,
     protocol: GroupProtocol,

@@ -61,7 +61,7 @@ struct ProbeState {
 /// A group whose backends are probed.
 struct Probed {
     index: usize,
-    probe: LoadProbe,
+    probe: Arc<LoadProbe>,
     asking: LoadProbeSchedule,
 }
 
@@ -80,7 +80,7 @@ struct Due {
     backend: BackendIndex,
     slot: BackendSlot,
     address: Address,
-    probe: LoadProbe,
+    probe: Arc<LoadProbe>,
     open: Option<HttpConnection>,
 }
 

@@ -85,7 +85,7 @@ impl HealthHandle {
             .table
             .backends
             .values()
-            .filter_map(|backend| Some((backend.record.history().next_back()?.at, backend)))
+            .filter_map(|backend| Some((backend.record.history().next_back()?.at, &**backend)))
             .collect();
         // The last `most` transitions belong to the `most` backends that changed last.
         changed.sort_by_key(|(last, _)| std::cmp::Reverse(*last));

@@ -136,7 +136,7 @@ impl StoreState {
         let Some(store) = self.shared.as_ref().and_then(Weak::upgrade) else {
             return Vec::new();
         };
-        let errors = unknown_to_others(&*store, before, after).await;
+        let errors = unknown_to_others(&*store, after.new_terms_since(before)).await;
         errors.unwrap_or_default()
     }
 }

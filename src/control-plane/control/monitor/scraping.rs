@@ -67,7 +67,7 @@ impl ScrapePlan {
             let Some(scrape) = &group.config.scrape else {
                 continue;
             };
-            let scrape = Arc::new(scrape.clone());
+            let scrape = Arc::clone(scrape);
             for backend in &group.backends {
                 let mut address = backend.address.clone();
                 if let Some(port) = scrape.port {

@@ -200,7 +200,7 @@ fn lacks_listeners(file: &Document, config: &Config) -> bool {
 }
 
 async fn settle(
-    file: Split,
+    mut file: Split,
     config: &Config,
     opened: OpenedStore,
     before: &HandedState,
@@ -263,6 +263,7 @@ async fn settle(
     {
         tracing::warn!("hash_seed differs from that of the old process: most hashed keys move");
     }
+    file.document.share_with(&stored);
     Ok(InitialConfig {
         store,
         lasting,

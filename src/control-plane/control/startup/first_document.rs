@@ -11,7 +11,9 @@
 use std::hash::{BuildHasher as _, RandomState};
 
 use weir_config::{Config, ShardFunction, ShardKeySource};
-use weir_document::{ChangeAuthor, CheckedDocument, Document, ObjectPath, Section, Split, check_moves, validate};
+use weir_document::{
+    ChangeAuthor, CheckedDocument, Document, ObjectPath, Section, Split, check_moves, validate,
+};
 use weir_runtime::clock::unix_time;
 use weir_store::Revision;
 
@@ -86,7 +88,9 @@ fn from_file(
     let Some(served) = unsaved.served(&file.document) else {
         return Ok(document);
     };
-    if served.has_stateful_rules() { check_upgrade(&file.process, &served, &document)?; }
+    if served.has_stateful_rules() {
+        check_upgrade(&file.process, &served, &document)?;
+    }
     let previous = if config.store.is_some() {
         0
     } else {
@@ -101,14 +105,26 @@ fn from_file(
 }
 
 /// Rejects a file that moves keys of the stateful rules that the old process has `served`.
-fn check_upgrade(process: &Section, served: &Document, document: &Document) -> Result<(), InitialConfigError> {
+fn check_upgrade(
+    process: &Section,
+    served: &Document,
+    document: &Document,
+) -> Result<(), InitialConfigError> {
     // The settings of this process may not fit the old objects.
     let previous = validate(process, served)
         .or_else(|_| validate(&Section::new(), served))
         .map_err(InitialConfigError::Errors)?;
     let config = &validate(process, document).map_err(InitialConfigError::Errors)?;
-    let before = CheckedDocument { process, document: served, config: &previous };
-    let after = CheckedDocument { process, document, config };
+    let before = CheckedDocument {
+        process,
+        document: served,
+        config: &previous,
+    };
+    let after = CheckedDocument {
+        process,
+        document,
+        config,
+    };
     check_moves(before, after, &[], false).map_err(InitialConfigError::Moves)
 }
 

@@ -103,6 +103,7 @@ pub(crate) async fn start(
         file: ReloadedFile {
             path: setup.config_path,
             split: initial.file,
+            last_valid: None,
             started_with: initial.config.clone(),
             is_overridden: initial.lasting,
             access_log: parts.tables.access_log(),
@@ -145,6 +146,7 @@ pub(crate) async fn start(
         return Err(error);
     }
     changes.tables.borrow().planner.issuers().forget_inherited();
+    tokio::task::spawn_blocking(weir_runtime::process::memory::trim);
     supervisor.services.trials = Some(trials.start());
     Ok((changes, supervisor))
 }

@@ -71,14 +71,27 @@ pub fn check_moves(
     if after.document.has_stateful_rules()
         && let Some(document) = &after.document.on_trial()
         && let Ok(config) = &validate_change(after.process, after.document, after.config, document)
-        && let Some(found) = find_moves(after, CheckedDocument { document, config, ..after }, &[]).pop()
+        && let Some(found) = find_moves(
+            after,
+            CheckedDocument {
+                document,
+                config,
+                ..after
+            },
+            &[],
+        )
+        .pop()
     {
         return Err(found.into_error("a trial of that would give one key to two groups"));
     }
     Ok(())
 }
 
-fn find_moves<'d>(before: CheckedDocument<'d>, after: CheckedDocument<'d>, ops: &[Operation]) -> Vec<UnheldMove> {
+fn find_moves<'d>(
+    before: CheckedDocument<'d>,
+    after: CheckedDocument<'d>,
+    ops: &[Operation],
+) -> Vec<UnheldMove> {
     if !before.document.has_stateful_rules() {
         return Vec::new();
     }
@@ -100,13 +113,25 @@ impl<'d> MoveSearch<'d> {
     fn new(before: CheckedDocument<'d>, after: CheckedDocument<'d>) -> MoveSearch<'d> {
         let renames = Renames::between(before.document, after.document);
         let previous = before.config.rules_before(&before.config.stateful_rules());
-        let renamed = previous.iter().map(|name| renames.rule_name(name)).collect();
+        let renamed = previous
+            .iter()
+            .map(|name| renames.rule_name(name))
+            .collect();
         let guarded = after.config.rules_before(&renamed);
-        MoveSearch { before, after, renames, guarded }
+        MoveSearch {
+            before,
+            after,
+            renames,
+            guarded,
+        }
     }
 
     fn has_holds(&self) -> bool {
-        self.before.config.shards.iter().any(|rule| !rule.holds.is_empty())
+        self.before
+            .config
+            .shards
+            .iter()
+            .any(|rule| !rule.holds.is_empty())
     }
 
     fn in_courses(&self) -> Option<UnheldMove> {
@@ -129,7 +154,8 @@ impl<'d> MoveSearch<'d> {
         if !is_stateful(old) {
             // Whatever has routed to a removed rule is changed too.
             let new = entries.get(renamed)?;
-            let is_moved = self.guarded.contains(renamed.name()?) && !self.keeps_next_rules(old, new);
+            let is_moved =
+                self.guarded.contains(renamed.name()?) && !self.keeps_next_rules(old, new);
             return is_moved.then(|| UnheldMove {
                 description: format!(
                     "this change could route keys of {path} into or out of a stateful shard rule"

@@ -28,11 +28,20 @@ fn release(key: &str, id: Option<u64>, to: Option<&str>) -> Operation {
     }
 }
 
-fn check(before: &Document, after: &Document, ops: &[Operation], force: bool) -> Result<(), OperationError> {
+fn check(
+    before: &Document,
+    after: &Document,
+    ops: &[Operation],
+    force: bool,
+) -> Result<(), OperationError> {
     let process = &Section::new();
     let old = validate(process, before).unwrap();
     let new = crate::validate_change(process, before, &old, after).unwrap();
-    let checked = |document, config| CheckedDocument { process, document, config };
+    let checked = |document, config| CheckedDocument {
+        process,
+        document,
+        config,
+    };
     check_moves(checked(before, &old), checked(after, &new), ops, force)
 }
 
@@ -90,7 +99,10 @@ fn other_moves_need_force_and_never_apply_to_a_held_key() {
             set("k2", None),
             set("k4", Some("c")),
             patch_rule(json!({"key": {"header": "x-other"}})),
-            Operation::Merge { file: split("[[site]]\nreturn.status = 404").unwrap(), prune: true },
+            Operation::Merge {
+                file: split("[[site]]\nreturn.status = 404").unwrap(),
+                prune: true,
+            },
             Operation::Merge {
                 file: stateful(&function.replace("'b'", "'c'")),
                 prune: false,
@@ -187,7 +199,10 @@ fn edited(from: &str, to: &str) -> Split {
 fn rerouting_needs_force_and_never_applies_beside_a_hold() {
     let before = split(ROUTED).unwrap().document;
     let held = after(&before, [hold("k0", 1)]);
-    let swapped = ROUTED.replace(":1'", ":x'").replace(":9'", ":1'").replace(":x'", ":9'");
+    let swapped = ROUTED
+        .replace(":1'", ":x'")
+        .replace(":9'", ":1'")
+        .replace(":x'", ":9'");
     for (from, to) in [
         ("\nshard = 's'", "\ngroup = 'b'"),
         ("\nshard = 's'", "\nshard = 'u'"),
@@ -209,12 +224,18 @@ fn rerouting_needs_force_and_never_applies_beside_a_hold() {
         ("default = 'a'", "default = 'b'"),
         (ROUTED, &swapped),
     ] {
-        let op = Operation::Merge { file: edited(from, to), prune: true };
+        let op = Operation::Merge {
+            file: edited(from, to),
+            prune: true,
+        };
         assert!(make(&before, op.clone(), false).is_err(), "{to}");
         assert!(make(&held, op.clone(), true).is_err(), "{to}");
         make(&before, op, true).unwrap();
     }
-    for file in [edited("stateful = true", ""), edited("listener =", "hash_seed = 7\nlistener =")] {
+    for file in [
+        edited("stateful = true", ""),
+        edited("listener =", "hash_seed = 7\nlistener ="),
+    ] {
         assert!(check(&before, &before.reloaded(&before, &file), &[], false).is_err());
     }
 }
@@ -239,14 +260,21 @@ fn ordinary_edits_need_no_force_even_beside_a_hold() {
         ("'us', group = 'b'", "'us', group = 'a'"),
         ("'eu'", "['eu', 'uk']"),
     ] {
-        let op = Operation::Merge { file: edited(from, to), prune: true };
+        let op = Operation::Merge {
+            file: edited(from, to),
+            prune: true,
+        };
         make(&held, op, false).unwrap_or_else(|error| panic!("{to}: {error}"));
     }
 }
 
 #[test]
 fn neither_an_undo_nor_a_trial_reroutes_even_with_force() {
-    let terms = TrialTerms { duration: TrialTerms::DURATION_MAX, percent: 10, keeps_if_unsure: false };
+    let terms = TrialTerms {
+        duration: TrialTerms::DURATION_MAX,
+        percent: 10,
+        keeps_if_unsure: false,
+    };
     let bypass = patch("sites/default", json!({"shard": null, "group": "c"}));
     let on_trial = |before: &Document| {
         let changed = before.apply(std::slice::from_ref(&bypass)).unwrap();
@@ -256,7 +284,13 @@ fn neither_an_undo_nor_a_trial_reroutes_even_with_force() {
     assert!(check(&before, &on_trial(&before), &[], true).is_err());
     let earlier = on_trial(&file(MAP).document);
     let forced = make(&before, bypass, true).unwrap();
-    for (document, op) in [(earlier, patch_rule(json!({"stateful": true}))), (forced, UNDO)] {
-        assert!(matches!(make(&document, op, true), Err(OperationError::Hold(_))));
+    for (document, op) in [
+        (earlier, patch_rule(json!({"stateful": true}))),
+        (forced, UNDO),
+    ] {
+        assert!(matches!(
+            make(&document, op, true),
+            Err(OperationError::Hold(_))
+        ));
     }
 }

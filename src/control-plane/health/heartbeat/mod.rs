@@ -147,9 +147,9 @@ impl Receiver {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct HeartbeatState {
-    last: Option<(ReplayWindow, AcceptedHeartbeat)>,
+    last: Option<Box<(ReplayWindow, AcceptedHeartbeat)>>,
     odds: u32,
 }
 
@@ -157,7 +157,7 @@ impl HeartbeatState {
     /// Returns the last report that was accepted.
     #[must_use]
     pub fn last(&self) -> Option<&AcceptedHeartbeat> {
-        self.last.as_ref().map(|(_, heard)| heard)
+        self.last.as_deref().map(|(_, heard)| heard)
     }
 
     /// Restores the state after a report that another process has accepted.
@@ -165,7 +165,7 @@ impl HeartbeatState {
     pub fn after(heard: AcceptedHeartbeat) -> HeartbeatState {
         let order = ReplayWindow::new(heard.report.incarnation, heard.report.sequence);
         HeartbeatState {
-            last: Some((order, heard)),
+            last: Some(Box::new((order, heard))),
             odds: if heard.discounted { ODDS_MIN } else { 0 },
         }
     }
@@ -185,6 +185,8 @@ impl HeartbeatState {
         let forgotten = timeout.saturating_mul(FORGOTTEN_AFTER);
         let known = self
             .last
+            .as_deref()
+            .copied()
             .filter(|(_, heard)| around.now.saturating_sub(heard.at) < forgotten);
         let before = known.map(|(order, _)| order.incarnation());
         if !may_follow(report.incarnation, before, around.unix) {
@@ -204,7 +206,7 @@ impl HeartbeatState {
             order = before;
             let taken = order.take(report.incarnation, report.sequence);
             // An overtaken report is rejected, but remembered, so that its replay is recognized.
-            self.last = Some((order, heard));
+            self.last = Some(Box::new((order, heard)));
             // A backend may report to several nodes, and the copy that another node passes on may
             // arrive first.
             let is_second_copy = taken == Err(ReplayError::Replayed)
@@ -227,17 +229,21 @@ impl HeartbeatState {
             discounted: self.odds >= ODDS_MIN,
             receiver: around.receiver,
         };
-        self.last = Some((order, heard));
+        self.last = Some(Box::new((order, heard)));
         Ok(heard)
     }
 
     /// Records that another node has received nothing since this report. Returns false, and changes
     /// nothing, if this node knows a newer report or receives the reports itself.
     pub fn fall_silent(&mut self, report: &HeartbeatReport, now: Moment) -> bool {
-        let last = self.last.as_mut().map(|(_, heard)| heard).filter(|heard| {
-            heard.receiver != Receiver::Here
-                && report_number(&heard.report) == report_number(report)
-        });
+        let last = self
+            .last
+            .as_deref_mut()
+            .map(|(_, heard)| heard)
+            .filter(|heard| {
+                heard.receiver != Receiver::Here
+                    && report_number(&heard.report) == report_number(report)
+            });
         let is_last = last.is_some();
         if let Some(heard) = last {
             heard.receiver = Receiver::elsewhere(true, now);
@@ -247,7 +253,7 @@ impl HeartbeatState {
 
     /// Records that another process receives the next reports.
     pub fn end_reception(&mut self) {
-        if let Some((_, heard)) = &mut self.last {
+        if let Some((_, heard)) = self.last.as_deref_mut() {
             heard.receiver = Receiver::Elsewhere { silent_until: None };
         }
     }

@@ -96,7 +96,7 @@ impl TrackedTable {
             let Some(compiled) = change.after else {
                 continue;
             };
-            let old = previous.get(&compiled.slot);
+            let old = previous.get(&compiled.slot).map(Box::as_ref);
             let speaks_http = self.http_uses.speaks_http(compiled.slot);
             let group = TrackedGroup::new(compiled, old, speaks_http, salt, count, now);
             let has_same_rules = old.is_some_and(|old| group.has_same_rules(old));
@@ -105,7 +105,7 @@ impl TrackedTable {
                     .compares
                     .then_some((group.next_comparison, compiled.slot)),
             );
-            self.groups.insert(compiled.slot, group);
+            self.groups.insert(compiled.slot, Box::new(group));
             self.agenda.changing_groups.insert(compiled.slot);
             if old.is_some_and(|old| old.compiled.name != compiled.name) {
                 self.rename_group(compiled);

@@ -45,7 +45,7 @@ pub struct TrackedGroup {
     /// The time of the next change of dynamic weights.
     pub(crate) next_weighing: Moment,
     /// The breaker of the group, if errors open it.
-    pub breaker: Option<GroupBreaker>,
+    pub breaker: Option<Box<GroupBreaker>>,
     pub is_panicking: bool,
     /// True while no backend gets requests.
     is_unavailable: bool,
@@ -64,7 +64,7 @@ impl TrackedGroup {
         backends: usize,
         now: Moment,
     ) -> TrackedGroup {
-        let check = &compiled.config.check;
+        let check = &*compiled.config.check;
         let outlier = &compiled.outlier;
         let weight_interval = compiled.config.dynamic_weights;
         let checks_on_demand = check.kind == CheckKind::Auto && !speaks_http;
@@ -85,7 +85,8 @@ impl TrackedGroup {
                 .map_or(now + weight_interval.unwrap_or_default(), |old| {
                     old.next_weighing
                 }),
-            breaker: GroupBreaker::new(compiled, old.and_then(|old| old.breaker.as_ref())),
+            breaker: GroupBreaker::new(compiled, old.and_then(|old| old.breaker.as_deref()))
+                .map(Box::new),
             is_panicking: compiled.standing.is_panicking(),
             is_unavailable: old.is_some_and(|old| old.is_unavailable),
             transitions: old.map(|old| old.transitions.clone()).unwrap_or_default(),

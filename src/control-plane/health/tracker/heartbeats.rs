@@ -293,7 +293,7 @@ impl HealthTracker {
             .filter_map(|slot| {
                 let TrackedBackend {
                     entry, heartbeats, ..
-                } = self.table.backends.get(&slot)?;
+                } = &**self.table.backends.get(&slot)?;
                 let group = self.table.groups.get(&entry.group)?;
                 Some(RelayedHeartbeat {
                     group: entry.group_name.to_string(),

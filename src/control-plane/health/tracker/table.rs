@@ -47,8 +47,9 @@ pub struct TrackedTable {
     /// Start of the tracker's clock, since 1970.
     pub origin: Duration,
     pub routing: Option<Arc<Table>>,
-    pub backends: BTreeMap<BackendSlot, TrackedBackend>,
-    pub groups: BTreeMap<GroupSlot, TrackedGroup>,
+    /// Boxed, because rising keys leave half of each node empty.
+    pub backends: BTreeMap<BackendSlot, Box<TrackedBackend>>,
+    pub groups: BTreeMap<GroupSlot, Box<TrackedGroup>>,
     pub avoided: AvoidedBackends,
     /// The id, the group and the slot of each backend. All addresses of one name have the same id.
     names: BTreeSet<(Arc<str>, Arc<str>, BackendSlot)>,
@@ -161,6 +162,7 @@ impl TrackedTable {
                 **other_id == *id && group.is_none_or(|group| **other_group == *group)
             })
             .filter_map(|(_, _, slot)| self.backends.get(slot))
+            .map(Box::as_ref)
     }
 
     /// Returns the backends at an address, in a group and its version on trial.
@@ -240,6 +242,7 @@ impl TrackedTable {
             .changing
             .iter()
             .filter_map(|slot| self.backends.get(slot))
+            .map(Box::as_ref)
     }
 
     /// Returns those groups that change with time for which `select` returns a value, each with
@@ -396,7 +399,7 @@ impl TrackedTable {
             self.agenda.changing.insert(slot);
         }
         self.agenda.unjudged.insert(group);
-        self.backends.insert(slot, backend);
+        self.backends.insert(slot, Box::new(backend));
     }
 
     pub(crate) fn remove(&mut self, slot: BackendSlot) -> Option<TrackedBackend> {
@@ -409,6 +412,6 @@ impl TrackedTable {
         self.agenda.unjudged.insert(entry.group);
         self.names
             .remove(&(Arc::clone(&entry.id), Arc::clone(&entry.group_name), slot));
-        Some(backend)
+        Some(*backend)
     }
 }

@@ -352,7 +352,7 @@ impl ConfiguredReply<'_> {
                 (200, response.map(|text| ("text/plain", text.into())))
             }
         };
-        let redirect = route.and_then(|route| route.redirect.as_ref());
+        let redirect = route.and_then(|route| route.redirect.as_deref());
         let location = redirect.map(|redirect| redirect.location(request).ok_or(NO_URL));
         Ok(ConfiguredReply {
             status,

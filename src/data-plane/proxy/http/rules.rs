@@ -132,7 +132,7 @@ pub(crate) fn edit_request(
     let of_authentication = facts.grant().map(|grant| &grant.request);
     let levels: Vec<_> = exchange
         .site()
-        .and_then(|site| site.identity_removal.as_ref())
+        .and_then(|site| site.identity_removal.as_deref())
         .into_iter()
         .chain(of_authentication)
         .chain(levels.iter().flatten().map(|rules| &rules.request))

@@ -165,13 +165,16 @@ fn request_without_a_response_keeps_only_its_own_key_busy_for_the_timeout() {
 #[test]
 fn request_from_before_its_route_to_the_rule_keeps_the_key_busy() {
     for (from, to) in [("stateful = true", ""), ("shard = 't'", "group = 'g1'")] {
-    let mut world = start(&config(1, "").replace(from, to));
-    let slow = begin(&mut world, &post("acme", 500, 0));
-    change(&mut world, &config(1, ""));
-    change(&mut world, &config(1, HELD));
-    assert!(matches!(busy(&mut world), Some(BusyKey::Unknown(..))), "{from}");
-    world.wait_for(&slow, 0).unwrap();
-    assert_eq!(busy(&mut world), None);
+        let mut world = start(&config(1, "").replace(from, to));
+        let slow = begin(&mut world, &post("acme", 500, 0));
+        change(&mut world, &config(1, ""));
+        change(&mut world, &config(1, HELD));
+        assert!(
+            matches!(busy(&mut world), Some(BusyKey::Unknown(..))),
+            "{from}"
+        );
+        world.wait_for(&slow, 0).unwrap();
+        assert_eq!(busy(&mut world), None);
     }
 }
 

@@ -62,12 +62,12 @@ pub(crate) struct StatefulKeys {
 pub(crate) struct HeldKey {
     pub(crate) id: u64,
     pub(crate) rule: Arc<str>,
-/// The groups that may have its data.
-pub(crate) groups: Vec<Arc<str>>,
+    /// The groups that may have its data.
+    pub(crate) groups: Vec<Arc<str>>,
     /// Requests of earlier epochs may have this key without knowing it.
     pub(crate) known_since: Epoch,
-/// The same for requests that have not passed its rule.
-pub(crate) rerouted_at: Epoch,
+    /// The same for requests that have not passed its rule.
+    pub(crate) rerouted_at: Epoch,
 }
 
 /// The key by which a stateful rule has routed a request or a connection.
@@ -139,12 +139,19 @@ impl StatefulKeys {
             for (key, hold) in rule.holds() {
                 let hash = self.hash(rule, key);
                 let redirects = rule.stateful.iter().flat_map(|rule| &rule.redirect_to);
-let groups = redirects.copied().chain(rule.owner(key)).map(|group| Arc::clone(&table.group(group).name)).collect();
+                let groups = redirects
+                    .copied()
+                    .chain(rule.owner(key))
+                    .map(|group| Arc::clone(&table.group(group).name))
+                    .collect();
                 self.held.insert(
                     hash,
                     HeldKey {
                         id: hold.id,
-                        rule: Arc::clone(&rule.name), groups, known_since, rerouted_at: table.rerouted_at,
+                        rule: Arc::clone(&rule.name),
+                        groups,
+                        known_since,
+                        rerouted_at: table.rerouted_at,
                     },
                 );
                 self.owners.remove(hash);
@@ -311,7 +318,9 @@ let groups = redirects.copied().chain(rule.owner(key)).map(|group| Arc::clone(&t
 
     /// Does the same for a request whose client has not sent its whole body.
     pub(crate) fn settle_incomplete(&mut self, placement: &mut Placement, now: u64) {
-        if let Some(key) = placement.stateful_mut() && key.has_open_attempts() {
+        if let Some(key) = placement.stateful_mut()
+            && key.has_open_attempts()
+        {
             key.set_open(false);
             self.add_unanswered(key.hash, now + micros(ABORT_NOTICED_WITHIN));
         }
@@ -346,7 +355,9 @@ let groups = redirects.copied().chain(rule.owner(key)).map(|group| Arc::clone(&t
 }
 
 impl StatefulKey {
-pub(crate) fn rule_name(&self) -> &Arc<str> { &self.rule.name }
+    pub(crate) fn rule_name(&self) -> &Arc<str> {
+        &self.rule.name
+    }
 
     pub(crate) fn hash(&self) -> u64 {
         self.hash

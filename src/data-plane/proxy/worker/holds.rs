@@ -57,7 +57,7 @@ pub(super) struct HoldScan {
     held: BTreeMap<u64, HeldKey>,
     in_flight: BTreeMap<u64, BusyKey>,
     /// By the name of the group.
- oldest: BTreeMap<Arc<str>, OldestByRule>,
+    oldest: BTreeMap<Arc<str>, OldestByRule>,
     /// Long connections that have yet to be ended.
     long: Vec<Key>,
 }
@@ -104,10 +104,12 @@ impl HoldScan {
             key: client,
         };
         let epoch = placement.epoch();
-let rule = placement.stateful().map(|key| Arc::clone(key.rule_name()));
-let in_group = self.oldest.entry(Arc::clone(&group.name)).or_default();
-let oldest = in_group.entry(rule).or_insert((epoch, id));
-if epoch < oldest.0 { *oldest = (epoch, id); }
+        let rule = placement.stateful().map(|key| Arc::clone(key.rule_name()));
+        let in_group = self.oldest.entry(Arc::clone(&group.name)).or_default();
+        let oldest = in_group.entry(rule).or_insert((epoch, id));
+        if epoch < oldest.0 {
+            *oldest = (epoch, id);
+        }
         if let Some(key) = placement.stateful()
             && self.held.contains_key(&key.hash())
             && (placement.upstream().is_some() || key.has_open_attempts())
@@ -123,11 +125,12 @@ if epoch < oldest.0 { *oldest = (epoch, id); }
     pub(super) fn finish(mut self, keys: &StatefulKeys, now_micros: u64) -> HoldFindings {
         let findings = self.held.into_iter().map(|(hash, held)| {
             let unknown = held.groups.iter().find_map(|group| {
-let (_, (_, id)) = self.oldest.get(group)?.iter().find(|(rule, (epoch, _))| {
- *epoch < held.known_since || *epoch < held.rerouted_at && rule.as_ref() != Some(&held.rule)
-})?;
-Some(BusyKey::Unknown(*id, Arc::clone(group)))
-});
+                let (_, (_, id)) = self.oldest.get(group)?.iter().find(|(rule, (epoch, _))| {
+                    *epoch < held.known_since
+                        || *epoch < held.rerouted_at && rule.as_ref() != Some(&held.rule)
+                })?;
+                Some(BusyKey::Unknown(*id, Arc::clone(group)))
+            });
             let unanswered = keys
                 .unanswered_for(hash, now_micros)
                 .map(BusyKey::Unanswered);

@@ -44,7 +44,7 @@ pub struct Site {
     pub identity_headers: IdentityHeaders,
     /// Removes the client's copies of those. Applications trust them on every path, so this comes
     /// before all other changes of every request.
-    pub identity_removal: Option<RequestChanges>,
+    pub identity_removal: Option<Box<RequestChanges>>,
     /// True if the site or one of its routes has rules. Authentication counts as a rule, because
     /// its result can change the heads of messages, and so does [`RouteResponses`].
     pub has_rules: bool,
@@ -68,7 +68,7 @@ pub struct Route {
     pub action: Option<RouteAction>,
     pub destination: Option<Destination>,
     /// The target, if the route redirects.
-    pub redirect: Option<RedirectTarget>,
+    pub redirect: Option<Box<RedirectTarget>>,
     pub rules: Option<Arc<MessageRules>>,
     pub responses: RouteResponses,
     pub limits: Option<RouteLimits>,

@@ -17,7 +17,7 @@ use weir_balance::table::{Backend, Group, Tier};
 use weir_base::id::GroupSlot;
 use weir_config::{
     BACKENDS_MAX, BackendAddress, BackendConfig, Capacity, Config, GroupConfig, GroupRef,
-    HostAddress, ObjectList, OwnInterfaces, RequestsMax, Switch, TableSpace, is_trial_name,
+    HostAddress, ObjectList, OwnInterfaces, RequestsMax, Retry, Switch, TableSpace, is_trial_name,
 };
 use weir_hashing::hash_key;
 
@@ -459,7 +459,7 @@ fn plan_group(
             waiting: state.waiting,
         },
         outlier: policies::compile_outlier(group),
-        retry: group.retry.clone(),
+        retry: Retry::clone(&group.retry),
         retry_allowance: RetryAllowance::for_worker(&group.retry, registry.workers()),
         hedge: group.hedge,
         breaker: CircuitBreaker {

@@ -21,7 +21,7 @@ pub(super) fn compile(
 /// Returns the rules by which traffic judges backends. With `failover` it does not: nodes would
 /// disagree, and clients could cause a switch.
 pub(super) fn compile_outlier(group: &GroupConfig) -> Outlier {
-    let mut outlier = group.outlier.clone();
+    let mut outlier = Outlier::clone(&group.outlier);
     if group.policy == PolicyKind::Failover {
         outlier.max_ejection_percent = 0;
     }

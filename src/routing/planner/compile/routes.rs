@@ -272,7 +272,7 @@ fn compile_stateful(shard: &ShardConfig, subsets: &GroupSubsets) -> StatefulRule
         (hold.key.as_bytes().into(), compiled)
     });
     StatefulRule {
-name: Arc::clone(&shard.name),
+        name: Arc::clone(&shard.name),
         holds: holds.collect(),
         hold_timeout: shard.hold_timeout,
         redirect_to: shard.redirect_to.iter().copied().map(index).collect(),

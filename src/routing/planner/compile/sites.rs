@@ -333,7 +333,10 @@ fn compile_site(
         has_rules: authenticates || for_site.is_some() || edits,
         rules: for_site,
         identity_removal: identifies.then(|| {
-            RequestChanges::from_fields(FieldChanges::new(identity_headers.names(), Vec::new()))
+            Box::new(RequestChanges::from_fields(FieldChanges::new(
+                identity_headers.names(),
+                Vec::new(),
+            )))
         }),
         identity_headers,
         has_access_rules: closes || identifies || authenticates || restricts || has_cors,
@@ -403,7 +406,7 @@ fn https_redirect(
     let route = RouteConfig::default();
     let name = RouteName::default();
     Route {
-        redirect: Some(RedirectTarget::to_https(port)),
+        redirect: Some(Box::new(RedirectTarget::to_https(port))),
         // Passwords must not be asked for without TLS.
         authentication: None,
         responses: RouteResponses::default(),
@@ -459,7 +462,7 @@ fn compile_route(
         action: action.cloned(),
         destination: action.map(|action| destination(action, route, subsets)),
         redirect: match action {
-            Some(RouteAction::Redirect(redirect)) => Some(RedirectTarget::new(redirect)),
+            Some(RouteAction::Redirect(redirect)) => Some(Box::new(RedirectTarget::new(redirect))),
             _ => None,
         },
         rules: MessageRules::new(&route.request, &route.response),

@@ -75,7 +75,7 @@ pub(super) struct TlsOfGroup<'g> {
 impl<'g> TlsOfGroup<'g> {
     /// Returns TLS for the requests of a group.
     pub(super) fn for_traffic(group: &'g GroupConfig, shared: &SharedTls) -> Option<Self> {
-        let tls = group.tls.as_ref()?;
+        let tls = group.tls.as_deref()?;
         Some(TlsOfGroup::new(tls, group.protocol, shared))
     }
 
@@ -84,7 +84,7 @@ impl<'g> TlsOfGroup<'g> {
         let tls = match &group.check.tls {
             Some(CheckTls::Own(tls)) => &**tls,
             Some(CheckTls::On) if group.tls.is_none() => &*UNVERIFIED,
-            Some(CheckTls::On) | None if group.tls_follows_host() => group.tls.as_ref()?,
+            Some(CheckTls::On) | None if group.tls_follows_host() => group.tls.as_deref()?,
             Some(CheckTls::On | CheckTls::Off) | None => return None,
         };
         let protocol = if matches!(group.check.kind, CheckKind::Grpc) {

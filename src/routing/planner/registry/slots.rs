@@ -3,16 +3,16 @@
 //! A copy shares all unchanged entries with its original. So a plan can be made on a copy of ten
 //! thousand slots and then discarded, and only the changed entries take time and memory.
 
-use std::hash::Hash;
 use std::sync::Arc;
 
-use imbl::{HashMap, OrdMap, Vector};
+use imbl::{OrdMap, Vector};
 use weir_base::epoch::Epoch;
 
 #[derive(Clone)]
 pub(super) struct SlotMap<K, T> {
     entries: Vector<Option<Arc<SlotEntry<K, T>>>>,
-    by_identity: HashMap<K, u32>,
+    /// A persistent hash map would take several times as much memory.
+    by_identity: OrdMap<K, u32>,
     /// The slots that the newest table does not contain, with the last epoch whose table did.
     previous: OrdMap<u32, Epoch>,
     /// Free slots; the last one in the list is used next.
@@ -27,18 +27,18 @@ pub(super) struct SlotEntry<K, T> {
     first: Epoch,
 }
 
-impl<K: Clone + Eq + Hash, T: Clone> Default for SlotMap<K, T> {
+impl<K: Clone + Ord, T: Clone> Default for SlotMap<K, T> {
     fn default() -> Self {
         SlotMap {
             entries: Vector::new(),
-            by_identity: HashMap::new(),
+            by_identity: OrdMap::new(),
             previous: OrdMap::new(),
             free: Vec::new(),
         }
     }
 }
 
-impl<K: Clone + Eq + Hash, T: Clone> SlotMap<K, T> {
+impl<K: Clone + Ord, T: Clone> SlotMap<K, T> {
     /// Returns the slot of `identity`, a new one if it has none, for tables from `epoch` on.
     pub(super) fn claim(
         &mut self,
@@ -157,7 +157,7 @@ impl<K: Clone + Eq + Hash, T: Clone> SlotMap<K, T> {
         (self.entries.len() - self.free.len() - previous, previous)
     }
 
-    /// Estimates the memory; the overhead of the tree and the hash map is not included.
+    /// Estimates the memory; the overhead of the trees is not included.
     pub(super) fn memory_bytes(&self) -> usize {
         let place = size_of::<Option<Arc<SlotEntry<K, T>>>>();
         self.entries.len() * (place + size_of::<SlotEntry<K, T>>())

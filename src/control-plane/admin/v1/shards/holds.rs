@@ -142,7 +142,10 @@ pub(in crate::v1) async fn change(
         let why = "several nodes can hold a key only with both [cluster] and a [store] in etcd";
         return Err(problem(StatusCode::CONFLICT, why));
     }
-    if let Some(hold) = holds.iter().find(|hold| hold.never_matches(&sources.table())) {
+    if let Some(hold) = holds
+        .iter()
+        .find(|hold| hold.never_matches(&sources.table()))
+    {
         let why = format!(
             "no request can have the key {:?} in {}; `weir explain` shows the key of a request",
             hold.key, hold.path
@@ -206,15 +209,21 @@ impl NewHold {
     }
 
     fn never_matches(&self, table: &Table) -> bool {
-        find_rule(table, &self.path).is_some_and(|rule| self.key.len() > rule.key_bytes_max || !rule.source.can_yield(&self.key))
+        find_rule(table, &self.path).is_some_and(|rule| {
+            self.key.len() > rule.key_bytes_max || !rule.source.can_yield(&self.key)
+        })
     }
 
     /// Returns `None` if the hold has ended.
     fn shown(&self, table: &Table) -> Option<ConfirmedHold> {
         let rule = find_rule(table, &self.path)?;
         let stateful = rule.stateful.as_ref()?;
-let hold = stateful.holds.get(self.key.as_bytes())?;
-        let group = if stateful.redirect_to.is_empty() { rule.owner(self.key.as_bytes()) } else { None };
+        let hold = stateful.holds.get(self.key.as_bytes())?;
+        let group = if stateful.redirect_to.is_empty() {
+            rule.owner(self.key.as_bytes())
+        } else {
+            None
+        };
         (hold.id == self.id).then(|| ConfirmedHold {
             path: format!("{}/holds/{}", self.path, self.key),
             id: self.id,

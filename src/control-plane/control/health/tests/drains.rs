@@ -88,7 +88,13 @@ fn an_agent_that_drains_its_backend_lets_go_in_time_too() {
         let (slot, address) = (backend.slot, backend.address.clone());
         let asking =
             |member: &mut TrackedBackend| member.agent.as_mut().unwrap().is_in_flight = true;
-        world.tracker.table.backends.get_mut(&slot).map(asking);
+        world
+            .tracker
+            .table
+            .backends
+            .get_mut(&slot)
+            .map(Box::as_mut)
+            .map(asking);
         let response = Ok(line.as_bytes().to_vec());
         world
             .tracker

@@ -61,7 +61,10 @@ fn a_failed_connect_of_traffic_is_looked_into_at_once() {
         checks(&mut world, SECOND, MILLI);
     }
     let stats = world.group().backends[1].stats.clone();
-    stats.iter().next().unwrap().connect_failures.inc();
+    stats
+        .for_worker(weir_base::id::WorkerId(0))
+        .connect_failures
+        .inc();
     world
         .group()
         .standing

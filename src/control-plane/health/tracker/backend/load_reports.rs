@@ -19,9 +19,9 @@ pub enum ReportSource {
 }
 
 /// The last report of each source.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct LoadReports {
-    last: [Option<LastReport>; 2],
+    last: [Option<Box<LastReport>>; 2],
     /// The most requests that this node has had in flight at the backend since the last report.
     own_max: u32,
     /// True if there was a report since response times were last compared.
@@ -104,14 +104,14 @@ impl LoadReports {
             .saturating_add(self.remote.in_flight.unwrap_or(u32::MAX));
         self.is_new |= report.is_some();
         self.last[source as usize] =
-            report.map(|report| LastReport::new(report, own, now, valid_for));
+            report.map(|report| Box::new(LastReport::new(report, own, now, valid_for)));
     }
 
     /// Restores the load from the last heartbeat that the previous process of this node received.
     /// The requests in it may be those of that process, so none are attributed to direct clients.
     pub(super) fn restore(&mut self, report: LoadReport, at: Moment, valid_for: Duration) {
         let last = LastReport::new(report, u32::MAX, at, valid_for);
-        self.last[ReportSource::Heartbeat as usize] = Some(last);
+        self.last[ReportSource::Heartbeat as usize] = Some(Box::new(last));
     }
 }
 

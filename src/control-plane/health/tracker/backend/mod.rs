@@ -68,8 +68,8 @@ pub struct TrackedBackend {
     /// True if that state was set for this address alone.
     pub(crate) is_local_to_address: bool,
     pub heartbeats: Heartbeats,
-    pub agent: Option<PolledAgent>,
-    pub check: Option<ActiveCheck>,
+    pub agent: Option<Box<PolledAgent>>,
+    pub check: Option<Box<ActiveCheck>>,
     /// True if `check.fail_open` keeps the backend in use when its check fails. It is set in
     /// advance, so that no request is rejected between the last failure and the group's verdict.
     pub(crate) fails_open: bool,
@@ -150,8 +150,8 @@ impl TrackedBackend {
             local,
             is_local_to_address: false,
             heartbeats: Heartbeats::new(now),
-            agent: PolledAgent::new(backend, context),
-            check: ActiveCheck::new(&entry, false, context),
+            agent: PolledAgent::new(backend, context).map(Box::new),
+            check: ActiveCheck::new(&entry, false, context).map(Box::new),
             fails_open: false,
             passive: PassiveCheck::new(&entry),
             reports: LoadReports::default(),
@@ -267,7 +267,7 @@ impl TrackedBackend {
         } else {
             BackendState::Ready
         };
-        let is_held = self.check.as_ref().map(ActiveCheck::gate) == Some(TrafficGate::Held);
+        let is_held = self.check.as_deref().map(ActiveCheck::gate) == Some(TrafficGate::Held);
         let availability = Availability {
             available: !is_down && !self.is_excluded(),
             refused: is_down && group.traffic_is_a_check() && self.refuses_connections(),
@@ -299,8 +299,20 @@ impl TrackedBackend {
         (self.entry.weight, self.entry.identity) = (backend.weight, backend.identity);
         self.drains.terms = backend.drain;
         self.fails_open &= context.group.check().fail_open;
-        self.check = ActiveCheck::carry_over(self.check.take(), &self.entry, before, context);
-        self.agent = PolledAgent::carry_over(self.agent.take(), backend, before, context);
+        self.check = ActiveCheck::carry_over(
+            self.check.take().map(|check| *check),
+            &self.entry,
+            before,
+            context,
+        )
+        .map(Box::new);
+        self.agent = PolledAgent::carry_over(
+            self.agent.take().map(|agent| *agent),
+            backend,
+            before,
+            context,
+        )
+        .map(Box::new);
         self.passive.carry_over(&self.entry, before, context.group);
         // Traffic from before dynamic weights were enabled is not compared.
         if before
@@ -455,7 +467,7 @@ impl TrackedBackend {
     /// healthy and send no heartbeats; they are skipped.
     pub(crate) fn changes_with_time(&self, group: &TrackedGroup) -> bool {
         self.check
-            .as_ref()
+            .as_deref()
             .is_some_and(ActiveCheck::has_second_opinion)
             || !self.passive.circuit.is_closed()
             || self.passive.shared.is_some()
@@ -501,8 +513,8 @@ impl TrackedBackend {
 
     /// Returns when this node checks the backend and polls its agent next.
     pub(crate) fn next_checks(&self) -> NextChecks {
-        let check = self.check.as_ref().and_then(ActiveCheck::due);
-        let poll = self.agent.as_ref().and_then(PolledAgent::due);
+        let check = self.check.as_deref().and_then(ActiveCheck::due);
+        let poll = self.agent.as_deref().and_then(PolledAgent::due);
         [
             check.map(|due| (due, CheckTarget::Backend(self.entry.slot))),
             poll.map(|due| (due, CheckTarget::Agent(self.entry.slot))),
@@ -563,7 +575,7 @@ impl TrackedBackend {
         }
         match self.passive.circuit.state() {
             CircuitState::Open => self.passive.circuit.ejection().until(),
-            _ => self.check.as_ref().map(|check| check.probe.due()),
+            _ => self.check.as_deref().map(|check| check.probe.due()),
         }
     }
 
@@ -597,7 +609,7 @@ impl TrackedBackend {
 
     pub(crate) fn first_check(&self) -> FirstCheck {
         self.check
-            .as_ref()
+            .as_deref()
             .map_or(FirstCheck::Passed, ActiveCheck::first)
     }
 
@@ -607,7 +619,7 @@ impl TrackedBackend {
 
     fn is_excluded(&self) -> bool {
         self.check
-            .as_ref()
+            .as_deref()
             .is_some_and(ActiveCheck::excludes_backend)
     }
 
@@ -637,12 +649,12 @@ impl TrackedBackend {
 
     pub(crate) fn check_opinion(&self) -> &Opinion {
         self.check
-            .as_ref()
+            .as_deref()
             .map_or(&Opinion::Unknown, ActiveCheck::opinion)
     }
 
     fn agent_state(&self) -> Option<&AgentState> {
-        self.agent.as_ref().map(|agent| agent.machine.state())
+        self.agent.as_deref().map(|agent| agent.machine.state())
     }
 
     fn requested_states(&self) -> [OperatorState; 3] {

@@ -30,7 +30,7 @@ pub struct SharedEjection {
     /// The key under which nodes share them.
     pub assignment: Option<CheckAssignment>,
     /// The ejection by another node.
-    elsewhere: Option<RemoteEjection>,
+    elsewhere: Option<Box<RemoteEjection>>,
     /// True if this node has ejected the backend because another node has, and readmits it when
     /// that node does.
     pub(super) follows: bool,
@@ -122,7 +122,7 @@ impl SharedEjection {
         now: Moment,
     ) -> bool {
         self.elsewhere = match verdict {
-            Finding::Down(reason) => Some(RemoteEjection {
+            Finding::Down(reason) => Some(Box::new(RemoteEjection {
                 reason: reason.to_string(),
                 // Nodes send "CAUSE on NODE".
                 cause: reason
@@ -132,7 +132,7 @@ impl SharedEjection {
                 compared_since: now,
                 totals: BackendTotals::from_stats(&entry.stats),
                 responds: false,
-            }),
+            })),
             Finding::Said(_) | Finding::Unknown | Finding::Up => None,
         };
         self.follows && self.elsewhere.is_none()

@@ -113,13 +113,13 @@ impl TrackedBackend {
             address: self.entry.address.clone(),
             check: opinion_reason(self.check_opinion()),
             has_passed: group.config.check.precedes_traffic()
-                && self.check.as_ref().is_some_and(ActiveCheck::has_passed),
+                && self.check.as_deref().is_some_and(ActiveCheck::has_passed),
             is_local_to_address: self.is_local_to_address,
             ejection: EjectionSnapshot::capture(&self.passive),
             heartbeat: self.heartbeats.state.last().map(HeartbeatSnapshot::capture),
             agent: self
                 .agent
-                .as_ref()
+                .as_deref()
                 .and_then(|agent| AgentSnapshot::capture(agent, exchange)),
             drained_since: self.drains.started_at(),
             node_state: (self.local.state != OperatorState::Ready)

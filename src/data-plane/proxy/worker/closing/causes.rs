@@ -215,7 +215,12 @@ impl Causes {
             .filter(|group| group.on_down == OnDown::Close)
             .flat_map(|group| &group.backends)
             .filter(|backend| backend.is_out())
-            .filter(|backend| backend.stats.for_worker(cx.worker).connections_open.read() > 0)
+            .filter(|backend| {
+                backend
+                    .stats
+                    .get(cx.worker)
+                    .is_some_and(|stats| stats.connections_open.read() > 0)
+            })
             .map(|backend| backend.slot)
             .collect();
         let pressure = &cx.pressure;

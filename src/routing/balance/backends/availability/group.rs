@@ -1,9 +1,9 @@
 //! The current state of a whole group: panic mode, its circuit breaker, and how many of its
 //! exchanges succeeded, which shows whether a failing backend differs from the others.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
+use std::sync::{Arc, OnceLock};
 
 use strum::IntoStaticStr;
 use weir_base::id::WorkerId;
@@ -54,7 +54,7 @@ struct Cell {
     failover: SharedFailoverState,
     session_moves: SessionMoves,
     /// Results of exchanges by worker; each worker writes only its own.
-    results: Box<[PaddedCount]>,
+    results: Box<[OnceLock<Box<PaddedCount>>]>,
 }
 
 /// The alignment keeps the counts of two workers on different cache lines.
@@ -134,7 +134,7 @@ impl GroupStanding {
     #[must_use]
     pub fn new(workers: usize) -> GroupStanding {
         GroupStanding(Arc::new(Cell {
-            results: (0..workers).map(|_| PaddedCount::default()).collect(),
+            results: (0..workers).map(|_| OnceLock::new()).collect(),
             ..Cell::default()
         }))
     }
@@ -142,10 +142,11 @@ impl GroupStanding {
     /// Counts the result of an exchange of `worker`. Only that worker may call it.
     #[inline]
     pub fn count(&self, worker: WorkerId, outcome: ExchangeResult) {
-        let Some(PaddedCount(shared)) = self.0.results.get(worker.index()) else {
+        let Some(cell) = self.0.results.get(worker.index()) else {
             return;
         };
-        let [well, failed, no_response] = &shared.0;
+        let PaddedCount(SharedResults([well, failed, no_response])) =
+            &**cell.get_or_init(Box::default);
         match outcome {
             ExchangeResult::Responded | ExchangeResult::Connected => return add(well, 1),
             ExchangeResult::Whole => return,
@@ -164,7 +165,7 @@ impl GroupStanding {
             .0
             .results
             .iter()
-            .map(|PaddedCount(shared)| shared.get());
+            .filter_map(|cell| Some(cell.get()?.0.get()));
         all.fold(Results::default(), |sum, one| Results {
             well: sum.well.wrapping_add(one.well),
             failed: sum.failed.wrapping_add(one.failed),

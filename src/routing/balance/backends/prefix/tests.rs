@@ -17,7 +17,7 @@ const MEMORY: u64 = 64 * 1024;
 
 fn config() -> GroupConfig {
     let mut config = GroupConfig::default();
-    config.prefix.memory = Bytes(MEMORY);
+    Arc::make_mut(&mut config.prefix).memory = Bytes(MEMORY);
     config
 }
 

@@ -22,7 +22,7 @@ const GENERATION_SIZE: usize = 100_000;
 
 #[derive(Debug)]
 pub struct StatefulRule {
-pub name: Arc<str>,
+    pub name: Arc<str>,
     pub holds: BTreeMap<Box<[u8]>, KeyHold>,
     pub hold_timeout: Duration,
     pub redirect_to: Box<[GroupIndex]>,
@@ -111,26 +111,41 @@ impl KeySource {
     /// Reports whether a key is in the form that this source gives its keys.
     #[must_use]
     pub fn can_yield(&self, key: &str) -> bool {
-        let is_address = key.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().to_string() == key);
+        let is_address = key
+            .parse::<IpAddr>()
+            .is_ok_and(|address| address.to_canonical().to_string() == key);
         let has_upper_case = key.bytes().any(|byte| byte.is_ascii_uppercase());
         let is_dots = |segment| matches!(segment, "." | "..");
         match self {
             KeySource::ClientAddress => is_address,
-            KeySource::ClientCertificate(CertificateField::Fingerprint) => key.len() == 64 && !has_upper_case,
+            KeySource::ClientCertificate(CertificateField::Fingerprint) => {
+                key.len() == 64 && !has_upper_case
+            }
             KeySource::Cookie(_) => !key.contains(';') && key == key.trim_ascii_end(),
             KeySource::GrpcMetadata(name) if name.ends_with("-bin") => true,
             KeySource::GrpcMetadata(_) | KeySource::Header(_) => key == key.trim_ascii(),
-            KeySource::Host | KeySource::Sni => is_address || !(has_upper_case || key.contains([':', '/', ' ']) || key.ends_with('.')),
+            KeySource::Host | KeySource::Sni => {
+                is_address
+                    || !(has_upper_case || key.contains([':', '/', ' ']) || key.ends_with('.'))
+            }
             KeySource::Joined(sources) => {
                 let values: Vec<&str> = key.split(char::from(KEY_SEPARATOR)).collect();
                 values.len() == sources.len()
-                    && sources.iter().zip(values).all(|(source, value)| !value.is_empty() && source.can_yield(value))
+                    && sources
+                        .iter()
+                        .zip(values)
+                        .all(|(source, value)| !value.is_empty() && source.can_yield(value))
             }
             KeySource::Method => key == key.to_ascii_uppercase(),
-            KeySource::Path => key.starts_with('/') && !key.contains("//") && !key.split('/').any(is_dots),
+            KeySource::Path => {
+                key.starts_with('/') && !key.contains("//") && !key.split('/').any(is_dots)
+            }
             KeySource::PathSegment(_) => !key.contains('/') && !is_dots(key),
             KeySource::Url => key.starts_with('/'),
-            KeySource::Body(_) | KeySource::ClientCertificate(_) | KeySource::Query(_) | KeySource::Random => true,
+            KeySource::Body(_)
+            | KeySource::ClientCertificate(_)
+            | KeySource::Query(_)
+            | KeySource::Random => true,
         }
     }
 }
