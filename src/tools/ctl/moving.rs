@@ -18,6 +18,8 @@ use super::request::{hold_path, map_path, path};
 use super::show::ResponseFormat;
 use super::{CtlExit, complain, harmless, print_reply, rejected};
 
+/// One slow response of the store should not end a move.
+const HOLD_RETRIES: u32 = 2;
 /// A release is repeated this often while the node or its store is unavailable.
 const RELEASES_MAX: u32 = 20;
 const ASK_AGAIN: Duration = Duration::from_millis(250);
@@ -37,7 +39,13 @@ pub(super) fn run(node: &NodeOptions, args: &MoveArgs, hold: &ApiRequest) -> io:
     progress(&format!(
         "holding {key:?}, and waiting for its requests in flight"
     ));
-    let reply = ask(node, hold)?;
+    let mut reply = ask(node, hold)?;
+for _ in 0..HOLD_RETRIES {
+ if reply.status == 503 {
+   progress("the node or its store is unavailable, trying again");
+   reply = ask(node, hold)?;
+ }
+}
     if !reply.done {
         return Ok(rejected(node, hold, &reply));
     }

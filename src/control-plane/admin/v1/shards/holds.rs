@@ -11,6 +11,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::Deserialize;
+use tokio::time::{Instant, sleep};
 use weir_balance::route::shard::ShardRule;
 use weir_balance::table::Table;
 use weir_config::{AdminRole, HIDDEN};
@@ -31,6 +32,7 @@ use crate::v1::waiting::Made;
 /// Default time for the nodes to confirm a hold. It is below the default `hold_timeout`, so that a
 /// hold that fails costs no request.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
+const WITHDRAW_EVERY: Duration = Duration::from_millis(250);
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -153,11 +155,14 @@ pub(in crate::v1) async fn change(
         return Err(problem(StatusCode::UNPROCESSABLE_ENTITY, &why));
     }
     let author = conditions.author.clone().unwrap_or_default().name;
-    let done = node
-        .handle
-        .change(ops, conditions)
-        .await
-        .map_err(|why| params.rejected(&why, &[]))?;
+    let done = match node.handle.change(ops, conditions).await {
+ Ok(done) => done,
+ Err(why) => {
+  // A commit without a response may have taken effect, and nobody else knows the ids.
+  if let ChangeError::Store(_) = why { let _ = withdraw(sources, holds).await; }
+  return Err(params.rejected(&why, &[]));
+ }
+};
     tracing::info!(
         count = holds.len(),
         "{author} holds keys of {}",
@@ -176,18 +181,27 @@ pub(in crate::v1) async fn change(
     };
     let left = holds
         .into_iter()
-        .filter(|hold| hold.shown(&table).is_some());
-    let releases = left.map(NewHold::into_release).collect();
+        .filter(|hold| hold.shown(&table).is_some()).collect();
     let mut detail = format!("the hold has failed, and nothing was moved: {why}");
-    if let Err(error) = node
-        .handle
-        .change(releases, ChangeConditions::by("holds"))
-        .await
+    if let Err(error) = withdraw(sources, left).await
     {
         detail += &format!(". It lasts until it is released or expires, because {error}");
     }
     tracing::warn!("{detail}");
     Err(problem(StatusCode::CONFLICT, &detail))
+}
+
+/// Removes holds that have failed. A store that is slow gets several attempts.
+async fn withdraw(sources: &ApiContext, holds: Vec<NewHold>) -> Result<(), ChangeError> {
+    let ops: Vec<_> = holds.into_iter().map(NewHold::into_release).collect();
+    let deadline = Instant::now() + CONFIRM_WITHIN;
+    loop {
+        let conditions = ChangeConditions::by("holds");
+        match sources.node.handle.change(ops.clone(), conditions).await {
+            Err(ChangeError::Store(_)) if Instant::now() < deadline => sleep(WITHDRAW_EVERY).await,
+            result => return result.map(drop),
+        }
+    }
 }
 
 struct NewHold {
