@@ -15,7 +15,7 @@ mod validate;
 
 use std::time::Duration;
 
-pub use change::rerouting::{Courses, ReroutedRequests, RuleIdentity};
+pub use change::rerouting::{HostCourses, ReroutedRequests, RuleIdentity};
 pub use change::trial::{TrialConfig, is_trial_name, original_name, trial_name};
 pub use change::{BackendChanges, ObjectChanges, ShardChanges};
 pub use describe::page::reference_page;

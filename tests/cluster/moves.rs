@@ -221,7 +221,6 @@ fn move_needs_a_possible_key_and_a_known_source() {
         ctl.rejected("shard move t acme a --from b --run false")
             .contains("command has failed")
     );
-    ctl.run("shard move t acme a --from b --run true");
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub struct ReroutedRequests {
 pub type RuleIdentity<'c> = &'c dyn Fn(&Arc<str>) -> Option<Arc<str>>;
 
 /// The courses of one configuration.
-pub struct Courses<'c> {
+pub struct HostCourses<'c> {
     config: &'c Config,
     sites: SitesByHost,
     identity: RuleIdentity<'c>,
@@ -70,21 +70,21 @@ impl Config {
             return false;
         }
         let identity = |name: &Arc<str>| rules.get(name).cloned();
-        let previous = Courses::new(before, &identity);
+        let previous = HostCourses::new(before, &identity);
         let changed = self.shards.unequal_positions(&before.shards);
         changed
             .filter_map(|at| self.shards.get(at))
             .any(|rule| !rule.stateful && rules.contains(&rule.name))
-            || !Courses::new(self, &identity)
+            || !HostCourses::new(self, &identity)
                 .changed_since(&previous)
                 .is_empty()
     }
 }
 
-impl<'c> Courses<'c> {
+impl<'c> HostCourses<'c> {
     #[must_use]
-    pub fn new(config: &'c Config, identity: RuleIdentity<'c>) -> Courses<'c> {
-        Courses {
+    pub fn new(config: &'c Config, identity: RuleIdentity<'c>) -> HostCourses<'c> {
+        HostCourses {
             config,
             sites: config.sites_by_host(),
             identity,
@@ -93,7 +93,7 @@ impl<'c> Courses<'c> {
 
     /// Compares the courses of the hosts that a change can affect.
     #[must_use]
-    pub fn changed_since(&self, before: &Courses<'c>) -> Vec<ReroutedRequests> {
+    pub fn changed_since(&self, before: &HostCourses<'c>) -> Vec<ReroutedRequests> {
         let hosts = affected_hosts(before.config, self.config);
         let mut found = Vec::new();
         for (position, listener) in before.config.listeners.iter().enumerate() {

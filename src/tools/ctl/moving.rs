@@ -40,12 +40,12 @@ pub(super) fn run(node: &NodeOptions, args: &MoveArgs, hold: &ApiRequest) -> io:
         "holding {key:?}, and waiting for its requests in flight"
     ));
     let mut reply = ask(node, hold)?;
-for _ in 0..HOLD_RETRIES {
- if reply.status == 503 {
-   progress("the node or its store is unavailable, trying again");
-   reply = ask(node, hold)?;
- }
-}
+    for _ in 0..HOLD_RETRIES {
+        if reply.status == 503 {
+            progress("the node or its store is unavailable, trying again");
+            reply = ask(node, hold)?;
+        }
+    }
     if !reply.done {
         return Ok(rejected(node, hold, &reply));
     }

@@ -297,12 +297,12 @@ fn number_of_backends_over_all_groups_is_limited() {
     // Each backend counts again for each set of labels that a route requires.
     let labels: Vec<String> = (0..31).map(|label| format!("l{label}")).collect();
     let with_subsets = |count: usize| {
-        let mut text = format!("{LISTENER}[[site]]\nhosts = 'a.test'\ngroup = 'app'\n");
+        let mut text = format!("{LISTENER}[[site]]\nhosts = 'a.test'\ngroup = 'g0'\n");
         for route in 0..count {
             let required = [&labels[route % 16], &labels[16 + route / 16]];
             text += &format!("[[site.route]]\npath = '/{route}'\nrequire = {required:?}\n");
         }
-        text += "[[group]]\nname = 'app'\n";
+        text += "[[group]]\nname = 'g0'\n";
         for port in 1..=1024 {
             text += &format!("[[group.backend]]\naddress = '10.0.0.1:{port}'\n");
             text += &format!("labels = {labels:?}\n");
@@ -313,7 +313,7 @@ fn number_of_backends_over_all_groups_is_limited() {
     assert!(sound(&with_subsets(127)).needs_raised_maxima());
     let found = errors(&with_subsets(128));
     assert_eq!(found.len(), 1, "{found:?}");
-    let told = "group[app]: all groups together have more than 131072 backends; fix: ";
+    let told = "group[g0]: all groups together have more than 131072 backends; fix: ";
     assert!(found[0].contains(told), "{found:?}");
 }
 
@@ -335,7 +335,7 @@ fn found_backends_get_only_the_room_that_hash_tables_may_take() {
 #[test]
 fn unknown_key_hides_a_missing_one_only_if_it_may_replace_it() {
     for (key, count) in [("polcy", 2), ("xyzzy", 2), ("backends_fle", 1)] {
-        let found = errors(&format!("{LISTENER}[[group]]\nname = 'app'\n{key} = 'x'"));
+        let found = errors(&format!("{LISTENER}[[group]]\nname = 'g0'\n{key} = 'x'"));
         assert_eq!(found.len(), count, "{found:?}");
     }
 }

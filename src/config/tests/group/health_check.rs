@@ -70,7 +70,7 @@ fn checks_by_grpc_need_backends_with_http2() {
 #[test]
 fn agents_are_polled_if_a_port_is_configured() {
     let agent = sound(&format!("{LISTENER}{GROUP}")).groups[0].agent.clone();
-    assert_eq!((agent.port, agent.send), (None, None));
+    assert_eq!((agent.port, agent.send.clone()), (None, None));
     assert_eq!(agent.interval, Duration::from_secs(2));
     let lines = "[group.agent]\nport = 9777\ninterval = \"5s\"\nsend = \"app\\n\"\n";
     let member = "[[group.backend]]\naddress = \"127.0.0.1:9\"\nagent_port = 9778\n";

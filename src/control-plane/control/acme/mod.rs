@@ -550,8 +550,7 @@ mod tests {
             let process = Section::new();
             let mut document = split(file).unwrap().document;
             let mut config = validate(&process, &document).unwrap();
-            let reader = CertificateReader::default();
-            let files = Arc::new(reader.read_now(&config));
+            let files = Arc::new(CertificateReader::default().read_now(&config));
             let mut places = Arc::new(CertificatePlaces::from_config(&config));
             let orders = CertificateOrders::default();
             orders.follow(&config, &files);
@@ -590,7 +589,7 @@ mod tests {
                 };
                 places = CertificatePlaces::after(&config, places, &next);
                 assert_eq!(*places, CertificatePlaces::from_config(&next));
-                let files = Arc::new(reader.read_now(&next));
+                let files = Arc::new(CertificateReader::default().read_now(&next));
                 assert!(orders.follow_change(&config, &next, &files));
                 let expected = CertificateOrders::default();
                 expected.follow(&next, &files);

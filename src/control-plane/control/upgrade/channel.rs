@@ -21,7 +21,7 @@ use super::protocol::UpgradeMessage;
 /// Maximum number of descriptors in one message; the kernel allows 253.
 pub(super) const DESCRIPTORS_MAX: usize = 128;
 
-/// Maximum size of a message: 16,384 groups with the health state of each backend stay below it.
+/// Maximum size of a message: 2 KiB for the health state of each backend of a full table.
 const WORD_BYTES_MAX: usize = 256 << 20;
 
 /// Time limit for sending a rejection. If it fails, the other process notices that the channel

@@ -1,14 +1,14 @@
 //! The check that only the release of a hold moves a key of a stateful rule.
 //!
-//! A request must keep its course to such a rule ([`Courses`]), its way through the earlier rules,
-//! and its group in that rule. Only the two configurations are compared, so it does not matter
-//! which objects a change writes, or where it comes from.
+//! A request must keep its course to such a rule ([`HostCourses`]), its way through the earlier
+//! rules, and its group in that rule. Only the two configurations are compared, so it does not
+//! matter which objects a change writes, or where it comes from.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::Value;
-use weir_config::{Config, Courses};
+use weir_config::{Config, HostCourses};
 
 use super::holds::{holds, is_stateful};
 use super::map_entries::KeyMapping;
@@ -137,8 +137,8 @@ impl<'d> MoveSearch<'d> {
     fn in_courses(&self) -> Option<UnheldMove> {
         let current = |name: &Arc<str>| self.guarded.get(name).cloned();
         let previous = |name: &Arc<str>| current(&self.renames.rule_name(name));
-        let rerouted = Courses::new(self.after.config, &current)
-            .changed_since(&Courses::new(self.before.config, &previous));
+        let rerouted = HostCourses::new(self.after.config, &current)
+            .changed_since(&HostCourses::new(self.before.config, &previous));
         let requests = rerouted.iter().find(|requests| requests.were_forwarded)?;
         Some(UnheldMove {
             description: format!(

@@ -36,7 +36,7 @@ fn check(
 ) -> Result<(), OperationError> {
     let process = &Section::new();
     let old = validate(process, before).unwrap();
-    let new = crate::validate_change(process, before, &old, after).unwrap();
+    let new = validate_change(process, before, &old, after).unwrap();
     let checked = |document, config| CheckedDocument {
         process,
         document,

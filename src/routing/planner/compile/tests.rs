@@ -589,7 +589,7 @@ fn discovered_backends_do_not_keep_out_those_of_another_group() {
     let group = |name: &str, backends: &str| {
         format!("[[group]]\nname = \"{name}\"\nbackends = [{backends}]\n")
     };
-    let large = ["a", "b", "c", "d"].map(|name| group(name, &names.join(", ")));
+    let large = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|name| group(name, &names.join(", ")));
     let config = load(&format!(
         "[[site]]\ngroup = \"last\"\n[[listener]]\nname = \"web\"\naddress = \"127.0.0.1:1\"\n{}{}",
         large.concat(),
@@ -603,7 +603,8 @@ fn discovered_backends_do_not_keep_out_those_of_another_group() {
     let plan = plan(&config, &resolved, Epoch(1), &mut Registry::new(1));
     let counts = plan.table.groups.iter().map(|group| group.backends.len());
     let counts: Vec<usize> = counts.collect();
-    assert_eq!(counts, [16_384, 16_384, 16_384, 16_383, 1]);
+    assert_eq!(counts[..7], [16_384; 7]);
+    assert_eq!(counts[7..], [16_383, 1]);
 }
 
 #[test]

@@ -156,13 +156,15 @@ pub(in crate::v1) async fn change(
     }
     let author = conditions.author.clone().unwrap_or_default().name;
     let done = match node.handle.change(ops, conditions).await {
- Ok(done) => done,
- Err(why) => {
-  // A commit without a response may have taken effect, and nobody else knows the ids.
-  if let ChangeError::Store(_) = why { let _ = withdraw(sources, holds).await; }
-  return Err(params.rejected(&why, &[]));
- }
-};
+        Ok(done) => done,
+        Err(why) => {
+            // A commit without a response may have taken effect, and nobody else knows the ids.
+            if let ChangeError::Store(_) = why {
+                let _ = withdraw(sources, holds).await;
+            }
+            return Err(params.rejected(&why, &[]));
+        }
+    };
     tracing::info!(
         count = holds.len(),
         "{author} holds keys of {}",
@@ -181,10 +183,10 @@ pub(in crate::v1) async fn change(
     };
     let left = holds
         .into_iter()
-        .filter(|hold| hold.shown(&table).is_some()).collect();
+        .filter(|hold| hold.shown(&table).is_some())
+        .collect();
     let mut detail = format!("the hold has failed, and nothing was moved: {why}");
-    if let Err(error) = withdraw(sources, left).await
-    {
+    if let Err(error) = withdraw(sources, left).await {
         detail += &format!(". It lasts until it is released or expires, because {error}");
     }
     tracing::warn!("{detail}");

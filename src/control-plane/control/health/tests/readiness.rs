@@ -162,11 +162,7 @@ fn node_that_checks_no_backend_itself_does_so_once_it_cannot_connect() {
     assert_eq!(world.pass(5 * SECOND, |_| true), 0);
     let fail = |world: &World| {
         for backend in &world.group().backends {
-            backend
-                .stats
-                .for_worker(weir_base::id::WorkerId(0))
-                .connect_failures
-                .inc();
+            backend.stats.for_worker(WorkerId(0)).connect_failures.inc();
         }
     };
     fail(&world);
