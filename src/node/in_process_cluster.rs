@@ -37,7 +37,7 @@ struct Begin {
     initial: InitialConfig,
     file: PathBuf,
     orders: queue::Receiver<ControlSignal>,
-    cpu: usize,
+    cpu: Option<usize>,
     io: IoKind,
     /// Dropped when the node has ended.
     _lives: queue::Sender<()>,
@@ -90,7 +90,7 @@ fn start(
         }
         let io = choose_io(config.io)
             .map_err(|lacks| report_failure("run on this machine", &lacks, Exit::Machine))?;
-        let cpus = cpus::choose(&Topology::read(), &wanted(&config.workers))
+        let cpus = cpus::assign(&Topology::read(), &wanted(&config.workers))
             .map_err(|error| report_failure("run on this machine", &error, Exit::Machine))?;
         let initial = establish(split, &config, &store)
             .map_err(|error| report_failure("start", &error, Exit::Start))?;

@@ -536,16 +536,16 @@ fn io_override() -> Option<IoChoice> {
 }
 
 /// Returns the CPUs of the workers, and moves this thread to `control_cpu`.
-fn place_threads(config: &Config) -> Result<Vec<usize>, Box<dyn std::error::Error>> {
+fn place_threads(config: &Config) -> Result<Vec<Option<usize>>, Box<dyn std::error::Error>> {
     let topology = Topology::read();
     let workers = wanted(&config.workers);
     let Some(cpu) = config.control_cpu else {
-        return Ok(cpus::choose(&topology, &workers)?);
+        return Ok(cpus::assign(&topology, &workers)?);
     };
     let cpus = cpus::choose_beside(&topology, &workers, cpu)?;
     control_cpu::pin(cpu).map_err(|error| format!("control_cpu: {error}"))?;
     tracing::info!("the control thread runs on CPU {cpu}");
-    Ok(cpus)
+    Ok(cpus.into_iter().map(Some).collect())
 }
 
 fn wanted(workers: &Workers) -> WorkerPlacement {
@@ -608,7 +608,7 @@ struct Setting {
 fn serve(
     initial: InitialConfig,
     setting: Setting,
-    cpus: &[usize],
+    cpus: &[Option<usize>],
     io: IoKind,
 ) -> io::Result<ExitOutcome> {
     let kick = Kick::new()?;
@@ -633,7 +633,8 @@ fn serve(
         None => started.spawn_all(cpus, logs.senders, &environment)?,
     }
     let pid = std::process::id();
-    tracing::info!(pid, workers = cpus.len(), ?cpus, "started");
+    let pinned = Vec::from_iter(cpus.iter().flatten());
+    tracing::info!(pid, workers = cpus.len(), cpus = ?pinned, "started");
     let setup = ControlSetup {
         initial,
         config_path: setting.config_path,
@@ -700,7 +701,7 @@ impl Started {
 
     fn spawn_all(
         &mut self,
-        cpus: &[usize],
+        cpus: &[Option<usize>],
         access_logs: Vec<AccessLogSender>,
         environment: &WorkerEnvironment<'_>,
     ) -> io::Result<()> {
@@ -713,7 +714,7 @@ impl Started {
     fn spawn(
         &mut self,
         worker: WorkerId,
-        cpu: usize,
+        cpu: Option<usize>,
         access_log: AccessLogSender,
         environment: &WorkerEnvironment<'_>,
     ) -> io::Result<()> {
@@ -722,7 +723,7 @@ impl Started {
         let (requester, dump_responder) = dump_channel(&worker_end.kicked);
         let worker = weir_proxy::spawn(WorkerSetup {
             worker,
-            cpu: Some(cpu),
+            cpu,
             link: worker_end,
             dump_responder,
             access_log: Some(access_log),

@@ -251,3 +251,23 @@ fn ready_returns_503_during_a_drain() {
     assert_eq!(client.response().text(), "done");
     assert_eq!(proxy.wait_for_exit(PATIENCE).code(), Some(0));
 }
+
+#[test]
+fn delay_fails_readiness_and_keeps_serving() {
+    let upstream = Upstream::named("ok");
+    // The first further section follows the keys of [shutdown].
+    let settings = Settings::http_to(&[&upstream]).with("monitor_path", "\"/up\"");
+    let mut proxy = settings.clone().section("delay = \"1h\"").start();
+    proxy.signal(Signal::TERM);
+    eventually("the monitor fails", || {
+        proxy.client().get("/up").status() == 503
+    });
+    assert_eq!(proxy.admin("/ready").status(), 503);
+    assert_eq!(proxy.client().get("/").text(), "ok");
+    proxy.signal(Signal::TERM);
+    assert!(proxy.wait_for_exit(PATIENCE).success());
+
+    let mut proxy = settings.section("delay = \"100ms\"").start();
+    proxy.signal(Signal::TERM);
+    assert!(proxy.wait_for_exit(PATIENCE).success());
+}

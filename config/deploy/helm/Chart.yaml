@@ -4,5 +4,4 @@ description: A load balancer for the Gateway API and Ingresses
 type: application
 version: 0.9.0
 appVersion: "0.9.0"
-# For the sleep action of preStop.
 kubeVersion: ">=1.30.0-0"

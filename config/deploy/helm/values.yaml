@@ -13,8 +13,10 @@ image:
 # firewall should keep strangers from the ports 9903 and 7946.
 kind: Deployment
 replicas: 2
-# Threads that serve traffic in each pod.
+# Threads that serve traffic in each pod, or "auto" for one per CPU of the limit or of the machine.
 workers: 2
+# How long a pod that ends keeps serving while /ready fails, so that whatever is in front can notice.
+shutdownDelaySeconds: 10
 # Whether the first address of a pod is an IPv6 address.
 ipv6: false
 
@@ -50,8 +52,15 @@ clusterKey: ""
 # Networks of the proxies in front of weir.
 trustedProxies: []
 proxyProtocolFrom: []
-# Further sections of weir.toml, such as [access_log] or [site_defaults].
+# More of weir.toml: top-level keys such as io = "epoll", then sections such as [access_log].
 extraConfig: ""
+# Variables and files for extraConfig, written as in a pod.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+# Most default profiles forbid io_uring, and weir then uses epoll. To allow it, install a profile on
+# the machines and write { type: Localhost, localhostProfile: FILE }.
+seccompProfile: { type: RuntimeDefault }
 
 # Only for a Deployment.
 service:

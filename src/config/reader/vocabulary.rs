@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use super::declare::{Key, Section as _};
+use super::declare::{Key, Section as _, Shape};
 use super::hints::{find_key, plain};
 use crate::Config;
 
@@ -30,6 +30,51 @@ pub fn vocabulary() -> BTreeSet<String> {
         terms.extend(key_words(key).map(|word| word_term(path, word)));
     });
     terms
+}
+
+/// Reports whether a section such as `site.route` declares a key such as `redirect.status`.
+///
+/// Code that writes configurations asserts this in a constant, so a renamed key breaks its build.
+#[must_use]
+pub const fn declares(section: &str, key: &str) -> bool {
+    match keys_below(Config::KEYS, section.as_bytes()) {
+        Some(keys) => keys_below(keys, key.as_bytes()).is_some(),
+        None => false,
+    }
+}
+
+/// Follows a dotted path, and returns the keys of the table at its end; none for a plain value.
+const fn keys_below(mut keys: &'static [Key], path: &[u8]) -> Option<&'static [Key]> {
+    if path.is_empty() {
+        return Some(keys);
+    }
+    while let [key, others @ ..] = keys {
+        let inner = match key.table {
+            Some(table) => table.keys,
+            None => &[],
+        };
+        let rest = match key.shape {
+            Shape::Flat => Some(path),
+            _ => after_segment(path, key.name.as_bytes()),
+        };
+        if let Some(rest) = rest
+            && let Some(found) = keys_below(inner, rest)
+        {
+            return Some(found);
+        }
+        keys = others;
+    }
+    None
+}
+
+/// Returns the rest of a dotted path whose first segment is `name`.
+const fn after_segment<'p>(path: &'p [u8], name: &[u8]) -> Option<&'p [u8]> {
+    match (path, name) {
+        ([], []) => Some(path),
+        ([b'.', rest @ ..], []) => Some(rest),
+        ([one, path @ ..], [other, name @ ..]) if *one == *other => after_segment(path, name),
+        _ => None,
+    }
 }
 
 /// Returns the paths of the deprecated keys.

@@ -68,8 +68,10 @@ section! {
         /// this key, weir stays root and logs a warning. It is ignored if weir is started as
         /// another user, as by its systemd unit.
         user: Option<Arc<str>>, as process::user, like "weir", needs restart;
-        /// CPUs that serve traffic. "auto" pins one worker to each CPU this process may run on, a
-        /// number sets the number of workers, and a list such as [2, 3] specifies the CPUs.
+        /// The threads that serve traffic: "auto" for one per CPU that this process may use, a
+        /// number (at most one per CPU), or a list of CPUs such as [2, 3]. Each worker is pinned to
+        /// a CPU if you list the CPUs or set control_cpu, or if the workers take all CPUs of the
+        /// process. Otherwise the kernel places them.
         workers: Workers = Workers::Auto, needs restart;
         /// A CPU without a worker, for the control thread and its helpers: changes, health checks,
         /// the API, the access log and passwords. workers = "auto" and a number of workers leave it

@@ -49,6 +49,8 @@ pub struct Handle {
     behind: Arc<ArcSwapOption<Behind>>,
     /// True while the node is isolated, if that makes it unready.
     pub(super) is_fenced: Arc<AtomicBool>,
+    /// True from the start of `[shutdown] delay`.
+    pub(super) is_leaving: Arc<AtomicBool>,
 }
 
 impl std::fmt::Debug for Handle {
@@ -74,6 +76,7 @@ impl Handle {
             behind: Arc::default(),
             waiting_records: Arc::default(),
             is_fenced: Arc::default(),
+            is_leaving: Arc::default(),
             snapshot: Arc::new(ArcSwap::from_pointee(snapshot)),
             view,
             progress,
@@ -136,6 +139,9 @@ impl Handle {
     /// begins with "this node".
     #[must_use]
     pub fn not_ready(&self) -> Option<String> {
+        if self.is_leaving.load(Ordering::Relaxed) {
+            return Some("is about to stop".to_owned());
+        }
         if self.is_fenced.load(Ordering::Relaxed) {
             return Some("has lost the store and most other nodes".to_owned());
         }

@@ -116,7 +116,9 @@ pub(crate) fn prefer_own_cpu(listener: &OwnedFd, wanted: bool) -> Result<(), Err
     /// The kernel's value for no CPU (-1).
     const NONE: u32 = u32::MAX;
     let cpu = u32::try_from(rustix::thread::sched_getcpu()).unwrap_or(NONE);
-    sockopt::set_socket_incoming_cpu(listener, if wanted { cpu } else { NONE })
+    // A thread that is not pinned has no CPU of its own.
+    let is_pinned = rustix::thread::sched_getaffinity(None).is_ok_and(|cpus| cpus.count() == 1);
+    sockopt::set_socket_incoming_cpu(listener, if wanted && is_pinned { cpu } else { NONE })
 }
 
 /// Returns every address of the machine's network interfaces; none if the kernel lists none.

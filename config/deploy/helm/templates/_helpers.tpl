@@ -68,7 +68,12 @@ subjects:
 
 {{- define "weir.toml" -}}
 {{- $onHost := eq .Values.kind "DaemonSet" -}}
-workers = {{ .Values.workers }}
+{{- $extra := .Values.extraConfig -}}
+{{- /* TOML allows a section only once, so the delay joins a [shutdown] of extraConfig. */ -}}
+{{- $shutdown := "(?m)^[ \\t]*\\[shutdown\\]" -}}
+{{- if not (regexMatch $shutdown $extra) }}{{ $extra = printf "%s\n[shutdown]" $extra }}{{ end -}}
+workers = {{ toJson .Values.workers }}
+{{ regexReplaceAll $shutdown $extra (printf "[shutdown]\ndelay = \"%ds\"" (int .Values.shutdownDelaySeconds)) }}
 
 [kubernetes]
 controller_name = {{ toJson .Values.controllerName }}
@@ -95,10 +100,6 @@ node = "${POD_NAME}"
 bind = "{{ include "weir.podAddress" . }}:7946"
 seeds = ["{{ .Release.Name }}-replicas.{{ .Release.Namespace }}.svc:7946"]
 key_file = "/etc/weir-key/cluster.key"
-{{- with .Values.extraConfig }}
-
-{{ . }}
-{{- end }}
 {{- end }}
 
 {{- define "weir.podAddress" -}}

@@ -7,7 +7,7 @@ metadata:
 data:
   weir.toml: | {{- include "weir.toml" . | nindent 4 }}
 ---
-# weir records here which namespace owns each host.
+# weir records here which namespace owns each host, and the last good version of each rejected resource.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -24,8 +24,8 @@ spec:
         {{- end }}
     spec:
       serviceAccountName: {{ .Release.Name | quote }}
-      # preStop and the 30 s of drain_timeout.
-      terminationGracePeriodSeconds: 45
+      # The delay and the 30 s of drain_timeout.
+      terminationGracePeriodSeconds: {{ add .Values.shutdownDelaySeconds 35 }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
         {{- range . }}
@@ -55,8 +55,7 @@ spec:
             matchLabels: {{- include "weir.selector" . | nindent 14 }}
       {{- end }}
       securityContext:
-        # Most default profiles forbid io_uring; weir then uses epoll.
-        seccompProfile: { type: RuntimeDefault }
+        seccompProfile: {{- toYaml .Values.seccompProfile | nindent 10 }}
         {{- if $onHost }}
         # Kubernetes gives capabilities only to root, and weir needs one for ports below 1024.
         runAsUser: 0
@@ -77,6 +76,9 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           ports:
             {{- if $onHost }}
             - { name: http, containerPort: 80, hostPort: 80 }
@@ -89,9 +91,6 @@ spec:
           livenessProbe:
             httpGet: { path: /live, port: health }
             periodSeconds: 10
-          lifecycle:
-            # Clients still arrive until all that is in front has noticed that the pod ends.
-            preStop: { sleep: { seconds: 10 } }
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
             allowPrivilegeEscalation: false
@@ -106,7 +105,17 @@ spec:
             - { name: key, mountPath: /etc/weir-key, readOnly: true }
             - { name: run, mountPath: /run/weir }
             - { name: cache, mountPath: /var/lib/weir }
+            - { name: buffers, mountPath: /var/tmp }
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        # For request_buffering and response_buffering.
+        - name: buffers
+          emptyDir: {}
         - name: config
           configMap: { name: {{ .Release.Name | quote }} }
         - name: key

@@ -54,6 +54,10 @@ section! {
         dialogue: Vec<CheckStep>, like [{ send = "PING\r\n", expect = "PONG" }];
         /// Port to check. Default: the backend's port.
         port: Option<u16>, in 1..=u16::MAX, like 8080;
+        /// Begin each check with a PROXY protocol header, in the version of the group or else
+        /// version 1. Default: true if the group has proxy_protocol and the check has no port of
+        /// its own.
+        proxy_protocol: Option<bool>, like true;
         /// Use TLS for checks: with the settings of the group (true), or with settings of their
         /// own, which have the keys of [group.tls]. A group without [group.tls] passes the TLS of
         /// its clients through; true then accepts every certificate, because the clients verify it

@@ -161,7 +161,7 @@ choices! {
         Hash = "hash",
         /// The worker whose CPU received the first packet, so that the connection stays on the CPU
         /// that serves its network card queue (Linux 6.2). Use it only if the card's interrupts are
-        /// spread over the CPUs of the workers; see tuning/.
+        /// spread over the CPUs of the workers, and these are pinned; see workers and tuning/.
         Cpu = "cpu",
     }
 }

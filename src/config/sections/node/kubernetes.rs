@@ -24,7 +24,7 @@ section! {
     /// "k8s.", beside those of this file. Every replica watches the API server, and one of them
     /// writes the statuses. Such a node has no [store], and is replaced instead of upgraded.
     pub struct KubernetesConfig {
-        /// A kubeconfig file with a token or a client certificate; its current context is used.
+        /// A kubeconfig file; its current context is used. It may run a program to get a token.
         /// Default: the service account of the pod.
         kubeconfig: Option<PathBuf>, like "/etc/weir/kubeconfig";
         /// weir serves the GatewayClasses and IngressClasses that specify this controller. Each

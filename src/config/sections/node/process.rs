@@ -19,11 +19,11 @@ pub(crate) const CPU_MAX: usize = 1023;
 /// The threads that serve traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Workers {
-    /// One pinned worker for each CPU that this process may run on.
+    /// One worker for each CPU that this process may run on.
     Auto,
     /// One pinned worker for each of these CPUs.
     Cpus(Vec<usize>),
-    /// This number of workers, on the first CPUs that this process may run on.
+    /// This number of workers, or fewer if this process has fewer CPUs.
     Count(usize),
 }
 

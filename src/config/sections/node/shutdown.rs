@@ -8,6 +8,10 @@ use crate::reader::macros::section;
 section! {
     /// Time limits for stopping the process.
     pub struct Shutdown {
+        /// Time for which weir keeps serving after SIGTERM, while /ready and monitor_path respond
+        /// with 503, so that a load balancer in front can take the node out. The drain begins
+        /// after this time, or at a second SIGTERM.
+        delay: Duration = Duration::ZERO, in Duration::ZERO..=DAY;
         /// Maximum time for requests in flight to finish after a signal to stop; "0s" aborts them
         /// at once. An upgrade does not abort them.
         drain_timeout: Duration = 30 * SECOND, in Duration::ZERO..=DAY;

@@ -80,10 +80,10 @@ impl CheckCall<'_> {
 impl HealthCheck {
     pub(super) fn new(group: &Group) -> HealthCheck {
         let check = &group.config.check;
-        let version = if check.port.is_none() {
-            group.config.proxy_protocol
-        } else {
-            None
+        let version = match (check.proxy_protocol, check.port) {
+            (Some(true), _) => group.config.proxy_protocol.or(Some(ProxyProtocol::V1)),
+            (None, None) => group.config.proxy_protocol,
+            (Some(false), _) | (None, Some(_)) => None,
         };
         let proxy_header = version.map(|version| match version {
             ProxyProtocol::V1 => write_proxy_header(ProxyVersion::V1, None),

@@ -69,14 +69,19 @@ impl Housekeeping {
         self.trim_at.get_or_insert(now + TRIM_AFTER);
     }
 
+    /// Tells the workers what to respond at `monitor_path`.
+    pub(crate) fn publish_readiness(&self, handle: &Handle) {
+        let not_ready = handle.not_ready().is_some();
+        for worker in &self.workers {
+            worker.not_ready.set(not_ready.into());
+        }
+    }
+
     pub(crate) fn run_due(&mut self, handle: &Handle, now: Instant) {
         if now >= self.read_at {
             self.read_at = now + READ_EVERY;
             self.gauges.read();
-            let not_ready = handle.not_ready().is_some();
-            for worker in &self.workers {
-                worker.not_ready.set(not_ready.into());
-            }
+            self.publish_readiness(handle);
         }
         let released = self
             .workers

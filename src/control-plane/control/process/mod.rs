@@ -1,5 +1,6 @@
 //! Metrics of this process from the operating system: /proc and the CPU clock.
 
+pub(crate) mod container;
 pub(crate) mod housekeeping;
 pub mod log_level;
 pub(crate) mod notify;

@@ -134,6 +134,7 @@ pub(crate) async fn start(
         on_ready: setup.on_ready,
         reloading: false,
         serves: false,
+        drain_at: None,
         ending: None,
     };
     // During a takeover the old process still responds on these sockets.

@@ -10,6 +10,7 @@
 use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, Interval};
@@ -72,6 +73,8 @@ pub(crate) struct Supervisor {
     pub(crate) reloading: bool,
     /// True once every worker has started to serve.
     pub(crate) serves: bool,
+    /// The end of `[shutdown] delay`, while that runs.
+    pub(crate) drain_at: Option<Instant>,
     pub(crate) ending: Option<ShutdownProgress>,
 }
 
@@ -116,6 +119,7 @@ impl Supervisor {
             () = ReachabilityLog::changed(&mut self.services.reachability) => {}
             signal = self.signals.next() => self.handle_signal(signal),
             Some(step) = self.upgrade.next() => self.step_upgrade(step),
+            () = sleep_until_some(self.drain_at) => self.handle_signal(ControlSignal::Drain),
             () = sleep_until_some(self.ending.as_ref().and_then(|ending| ending.deadline)) => {
                 if let Some(outcome) = self.deadline_passed() {
                     return Ok(Some(outcome));
@@ -156,6 +160,9 @@ impl Supervisor {
     }
 
     fn handle_signal(&mut self, signal: ControlSignal) {
+        if signal == ControlSignal::Drain && self.delay_drain() {
+            return;
+        }
         tracing::info!("{}", signal.describe());
         match signal {
             ControlSignal::Drain if self.upgrade.take_passed_drain() => {}
@@ -178,6 +185,21 @@ impl Supervisor {
             ControlSignal::ReopenLogs => self.reopen_logs(),
             ControlSignal::Upgrade => self.upgrade(),
         }
+    }
+
+    /// Starts `[shutdown] delay`. Returns false if the drain is due instead.
+    fn delay_drain(&mut self) -> bool {
+        let delay = self.shutdown().delay;
+        let was_delayed = self.drain_at.take().is_some();
+        if was_delayed || delay.is_zero() || !self.serves || self.ending.is_some() {
+            return false;
+        }
+        tracing::info!("no longer ready, but serving for another {delay:?} ([shutdown] delay)");
+        self.break_off();
+        self.drain_at = Some(Instant::now() + delay);
+        self.handle.is_leaving.store(true, Ordering::Relaxed);
+        self.upkeep.publish_readiness(&self.handle);
+        true
     }
 
     fn reopen_logs(&mut self) {
@@ -278,6 +300,7 @@ impl Supervisor {
 
     /// Ends the process: requests have the time `within` to finish.
     fn begin_end(&mut self, within: Duration, died: Vec<WorkerId>) {
+        self.drain_at = None;
         self.break_off();
         if self.ending.is_none() {
             self.notifier.stopping();

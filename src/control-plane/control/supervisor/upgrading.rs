@@ -24,6 +24,7 @@ use crate::changes::supervision::ChangeMode;
 use crate::handle::Handle;
 use crate::holds::ReportingRole;
 use crate::monitor::{Monitor, OldRequests};
+use crate::process::container;
 use crate::process::signals::ControlSignal;
 use crate::tables::publisher::PublishProgress;
 use crate::upgrade::{
@@ -209,6 +210,9 @@ impl Supervisor {
             tracing::warn!("upgrade ignored: the process is starting, stopping or being upgraded");
             return;
         }
+        if container::ends_with_this_process() {
+            return self.upgrade_failed(container::NO_UPGRADE);
+        }
         match spawn() {
             Ok((child, line)) => {
                 tracing::info!(
@@ -223,7 +227,7 @@ impl Supervisor {
 
     fn is_busy(&self) -> bool {
         let upgrading = self.upgrade.mode != ChangeMode::Open || self.upgrade.giving.is_some();
-        upgrading || self.ending.is_some() || !self.serves
+        upgrading || self.drain_at.is_some() || self.ending.is_some() || !self.serves
     }
 
     fn hand_over_to(&mut self, line: UpgradeChannel, child: Option<Child>) {
@@ -308,6 +312,10 @@ impl Supervisor {
     fn knocked(&mut self, line: UpgradeChannel) {
         if self.is_busy() {
             line.reject("it is already starting, stopping or being upgraded");
+            return;
+        }
+        if container::ends_with_this_process() {
+            line.reject(container::NO_UPGRADE);
             return;
         }
         self.hand_over_to(line, None);

@@ -1,11 +1,14 @@
 //! The choice of CPUs that workers are pinned to.
 //!
-//! There is one worker per CPU, never two on one: workers that share a CPU wait for each other in
-//! every iteration, so asking for more workers than CPUs is an error and not a guess. `auto` takes
-//! every CPU this process may use, but no more than its cgroup's quota pays for: with a quota of
-//! two CPUs on a machine of 64, 64 workers would all be stopped for most of every period.
+//! There is at most one worker per CPU, because workers that share one wait for each other in every
+//! iteration. `auto` takes every CPU this process may use, but no more than its cgroup's quota pays
+//! for: with a quota of two CPUs on a machine of 64, 64 workers would all be stopped for most of
+//! every period.
 //!
-//! Fewer workers than CPUs are placed where they disturb each other least: whole physical cores
+//! Workers are pinned only to CPUs that are weir's own. A process that uses a part of its CPUs has
+//! neighbours, such as other containers, which would all choose the same ones.
+//!
+//! Beside `control_cpu`, workers are placed where they disturb each other least: whole cores
 //! before hyperthread siblings, and the CPUs of one NUMA node before those of the next, because
 //! tables and counters are then read from near memory. Node 0 comes first; if the network card is
 //! attached to another node, the operator lists the CPUs explicitly. The result is ordered by node
@@ -142,11 +145,29 @@ impl fmt::Display for CpusError {
 
 impl std::error::Error for CpusError {}
 
-/// Returns the CPU of each worker, by worker number.
+/// Returns the CPU of each worker, or `None` for each if the kernel should place them.
 ///
 /// # Errors
-/// When the machine does not have the requested CPUs.
-pub fn choose(topology: &Topology, wanted: &WorkerPlacement) -> Result<Vec<usize>, CpusError> {
+/// When the machine does not have the listed CPUs.
+pub fn assign(
+    topology: &Topology,
+    wanted: &WorkerPlacement,
+) -> Result<Vec<Option<usize>>, CpusError> {
+    let allowed = topology.allowed().len();
+    let cpus = match *wanted {
+        WorkerPlacement::Count(count) if count > allowed => {
+            tracing::warn!("workers: starting {allowed} instead of {count}, one for each CPU");
+            placed(topology, allowed)?
+        }
+        _ => choose(topology, wanted)?,
+    };
+    let takes_all = cpus.len().min(topology.quota) == allowed;
+    let are_own = takes_all || matches!(wanted, WorkerPlacement::List(_));
+    Ok(cpus.into_iter().map(|cpu| are_own.then_some(cpu)).collect())
+}
+
+/// Returns the best CPU for each worker, by worker number.
+fn choose(topology: &Topology, wanted: &WorkerPlacement) -> Result<Vec<usize>, CpusError> {
     match wanted {
         WorkerPlacement::Auto => {
             let count = topology.quota.clamp(1, WORKERS_MAX);
@@ -344,6 +365,30 @@ mod tests {
     fn auto_takes_every_cpu_grouped_by_node() {
         let cpus = choose(&two_nodes(), &WorkerPlacement::Auto).unwrap();
         assert_eq!(cpus, [0, 1, 4, 5, 2, 3, 6, 7]);
+    }
+
+    #[test]
+    fn workers_are_pinned_only_to_listed_cpus_or_to_all() {
+        use WorkerPlacement::{Auto, Count, List};
+        for (wanted, quota, workers, pinned) in [
+            (Auto, 8, 8, 8),
+            (Auto, 2, 2, 0),
+            (Count(2), 8, 2, 0),
+            (Count(8), 2, 8, 0),
+            (Count(9), 8, 8, 8),
+            (List(vec![3]), 2, 1, 1),
+        ] {
+            let topology = Topology {
+                quota,
+                ..two_nodes()
+            };
+            let cpus = assign(&topology, &wanted).unwrap();
+            assert_eq!(
+                (cpus.len(), cpus.iter().flatten().count()),
+                (workers, pinned),
+                "{wanted:?}"
+            );
+        }
     }
 
     #[test]
