@@ -49,6 +49,7 @@ const NEVER: [(&[&str], &[&str], &str); 2] = [
             "hashing",
             "health",
             "http",
+            "nginx",
             "planner",
             "quic",
             "sim",

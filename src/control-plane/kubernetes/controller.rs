@@ -22,7 +22,7 @@ use weir_runtime::fs::files::{read_text, replace_secret};
 
 use crate::api::ApiServer;
 use crate::api::events::{self, REPEAT_EVERY, WarningEvent};
-use crate::api::host_record::HostRecord;
+use crate::api::host_record::{HostRecord, RECORD_BYTES_MAX, ReplicaRecord};
 use crate::api::lease::LeaseCandidate;
 use crate::api::quota::MemoryQuota;
 use crate::api::status_writer::StatusWriter;
@@ -100,12 +100,12 @@ struct ResourceNeeds {
     has_delayed: bool,
 }
 
-/// The exchange of the owners of hosts with other replicas.
+/// The exchange of the owners of hosts, and of previous versions, with other replicas.
 struct HostSharing {
     /// The record that this node writes while it holds the lease.
-    own: watch::Sender<Option<String>>,
+    own: watch::Sender<Option<ReplicaRecord>>,
     /// A record that the translator has not got yet.
-    received: Option<String>,
+    received: Option<ReplicaRecord>,
     /// True once a record was read. Until then, this node must not overwrite it.
     has_read: bool,
 }
@@ -155,7 +155,7 @@ impl Controller {
             },
             applied: PlannedObjects::new(),
             postponed: None,
-            writer: StatusWriter::new(&server, &settings.controller_name),
+            writer: StatusWriter::new(&settings.controller_name),
             reporter: Reporter {
                 problems: Problems::new(),
                 log: ProblemQueue::default(),
@@ -208,7 +208,7 @@ impl Controller {
             {
                 self.follow_endpoints().await;
                 self.begin_round();
-                self.writer.write(&self.known);
+                self.writer.write(&self.server, &self.known);
             }
         }
     }
@@ -350,7 +350,8 @@ impl Controller {
         translator.set_time(unix_time());
         translator.set_paused(self.paused.keys().cloned().collect());
         if let Some(record) = self.hosts.received.take() {
-            translator.follow_host_record(record);
+            translator.follow_host_record(record.owners);
+            translator.follow_previous_versions(&record.previous);
         }
         if let Some(mut references) = translator.take_references() {
             references.retain(|id| self.known.is_watched(id));
@@ -548,19 +549,28 @@ impl Controller {
         }
     }
 
-    /// Has the owners of hosts written, at most once for each period of upkeep.
+    /// Has the record for other replicas written, at most once for each period of upkeep.
     fn record_hosts(&mut self) {
         let hosts = &self.hosts;
         let may_write = self.leads
             && hosts.has_read
             && hosts.received.is_none()
             && !self.handle.awaits_kubernetes();
-        let is_known = hosts.own.borrow().is_some();
+        let last = hosts
+            .own
+            .borrow()
+            .as_ref()
+            .map(|record| record.owners.clone());
         if let Some(translator) = self.translator.as_mut()
             && may_write
-            && let Some(record) = translator.take_host_record(is_known)
+            && let Some(owners) = translator.take_host_record(last.is_some()).or(last)
         {
-            hosts.own.send_replace(Some(record));
+            let previous =
+                translator.previous_versions(RECORD_BYTES_MAX.saturating_sub(owners.len()));
+            let record = Some(ReplicaRecord { owners, previous });
+            hosts
+                .own
+                .send_if_modified(|own| std::mem::replace(own, record) != *own);
         }
     }
 }

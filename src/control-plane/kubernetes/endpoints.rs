@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use weir_config::{ALL_BACKENDS_MAX, BACKENDS_MAX, KubernetesConfig};
 use weir_document::{Document, ObjectError, ObjectPath, Operation, Section};
 
 use crate::budget::{all_namespaces, one_namespace};
 use crate::kinds::ResourceId;
-use crate::objects::{EndpointSource, PlannedObject, PlannedObjects, section};
+use crate::objects::{EndpointSource, PlannedObject, PlannedObjects};
 use crate::slices::{EndpointSlices, UsablePod};
 use crate::status::{Objection, Problems};
 use crate::translate::own_service;
@@ -295,14 +295,14 @@ impl EndpointWriter {
         pods: &[UsablePod],
     ) {
         let is_near = |pod: &UsablePod| pod.zone.is_some() && pod.zone == self.zone;
-        let policy = keys.get("policy").and_then(Value::as_str);
+        let policy = keys.get(key!("group", "policy")).and_then(Value::as_str);
         let is_placing = matches!(
             policy,
             Some("failover" | "maglev" | "prefix" | "rendezvous" | "ring_hash")
         );
         let has_backups = is_placing && pods.iter().any(is_near);
         if !is_placing && pods.iter().any(|pod| pod.zone.is_some()) {
-            keys.insert("locality".into(), "zone".into());
+            keys.insert(key!("group", "locality").into(), "zone".into());
         }
         let cap = self.next_caps.get(&source.service.namespace);
         let cap = cap.copied().unwrap_or(BACKENDS_MAX);
@@ -318,14 +318,14 @@ impl EndpointWriter {
             chosen.truncate(cap);
         }
         let backends = chosen.into_iter().map(|pod| {
-            Value::Object(section(json!({
+            Value::Object(draft!("group.backend", {
                 "address": pod.address.to_string(),
                 "backup": (has_backups && !is_near(&pod)).then_some(true),
                 "labels": pod.zone.as_ref().map(|zone| [format!("zone={zone}")]),
                 "requests_max": source.requests_max,
-            })))
+            }))
         });
-        keys.insert("backend".into(), backends.collect());
+        keys.insert(key!("group", "backend").into(), backends.collect());
     }
 }
 

@@ -1,6 +1,9 @@
 //! Serves the Gateway API and the Ingresses of a Kubernetes cluster.
 #![doc = include_str!("README.md")]
 
+#[macro_use]
+mod draft;
+
 mod api;
 mod budget;
 mod controller;
@@ -24,6 +27,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use rustix::process::{Signal, getpid, kill_process};
+use tokio::runtime::{Builder, Runtime};
 use weir_config::KubernetesConfig;
 use weir_control::handle::Handle;
 
@@ -35,6 +39,7 @@ pub use crate::preview::{Manifests, MovePreview};
 pub struct KubernetesLink {
     settings: KubernetesConfig,
     server: Arc<ApiServer>,
+    runtime: Runtime,
     /// Dropped once the node has given up the Lease.
     lease: mpsc::Sender<()>,
 }
@@ -54,17 +59,27 @@ impl KubernetesLink {
     /// # Errors
     /// What is missing or wrong, with a fix.
     pub fn new(settings: &KubernetesConfig) -> Result<(KubernetesLink, LeaseRelease), String> {
-        let server = match &settings.kubeconfig {
-            Some(path) => ApiServer::from_kubeconfig(path)
-                .map_err(|why| format!("kubernetes.kubeconfig {}: {why}", path.display()))?,
-            None => ApiServer::in_pod().map_err(|why| {
-                format!("[kubernetes]: {why}; outside of a pod, set kubeconfig = \"PATH\"")
-            })?,
-        };
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .thread_name("weir-kubernetes")
+            .max_blocking_threads(4)
+            .build()
+            .map_err(|error| format!("[kubernetes]: {error}"))?;
+        let kubeconfig = settings.kubeconfig.as_deref();
+        let server =
+            runtime
+                .block_on(ApiServer::new(kubeconfig))
+                .map_err(|why| match kubeconfig {
+                    Some(path) => format!("kubernetes.kubeconfig {}: {why}", path.display()),
+                    None => {
+                        format!("[kubernetes]: {why}; outside of a pod, set kubeconfig = \"PATH\"")
+                    }
+                })?;
         let (lease, released) = mpsc::channel();
         let link = KubernetesLink {
             settings: settings.clone(),
             server: Arc::new(server),
+            runtime,
             lease,
         };
         Ok((link, LeaseRelease(released)))
@@ -75,9 +90,8 @@ impl KubernetesLink {
     pub fn start(self, handle: Handle) {
         let builder = thread::Builder::new().name("weir-kubernetes".to_owned());
         let spawned = builder.spawn(move || {
-            let ended = catch_unwind(AssertUnwindSafe(|| self.run(handle)));
-            if let Err(error) = ended.unwrap_or_else(|_| Err(io::Error::other("panic"))) {
-                shut_down(&error);
+            if catch_unwind(AssertUnwindSafe(|| self.run(handle))).is_err() {
+                shut_down(&io::Error::other("panic"));
             }
         });
         if let Err(error) = spawned {
@@ -85,18 +99,11 @@ impl KubernetesLink {
         }
     }
 
-    fn run(self, handle: Handle) -> io::Result<()> {
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        let runtime = builder
-            .enable_all()
-            .thread_name("weir-kubernetes")
-            .max_blocking_threads(4)
-            .build()?;
-        runtime.block_on(async {
+    fn run(self, handle: Handle) {
+        self.runtime.block_on(async {
             let controller = Controller::new(self.settings, self.server, handle);
             controller.run(self.lease).await;
         });
-        Ok(())
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use weir_config::KUBERNETES_PREFIX;
 use weir_document::{ObjectPath, Section};
@@ -119,7 +119,10 @@ impl PlannedObject {
         let mut keys = self.settings.clone();
         if !self.routes.is_empty() {
             let routes = self.routes.iter().map(|route| route.settings.clone());
-            keys.insert("route".into(), routes.map(Value::Object).collect());
+            keys.insert(
+                key!("site", "route").into(),
+                routes.map(Value::Object).collect(),
+            );
         }
         keys
     }
@@ -143,7 +146,7 @@ impl NeededObject {
     /// are reset.
     pub(crate) fn unresolved() -> NeededObject {
         let path = ObjectPath::Group(format!("{KUBERNETES_PREFIX}unresolved").into());
-        PlannedObject::new(json!({"empty_status": 500, "check": false}), None).at(path)
+        PlannedObject::new(table!("group", {"empty_status": 500, "check": false}), None).at(path)
     }
 
     pub(crate) fn name(&self) -> &str {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
-use serde_json::json;
 use weir_document::ObjectPath;
 use weir_tls::{CaBundle, Certificate};
 
@@ -299,7 +298,7 @@ fn parse_tls_secret(
     }
     names.sort_unstable();
     let path = ObjectPath::Certificate(object_name(&[&id.namespace, &id.name], ""));
-    let settings = json!({"certificate": chain, "private_key": key});
+    let settings = table!("certificate", {"certificate": chain, "private_key": key});
     Ok((PlannedObject::new(settings, None).at(path), names.into()))
 }
 

@@ -7,8 +7,8 @@ use clap::Args;
 use super::Url;
 
 const AFTER: &str = "\
-The report lists each directive that is not needed, different or missing, with its line. Where an
-access rule cannot be carried over, its requests are rejected.
+The report lists each directive that is missing or different, with its line. Where an access rule
+cannot be carried over, its requests are rejected.
 
 Examples:
   weir import /etc/nginx/nginx.conf -o /etc/weir/weir.toml --split
@@ -37,6 +37,9 @@ pub struct ImportArgs {
     /// Write each site to a file of its own, in the directory sites beside --output
     #[arg(long, requires = "output")]
     pub split: bool,
+    /// Also report routine differences, and the directives that are not needed
+    #[arg(long)]
+    pub all: bool,
     /// Ask the new configuration about each request in this access log, without sending it:
     /// combined, vhost_combined, httplog or JSON; - is standard input
     #[arg(long, value_name = "FILE", group = "source")]

@@ -48,7 +48,11 @@ fn import(args: &ImportArgs, load: ConfigLoader, load_tls: TlsLoader) -> Result<
     });
     let paths: Vec<PathBuf> = found.collect();
     let imported = Imported::new(&paths, &|name| std::env::var(name).ok())?;
-    let report = &imported.report;
+    let report = if args.all {
+        format!("{:#}", imported.report)
+    } else {
+        imported.report.to_string()
+    };
     let Some(config) = &imported.config else {
         stderr::print_line(format_args!("{report}"));
         let file = args.files[0].display();
@@ -68,7 +72,7 @@ fn import(args: &ImportArgs, load: ConfigLoader, load_tls: TlsLoader) -> Result<
         None if is_tested => {}
         None => {
             show(&imported.text())?;
-            stderr::print_line(format_args!("{}", report.to_string().trim_end()));
+            stderr::print_line(format_args!("{}", report.trim_end()));
             if imported.nginx_config.is_some() {
                 let text = "this needs an nginx behind weir; -o FILE also writes its configuration";
                 stderr::print_line(format_args!("{text}"));
@@ -76,7 +80,7 @@ fn import(args: &ImportArgs, load: ConfigLoader, load_tls: TlsLoader) -> Result<
         }
     }
     if !is_tested {
-        return Ok(report.count(Fidelity::Missing) == 0);
+        return Ok(imported.report.count(Fidelity::Missing) == 0);
     }
     let edited = args
         .config

@@ -89,6 +89,10 @@ impl TomlKeys {
         }
     }
 
+    pub(crate) fn remove(&mut self, name: Key) {
+        self.0.retain(|key| key.name != name);
+    }
+
     pub(crate) fn extend(&mut self, others: &TomlKeys) {
         for key in &others.0 {
             self.insert(key.clone());

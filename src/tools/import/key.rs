@@ -2,6 +2,29 @@
 
 use std::fmt;
 
+use weir_config::declares;
+
+/// Reports whether one of the sections that an import writes has a key.
+const fn is_declared(key: &str) -> bool {
+    let mut sections: &[&str] = &[
+        "",
+        "access_log",
+        "certificate",
+        "group",
+        "group.backend",
+        "listener",
+        "site",
+        "site.route",
+    ];
+    while let [section, others @ ..] = sections {
+        if declares(section, key) {
+            return true;
+        }
+        sections = others;
+    }
+    false
+}
+
 macro_rules! keys {
     ($($variant:ident = $name:literal,)*) => {
         /// A key of weir's configuration, relative to its section.
@@ -9,6 +32,8 @@ macro_rules! keys {
         pub(crate) enum Key {
             $($variant,)*
         }
+
+        $(const _: () = assert!(is_declared($name), concat!("unknown key ", $name));)*
 
         impl Key {
             /// Returns the dotted name, as written in TOML.
@@ -130,6 +155,7 @@ keys! {
     BoundedLoad = "bounded_load",
     BoundedLoadFloor = "bounded_load_floor",
     HashOn = "hash_on",
+    HashName = "hash_name",
     IdleConnectionsMax = "idle_connections_max",
     LegacyResponses = "legacy_responses",
     OnDown = "on_down",
@@ -140,6 +166,9 @@ keys! {
     RequestsMax = "requests_max",
     Retries = "retries",
     RetryOn = "retry.on",
+    RetryAfterResetMax = "retry.after_reset_max",
+    RetryPerTryTimeout = "retry.per_try_timeout",
+    RetrySameBackend = "retry.same_backend",
     Reuse = "reuse",
     Source = "source",
     State = "state",
@@ -160,6 +189,7 @@ keys! {
     CheckMethod = "check.method",
     CheckPath = "check.path",
     CheckPort = "check.port",
+    CheckProxyProtocol = "check.proxy_protocol",
     CheckRise = "check.rise",
     CheckSlowStart = "check.slow_start",
     CheckTimeout = "check.timeout",

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use crate::directive::OldDirective;
-use crate::document::{TomlKey, TomlKeys, duration, quoted, quoted_with_variables};
+use crate::document::{TomlKey, TomlKeys, duration, quoted, quoted_with_variables, size};
 use crate::files;
 use crate::key::Key;
 use crate::report::{DirectiveId, Fidelity, ImportReport, is_among};
@@ -198,12 +198,12 @@ fn built_in_header(
             Some((Fidelity::NotNeeded, "weir passes the Host header on"))
         }
         ("host", Some("{host}")) => Some((
-            Fidelity::Different,
+            Fidelity::Routine,
             "the backend gets the Host that the client sent, with its port and letter case",
         )),
         ("x-forwarded-for", Some("{client_address}")) if change == HeaderChange::AddToRequest => {
             Some((
-                Fidelity::Different,
+                Fidelity::Routine,
                 "weir keeps earlier entries of X-Forwarded-For only from trusted_proxies",
             ))
         }
@@ -447,5 +447,28 @@ pub(crate) fn retry_all_methods(
         let text = "weir retries only idempotent requests here; with \"non-idempotent\" in \
                     retry.on it would repeat a POST in more cases than before";
         report.different(from, text);
+    }
+}
+
+pub(crate) const FAILING_BACKENDS: &str = "weir retries a failed connection, and by default an \
+    idempotent request that was reset, at another backend, within retry.budget_percent; it avoids \
+    backends that keep failing, and lets requests wait while all refuse connections";
+
+/// The default and the maximum of `limits.head_bytes`.
+pub(crate) const HEAD_BYTES: u64 = 16 << 10;
+pub(crate) const HEAD_BYTES_MAX: u64 = 64 << 10;
+
+/// Raises the limit for heads to the size of the old proxy's buffers.
+pub(crate) fn head_bytes(
+    keys: &mut TomlKeys,
+    bytes: u64,
+    from: DirectiveId,
+    report: &ImportReport,
+) {
+    if bytes > HEAD_BYTES_MAX {
+        report.different(from, "weir accepts heads of at most 64KiB");
+    }
+    if bytes > HEAD_BYTES {
+        keys.set(Key::LimitsHeadBytes, size(bytes.min(HEAD_BYTES_MAX)), from);
     }
 }

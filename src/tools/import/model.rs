@@ -25,6 +25,8 @@ pub(crate) struct Translation {
     /// The configuration of the nginx that serves files and scripts behind weir, if one is needed.
     pub(crate) nginx_config: Option<String>,
     group_names: UniqueNames,
+    /// The first group for each old name. Locations with other settings get further ones.
+    first_groups: HashMap<String, String>,
     /// The names of the groups by their old name and content.
     known_groups: HashMap<(String, Vec<TomlKeys>), String>,
     certificate_names: UniqueNames,
@@ -119,7 +121,7 @@ impl Translation {
                 ),
             ),
         };
-        report.different(from, note);
+        report.routine(from, note);
         let keys = self.section(SectionKind::AccessLog, from);
         keys.set_text(Key::Path, path, from);
         keys.set_text(Key::Format, format, from);
@@ -226,6 +228,15 @@ impl Translation {
         let mut named = TomlKeys::default();
         named.set_text(Key::Name, &name, from);
         named.extend(keys);
+        let first = self
+            .first_groups
+            .entry(old_name.to_owned())
+            .or_insert(name.clone());
+        let policy = keys.find(Key::Policy);
+        if *first != name && policy.is_some_and(|policy| policy.value.contains("rendezvous")) {
+            // A client must reach the same backend through each of them.
+            named.set_text(Key::HashName, first, from);
+        }
         let group = TomlSection::new(SectionKind::Group, named, from);
         self.groups.push(group);
         self.groups.extend(backends);

@@ -7,6 +7,9 @@ use ipnet::IpNet;
 use regex::bytes::Regex;
 use weir_config::literal_beginning;
 
+/// Matches the paths for which a regex of nginx has no exact equivalent.
+pub(crate) const CONTROL_CHARACTERS: &str = r"[\x00\n]";
+
 #[derive(Clone, Debug)]
 pub(crate) enum Pattern {
     Exact(String),

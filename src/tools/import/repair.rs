@@ -184,6 +184,12 @@ fn mend(
     let remedy = remedy(section, name);
     let reason = if matches!(problem.kind, ProblemKind::UnknownName { .. }) {
         "its destination is missing".to_owned()
+    } else if section.kind == SectionKind::Listener
+        && name.is_none()
+        && section.keys.has(Key::Protocol)
+        && !section.keys.has(Key::Group)
+    {
+        "the port is not opened, because no rule that is carried over leads to a backend".to_owned()
     } else {
         let subject = name.map_or("the section", Key::as_str);
         format!("weir rejects {subject}: {}; {}", problem.what, problem.fix)

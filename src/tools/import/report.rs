@@ -22,6 +22,8 @@ pub(crate) enum Fidelity {
     /// The nginx behind weir applies it.
     Delegated,
     Carried,
+    /// A difference that most imports have, and that ordinary requests do not meet.
+    Routine,
     Different,
     Missing,
 }
@@ -34,7 +36,7 @@ pub(crate) type FixedEntry = (&'static str, Fidelity, &'static str);
 pub(crate) struct ImportReport {
     directives: RefCell<Vec<ReportedDirective>>,
     /// Differences that no directive causes.
-    general: RefCell<Vec<String>>,
+    general: RefCell<Vec<(Fidelity, &'static str)>>,
 }
 
 struct ReportedDirective {
@@ -88,11 +90,19 @@ impl ImportReport {
         self.note(id, Fidelity::Missing, instead.as_ref());
     }
 
-    /// Records a difference between the two proxies that no directive causes.
-    pub(crate) fn different_everywhere(&self, how: &str) {
+    pub(crate) fn routine(&self, id: DirectiveId, how: impl AsRef<str>) {
+        self.note(id, Fidelity::Routine, how.as_ref());
+    }
+
+    /// Records a routine difference between the two proxies that no directive causes.
+    pub(crate) fn different_everywhere(&self, how: &'static str) {
+        self.note_everywhere(Fidelity::Routine, how);
+    }
+
+    pub(crate) fn note_everywhere(&self, fidelity: Fidelity, how: &'static str) {
         let mut general = self.general.borrow_mut();
-        if !general.iter().any(|known| known == how) {
-            general.push(how.to_owned());
+        if !general.contains(&(fidelity, how)) {
+            general.push((fidelity, how));
         }
     }
 
@@ -117,13 +127,13 @@ impl ImportReport {
         let directive = &mut self.directives.borrow_mut()[id.0];
         if Some(fidelity) > directive.fidelity {
             // A directive that is partly missing still differs in the parts that are not.
-            if directive.fidelity != Some(Fidelity::Different) {
+            if directive.fidelity < Some(Fidelity::Routine) {
                 directive.notes.clear();
             }
             directive.fidelity = Some(fidelity);
         }
         let text = printable(text);
-        if (Some(fidelity) == directive.fidelity || fidelity == Fidelity::Different)
+        if (Some(fidelity) == directive.fidelity || fidelity >= Fidelity::Routine)
             && !text.is_empty()
             && directive.notes.len() < NOTES_MAX
             && !directive.notes.contains(&text)
@@ -209,7 +219,7 @@ impl ImportReport {
     /// Returns the counts of the report in one line.
     pub(crate) fn summary(&self) -> String {
         let carried = self.count(Fidelity::Carried);
-        let different = self.count(Fidelity::Different);
+        let different = self.count(Fidelity::Different) + self.count(Fidelity::Routine);
         let not_needed = self.count(Fidelity::NotNeeded);
         let missing = self.count(Fidelity::Missing);
         let delegated = self.count(Fidelity::Delegated);
@@ -265,10 +275,11 @@ impl ImportReport {
         if omitted > 0 {
             writeln!(f, "  {omitted} not listed here; see the file for nginx")?;
         }
-        let general = self.general.borrow();
-        if fidelity == Fidelity::Different && !general.is_empty() {
+        let mut general = self.general.borrow().clone();
+        general.retain(|(own, _)| *own == fidelity);
+        if !general.is_empty() {
             writeln!(f, "  whatever the configuration")?;
-            for note in general.iter() {
+            for (_, note) in general {
                 writeln!(f, "      {note}")?;
             }
         }
@@ -276,14 +287,20 @@ impl ImportReport {
     }
 }
 
+/// The alternate form, `{:#}`, includes the lists that need no action.
 impl fmt::Display for ImportReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write_list(f, "Not needed", Fidelity::NotNeeded)?;
+        self.write_list(f, "Missing", Fidelity::Missing)?;
+        self.write_list(f, "Different", Fidelity::Different)?;
         if self.count(Fidelity::Delegated) > 0 {
             self.write_list(f, "Left to nginx", Fidelity::Delegated)?;
         }
-        self.write_list(f, "Different", Fidelity::Different)?;
-        self.write_list(f, "Missing", Fidelity::Missing)?;
+        if f.alternate() {
+            self.write_list(f, "Routine differences", Fidelity::Routine)?;
+            self.write_list(f, "Not needed", Fidelity::NotNeeded)?;
+        } else {
+            writeln!(f, "--all adds routine differences, and what is not needed")?;
+        }
         writeln!(f, "{}", self.summary())
     }
 }

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use crate::document::{SectionKind, TomlKey, TomlKeys, TomlSection};
 use crate::key::Key;
 use crate::model::{ImportedFrontend, Translation, UniqueNames, VirtualServer};
-use crate::pattern::Pattern;
+use crate::pattern::{CONTROL_CHARACTERS, Pattern};
 use crate::predicate::Attribute;
 use crate::report::{DirectiveId, ImportReport};
 use crate::routes::{FlatRoute, ProxyRule, RouteWalk, RuleEffect, RuleUsage, SiteFacts};
@@ -258,12 +258,11 @@ impl SiteAssembly<'_> {
     fn site(&mut self, mut site: ImportedSite) -> Vec<TomlSection> {
         let mut head = self.head(&site);
         for name in SITE_KEYS {
-            if let Some(shared) = shared_keys(&site.routes, name) {
-                head.keys.0.extend(shared);
-                for route in &mut site.routes {
-                    route.keys.0.retain(|key| key.name != name);
-                }
+            let shared = shared_keys(&site.routes, name);
+            for route in &mut site.routes {
+                route.keys.0.retain(|key| !shared.contains(key));
             }
+            head.keys.0.extend(shared);
         }
         if let Some(last) = site.routes.pop_if(|last| last.keys.0.len() == 1) {
             head.keys.extend(&last.keys);
@@ -277,7 +276,13 @@ impl SiteAssembly<'_> {
             } else {
                 SectionKind::Route
             };
-            TomlSection::new(kind, keys, route.from)
+            let mut section = TomlSection::new(kind, keys, route.from);
+            let regex = section.keys.find(Key::PathRegex);
+            if regex.is_some_and(|key| key.value.contains(CONTROL_CHARACTERS)) {
+                let comment = "nginx rejects %00, and its regexes treat %0A differently.";
+                section.comments.push(comment.to_owned());
+            }
+            section
         });
         [head].into_iter().chain(routes).collect()
     }
@@ -372,25 +377,34 @@ fn deny_all(keys: &mut TomlKeys, from: DirectiveId) {
     keys.push_text(Key::Deny, "::/0", from);
 }
 
-/// Returns the value of a key if the site can have it in place of all routes that it concerns.
-fn shared_keys(routes: &[FlatRoute], name: Key) -> Option<Vec<TomlKey>> {
+/// Returns the values of a key that the site can have in place of all routes that it concerns.
+fn shared_keys(routes: &[FlatRoute], name: Key) -> Vec<TomlKey> {
     let mut lists = routes
         .iter()
         .filter(|route| !name.needs_backend() || route.keys.has(Key::Group))
         .map(|route| route.keys.named(name));
-    let first = lists.next()?;
+    let mut shared = lists.next().unwrap_or_default();
     // Two changes of one header must stay together, or their order would change.
-    let headers: Vec<_> = first
-        .iter()
-        .filter_map(|key| key.changed_header())
-        .collect();
-    let is_entangled = routes
+    let entangled: Vec<_> = routes
         .iter()
         .flat_map(|route| &route.keys.0)
         .filter(|key| key.name != name)
         .filter_map(TomlKey::changed_header)
-        .any(|header| headers.contains(&header));
-    (!is_entangled && lists.all(|list| list == first)).then(|| first.into_iter().cloned().collect())
+        .collect();
+    let is_free = |key: &&TomlKey| {
+        key.changed_header()
+            .is_none_or(|header| !entangled.contains(&header))
+    };
+    if name.overwrites_header() {
+        // Each item is for another header, so it can move alone.
+        for list in lists {
+            shared.retain(|key| list.contains(key));
+        }
+        shared.retain(is_free);
+    } else if !shared.iter().all(is_free) || lists.any(|list| list != shared) {
+        shared.clear();
+    }
+    shared.into_iter().cloned().collect()
 }
 
 /// Returns each host that needs a walk of its own, with its server.

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use weir_base::time::date::time_text;
 use weir_runtime::clock::unix_time;
 
-use super::{ApiConnection, ApiServer};
+use super::ApiServer;
 use crate::kinds::ResourceId;
 use crate::objects::object_name;
 use crate::status::Objection;
@@ -27,7 +27,6 @@ pub(crate) struct WarningEvent {
 
 /// Creates the Events one after the other, until the queue is closed.
 pub(crate) async fn create_all(server: Arc<ApiServer>, mut queue: mpsc::Receiver<WarningEvent>) {
-    let mut connection = ApiConnection::new(&server);
     let mut has_warned = false;
     while let Some(WarningEvent {
         about,
@@ -60,7 +59,7 @@ pub(crate) async fn create_all(server: Arc<ApiServer>, mut queue: mpsc::Receiver
             "count": 1,
         });
         let path = format!("/api/v1/namespaces/{}/events", about.namespace);
-        match connection.call(Method::POST, &path, Some(&event)).await {
+        match server.call(Method::POST, &path, Some(&event)).await {
             Err(error) if !error.is(StatusCode::CONFLICT) => {
                 if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!("cannot create an Event for {about}: {error}");

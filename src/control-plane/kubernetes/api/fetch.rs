@@ -8,65 +8,48 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use super::quota::MemoryQuota;
-use super::{ApiConnection, ApiError, ApiServer, encoded};
+use super::{ApiError, ApiServer, encoded};
 use crate::kinds::ResourceId;
 use crate::known::ResourceRecord;
 
 /// Maximum number of requests in flight.
 const FETCHES_MAX: usize = 8;
 
-pub(super) struct Fetcher<'q> {
-    idle: Vec<ApiConnection>,
-    quota: &'q MemoryQuota,
-}
-
-impl<'q> Fetcher<'q> {
-    pub(super) fn new(server: &Arc<ApiServer>, quota: &'q MemoryQuota) -> Fetcher<'q> {
-        let idle = (0..FETCHES_MAX).map(|_| ApiConnection::new(server));
-        Fetcher {
-            idle: idle.collect(),
-            quota,
+/// Returns those of the resources that exist.
+pub(super) async fn fetch(
+    server: &Arc<ApiServer>,
+    quota: &MemoryQuota,
+    ids: &[ResourceId],
+) -> Result<BTreeMap<ResourceId, ResourceRecord>, ApiError> {
+    let mut found = BTreeMap::new();
+    let mut waiting = ids.iter();
+    let mut running = JoinSet::new();
+    loop {
+        while running.len() < FETCHES_MAX
+            && let Some(id) = waiting.next()
+        {
+            if quota.is_exceeded(&id.namespace) {
+                let mut record = ResourceRecord::default();
+                quota.turn_away(id, &mut record);
+                found.insert(id.clone(), record);
+            } else {
+                running.spawn(fetch_one(Arc::clone(server), id.clone()));
+            }
         }
-    }
-
-    /// Returns those of the resources that exist.
-    pub(super) async fn fetch(
-        mut self,
-        ids: &[ResourceId],
-    ) -> Result<BTreeMap<ResourceId, ResourceRecord>, ApiError> {
-        let mut found = BTreeMap::new();
-        let mut waiting = ids.iter();
-        let mut running = JoinSet::new();
-        loop {
-            while !self.idle.is_empty()
-                && let Some(id) = waiting.next()
-            {
-                if self.quota.is_exceeded(&id.namespace) {
-                    let mut record = ResourceRecord::default();
-                    self.quota.turn_away(id, &mut record);
-                    found.insert(id.clone(), record);
-                } else if let Some(mut connection) = self.idle.pop() {
-                    let id = id.clone();
-                    running
-                        .spawn(async move { (fetch_one(&mut connection, id).await, connection) });
-                }
-            }
-            let Some(joined) = running.join_next().await else {
-                return Ok(found);
-            };
-            let (result, connection) = joined.map_err(ApiError::from_display)?;
-            self.idle.push(connection);
-            if let Some((id, mut record)) = result? {
-                self.quota.admit(&id, &mut record);
-                found.insert(id, record);
-            }
+        let Some(joined) = running.join_next().await else {
+            return Ok(found);
+        };
+        let result = joined.map_err(ApiError::from_display)?;
+        if let Some((id, mut record)) = result? {
+            quota.admit(&id, &mut record);
+            found.insert(id, record);
         }
     }
 }
 
 /// Lists a resource by its name, which needs no further right.
 async fn fetch_one(
-    connection: &mut ApiConnection,
+    server: Arc<ApiServer>,
     id: ResourceId,
 ) -> Result<Option<(ResourceId, ResourceRecord)>, ApiError> {
     let selector = encoded(&format!("metadata.name={}", id.name));
@@ -75,7 +58,7 @@ async fn fetch_one(
         id.kind.path_in(&id.namespace)
     );
     // A 404 must not be taken for that of the kind.
-    let listed = connection.call(Method::GET, &path, None).await;
+    let listed = server.call(Method::GET, &path, None).await;
     let Some(Value::Array(items)) = listed
         .map_err(ApiError::from_display)?
         .get_mut("items")

@@ -1,7 +1,7 @@
-//! The ConfigMap in which the holder of the Lease records the owners of hosts for other replicas.
+//! The ConfigMap in which the holder of the Lease records what other replicas cannot work out.
 //!
 //! The resources alone cannot show which namespace had a host first, because an old resource can
-//! be edited to claim it.
+//! be edited to claim it. Nor do they have the version that preceded a rejected edit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,24 +13,34 @@ use tokio::time::{sleep, timeout};
 use weir_config::KubernetesConfig;
 
 use super::watch::ClusterEvent;
-use super::{ApiConnection, ApiError, ApiServer, string_or_empty};
+use super::{ApiError, ApiServer, string_or_empty};
 use crate::kinds::{ResourceId, ResourceKind};
 
 const READ_EVERY: Duration = Duration::from_secs(15);
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
+/// A ConfigMap holds 1 MiB.
+pub(crate) const RECORD_BYTES_MAX: usize = 1_000_000;
+
+#[derive(Clone, Default, PartialEq, Eq, serde::Serialize)]
+pub(crate) struct ReplicaRecord {
+    pub(crate) owners: String,
+    /// The last good versions of rejected routes and Ingresses.
+    pub(crate) previous: String,
+}
+
 pub(crate) struct HostRecord {
-    connection: ApiConnection,
+    server: Arc<ApiServer>,
     id: ResourceId,
     /// The record as it was last read or written.
-    seen: Option<String>,
+    seen: Option<ReplicaRecord>,
 }
 
 impl HostRecord {
     pub(crate) fn new(settings: &KubernetesConfig, server: &Arc<ApiServer>) -> HostRecord {
         let name = format!("{}-hosts", settings.lease);
         HostRecord {
-            connection: ApiConnection::new(server),
+            server: Arc::clone(server),
             id: ResourceKind::ConfigMap.id(&settings.namespace, &name),
             seen: None,
         }
@@ -39,14 +49,14 @@ impl HostRecord {
     /// Writes the record while `own` has one. Otherwise sends its changes to `events`.
     pub(crate) async fn run(
         mut self,
-        mut own: watch::Receiver<Option<String>>,
+        mut own: watch::Receiver<Option<ReplicaRecord>>,
         events: mpsc::Sender<ClusterEvent>,
     ) {
         let mut has_warned = false;
         while !events.is_closed() {
-            let text = own.borrow_and_update().clone();
-            let result = match text {
-                Some(text) => self.write(text).await,
+            let record = own.borrow_and_update().clone();
+            let result = match record {
+                Some(record) => self.write(record).await,
                 None => self.read(&events).await,
             };
             match result {
@@ -60,12 +70,12 @@ impl HostRecord {
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!(
                             "cannot use the {}, so a new replica gives a contested host to the \
-                             oldest resource: {error}",
+                             oldest resource, and closes rejected ones: {error}",
                             self.id
                         );
                     }
                     if self.seen.is_none() {
-                        self.report(String::new(), &events).await;
+                        self.report(ReplicaRecord::default(), &events).await;
                     }
                 }
             }
@@ -75,42 +85,41 @@ impl HostRecord {
 
     async fn read(&mut self, events: &mpsc::Sender<ClusterEvent>) -> Result<(), ApiError> {
         let path = self.path();
-        let current = match self.connection.call(Method::GET, &path, None).await {
+        let current = match self.server.call(Method::GET, &path, None).await {
             Err(error) if error.is(StatusCode::NOT_FOUND) => Value::Null,
             other => other?,
         };
-        self.report(string_or_empty(&current["data"]["owners"]), events)
-            .await;
+        let record = ReplicaRecord {
+            owners: string_or_empty(&current["data"]["owners"]),
+            previous: string_or_empty(&current["data"]["previous"]),
+        };
+        self.report(record, events).await;
         Ok(())
     }
 
-    async fn report(&mut self, text: String, events: &mpsc::Sender<ClusterEvent>) {
-        if self.seen.as_ref() != Some(&text) {
-            self.seen = Some(text.clone());
-            let _ = events.send(ClusterEvent::HostRecord(text)).await;
+    async fn report(&mut self, record: ReplicaRecord, events: &mpsc::Sender<ClusterEvent>) {
+        if self.seen.as_ref() != Some(&record) {
+            self.seen = Some(record.clone());
+            let _ = events.send(ClusterEvent::HostRecord(record)).await;
         }
     }
 
-    async fn write(&mut self, text: String) -> Result<(), ApiError> {
-        if self.seen.as_ref() == Some(&text) {
+    async fn write(&mut self, record: ReplicaRecord) -> Result<(), ApiError> {
+        if self.seen.as_ref() == Some(&record) {
             return Ok(());
         }
-        let body = json!({"metadata": {"name": &*self.id.name}, "data": {"owners": text}});
+        let body = json!({"metadata": {"name": &*self.id.name}, "data": record});
         let path = self.path();
-        match self
-            .connection
-            .call(Method::PATCH, &path, Some(&body))
-            .await
-        {
+        match self.server.call(Method::PATCH, &path, Some(&body)).await {
             Err(error) if error.is(StatusCode::NOT_FOUND) => {
                 let collection = self.id.kind.path_in(&self.id.namespace);
-                self.connection
+                self.server
                     .call(Method::POST, &collection, Some(&body))
                     .await?
             }
             other => other?,
         };
-        self.seen = Some(text);
+        self.seen = Some(record);
         Ok(())
     }
 

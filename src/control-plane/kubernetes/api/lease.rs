@@ -17,7 +17,7 @@ use weir_config::KubernetesConfig;
 use weir_runtime::clock::unix_time;
 
 use super::watch::ClusterEvent;
-use super::{ApiConnection, ApiError, ApiServer};
+use super::{ApiError, ApiServer};
 
 /// The times of client-go.
 const DURATION: Duration = Duration::from_secs(15);
@@ -25,7 +25,7 @@ const RENEW_WITHIN: Duration = Duration::from_secs(10);
 const TRY_EVERY: Duration = Duration::from_secs(2);
 
 pub(crate) struct LeaseCandidate {
-    connection: ApiConnection,
+    server: Arc<ApiServer>,
     /// The path of all leases of the namespace.
     collection: String,
     name: Arc<str>,
@@ -38,7 +38,7 @@ impl LeaseCandidate {
     pub(crate) fn new(settings: &KubernetesConfig, server: &Arc<ApiServer>, pod: &str) -> Self {
         let namespace = &settings.namespace;
         LeaseCandidate {
-            connection: ApiConnection::new(server),
+            server: Arc::clone(server),
             collection: format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases"),
             name: Arc::clone(&settings.lease),
             // A container that restarts has the same, and so holds the lease again at once.
@@ -91,13 +91,13 @@ impl LeaseCandidate {
 
     async fn release(&mut self) -> Result<(), ApiError> {
         let path = format!("{}/{}", self.collection, self.name);
-        let current = self.connection.call(Method::GET, &path, None).await?;
+        let current = self.server.call(Method::GET, &path, None).await?;
         if current["spec"]["holderIdentity"] == self.identity {
             let released = json!({
                 "metadata": {"resourceVersion": current["metadata"]["resourceVersion"]},
                 "spec": {"holderIdentity": ""},
             });
-            self.connection
+            self.server
                 .call(Method::PATCH, &path, Some(&released))
                 .await?;
         }
@@ -117,10 +117,10 @@ impl LeaseCandidate {
                 "renewTime": time_text(now).replace('Z', &fraction),
             },
         });
-        let current = match self.connection.call(Method::GET, &path, None).await {
+        let current = match self.server.call(Method::GET, &path, None).await {
             Err(error) if error.is(StatusCode::NOT_FOUND) => {
                 let created = self
-                    .connection
+                    .server
                     .call(Method::POST, &self.collection, Some(&lease));
                 return created.await.map(|_| true);
             }
@@ -135,7 +135,7 @@ impl LeaseCandidate {
             return Ok(false);
         }
         lease["metadata"]["resourceVersion"] = version.clone();
-        let written = self.connection.call(Method::PATCH, &path, Some(&lease));
+        let written = self.server.call(Method::PATCH, &path, Some(&lease));
         written.await.map(|_| true)
     }
 }

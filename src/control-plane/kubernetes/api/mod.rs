@@ -1,6 +1,5 @@
-//! The client of the API server: JSON over HTTP/1.1, with a connection for each watch.
+//! The client of the API server: `kube` connects and logs in, and weir bounds what it reads.
 
-mod credentials;
 pub(crate) mod events;
 mod fetch;
 pub(crate) mod host_record;
@@ -11,24 +10,26 @@ pub(crate) mod status_writer;
 pub(crate) mod watch;
 
 use std::fmt;
-use std::sync::Arc;
+use std::path::Path;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Method, Request, StatusCode, header};
-use hyper::body::Incoming;
+use hyper_util::client::legacy::{self, connect::HttpConnector};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use kube_client::client::ConfigExt as _;
+use kube_client::config::{KubeConfigOptions, Kubeconfig};
+use kube_client::{Client, Config};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
-use weir_host::http_client::{HttpConnection, next_frame};
+use tokio_stream::StreamExt as _;
+use tower::{BoxError, ServiceBuilder};
 
-pub(crate) use credentials::ApiServer;
-
-/// Time limit for a connection, including its handshake.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+
+/// A watch is silent for minutes, and must still notice that the network is cut.
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
 
 /// Time limit for a response that is not a watch.
 const RESPONSE_WITHIN: Duration = Duration::from_secs(60);
@@ -47,10 +48,9 @@ const METADATA: &str =
 const METADATA_LIST: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
-/// A connection to the API server that is opened when it is needed.
-pub(crate) struct ApiConnection {
-    server: Arc<ApiServer>,
-    connection: Option<HttpConnection>,
+pub(crate) struct ApiServer {
+    pub(crate) authority: String,
+    client: Client,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -70,17 +70,54 @@ impl ApiError {
         matches!(self, ApiError::Rejected(own, _) if *own == status)
     }
 
+    /// The outer errors of the client say only which step has failed.
+    fn from_root_cause(mut error: &dyn std::error::Error) -> ApiError {
+        while let Some(source) = error.source() {
+            error = source;
+        }
+        ApiError::from_display(error)
+    }
+
     fn from_display(error: impl fmt::Display) -> ApiError {
         ApiError::Failed(error.to_string())
     }
 }
 
-impl ApiConnection {
-    pub(crate) fn new(server: &Arc<ApiServer>) -> ApiConnection {
-        ApiConnection {
-            server: Arc::clone(server),
-            connection: None,
-        }
+impl ApiServer {
+    /// Prepares a client for the current context of a kubeconfig, or else for the pod's cluster.
+    pub(crate) async fn new(kubeconfig: Option<&Path>) -> Result<ApiServer, BoxError> {
+        let config = match kubeconfig {
+            Some(path) => {
+                let file = Kubeconfig::read_from(path)?;
+                Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?
+            }
+            None => Config::incluster()?,
+        };
+        let url = &config.cluster_url;
+        let (Some("https"), Some(authority)) = (url.scheme_str(), url.authority()) else {
+            return Err(format!("the server {url} is not like https://10.0.0.1:6443").into());
+        };
+        // The default client of `kube` has no TCP keepalive.
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_WITHIN));
+        tcp.set_keepalive(Some(KEEPALIVE_EVERY));
+        tcp.set_keepalive_interval(Some(KEEPALIVE_EVERY));
+        tcp.set_keepalive_retries(Some(3));
+        let pool = legacy::Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .build(config.rustls_https_connector_with_connector(tcp)?);
+        let service = ServiceBuilder::new()
+            .layer(config.base_uri_layer())
+            .option_layer(config.auth_layer()?)
+            .layer(config.extra_headers_layer()?)
+            .map_err(BoxError::from)
+            .service(pool);
+        Ok(ApiServer {
+            authority: authority.to_string(),
+            client: Client::new(service, ""),
+        })
     }
 
     /// Sends a request and returns the JSON of its response. A PATCH is a merge patch.
@@ -88,110 +125,74 @@ impl ApiConnection {
     /// # Errors
     /// If there is no response, or its status is not 2xx.
     pub(crate) async fn call(
-        &mut self,
+        &self,
         method: Method,
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, ApiError> {
         let body = self.open(method, path, body, WHOLE).await?;
-        let bytes = self.read(body, RESPONSE_BYTES_MAX).await?;
+        let bytes = read_body(body, RESPONSE_BYTES_MAX).await?;
         json::parse(&bytes).map_err(ApiError::from_display)
     }
 
-    /// Returns the body of the response that [`ApiConnection::open`] has begun.
-    async fn read(&mut self, body: Incoming, bytes_max: usize) -> Result<Vec<u8>, ApiError> {
-        let reading = timeout(RESPONSE_WITHIN, read_body(body, bytes_max)).await;
-        let result =
-            reading.unwrap_or_else(|_| Err(ApiError::from_display("the response is too slow")));
-        if result.is_err() {
-            self.connection = None;
-        }
-        result
-    }
-
-    /// Does the same as [`ApiConnection::call`], but returns when the response begins. The body can
-    /// be read until the next request.
+    /// Does the same as [`ApiServer::call`], but returns when the response begins.
     async fn open(
-        &mut self,
+        &self,
         method: Method,
         path: &str,
         body: Option<&Value>,
         accept: &str,
-    ) -> Result<Incoming, ApiError> {
+    ) -> Result<Body, ApiError> {
         let content_type = match method {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
         };
-        let mut request = Request::builder()
+        let request = Request::builder()
             .method(method)
-            .uri(format!("{}{path}", self.server.path))
-            .header(header::HOST, &self.server.authority)
+            .uri(path)
             .header(
                 header::USER_AGENT,
                 concat!("weir/", env!("CARGO_PKG_VERSION")),
             )
             .header(header::ACCEPT, accept)
             .header(header::CONTENT_TYPE, content_type);
-        if let Some(token) = self.server.token().await.map_err(ApiError::from_display)? {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
-        }
-        let body = body.map_or_else(Body::empty, |body| body.to_string().into());
-        let request = request.body(body).map_err(ApiError::from_display)?;
-        let mut connection = self.take_connection().await?;
-        let response = within(RESPONSE_WITHIN, connection.send(request)).await?;
-        self.connection = Some(connection);
+        let body = body.map(Value::to_string).unwrap_or_default().into_bytes();
+        let request = request.body(body.into()).map_err(ApiError::from_display)?;
+        let response = in_time(self.client.send(request))
+            .await?
+            .map_err(|error| ApiError::from_root_cause(&error))?;
         let status = response.status();
-        let body = response.into_body();
+        let body = Body::new(response.into_body());
         if status.is_success() {
             return Ok(body);
         }
-        let reply = self
-            .read(body, RESPONSE_BYTES_MAX)
+        let reply = read_body(body, RESPONSE_BYTES_MAX)
             .await
             .unwrap_or_default();
         let reply = json::parse(&reply).unwrap_or_default();
         let message = reply["message"].as_str().unwrap_or("no message");
         Err(ApiError::Rejected(status, message.to_owned()))
     }
-
-    async fn take_connection(&mut self) -> Result<HttpConnection, ApiError> {
-        if let Some(mut connection) = self.connection.take()
-            && within(CONNECT_WITHIN, connection.ready()).await.is_ok()
-        {
-            return Ok(connection);
-        }
-        let server = &self.server;
-        let stream = within(CONNECT_WITHIN, async {
-            let stream = TcpStream::connect((&*server.host, server.port)).await?;
-            stream.set_nodelay(true)?;
-            // A watch is silent for minutes, and must still notice that the network is cut.
-            let pause = Duration::from_secs(5);
-            let keepalive = TcpKeepalive::new().with_time(pause).with_interval(pause);
-            SockRef::from(&stream).set_tcp_keepalive(&keepalive.with_retries(3))?;
-            let connector = TlsConnector::from(Arc::clone(&server.tls));
-            connector.connect(server.name.clone(), stream).await
-        });
-        let mut connection = HttpConnection::http1(stream.await?)
-            .await
-            .map_err(ApiError::from_display)?;
-        connection.ready().await.map_err(ApiError::from_display)?;
-        Ok(connection)
-    }
 }
 
-async fn read_body(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, ApiError> {
-    let mut bytes = Vec::new();
-    while let Some(frame) = next_frame(&mut body).await {
-        let data = frame
-            .map_err(ApiError::from_display)?
-            .into_data()
-            .unwrap_or_default();
-        if bytes.len() + data.len() > bytes_max {
-            return Err(ApiError::TooLong);
+async fn read_body(body: Body, bytes_max: usize) -> Result<Vec<u8>, ApiError> {
+    let mut chunks = body.into_data_stream();
+    in_time(async move {
+        let mut bytes = Vec::new();
+        while let Some(chunk) = chunks.try_next().await.map_err(ApiError::from_display)? {
+            if bytes.len() + chunk.len() > bytes_max {
+                return Err(ApiError::TooLong);
+            }
+            bytes.extend_from_slice(&chunk);
         }
-        bytes.extend_from_slice(&data);
-    }
-    Ok(bytes)
+        Ok(bytes)
+    })
+    .await?
+}
+
+async fn in_time<T>(work: impl Future<Output = T>) -> Result<T, ApiError> {
+    let result = timeout(RESPONSE_WITHIN, work).await;
+    result.map_err(|_| ApiError::Failed(format!("no response within {RESPONSE_WITHIN:?}")))
 }
 
 /// Returns a string as the value of a parameter.
@@ -202,14 +203,4 @@ fn encoded(text: &str) -> String {
 
 fn string_or_empty(value: &Value) -> String {
     value.as_str().unwrap_or("").to_owned()
-}
-
-async fn within<T, E: fmt::Display>(
-    limit: Duration,
-    work: impl Future<Output = Result<T, E>>,
-) -> Result<T, ApiError> {
-    match timeout(limit, work).await {
-        Ok(result) => result.map_err(ApiError::from_display),
-        Err(_) => Err(ApiError::Failed(format!("no response within {limit:?}"))),
-    }
 }

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use weir_base::time::date::time_text;
 use weir_runtime::clock::unix_time;
 
-use super::{ApiConnection, ApiError, ApiServer};
+use super::{ApiError, ApiServer};
 use crate::kinds::ResourceId;
 use crate::known::KnownResources;
 use crate::status::{WantedStatuses, patch};
@@ -30,12 +30,11 @@ pub(crate) struct StatusWriter {
     failed: BTreeSet<ResourceId>,
     /// True if writes pause until [`StatusWriter::retry`], because the API server is in trouble.
     is_paused: bool,
-    idle: Vec<ApiConnection>,
-    writes: JoinSet<(ApiConnection, ResourceId, Option<ApiError>)>,
+    writes: JoinSet<(ResourceId, Option<ApiError>)>,
 }
 
 impl StatusWriter {
-    pub(crate) fn new(server: &Arc<ApiServer>, controller: &Arc<str>) -> StatusWriter {
+    pub(crate) fn new(controller: &Arc<str>) -> StatusWriter {
         StatusWriter {
             controller: Arc::clone(controller),
             leads: false,
@@ -44,9 +43,6 @@ impl StatusWriter {
             turn: None,
             failed: BTreeSet::new(),
             is_paused: false,
-            idle: (0..WRITES_MAX)
-                .map(|_| ApiConnection::new(server))
-                .collect(),
             writes: JoinSet::new(),
         }
     }
@@ -93,24 +89,24 @@ impl StatusWriter {
         }
     }
 
-    /// Begins the writes that are due, as far as connections are free.
-    pub(crate) fn write(&mut self, known: &KnownResources) {
+    /// Begins the writes that are due, as far as there is room.
+    pub(crate) fn write(&mut self, server: &Arc<ApiServer>, known: &KnownResources) {
         let now = time_text(unix_time());
         while !self.is_paused
-            && !self.idle.is_empty()
+            && self.writes.len() < WRITES_MAX
             && let Some(id) = self.take_due()
         {
             if let (Some(record), Some(wanted)) = (known.record(&id), self.wanted.get(&id))
                 && !record.version.is_empty()
                 && let Some(status) = patch(&record.status, wanted, &self.controller, &now)
-                && let Some(mut connection) = self.idle.pop()
             {
                 let body =
                     json!({"metadata": {"resourceVersion": record.version}, "status": status});
+                let server = Arc::clone(server);
                 self.writes.spawn(async move {
                     let path = id.status_path();
-                    let result = connection.call(Method::PATCH, &path, Some(&body)).await;
-                    (connection, id, result.err())
+                    let result = server.call(Method::PATCH, &path, Some(&body)).await;
+                    (id, result.err())
                 });
             }
         }
@@ -126,8 +122,7 @@ impl StatusWriter {
 
     /// Waits until a write has ended; returns `None` at once if there is none.
     pub(crate) async fn finished(&mut self) -> Option<()> {
-        let (connection, id, error) = self.writes.join_next().await?.ok()?;
-        self.idle.push(connection);
+        let (id, error) = self.writes.join_next().await?.ok()?;
         // After these two, the watch brings the newer version or the deletion.
         if let Some(error) = error
             && !error.is(StatusCode::CONFLICT)
@@ -160,7 +155,6 @@ mod tests {
             turn: None,
             failed: BTreeSet::from([failed.clone()]),
             is_paused: true,
-            idle: Vec::new(),
             writes: JoinSet::new(),
         }
     }

@@ -12,7 +12,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::http::{Method, StatusCode};
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
@@ -20,11 +19,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_stream::StreamExt as _;
 use weir_runtime::clock::unix_micros;
 
-use super::fetch::Fetcher;
+use super::fetch::fetch;
+use super::host_record::ReplicaRecord;
 use super::quota::MemoryQuota;
 use super::{
-    ApiConnection, ApiError, ApiServer, METADATA, METADATA_LIST, RESPONSE_BYTES_MAX, WHOLE,
-    encoded, json, string_or_empty,
+    ApiError, ApiServer, METADATA, METADATA_LIST, RESPONSE_BYTES_MAX, WHOLE, encoded, json,
+    read_body, string_or_empty,
 };
 use crate::kinds::{ResourceId, WatchScope};
 use crate::known::{ListOrigin, ResourceRecord};
@@ -60,8 +60,8 @@ pub(crate) enum ClusterEvent {
     Interrupted(WatchScope, ApiError),
     /// Whether this node holds the lease.
     Leading(bool),
-    /// The owners of hosts, as the holder of the lease has recorded them.
-    HostRecord(String),
+    /// The record of the holder of the lease.
+    HostRecord(ReplicaRecord),
 }
 
 /// The Secrets and ConfigMaps that are needed. One that is needed again after a pause has a new
@@ -81,7 +81,6 @@ pub(crate) struct WatchContext {
 struct ScopeWatch {
     scope: WatchScope,
     context: WatchContext,
-    connection: ApiConnection,
     /// The `resourceVersion` up to which all changes are known.
     version: String,
     /// The Secrets or ConfigMaps that have not changed since they were fetched.
@@ -94,7 +93,6 @@ pub(crate) async fn follow(scope: WatchScope, context: WatchContext) {
     while !context.events.is_closed() {
         let mut watch = ScopeWatch {
             scope: scope.clone(),
-            connection: ApiConnection::new(&context.server),
             context: context.clone(),
             version: String::new(),
             fetched: NeededResources::new(),
@@ -198,10 +196,11 @@ impl ScopeWatch {
             _ => RESPONSE_BYTES_MAX,
         };
         let body = self
-            .connection
+            .context
+            .server
             .open(Method::GET, &path, None, accept)
             .await?;
-        let bytes = self.connection.read(body, bytes_max).await?;
+        let bytes = read_body(body, bytes_max).await?;
         if size > 1 && json::parsed_bytes(&bytes) > PARSED_PAGE_BYTES_MAX {
             return Err(ApiError::TooLong);
         }
@@ -235,9 +234,7 @@ impl ScopeWatch {
             .filter(|(id, number)| self.fetched.get(id) != Some(number))
             .map(|(id, _)| id.clone())
             .collect();
-        let found = Fetcher::new(&self.context.server, quota)
-            .fetch(&due)
-            .await?;
+        let found = fetch(&self.context.server, quota, &due).await?;
         self.fetched = needed;
         Ok((found, due))
     }
@@ -257,7 +254,7 @@ impl ScopeWatch {
     /// Returns the identity of the cluster.
     async fn cluster(&mut self) -> Result<String, ApiError> {
         let path = "/api/v1/namespaces/kube-system";
-        let namespace = self.connection.call(Method::GET, path, None).await;
+        let namespace = self.context.server.call(Method::GET, path, None).await;
         // Its 404 must not be taken for that of the kind.
         Ok(string_or_empty(
             &namespace.map_err(ApiError::from_display)?["metadata"]["uid"],
@@ -276,10 +273,11 @@ impl ScopeWatch {
         let accept = if is_on_demand { METADATA } else { WHOLE };
         let begun = Instant::now();
         let body = self
-            .connection
+            .context
+            .server
             .open(Method::GET, &path, None, accept)
             .await?;
-        let mut chunks = Body::new(body).into_data_stream();
+        let mut chunks = body.into_data_stream();
         let mut pending = Vec::new();
         let mut is_current = true;
         while is_current {
@@ -312,7 +310,6 @@ impl ScopeWatch {
             }
             is_current = self.fetched.len() == count;
         }
-        self.connection = ApiConnection::new(&self.context.server);
         Ok(())
     }
 

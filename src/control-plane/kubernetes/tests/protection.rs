@@ -81,7 +81,7 @@ fn what_weir_cannot_follow_closes_the_ingress_or_its_host() {
     for (name, value, of_sibling) in [
         ("allowlist-source-range", "", "one /"),
         ("auth-type", "digest", "one /"),
-        ("auth-url", "https://login.example.org/check", "one /"),
+        ("auth-url", "https://a.test/admin/check", "one /"),
         ("backend-protocol", "FCGI", "one /"),
         (
             "configuration-snippet",
@@ -184,7 +184,10 @@ fn secret_of_another_namespace_needs_a_grant() {
 
 #[test]
 fn auth_url_of_an_ingress_leads_to_its_service_and_never_to_the_application() {
-    for (host, login_host) in [("$host", "a.test"), ("login.test", "login.test")] {
+    for (host, login_host, before) in [
+        ("$host", "a.test", "500"),
+        ("login.test", "login.test", "login, one /"),
+    ] {
         let ingress = root()
             .with("auth-url", &format!("https://{host}/oauth2/auth"))
             .with(
@@ -192,7 +195,7 @@ fn auth_url_of_an_ingress_leads_to_its_service_and_never_to_the_application() {
                 "https://$host/oauth2/start?x=$request_method",
             );
         let mut cluster = cluster_with(&[ingress]);
-        Probe::check(&cluster, "http://a.test/ -> 500");
+        Probe::check(&cluster, &format!("http://a.test/ -> {before}"));
         let login = TestIngress::new("a/login", login_host).path("Prefix", "/oauth2", "two");
         login.apply(&mut cluster);
         cluster.apply("Service a/two: {spec: {clusterIP: 10.0.0.2, ports: [{port: 80}]}}");
@@ -211,7 +214,11 @@ fn other_namespace_cannot_pose_as_the_service_of_an_auth_url() {
     cluster.apply("Service b/two: {spec: {clusterIP: 10.0.0.2, ports: [{port: 80}]}}");
     let login = TestIngress::new("b/login", "login.test").path("Prefix", "/", "two");
     login.apply(&mut cluster);
-    Probe::check(&cluster, "http://a.test/ -> 500");
+    let site = cluster.site(80, "a.test");
+    assert_eq!(
+        site["route"][0]["forward_auth"]["url"],
+        "https://login.test:443/check"
+    );
 }
 
 #[test]
@@ -515,4 +522,67 @@ fn edit_adds_protection_if_its_protection_or_what_that_covers_changes() {
         let route = ApiResource::read(&id("HTTPRoute a/r"), &text.to_string()).unwrap();
         assert_eq!(route_adds_protection(&route), adds);
     }
+}
+
+#[test]
+fn snippets_that_reject_nobody_keep_the_protection_of_their_ingress() {
+    let snippet = r"expires 1h; proxy_ssl_verify off;
+        if ($request_uri ~* \.css) { add_header Cache-Control public; }
+        if ($request_uri ~ ^/old) { return 301 https://b.test/; }
+        if ($host = www.a.test) { return 301 https://a.test$request_uri; }";
+    let ingress = root()
+        .with("configuration-snippet", snippet)
+        .with("auth-url", "https://login.test/check");
+    let cluster = cluster_with(&[ingress]);
+    let lines = "http://a.test/a.css -> login, one /a.css
+        http://a.test/a -> login, one /a
+        http://a.test/old -> 301 https://b.test/";
+    Probe::check(&cluster, lines);
+    let site = cluster.site(80, "a.test").to_string();
+    assert_eq!(site.matches("Cache-Control: public").count(), 1);
+    assert_eq!(site.matches("Cache-Control: max-age=3600").count(), 2);
+}
+
+#[test]
+fn braces_in_an_expression_stand_for_themselves() {
+    let users = admin("ImplementationSpecific", "/users/{id}/x").with("use-regex", "true");
+    let lines = "http://a.test/users/1 -> one /users/1
+        http://a.test/users/%7Bid%7D/x -> two /users/%7Bid%7D/x";
+    Probe::check(&cluster_with(&[root(), users]), lines);
+}
+
+#[test]
+fn invalid_attribute_of_a_cookie_is_only_reported() {
+    for attribute in ["samesite", "path", "domain"] {
+        let name = format!("session-cookie-{attribute}");
+        let cluster = cluster_with(&[root().with("affinity", "cookie").with(&name, "no; sense")]);
+        Probe::check(&cluster, "http://a.test/ -> one /");
+        assert!(cluster.warnings.concat().contains(&name));
+    }
+}
+
+#[test]
+fn new_replica_serves_the_version_before_a_rejected_edit() {
+    let broken = || root().with("upstream-vhost", "not a host");
+    let mut old = cluster_with(&[root()]);
+    broken().apply(&mut old);
+    let record = old.translator.previous_versions(4096);
+    assert_eq!(old.translator.previous_versions(record.len() - 1), "");
+    let of_deleted = record.replace("0123456789abcdef", "another-uid");
+    for (current, record, outcome) in [
+        (broken(), &record, "one /"),
+        (broken(), &of_deleted, "500"),
+        (
+            broken().with("allowlist-source-range", OFFICE),
+            &record,
+            "500",
+        ),
+    ] {
+        let mut new = cluster_with(&[current]);
+        new.translator.follow_previous_versions(record);
+        new.translate();
+        assert_eq!(Probe::for_cluster(&new).ask("http://a.test/"), outcome);
+    }
+    root().apply(&mut old);
+    assert_eq!(old.translator.previous_versions(4096), "");
 }

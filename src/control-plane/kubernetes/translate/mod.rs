@@ -213,6 +213,17 @@ impl Translator {
         self.owners.take_record(is_known)
     }
 
+    /// Returns the last good versions of rejected resources, for other replicas.
+    pub(crate) fn previous_versions(&self, bytes_max: usize) -> String {
+        self.admission.record(bytes_max)
+    }
+
+    pub(crate) fn follow_previous_versions(&mut self, record: &str) {
+        let is_new = self.admission.follow_record(record);
+        self.is_outdated |= is_new;
+        self.references.is_outdated |= is_new;
+    }
+
     pub(crate) fn translate(&mut self) -> ClusterPlan {
         self.outdate();
         let resources = &self.resources;
@@ -438,6 +449,6 @@ fn find_owner<'o>(path: &ObjectPath, objects: &'o PlannedObjects) -> Option<&'o 
     let route = site
         .routes
         .iter()
-        .find(|route| route.settings["name"] == **name);
+        .find(|route| route.settings[key!("site.route", "name")] == **name);
     route.map(|route| &route.owner)
 }

@@ -1,9 +1,11 @@
 //! Rules that become weir's own keys for access: passwords, rate limits and trusted proxies.
 
+use weir_nginx::milliseconds;
+
 use super::acl::{AclReader, RuleCondition, StatefulTest};
 use super::fetch::{Fetch, SampleCall};
 use super::userlist::users;
-use crate::directive::{OldDirective, milliseconds};
+use crate::directive::OldDirective;
 use crate::document::{TomlKeys, duration, quoted};
 use crate::key::Key;
 use crate::keys::{CLOSED, FORBIDDEN};

@@ -1,15 +1,19 @@
 //! A backend of HAProxy as a group: its policy, timeouts, retries and sticky sessions.
 
 use weir_config::{COOKIE_TTL_MAX, TIER_MAX};
+use weir_nginx::milliseconds;
 
 use super::server::ServerKeys;
 use super::{HaproxyFile, ProxySection, check};
-use crate::directive::{OldDirective, milliseconds};
+use crate::directive::OldDirective;
 use crate::document::{SectionKind, TomlKey, TomlKeys, TomlSection, duration, quoted};
 use crate::files;
 use crate::key::Key;
 use crate::keys;
 use crate::report::ImportReport;
+
+/// The default of `retries`.
+const RETRIES: u32 = 3;
 
 /// Returns the keys and the backends of the group for a proxy, or for `only` one of its servers.
 /// `port` is that of servers without one.
@@ -58,9 +62,17 @@ pub(super) fn group(
     let Some(of_servers) = of_first else {
         return (TomlKeys::default(), backends);
     };
+    report.different_everywhere(keys::FAILING_BACKENDS);
     let mut keys = group_keys(file, proxy, &of_servers, is_tcp);
     if proxy.setting(&["option:allbackups"]).is_none() {
         order_backups(proxy, is_tcp, &mut keys, &mut backends);
+    }
+    if !keys.has(Key::Failback)
+        && let Some(backup) = backends.iter().find(|server| server.keys.has(Key::Backup))
+    {
+        let text = "weir also uses a backup when requests fail at the servers before it, although \
+                    no check has failed; policy = \"failover\" goes by checks alone";
+        report.different(backup.from, text);
     }
     (keys, backends)
 }
@@ -126,6 +138,7 @@ fn group_keys(
     traffic(proxy, is_tcp, &mut keys);
     if !is_tcp {
         retry_conditions(file, proxy, &mut keys);
+        file.limit_heads(&mut keys);
     }
     stickiness(proxy, is_tcp, &mut keys);
     keys.extend(of_servers);
@@ -250,6 +263,19 @@ fn retry_conditions(file: &HaproxyFile<'_>, proxy: &ProxySection<'_>, keys: &mut
     {
         return;
     }
+    let text = "weir repeats no request above 16KiB, and none after an invalid response";
+    proxy.report.different(line.id, text);
+    let retries = proxy
+        .setting(&["retries"])
+        .and_then(|line| line.word(1).parse().ok());
+    let retries = retries.unwrap_or(RETRIES).min(weir_config::RETRIES_MAX);
+    keys.set(Key::Retries, retries, line.id);
+    keys.set(Key::RetryAfterResetMax, retries.max(1), line.id);
+    if (line.has("response-timeout") || line.has("all-retryable-errors"))
+        && let Some(timeout) = keys.find(Key::TimeoutsResponse)
+    {
+        keys.set(Key::RetryPerTryTimeout, timeout.value.clone(), line.id);
+    }
     // The rules of a frontend may apply to the requests of any backend.
     let has_exceptions = file.has(&EXCEPTIONS) && {
         let frontends = file
@@ -270,6 +296,15 @@ fn http_traffic(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
         Some(line) if line.has("safe") => keys.set_text(Key::Reuse, "safe", line.id),
         Some(line) if line.has("never") => keys.set(Key::IdleConnectionsMax, 0, line.id),
         _ => {}
+    }
+    let mode = proxy.setting(&[
+        "option:http-keep-alive",
+        "option:http-server-close",
+        "option:httpclose",
+        "option:forceclose",
+    ]);
+    if let Some(line) = mode.filter(|line| !line.has("http-keep-alive")) {
+        keys.set(Key::IdleConnectionsMax, 0, line.id);
     }
     if let Some(line) = proxy.setting(&[
         "option:accept-invalid-http-response",

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use super::server::OptionWords;
 use super::{HaproxyFile, ProxySection};
 use crate::directive::OldDirective;
-use crate::document::{SectionKind, TomlKeys};
+use crate::document::{SectionKind, TomlKeys, size};
 use crate::files;
 use crate::key::Key;
 use crate::keys;
@@ -57,6 +57,10 @@ pub(super) fn read(
             continue;
         };
         connection_keys(proxy, is_tcp, &mut keys);
+        if !is_tcp {
+            let head = file.limit_heads(&mut keys);
+            keys.set(Key::LimitsTargetBytes, size(head), proxy.section.id);
+        }
         let added = certificates
             .iter()
             .map(|(chain, key)| translation.certificate(chain, key, line.id, file.report));

@@ -7,21 +7,36 @@ use crate::key::Key;
 use crate::keys;
 use crate::report::{DirectiveId, ImportReport};
 
+const ONLY_CONNECTS: &str = "the health check only connects; see [group.check] and [group.agent]";
+
 pub(super) fn add_keys(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKeys) {
     if let Some((time, line)) = proxy.timeout(&["timeout:check"]) {
         keys::timeout(keys, Key::CheckTimeout, time, line.id, proxy.report);
     }
-    if let Some(line) = proxy.setting(&["option:httpchk"]) {
-        http_check(proxy, line, keys);
-    } else if let Some(line) = proxy.setting(&["option:mysql-check"]) {
-        database_check("mysql", line, keys);
-    } else if let Some(line) = proxy.setting(&["option:pgsql-check"]) {
-        database_check("postgresql", line, keys);
-    } else if let Some(line) = proxy.setting(&["option:redis-check"]) {
-        let step = r#"{ send = "PING\r\n", expect = "PONG" }"#;
-        keys.put(Key::CheckDialogue, "", step.to_owned(), line.id);
-    } else if proxy.setting(&["option:tcp-check"]).is_some() {
-        dialogue(proxy, keys);
+    // The last of these options replaces all others.
+    if let Some(line) = proxy.setting(&[
+        "option:httpchk",
+        "option:tcp-check",
+        "option:mysql-check",
+        "option:pgsql-check",
+        "option:redis-check",
+        "option:smtpchk",
+        "option:ldap-check",
+        "option:ssl-hello-chk",
+        "option:external-check",
+    ]) {
+        match line.word(1) {
+            "httpchk" => http_check(proxy, line, keys),
+            "tcp-check" => dialogue(proxy, keys),
+            "mysql-check" => database_check("mysql", line, keys),
+            "pgsql-check" => database_check("postgresql", line, keys),
+            "redis-check" => {
+                let step = r#"{ send = "PING\r\n", expect = "PONG" }"#;
+                keys.put(Key::CheckDialogue, "", step.to_owned(), line.id);
+            }
+            "external-check" => proxy.report.missing(line.id, ONLY_CONNECTS),
+            _ => proxy.report.different(line.id, ONLY_CONNECTS),
+        }
     }
     // Behind a tcp listener, the default would check a backend only after a failure.
     let mut lines = proxy.lines.iter().map(|(_, line)| line);
@@ -34,14 +49,43 @@ pub(super) fn add_keys(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKe
     }
 }
 
+/// Returns the lines with these keywords. Those of the proxy replace all of its defaults.
+fn steps<'a>(proxy: &ProxySection<'a>, keywords: &[&str]) -> Vec<&'a OldDirective> {
+    let mut lines = proxy.all(keywords);
+    let first_own = lines.iter().position(|line| line.id > proxy.section.id);
+    lines.split_off(first_own.unwrap_or(0))
+}
+
+/// Translates a `connect` step, which has the options of the server only with `default`.
+fn connect(line: &OldDirective, keys: &mut TomlKeys, report: &ImportReport) {
+    for (option, key, of_server) in [
+        ("ssl", Key::CheckTls, Key::TlsInsecureSkipVerify),
+        ("send-proxy", Key::CheckProxyProtocol, Key::ProxyProtocol),
+    ] {
+        let is_inherited = keys.has(key) || keys.has(of_server);
+        if line.has(option) || is_inherited && !line.has("default") {
+            keys.set(key, line.has(option), line.id);
+        }
+    }
+    if let Some(port) = line.after("port") {
+        keys.set(Key::CheckPort, port.parse().unwrap_or(0), line.id);
+    }
+    for option in ["addr", "alpn", "proto", "sni", "via-socks4"] {
+        if line.has(option) {
+            report.missing(line.id, format!("the check connects without {option}"));
+        }
+    }
+}
+
 fn dialogue(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
-    for (index, line) in proxy.all(&["tcp-check"]).into_iter().enumerate() {
+    let mut lines = steps(proxy, &["tcp-check", "option:httpchk"]);
+    lines.retain(|line| line.name() == "tcp-check");
+    for (index, line) in lines.into_iter().enumerate() {
         proxy.report.carried(line.id);
         let text = line.word(3);
         let step = match (line.word(1), line.word(2)) {
-            ("connect", "") if index == 0 => continue,
-            ("connect", "port") if index == 0 && line.words.len() == 4 => {
-                keys.set(Key::CheckPort, text.parse().unwrap_or(0), line.id);
+            ("connect", _) if index == 0 => {
+                connect(line, keys, proxy.report);
                 continue;
             }
             ("comment", _) => continue,
@@ -75,7 +119,11 @@ fn database_check(kind: &str, option: &OldDirective, keys: &mut TomlKeys) {
 
 fn http_check(proxy: &ProxySection<'_>, option: &OldDirective, keys: &mut TomlKeys) {
     let report = proxy.report;
-    let (method, path) = match option.rest(2) {
+    let mut lines = steps(proxy, &["http-check", "option:httpchk"]);
+    let has_request = lines.iter().any(|line| line.id == option.id);
+    lines.retain(|line| line.name() == "http-check");
+    let request = if has_request { option.rest(2) } else { &[] };
+    let (method, path) = match request {
         [] => ("OPTIONS", "/"),
         [path] => ("OPTIONS", &**path),
         [method, path, ..] => (&**method, &**path),
@@ -87,12 +135,12 @@ fn http_check(proxy: &ProxySection<'_>, option: &OldDirective, keys: &mut TomlKe
         option.id,
     );
     // Old versions take headers after the HTTP version.
-    for line in option.rest(4).join(" ").split("\r\n") {
+    for line in request.get(2..).unwrap_or_default().join(" ").split("\r\n") {
         if let Some((name, value)) = line.split_once(':') {
             add_header(name, value.trim(), option.id, keys, report);
         }
     }
-    for line in proxy.all(&["http-check"]) {
+    for (index, line) in lines.into_iter().enumerate() {
         let from = line.id;
         let text = line.word(3);
         report.carried(from);
@@ -107,19 +155,26 @@ fn http_check(proxy: &ProxySection<'_>, option: &OldDirective, keys: &mut TomlKe
                     add_header(&words[1], words[2].trim(), from, keys, report);
                 }
             }
-            ("connect", "") | ("comment", _) => {}
-            ("connect", "port") if line.words.len() == 4 => {
-                keys.set(Key::CheckPort, text.parse().unwrap_or(0), from);
-            }
+            ("comment", _) => {}
+            ("connect", _) if index == 0 => connect(line, keys, report),
             ("expect", "string") => keys.set_text(Key::CheckBody, &regex::escape(text), from),
             ("expect", "rstring") => keys.set_text(Key::CheckBody, text, from),
-            ("expect", _) if let Some(ranges) = expected_statuses(line) => {
+            ("expect", _)
+                if !keys.has(Key::CheckExpect)
+                    && let Some(ranges) = expected_statuses(line) =>
+            {
                 for range in ranges {
                     keys.push_text(Key::CheckExpect, &range, from);
                 }
             }
             _ => report.missing(from, "this step is left out; see [group.check]"),
         }
+    }
+    // A test of the body replaces that of the status.
+    if let Some(body) = keys.find(Key::CheckBody)
+        && !keys.has(Key::CheckExpect)
+    {
+        keys.push_text(Key::CheckExpect, "200-599", body.from);
     }
 }
 

@@ -32,6 +32,7 @@ pub(super) enum Fetch {
     /// The server name in a TLS handshake that HAProxy relays.
     RelayedSni,
     HelloType,
+    HelloVersion,
     RequestId,
     ServerName,
     BackendName,
@@ -118,6 +119,7 @@ impl Fetch {
             "ssl_fc_sni" => Fetch::Sni,
             "ssl_sni" => Fetch::RelayedSni,
             "ssl_hello_type" => Fetch::HelloType,
+            "ssl_ver" => Fetch::HelloVersion,
             "unique-id" | "uuid" => Fetch::RequestId,
             "srv_name" => Fetch::ServerName,
             "be_name" => Fetch::BackendName,

@@ -251,7 +251,8 @@ impl AclComparison {
 
     fn for_handshake(&self, sample: &Sample, place: &AclPlace<'_>) -> Option<Predicate> {
         match sample.fetch {
-            Fetch::HelloType => {
+            Fetch::HelloVersion if self.tests_presence() != Some(true) => None,
+            Fetch::HelloType | Fetch::HelloVersion => {
                 let text = "weir treats connections without TLS like those with an unknown name";
                 place.report.different(place.from, text);
                 Some(Predicate::constant(true))
@@ -354,7 +355,7 @@ impl AclComparison {
         }
         let predicate = self.whole(&Attribute::Path)?;
         if predicate.value().is_none() {
-            place.report.different(place.from, DECODED_PATH);
+            place.report.routine(place.from, DECODED_PATH);
         }
         Some(predicate)
     }
@@ -383,7 +384,7 @@ impl AclComparison {
             return self.whole(&Attribute::Header("host".to_owned()));
         };
         let text = "weir ignores the port, the letter case and a final dot of a host";
-        place.report.different(place.from, text);
+        place.report.routine(place.from, text);
         Some(by_site)
     }
 

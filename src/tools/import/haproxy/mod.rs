@@ -23,10 +23,13 @@ mod variables;
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 
+use weir_nginx::{bytes, milliseconds};
+
 use crate::directive::{EnvironmentLookup, OldDirective};
-use crate::document::SectionKind;
+use crate::document::{SectionKind, TomlKeys};
 use crate::files::ConfigDirectory;
 use crate::key::Key;
+use crate::keys::{HEAD_BYTES, HEAD_BYTES_MAX, head_bytes};
 use crate::model::Translation;
 use crate::report::{ImportReport, matches_wildcard};
 use parse::HaproxyParser;
@@ -83,7 +86,7 @@ pub(crate) fn translate(
     if let Some(limit) = file.global.setting(&["maxconn"])
         && let Some(number) = report.read(limit.id, limit.word(1).parse::<u32>().ok())
     {
-        report.different(
+        report.routine(
             limit.id,
             "near this limit weir rejects new connections; see [overload]",
         );
@@ -238,6 +241,16 @@ impl<'a> HaproxyFile<'a> {
         Some(found)
     }
 
+    /// Sets the limit for heads, which must fit into one buffer of HAProxy. Returns that limit.
+    fn limit_heads(&self, keys: &mut TomlKeys) -> u64 {
+        let Some(line) = self.global.setting(&["tune.bufsize"]) else {
+            return HEAD_BYTES;
+        };
+        let size = self.report.read(line.id, bytes(line.word(1))).unwrap_or(0);
+        head_bytes(keys, size, line.id, self.report);
+        size.clamp(HEAD_BYTES, HEAD_BYTES_MAX)
+    }
+
     fn backend(&self, name: &str) -> Option<&ProxySection<'a>> {
         self.backends.get(name).map(|at| &self.proxies[*at])
     }
@@ -306,6 +319,6 @@ impl<'a> ProxySection<'a> {
     /// Returns the milliseconds of a timeout, with its line.
     fn timeout(&self, keywords: &[&str]) -> Option<(Option<u64>, &'a OldDirective)> {
         let line = self.setting(keywords)?;
-        Some((crate::directive::milliseconds(line.words.last()?, 1), line))
+        Some((milliseconds(line.words.last()?, 1), line))
     }
 }

@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use crate::directive::{EnvironmentLookup, OldDirective, is_upper_case, reject_template};
+use weir_nginx::reject_template;
+
+use crate::directive::{EnvironmentLookup, OldDirective, is_upper_case};
 use crate::report::ImportReport;
 
 /// Limits what `setenv` can make of variables that contain each other.
@@ -61,7 +63,7 @@ impl<'a> HaproxyParser<'a> {
             return Ok(());
         }
         for word in &words {
-            reject_template(file, line, word)?;
+            reject_template(word).map_err(|what| format!("{file}:{line}: {what}"))?;
         }
         let is_active = self
             .blocks

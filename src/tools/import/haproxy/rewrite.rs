@@ -72,7 +72,7 @@ pub(super) fn rule(
         report.different(from, "weir changes only the path, and keeps the query");
     }
     if rewrite.regex != WHOLE_PATH {
-        report.different(from, DECODED_PATH);
+        report.routine(from, DECODED_PATH);
     }
     if !rewrite.with.starts_with('/') || rewrite.with.starts_with("/$") {
         report.different(from, "in weir, the new path begins with exactly one slash");

@@ -29,7 +29,9 @@ pub(super) const REQUEST_STEPS: [&str; 8] = [
 ];
 
 /// The differences from weir that apply to every HTTP frontend.
-const GENERAL_DIFFERENCES: [&str; 4] = [
+const GENERAL_DIFFERENCES: [&str; 6] = [
+    "a client that leaves aborts its request, as with abortonclose; see ignore_client_abort",
+    "weir responds with 400 to a request whose lines end in a bare LF",
     "weir responds with 400 to a target with bytes outside ASCII and to a malformed host; on a \
      site with rules for paths, also to a path with a \"..\" segment, a backslash or a leading \
      \"//\"",

@@ -1,9 +1,11 @@
 //! A `server` line: its address and options.
 
+use weir_nginx::milliseconds;
+
 use super::bind::without_family;
 use super::fetch::{Fetch, Sample};
 use super::{HaproxyFile, table};
-use crate::directive::{OldDirective, milliseconds};
+use crate::directive::OldDirective;
 use crate::document::TomlKeys;
 use crate::key::Key;
 use crate::keys;
@@ -150,7 +152,7 @@ impl ServerKeys {
             "agent-send" => shared.set_text(Key::AgentSend, words.value(), from),
             "weight" => own.set(Key::Weight, words.number(), from),
             "maxconn" => match words.number() {
-                0 => own.0.retain(|key| key.name != Key::RequestsMax),
+                0 => own.remove(Key::RequestsMax),
                 limit => own.set(Key::RequestsMax, limit, from),
             },
             "backup" => own.set(Key::Backup, true, from),
@@ -180,7 +182,11 @@ impl ServerKeys {
                             check.interval_down_max";
                 report.different(from, text);
             }
-            "check-ssl" => shared.set(Key::CheckTls, true, from),
+            "check-ssl" | "no-check-ssl" => shared.set(Key::CheckTls, option == "check-ssl", from),
+            "check-send-proxy" => shared.set(Key::CheckProxyProtocol, true, from),
+            "no-backup" => own.remove(Key::Backup),
+            "enabled" => own.remove(Key::State),
+            "no-send-proxy" | "no-send-proxy-v2" => shared.remove(Key::ProxyProtocol),
             "check" | "no-check" | "ssl" | "no-ssl" | "agent-check" => {}
             "verify" | "ca-file" | "crt" | "sni" | "verifyhost" | "ssl-min-ver" => {
                 words.skip_value()

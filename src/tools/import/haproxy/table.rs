@@ -1,7 +1,7 @@
 //! The keywords of HAProxy that are not translated, with their entries in the report. A keyword of
 //! two words, such as `option httplog`, has a colon between them here.
 
-use crate::report::Fidelity::{Different, Missing, NotNeeded};
+use crate::report::Fidelity::{Different, Missing, NotNeeded, Routine};
 use crate::report::FixedEntry;
 
 /// Actions that neither keep requests out nor decide where they go.
@@ -12,44 +12,62 @@ pub(super) const HARMLESS_ACTIONS: &str = "track-sc* sc-* set-var* unset-var* ca
 
 /// Options of `bind` and `server` that do not affect requests, without and with a value.
 pub(super) const TUNING_FLAGS: &str = "tfo defer-accept no-sslv* no-tlsv* no-ssl-reuse ssl-reuse \
-    prefer-client-ciphers allow-0rtt enabled no-backup no-ca-names tls-tickets stick \
-    no-send-proxy* no-agent-check check-send-proxy";
+    prefer-client-ciphers allow-0rtt no-ca-names tls-tickets stick no-agent-check";
 pub(super) const TUNING_OPTIONS: &str = "name id nice process thread shards mss tcp-ut npn \
-    init-addr init-state resolvers resolve-* pool-* max-reuse cookie guid* log-proto";
+    init-addr resolvers resolve-* cookie guid* log-proto";
 
 /// Options of `bind` and `server` for which weir keeps its own behavior, without and with a value.
 pub(super) const IGNORED_FLAGS: &str = "force-tlsv1* non-stick";
 pub(super) const IGNORED_OPTIONS: &str = "ciphers ciphersuites curves ecdhe sigalgs ssl-max-ver \
     tls-ticket-keys minconn maxqueue error-limit observe on-error check-alpn check-proto check-sni \
-    proxy-v2-options ws";
+    proxy-v2-options ws init-state pool-* max-reuse";
 
 pub(super) const ENTRIES: &[FixedEntry] = &[
     (
         "daemon user group uid gid chroot pidfile ulimit-n master-worker mworker-* debug quiet \
          insecure-* set-dumpable setcap zero-warning strict-limits expose-* node description \
-         localpeer *setenv resetenv default-path unix-bind hard-stop-after grace id guid enabled",
+         localpeer *setenv resetenv default-path unix-bind id guid enabled",
         NotNeeded,
         "the service manager starts and confines weir; see docs/start/install.md",
+    ),
+    (
+        "hard-stop-after grace timeout:client-fin timeout:server-fin timeout:tarpit \
+         timeout:client-hs tcp-request:inspect-delay *tcpka-*",
+        Routine,
+        "weir uses its own time limits; see [shutdown], [upgrade] and timeouts",
+    ),
+    (
+        "tune.http.maxhdr",
+        Different,
+        "a request may have 100 headers; see limits.fields",
+    ),
+    (
+        "option:prefer-last-server",
+        Different,
+        "weir balances each request, except those of NTLM and Negotiate",
     ),
     (
         "tune.* nbproc nbthread cpu-* thread-group* bind-process maxpipes maxzlibmem maxcomp* \
          nosplice noepoll nokqueue nopoll noreuseport fd-hard-limit spread-checks \
          max-spread-checks fullconn option:splice-* option:tcp-smart-* option:http-no-delay \
-         option:http-use-htx option:nolinger option:independent-streams option:prefer-last-server \
+         option:http-use-htx option:nolinger option:independent-streams \
          filter:compression compression:offload compression:direction hash-type numa-* \
          busy-polling",
         NotNeeded,
         "weir sizes and tunes its workers, buffers and tables by itself",
     ),
     (
-        "option:http-keep-alive option:http-server-close option:httpclose option:forceclose \
-         option:http-pretend-keepalive option:tcpka option:clitcpka option:srvtcpka *tcpka-* \
-         option:abortonclose option:redispatch redispatch \
-         option:http-ignore-probes option:idle-close-on-response timeout:client-fin \
-         timeout:server-fin timeout:tarpit option:contstats option:socket-stats \
-         tcp-request:inspect-delay timeout:client-hs",
+        "option:http-server-close option:httpclose option:forceclose",
+        Different,
+        "this line closes no connections; to close those to a backend, set idle_connections_max = \
+         0 in its group",
+    ),
+    (
+        "option:http-keep-alive option:http-pretend-keepalive *tcpka option:abortonclose \
+         option:redispatch redispatch option:http-ignore-probes option:idle-close-on-response \
+         option:contstats option:socket-stats",
         NotNeeded,
-        "weir keeps connections alive, probes them, and retries at another backend by default",
+        "weir does by default what this option turns on",
     ),
     (
         "log log-tag log-send-hostname option:dontlognull option:dontlog-normal option:logasap \
@@ -76,12 +94,12 @@ pub(super) const ENTRIES: &[FixedEntry] = &[
     ),
     (
         "stats:*",
-        Different,
+        Routine,
         "statistics and commands are in the admin interface: its dashboard, weir top and weir ctl",
     ),
     (
         "log-format log-format-sd",
-        Different,
+        Routine,
         "the access log has the format httplog; for another one, see template in [access_log]",
     ),
     (
@@ -98,11 +116,6 @@ pub(super) const ENTRIES: &[FixedEntry] = &[
         "monitor",
         Different,
         "monitor_path fails only while the node drains or is cut off from its backends",
-    ),
-    (
-        "option:smtpchk option:ldap-check option:ssl-hello-chk",
-        Different,
-        "the health check only connects; see dialogue and tls in [group.check]",
     ),
     (
         "option:accept-invalid-http-request option:accept-unsafe-violations-in-http-request",
@@ -140,7 +153,8 @@ pub(super) const ENTRIES: &[FixedEntry] = &[
         "timeout:* clitimeout srvtimeout contimeout retries retry-on balance maxconn mode \
          default-server default_backend errorfile errorfiles option:forwardfor option:httpchk \
          option:tcp-check http-check tcp-check http-reuse compression:* cookie backlog \
-         option:http-buffer-request unique-id-header",
+         option:http-buffer-request unique-id-header *chk option:ldap-check option:mysql-check \
+         option:pgsql-check option:redis-check",
         NotNeeded,
         "has no effect in this place, or a later line replaces it",
     ),

@@ -1,12 +1,11 @@
 //! Who may use a location: addresses, passwords, other services and rate limits.
 
+use weir_nginx::{RequestVariable, pcre};
+
 use super::location::LocationBlock;
 use super::place::{PlaceContent, RequestPlace};
 use super::scope::NginxScope;
-use super::value::RequestVariable;
-use super::{
-    NginxImport, auth_request, descendants, parse, pcre, real_ip, table, upstream, variables,
-};
+use super::{NginxImport, auth_request, descendants, parse, real_ip, table, upstream, variables};
 use crate::directive::OldDirective;
 use crate::document::{TomlKeys, file_content, quoted};
 use crate::key::Key;

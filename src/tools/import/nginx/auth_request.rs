@@ -1,12 +1,14 @@
 //! Translates `auth_request` as a whole: the location that it asks, the headers that
 //! `auth_request_set` copies from the response, and the `error_page` that leads to the login.
 
+use weir_nginx::RequestVariable;
+
 use super::condition::{self, IfCondition, ValueTest};
 use super::location::{self, LocationBlock};
 use super::place::{PlaceContent, RequestPlace};
 use super::proxy::PassTarget;
 use super::scope::NginxScope;
-use super::value::{RequestVariable, WordValue};
+use super::value::WordValue;
 use super::variables::{self, QueryState};
 use super::{NginxImport, table, upstream};
 use crate::directive::OldDirective;
@@ -220,9 +222,9 @@ fn sent_header(scope: &NginxScope<'_>, header: &OldDirective) -> Result<Option<S
     let name = header.word(1);
     if matches!(
         &*name.to_ascii_lowercase(),
-        "host" | "connection" | "upgrade" | "content-length" | "transfer-encoding"
+        "host" | "connection" | "upgrade" | "content-length" | "transfer-encoding" | "proxy"
     ) {
-        let why = "weir sets this header for the service itself";
+        let why = "weir sets or removes this header for the service itself";
         scope.report.not_needed(header.id, why);
         return Ok(None);
     }

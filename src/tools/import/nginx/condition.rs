@@ -1,8 +1,10 @@
 //! Translates tests of variables, as `if` and `map` make them, into conditions on the request.
 
-use super::pcre::{self, Enclosure};
+use weir_nginx::pcre::{self, Enclosure};
+use weir_nginx::{RequestVariable, condition_words};
+
 use super::scope::NginxScope;
-use super::value::{RequestVariable, WordValue};
+use super::value::WordValue;
 use super::variables::{self, ValueCase};
 use super::{access, listen, table};
 use crate::directive::OldDirective;
@@ -54,14 +56,7 @@ const COOKIE: Enclosure = Enclosure {
 
 impl<'w> IfCondition<'w> {
     pub(super) fn parse(block: &'w OldDirective) -> IfCondition<'w> {
-        let mut words: Vec<&str> = block.rest(1).iter().map(String::as_str).collect();
-        if let Some(last) = words.pop() {
-            words.extend(last.strip_suffix(')').filter(|word| !word.is_empty()));
-        }
-        if let Some(first) = words.first_mut() {
-            *first = first.strip_prefix('(').unwrap_or(first);
-        }
-        let (variable, operator, test) = match *words.strip_prefix(&[""]).unwrap_or(&words) {
+        let (variable, operator, test) = match condition_words(block.rest(1))[..] {
             [variable] => (variable, "", ValueTest::IsTrue),
             [operator, path] => {
                 let is_negated = operator.starts_with('!');
@@ -285,7 +280,7 @@ pub(super) fn passes(
     {
         scope.server().depends_on_newlines.set(true);
         let text = "paths with %0A get 400, because regexes treat a newline differently in weir";
-        scope.report.different(from, text);
+        scope.report.routine(from, text);
     }
     let Some(variable) = value.variable() else {
         if matches!(test, ValueTest::IsTrue) && !matches!(value.beginning(), "" | "0") {

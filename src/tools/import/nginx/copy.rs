@@ -6,10 +6,12 @@
 use std::collections::{HashMap, HashSet};
 use std::fmt::Write as _;
 
+use weir_nginx::{WordPiece, pieces};
+
 use super::delegate::DelegateEndpoint;
 use super::descendants;
 use super::parse::{SCRIPT, UNREAD_INCLUDE};
-use crate::directive::{OldDirective, WordPiece, pieces};
+use crate::directive::OldDirective;
 use crate::files::{self, ConfigDirectory};
 use crate::report::{DirectiveId, is_among};
 

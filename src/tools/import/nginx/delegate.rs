@@ -81,6 +81,9 @@ impl DelegateNeed {
         let content = places.iter().find_map(|place| match place.content() {
             PlaceContent::Files(files) if !place.is_error_page() => Some((files.id, FILES)),
             PlaceContent::Handler(handler) => Some((handler.id, HANDLER)),
+            PlaceContent::Proxy(pass) if place.scope.variables.has_compound_map(pass.word(1)) => {
+                Some((pass.id, HANDLER))
+            }
             _ => Some((place.file_test()?.id, FILES)),
         });
         let (from, why) = content.or(download.map(|internal| (internal, FILES)))?;
@@ -111,7 +114,8 @@ impl Delegate {
         let mut keys = TomlKeys::default();
         keys.push_text(Key::Backends, &endpoint.address.to_string(), from);
         keys.set(Key::Check, false, from);
-        // nginx applies the timeouts of the server.
+        // nginx applies the limits and timeouts of the server.
+        keys.set_text(Key::LimitsHeadBytes, "64KiB", from);
         keys.set_text(Key::TimeoutsResponse, "24h", from);
         keys.set_text(Key::TimeoutsTunnel, "24h", from);
         let token = format!("Weir-Token: {}", endpoint.token);

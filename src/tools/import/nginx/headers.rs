@@ -1,14 +1,18 @@
 //! Headers of requests and responses whose values may have variables.
 
+use weir_nginx::RequestVariable;
+
 use super::scope::{NginxScope, has_unknown};
 use super::table;
-use super::value::{RequestVariable, ValuePart, WordValue};
+use super::value::{ValuePart, WordValue};
 use super::variables::{self, ValueCase};
 use crate::directive::OldDirective;
 use crate::document::TomlKeys;
 use crate::keys::{self, HeaderChange};
-use crate::predicate::Predicate;
+use crate::predicate::{Attribute, Predicate};
 use crate::routes::{ProxyRule, RuleEffect};
+
+const PROTO: &str = "x-forwarded-proto";
 
 /// Each case can multiply the routes.
 const CASES_MAX: usize = 8;
@@ -41,6 +45,15 @@ pub(super) fn rules(
         return vec![ProxyRule::change(header.keys(None), from)];
     }
     let cases = variables::cases(scope, word, from);
+    if change == HeaderChange::SetInRequest
+        && name.eq_ignore_ascii_case(PROTO)
+        && is_proto_or_scheme(&cases)
+    {
+        scope
+            .report
+            .different(from, "weir keeps this header only from trusted_proxies");
+        return Vec::new();
+    }
     let is_known = cases.len() <= CASES_MAX
         && cases
             .iter()
@@ -74,6 +87,20 @@ pub(super) fn rules(
         rules.push(ProxyRule::new(when, change, from));
     }
     rules
+}
+
+/// Recognizes the usual map that keeps `X-Forwarded-Proto` or else sets it, as weir does anyway.
+fn is_proto_or_scheme(cases: &[ValueCase]) -> bool {
+    let [absent, present] = cases else {
+        return false;
+    };
+    let mut tests_proto = !has_unknown(&absent.when);
+    absent.when.each_test(&mut |test| {
+        tests_proto &= test.attribute == Attribute::Header(PROTO.to_owned())
+    });
+    tests_proto
+        && absent.value == RequestVariable::Scheme.into()
+        && present.value == RequestVariable::Header(PROTO.to_owned()).into()
 }
 
 impl HeaderDirective<'_, '_> {

@@ -5,10 +5,12 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
+use weir_nginx::bytes;
+
 use super::condition::ValueTest;
 use super::scope::NginxScope;
 use super::{real_ip, upstream};
-use crate::directive::{OldDirective, bytes};
+use crate::directive::OldDirective;
 use crate::document::{TomlKeys, size};
 use crate::key::Key;
 use crate::keys::{self, FORBIDDEN};
@@ -361,16 +363,32 @@ fn listener_keys(listen: &OldDirective, scope: &NginxScope<'_>, trust: &TomlKeys
         let number: u64 = requests.word(1).parse().unwrap_or(0);
         keys.set(Key::LimitsRequestsPerConnection, number, requests.id);
     }
-    if let Some(buffers) = scope.setting("large_client_header_buffers") {
-        let each = bytes(buffers.word(2)).unwrap_or(0).clamp(8 << 10, 64 << 10);
-        keys.set(
-            Key::LimitsHeadBytes,
-            size((2 * each).min(64 << 10)),
-            buffers.id,
-        );
-        keys.set(Key::LimitsTargetBytes, size(each), buffers.id);
+    if !scope.is_stream() {
+        head_limits(listen, scope, &mut keys);
     }
     keys
+}
+
+/// nginx reads a head into one small buffer and several large ones. A line must fit into one.
+fn head_limits(listen: &OldDirective, scope: &NginxScope<'_>, keys: &mut TomlKeys) {
+    let small = scope.setting("client_header_buffer_size");
+    let large = scope.setting("large_client_header_buffers");
+    let first = small.and_then(|small| bytes(small.word(1))).unwrap_or(0);
+    let count = large.and_then(|large| bytes(large.word(1))).unwrap_or(4);
+    let each = large
+        .and_then(|large| bytes(large.word(2)))
+        .unwrap_or(8 << 10);
+    let from = large.or(small).unwrap_or(listen).id;
+    keys::head_bytes(
+        keys,
+        each.saturating_mul(count).saturating_add(first),
+        from,
+        scope.report,
+    );
+    let line = each.max(first).min(keys::HEAD_BYTES_MAX);
+    if line > 8 << 10 {
+        keys.set(Key::LimitsTargetBytes, size(line), from);
+    }
 }
 
 fn tls_keys(listen: &OldDirective, scope: &NginxScope<'_>, keys: &mut TomlKeys) {

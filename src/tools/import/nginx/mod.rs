@@ -9,7 +9,6 @@ mod headers;
 mod listen;
 mod location;
 mod parse;
-mod pcre;
 mod place;
 mod proxy;
 mod real_ip;
@@ -180,6 +179,9 @@ impl<'a> NginxImport<'a> {
         }
         let frontends = addresses.into_frontends(outer.is_stream(), report);
         if !frontends.is_empty() && !outer.is_stream() {
+            for opening in table::OPENINGS {
+                report.note_everywhere(Fidelity::Different, opening);
+            }
             for difference in table::GENERAL_DIFFERENCES {
                 report.different_everywhere(difference);
             }

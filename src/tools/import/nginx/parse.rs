@@ -1,14 +1,12 @@
 //! Reads nginx.conf and the files that it includes.
 
 use std::collections::HashSet;
-use std::iter::Peekable;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::str::Chars;
 
-use crate::directive::{
-    EnvironmentLookup, OldDirective, WordPiece, is_upper_case, pieces, reject_template,
-};
+use weir_nginx::{NginxLexer, NginxSyntaxError, WordPiece, pieces};
+
+use crate::directive::{EnvironmentLookup, OldDirective, is_upper_case};
 use crate::files::{self, ConfigDirectory};
 use crate::keys::FORBIDDEN;
 use crate::report::{DirectiveId, ImportReport};
@@ -53,12 +51,6 @@ struct NginxParser<'a> {
     files_read: usize,
 }
 
-struct NginxLexer<'t> {
-    file: Rc<str>,
-    chars: Peekable<Chars<'t>>,
-    line: usize,
-}
-
 /// Returns the directives of a file, with those of its includes in their places.
 ///
 /// # Errors
@@ -92,58 +84,49 @@ impl NginxParser<'_> {
     ) -> Result<Vec<OldDirective>, String> {
         self.bytes_read += text.len();
         self.files_read += 1;
-        let mut lexer = NginxLexer {
-            file: name.into(),
-            chars: text.chars().peekable(),
-            line: 1,
-        };
-        self.block(&mut lexer, None, depth, owner)
+        self.block(&name.into(), &mut NginxLexer::new(text), None, depth, owner)
     }
 
     /// Reads directives up to the end of the file, or of the block that begins in line `opened`.
     fn block(
         &mut self,
+        file: &Rc<str>,
         lexer: &mut NginxLexer<'_>,
         opened: Option<usize>,
         depth: usize,
         owner: Option<DirectiveId>,
     ) -> Result<Vec<OldDirective>, String> {
         let mut directives = Vec::new();
-        loop {
-            let (line, words, end) = lexer.statement()?;
-            match (words.is_empty(), end, opened) {
-                (true, None, None) | (true, Some('}'), Some(_)) => return Ok(directives),
-                (true, None, Some(line)) => {
-                    return lexer.error(line, "this block has no closing }");
-                }
-                (true, Some(end), _) => return lexer.error(line, &format!("unexpected {end}")),
-                (false, None | Some('}'), _) => {
-                    return lexer.error(line, "this directive has no ;");
-                }
-                (false, Some(_), _) => {}
-            }
+        let locate = |error: NginxSyntaxError| format!("{file}:{}: {}", error.line, error.what);
+        while let Some(statement) = lexer.statement(opened).map_err(locate)? {
+            let line = statement.line;
             if depth >= DEPTH_MAX {
-                return lexer.error(line, "too many blocks or includes inside each other");
+                return Err(format!(
+                    "{file}:{line}: too many blocks or includes inside each other"
+                ));
             }
             if self.bytes_read > BYTES_MAX || self.files_read > FILES_MAX {
-                return lexer.error(line, "the files are too many or too large together");
+                return Err(format!(
+                    "{file}:{line}: the files are too many or too large together"
+                ));
             }
-            let id = owner.unwrap_or_else(|| self.report.add(&lexer.file, line, &words));
-            let mut directive = plain_directive(id, words);
+            let id = owner.unwrap_or_else(|| self.report.add(file, line, &statement.words));
+            let mut directive = plain_directive(id, statement.words);
             self.expand(&mut directive);
-            if end == Some('{') && directive.name().ends_with("_block") {
-                let words = vec![SCRIPT.to_owned(), lexer.script(line)?];
+            if statement.opens_block && directive.name().ends_with("_block") {
+                let words = vec![SCRIPT.to_owned(), lexer.script(line).map_err(locate)?];
                 directive.block.push(plain_directive(id, words));
-            } else if end == Some('{') {
+            } else if statement.opens_block {
                 let is_data = DATA_BLOCKS.contains(&directive.name());
                 let owner = owner.or(is_data.then_some(id));
-                directive.block = self.block(lexer, Some(line), depth + 1, owner)?;
+                directive.block = self.block(file, lexer, Some(line), depth + 1, owner)?;
             } else if directive.name() == "include" {
                 directives.extend(self.include(&directive, depth, owner)?);
                 continue;
             }
             directives.push(directive);
         }
+        Ok(directives)
     }
 
     /// Replaces environment variables, as `envsubst` does in the templates of container images.
@@ -262,101 +245,4 @@ fn shown(path: &Path) -> String {
         .filter(|here| here.parent().is_some())
         .and_then(|here| path.strip_prefix(here).ok());
     relative.unwrap_or(path).display().to_string()
-}
-
-impl NginxLexer<'_> {
-    fn next(&mut self) -> Option<char> {
-        let next = self.chars.next();
-        self.line += usize::from(next == Some('\n'));
-        next
-    }
-
-    fn error<T>(&self, line: usize, what: &str) -> Result<T, String> {
-        Err(format!("{}:{line}: {what}", self.file))
-    }
-
-    /// Returns the first line and the words of a directive, and the `;` or brace that ends it.
-    fn statement(&mut self) -> Result<(usize, Vec<String>, Option<char>), String> {
-        let mut words = Vec::new();
-        let mut line = self.line;
-        loop {
-            if words.is_empty() {
-                line = self.line;
-            }
-            let first = self.next();
-            let pair: String = first.iter().chain(self.chars.peek()).collect();
-            reject_template(&self.file, self.line, &pair)?;
-            match first {
-                None | Some(';' | '{' | '}') => return Ok((line, words, first)),
-                Some('#') => while self.next().is_some_and(|c| c != '\n') {},
-                Some(quote @ ('"' | '\'')) => words.push(self.quoted(quote)?),
-                Some(c) if c.is_whitespace() => {}
-                Some(c) => words.push(self.word(c)),
-            }
-        }
-    }
-
-    fn word(&mut self, first: char) -> String {
-        let mut word = String::new();
-        let mut current = Some(first);
-        while let Some(c) = current {
-            self.push(&mut word, c);
-            current = self.chars.next_if(|next| {
-                !next.is_whitespace() && *next != ';' && (*next != '{' || c == '$')
-            });
-        }
-        word
-    }
-
-    fn quoted(&mut self, quote: char) -> Result<String, String> {
-        let line = self.line;
-        let mut word = String::new();
-        loop {
-            match self.next() {
-                None => return self.error(line, &format!("this string has no closing {quote}")),
-                Some(c) if c == quote => return Ok(word),
-                Some(c) => self.push(&mut word, c),
-            }
-        }
-    }
-
-    /// Appends a character, or the meaning of the escape that it begins.
-    fn push(&mut self, word: &mut String, c: char) {
-        if c != '\\' {
-            return word.push(c);
-        }
-        match self.next() {
-            Some('n') => word.push('\n'),
-            Some('r') => word.push('\r'),
-            Some('t') => word.push('\t'),
-            Some(plain @ ('"' | '\'' | '\\')) => word.push(plain),
-            other => word.extend([c].into_iter().chain(other)),
-        }
-    }
-
-    /// Returns a block of Lua without its braces.
-    fn script(&mut self, line: usize) -> Result<String, String> {
-        let mut code = String::new();
-        let mut depth = 1_usize;
-        // The character that ends the current string or comment.
-        let mut closing = None;
-        while let Some(c) = self.next() {
-            match (c, closing) {
-                ('\\', Some('"' | '\'')) => {
-                    code.push(c);
-                    code.extend(self.next());
-                    continue;
-                }
-                (_, Some(end)) => closing = (c != end).then_some(end),
-                ('"' | '\'', None) => closing = Some(c),
-                ('-', None) if self.chars.peek() == Some(&'-') => closing = Some('\n'),
-                ('{', None) => depth += 1,
-                ('}', None) if depth == 1 => return Ok(code),
-                ('}', None) => depth -= 1,
-                (_, None) => {}
-            }
-            code.push(c);
-        }
-        self.error(line, "this block has no closing }")
-    }
 }

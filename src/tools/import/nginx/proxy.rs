@@ -1,10 +1,12 @@
 //! `proxy_pass` and the settings that shape the request for the backend.
 
+use weir_nginx::{RequestVariable, pcre};
+
 use super::place::RequestPlace;
 use super::scope::NginxScope;
-use super::value::{RequestVariable, WordValue};
+use super::value::WordValue;
 use super::variables::{self, QueryState};
-use super::{NginxImport, access, auth_request, headers, pcre, response, table, upstream};
+use super::{NginxImport, access, auth_request, headers, response, table, upstream};
 use crate::directive::OldDirective;
 use crate::document::{TomlKeys, quoted};
 use crate::key::Key;
@@ -225,6 +227,7 @@ impl<'a> ProxyPass<'_, 'a> {
         }
         if let Some(read) = scope.setting(&format!("{prefix}_read_timeout"))
             && scope.is_in_location(read)
+            && !upstream::retries_timeouts(import, &scope, target)
         {
             upstream::response_timeouts(read, &mut keys, scope.report);
         }
@@ -254,7 +257,7 @@ impl<'a> ProxyPass<'_, 'a> {
             && !self.is_path_final
         {
             let prefix = self.place.location()?.pattern;
-            scope.report.different(from, table::DECODED_PATH);
+            scope.report.routine(from, table::DECODED_PATH);
             if scope.variables.has_original_path() {
                 return Some(replace_prefix(prefix, with, from));
             }
@@ -283,7 +286,7 @@ impl<'a> ProxyPass<'_, 'a> {
         }
         let without_query = own.strip_suffix(&RequestVariable::Query);
         let keys = replace_whole(without_query.as_ref().unwrap_or(own), from)?;
-        report.different(from, table::DECODED_PATH);
+        report.routine(from, table::DECODED_PATH);
         if own.has(&RequestVariable::Path) {
             report.different(from, table::DECODED_NEWLINE);
         }
@@ -396,7 +399,17 @@ fn replacement(scope: &NginxScope<'_>, directive: &OldDirective) -> Option<Strin
     let Some(regex) = old.strip_prefix('~') else {
         let prefix = variables::constant(scope, old, directive.id)?;
         let with = variables::value(scope, directive.word(2), directive.id)?;
-        return Some(replacement_table("prefix", &prefix, &with.template()?));
+        let with = with.template()?;
+        if directive.name() == "proxy_cookie_domain" {
+            // nginx compares whole domains, without regard to case or a leading dot.
+            let regex = format!("(?i)^{}$", regex::escape(prefix.trim_start_matches('.')));
+            return Some(replacement_table(
+                "regex",
+                &regex,
+                with.trim_start_matches('.'),
+            ));
+        }
+        return Some(replacement_table("prefix", &prefix, &with));
     };
     let flag = if regex.starts_with('*') { "(?i)" } else { "" };
     let regex = regex.trim_start_matches('*');

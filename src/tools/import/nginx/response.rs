@@ -2,11 +2,13 @@
 
 use std::path::PathBuf;
 
+use weir_nginx::{RequestVariable, bytes, milliseconds};
+
 use super::place::{PlaceContent, RequestPlace};
 use super::scope::NginxScope;
-use super::value::{RequestVariable, WordValue};
+use super::value::WordValue;
 use super::{NginxImport, access, auth_request, headers, table, variables};
-use crate::directive::{OldDirective, bytes, milliseconds};
+use crate::directive::OldDirective;
 use crate::document::{TomlKeys, file_content, quoted, size};
 use crate::files;
 use crate::key::Key;
@@ -95,7 +97,7 @@ pub(super) fn redirect(
     let regex = template.regex.as_deref();
     let keys = keys::redirect(status, &template.text, regex, from, scope.report)?;
     if url.has_decoded_path() {
-        scope.report.different(from, table::DECODED_PATH);
+        scope.report.routine(from, table::DECODED_PATH);
     }
     if url.has(&RequestVariable::Path) {
         scope.report.different(from, table::DECODED_NEWLINE);
@@ -352,15 +354,10 @@ fn expiry(scope: &NginxScope<'_>, keys: &mut TomlKeys) {
     let Some(expires) = scope.enabled("expires") else {
         return;
     };
-    let value = match expires.word(1) {
-        "max" => Some("max-age=315360000".to_owned()),
-        time if time == "epoch" || time.starts_with('-') => Some("no-cache".to_owned()),
-        time => milliseconds(time.trim_start_matches('+'), 1000)
-            .map(|time| format!("max-age={}", time / 1000)),
-    };
+    let value = weir_nginx::cache_control(expires.word(1));
     if let Some(value) = scope.report.read(expires.id, value) {
         let text = "weir sends Cache-Control, but no Expires";
-        scope.report.different(expires.id, text);
+        scope.report.routine(expires.id, text);
         let line = quoted(&format!("Cache-Control: {value}"));
         keys.put(Key::ResponseSetHeader, "cache-control", line, expires.id);
     }

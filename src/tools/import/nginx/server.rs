@@ -4,16 +4,19 @@
 //! A `rewrite` does not change the route at once. The new path becomes the value of `$uri`, later
 //! tests are translated back into tests of the client's path, and only `proxy_pass` writes it.
 
+use weir_nginx::RequestVariable;
+
 use super::condition::{self, IfCondition, ValueTest};
 use super::location::{self, LocationBlock, LocationChoice};
 use super::place::{PlaceContent, RequestPlace};
 use super::response::{self, OwnResponse};
 use super::scope::has_unknown;
-use super::value::{RequestVariable, ValuePart, WordValue};
+use super::value::{ValuePart, WordValue};
 use super::variables::{self, QueryState};
 use super::{NginxImport, access, proxy, table};
 use crate::directive::OldDirective;
 use crate::keys::{CLOSED, fixed_response};
+use crate::pattern::CONTROL_CHARACTERS;
 use crate::pattern::Pattern;
 use crate::predicate::{Attribute, Predicate};
 use crate::report::DirectiveId;
@@ -89,7 +92,7 @@ pub(super) fn rules<'a>(import: &mut NginxImport<'a>, place: &RequestPlace<'a>) 
 /// easier to read than a different spelling of every regex.
 fn newline_rule<'a>(import: &NginxImport<'a>, place: &RequestPlace<'a>) -> ProxyRule {
     let from = place.id();
-    let when = Predicate::regex(&Attribute::Path, r"[\x00\n]", false);
+    let when = Predicate::regex(&Attribute::Path, CONTROL_CHARACTERS, false);
     let rules = response::respond(import, place, OwnResponse::Status(400), from);
     place.scope.guard(when, rules, from)
 }
@@ -527,7 +530,7 @@ impl<'a> ServerRules<'a, '_> {
                 return None;
             }
         }
-        report.different(from, table::DECODED_PATH);
+        report.routine(from, table::DECODED_PATH);
         if drops_query {
             report.different(from, table::QUERY_STAYS);
         }

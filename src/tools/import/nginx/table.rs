@@ -1,7 +1,7 @@
 //! The directives that are not translated, and the notes that several directives share.
 
 use crate::directive::OldDirective;
-use crate::report::Fidelity::{self, Different, Missing, NotNeeded};
+use crate::report::Fidelity::{self, Different, Missing, NotNeeded, Routine};
 use crate::report::{FixedEntry, ImportReport, is_among};
 
 /// Directives that may reject requests and have no equivalent.
@@ -57,10 +57,19 @@ pub(super) const GENERAL_DIFFERENCES: [&str; 5] = [
      or an invalid escape, and on a site without path conditions, paths that begin with /../",
     "weir responds with 400 to targets with raw non-ASCII bytes or \"#\", and on a site with path \
      conditions, to paths with a \"..\" segment, a backslash or a leading \"//\"",
-    "weir passes on request headers with an underscore or a dot in their name, which nginx drops \
-     by default; if an application trusts one, list it in request.remove_header",
+    "weir responds with 400 to a request whose lines end in a bare LF, and with 431 to one with \
+     more than 100 headers; it accepts some heads that do not fit into the buffers of nginx",
+    "weir keeps connections to backends open; for a backend with one worker for each connection, \
+     set idle_connections_max = 0",
     "weir sets X-Forwarded-For, X-Forwarded-Proto and X-Request-Id, and drops the forwarding \
      headers (X-Forwarded-*, X-Real-IP, Forwarded) of clients that are not trusted_proxies",
+];
+
+/// The general differences that may let something in or out.
+pub(super) const OPENINGS: [&str; 3] = [
+    "weir passes on request headers with an underscore or a dot in their name, which nginx drops \
+     by default; if an application trusts one, list it in request.remove_header",
+    "weir passes on WebSocket upgrades in all locations, also where nginx dropped Upgrade",
     "weir does not act on X-Accel-Redirect or other X-Accel headers of backends, and passes them \
      on to the client",
 ];
@@ -95,11 +104,16 @@ const ENTRIES: &[FixedEntry] = &[
         "weir sizes its workers, buffers and tables by itself",
     ),
     (
-        "keepalive keepalive_time keepalive_disable proxy_http_version chunked_transfer_encoding \
-         proxy_socket_keepalive ssl_preread proxy_half_close proxy_pass_header server_tokens \
-         proxy_force_ranges proxy_ignore_headers",
+        "keepalive proxy_http_version proxy_socket_keepalive ssl_preread proxy_half_close \
+         proxy_pass_header server_tokens proxy_ignore_headers",
         NotNeeded,
-        "weir keeps connections alive, speaks HTTP/1.1 to backends and adds no Server header",
+        "weir keeps connections alive, speaks HTTP/1.1 to backends, passes on their headers and \
+         half-closes, and adds no Server header",
+    ),
+    (
+        "keepalive_time keepalive_disable chunked_transfer_encoding proxy_force_ranges",
+        Different,
+        "weir keeps connections while they are used, sends chunks, and leaves ranges to backends",
     ),
     (
         "underscores_in_headers ignore_invalid_headers",
@@ -144,12 +158,12 @@ const ENTRIES: &[FixedEntry] = &[
     ),
     (
         "log_format",
-        Different,
+        Routine,
         "the access log has the combined format; for another one, see template in [access_log]",
     ),
     (
         "ssl_stapling* ssl_trusted_certificate",
-        Different,
+        Routine,
         "weir does not staple OCSP responses; clients that want one ask the CA",
     ),
     (

@@ -1,14 +1,19 @@
 //! Upstreams and the settings for connections to them, which become groups.
 
+use weir_nginx::{RequestVariable, bytes, milliseconds};
+
 use super::proxy::PassTarget;
 use super::scope::NginxScope;
-use super::value::{RequestVariable, WordValue};
+use super::value::WordValue;
 use super::{NginxImport, variables};
-use crate::directive::{OldDirective, milliseconds};
+use crate::directive::OldDirective;
 use crate::document::{SectionKind, TomlKeys, TomlSection, quoted};
 use crate::key::Key;
 use crate::keys;
 use crate::report::{DirectiveId, ImportReport};
+
+const EJECTION: &str = "nginx avoids a server after max_fails failures, by default one; weir \
+    does so only after several, and while others work; see [group.outlier]";
 
 /// The directives of a scope for one protocol, such as `proxy_*` or `grpc_*`.
 struct PassSettings<'s, 'a> {
@@ -53,23 +58,50 @@ pub(super) fn group<'a>(
     if let Some(connect) = settings.find("connect_timeout") {
         timeout(connect, Key::TimeoutsConnect, &mut keys, report);
     }
+    let limits_attempts = retries_timeouts(import, scope, target);
     if let Some(read) = settings.find("read_timeout")
-        && !scope.is_in_location(read)
+        && (limits_attempts || !scope.is_in_location(read))
     {
         response_timeouts(read, &mut keys, report);
     }
     if let Some(send) = scope.find(&format!("{}_send_timeout", settings.prefix)) {
-        report.not_needed(send.id, "timeouts.response of the group covers it");
+        report.routine(send.id, "timeouts.response of the group applies instead");
     }
     if let Some(header) = scope.enabled("proxy_protocol") {
         keys.set_text(Key::ProxyProtocol, "v1", header.id);
     }
-    retries(&settings, &mut keys);
+    if limits_attempts {
+        let time = keys
+            .find(Key::TimeoutsResponse)
+            .map_or(quoted("1m"), |key| key.value.clone());
+        keys.set(Key::RetryPerTryTimeout, time, from);
+    }
+    if !scope.is_stream()
+        && let Some(buffer) = settings.find("buffer_size")
+        && let Some(size) = report.read(buffer.id, bytes(buffer.word(1)))
+    {
+        keys::head_bytes(&mut keys, size, buffer.id, report);
+    }
+    retries(&settings, backends.len(), from, &mut keys);
     if is_tls {
         backend_tls(import, &settings, pass.id, &mut keys);
     }
     let translation = &mut import.translation;
     translation.group(&target.host, &keys, backends, from)
+}
+
+/// Returns true if a request that times out goes to another server, as it does by default. The
+/// timeout then belongs to the group, because that of a route ends the request.
+pub(super) fn retries_timeouts(
+    import: &NginxImport<'_>,
+    scope: &NginxScope<'_>,
+    target: &PassTarget,
+) -> bool {
+    let upstream = import.upstreams.get(&*target.host);
+    let cases = scope.find(&format!("{}_next_upstream", target.scheme.prefix()));
+    !scope.is_stream()
+        && upstream.is_some_and(|upstream| upstream.children("server").count() > 1)
+        && cases.is_none_or(|cases| cases.has("timeout"))
 }
 
 /// Returns the address of the first server of an upstream, or `host` if that is not an upstream.
@@ -111,17 +143,9 @@ pub(super) fn response_timeouts(read: &OldDirective, keys: &mut TomlKeys, report
 
 /// Returns the key of a hash or of a rate limit for a variable.
 pub(super) fn request_key(variable: &RequestVariable) -> Option<String> {
-    let field = match variable {
-        RequestVariable::ClientAddress => "client_address = true".to_owned(),
-        RequestVariable::Path => "path = true".to_owned(),
-        RequestVariable::Host => "host = true".to_owned(),
-        RequestVariable::Target => "url = true".to_owned(),
-        RequestVariable::Header(name) => format!("header = {}", quoted(name)),
-        RequestVariable::Arg(name) => format!("query = {}", quoted(name)),
-        RequestVariable::Cookie(name) => format!("cookie = {}", quoted(name)),
-        _ => return None,
-    };
-    Some(format!("{{ {field} }}"))
+    let (source, name) = variable.request_key()?;
+    let value = name.map_or("true".to_owned(), quoted);
+    Some(format!("{{ {source} = {value} }}"))
 }
 
 fn with_port(address: &str, port: u16) -> String {
@@ -177,13 +201,31 @@ fn is_host_of_client(word: &str) -> bool {
     matches!(word, "$host" | "$http_host" | "$ssl_server_name")
 }
 
-fn retries(settings: &PassSettings<'_, '_>, keys: &mut TomlKeys) {
+fn retries(
+    settings: &PassSettings<'_, '_>,
+    servers: usize,
+    from: DirectiveId,
+    keys: &mut TomlKeys,
+) {
     let report = settings.scope.report;
-    if let Some(tries) = settings.find("next_upstream_tries")
-        && let Some(number @ 1..) = report.read(tries.id, tries.word(1).parse::<u32>().ok())
-    {
-        let retries = (number - 1).min(weir_config::RETRIES_MAX);
-        keys.set(Key::Retries, retries, tries.id);
+    report.different_everywhere(keys::FAILING_BACKENDS);
+    // nginx tries each server once.
+    let limit = settings
+        .find("next_upstream_tries")
+        .and_then(|tries| report.read(tries.id, tries.word(1).parse::<usize>().ok()));
+    let limit = limit.filter(|tries| *tries > 0);
+    let retries = limit
+        .unwrap_or(servers)
+        .saturating_sub(1)
+        .min(weir_config::RETRIES_MAX as usize);
+    if limit.is_some() || retries > 2 {
+        keys.set(Key::Retries, retries, from);
+    }
+    if retries > 1 && !settings.scope.is_stream() {
+        keys.set(Key::RetryAfterResetMax, retries, from);
+    }
+    if keys.has(Key::RetryPerTryTimeout) || settings.find("next_upstream").is_some() {
+        keys.set(Key::RetrySameBackend, false, from);
     }
     if let Some(limit) = settings.find("next_upstream_timeout") {
         let text = "weir limits retries by their number and by a budget";
@@ -232,6 +274,13 @@ fn backends(
                 timeout(directive, Key::TimeoutsIdle, keys, report);
                 continue;
             }
+            "keepalive_requests" | "keepalive_time" => {
+                report.different(
+                    directive.id,
+                    "weir has no such limit; see connection_age_max",
+                );
+                continue;
+            }
             "sticky" if directive.word(1) == "learn" => {
                 learned_session(directive, keys, report);
                 continue;
@@ -248,6 +297,15 @@ fn backends(
         };
         report.carried(directive.id);
         keys.set_text(Key::Policy, policy, directive.id);
+    }
+    if backends.len() > 1 {
+        report.routine(upstream.id, EJECTION);
+    }
+    if let Some(backup) = backends.iter().find(|server| server.keys.has(Key::Backup)) {
+        let text = "weir also uses a backup while the other servers fail in ways that \
+                    proxy_next_upstream does not list; but if all of those accept connections and \
+                    then fail, it turns to the backup much later than nginx, so add [group.check]";
+        report.different(backup.from, text);
     }
     backends
 }
@@ -312,16 +370,17 @@ fn backend(server: &OldDirective, report: &ImportReport) -> TomlSection {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         match (name, value.parse::<u32>()) {
             ("weight", Ok(weight)) => keys.set(Key::Weight, weight, from),
-            ("max_conns", Ok(number @ 1..)) => keys.set(Key::RequestsMax, number, from),
+            ("max_conns", Ok(number @ 1..)) => {
+                let text =
+                    "further requests wait in weir; each group of this upstream has the limit";
+                report.different(from, text);
+                keys.set(Key::RequestsMax, number, from);
+            }
             ("backup", _) => keys.set(Key::Backup, true, from),
             ("down", _) => keys.set_text(Key::State, "maint", from),
             ("drain", _) => keys.set_text(Key::State, "drain", from),
             ("resolve" | "max_conns", _) => {}
-            ("max_fails" | "fail_timeout", _) => {
-                let text = "weir ejects a backend that fails while others do not; see \
-                            [group.outlier]";
-                report.different(from, text);
-            }
+            ("max_fails" | "fail_timeout", _) => report.different(from, EJECTION),
             _ => report.missing(from, format!("{name} is not carried over")),
         }
     }

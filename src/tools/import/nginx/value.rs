@@ -3,44 +3,11 @@
 use std::rc::Rc;
 
 use weir_config::literal_beginning;
+use weir_nginx::RequestVariable;
 
 use crate::keys::without_variables;
 use crate::pattern::Pattern;
 use crate::predicate::Predicate;
-
-/// A variable of nginx whose value comes from the request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum RequestVariable {
-    Scheme,
-    /// `$host`: in lower case and without a port.
-    Host,
-    Port,
-    Method,
-    /// `$uri` before any rewrite: the decoded path with resolved segments.
-    Path,
-    /// `$request_uri`: path and query as the client sent them.
-    Target,
-    /// `$args`: the query without its question mark.
-    Args,
-    /// `$is_args$args`.
-    Query,
-    Arg(String),
-    Cookie(String),
-    /// A request header, by its name in lower case and with hyphens.
-    Header(String),
-    /// A header in the response to `auth_request`, named like `Header`.
-    AuthHeader(String),
-    ClientAddress,
-    ClientPort,
-    ClientSubject,
-    /// `$proxy_add_x_forwarded_for`.
-    ForwardedFor,
-    RemoteUser,
-    RequestId,
-    Backend,
-    Status,
-    Unknown,
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ValuePart {
@@ -61,56 +28,6 @@ pub(super) struct WordValue(Vec<ValuePart>);
 pub(super) struct GroupTemplate {
     pub(super) text: String,
     pub(super) regex: Option<Rc<str>>,
-}
-
-impl RequestVariable {
-    /// Returns the built-in variable with a name, which must be in lower case.
-    pub(super) fn named(name: &str) -> RequestVariable {
-        match (name, name.split_once('_')) {
-            ("scheme", _) => Self::Scheme,
-            ("host" | "ssl_preread_server_name", _) => Self::Host,
-            ("server_port", _) => Self::Port,
-            ("request_method", _) => Self::Method,
-            ("uri" | "document_uri", _) => Self::Path,
-            ("request_uri", _) => Self::Target,
-            ("args" | "query_string", _) => Self::Args,
-            ("remote_addr" | "binary_remote_addr" | "proxy_protocol_addr", _) => {
-                Self::ClientAddress
-            }
-            ("remote_port", _) => Self::ClientPort,
-            ("ssl_client_s_dn", _) => Self::ClientSubject,
-            ("proxy_add_x_forwarded_for", _) => Self::ForwardedFor,
-            ("remote_user", _) => Self::RemoteUser,
-            ("request_id", _) => Self::RequestId,
-            ("upstream_addr", _) => Self::Backend,
-            ("status", _) => Self::Status,
-            ("content_type" | "content_length", _) => Self::Header(name.replace('_', "-")),
-            (_, Some(("http", header))) => Self::Header(header.replace('_', "-")),
-            (_, Some(("arg", parameter))) => Self::Arg(parameter.to_owned()),
-            (_, Some(("cookie", cookie))) => Self::Cookie(cookie.to_owned()),
-            _ => Self::Unknown,
-        }
-    }
-
-    /// Returns the variable as weir's headers and pages write it.
-    fn template(&self) -> Option<String> {
-        let name = match self {
-            Self::Header(name) => return Some(format!("{{http_{}}}", name.replace('-', "_"))),
-            Self::Scheme => "scheme",
-            Self::Host => "host",
-            Self::Port => "server_port",
-            Self::Method => "method",
-            Self::Target => "target",
-            Self::ClientAddress | Self::ForwardedFor => "client_address",
-            Self::ClientPort => "client_port",
-            Self::ClientSubject => "client_subject",
-            Self::RequestId => "request_id",
-            Self::Backend => "backend",
-            Self::Status => "status",
-            _ => return None,
-        };
-        Some(format!("{{{name}}}"))
-    }
 }
 
 impl From<&str> for WordValue {

@@ -6,12 +6,14 @@
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
+use weir_nginx::{RequestVariable, WordPiece, pcre, pieces};
+
+use super::access;
 use super::condition::{self, ValueTest};
 use super::parse::UNREAD_INCLUDE;
 use super::scope::NginxScope;
-use super::value::{RequestVariable, ValuePart, WordValue};
-use super::{access, pcre};
-use crate::directive::{OldDirective, WordPiece, pieces};
+use super::value::{ValuePart, WordValue};
+use crate::directive::OldDirective;
 use crate::keys::has_group;
 use crate::pattern::Pattern;
 use crate::predicate::{Attribute, Predicate};
@@ -111,10 +113,9 @@ impl<'a> ScopeVariables<'a> {
         let mut seen = HashSet::new();
         while let Some(directive) = directives.pop() {
             directives.extend(&directive.block);
-            for piece in directive.words.iter().flat_map(|word| pieces(word)) {
-                if let WordPiece::Variable(name, _) = piece
-                    && let Some(&map) = self.maps.get(&variable_name(name))
-                    && seen.insert(variable_name(name))
+            for name in directive.words.iter().flat_map(|word| variable_names(word)) {
+                if let Some(&map) = self.maps.get(&name)
+                    && seen.insert(name)
                 {
                     if map.block.iter().any(|key| key.name().starts_with('~')) {
                         return true;
@@ -124,6 +125,18 @@ impl<'a> ScopeVariables<'a> {
             }
         }
         false
+    }
+
+    /// Reports whether a word has a `map` of several request values, which no route can test.
+    pub(super) fn has_compound_map(&self, word: &str) -> bool {
+        let mut maps = variable_names(word).filter_map(|name| self.maps.get(&name));
+        maps.any(|map| {
+            let sources = variable_names(map.word(1)).map(|name| RequestVariable::named(&name));
+            sources
+                .filter(|source| *source != RequestVariable::Unknown)
+                .count()
+                > 1
+        })
     }
 
     pub(super) fn path(&self) -> &WordValue {
@@ -479,6 +492,13 @@ impl<'s, 'a> WordEvaluation<'s, 'a> {
 /// Returns the name of a variable as nginx compares it.
 fn variable_name(word: &str) -> String {
     word.trim_start_matches('$').to_ascii_lowercase()
+}
+
+fn variable_names(word: &str) -> impl Iterator<Item = String> {
+    pieces(word).into_iter().filter_map(|piece| match piece {
+        WordPiece::Variable(name, _) => Some(variable_name(name)),
+        WordPiece::Text(_) => None,
+    })
 }
 
 fn is_changed_by_rewrite(piece: &WordPiece<'_>) -> bool {

@@ -564,7 +564,7 @@ fn only_the_first_backup_is_used_unless_all_are_asked_for() {
     };
     import("mode tcp").has(r#"policy = "failover""#);
     import("mode http").has("tier = 2");
-    let all = import("mode tcp\n option allbackups").all();
+    let all = import("mode tcp\n option allbackups").imported.text();
     assert!(
         !all.contains("failover") && !all.contains("tier ="),
         "{all}"

@@ -153,12 +153,12 @@ impl Case {
     }
 
     fn all(&self) -> String {
-        format!("{}\n{}", self.imported.text(), self.imported.report)
+        format!("{}\n{:#}", self.imported.text(), self.imported.report)
     }
 
     /// Returns the numbers of the lines in a list of the report.
     fn listed(&self, title: &str) -> Vec<usize> {
-        let report = self.imported.report.to_string();
+        let report = format!("{:#}", self.imported.report);
         let list = report
             .split("\n\n")
             .find(|it| it.starts_with(title))

@@ -62,5 +62,5 @@ fn output(input: &Path) -> String {
     }
     let tokens = regex::Regex::new("[0-9a-f]{32}").unwrap();
     let text = tokens.replace_all(&text, "random");
-    format!("{text}\n---- report\n{}", imported.report)
+    format!("{text}\n---- report\n{:#}", imported.report)
 }

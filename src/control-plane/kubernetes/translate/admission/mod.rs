@@ -211,6 +211,53 @@ impl RouteAdmission {
         all.filter_map(|(id, route)| Some((id, route.previous.as_deref()?)))
     }
 
+    /// Returns a line with the previous version of each rejected resource. If not all fit, the
+    /// namespaces that need the most room lose theirs.
+    pub(crate) fn record(&self, bytes_max: usize) -> String {
+        let mut used: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut lines = Vec::new();
+        for (id, route) in &self.all {
+            let Some(text) = route.previous.as_deref() else {
+                continue;
+            };
+            let used = used.entry(&id.namespace).or_default();
+            if route.version != ServedVersion::Current && *used + text.len() < bytes_max {
+                let line = format!("{id} {}\t{text}\n", route.uid);
+                *used += line.len();
+                lines.push((*used, line));
+            }
+        }
+        lines.sort_unstable();
+        let mut record = String::new();
+        for (_, line) in lines {
+            if record.len() + line.len() <= bytes_max {
+                record += &line;
+            }
+        }
+        record
+    }
+
+    /// Takes over the previous versions that this replica lacks. Returns false if there are none.
+    pub(crate) fn follow_record(&mut self, record: &str) -> bool {
+        let texts: BTreeMap<_, _> = record
+            .lines()
+            .filter_map(|line| line.split_once('\t'))
+            .collect();
+        let mut is_new = false;
+        for (id, route) in &mut self.all {
+            if route.version != ServedVersion::Current
+                && route.previous.is_none()
+                && let Some(&text) = texts.get(&*format!("{id} {}", route.uid))
+            {
+                route.previous = Some(text.into());
+                route.rejection = None;
+                self.due.insert(id.clone());
+                is_new = true;
+            }
+        }
+        is_new
+    }
+
     /// Reports whether there is room now for a resource that has lacked it.
     pub(crate) fn has_room(&self, ledger: &Ledger) -> bool {
         self.waiting.keys().any(|id| self.fits(id, ledger))

@@ -207,7 +207,10 @@ impl BackendTlsRules {
     pub(crate) fn keys(&self) -> Section {
         let mut keys = self.keys.clone();
         if !self.ca_bundles.is_empty() {
-            keys.insert("ca".into(), self.ca_bundles.concat().into());
+            keys.insert(
+                key!("group.tls", "ca").into(),
+                self.ca_bundles.concat().into(),
+            );
         }
         keys
     }
@@ -223,16 +226,16 @@ impl TrafficTuning {
             let mut limit = snake_keys(limit);
             // All routes and hosts of the policy count together.
             let zone = object_name(&[&id.namespace, &id.name], &number.to_string());
-            limit.insert("zone".into(), (*zone).into());
+            limit.insert(key!("site.rate_limit", "zone").into(), (*zone).into());
             limit
         });
-        let queue = section(json!({
+        let queue = draft!("group.queue", {
             "timeout": limits.queue_timeout,
             "length_max": limits.queue_length,
             "fair_by": limits.fair_by.as_ref().map(snake_keys),
-        }));
+        });
         TrafficTuning {
-            group: section(json!({
+            group: draft!("group", {
                 "policy": balancing.policy.as_deref().map(snake_case),
                 "hash_on": balancing.hash_on.as_ref().map(snake_keys),
                 "bounded_load": balancing.bounded_load,
@@ -240,7 +243,7 @@ impl TrafficTuning {
                 "requests_max": limits.requests_max,
                 "prefix": balancing.prefix.as_ref().map(snake_keys),
                 "queue": queue,
-            })),
+            }),
             requests_max_per_pod: limits.requests_max_per_pod,
             rate_limits: rate_limits.collect(),
             priority: spec.priority.as_deref().map(snake_case),
@@ -262,23 +265,27 @@ impl TrafficTuning {
     /// Checks the settings in a configuration of their own, so that no route is blamed for them.
     fn check(&self) -> Result<(), String> {
         let mut group = self.group.clone();
-        let backend = json!({"address": "192.0.2.1:80", "requests_max": self.requests_max_per_pod});
-        group.extend(section(
-            json!({"name": "policy", "backend": [section(backend)]}),
-        ));
+        let backend = table!("group.backend", {
+            "address": "192.0.2.1:80", "requests_max": self.requests_max_per_pod,
+        });
+        group.extend(draft!("group", {"name": "policy", "backend": [section(backend)]}));
         let shards = self.sharding.iter().map(|sharding| {
             let map = sharding
                 .map
                 .iter()
-                .map(|entry| json!({"key": entry.keys, "group": "policy"}));
-            let mut shard = json!({"name": "policy", "key": sharding.key});
+                .map(|entry| table!("shard.map", {"key": entry.keys, "group": "policy"}));
+            let mut shard = table!("shard", {"name": "policy", "key": sharding.key});
             match &sharding.map[..] {
-                [] => shard["hash"] = json!({"groups": [{"group": "policy"}]}),
-                _ => shard["map"] = map.collect(),
+                [] => {
+                    shard[key!("shard", "hash")] = table!("shard.hash", {
+                        "groups": [{"group": "policy"}],
+                    })
+                }
+                _ => shard[key!("shard", "map")] = map.collect(),
             }
             shard
         });
-        let site = json!({
+        let site = table!("site", {
             "name": "policy",
             "group": "policy",
             "priority": self.priority,
@@ -322,10 +329,10 @@ fn backend_tls(
         .subject_alt_names
         .iter()
         .filter_map(|name| name.hostname.as_ref().or(name.uri.as_ref()));
-    let keys = section(json!({
+    let keys = draft!("group.tls", {
         "server_name": validation.hostname,
         "subject_alt_names": names.collect::<BTreeSet<_>>(),
-    }));
+    });
     Ok(BackendTlsRules {
         keys,
         ca_bundles: ca,

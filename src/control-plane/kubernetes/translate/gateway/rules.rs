@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use weir_config::{COOKIE_TTL_MAX, RETRIES_MAX};
 use weir_document::Section;
 
@@ -81,7 +81,7 @@ impl<'t> RuleTranslator<'t> {
                 if self.source.mode.is_http() {
                     let variant = format!("{} {number} {position}", id.kind.name());
                     let name = object_name(&[&id.namespace, &id.name], &variant);
-                    settings.insert("name".into(), (*name).into());
+                    settings.insert(key!("site.route", "name").into(), (*name).into());
                     settings.extend(conditions.keys());
                 }
                 entries.push(Arc::new(MatchEntry {
@@ -114,18 +114,18 @@ impl<'t> RuleTranslator<'t> {
             .tuning_for(&self.route.id, rule.name.as_deref());
         let mut keys = filters::message_rules(&rule.filters, path);
         keys.extend(protection);
-        keys.extend(section(json!({
+        keys.extend(draft!("site.route", {
             "cors": rule.filters.iter().find_map(|filter| filters::cors(filter.cors.as_ref()?)),
             "rate_limit": tuning.map(|tuning| &tuning.rate_limits),
-        })));
+        }));
         if let Some(spec) = rule
             .filters
             .iter()
             .find_map(|filter| filter.request_redirect.as_ref())
         {
             let redirect = filters::redirect(spec, path, self.source.mode, self.port);
-            keys.remove("request");
-            keys.insert("redirect".into(), redirect);
+            keys.remove(key!("site.route", "request"));
+            keys.insert(key!("site.route", "redirect").into(), redirect);
             return (keys, Vec::new());
         }
         let groups = rule.backend_refs.iter().map(|backend| WeightedGroup {
@@ -139,7 +139,7 @@ impl<'t> RuleTranslator<'t> {
         let sharding = tuning.and_then(|tuning| tuning.sharding.as_ref());
         // A cookie finds its pod only within a group, so the client must keep its group.
         let by_client = rule.session_persistence.as_ref().map(|_| ShardingSpec {
-            key: section(json!({"client_address": true})),
+            key: draft!("shard.key", {"client_address": true}),
             map: Vec::new(),
         });
         let sharding = sharding.or(by_client.as_ref());
@@ -153,12 +153,12 @@ impl<'t> RuleTranslator<'t> {
             .filter_map(|mirror| self.mirror(mirror, &mut needs))
             .collect();
         let retries = rule.retry.as_ref().and_then(|retry| retry.attempts);
-        keys.extend(section(json!({
+        keys.extend(draft!("site.route", {
             "mirror": mirrors,
             "priority": tuning.and_then(|tuning| tuning.priority.as_ref()),
             "retries": retries.map(|attempts| attempts.min(RETRIES_MAX)),
             "timeouts": self.timeouts(rule),
-        })));
+        }));
         (keys, needs)
     }
 
@@ -176,21 +176,26 @@ impl<'t> RuleTranslator<'t> {
         if let Some(retry) = &rule.retry {
             let codes = retry.codes.iter().map(u16::to_string);
             let per_try = per_try_timeout(rule).map(timeout_text);
-            let settings = json!({
+            let settings = table!("group.retry", {
                 "on": codes.chain(["reset".to_owned()]).collect::<Value>(),
                 "per_try_timeout": per_try,
             });
-            own.insert("retry".into(), section(settings).into());
-            own.extend(
-                per_try.map(|timeout| ("timeouts".to_owned(), json!({"response": timeout}))),
-            );
+            own.insert(key!("group", "retry").into(), section(settings).into());
+            own.extend(per_try.map(|timeout| {
+                (
+                    "timeouts".to_owned(),
+                    table!("group.timeouts", {
+                        "response": timeout,
+                    }),
+                )
+            }));
         }
         Ok(port.group(self.inputs, self.source, own))
     }
 
     fn protocol(&self) -> Section {
         let is_grpc = self.route.id.kind == ResourceKind::GrpcRoute;
-        section(json!({"protocol": is_grpc.then_some("h2")}))
+        draft!("group", {"protocol": is_grpc.then_some("h2")})
     }
 
     /// Returns an item of the key `mirror`, and adds its group to `needs`.
@@ -207,7 +212,9 @@ impl<'t> RuleTranslator<'t> {
         if percent == 0 || needs.iter().any(|needed| needed.path == group.path) {
             return None;
         }
-        let mirror = json!({"group": group.name(), "percent": percent.min(100)});
+        let mirror = table!("site.route.mirror", {
+            "group": group.name(), "percent": percent.min(100),
+        });
         needs.push(group);
         Some(mirror)
     }
@@ -222,9 +229,9 @@ impl<'t> RuleTranslator<'t> {
         {
             // A timeout of the route would end the request without a retry.
             Some(_) if per_try_timeout(rule).is_some() => Value::Null,
-            Some(shortest) => json!({"response": timeout_text(shortest)}),
+            Some(shortest) => table!("site.route.timeouts", {"response": timeout_text(shortest)}),
             None if self.route.id.kind == ResourceKind::GrpcRoute => {
-                json!({"response": GRPC_PAUSE_MAX, "body": GRPC_PAUSE_MAX})
+                table!("site.route.timeouts", {"response": GRPC_PAUSE_MAX, "body": GRPC_PAUSE_MAX})
             }
             None => Value::Null,
         }
@@ -257,7 +264,7 @@ pub(crate) fn protection(
 fn persistence_keys(spec: &SessionPersistence) -> Section {
     let name = spec.session_name.as_deref().unwrap_or("weir-session");
     if spec.r#type == "Header" {
-        return section(json!({"policy": "rendezvous", "hash_on": {"header": name}}));
+        return draft!("group", {"policy": "rendezvous", "hash_on": {"header": name}});
     }
     let is_permanent = spec.cookie_config.lifetime_type == "Permanent";
     let ttl = spec
@@ -266,7 +273,7 @@ fn persistence_keys(spec: &SessionPersistence) -> Section {
         .and_then(duration)
         .filter(|ttl| is_permanent && ttl.as_secs() > 0)
         .map(|ttl| timeout_text(ttl.min(COOKIE_TTL_MAX)));
-    section(json!({"sticky": section(json!({"cookie": name, "ttl": ttl}))}))
+    draft!("group", {"sticky": draft!("group.sticky", {"cookie": name, "ttl": ttl})})
 }
 
 /// Returns the port that a route refers to.
@@ -320,12 +327,12 @@ fn external_auth(
     let copied = spec.http.allowed_response_headers.iter();
     let copied: BTreeSet<_> = copied.map(|name| name.to_ascii_lowercase()).collect();
     let path = spec.http.path.trim_start_matches('/');
-    Ok(Some(Value::Object(section(json!({
+    Ok(Some(Value::Object(draft!("site.route.forward_auth", {
         "url": format!("http://{authority}/{path}"),
         "protocol": "ext_authz",
         "timeout": SERVICE_TIMEOUT,
         "set_header": copied,
-    })))))
+    }))))
 }
 
 /// Returns the time after which an attempt is given up for a retry.

@@ -9,6 +9,7 @@ use std::str::FromStr;
 use serde_json::{Value, json};
 use weir_config::COOKIE_TTL_MAX;
 use weir_document::Section;
+use weir_nginx::{RequestVariable, WordPiece, pieces};
 
 use super::authentication::{ClientVerification, IngressAuthentication};
 use super::canaries::CanaryRules;
@@ -107,6 +108,9 @@ pub(crate) struct PathSettings {
     /// The keys of a route for `return` in the snippet.
     pub(crate) reply: Option<Section>,
     pub(crate) rewrites: Vec<SnippetRewrite>,
+    /// The routes for each `if`, as in [`NginxSnippet`].
+    pub(crate) redirects: Vec<Section>,
+    pub(crate) variants: Vec<Section>,
     /// The keys of each group that say how to talk to the pods.
     pub(crate) connection: Section,
     /// The keys of each group that choose a pod. `sticky` lacks its secret.
@@ -232,6 +236,14 @@ impl HostSettings {
             .map(|text| NginxSnippet::read(text, unread.ingress))
             .transpose()
             .map_err(|why| format!("server-snippet: {why}"))?;
+        if let Some(snippet) = &snippet {
+            if !snippet.variants.is_empty() {
+                return Err("server-snippet: nginx allows no headers inside an if there".to_owned());
+            }
+            if snippet.sizes_heads {
+                unread.note("server-snippet: a request head of more than 16KiB still gets 431");
+            }
+        }
         for location in snippet.iter().flat_map(|snippet| &snippet.locations) {
             if let Err(why) = &location.keys {
                 let pattern = &location.pattern;
@@ -315,6 +327,8 @@ impl PathSettings {
             redirect,
             reply: snippet.reply,
             rewrites: snippet.rewrites,
+            redirects: snippet.redirects,
+            variants: snippet.variants,
             connection: unread.connection_keys()?,
             balancing: unread.balancing_keys(),
         };
@@ -339,9 +353,15 @@ impl PathSettings {
         });
         let access = self.access.iter().map(|lists| section_size(&lists.keys()));
         let sections = [&self.route, &self.connection, &self.balancing];
-        let others = sections.into_iter().chain(&self.reply).map(section_size);
+        let branches = self.redirects.iter().chain(&self.variants);
+        let others = sections
+            .into_iter()
+            .chain(&self.reply)
+            .chain(branches)
+            .map(section_size);
         let url = self.redirect.iter().map(|redirect| redirect.url.len());
-        authentication.chain(access).chain(others).chain(url).sum()
+        let bytes: usize = authentication.chain(access).chain(others).chain(url).sum();
+        bytes * (1 + self.variants.len())
     }
 }
 
@@ -365,6 +385,16 @@ impl<'a> UnreadAnnotations<'a> {
     /// Takes a value. Charts often write empty ones, which count as missing.
     pub(crate) fn take(&mut self, name: &str) -> Option<&'a str> {
         self.values.remove(name).filter(|value| !value.is_empty())
+    }
+
+    /// Takes a value that protects nothing, so that an invalid one is only reported.
+    fn take_valid(&mut self, name: &str, is_valid: fn(&str) -> bool) -> Option<&'a str> {
+        let value = self.take(name)?;
+        if !is_valid(value) {
+            self.note(format!("{name} is ignored: its value is invalid"));
+            return None;
+        }
+        Some(value)
     }
 
     /// Takes annotations that have no effect. Their names are separated by spaces.
@@ -449,12 +479,8 @@ impl<'a> UnreadAnnotations<'a> {
 
     /// Takes a size of nginx, such as "8m".
     fn size(&mut self, name: &str) -> Option<u64> {
-        let text = self.take(name)?.to_ascii_lowercase();
-        let units = [("k", 10), ("m", 20), ("g", 30), ("", 0)];
-        let bytes = units.into_iter().find_map(|(unit, shift)| {
-            let number: u64 = text.strip_suffix(unit)?.parse().ok()?;
-            Some(number.saturating_mul(1 << shift).min(1 << 50))
-        });
+        let text = self.take(name)?;
+        let bytes = weir_nginx::bytes(text).map(|bytes| bytes.min(1 << 50));
         if bytes.is_none() {
             self.note(format!("{name} is ignored: {text} is not a size of nginx"));
         }
@@ -485,8 +511,8 @@ impl<'a> UnreadAnnotations<'a> {
     fn route_keys(&mut self) -> Result<Section, String> {
         let pause = self.timeout("proxy-read-timeout");
         let body = self.size("proxy-body-size").map(|bytes| match bytes {
-            0 => json!({"body_bytes": "none"}),
-            _ => json!({"body_bytes": bytes}),
+            0 => table!("site.route.limits", {"body_bytes": "none"}),
+            _ => table!("site.route.limits", {"body_bytes": bytes}),
         });
         let statuses = self.take_list("custom-http-errors", "");
         let statuses: BTreeSet<u16> = statuses
@@ -496,16 +522,20 @@ impl<'a> UnreadAnnotations<'a> {
             .collect();
         let pages = (!statuses.is_empty()).then(|| {
             self.note("custom-http-errors: the page has only the status");
-            json!([{"status": statuses, "body": "{status}\n", "intercept": true}])
+            table!("site.route.error_page", [{
+                "status": statuses, "body": "{status}\n", "intercept": true,
+            }])
         });
-        Ok(section(json!({
+        Ok(draft!("site.route", {
             "cors": self.cors(),
             "error_page": pages,
             "limits": body,
             "rate_limit": self.rate_limits()?,
             "retries": (self.take("proxy-next-upstream") == Some("off")).then_some(0),
-            "timeouts": pause.map(|pause| json!({"response": pause, "tunnel": pause})),
-        })))
+            "timeouts": pause.map(|pause| table!("site.route.timeouts", {
+                "response": pause, "tunnel": pause,
+            })),
+        }))
     }
 
     /// Returns the sections `request` and `response`, with the headers of a snippet.
@@ -539,8 +569,8 @@ impl<'a> UnreadAnnotations<'a> {
             }
         }
         let mut request = snippet.request.keys();
-        request.extend(section(json!({"host": host})));
-        Ok(section(json!({"request": request, "response": response})))
+        request.extend(draft!("site.request", {"host": host}));
+        Ok(draft!("site.route", {"request": request, "response": response}))
     }
 
     fn replacement(&mut self, key: &str, from: &str, to: &str) -> Option<Value> {
@@ -548,7 +578,9 @@ impl<'a> UnreadAnnotations<'a> {
         let loses_slash = key == "replace_location" && from.ends_with('/') && !to.ends_with('/');
         match template(to, self.ingress) {
             Ok(with) if is_prefix && !loses_slash => {
-                Some(json!([{"prefix": from.trim_start_matches('.'), "with": with}]))
+                Some(table!("site.response.replace_location", [{
+                    "prefix": from.trim_start_matches('.'), "with": with,
+                }]))
             }
             _ => {
                 self.note(format!("weir does not replace {from} by {to} in responses"));
@@ -573,27 +605,30 @@ impl<'a> UnreadAnnotations<'a> {
         let head = self
             .size("proxy-buffer-size")
             .filter(|bytes| *bytes > 16 << 10);
-        Ok(section(json!({
+        Ok(draft!("group", {
             "protocol": is_h2.then_some("h2"),
             "tls": tls,
-            "timeouts": connect.map(|connect| json!({"connect": connect})),
-            "limits": head.map(|bytes| json!({"head_bytes": bytes.min(64 << 10)})),
-        })))
+            "timeouts": connect.map(|connect| table!("group.timeouts", {"connect": connect})),
+            "limits": head.map(|bytes| table!("group.limits", {"head_bytes": bytes.min(64 << 10)})),
+        }))
     }
 
     fn backend_tls(&mut self) -> Result<Section, String> {
         // By default, ingress-nginx does not verify backends either.
-        let mut tls = section(json!({"insecure_skip_verify": true}));
+        let mut tls = draft!("group.tls", {"insecure_skip_verify": true});
         let Some(id) = self.reference("proxy-ssl-secret")? else {
             return Ok(tls);
         };
         let secret = self.resources.secret(&id)?;
         if self.take("proxy-ssl-verify") == Some("on") {
             let ca = secret.ca_bundles().map_err(|why| format!("{id}: {why}"))?;
-            tls = section(json!({"ca": ca}));
+            tls = draft!("group.tls", {"ca": ca});
         }
         if let Some(name) = self.take("proxy-ssl-name") {
-            tls.insert("server_name".into(), template(name, self.ingress)?.into());
+            tls.insert(
+                key!("group.tls", "server_name").into(),
+                template(name, self.ingress)?.into(),
+            );
         }
         if secret.data.contains_key("tls.key") {
             let found = self.resources.certificate(&id, &reference_in(&id.name), "");
@@ -616,8 +651,10 @@ impl<'a> UnreadAnnotations<'a> {
             self.note(format!("upstream-hash-by is ignored: weir lacks {text}"));
         }
         section(match key {
-            Some(key) if sticky.is_none() => json!({"policy": "rendezvous", "hash_on": key}),
-            _ => json!({"policy": policy, "sticky": sticky}),
+            Some(key) if sticky.is_none() => table!("group", {
+                "policy": "rendezvous", "hash_on": key,
+            }),
+            _ => table!("group", {"policy": policy, "sticky": sticky}),
         })
     }
 
@@ -634,19 +671,27 @@ impl<'a> UnreadAnnotations<'a> {
             .filter(|seconds| *seconds > 0)
             .map(|seconds| format!("{}s", seconds.min(COOKIE_TTL_MAX.as_secs())));
         let same_site = self
-            .take("session-cookie-samesite")
+            .take_valid("session-cookie-samesite", |value| {
+                matches!(&*value.to_ascii_lowercase(), "lax" | "none" | "strict")
+            })
             .map(str::to_ascii_lowercase);
+        let path = self.take_valid("session-cookie-path", |path| {
+            path.starts_with('/') && path.chars().all(|c| c.is_ascii_graphic() && c != ';')
+        });
+        let domain = self.take_valid("session-cookie-domain", |domain| {
+            is_host_name(&domain.trim_start_matches('.').to_ascii_lowercase())
+        });
         // Browsers reject SameSite=None without Secure.
         let is_secure = self.flag("session-cookie-secure") == Some(true)
             || same_site.as_deref() == Some("none");
-        let keys = section(json!({
+        let keys = draft!("group.sticky", {
             "cookie": cookie,
             "ttl": ttl,
-            "path": self.take("session-cookie-path"),
-            "domain": self.take("session-cookie-domain"),
+            "path": path,
+            "domain": domain,
             "secure": is_secure.then_some(true),
             "same_site": same_site,
-        }));
+        });
         (self.take("affinity") == Some("cookie")).then_some(keys)
     }
 
@@ -676,13 +721,13 @@ impl<'a> UnreadAnnotations<'a> {
         let limits = [("limit-rps", "1s"), ("limit-rpm", "1m")].map(|(name, per)| {
             let requests: u32 = self.number(name).filter(|requests| *requests > 0)?;
             let zone = object_name(&[&self.ingress.namespace, &self.ingress.name], name);
-            Some(Value::Object(section(json!({
+            Some(Value::Object(draft!("site.route.rate_limit", {
                 "requests": requests.min(1_000_000),
                 "per": per,
                 "burst": requests.saturating_mul(factor).clamp(1, 1_000_000),
                 "exempt": exempt,
                 "zone": &*zone,
-            }))))
+            })))
         });
         Ok(limits.into_iter().flatten().collect())
     }
@@ -691,28 +736,20 @@ impl<'a> UnreadAnnotations<'a> {
 /// Returns the key `hash_on` for `upstream-hash-by`. Requests with equal strings have equal parts,
 /// so one variable is enough to keep them together.
 fn hash_key(text: &str) -> Option<Value> {
-    let names = text.split('$').skip(1).map(|part| {
-        let mut words = part
-            .trim_start_matches('{')
-            .split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-        words.next().unwrap_or_default()
+    let keys = pieces(text).into_iter().filter_map(|piece| {
+        let variable = match piece {
+            WordPiece::Text(_) => return None,
+            WordPiece::Variable("http_x_forwarded_for", _) => RequestVariable::ClientAddress,
+            WordPiece::Variable("http_host", _) => RequestVariable::Host,
+            WordPiece::Variable(name, _) => RequestVariable::named(name),
+        };
+        let (source, name) = variable.request_key()?;
+        Some(json!({source: name.map_or(Value::Bool(true), Value::from)}))
     });
-    let keys = names.filter_map(|name| match (name, name.split_once('_')) {
-        ("binary_remote_addr" | "remote_addr" | "http_x_forwarded_for", _) => {
-            Some(json!({"client_address": true}))
-        }
-        ("host" | "http_host", _) => Some(json!({"host": true})),
-        ("request_uri", _) => Some(json!({"url": true})),
-        ("uri", _) => Some(json!({"path": true})),
-        (_, Some(("arg", parameter))) => Some(json!({"query": parameter})),
-        (_, Some(("cookie", cookie))) => Some(json!({"cookie": cookie})),
-        (_, Some(("http", header))) => Some(json!({"header": header.replace('_', "-")})),
-        _ => None,
-    });
-    keys.min_by_key(|key| key.get("host").is_some())
+    keys.min_by_key(|key| key.get(key!("shard.key", "host")).is_some())
 }
 
-fn is_host_name(name: &str) -> bool {
+pub(crate) fn is_host_name(name: &str) -> bool {
     let mut bytes = name.bytes();
     name.len() <= 250
         && name.split('.').all(|label| (1..=63).contains(&label.len()))

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use weir_document::Section;
 
 use super::annotations::UnreadAnnotations;
 use super::snippets::NginxSnippet;
 use super::variables::{split_url, template};
-use crate::objects::section;
 use crate::translate::plan::access::{AccessLists, SERVICE_TIMEOUT, networks};
 
 /// The most work for one password, which is about a second. All namespaces share the threads that
@@ -165,8 +164,8 @@ fn basic(unread: &mut UnreadAnnotations<'_>) -> Result<IngressAuthentication, St
     let realm = unread
         .take("auth-realm")
         .map(|realm| realm.replace(['"', '\\'], ""));
-    let basic = section(json!({"users": users, "realm": realm}));
-    let keys = section(json!({"basic_auth": basic}));
+    let basic = draft!("site.route.basic_auth", {"users": users, "realm": realm});
+    let keys = draft!("site.route", {"basic_auth": basic});
     Ok(IngressAuthentication::Ready(keys))
 }
 
@@ -193,12 +192,12 @@ fn external(
         let name = line.split(':').next().unwrap_or_default();
         copied.insert(name.to_ascii_lowercase(), line);
     }
-    let mut keys = section(json!({
+    let mut keys = draft!("site.route.forward_auth", {
         "timeout": SERVICE_TIMEOUT,
         "send_header": question_headers(unread)?,
         "set_header": copied.into_values().collect::<Value>(),
         "login": login(unread)?,
-    }));
+    });
     let (scheme, authority, target) = split_url(url);
     if scheme.is_none() || target.contains('$') {
         return Err("weir lacks variables in the path and query of auth-url".to_owned());
@@ -213,8 +212,8 @@ fn external(
                 .is_some_and(|end| end.contains(':'));
             let port = if has_port { "" } else { ":80" };
             let url = format!("http://{authority}{port}{target}");
-            keys.insert("url".into(), url.into());
-            let keys = section(json!({"forward_auth": keys}));
+            keys.insert(key!("site.forward_auth", "url").into(), url.into());
+            let keys = draft!("site.route", {"forward_auth": keys});
             return Ok(IngressAuthentication::Ready(keys));
         }
         _ => Some(authority.trim_end_matches(":443").to_ascii_lowercase()),
@@ -229,7 +228,8 @@ fn question_headers(unread: &mut UnreadAnnotations<'_>) -> Result<Value, String>
     let text = unread.take("auth-snippet").unwrap_or_default();
     let snippet =
         NginxSnippet::read(text, ingress).map_err(|why| format!("auth-snippet: {why}"))?;
-    let has_routing = snippet.reply.is_some() || !snippet.rewrites.is_empty();
+    let has_routing =
+        snippet.reply.is_some() || !snippet.rewrites.is_empty() || snippet.has_branches();
     if has_routing || snippet.access.is_some() || snippet.host.is_some() {
         return Err("auth-snippet: weir only sets headers there, other than Host".to_owned());
     }
@@ -281,8 +281,10 @@ impl ClientVerification {
 
     /// Keeps a client from describing its own certificate to the service in the keys of a route.
     pub(crate) fn inform_service(&self, route: &mut Section) {
-        let service = route.get_mut("forward_auth");
-        let Some(Value::Array(lines)) = service.and_then(|keys| keys.get_mut("send_header")) else {
+        let service = route.get_mut(key!("site.route", "forward_auth"));
+        let Some(Value::Array(lines)) =
+            service.and_then(|keys| keys.get_mut(key!("site.forward_auth", "send_header")))
+        else {
             return;
         };
         for name in Self::HEADERS {
@@ -331,16 +333,18 @@ impl ClientVerification {
             Some("optional_no_ca") => "requested",
             _ => "required",
         };
-        let request = json!({
+        let request = table!("site.request", {
             "set_header": [
                 "ssl-client-subject-dn: {client_subject}",
                 "ssl-client-verify: NONE{client_fingerprint}",
             ],
             "replace_header": [{"name": "ssl-client-verify", "regex": "^NONE.", "with": "SUCCESS"}],
         });
-        let client_auth = json!({"mode": mode, "ca": ca, "forward": forwards});
+        let client_auth = table!("site.tls.client_auth", {
+            "mode": mode, "ca": ca, "forward": forwards,
+        });
         Ok(Some(ClientVerification {
-            site: section(json!({"tls": {"client_auth": client_auth}, "request": request})),
+            site: draft!("site", {"tls": {"client_auth": client_auth}, "request": request}),
             is_required: mode == "required" || subject.is_some(),
             subject,
         }))

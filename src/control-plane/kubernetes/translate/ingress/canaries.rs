@@ -2,7 +2,7 @@
 //!
 //! Shard rules choose between the two, so the route and its protection exist only once.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use weir_document::ObjectPath;
 
 use super::annotations::UnreadAnnotations;
@@ -45,7 +45,9 @@ impl CanaryRules {
 
     /// Returns the route condition for a header pattern, which a shard rule cannot express.
     pub(crate) fn header_condition(&self) -> Option<Value> {
-        Some(json!([{"name": self.header.as_ref()?, "regex": self.pattern.as_ref()?}]))
+        Some(table!("site.route.header", [{
+            "name": self.header.as_ref()?, "regex": self.pattern.as_ref()?,
+        }]))
     }
 
     /// Returns the group or shard rule that chooses between two groups, followed by all that it
@@ -70,25 +72,25 @@ impl CanaryRules {
         } else if self.weight > 0 {
             let total = self.weight_total.min(WEIGHTS_MAX);
             let weight = (self.weight * total / self.weight_total).max(1);
-            let groups = json!([
+            let groups = table!("shard.hash.groups", [
                 {"group": stable.name(), "weight": total - weight},
                 {"group": canary.name(), "weight": weight},
             ]);
-            let is_sticky = stable.object.settings.contains_key("sticky");
+            let is_sticky = stable.object.settings.contains_key(key!("group", "sticky"));
             let source = if is_sticky {
                 "client_address"
             } else {
                 "random"
             };
-            let settings = json!({"key": {source: true}, "hash": {"groups": groups}});
+            let settings = table!("shard", {"key": {source: true}, "hash": {"groups": groups}});
             needs.insert(0, shard("weight", settings));
         }
-        let always_or_never = json!([
+        let always_or_never = table!("shard.map", [
             {"key": "always", "group": canary.name()},
             {"key": "never", "group": stable.name()},
         ]);
         let by_header = match &self.value {
-            Some(value) => json!([{"key": value, "group": canary.name()}]),
+            Some(value) => table!("shard.map", [{"key": value, "group": canary.name()}]),
             None => always_or_never.clone(),
         };
         let header = if self.pattern.is_none() {
@@ -102,7 +104,7 @@ impl CanaryRules {
             ("header", header, by_header),
         ] {
             let Some(name) = name else { continue };
-            let settings = json!({
+            let settings = table!("shard", {
                 "key": {source: name},
                 "map": map,
                 "default": needs[0].as_destination(),

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use weir_document::Section;
 
-use super::annotations::{HttpsRedirect, PathSettings};
+use super::annotations::{HttpsRedirect, PathSettings, is_host_name};
 use super::authentication::{ClientVerification, IngressAuthentication, PublishedService};
 use super::ingresses::{COPIED_BYTES_MAX, IngressPathKind, IngressPlan, PlannedPath, www_name};
 use super::locations::{HostLocation, HostLocations, LocationLookup, LocationTarget};
@@ -20,7 +20,7 @@ use super::variables::{merge, name_service, path_replacement};
 use crate::kinds::ResourceId;
 use crate::objects::{
     LocationPaths, LocationRank, MatchEntry, NeededObject, PathCondition, RequestConditions,
-    object_name, section,
+    object_name,
 };
 use crate::specs::IngressBackend;
 use crate::status::Objection;
@@ -168,7 +168,7 @@ impl HostRoutes {
             takes_all: true,
         });
         let mut settings = group.as_destination();
-        settings.insert("name".into(), group.name().into());
+        settings.insert(key!("site.route", "name").into(), group.name().into());
         let entry = Arc::new(MatchEntry {
             owner: first.id.clone(),
             created: first.created.clone(),
@@ -255,8 +255,10 @@ impl<'t> HostPlanner<'t> {
         if let Some((member, verification)) = verification
             && let Some(subject) = &verification.subject
         {
-            let not = json!({"client_certificate": [{"field": "subject", "regex": subject}]});
-            let keys = section(json!({"not": not, "return": {"status": 403}}));
+            let not = table!("site.route.not", {
+                "client_certificate": [{"field": "subject", "regex": subject}],
+            });
+            let keys = draft!("site.route", {"not": not, "return": {"status": 403}});
             self.add_reply(&RouteSlot::for_all_paths(member, LocationRank::First), keys);
         }
         if let Some((member, snippet)) = locations.snippet() {
@@ -264,7 +266,7 @@ impl<'t> HostPlanner<'t> {
                 let rewrites = &snippet.rewrites[position..];
                 self.add_rewrite(member, LocationRank::First, rewrites, None);
             }
-            if let Some(keys) = &snippet.reply {
+            for keys in snippet.redirects.iter().chain(&snippet.reply) {
                 self.add_reply(
                     &RouteSlot::for_all_paths(member, LocationRank::First),
                     keys.clone(),
@@ -298,8 +300,12 @@ impl<'t> HostPlanner<'t> {
         let rest = RouteSlot::for_all_paths(0, LocationRank::Last);
         if self.is_tls_only {
             let mut redirect = self.https_redirect();
-            redirect["always"] = true.into();
-            let entry = self.entry(&rest, section(json!({"redirect": redirect})), Vec::new());
+            redirect[key!("site.redirect", "always")] = true.into();
+            let entry = self.entry(
+                &rest,
+                draft!("site.route", {"redirect": redirect}),
+                Vec::new(),
+            );
             self.plain.push(entry);
         }
         if self.secure.is_empty() {
@@ -464,6 +470,9 @@ impl<'t> HostPlanner<'t> {
         if self.usage[member].copied_bytes > COPIED_BYTES_MAX / plan.host_count() {
             return self.close(slot, "its lists are too long for so many paths and hosts");
         }
+        for keys in &settings.redirects {
+            self.add_reply(slot, keys.clone());
+        }
         let outcome = match (&settings.reply, &settings.redirect) {
             (Some(keys), _) => return self.add_reply(slot, keys.clone()),
             (None, Some(redirect)) => redirect
@@ -511,23 +520,35 @@ impl<'t> HostPlanner<'t> {
         let mut is_plain = path.is_challenge() || !self.is_tls_only;
         if is_redirected && !path.is_challenge() && !self.is_tls_only {
             let redirect = self.https_redirect();
-            is_plain = redirect.get("always").is_none();
-            let entry = self.entry(slot, section(json!({"redirect": redirect})), Vec::new());
+            is_plain = redirect.get(key!("site.redirect", "always")).is_none();
+            let entry = self.entry(
+                slot,
+                draft!("site.route", {"redirect": redirect}),
+                Vec::new(),
+            );
             self.plain.push(entry);
         }
+        let variants = self
+            .member(member)
+            .paths()
+            .map_or(&[][..], |settings| &settings.variants);
+        let usual = Section::new();
         for access in ways_in {
             for (header, owner, needs) in &ways_out {
-                let mut keys = keys.clone();
-                keys.extend(access.clone());
-                keys.extend(section(json!({"header": header})));
-                keys.extend(needs[0].as_destination());
-                let slot = RouteSlot {
-                    owner: *owner,
-                    ..slot.clone()
-                };
-                let entry = self.entry(&slot, keys, needs.clone());
-                self.plain.extend(is_plain.then(|| Arc::clone(&entry)));
-                self.secure.push(entry);
+                for variant in variants.iter().rev().chain([&usual]) {
+                    let mut keys = keys.clone();
+                    keys.extend(access.clone());
+                    keys.extend(draft!("site.route", {"header": header}));
+                    keys.extend(needs[0].as_destination());
+                    merge(&mut keys, variant.clone());
+                    let slot = RouteSlot {
+                        owner: *owner,
+                        ..slot.clone()
+                    };
+                    let entry = self.entry(&slot, keys, needs.clone());
+                    self.plain.extend(is_plain.then(|| Arc::clone(&entry)));
+                    self.secure.push(entry);
+                }
             }
         }
         Ok(())
@@ -550,8 +571,8 @@ impl<'t> HostPlanner<'t> {
             return Ok(vec![keys]);
         };
         if settings.satisfies_any && !keys.is_empty() && !lists.allow.is_empty() {
-            let known = section(json!({"client_address": lists.allow, "deny": lists.deny}));
-            keys.extend(section(json!({"deny": lists.deny})));
+            let known = draft!("site.route", {"client_address": lists.allow, "deny": lists.deny});
+            keys.extend(draft!("site.route", {"deny": lists.deny}));
             return Ok(vec![known, keys]);
         }
         keys.extend(lists.keys());
@@ -570,14 +591,23 @@ impl<'t> HostPlanner<'t> {
         if let Some(known) = self.authentications.get(&member) {
             return known.clone();
         }
-        let found = self.service_authority(member, service).map(|authority| {
+        let inside = self
+            .service_authority(member, service)
+            .map(|authority| format!("http://{authority}"));
+        // Its certificate proves that a service elsewhere is the one that was meant.
+        let outside = service
+            .host
+            .as_ref()
+            .filter(|host| **host != self.locations.host && is_host_name(host))
+            .map(|host| format!("https://{host}:443"));
+        let found = inside.or(outside).map(|origin| {
             let mut keys = service.keys.clone();
-            let url = format!("http://{authority}{}", service.target);
-            keys.insert("url".into(), url.into());
-            section(json!({"forward_auth": keys}))
+            let url = origin + &service.target;
+            keys.insert(key!("site.forward_auth", "url").into(), url.into());
+            draft!("site.route", {"forward_auth": keys})
         });
         let found = found.ok_or_else(|| {
-            let why = "an Ingress cannot ask by https, and its namespace has no open path there";
+            let why = "its namespace has no open path there";
             format!("auth-url: {why}; write http://SERVICE.NAMESPACE.svc:PORT/PATH")
         });
         self.authentications.insert(member, found.clone());
@@ -625,13 +655,13 @@ impl<'t> HostPlanner<'t> {
         let settings = self.inputs.settings;
         if !settings.trusted_proxies.is_empty() {
             // Without `always`, it does not apply if the client has reached the proxy by https.
-            return json!({"status": 308, "scheme": "https"});
+            return table!("site.redirect", {"status": 308, "scheme": "https"});
         }
         let host = match settings.ingress_https_port {
             443 => "{host}".to_owned(),
             port => format!("{{host}}:{port}"),
         };
-        json!({"status": 308, "scheme": "https", "host": host, "always": true})
+        table!("site.redirect", {"status": 308, "scheme": "https", "host": host, "always": true})
     }
 
     fn www(&mut self) -> Option<(String, IngressSite)> {
@@ -640,11 +670,17 @@ impl<'t> HostPlanner<'t> {
             !plan.is_canary() && plan.host().is_some_and(|host| host.redirects_www)
         })?;
         let other = www_name(host)?;
-        let redirect = json!({"status": 308, "host": host, "always": true});
+        let redirect = table!("site.redirect", {"status": 308, "host": host, "always": true});
         let slot = RouteSlot::for_all_paths(member, LocationRank::Last);
         let site = IngressSite {
             is_relayed: false,
-            entries: vec![self.entry(&slot, section(json!({"redirect": redirect})), Vec::new())],
+            entries: vec![self.entry(
+                &slot,
+                draft!("site.route", {
+                    "redirect": redirect,
+                }),
+                Vec::new(),
+            )],
             settings: Section::new(),
             owner: None,
         };
@@ -669,7 +705,7 @@ impl<'t> HostPlanner<'t> {
             }
         }
         let response = snippet.map(|snippet| snippet.response.keys());
-        section(json!({"request": request.keys(), "response": response}))
+        draft!("site", {"request": request.keys(), "response": response})
     }
 
     fn close(&mut self, slot: &RouteSlot, why: &str) {
@@ -708,16 +744,17 @@ impl<'t> HostPlanner<'t> {
         );
         *number += 1;
         self.positions += 1;
-        let redirect = settings.get("redirect");
-        let mut conditions = ["client_address", "header", "not"].into_iter();
+        let redirect = settings.get(key!("site.route", "redirect"));
+        let mut conditions = ["client_address", "header", "not", "target"].into_iter();
         let path = PathCondition::Location(LocationPaths {
             rank: slot.rank,
             position: self.positions,
             paths: slot.paths.clone(),
             takes_all: !conditions.any(|key| settings.contains_key(key))
-                && redirect.is_none_or(|redirect| redirect["always"] == true),
+                && redirect
+                    .is_none_or(|redirect| redirect[key!("site.redirect", "always")] == true),
         });
-        settings.insert("name".into(), (*name).into());
+        settings.insert(key!("site.route", "name").into(), (*name).into());
         settings.extend(path.keys());
         Arc::new(MatchEntry {
             owner: plan.id.clone(),
@@ -740,11 +777,13 @@ fn route_keys(
 ) -> Result<Section, String> {
     let mut keys = Section::new();
     if let Some((regex, with)) = rewrite {
-        let request = json!({"replace_path": path_replacement(regex, with)?});
-        keys = section(json!({"request": request, "response": filters::unchanged_addresses()}));
+        let request = table!("site.request", {"replace_path": path_replacement(regex, with)?});
+        keys = draft!("site.route", {
+            "request": request, "response": filters::unchanged_addresses(),
+        });
     }
     merge(&mut keys, settings.route.clone());
-    if let Some(request) = keys.get_mut("request") {
+    if let Some(request) = keys.get_mut(key!("site.route", "request")) {
         let service = &path.backend.service;
         let port = match service.port.number {
             0 => service.port.name.clone(),
@@ -769,5 +808,5 @@ fn canary_key(path: &PlannedPath) -> CanaryKey<'_> {
 }
 
 fn not_found() -> Section {
-    section(json!({"return": {"status": 404}}))
+    draft!("site.route", {"return": {"status": 404}})
 }

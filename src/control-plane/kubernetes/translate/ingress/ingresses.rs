@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weir_config::KubernetesConfig;
+use weir_nginx::pcre::literal;
 
 use super::annotations::{
     self, HostSettings, HttpsRedirect, IngressAnnotations, PathSettings, REFERENCES, reference_in,
@@ -15,7 +16,6 @@ use crate::specs::{ApiResource, CertifiedHosts, IngressBackend, IngressPath, Ing
 use crate::status::Objection;
 use crate::translate::TranslationInputs;
 use crate::translate::plan::backends::ServicePort;
-use crate::translate::plan::patterns::literal;
 
 /// Maximum size of the copies that the sites and routes of one Ingress have of its long settings,
 /// such as access lists.

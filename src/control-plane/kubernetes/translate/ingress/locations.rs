@@ -8,21 +8,19 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::json;
 use weir_document::Section;
+use weir_nginx::pcre::{literal, translate, with_pcre_ends};
 
 use super::annotations::PathSettings;
 use super::authentication::{ClientVerification, IngressAuthentication, PublishedService};
 use super::ingresses::{IngressPathKind, IngressPlan, PlannedPath};
 use super::snippets::{LocationModifier, NginxSnippet};
 use crate::kinds::ResourceId;
-use crate::objects::{LocationRank, PathCondition, section};
+use crate::objects::{LocationRank, PathCondition};
 use crate::specs::IngressBackend;
 use crate::status::Objection;
 use crate::translate::plan::matches::decoded;
-use crate::translate::plan::patterns::{
-    PathComparer, PathOverlap, PathSet, has_known_syntax, literal, with_pcre_ends,
-};
+use crate::translate::plan::patterns::{PathComparer, PathOverlap, PathSet, has_known_syntax};
 
 /// Maximum length of a plain path in the configuration.
 const PATH_BYTES_MAX: usize = 1024;
@@ -223,16 +221,19 @@ impl HostLocations {
             && self.closed_by().is_none()
             && settings.reaches_backends()
             && settings.rewrites.is_empty()
+            && settings.redirects.is_empty()
             && plan.rewrite_target(path).is_none()
-            && !settings.connection.contains_key("tls")
-            && !settings.connection.contains_key("protocol");
+            && !settings.connection.contains_key(key!("group", "tls"))
+            && !settings.connection.contains_key(key!("group", "protocol"));
         is_open.then_some((plan, &path.backend))
     }
 
     pub(crate) fn find(&self, paths: &PathSet, comparer: &PathComparer) -> LocationLookup<'_> {
         for location in &self.all {
-            let has_exceptions =
-                matches!(&location.target, LocationTarget::Reply(keys) if keys.contains_key("not"));
+            let has_exceptions = match &location.target {
+                LocationTarget::Reply(keys) => keys.contains_key(key!("site.route", "not")),
+                _ => false,
+            };
             match comparer.overlap(&location.pattern, paths) {
                 PathOverlap::None => {}
                 PathOverlap::All if !has_exceptions => return LocationLookup::Found(location),
@@ -359,13 +360,17 @@ fn plain_locations(mut paths: Vec<MemberPath<'_>>, owners: &PathOwners<'_>) -> V
     }
     all.extend(redirects.into_iter().map(|(bare, member)| {
         let with = format!("{bare}/").replace('$', "%24").replace('{', "%7B");
-        let replacement = json!({"prefix": bare, "with": with.replace(' ', "%20")});
-        let redirect = json!({"status": 301, "replace_path": replacement, "always": true});
+        let replacement = table!("site.request.replace_path", {
+            "prefix": bare, "with": with.replace(' ', "%20"),
+        });
+        let redirect = table!("site.redirect", {
+            "status": 301, "replace_path": replacement, "always": true,
+        });
         HostLocation {
             member,
             pattern: PathCondition::Exact(bare.to_owned()),
             rank: LocationRank::First,
-            target: LocationTarget::Reply(section(json!({"redirect": redirect}))),
+            target: LocationTarget::Reply(draft!("site.route", {"redirect": redirect})),
         }
     }));
     all.sort_by_key(|location| Reverse(location.rank));
@@ -393,6 +398,7 @@ fn regex_locations(
             && !own.plan.needs_regex(own.path)
             && owners.contains_key(&(text, true));
         let regex = format!("(?i)^{text}{}", if leaves_exact { "/" } else { "" });
+        let regex = translate(&regex);
         if text == "/" {
             let pattern = if is_exact {
                 exact(text)
@@ -479,7 +485,7 @@ fn add_snippet(
                     _ => None,
                 });
                 // A route has at most 16 exceptions.
-                let not = section(json!({"not": longer.take(16).collect::<Vec<_>>()}));
+                let not = draft!("site.route", {"not": longer.take(16).collect::<Vec<_>>()});
                 keys.iter_mut().for_each(|keys| keys.extend(not.clone()));
                 (2, beginning(text), LocationRank::First)
             }

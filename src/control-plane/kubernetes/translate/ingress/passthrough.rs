@@ -77,7 +77,9 @@ fn needs_http(locations: &HostLocations, root: &HostLocation) -> bool {
     let is_host_protected = hosts.any(|host| {
         let mut snippet = host.snippet.iter();
         host.verification.is_some()
-            || snippet.any(|snippet| snippet.access.is_some() || snippet.reply.is_some())
+            || snippet.any(|snippet| {
+                snippet.access.is_some() || snippet.reply.is_some() || snippet.has_branches()
+            })
     });
     is_host_protected
         || locations
@@ -89,9 +91,12 @@ fn needs_http(locations: &HostLocations, root: &HostLocation) -> bool {
                     settings.authentication.is_some()
                         || settings.access.is_some() && location.member != root.member
                         || !settings.reaches_backends()
+                        || !settings.redirects.is_empty()
                 }
                 None => match &location.target {
-                    LocationTarget::Reply(keys) => !keys.contains_key("redirect"),
+                    LocationTarget::Reply(keys) => {
+                        !keys.contains_key(key!("site.route", "redirect"))
+                    }
                     LocationTarget::Path(_) | LocationTarget::Closed => true,
                 },
             })

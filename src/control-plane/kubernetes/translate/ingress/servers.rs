@@ -213,7 +213,7 @@ impl Servers {
             && (found.is_some() || self.all.values().any(IngressServer::needs_tls))
             && let Ok((certificate, key)) = weir_tls::self_signed(&["weir.invalid"])
         {
-            let settings = json!({"certificate": certificate, "private_key": key});
+            let settings = table!("certificate", {"certificate": certificate, "private_key": key});
             let path = ObjectPath::Certificate(object_name(&["self-signed"], "of Ingresses"));
             self.self_signed = Some(PlannedObject::new(settings, None).at(path));
         }

@@ -1,21 +1,18 @@
 //! Snippets: pieces of nginx.conf in annotations.
 //!
-//! weir understands headers, access lists, `return`, `rewrite`, and locations that respond
-//! themselves. Any other directive may protect something, so it makes the whole snippet an error;
-//! inside a location it closes that location.
+//! weir understands headers, access lists, `return`, `rewrite`, simple cases of `if`, and locations
+//! that respond themselves. Any other directive may protect something, so it makes the whole
+//! snippet an error; inside a location it closes that location.
 
 use std::collections::BTreeMap;
-use std::iter::Peekable;
-use std::str::Chars;
 
-use serde_json::json;
 use weir_document::Section;
+use weir_nginx::{NginxLexer, cache_control, condition_words, pcre};
 
 use super::variables::{
     HeaderEdits, NginxRedirect, backend_host, is_url, merge, path_replacement, template,
 };
 use crate::kinds::ResourceId;
-use crate::objects::section;
 use crate::translate::plan::access::AccessLists;
 use crate::translate::plan::patterns::has_known_syntax;
 
@@ -23,13 +20,14 @@ const SNIPPET_BYTES_MAX: usize = 16 * 1024;
 const DEPTH_MAX: usize = 4;
 const LOCATIONS_MAX: usize = 32;
 const REWRITES_MAX: usize = 8;
+const BRANCHES_MAX: usize = 4;
 
 /// Directives that only tune nginx, or that ingress-nginx overrides in each location.
 const TUNING: &str = "access_log chunked_transfer_encoding client_body_buffer_size \
-    client_body_timeout client_header_buffer_size client_header_timeout client_max_body_size \
+    client_body_timeout client_header_timeout client_max_body_size \
     error_log grpc_read_timeout grpc_send_timeout grpc_socket_keepalive gzip gzip_comp_level \
     gzip_min_length gzip_proxied gzip_types gzip_vary http2_max_field_size http2_max_header_size \
-    ignore_invalid_headers keepalive_requests keepalive_timeout large_client_header_buffers \
+    ignore_invalid_headers keepalive_requests keepalive_timeout \
     log_not_found proxy_buffer_size proxy_buffering proxy_buffers proxy_busy_buffers_size \
     proxy_cache proxy_cache_bypass proxy_cache_key proxy_cache_lock proxy_cache_min_uses \
     proxy_cache_revalidate proxy_cache_use_stale proxy_cache_valid proxy_no_cache \
@@ -52,6 +50,12 @@ pub(crate) struct NginxSnippet {
     pub(crate) locations: Vec<SnippetLocation>,
     /// Items of `forward_auth.set_header`.
     pub(crate) copied_headers: Vec<String>,
+    /// The conditions and keys of a route for each `if` that redirects. They precede `reply`.
+    pub(crate) redirects: Vec<Section>,
+    /// The same for each `if` that adds response headers. Of these, the last that matches applies.
+    pub(crate) variants: Vec<Section>,
+    /// True if it sets the size of request heads, which in weir belongs to the port.
+    pub(crate) sizes_heads: bool,
 }
 
 pub(crate) struct SnippetRewrite {
@@ -104,8 +108,10 @@ impl NginxSnippet {
             // Lua has other quotes and comments, so the end of its block would be a guess.
             return Err("weir runs no Lua".to_owned());
         }
-        let snippet =
-            NginxSnippet::from_directives(&read_block(&mut text.chars().peekable(), 0)?, ingress)?;
+        let snippet = NginxSnippet::from_directives(
+            &read_block(&mut NginxLexer::new(text), None, 0)?,
+            ingress,
+        )?;
         if snippet.locations.len() > LOCATIONS_MAX || snippet.rewrites.len() > REWRITES_MAX {
             return Err(format!(
                 "it has more than {LOCATIONS_MAX} locations or {REWRITES_MAX} rewrites"
@@ -130,6 +136,16 @@ impl NginxSnippet {
                     let location = SnippetLocation::parse(pattern, block, ingress)?;
                     snippet.locations.push(location);
                 }
+                (["if", ..], Some(block)) if snippet.reply.is_none() => {
+                    snippet.add_branch(&directive.words[1..], block, ingress)?
+                }
+                (
+                    [
+                        "large_client_header_buffers" | "client_header_buffer_size",
+                        ..,
+                    ],
+                    None,
+                ) => snippet.sizes_heads = true,
                 (_, Some(_)) => return Err(unknown(&words)),
                 ([verb @ ("allow" | "deny"), network], None) => access.push((*verb, *network)),
                 (["default_type", kind], None) => content_type = Some(*kind),
@@ -146,18 +162,74 @@ impl NginxSnippet {
             }
         }
         if let Some(reply) = &mut snippet.reply {
-            if let (Some(fixed), Some(kind)) = (reply.get_mut("return"), content_type) {
-                fixed["content_type"] = kind.into();
+            if let (Some(fixed), Some(kind)) =
+                (reply.get_mut(key!("site.route", "return")), content_type)
+            {
+                fixed[key!("site.return", "content_type")] = kind.into();
             }
             let mut effects = snippet.rewrites.iter().map(|rewrite| &rewrite.effect);
             if effects.any(|effect| matches!(effect, RewriteEffect::Continue(_))) {
                 return Err("a return follows a rewrite without a flag".to_owned());
             }
         }
+        // A rewrite may come before or after an `if`, whose `add_header` hides those outside.
+        if snippet.has_branches() && !snippet.rewrites.is_empty()
+            || !snippet.variants.is_empty() && snippet.response.adds_headers()
+        {
+            return Err("weir lacks this if beside rewrite or add_header".to_owned());
+        }
         if !access.is_empty() {
             snippet.access = Some(AccessLists::from_directives(&access)?);
         }
         Ok(snippet)
+    }
+
+    pub(crate) fn has_branches(&self) -> bool {
+        !self.redirects.is_empty() || !self.variants.is_empty()
+    }
+
+    /// Adds an `if` that rejects nobody.
+    fn add_branch(
+        &mut self,
+        condition: &[String],
+        block: &[SnippetDirective],
+        ingress: &ResourceId,
+    ) -> Result<(), String> {
+        if self.redirects.len() + self.variants.len() == BRANCHES_MAX {
+            return Err(format!("it has more than {BRANCHES_MAX} ifs"));
+        }
+        let mut keys = match condition_words(condition)[..] {
+            ["$host", "=", host] if !host.contains(|c: char| c == '$' || c.is_uppercase()) => {
+                let regex = format!(r"(?i)^{}\.?(?::\d*)?$", regex::escape(host));
+                draft!("site.route", {"header": [{"name": "host", "regex": regex}]})
+            }
+            ["$request_uri", operator @ ("~" | "~*"), regex] => {
+                let flag = if operator == "~*" { "(?i)" } else { "" };
+                let regex = translate_regex(&format!("{flag}{regex}"))?;
+                draft!("site.route", {"target": [{"regex": regex}]})
+            }
+            _ => return Err("weir lacks this condition of if".to_owned()),
+        };
+        for directive in block {
+            match &directive.words[..] {
+                [name, status, _] if name == "return" && status.starts_with('3') => {}
+                [name, ..] if name == "add_header" || name == "expires" => {}
+                words => return Err(format!("weir lacks this {} inside an if", words[0])),
+            }
+        }
+        let inner = NginxSnippet::from_directives(block, ingress)?;
+        merge(
+            &mut keys,
+            draft!("site.route", {"response": inner.response.keys()}),
+        );
+        match inner.reply {
+            Some(reply) => {
+                merge(&mut keys, reply);
+                self.redirects.push(keys);
+            }
+            None => self.variants.push(keys),
+        }
+        Ok(())
     }
 
     fn add_headers(&mut self, words: &[&str], ingress: &ResourceId) -> Result<(), String> {
@@ -186,6 +258,11 @@ impl NginxSnippet {
             ["add_header", name, value, "always"] => {
                 self.response.add(name, &template(value, ingress)?);
             }
+            ["expires", time] if let Some(value) = cache_control(time) => {
+                self.response.expiry = Some(value)
+            }
+            // The default, unless the annotation proxy-ssl-verify overrides it.
+            ["proxy_ssl_verify", "off"] => {}
             [name, ..] if TUNING.split(' ').any(|known| known == name) => {}
             _ => return Err(unknown(words)),
         }
@@ -200,9 +277,9 @@ impl NginxSnippet {
             ["return", url] if is_url(url) => self.reply = Some(reply("302", url, ingress)?),
             ["return", status] => self.reply = Some(reply(status, "", ingress)?),
             ["return", status, text] => self.reply = Some(reply(status, text, ingress)?),
-            ["rewrite", regex, with, ref flag @ ..] if has_known_syntax(regex) => {
-                let effect = RewriteEffect::parse(regex, with, flag, ingress)?;
-                let regex = regex.to_owned();
+            ["rewrite", regex, with, ref flag @ ..] => {
+                let regex = translate_regex(regex)?;
+                let effect = RewriteEffect::parse(&regex, with, flag, ingress)?;
                 self.rewrites.push(SnippetRewrite { regex, effect });
             }
             _ => return Err(unknown(words)),
@@ -245,26 +322,31 @@ impl SnippetLocation {
         let (modifier, pattern) = match *words {
             ["=", path] => (LocationModifier::Exact, path.to_owned()),
             ["^~", path] => (LocationModifier::PrefixBeforeRegexes, path.to_owned()),
-            ["~", regex] => (LocationModifier::Regex, regex.to_owned()),
-            ["~*", regex] => (LocationModifier::Regex, format!("(?i){regex}")),
+            ["~", regex] => (LocationModifier::Regex, translate_regex(regex)?),
+            ["~*", regex] => (
+                LocationModifier::Regex,
+                translate_regex(&format!("(?i){regex}"))?,
+            ),
             [path] if path.starts_with('/') => (LocationModifier::Prefix, path.to_owned()),
             _ => return Err(format!("weir lacks `location {}`", words.join(" "))),
         };
-        if modifier == LocationModifier::Regex && !has_known_syntax(&pattern) {
-            return Err(format!("weir lacks the syntax of {pattern}"));
-        }
         let keys = NginxSnippet::from_directives(block, ingress).and_then(|inner| {
-            if !inner.rewrites.is_empty() || !inner.locations.is_empty() {
-                return Err("it has a rewrite or another location".to_owned());
+            if !inner.rewrites.is_empty() || !inner.locations.is_empty() || inner.has_branches() {
+                return Err("it has a rewrite, an if or another location".to_owned());
             }
             let mut keys = inner.reply.unwrap_or_else(|| {
                 // nginx looks for a file, and has none.
                 let mut keys = inner.access.unwrap_or_default().keys();
-                keys.insert("return".into(), json!({"status": 404}));
+                keys.insert(
+                    key!("site.route", "return").into(),
+                    table!("site.return", {
+                        "status": 404,
+                    }),
+                );
                 keys
             });
             let response = inner.response.keys();
-            merge(&mut keys, section(json!({"response": response})));
+            merge(&mut keys, draft!("site.route", {"response": response}));
             Ok(keys)
         });
         Ok(SnippetLocation {
@@ -295,8 +377,8 @@ fn reply(status: &str, text: &str, ingress: &ResourceId) -> Result<Section, Stri
         }
         Ok(status @ 200..=599) if !text.contains('$') => {
             let body = Some(text).filter(|text| !text.is_empty());
-            let fixed = section(json!({"status": status, "body": body}));
-            Ok(section(json!({"return": fixed})))
+            let fixed = draft!("site.return", {"status": status, "body": body});
+            Ok(draft!("site.route", {"return": fixed}))
         }
         _ => Err(unknown(&["return", status, text])),
     }
@@ -332,63 +414,30 @@ fn unknown(words: &[&str]) -> String {
     format!("weir lacks `{}`", words[..words.len().min(2)].join(" "))
 }
 
-/// Reads directives up to the end of the text, or of a block if `depth` is not zero.
+/// Reads directives up to the end of the text, or of the block that begins in the line `opened`.
 fn read_block(
-    letters: &mut Peekable<Chars<'_>>,
+    lexer: &mut NginxLexer<'_>,
+    opened: Option<usize>,
     depth: usize,
 ) -> Result<Vec<SnippetDirective>, String> {
-    let mut directives = Vec::new();
-    let mut words = Vec::new();
-    loop {
-        while letters.next_if(char::is_ascii_whitespace).is_some() {}
-        let Some(sign) = letters.next_if(|letter| ";{}#".contains(*letter)) else {
-            if letters.peek().is_some() {
-                words.push(read_word(letters)?);
-                continue;
-            }
-            if depth > 0 || !words.is_empty() {
-                return Err("it ends inside a directive".to_owned());
-            }
-            return Ok(directives);
-        };
-        let block = match (sign, words.is_empty()) {
-            ('#', _) => {
-                while letters.next_if(|letter| *letter != '\n').is_some() {}
-                continue;
-            }
-            ('}', true) if depth > 0 => return Ok(directives),
-            (';', false) => None,
-            ('{', false) if depth < DEPTH_MAX => Some(read_block(letters, depth + 1)?),
-            _ => return Err(format!("it has an unexpected {sign}")),
-        };
-        let words = std::mem::take(&mut words);
-        directives.push(SnippetDirective { words, block });
+    if depth > DEPTH_MAX {
+        return Err("it has too many blocks inside each other".to_owned());
     }
+    let mut directives = Vec::new();
+    while let Some(statement) = lexer.statement(opened).map_err(|error| error.what)? {
+        let block = statement
+            .opens_block
+            .then(|| read_block(lexer, Some(statement.line), depth + 1));
+        directives.push(SnippetDirective {
+            block: block.transpose()?,
+            words: statement.words,
+        });
+    }
+    Ok(directives)
 }
 
-fn read_word(letters: &mut Peekable<Chars<'_>>) -> Result<String, String> {
-    let quote = letters.next_if(|letter| matches!(letter, '"' | '\''));
-    let mut word = String::new();
-    loop {
-        let is_variable = word.ends_with('$');
-        let next = letters.next_if(|letter| {
-            let ends_word =
-                letter.is_ascii_whitespace() || *letter == ';' || *letter == '{' && !is_variable;
-            quote.is_some() || !ends_word
-        });
-        if next == quote {
-            return Ok(word);
-        }
-        match next {
-            Some('\\') => match letters.next() {
-                Some(letter @ ('"' | '\'' | '\\')) => word.push(letter),
-                Some('n') => word.push('\n'),
-                Some('r') => word.push('\r'),
-                Some('t') => word.push('\t'),
-                other => word.extend(['\\'].into_iter().chain(other)),
-            },
-            Some(letter) => word.push(letter),
-            None => return Err("it ends inside quotes".to_owned()),
-        }
-    }
+fn translate_regex(written: &str) -> Result<String, String> {
+    Some(pcre::translate(written))
+        .filter(|regex| has_known_syntax(regex))
+        .ok_or_else(|| format!("weir lacks the syntax of {written}"))
 }

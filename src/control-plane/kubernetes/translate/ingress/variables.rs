@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use weir_document::Section;
+use weir_nginx::pcre::count_groups;
+use weir_nginx::{RequestVariable, WordPiece, pieces};
 
 use crate::kinds::ResourceId;
 use crate::objects::section;
-use crate::translate::plan::patterns::count_groups;
 
 /// Stand for the backend of a path until [`name_service`] replaces them.
 const SERVICE_NAME: &str = "{service_name}";
@@ -24,6 +25,8 @@ pub(crate) struct HeaderEdits {
     removed: BTreeSet<String>,
     added: BTreeSet<String>,
     added_on_success: BTreeSet<String>,
+    /// The `Cache-Control` of `expires`.
+    pub(crate) expiry: Option<String>,
 }
 
 impl HeaderEdits {
@@ -46,6 +49,10 @@ impl HeaderEdits {
         self.added_on_success.insert(format!("{name}: {value}"));
     }
 
+    pub(crate) fn adds_headers(&self) -> bool {
+        !self.added.is_empty() || !self.added_on_success.is_empty()
+    }
+
     /// Returns the headers that are set, and those that are removed with an empty value.
     pub(crate) fn lines(&self) -> Value {
         let removed = self.removed.iter().map(|name| format!("{name}:"));
@@ -54,14 +61,23 @@ impl HeaderEdits {
 
     /// Returns the keys of a section `request` or `response`.
     pub(crate) fn keys(&self) -> Section {
-        let rule = (!self.added_on_success.is_empty())
-            .then(|| json!([{"when": {"status": SUCCESSES}, "add_header": self.added_on_success}]));
-        section(json!({
+        let expiry = self
+            .expiry
+            .as_ref()
+            .map(|value| [format!("Cache-Control: {value}")]);
+        let rule = (expiry.is_some() || !self.added_on_success.is_empty()).then(|| {
+            [draft!("site.response.rule", {
+                "when": {"status": SUCCESSES},
+                "set_header": expiry,
+                "add_header": self.added_on_success,
+            })]
+        });
+        draft!("site.route.response", {
             "remove_header": self.removed,
             "set_header": self.set.values().collect::<Vec<_>>(),
             "add_header": self.added,
             "rule": rule,
-        }))
+        })
     }
 }
 
@@ -71,42 +87,32 @@ impl HeaderEdits {
 /// If weir lacks one of them.
 pub(crate) fn template(text: &str, ingress: &ResourceId) -> Result<String, String> {
     let text = text.replace("$uri$is_args$args", "$request_uri");
-    let mut parts = text.split('$');
-    let mut translated = parts.next().unwrap_or_default().replace('{', "{{");
-    for part in parts {
-        let braced = part.strip_prefix('{').and_then(|rest| rest.split_once('}'));
-        let (name, rest) = braced.unwrap_or_else(|| {
-            let end = part.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-            part.split_at(end.unwrap_or(part.len()))
-        });
-        translated += &variable(&name.to_ascii_lowercase(), ingress)?;
-        translated += &rest.replace('{', "{{");
-    }
-    Ok(translated)
+    let parts = pieces(&text).into_iter().map(|piece| match piece {
+        WordPiece::Text(text) => Ok(text.replace('{', "{{")),
+        WordPiece::Variable(name, _) => variable(&name.to_ascii_lowercase(), ingress)
+            .ok_or_else(|| format!("weir lacks the variable ${name}")),
+    });
+    parts.collect()
 }
 
-fn variable(name: &str, ingress: &ResourceId) -> Result<String, String> {
-    if name.starts_with("http_") {
-        return Ok(format!("{{{name}}}"));
-    }
+/// Translates a variable of ingress-nginx, or else of nginx.
+fn variable(name: &str, ingress: &ResourceId) -> Option<String> {
     let translated = match name {
         "best_http_host" => "{http_host}",
-        "escaped_request_uri" | "request_uri" => "{target}",
-        "host" => "{host}",
+        "escaped_request_uri" => "{target}",
         "ingress_name" => &ingress.name,
         "namespace" => &ingress.namespace,
-        "pass_access_scheme" | "scheme" => "{scheme}",
+        "pass_access_scheme" => "{scheme}",
         "pass_port" | "server_port" => "{public_port}",
-        "remote_addr" | "the_real_ip" => "{client_address}",
-        "remote_port" => "{client_port}",
-        "req_id" | "request_id" => "{request_id}",
-        "request_method" => "{method}",
+        "the_real_ip" => "{client_address}",
+        "req_id" => "{request_id}",
         "service_name" => SERVICE_NAME,
         "service_port" => SERVICE_PORT,
-        "ssl_client_s_dn" => "{client_subject}",
-        _ => return Err(format!("weir lacks the variable ${name}")),
+        // Its template lacks the earlier entries.
+        "proxy_add_x_forwarded_for" => return None,
+        _ => return RequestVariable::named(name).template(),
     };
-    Ok(translated.to_owned())
+    Some(translated.to_owned())
 }
 
 /// Translates the `Host` for backends; `None` if it is that of the request.
@@ -162,19 +168,21 @@ impl NginxRedirect {
         let (scheme, host, path) = split_url(url);
         if !has_groups && (!keeps_query || path.contains('$')) {
             let location = format!("Location: {}", template(url, ingress)?);
-            let response = json!({"set_header": [location]});
-            let keys = json!({"return": {"status": self.status}, "response": response});
+            let response = table!("site.response", {"set_header": [location]});
+            let keys = table!("site.route", {
+                "return": {"status": self.status}, "response": response,
+            });
             return Ok(section(keys));
         }
         let host = Some(template(host, ingress)?);
-        let redirect = section(json!({
+        let redirect = draft!("site.redirect", {
             "status": self.status,
             "scheme": scheme.filter(|scheme| !scheme.starts_with('$')),
             "host": host.filter(|host| !matches!(&**host, "" | "{http_host}")),
             "replace_path": path_replacement(regex, path)?,
             "always": true,
-        }));
-        Ok(section(json!({"redirect": redirect})))
+        });
+        Ok(draft!("site.route", {"redirect": redirect}))
     }
 }
 
@@ -212,7 +220,9 @@ pub(crate) fn path_replacement(regex: &str, with: &str) -> Result<Value, String>
         && !before.contains('$')
     {
         let whole = format!("^.*?(?:{regex}).*");
-        return Ok(json!({"regex": whole, "with": format!("{before}$0")}));
+        return Ok(table!("site.request.replace_path", {
+            "regex": whole, "with": format!("{before}$0"),
+        }));
     }
     let groups = count_groups(regex);
     let mut parts = with.split('$');
@@ -228,7 +238,7 @@ pub(crate) fn path_replacement(regex: &str, with: &str) -> Result<Value, String>
     if !path.starts_with(['/', '$']) {
         path.insert(0, '/');
     }
-    Ok(json!({"regex": regex, "with": path}))
+    Ok(table!("site.request.replace_path", {"regex": regex, "with": path}))
 }
 
 fn names_group(after_dollar: &str) -> bool {

@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::json;
 use weir_document::Section;
-
-use crate::objects::section;
 
 /// Maximum length of `allow` and `deny` in the configuration.
 const NETWORKS_MAX: usize = 4096;
@@ -23,7 +20,7 @@ pub(crate) struct AccessLists {
 
 impl AccessLists {
     pub(crate) fn keys(&self) -> Section {
-        section(json!({"allow": self.allow, "deny": self.deny}))
+        draft!("site.route", {"allow": self.allow, "deny": self.deny})
     }
 }
 

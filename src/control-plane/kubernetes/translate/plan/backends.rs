@@ -8,7 +8,7 @@ use weir_document::{ObjectPath, Section};
 
 use super::listeners::ListenerMode;
 use crate::kinds::ResourceId;
-use crate::objects::{EndpointSource, NeededObject, PlannedObject, object_name, section};
+use crate::objects::{EndpointSource, NeededObject, PlannedObject, object_name};
 use crate::specs::{ApiResource, PortSpec, ServiceSpec, ShardingSpec};
 use crate::status::Objection;
 use crate::translate::TranslationInputs;
@@ -95,11 +95,11 @@ impl<'t> ServicePort<'t> {
         let id = &self.service.id;
         let port = self.port;
         if source.mode.is_http() && port.app_protocol.as_deref() == Some("kubernetes.io/h2c") {
-            own.insert("protocol".into(), "h2".into());
+            own.insert(key!("group", "protocol").into(), "h2".into());
         }
-        if let Some(sticky) = own.get_mut("sticky") {
+        if let Some(sticky) = own.get_mut(key!("group", "sticky")) {
             // All replicas know the UID, and clients do not.
-            sticky["secret"] = json!(self.service.metadata.uid);
+            sticky[key!("group.sticky", "secret")] = json!(self.service.metadata.uid);
         }
         let mut variant = Value::Object(own.clone()).to_string();
         let sees_plain_text = source.mode.is_http() || source.mode.terminates_tls();
@@ -115,15 +115,15 @@ impl<'t> ServicePort<'t> {
                 tls.extend(identity.object.settings.clone());
                 variant += identity.name();
             }
-            own.insert("tls".into(), tls.into());
+            own.insert(key!("group", "tls").into(), tls.into());
         }
         let tuning = inputs.policies.tuning_for(id, Some(&port.name));
-        if tuning.is_some_and(|tuning| tuning.group.contains_key("policy")) {
-            own.remove("hash_on");
+        if tuning.is_some_and(|tuning| tuning.group.contains_key(key!("group", "policy"))) {
+            own.remove(key!("group", "hash_on"));
         }
         own.extend(tuning.iter().flat_map(|tuning| tuning.group.clone()));
         // The kubelet checks the pods.
-        own.extend(section(json!({"check": false, "empty_status": 503})));
+        own.extend(draft!("group", {"check": false, "empty_status": 503}));
         let group = PlannedObject {
             settings: own,
             routes: Vec::new(),
@@ -174,13 +174,18 @@ pub(crate) fn destination(
             .values()
             .max()
             .map_or(1, |heaviest| heaviest.div_ceil(WEIGHT_MAX));
-        let groups = weights
-            .iter()
-            .map(|(group, weight)| json!({"group": group, "weight": weight.div_ceil(divisor)}));
-        let hash = json!({"groups": groups.collect::<Value>()});
+        let groups = weights.iter().map(|(group, weight)| {
+            table!("shard.hash.groups", {
+                "group": group, "weight": weight.div_ceil(divisor),
+            })
+        });
+        let hash = table!("shard.hash", {"groups": groups.collect::<Value>()});
         needs.insert(
             0,
-            shards.plan("hash", json!({"key": {"random": true}, "hash": hash})),
+            shards.plan(
+                "hash",
+                table!("shard", {"key": {"random": true}, "hash": hash}),
+            ),
         );
     }
     let mut map = Vec::new();
@@ -190,7 +195,7 @@ pub(crate) fn destination(
             .iter()
             .find(|backend| backend.service == entry.service)
         {
-            map.push(json!({"key": entry.keys, "group": backend.group.name()}));
+            map.push(table!("shard.map", {"key": entry.keys, "group": backend.group.name()}));
             needs.push(backend.group.clone());
         }
     }
@@ -198,7 +203,7 @@ pub(crate) fn destination(
         let default = needs[0].as_destination();
         needs.insert(
             0,
-            shards.plan("map", json!({"map": map, "default": default})),
+            shards.plan("map", table!("shard", {"map": map, "default": default})),
         );
     }
     needs
@@ -217,8 +222,9 @@ struct ShardPlanner<'a> {
 impl ShardPlanner<'_> {
     fn plan(&self, purpose: &str, mut settings: Value) -> NeededObject {
         if let Some(sharding) = self.sharding {
-            settings["key"] = sharding.key.clone().into();
-            let is_in_body = sharding.key.contains_key("json") || sharding.key.contains_key("form");
+            settings[key!("shard", "key")] = sharding.key.clone().into();
+            let is_in_body = sharding.key.contains_key(key!("shard.key", "json"))
+                || sharding.key.contains_key(key!("shard.key", "form"));
             let outcomes = ["missing", "malformed", "oversized"].into_iter();
             for outcome in outcomes.chain(is_in_body.then_some("compressed")) {
                 settings[outcome] = self.fallback.as_destination().into();

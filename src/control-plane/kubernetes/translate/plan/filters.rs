@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use weir_document::Section;
 
 use super::listeners::ListenerMode;
@@ -72,26 +72,25 @@ pub(crate) fn message_rules(filters: &[FilterSpec], path: &PathCondition) -> Sec
                 .path
                 .as_ref()
                 .map(|modifier| replace_path(modifier, path));
-            let keys = json!({"host": rewrite.hostname, "replace_path": replaced});
+            let keys = table!("site.request", {"host": rewrite.hostname, "replace_path": replaced});
             request.extend(section(keys));
         }
     }
-    if request.contains_key("host") || request.contains_key("replace_path") {
+    if request.contains_key(key!("site.request", "host"))
+        || request.contains_key(key!("site.request", "replace_path"))
+    {
         response.extend(unchanged_addresses());
     }
-    section(json!({"request": request, "response": response}))
+    draft!("site.route", {"request": request, "response": response})
 }
 
 /// Returns the rules that keep weir from undoing a rewrite in `Location` and in cookies.
 pub(crate) fn unchanged_addresses() -> Section {
-    let keys = [
-        "replace_location",
-        "replace_cookie_path",
-        "replace_cookie_domain",
-    ];
-    keys.into_iter()
-        .map(|key| (key.to_owned(), false.into()))
-        .collect()
+    draft!("site.response", {
+        "replace_location": false,
+        "replace_cookie_path": false,
+        "replace_cookie_domain": false,
+    })
 }
 
 fn is_host(header: &HeaderValueSpec) -> bool {
@@ -111,20 +110,26 @@ fn header_rules(modifier: &HeaderModifier) -> Section {
     let add = header_lines(&modifier.add);
     let remove = modifier.remove.iter().map(|name| name.to_ascii_lowercase());
     let remove: BTreeSet<String> = remove.collect();
-    section(json!({"remove_header": remove, "set_header": set, "add_header": add}))
+    draft!("site.route.request", {"remove_header": remove, "set_header": set, "add_header": add})
 }
 
 fn replace_path(modifier: &PathModifier, matched: &PathCondition) -> Value {
     if let Some(path) = &modifier.replace_full_path {
         let slash = if path.starts_with('/') { "" } else { "/" };
-        return json!({"regex": "^", "with": format!("{slash}{}", literal(path))});
+        return table!("site.request.replace_path", {
+            "regex": "^", "with": format!("{slash}{}", literal(path)),
+        });
     }
     let with = literal(modifier.replace_prefix_match.as_deref().unwrap_or(""));
     match (matched, with.trim_end_matches('/')) {
         (PathCondition::Prefix(prefix), with) if !prefix.is_empty() => {
-            json!({"prefix": prefix, "with": if with.is_empty() { "/" } else { with }})
+            table!("site.request.replace_path", {
+                "prefix": prefix, "with": if with.is_empty() { "/" } else { with },
+            })
         }
-        (_, with) => json!({"prefix": "/", "with": format!("{with}/")}),
+        (_, with) => table!("site.request.replace_path", {
+            "prefix": "/", "with": format!("{with}/"),
+        }),
     }
 }
 
@@ -154,13 +159,13 @@ pub(crate) fn redirect(
     if port != usual_port {
         host = format!("{host}:{port}");
     }
-    Value::Object(section(json!({
+    Value::Object(draft!("site.redirect", {
         "status": spec.status_code,
         "scheme": spec.scheme,
         "host": host,
         "replace_path": spec.path.as_ref().map(|modifier| replace_path(modifier, path)),
         "always": true,
-    })))
+    }))
 }
 
 /// Returns the key `cors`; `None` if no origin is allowed.
@@ -173,7 +178,7 @@ pub(crate) fn cors(spec: &CorsFilter) -> Option<Value> {
         .expose_headers
         .iter()
         .filter(|name| !credentials || *name != "*");
-    let cors = json!({
+    let cors = table!("site.route.cors", {
         "origins": spec.allow_origins,
         "methods": list_or(&spec.allow_methods, &["GET", "HEAD", "POST"]),
         "headers": list_or(&spec.allow_headers, &["Accept"]),

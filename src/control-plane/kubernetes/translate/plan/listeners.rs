@@ -164,9 +164,11 @@ impl<'t> GatewayListener<'t> {
             .map(|parts| parts.concat())
         {
             Ok(ca) if validation.mode == INSECURE_FALLBACK => {
-                self.client_auth = Some(json!({"mode": "requested", "ca": ca}));
+                self.client_auth = Some(table!("listener.tls.client_auth", {
+                    "mode": "requested", "ca": ca,
+                }));
             }
-            Ok(ca) => self.client_auth = Some(json!({"ca": ca})),
+            Ok(ca) => self.client_auth = Some(table!("listener.tls.client_auth", {"ca": ca})),
             Err(objection) => {
                 self.rejection = Some(Objection::new("NoValidCACertificate", &*objection.message));
                 self.note_unresolved(objection);

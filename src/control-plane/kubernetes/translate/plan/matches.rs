@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use weir_document::Section;
+use weir_nginx::pcre::literal;
 
-use super::patterns::literal;
 use crate::objects::{PathCondition, RequestConditions, section};
 use crate::specs::{GrpcMethodMatch, MatchSpec, MethodMatch, ValueMatch};
 
@@ -41,8 +41,8 @@ impl RequestConditions {
             *pattern = format!("^{}", regex::escape(&start));
         }
         for test in self.headers.iter_mut().chain(&mut self.query) {
-            if test.get("regex").is_some() {
-                *test = json!({"name": test["name"], "present": true});
+            if test.get(key!("site.route.header", "regex")).is_some() {
+                *test = table!("site.route.header", {"name": test["name"], "present": true});
             }
         }
     }
@@ -50,7 +50,9 @@ impl RequestConditions {
     /// Returns the keys of a route with these conditions.
     pub(crate) fn keys(&self) -> Section {
         let mut keys = self.path.keys();
-        let others = json!({"method": self.method, "header": self.headers, "query": self.query});
+        let others = table!("site.route", {
+            "method": self.method, "header": self.headers, "query": self.query,
+        });
         keys.extend(section(others));
         keys
     }
@@ -79,13 +81,13 @@ impl PathCondition {
             return Section::new();
         }
         section(match self {
-            PathCondition::Exact(path) => json!({"path": path}),
+            PathCondition::Exact(path) => table!("site.route", {"path": path}),
             PathCondition::Prefix(prefix) => {
-                json!({"path": prefix, "path_prefix": format!("{prefix}/")})
+                table!("site.route", {"path": prefix, "path_prefix": format!("{prefix}/")})
             }
-            PathCondition::Beginning(prefix) => json!({"path_prefix": prefix}),
+            PathCondition::Beginning(prefix) => table!("site.route", {"path_prefix": prefix}),
             PathCondition::Regex(pattern) | PathCondition::AnyService(pattern) => {
-                json!({"path_regex": pattern})
+                table!("site.route", {"path_regex": pattern})
             }
             PathCondition::Location(location) => match &location.paths[..] {
                 [only] => return only.keys(),
@@ -129,8 +131,8 @@ fn compile_tests(specs: &[ValueMatch], normalise: fn(&str) -> String) -> Vec<Val
         .map(|spec| (normalise(&spec.name), spec))
         .collect();
     let tests = by_name.into_iter().map(|(name, spec)| match &*spec.r#type {
-        REGEX => json!({"name": name, "regex": whole(&spec.value)}),
-        _ => json!({"name": name, "value": spec.value}),
+        REGEX => table!("site.route.header", {"name": name, "regex": whole(&spec.value)}),
+        _ => table!("site.route.header", {"name": name, "value": spec.value}),
     });
     tests.collect()
 }

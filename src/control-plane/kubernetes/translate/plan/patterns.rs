@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use regex::bytes::RegexBuilder;
+use weir_nginx::pcre::literal;
 
 use crate::objects::PathCondition;
 
@@ -146,104 +147,9 @@ fn builder(regex: &str) -> RegexBuilder {
     builder
 }
 
-/// Splits an anchored expression into the text with which all its matches begin, and the rest.
-pub(crate) fn literal(regex: &str) -> (String, &str) {
-    if has_outer_alternative(regex) {
-        return (String::new(), regex);
-    }
-    let mut text = String::new();
-    let mut rest = regex;
-    while let Some((plain, after)) = plain_piece(rest) {
-        if after.starts_with(['*', '+', '?', '{']) {
-            break;
-        }
-        text += plain;
-        rest = after;
-    }
-    (text, rest)
-}
-
-/// Splits off a character or a group that stands for itself.
-fn plain_piece(regex: &str) -> Option<(&str, &str)> {
-    let is_plain = |letter: char| !".^$*+?()[]{}|\\".contains(letter);
-    let first = regex.chars().next()?;
-    let after = &regex[first.len_utf8()..];
-    match first {
-        '\\' => after
-            .split_at_checked(1)
-            .filter(|(sign, _)| sign.contains(['/', '.', '-', '_', '+', '$', '*', '?'])),
-        '(' => after
-            .split_once(')')
-            .filter(|(inner, _)| inner.chars().all(is_plain)),
-        _ => is_plain(first).then(|| regex.split_at(first.len_utf8())),
-    }
-}
-
-fn has_outer_alternative(regex: &str) -> bool {
-    let mut depth = 0_i32;
-    operators(regex).any(|(_, sign)| {
-        depth += i32::from(sign == '(') - i32::from(sign == ')');
-        sign == '|' && depth <= 0
-    })
-}
-
-/// Lets each `$` match before a final line feed, as it does in nginx and in many applications.
-pub(crate) fn with_pcre_ends(regex: &str) -> String {
-    let mut widened = String::new();
-    let mut copied = 0;
-    for (at, _) in operators(regex).filter(|(_, sign)| *sign == '$') {
-        widened += &regex[copied..at];
-        widened += r"(?:\n?$)";
-        copied = at + 1;
-    }
-    widened + &regex[copied..]
-}
-
-/// Returns the number of groups that capture.
-pub(crate) fn count_groups(regex: &str) -> u32 {
-    let groups = operators(regex).filter(|(at, sign)| {
-        let after = &regex[at + sign.len_utf8()..];
-        let is_named = after.starts_with("?P<") || after.starts_with("?<");
-        *sign == '(' && (is_named || !after.starts_with('?'))
-    });
-    groups.count().try_into().unwrap_or(u32::MAX)
-}
-
-/// Returns the characters that are neither escaped nor in a class, with their positions.
-fn operators(regex: &str) -> impl Iterator<Item = (usize, char)> {
-    let mut is_escaped = false;
-    let mut is_in_class = false;
-    regex.char_indices().filter(move |(_, letter)| {
-        if std::mem::take(&mut is_escaped) {
-            return false;
-        }
-        match letter {
-            '\\' => is_escaped = true,
-            '[' => is_in_class = true,
-            ']' => is_in_class = false,
-            _ => return !is_in_class,
-        }
-        false
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn literal_ends_before_all_that_is_optional() {
-        for (regex, expected) in [
-            ("/admin/(?!public)", "/admin/"),
-            ("/app/?(.*)", "/app"),
-            (r"/(v2)/a\.b\d", "/v2/a.b"),
-            ("/a(b)?c", "/a"),
-            ("/a|/b", ""),
-            ("/a[|](b|c)", "/a"),
-        ] {
-            assert_eq!(literal(regex).0, expected, "{regex}");
-        }
-    }
 
     #[test]
     fn pattern_that_may_match_a_part_of_a_set_is_unknown() {

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, LazyLock};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use weir_base::limits::REGEX_BYTES_MAX;
 use weir_config::compiled_regex_bytes;
 use weir_document::{Document, ObjectError, ObjectPath, Operation, Section, validate};
@@ -135,8 +135,8 @@ impl<'r> CostMeter<'r> {
         self.add(Commodity::Bytes, json_size(keys) * copies)?;
         // The node makes a group for each URL of a login.
         if let Some(url) = keys
-            .get("forward_auth")
-            .and_then(|login| login["url"].as_str())
+            .get(key!("site.route", "forward_auth"))
+            .and_then(|login| login[key!("site.forward_auth", "url")].as_str())
         {
             let usage = Usage::new(Commodity::Groups, 1);
             self.cost
@@ -213,8 +213,8 @@ impl IsolatedConfig {
             return Ok(());
         }
         let listener = ObjectPath::Listener("plain".into());
-        let mut all = vec![(listener, section(json!({"address": "192.0.2.1:80"})))];
-        let has_tls = |site: &PlannedObject| site.settings.contains_key("tls");
+        let mut all = vec![(listener, draft!("listener", {"address": "192.0.2.1:80"}))];
+        let has_tls = |site: &PlannedObject| site.settings.contains_key(key!("site", "tls"));
         if self.sites.iter().any(has_tls) {
             all.extend(TLS_OBJECTS.iter().cloned());
         }
@@ -222,12 +222,14 @@ impl IsolatedConfig {
             let name = format!("site{number}.invalid");
             let listener = if has_tls(site) { "secure" } else { "plain" };
             let mut keys = site.keys();
-            keys.extend(section(json!({"hosts": name, "listeners": listener})));
+            keys.extend(draft!("site", {"hosts": name, "listeners": listener}));
             all.push((ObjectPath::Site(name.into()), keys));
         }
         let hosts = Vec::from_iter(self.hosts);
         for (number, hosts) in hosts.chunks(HOSTS_MAX).enumerate() {
-            let site = json!({"hosts": hosts, "listeners": "plain", "return": {"status": 404}});
+            let site = table!("site", {
+                "hosts": hosts, "listeners": "plain", "return": {"status": 404},
+            });
             all.push((
                 ObjectPath::Site(format!("hosts{number}").into()),
                 section(site),
@@ -260,15 +262,15 @@ impl IsolatedConfig {
 /// A listener for the sites that verify their clients.
 static TLS_OBJECTS: LazyLock<[(ObjectPath, Section); 2]> = LazyLock::new(|| {
     let (certificate, key) = weir_tls::self_signed(&["weir.invalid"]).unwrap_or_default();
-    let offered = json!({"certificates": [{"name": "any", "hosts": ["*"]}]});
+    let offered = table!("listener.tls", {"certificates": [{"name": "any", "hosts": ["*"]}]});
     [
         (
             ObjectPath::Certificate("any".into()),
-            section(json!({"certificate": certificate, "private_key": key})),
+            draft!("certificate", {"certificate": certificate, "private_key": key}),
         ),
         (
             ObjectPath::Listener("secure".into()),
-            section(json!({"address": "192.0.2.1:443", "tls": offered})),
+            draft!("listener", {"address": "192.0.2.1:443", "tls": offered}),
         ),
     ]
 });
@@ -321,7 +323,10 @@ fn measure_object(path: &ObjectPath, object: &PlannedObject) -> Usage {
         return Usage::new(Commodity::Shards, 1);
     }
     let mut usage = Usage::new(Commodity::Groups, 1);
-    let policy = object.settings.get("policy").and_then(Value::as_str);
+    let policy = object
+        .settings
+        .get(key!("group", "policy"))
+        .and_then(Value::as_str);
     usage[Commodity::HashingGroups] = match policy {
         Some("maglev" | "rendezvous" | "ring_hash") => 1,
         // Its table has 4 MiB, and those of the others about 256 KiB.
@@ -333,6 +338,8 @@ fn measure_object(path: &ObjectPath, object: &PlannedObject) -> Usage {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::budget::Ledger;
 

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::{iter, slice};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use weir_document::{ObjectPath, Section};
 
 use super::listeners::ListenerMode;
@@ -20,7 +20,7 @@ use crate::budget::{Commodity, Ledger, Overdraft, Usage};
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::objects::{
     LocationRank, MatchEntry, NeededObject, PathCondition, PlannedObject, PlannedObjects,
-    RequestConditions, object_name, section,
+    RequestConditions, object_name,
 };
 use crate::resources::Resources;
 use crate::specs::AllowedNamespaces;
@@ -139,7 +139,7 @@ impl CachedSite {
         let site = &self.site.object;
         !site.routes.is_empty()
             && own.eq(entries.iter().copied().map(Arc::as_ptr))
-            && site.settings.get("tls") == tls
+            && site.settings.get(key!("site", "tls")) == tls
     }
 }
 
@@ -160,7 +160,7 @@ impl<'t> HostScope<'t> {
     }
 
     pub(crate) fn with_client_auth(mut self, client_auth: Option<&Value>) -> HostScope<'t> {
-        self.tls = client_auth.map(|client_auth| json!({"client_auth": client_auth}));
+        self.tls = client_auth.map(|client_auth| table!("site.tls", {"client_auth": client_auth}));
         self
     }
 
@@ -239,7 +239,7 @@ impl<'t> HostScope<'t> {
         if !self.mode.is_http() {
             site.settings = destination(entries.first().copied(), objects);
         } else if entries.is_empty() {
-            site.settings = section(json!({"return": {"status": 404}}));
+            site.settings = draft!("site", {"return": {"status": 404}});
         } else {
             site.routes = reachable(entries);
         }
@@ -315,7 +315,7 @@ impl<'t> HostScopes<'t> {
             hostname = host;
         } else if other != mode
             || site.is_relayed
-            || scope.tls.is_some() && site.settings.contains_key("tls")
+            || scope.tls.is_some() && site.settings.contains_key(key!("site", "tls"))
         {
             return false;
         }
@@ -352,7 +352,7 @@ impl<'t> HostScopes<'t> {
         let mut scopes = self.0.values().filter(|scope| scope.mode.terminates_tls());
         let first = scopes.next()?.tls.as_ref()?;
         let is_same = scopes.all(|scope| scope.tls.as_ref() == Some(first));
-        is_same.then(|| &first["client_auth"])
+        is_same.then(|| &first[key!("site.tls", "client_auth")])
     }
 
     /// Returns where a tcp listener without sites sends its connections.
@@ -409,7 +409,7 @@ impl<'t> HostScopes<'t> {
                 } else {
                     scope.tls.as_ref()
                 };
-                let tls = tls.or(own.and_then(|own| own.settings.get("tls")));
+                let tls = tls.or(own.and_then(|own| own.settings.get(key!("site", "tls"))));
                 let known = before.remove_entry(*host).filter(|(_, cached)| {
                     scope.mode.is_http() && cached.matches_entries(&entries, tls)
                 });
@@ -422,7 +422,8 @@ impl<'t> HostScopes<'t> {
                     site.settings
                         .extend(tls.map(|tls| ("tls".to_owned(), tls.clone())));
                     if terminates_tls && scope.mode == ListenerMode::TlsPassthrough {
-                        site.settings.insert("tls".into(), "passthrough".into());
+                        site.settings
+                            .insert(key!("site", "tls").into(), "passthrough".into());
                     }
                     let entries = entries.into_iter().cloned().collect();
                     let site = place_site(site, listener, host);
@@ -445,9 +446,11 @@ impl<'t> HostScopes<'t> {
 
 /// Gives a site its listener, its host and its name.
 fn place_site(mut site: PlannedObject, listener: &str, host: &str) -> NeededObject {
-    site.settings.insert("listeners".into(), listener.into());
+    site.settings
+        .insert(key!("site", "listeners").into(), listener.into());
     if !host.is_empty() {
-        site.settings.insert("hosts".into(), host.into());
+        site.settings
+            .insert(key!("site", "hosts").into(), host.into());
     }
     let readable = if host.is_empty() { "default" } else { host };
     let name = object_name(&[readable], &format!("{listener}/{host}"));

@@ -12,7 +12,7 @@ use super::listeners::{CertificateWithNames, GatewayListener, ListenerMode};
 use super::sites::{CopyBudget, HostScope, HostScopes, SiteCache, wider_hosts};
 use crate::budget::{all_namespaces, one_namespace};
 use crate::kinds::ResourceId;
-use crate::objects::{MatchEntry, NeededObject, PlannedObject, PlannedObjects, section};
+use crate::objects::{MatchEntry, NeededObject, PlannedObject, PlannedObjects};
 use crate::status::Objection;
 use crate::translate::TranslationInputs;
 
@@ -221,22 +221,24 @@ impl<'t> PlannedSocket<'t> {
         }
 
         self.pin_default();
-        let mut settings = section(json!({
+        let mut settings = draft!("listener", {
             "address": strings(&self.addresses),
             "proxy_protocol_from": strings(&all.proxy_protocol_from),
             "tls": self.tls(objects),
-        }));
-        let has_sites =
-            self.scopes
-                .add_sites(objects, name, settings.contains_key("tls"), cache, copies);
+        });
+        let has_sites = self.scopes.add_sites(
+            objects,
+            name,
+            settings.contains_key(key!("listener", "tls")),
+            cache,
+            copies,
+        );
         if self.scopes.modes().any(ListenerMode::is_http) {
-            settings.extend(section(
-                json!({"trusted_proxies": strings(&all.trusted_proxies)}),
-            ));
+            settings.extend(draft!("listener", {"trusted_proxies": strings(&all.trusted_proxies)}));
             // gRPC needs it without TLS as well.
-            settings.insert("http2".into(), json!({}));
+            settings.insert(key!("listener", "http2").into(), json!({}));
         } else {
-            settings.insert("protocol".into(), "tcp".into());
+            settings.insert(key!("listener", "protocol").into(), "tcp".into());
             if !has_sites {
                 settings.extend(self.scopes.tcp_destination(objects));
             }
@@ -271,12 +273,16 @@ impl<'t> PlannedSocket<'t> {
             let chunks = hosts
                 .chunks(HOSTS_MAX)
                 .chain(found_by_name.contains(name).then_some(&[][..]));
-            chunks.map(move |hosts| Value::Object(section(json!({"name": name, "hosts": hosts}))))
+            chunks.map(move |hosts| {
+                Value::Object(draft!("listener.tls.certificates", {
+                    "name": name, "hosts": hosts,
+                }))
+            })
         });
-        Value::Object(section(json!({
+        Value::Object(draft!("listener.tls", {
             "certificates": certificates.collect::<Value>(),
             "client_auth": self.scopes.client_auth_of_port(),
-        })))
+        }))
     }
 }
 

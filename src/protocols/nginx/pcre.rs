@@ -1,11 +1,11 @@
 //! Rewrites the regexes of nginx, which are PCRE, for the `regex` crate.
 
 /// Where a value lies inside the string that weir tests, such as a cookie in its header.
-pub(super) struct Enclosure {
+pub struct Enclosure {
     /// The character that the value cannot contain.
-    pub(super) separator: char,
+    pub separator: char,
     /// A regex for what follows the value.
-    pub(super) end: &'static str,
+    pub end: &'static str,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,10 +22,20 @@ enum RegexToken<'r> {
 
 /// Returns a regex with the same meaning, apart from newlines in the subject. Syntax that the
 /// crate lacks stays as it is, so that it fails to compile.
-pub(super) fn translate(regex: &str) -> String {
+pub fn translate(regex: &str) -> String {
+    translate_with_end(regex, "$")
+}
+
+/// Like [`translate`], but `$` also matches before a final line feed, as it does in nginx and in
+/// many applications.
+pub fn with_pcre_ends(regex: &str) -> String {
+    translate_with_end(regex, r"(?:\n?$)")
+}
+
+fn translate_with_end(regex: &str, end: &str) -> String {
     let parts = tokens(regex).into_iter().map(|token| match token {
         RegexToken::Start => "^".to_owned(),
-        RegexToken::End => "$".to_owned(),
+        RegexToken::End => end.to_owned(),
         RegexToken::Alternative => "|".to_owned(),
         RegexToken::Atom(atom) => translate_atom(atom),
         RegexToken::Syntax(text) => text.to_owned(),
@@ -33,15 +43,57 @@ pub(super) fn translate(regex: &str) -> String {
     parts.collect()
 }
 
+/// Returns the number of groups that capture.
+pub fn count_groups(regex: &str) -> u32 {
+    let groups = tokens(regex).into_iter().filter(|token| match *token {
+        RegexToken::Syntax(text) => text == "(" || text.contains('<') && text.ends_with('>'),
+        _ => false,
+    });
+    groups.count().try_into().unwrap_or(u32::MAX)
+}
+
+/// Splits an anchored expression into the text with which all its matches begin, and the rest.
+pub fn literal(regex: &str) -> (String, &str) {
+    if tokens(regex).contains(&RegexToken::Alternative) {
+        return (String::new(), regex);
+    }
+    let mut text = String::new();
+    let mut rest = regex;
+    while let Some((plain, after)) = plain_piece(rest) {
+        if after.starts_with(['*', '+', '?', '{']) {
+            break;
+        }
+        text += plain;
+        rest = after;
+    }
+    (text, rest)
+}
+
+/// Splits off a character or a group that stands for itself.
+fn plain_piece(regex: &str) -> Option<(&str, &str)> {
+    let is_plain = |letter: char| !".^$*+?()[]{}|\\".contains(letter);
+    let first = regex.chars().next()?;
+    let after = &regex[first.len_utf8()..];
+    match first {
+        '\\' => after
+            .split_at_checked(1)
+            .filter(|(sign, _)| sign.contains(['/', '.', '-', '_', '+', '$', '*', '?'])),
+        '(' => after
+            .split_once(')')
+            .filter(|(inner, _)| inner.chars().all(is_plain)),
+        _ => is_plain(first).then(|| regex.split_at(first.len_utf8())),
+    }
+}
+
 /// Returns true if the regex has a `$` or a `.`, which treat newlines differently in PCRE.
-pub(super) fn depends_on_newlines(regex: &str) -> bool {
+pub fn depends_on_newlines(regex: &str) -> bool {
     let tokens = tokens(regex);
     tokens.contains(&RegexToken::End) || tokens.contains(&RegexToken::Atom("."))
 }
 
 /// Returns a regex that matches from the start of an enclosed value, and nothing beyond its end.
 /// Returns `None` if `regex` has a `^` that does not begin one of its alternatives.
-pub(super) fn enclose(regex: &str, enclosure: &Enclosure) -> Option<String> {
+pub fn enclose(regex: &str, enclosure: &Enclosure) -> Option<String> {
     let separator = enclosure.separator;
     let mut alternatives = Vec::new();
     for tokens in tokens(regex).split(|token| *token == RegexToken::Alternative) {
@@ -68,7 +120,7 @@ pub(super) fn enclose(regex: &str, enclosure: &Enclosure) -> Option<String> {
 
 /// Returns a regex for a query up to the first value of a parameter. That is the value of
 /// `$arg_NAME`, whose name matches in any case and is not decoded.
-pub(super) fn before_first_value(name: &str) -> String {
+pub fn before_first_value(name: &str) -> String {
     // A parameter that departs from "NAME=" at some character, or ends early.
     let other = name.chars().rfold("(?:[^=&][^&]*)?".to_owned(), |rest, c| {
         format!("(?:[^{c}&][^&]*|{c}{rest})?")
@@ -139,6 +191,12 @@ fn token_length(rest: &str, first: char) -> usize {
     let more = match first {
         '\\' => match after.as_bytes() {
             [b'x', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => 3,
+            [b'x', b'{', digits @ ..] => {
+                2 + digits
+                    .iter()
+                    .take_while(|digit| digit.is_ascii_hexdigit())
+                    .count()
+            }
             _ => after.chars().next().map_or(0, char::len_utf8),
         },
         '[' => class_length(after),
@@ -147,8 +205,8 @@ fn token_length(rest: &str, first: char) -> usize {
             let end = digits.filter(|end| *end > 0 && after[*end..].starts_with('}'));
             end.map_or(0, |end| end + 1)
         }
-        '(' if after.starts_with('?') => match after.find([':', '>', '=', '!', ')']) {
-            Some(end) if after[end..].starts_with(')') => end,
+        '(' if after.starts_with('?') => match after.find([':', '>', '=', '!', ')', '(']) {
+            Some(end) if after[end..].starts_with([')', '(']) => end,
             Some(end) => end + 1,
             None => 0,
         },
@@ -166,7 +224,13 @@ fn class_length(class: &str) -> usize {
         index += match (byte, bytes.get(index + 1)) {
             (b']', _) if index > first => return index + 1,
             (b'\\', _) => 2,
-            (b'[', Some(b':')) => class[index..].find(":]").map_or(1, |end| end + 2),
+            (b'[', Some(b':')) => {
+                let after_name = class[index + 2..]
+                    .trim_start_matches(|c: char| c.is_ascii_alphabetic() || c == '^');
+                after_name
+                    .strip_prefix(":]")
+                    .map_or(1, |rest| class.len() - rest.len() - index)
+            }
             _ => 1,
         };
     }
@@ -194,6 +258,28 @@ mod tests {
             assert!(matches(&translated, matching), "{translated}");
             assert!(!matches(&translated, other), "{translated}");
         }
+    }
+
+    #[test]
+    fn literal_ends_before_all_that_is_optional() {
+        for (regex, expected) in [
+            ("/admin/(?!public)", "/admin/"),
+            ("/app/?(.*)", "/app"),
+            (r"/(v2)/a\.b\d", "/v2/a.b"),
+            ("/a(b)?c", "/a"),
+            ("/a|/b", ""),
+            ("/a[|](b|c)", "/a"),
+        ] {
+            assert_eq!(literal(regex).0, expected, "{regex}");
+        }
+    }
+
+    #[test]
+    fn unfinished_groups_and_classes_are_scanned_in_linear_time() {
+        for piece in ["(?", "[:"] {
+            assert!(count_groups(&piece.repeat(200_000)) <= 1);
+        }
+        assert_eq!(count_groups(r"(?i)(a)(?:b)(?<c>[(])\("), 2);
     }
 
     #[test]
