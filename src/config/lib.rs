@@ -39,7 +39,9 @@ pub use reader::source::{Opened, Source};
 pub use reader::switch::Switch;
 pub use reader::units::duration_text;
 pub use reader::value::{self, Object};
-pub use reader::vocabulary::{RAISED_MAXIMA, declares, deprecated_keys, has_default, used_terms, vocabulary};
+pub use reader::vocabulary::{
+    RAISED_MAXIMA, declares, deprecated_keys, has_default, used_terms, vocabulary,
+};
 pub use sections::certificate::{CertificateConfig, default_certificate_name};
 pub use sections::group::agent::AgentConfig;
 pub use sections::group::backend::{

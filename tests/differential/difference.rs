@@ -45,6 +45,8 @@ pub struct Difference<'a> {
     pub aspect: Aspect,
     pub request: &'a TestRequest,
     pub old: &'a Observation,
+    /// What the original did with [`TestRequest::readings`].
+    readings: &'a [Observation],
     pub new: &'a Observation,
 }
 
@@ -57,7 +59,7 @@ pub struct HeaderValues {
 
 /// A kind of difference that is acceptable if the report mentions it.
 pub struct Excuse {
-    /// A part of the note, which must appear under "Different" or "Missing".
+    /// A part of the note, which must be about something missing or different.
     pub note: &'static str,
     /// Returns true for the differences that a reader of the note would expect.
     pub covers: fn(&Difference<'_>) -> bool,
@@ -175,18 +177,35 @@ impl Observation {
 impl<'a> Difference<'a> {
     pub fn between(
         request: &'a TestRequest,
-        old: &'a Observation,
+        readings: &'a [Observation],
         new: &'a Observation,
     ) -> Vec<Difference<'a>> {
+        let old = &readings[0];
         let aspects = aspects(request, old, new).into_iter();
         aspects
             .map(|aspect| Difference {
                 aspect,
                 request,
                 old,
+                readings,
                 new,
             })
             .collect()
+    }
+
+    /// Returns true if weir's backend and status are those of the original for some reading of the
+    /// request. An excuse for an ambiguous request needs this, or it would cover every outcome.
+    pub fn follows_a_reading(&self) -> bool {
+        // weir responds with 403 where the original closes the connection.
+        let outcome = |side: &Observation| {
+            (
+                side.forwarded().map(|got| got.backend),
+                side.status().unwrap_or(403),
+            )
+        };
+        self.readings
+            .iter()
+            .any(|reading| outcome(reading) == outcome(self.new))
     }
 
     /// Returns the values that the backends of the original and of weir got, if the difference is

@@ -15,7 +15,7 @@ pub const PLACEHOLDER_STATUS: u16 = 599;
 pub struct ImportResult {
     path: PathBuf,
     config: String,
-    /// The lists "Different" and "Missing" of the report.
+    /// The report without the list "Not needed".
     warnings: String,
 }
 
@@ -24,22 +24,33 @@ impl ImportResult {
     pub fn of(file: &Path, context: &str) -> ImportResult {
         let path = file.with_file_name("weir").join("weir.toml");
         let mut command = weir();
-        command.arg("import").arg(file).arg("-o").arg(&path);
+        command
+            .args(["import", "--all"])
+            .arg(file)
+            .arg("-o")
+            .arg(&path);
         let output = command.output().unwrap();
         let report = String::from_utf8_lossy(&output.stdout);
-        let Some(start) = report.find("\nDifferent (") else {
+        let Some(end) = report.find("\nNot needed (") else {
             panic!("{context}\n{}", String::from_utf8_lossy(&output.stderr));
         };
         ImportResult {
             config: fs::read_to_string(&path).unwrap(),
-            warnings: report[start..].to_owned(),
+            warnings: report[..end].to_owned(),
             path,
         }
     }
 
-    /// Returns true if a note under "Different" or "Missing" contains `text`.
+    /// Returns true if a note on something missing or different contains `text`.
     pub fn reports(&self, text: &str) -> bool {
         self.warnings.contains(text)
+    }
+
+    /// Adds a line to every group.
+    pub fn set_in_groups(&mut self, line: &str) {
+        self.config = self
+            .config
+            .replace("[[group]]\n", &format!("[[group]]\n{line}\n"));
     }
 
     /// Starts the nginx behind weir, if the import has written one, on ports that are free.
@@ -62,13 +73,10 @@ impl ImportResult {
             }
         }
         fs::write(&file, &text).unwrap();
-        let behind = Stage {
-            listen: ports.last()?.address(),
-            ..*stage
-        };
         let running = Running::start(
             nginx::command(&file),
-            &behind,
+            ports.last()?.address(),
+            stage.directory,
             &format!("{context}\n{text}"),
         );
         Some((running, ports))

@@ -4,12 +4,14 @@
 //! the requests, then weir serves them on the same address with the imported configuration. The
 //! test compares the status, `Location`, and what the backends received. Every difference needs an
 //! [`Excuse`]: a note in the import report that describes this kind of difference.
+//! [`failures`] does the same for backends that fail.
 //!
 //! | variable | meaning |
 //! |---|---|
 //! | `WEIR_SEED` | the first seed; without `WEIR_SEEDS`, the only one |
 //! | `WEIR_SEEDS` | the number of configurations |
 //! | `WEIR_BINARY`, `NGINX_BINARY`, `HAPROXY_BINARY` | the binaries to run |
+//! | `NGINX_STREAM_MODULE` | the file of that module, if not Debian's |
 
 #![allow(
     clippy::unwrap_used,
@@ -23,6 +25,7 @@
 
 mod backends;
 mod difference;
+mod failures;
 mod haproxy;
 mod imported;
 mod nginx;
@@ -35,6 +38,7 @@ mod request;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
@@ -119,12 +123,11 @@ impl Tally {
 
 /// Runs `default_count` seeds, or those that the environment specifies.
 pub fn compare_with(original: &Original, default_count: u64) {
-    let first = number_from_env("WEIR_SEED");
-    let count = number_from_env("WEIR_SEEDS").unwrap_or(first.map_or(default_count, |_| 1));
+    let seeds = seeds(default_count);
+    let count = seeds.end - seeds.start;
     let backends = StubBackends::start();
     let mut tally = Tally::default();
-    let first = first.unwrap_or(0);
-    for seed in first..first + count {
+    for seed in seeds {
         run_seed(original, seed, &backends, &mut tally);
     }
     tally.print(count);
@@ -164,16 +167,28 @@ fn run_seed(original: &Original, seed: u64, backends: &StubBackends, tally: &mut
         remaining.push('\n');
     }
     fs::write(&file, remaining).unwrap();
-    let before = observe((original.command)(&file), &scenario, &stage, &context);
+    let before = observe(
+        (original.command)(&file),
+        &scenario,
+        TestRequest::readings,
+        &stage,
+        &context,
+    );
     let _behind = imported.start_nginx(&stage, &context);
-    let after = observe(imported.command(&deleted), &scenario, &stage, &context);
+    let after = observe(
+        imported.command(&deleted),
+        &scenario,
+        |request| vec![request.clone()],
+        &stage,
+        &context,
+    );
 
     // The first unreported difference of each kind.
     let mut findings = Vec::new();
     for ((request, old), new) in scenario.requests.iter().zip(&before).zip(&after) {
-        let differences = Difference::between(request, old, new);
+        let differences = Difference::between(request, old, &new[0]);
         tally.requests += 1;
-        tally.forwarded += usize::from(old.forwarded().is_some());
+        tally.forwarded += usize::from(old[0].forwarded().is_some());
         tally.same += usize::from(differences.is_empty());
         for difference in differences {
             let kind = difference.aspect.kind();
@@ -195,21 +210,31 @@ fn run_seed(original: &Original, seed: u64, backends: &StubBackends, tally: &mut
     }
 }
 
-/// Starts a proxy, and returns what happens to each request.
+/// Starts a proxy, and returns what happens to each reading of each request.
 fn observe(
     command: Command,
     scenario: &Scenario,
+    readings: fn(&TestRequest) -> Vec<TestRequest>,
     stage: &Stage<'_>,
     context: &str,
-) -> Vec<Observation> {
-    let _proxy = Running::start(command, stage, context);
-    let requests = scenario.requests.iter();
-    requests
-        .map(|request| Observation {
-            response: request.send(stage.listen),
-            received: stage.backends.take_received(),
-        })
+) -> Vec<Vec<Observation>> {
+    let _proxy = Running::start(command, stage.listen, stage.directory, context);
+    let send = |request: &TestRequest| Observation {
+        response: request.send(stage.listen),
+        received: stage.backends.take_received(),
+    };
+    scenario
+        .requests
+        .iter()
+        .map(|request| readings(request).iter().map(send).collect())
         .collect()
+}
+
+fn seeds(default_count: u64) -> Range<u64> {
+    let first = number_from_env("WEIR_SEED");
+    let count = number_from_env("WEIR_SEEDS").unwrap_or(first.map_or(default_count, |_| 1));
+    let start = first.unwrap_or(0);
+    start..start + count
 }
 
 fn number_from_env(name: &str) -> Option<u64> {

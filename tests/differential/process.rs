@@ -1,12 +1,11 @@
 //! Proxies as child processes.
 
 use std::fs::{self, File};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
-
-use crate::Stage;
 
 /// The longest that any step may take on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -16,17 +15,22 @@ pub struct Running(Child);
 
 impl Running {
     /// Starts a proxy and waits until it listens. `context` is shown if it does not.
-    pub fn start(mut command: Command, stage: &Stage<'_>, context: &str) -> Running {
-        let log = stage.directory.join("stderr");
+    pub fn start(
+        mut command: Command,
+        listen: SocketAddr,
+        directory: &Path,
+        context: &str,
+    ) -> Running {
+        let log = directory.join("stderr");
         command
-            .current_dir(stage.directory)
+            .current_dir(directory)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(File::create(&log).unwrap());
         let child = command.spawn();
         let mut running = Running(child.unwrap_or_else(|error| panic!("{command:?}: {error}")));
         let start = Instant::now();
-        while TcpStream::connect(stage.listen).is_err() {
+        while TcpStream::connect(listen).is_err() {
             assert!(
                 running.0.try_wait().unwrap().is_none() && start.elapsed() < PATIENCE,
                 "{context}\n{command:?} does not listen:\n{}",

@@ -19,6 +19,7 @@ pub const CLIENTS: [Ipv4Addr; 3] = [
 ];
 
 /// An HTTP/1.1 request without a body.
+#[derive(Clone)]
 pub struct TestRequest {
     pub client: Ipv4Addr,
     pub method: &'static str,
@@ -54,6 +55,49 @@ impl TestRequest {
         text += "\r\n";
         stream.write_all(text.as_bytes()).ok()?;
         Head::read(&mut BufReader::new(stream))
+    }
+
+    /// Returns the request, followed by the unambiguous ones that a proxy might take it for.
+    pub fn readings(&self) -> Vec<TestRequest> {
+        let mut all = vec![self.clone()];
+        let mut path = decoded(self.path()).replace("/./", "/").replace("//", "/");
+        if path.ends_with("/.") {
+            path.pop();
+        }
+        if path != self.path() && path.chars().all(|c| c.is_ascii_graphic()) {
+            let target = self.target.replacen(self.path(), &path, 1);
+            all.push(TestRequest {
+                target,
+                ..self.clone()
+            });
+        }
+        for name in ["host", "x-mode", "x-role", "cookie"] {
+            let sent = self.values(name).join(",");
+            let values = match name {
+                "host" => vec![
+                    sent.split(':')
+                        .next()
+                        .unwrap()
+                        .trim_end_matches('.')
+                        .to_lowercase(),
+                ],
+                _ => sent
+                    .split([',', ';'])
+                    .map(|value| value.trim_matches([' ', '"']).replace(" = ", "=%20"))
+                    .collect(),
+            };
+            for other in all.clone() {
+                for value in values.iter().filter(|value| **value != sent) {
+                    let mut reading = other.clone();
+                    reading
+                        .headers
+                        .retain(|(own, _)| !own.eq_ignore_ascii_case(name));
+                    reading.headers.push((name.to_owned(), value.clone()));
+                    all.push(reading);
+                }
+            }
+        }
+        all
     }
 
     /// Returns the target without its query.
@@ -194,4 +238,18 @@ pub fn hostile_header(rng: &mut SeededRng, name: &str, value: &str) -> Vec<(Stri
         .into_iter()
         .map(|value| (name.to_owned(), value))
         .collect()
+}
+
+/// Decodes escapes until none is left.
+pub fn decoded(text: &str) -> String {
+    let mut bytes = text.as_bytes().to_vec();
+    let mut index = 0;
+    while index + 2 < bytes.len() {
+        let digits = str::from_utf8(&bytes[index + 1..index + 3]).unwrap_or_default();
+        match u8::from_str_radix(digits, 16) {
+            Ok(byte) if bytes[index] == b'%' => drop(bytes.splice(index..index + 3, [byte])),
+            _ => index += 1,
+        }
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
 }

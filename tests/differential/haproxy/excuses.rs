@@ -19,11 +19,15 @@ pub const EXCUSES: &[Excuse] = &[
     },
     Excuse {
         note: "weir matches the decoded path",
-        covers: |difference| has_other_meaning(difference.request.path()),
+        covers: |difference| {
+            has_other_meaning(difference.request.path()) && difference.follows_a_reading()
+        },
     },
     Excuse {
         note: "weir ignores the port, the letter case and a final dot",
-        covers: |difference| !HOSTS.contains(&difference.request.values("host")[0]),
+        covers: |difference| {
+            !HOSTS.contains(&difference.request.values("host")[0]) && difference.follows_a_reading()
+        },
     },
     Excuse {
         note: "inside quotes",
@@ -70,7 +74,8 @@ pub const EXCUSES: &[Excuse] = &[
         note: "the condition matches when any of them does",
         covers: |difference| {
             let values = difference.request.values("x-role");
-            values.len() > 1 || values.iter().any(|value| value.contains(','))
+            (values.len() > 1 || values.iter().any(|value| value.contains(',')))
+                && difference.follows_a_reading()
         },
     },
     Excuse {
@@ -136,7 +141,7 @@ pub const EXCUSES: &[Excuse] = &[
 fn has_value(difference: &Difference<'_>, is_meant: fn(&str) -> bool) -> bool {
     let names = ["x-mode", "x-role", "cookie"].into_iter();
     let mut values = names.flat_map(|name| difference.request.values(name));
-    values.any(is_meant)
+    values.any(is_meant) && difference.follows_a_reading()
 }
 
 /// Returns true if a path has other letters or segments once it is decoded and resolved.

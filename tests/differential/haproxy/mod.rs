@@ -42,7 +42,7 @@ fn imported_haproxy_differs_only_as_reported() {
     compare_with(&haproxy, 8);
 }
 
-fn command(file: &Path) -> Command {
+pub fn command(file: &Path) -> Command {
     let mut command = binary("HAPROXY_BINARY", "/usr/sbin/haproxy");
     command.arg("-db").arg("-f").arg(file);
     command

@@ -1,6 +1,7 @@
 //! The differences between nginx and weir that a note in the report may explain.
 
 use crate::difference::{Aspect, Difference, Excuse, Observation};
+use crate::request::decoded;
 
 pub const EXCUSES: &[Excuse] = &[
     Excuse {
@@ -110,7 +111,7 @@ pub const EXCUSES: &[Excuse] = &[
     },
     Excuse {
         note: "if a header is repeated, weir tests each line",
-        covers: repeats_header,
+        covers: |difference| repeats_header(difference) && difference.follows_a_reading(),
     },
     Excuse {
         note: "a variable for a repeated header",
@@ -139,7 +140,8 @@ pub const EXCUSES: &[Excuse] = &[
         note: "if a cookie is repeated",
         covers: |difference| {
             let cookies = difference.request.values("cookie").concat();
-            cookies.matches("role=").count() > 1 || cookies.contains(" = ")
+            (cookies.matches("role=").count() > 1 || cookies.contains(" = "))
+                && difference.follows_a_reading()
         },
     },
     Excuse {
@@ -315,18 +317,4 @@ fn adds_query(difference: &Difference<'_>) -> bool {
             .any(|mark| new == format!("{old}{mark}{query}"))
             || difference.request.query() == Some("") && old == new
     })
-}
-
-/// Decodes escapes until none is left.
-fn decoded(text: &str) -> String {
-    let mut bytes = text.as_bytes().to_vec();
-    let mut index = 0;
-    while index + 2 < bytes.len() {
-        let digits = str::from_utf8(&bytes[index + 1..index + 3]).unwrap_or_default();
-        match u8::from_str_radix(digits, 16) {
-            Ok(byte) if bytes[index] == b'%' => drop(bytes.splice(index..index + 3, [byte])),
-            _ => index += 1,
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
