@@ -397,7 +397,7 @@ fn protected_resource_that_cannot_even_be_closed_takes_its_host_out_of_service()
 
 #[test]
 fn namespace_with_too_many_pods_uses_only_some_of_its_own() {
-    // Room for 655 backends.
+    // Room for 1,310 backends.
     let mut cluster = cluster("namespace_share = 1");
     let counts = |cluster: &TestCluster| {
         let groups = cluster.all(&Family::Groups).into_iter();
@@ -406,10 +406,10 @@ fn namespace_with_too_many_pods_uses_only_some_of_its_own() {
     let other = ingress("b/other", "c.test", &["/"], &["proxy-connect-timeout: '1'"]);
     let own = ingress("a/own", "a.test", &["/"], &[]);
     let first = ingress("b/first", "b.test", &["/"], &[]);
-    cluster.apply(&[slice("a", 2), slice("b", 400), own, first, other].concat());
-    assert_eq!(counts(&cluster), [2, 327, 327]);
+    cluster.apply(&[slice("a", 2), slice("b", 800), own, first, other].concat());
+    assert_eq!(counts(&cluster), [2, 655, 655]);
     cluster.apply(&(slice("a", 3) + "Ingress b/other: null"));
-    assert_eq!(counts(&cluster), [3, 400]);
+    assert_eq!(counts(&cluster), [3, 800]);
 }
 
 #[test]
