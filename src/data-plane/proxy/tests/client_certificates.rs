@@ -2,6 +2,7 @@
 
 use weir_fixtures::certificates::Ca;
 
+use crate::tests::http2_end::Http2Backends;
 use crate::tests::peers::{Act, Ending, Service};
 use crate::tests::rule::Rule;
 use crate::tests::secure::{SITE, SecureClients};
@@ -68,6 +69,28 @@ fn request_is_served_only_if_the_current_settings_accept_its_client() {
         assert_eq!(response.status(), status);
         assert!(body.is_none_or(|body| text(&response) == body));
         assert_eq!(response.field("connection"), Some("close"));
+    }
+}
+
+#[test]
+fn http2_backend_gets_the_verified_certificate_and_no_forged_one() {
+    let issuer = Ca::new();
+    let mut world = World::new(1, Rule::FAIR);
+    world.network().http2_backends = Some(Http2Backends::default());
+    world.backend(2, |request, _| {
+        vec![reply(request.field("client-cert").unwrap_or("none"))]
+    });
+    let sites = "[[site]]\ngroup = 'h2'\n\
+                 [[group]]\nname = 'h2'\nbackends = '10.0.0.2:80'\nprotocol = 'h2'";
+    publish(&mut world, &client_auth("optional", &issuer), sites);
+    let forged = "GET / HTTP/1.1\r\nHost: a.test\r\nClient-Cert: :eA==:\r\n\r\n";
+    for (clients, expected) in [
+        (certified_clients(&issuer), ":MI"),
+        (SITE.1.clone(), "none"),
+    ] {
+        let client = connect(&mut world, clients);
+        let seen = text(&world.ask(&client, forged).unwrap());
+        assert!(seen.starts_with(expected), "{seen}");
     }
 }
 

@@ -105,8 +105,8 @@ pub(crate) fn permitted_fields(
     let mut is_chunked = false;
     for (name, value) in field_lines(fields) {
         match classify(name) {
-            // weir has written this one itself.
-            FieldKind::Hop if name == b"Weir-Epoch" => {}
+            // weir has written these itself, and has removed the copies of its peer.
+            FieldKind::Hop if matches!(name, b"Client-Cert" | b"Weir-Epoch") => {}
             FieldKind::Connection | FieldKind::Hop | FieldKind::Host | FieldKind::Upgrade => {
                 continue;
             }
