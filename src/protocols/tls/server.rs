@@ -285,6 +285,10 @@ static SERVER_PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| provider_with(&PreferredP384));
 
 fn provider_with(p384: &'static dyn SupportedKxGroup) -> Arc<CryptoProvider> {
+    let defaults = aws_lc_rs::default_provider();
+    // The first random byte of a process takes about 70 ms, in which aws-lc collects CPU jitter.
+    // Without this, a worker would draw it in its first handshake, where an error shows again.
+    let _ = defaults.secure_random.fill(&mut [0]);
     Arc::new(CryptoProvider {
         kx_groups: vec![
             kx_group::X25519MLKEM768,
@@ -292,7 +296,7 @@ fn provider_with(p384: &'static dyn SupportedKxGroup) -> Arc<CryptoProvider> {
             kx_group::SECP256R1,
             p384,
         ],
-        ..aws_lc_rs::default_provider()
+        ..defaults
     })
 }
 
