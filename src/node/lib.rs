@@ -614,7 +614,7 @@ fn serve(
     let kick = Kick::new()?;
     let gauges = Arc::new(ResourceSampler::open());
     let logs = logs::start(&initial.config, cpus.len())?;
-    let mut started = Started::new();
+    let mut started = Started::new(AuthService::start()?);
     let busy_poll_micros = u64::from(initial.config.busy_poll_us);
     let buffer = &initial.config.buffer;
     let disk = buffer_files::spawn(buffer.directory.clone())?;
@@ -684,18 +684,20 @@ struct Started {
     dump_requesters: Vec<DumpRequester>,
     stats: Vec<Arc<WorkerStats>>,
     shared_pool: Arc<SharedPool>,
+    inboxes: Arc<weir_proxy::ClientInboxes>,
     authenticator: Arc<AuthService>,
 }
 
 impl Started {
-    fn new() -> Started {
+    fn new(authenticator: AuthService) -> Started {
         Started {
             workers: Vec::new(),
             ends: Vec::new(),
             dump_requesters: Vec::new(),
             stats: Vec::new(),
             shared_pool: Arc::default(),
-            authenticator: Arc::default(),
+            inboxes: Arc::default(),
+            authenticator: Arc::new(authenticator),
         }
     }
 
@@ -733,6 +735,7 @@ impl Started {
             gauges: Arc::clone(environment.gauges),
             stats: Arc::clone(&stats),
             shared_pool: Arc::clone(&self.shared_pool),
+            inboxes: Arc::clone(&self.inboxes),
             buffer_space: Arc::clone(&environment.buffer_space),
             authenticator: Arc::clone(&self.authenticator) as _,
             seed: RandomState::new().hash_one(worker.0),

@@ -1,4 +1,4 @@
-//! Connections stay on the CPU that receives them, if the listener is configured that way.
+//! The worker that gets a connection, for each `steering` of a listener.
 
 use core_affinity::CoreId;
 
@@ -45,4 +45,19 @@ fn connections_stay_on_the_cpu_that_received_them_until_a_reload() {
         let [one, two] = open_by_worker(&proxy);
         one > 0.0 && two > 0.0 && one + two == CONNECTIONS as f64
     });
+}
+
+#[test]
+fn each_connection_goes_to_the_worker_that_has_the_fewest() {
+    let upstream = Upstream::named("b");
+    let settings = Settings::http_to(&[&upstream]).workers("[0, 1]");
+    let proxy = settings.with("steering", "\"even\"").start();
+    let mut open = Vec::new();
+    for count in 0..CONNECTIONS {
+        eventually("the workers differ by one at most", || {
+            let [one, two] = open_by_worker(&proxy);
+            one + two == count as f64 && (one - two).abs() <= 1.0
+        });
+        open.push(proxy.connect());
+    }
 }

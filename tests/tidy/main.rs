@@ -251,7 +251,7 @@ const SCATTERED_TYPES: [(&str, usize); 1] = [
     // The table of all connections. Each protocol adds the operations that involve several entries,
     // next to its private state. With fewer files, these would be free functions that take the
     // table.
-    ("proxy::Connections", 14),
+    ("proxy::Connections", 15),
 ];
 
 /// Modules with types that exceed `IMPL_FILES_MAX`.

@@ -40,6 +40,7 @@ use weir_runtime::ring::RingDriver;
 use weir_telemetry::access_log::AccessLogSender;
 use weir_telemetry::stats::WorkerStats;
 
+pub use crate::listeners::inboxes::ClientInboxes;
 pub use crate::transport::spool::space::BufferSpace;
 pub use crate::upstreams::shared_pool;
 use crate::upstreams::shared_pool::SharedPool;
@@ -65,6 +66,8 @@ pub struct WorkerSetup {
     pub stats: Arc<WorkerStats>,
     /// Holds idle connections that workers give to each other.
     pub shared_pool: Arc<SharedPool>,
+    /// Holds new connections that workers pass to each other.
+    pub inboxes: Arc<ClientInboxes>,
     /// The space for buffered bodies; shared by all workers.
     pub buffer_space: Arc<BufferSpace>,
     /// Verifies passwords and asks other services whether a request may pass.

@@ -176,6 +176,11 @@ impl Segment {
         BLOCK_BYTES - self.span.end()
     }
 
+    /// Returns the memory behind the bytes. [`Segment::fill`] appends what was written there.
+    pub fn room_mut(&mut self) -> &mut [u8] {
+        &mut self.buf.block_mut()[self.span.end()..]
+    }
+
     pub(super) fn start_address(&self) -> *const u8 {
         self.bytes().as_ptr()
     }

@@ -5,7 +5,7 @@
 //! all) and their completion returns them, so memory that the kernel works on is never reachable
 //! from anywhere else.
 
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -187,7 +187,7 @@ pub trait Driver: SystemCalls {
 }
 
 /// The clock, and the system calls on sockets that are not worth an operation of the ring: they
-/// never block, and are made once per connection or only in rare states.
+/// never block, and are made once per connection, for many blocks, or only in rare states.
 ///
 /// The provided methods ask the kernel, as [`net`] describes. A simulation replaces all of them.
 pub trait SystemCalls {
@@ -356,6 +356,18 @@ pub trait SystemCalls {
     /// Those of that function.
     fn send_now(&self, fd: BorrowedFd<'_>, bytes: &[IoSlice<'_>]) -> Result<usize, Errno> {
         net::send_now(fd, bytes)
+    }
+
+    /// Calls [`net::receive_now`].
+    ///
+    /// # Errors
+    /// Those of that function.
+    fn receive_now(
+        &self,
+        fd: BorrowedFd<'_>,
+        rooms: &mut [IoSliceMut<'_>],
+    ) -> Result<usize, Errno> {
+        net::receive_now(fd, rooms)
     }
 
     /// Calls [`net::splice`].

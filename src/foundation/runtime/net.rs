@@ -3,7 +3,7 @@
 //! per connection or only in rare states.
 
 use std::io;
-use std::io::IoSlice;
+use std::io::{IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -14,8 +14,8 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 use rustix::net::sockopt;
 use rustix::net::{
-    AddressFamily, SendAncillaryBuffer, SendFlags, Shutdown, SocketAddrUnix, SocketFlags,
-    SocketType,
+    AddressFamily, RecvAncillaryBuffer, RecvFlags, SendAncillaryBuffer, SendFlags, Shutdown,
+    SocketAddrUnix, SocketFlags, SocketType,
 };
 use rustix::pipe::{PipeFlags, SpliceFlags};
 use weir_base::address::{UNIX_CLIENT, UnixPath};
@@ -380,6 +380,22 @@ pub(crate) fn read_pipe(pipe: BorrowedFd<'_>, bytes: &mut [u8]) -> Result<usize,
 pub(crate) fn send_now(fd: BorrowedFd<'_>, bytes: &[IoSlice<'_>]) -> Result<usize, Errno> {
     let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
     rustix::net::sendmsg(fd, bytes, &mut SendAncillaryBuffer::default(), flags)
+}
+
+/// Receives what has arrived; returns the number of bytes, which is 0 if there are none yet and at
+/// the end of input.
+///
+/// # Errors
+/// The error of the connection.
+pub(crate) fn receive_now(
+    fd: BorrowedFd<'_>,
+    rooms: &mut [IoSliceMut<'_>],
+) -> Result<usize, Errno> {
+    let mut control = RecvAncillaryBuffer::default();
+    match rustix::net::recvmsg(fd, rooms, &mut control, RecvFlags::DONTWAIT) {
+        Err(Errno::AGAIN | Errno::INTR) => Ok(0),
+        result => result.map(|message| message.bytes),
+    }
 }
 
 /// Moves up to `count` bytes from a socket to a pipe, or the other way, without copying them;

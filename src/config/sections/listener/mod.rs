@@ -163,6 +163,10 @@ choices! {
         /// that serves its network card queue (Linux 6.2). Use it only if the card's interrupts are
         /// spread over the CPUs of the workers, and these are pinned; see workers and tuning/.
         Cpu = "cpu",
+        /// The worker that has the fewest connections of this listener. Use it for a few busy
+        /// connections, such as gRPC channels. Each new connection takes a lock, and may wake
+        /// another worker.
+        Even = "even",
     }
 }
 

@@ -13,6 +13,7 @@
 //! listener of the same name at another address is no successor: it may serve what these clients
 //! must not reach.
 
+pub(super) mod inboxes;
 pub(super) mod pressure;
 mod resource_usage;
 

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::rc::Rc;
@@ -216,8 +216,27 @@ impl SystemCalls for SimulatedDriver {
 
     fn send_now(&self, fd: BorrowedFd<'_>, bytes: &[IoSlice<'_>]) -> Result<usize, Errno> {
         let id = self.find_link(fd);
+        work::count_transfer();
         let slices: Vec<&[u8]> = bytes.iter().map(|slice| &**slice).collect();
         self.network.borrow_mut().put(id, &slices.concat())
+    }
+
+    fn receive_now(
+        &self,
+        fd: BorrowedFd<'_>,
+        rooms: &mut [IoSliceMut<'_>],
+    ) -> Result<usize, Errno> {
+        let id = self.find_link(fd);
+        let mut network = self.network.borrow_mut();
+        assert!(
+            network.links[id].socket.receiving.is_none(),
+            "two receives on a connection"
+        );
+        work::count_transfer();
+        match network.take(id, rooms.iter().map(|room| room.len()).sum()) {
+            Err(Errno::AGAIN) => Ok(0),
+            result => result.map(|bytes| bytes.as_slice().read_vectored(rooms).expect("memory")),
+        }
     }
 
     fn splice(
@@ -274,6 +293,7 @@ impl Driver for SimulatedDriver {
     }
 
     fn send(&mut self, key: Key, fd: RawFd, segment: Segment, told: Completion) {
+        work::count_transfer();
         let bytes = Text(segment.bytes().to_vec());
         self.submitted.push(Operation::Send(key, fd, bytes, told));
         let previous = self.sends.insert(key, segment);
@@ -365,6 +385,7 @@ impl Driver for SimulatedDriver {
             Outcome::Ready(key, readiness) => Event::Ready { key, readiness },
             Outcome::ReceiveEnded(key, error) => Event::ReceiveEnded { key, error },
             Outcome::Received(key, bytes, more) => {
+                work::count_transfer();
                 let mut segment = self.pool.empty_with_head_room();
                 segment.append(&bytes.0);
                 Event::Received { key, segment, more }

@@ -12,6 +12,7 @@ mod abandoned;
 mod access;
 mod authentication;
 mod auto_limit;
+mod batches;
 mod bodies;
 mod buffering;
 mod changes;

@@ -44,7 +44,7 @@ impl fmt::Debug for Text {
     }
 }
 
-struct Receiving {
+pub(super) struct Receiving {
     how: Receive,
     bytes: usize,
 }
@@ -75,7 +75,7 @@ pub(super) struct Socket {
     is_dead: bool,
     /// True if its receiving half was shut down.
     is_deaf: bool,
-    receiving: Option<Receiving>,
+    pub(super) receiving: Option<Receiving>,
     sending: Option<Sending>,
     /// True if the pending send was started before the pending receive.
     pub(super) sends_first: bool,

@@ -13,6 +13,7 @@ pub(super) struct IterationWork {
 
 thread_local! {
     static VISITS: Cell<usize> = const { Cell::new(0) };
+    static TRANSFERS: Cell<usize> = const { Cell::new(0) };
     static MOST: Cell<IterationWork> = Cell::default();
 }
 
@@ -31,4 +32,13 @@ pub(super) fn end_iteration(operations: usize) {
 /// Returns the maxima since the last call.
 pub(super) fn take() -> IterationWork {
     MOST.take()
+}
+
+pub(super) fn count_transfer() {
+    TRANSFERS.set(TRANSFERS.get() + 1);
+}
+
+/// Returns the number of sends and receives since the last call.
+pub(super) fn take_transfers() -> usize {
+    TRANSFERS.take()
 }

@@ -76,6 +76,7 @@ impl World {
         let network = Network::new(seed, rule, count);
         let network = Rc::new(RefCell::new(network));
         let shared_pool = Arc::default();
+        let inboxes = Arc::default();
         let (mut workers, mut kicks, mut ends) = (Vec::new(), Vec::new(), Vec::new());
         let mut requesters = Vec::new();
         for (number, stats) in stats.iter().enumerate() {
@@ -98,6 +99,7 @@ impl World {
                 stats: Arc::clone(stats),
                 buffer_space: Arc::clone(&buffer_space),
                 shared_pool: Arc::clone(&shared_pool),
+                inboxes: Arc::clone(&inboxes),
                 authenticator: Arc::new(Judge),
                 seed,
             };

@@ -226,6 +226,24 @@ impl Conn {
         !self.ops.sending && !self.state.is_over() && self.sending_half != SendingHalf::Held
     }
 
+    /// Returns the number of bytes that wait behind the segment being sent.
+    #[inline]
+    pub(super) fn waiting_bytes(&self) -> usize {
+        match &self.transport {
+            Transport::Tls(tls) => self.out.bytes() + tls.encrypted_bytes(),
+            _ => self.out.bytes(),
+        }
+    }
+
+    /// Returns its socket, and the queue of the bytes that go there unchanged.
+    pub(super) fn output(&mut self) -> Option<(BorrowedFd<'_>, &mut SendQueue)> {
+        match &mut self.transport {
+            Transport::Socket(fd) => Some((OwnedFd::as_fd(fd), &mut self.out)),
+            Transport::Tls(tls) => Some(tls.output()),
+            Transport::Stream(_) | Transport::Sink => None,
+        }
+    }
+
     /// Whether nothing is queued or being sent.
     pub(super) fn is_flushed(&self) -> bool {
         self.out.is_empty() && !self.ops.sending

@@ -22,6 +22,7 @@ use weir_http::h2::{
 use weir_runtime::driver::Driver;
 use weir_telemetry::stats::{BackendStats, Http2Stats, PerWorker, WorkerStats};
 
+use super::batch::BATCH_REST_MAX;
 use super::clock::Clock;
 use super::conn::{NEVER, Transport};
 use super::deadlines::ConnDeadline;
@@ -763,8 +764,13 @@ impl<D: Driver> Connections<D> {
     /// bytes already wait to be sent, or if the backend has not sent its settings.
     fn next_turn(&mut self, key: Key) -> Option<Key> {
         let waiting = self.queued_bytes(key);
+        let most = if self.batches.is_collecting(key) {
+            BATCH_REST_MAX
+        } else {
+            HELD_MAX
+        };
         let session = self.http2_session(key)?;
-        if waiting + session.out.len() > HELD_MAX || !session.is_ready() {
+        if waiting + session.out.len() > most || !session.is_ready() {
             return None;
         }
         session.ready.pop_front()
@@ -772,17 +778,36 @@ impl<D: Driver> Connections<D> {
 
     /// Sends a frame of a stream.
     fn take_turn(&mut self, parent: Key, key: Key) {
-        let Some((parent, conn)) = self.conns.pair_mut(parent, key) else {
+        let Some((parent_conn, conn)) = self.conns.pair_mut(parent, key) else {
             return;
         };
         let (Role::Http2(session), Transport::Stream(stream)) =
-            (&mut parent.role, &mut conn.transport)
+            (&mut parent_conn.role, &mut conn.transport)
         else {
             return;
         };
         let Some((number, sending)) = stream.output() else {
             return;
         };
+        // The block of a response becomes a frame without a copy. That of a request may be needed
+        // for another attempt.
+        if unlikely(sending.is_long())
+            && let (Role::Client(_), StreamNumber::Http2(id)) = (&conn.role, &*number)
+            && session
+                .http2
+                .send_data_header(*id, sending.unsent().len(), &mut session.out)
+            && let Some(mut block) = sending.take_block()
+        {
+            conn.sent_at.set(self.clock.now.tick);
+            if block.prepend(&session.out) {
+                session.out.clear();
+            } else {
+                let frames = mem::take(&mut session.out);
+                self.send_bytes(parent, &frames);
+            }
+            self.send(parent, block);
+            return self.streams.sent(key);
+        }
         let bytes = sending.unsent();
         let used = match number {
             StreamNumber::Http2(id) => session.http2.send(*id, bytes, &mut session.out),

@@ -11,20 +11,20 @@
 //! Backpressure is one rule: when more than [`HELD_MAX`] bytes wait for one side, the other side is
 //! not read until the queue is empty again. A multishot receive may overshoot by
 //! `RECEIVE_BYTES_MAX` (before Linux 6.17: by all the data the kernel had ready). So once reading
-//! from a connection was paused, it receives one buffer at a time from then on: the overshoot
-//! happens once, and the queue stays within `HELD_MAX + BUFFER_BYTES`.
+//! from a connection was paused, it has single receives from then on: the overshoot happens once,
+//! and the queue stays within one [`batch`].
 //!
 //! A connection that fails or is closed keeps its entry in the slab until the last completion of
 //! its operations. Only then is it known what the kernel took of a request, and no late completion
 //! can be mistaken for one of another connection.
 
 mod backlog;
+pub(super) mod batch;
 pub(super) mod clock;
 mod closing;
 mod conn;
 mod deadlines;
 mod departures;
-mod handshakes;
 pub(super) mod http2;
 pub(super) mod link;
 mod memory;
@@ -58,6 +58,7 @@ use weir_telemetry::stats::WorkerStats;
 
 use self::clock::Clock;
 use self::spool::space::BufferStore;
+use batch::{Batches, begins_batch};
 use conn::{ALL, Conn, ConnState, NEVER, SendingHalf, Transport};
 pub(super) use conn::{Next, OperationEnd};
 use deadlines::Deadlines;
@@ -72,7 +73,7 @@ pub(super) use silent_peers::LostPeer;
 use silent_peers::PeerWatch;
 use streams::WorkerStreams;
 use tls::TlsQueues;
-use transfer::Pipes;
+use transfer::Transfers;
 pub(super) use transfer::{TransferEnd, is_worth_splicing};
 pub(super) use walk::ConnectionWalk;
 
@@ -94,10 +95,9 @@ pub(super) struct Connections<D> {
     conns: Slab<Conn>,
     deadlines: Deadlines,
     pub(super) departures: Departures,
-    pipes: Pipes,
+    transfers: Transfers,
+    pub(super) batches: Batches,
     peer_watch: PeerWatch,
-    /// Connections whose transfer by splice can continue at once, without waiting for the kernel.
-    ready: Vec<Key>,
     /// Number of entries without a socket: streams, sinks and QUIC connections.
     socketless: usize,
     pub(super) tls: TlsQueues,
@@ -117,9 +117,9 @@ impl<D: Driver> Connections<D> {
             conns: Slab::default(),
             deadlines: Deadlines::default(),
             departures: Departures::default(),
-            pipes: Pipes::default(),
+            transfers: Transfers::default(),
+            batches: Batches::default(),
             peer_watch: PeerWatch::default(),
-            ready: Vec::new(),
             socketless: 0,
             tls: TlsQueues::default(),
             http2: Http2Queues::default(),
@@ -399,7 +399,13 @@ impl<D: Driver> Connections<D> {
         let mut rest = &bytes[conn.out.append(bytes)..];
         while !rest.is_empty() {
             let mut segment = self.driver.buffers().empty();
-            rest = &rest[segment.append(rest)..];
+            // A block that is filled to its end needs two records of TLS, or two DATA frames.
+            let part = if rest.len() > segment.room() {
+                &rest[..BUFFER_BYTES]
+            } else {
+                rest
+            };
+            rest = &rest[segment.append(part)..];
             self.send(key, segment);
         }
     }
@@ -445,6 +451,9 @@ impl<D: Driver> Connections<D> {
         let Some(conn) = self.conns.at_mut(key) else {
             return self.give_back(segment);
         };
+        if unlikely(begins_batch(conn, &segment, completion)) {
+            return self.delay_send(key, segment);
+        }
         match &conn.transport {
             Transport::Socket(fd) => {
                 conn.ops.sending = true;
@@ -491,7 +500,8 @@ impl<D: Driver> Connections<D> {
         }
         conn.wants_input = false;
         conn.single_shots = ALL;
-        if conn.ops.receiving && conn.transport.socket().is_some() {
+        if conn.ops.receiving && conn.transport.socket().is_some() && !self.batches.has_blocks(key)
+        {
             self.driver.cancel_receive(key);
         }
     }
@@ -503,7 +513,7 @@ impl<D: Driver> Connections<D> {
             return;
         };
         if unlikely(conn.splice.is_some()) {
-            self.ready.push(key);
+            self.transfers.ready.push(key);
         } else if unlikely(!conn.wants_input) {
             conn.wants_input = true;
             self.receive_more(key);
@@ -528,7 +538,7 @@ impl<D: Driver> Connections<D> {
     }
 
     pub(super) fn queued_bytes(&self, key: Key) -> usize {
-        self.conns.at(key).map_or(0, |conn| conn.out.bytes())
+        self.conns.at(key).map_or(0, Conn::waiting_bytes)
     }
 
     /// Whether a send is pending, or a spliced body waits until the socket takes more.
@@ -610,9 +620,9 @@ impl<D: Driver> Connections<D> {
         match &conn.transport {
             Transport::Stream(stream) => {
                 let held = conn.out.bytes() + stream.unsent_bytes();
-                held > self.stream_held_max(stream.parent())
+                held > self.stream_share(stream.parent()).min(HELD_MAX)
             }
-            _ => conn.out.bytes() > HELD_MAX,
+            _ => conn.waiting_bytes() > HELD_MAX,
         }
     }
 
@@ -644,7 +654,8 @@ impl<D: Driver> Connections<D> {
 
     /// Returns how long the worker may sleep without missing a deadline, at most `most`.
     pub(super) fn time_to_next_deadline(&self, most: Duration) -> Duration {
-        if unlikely(self.tls.has_work() || !self.departures.is_empty()) {
+        let has_bulk = self.batches.has_sends() || !self.transfers.ready.is_empty();
+        if unlikely(has_bulk || self.tls.has_work() || !self.departures.is_empty()) {
             return Duration::ZERO;
         }
         self.deadlines.time_to_next(most, self.clock.now.micros)
@@ -821,7 +832,7 @@ impl<D: Driver> Connections<D> {
 
     /// Frees memory that only a burst needed; returns whether a burst has ended.
     pub(super) fn release_memory(&mut self) -> bool {
-        self.pipes.trim();
+        self.transfers.pipes.trim();
         let is_burst_over = self.driver.buffers().trim();
         self.conns.release_memory() || is_burst_over
     }

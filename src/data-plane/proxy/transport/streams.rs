@@ -21,10 +21,10 @@ use weir_http::h2::{StreamId, WindowPool};
 use weir_runtime::buffers::{BufPool, Segment};
 use weir_runtime::driver::{Driver, Event};
 
+use super::Connections;
 use super::conn::{Conn, ConnState, PendingOps, Transport};
 use super::role::Role;
 use super::send_queue::SendQueue;
-use super::{Connections, HELD_MAX};
 
 /// Number of bytes that may wait for all streams of a parent together before reading from their
 /// sources pauses.
@@ -64,6 +64,25 @@ impl Sending {
         match self {
             Sending::Segment(_, sent) => *sent += count,
             Sending::Rest(bytes) => drop(bytes.drain(..count)),
+        }
+    }
+
+    /// Whether its block is full enough to be passed on instead of a copy.
+    pub(super) fn is_long(&self) -> bool {
+        matches!(self, Sending::Segment(..)) && self.unsent().len() >= BUFFER_BYTES / 2
+    }
+
+    /// Takes the block with the unsent bytes, which then count as sent.
+    pub(super) fn take_block(&mut self) -> Option<Segment> {
+        match std::mem::replace(self, Sending::Rest(Vec::new())) {
+            Sending::Segment(mut segment, sent) => {
+                segment.advance(sent);
+                Some(segment)
+            }
+            rest @ Sending::Rest(_) => {
+                *self = rest;
+                None
+            }
         }
     }
 
@@ -377,10 +396,10 @@ impl<D> Connections<D> {
         }
     }
 
-    /// Reports whether streams have events, or HTTP/2 connections have frames to send.
+    /// Reports whether streams have events, or frames or batches are to be sent.
     #[inline]
     pub(crate) fn has_stream_work(&self) -> bool {
-        !self.streams.events.is_empty() || self.http2.has_output()
+        !self.streams.events.is_empty() || self.http2.has_output() || self.batches.has_sends()
     }
 
     /// Adds a connection that has no other end, for an exchange without a client.
@@ -409,13 +428,13 @@ impl<D> Connections<D> {
         self.conns.insert_with(|_| conn)
     }
 
-    /// Returns how many bytes may wait for one stream of `parent`.
-    pub(super) fn stream_held_max(&self, parent: Key) -> usize {
+    /// Returns the part of [`SHARED_MAX`] that each stream of `parent` has.
+    pub(super) fn stream_share(&self, parent: Key) -> usize {
         let count = self
             .conns
             .find(parent)
             .map_or(0, |conn| conn.role.stream_count());
-        HELD_MAX.min(SHARED_MAX / count.max(1))
+        SHARED_MAX / count.max(1)
     }
 }
 

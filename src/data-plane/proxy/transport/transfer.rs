@@ -44,6 +44,14 @@ pub(crate) fn is_worth_splicing(run: u64, left: u64) -> bool {
     }
 }
 
+/// The state that all transfers of a worker share.
+#[derive(Default)]
+pub(super) struct Transfers {
+    pub(super) pipes: Pipes,
+    /// Connections whose transfer can continue at once, without waiting for the kernel.
+    pub(super) ready: Vec<Key>,
+}
+
 /// A transfer from one socket to another.
 pub(super) struct Splice {
     /// Holds the bytes that the target has not taken yet; `None` while there are none.
@@ -169,7 +177,7 @@ impl<D: Driver> Connections<D> {
         if conn.ops.receiving {
             self.driver.cancel_receive(source);
         }
-        self.ready.push(source);
+        self.transfers.ready.push(source);
     }
 
     /// Gives up a transfer that has not begun, is no longer needed or finds no pipe. The ring
@@ -203,7 +211,7 @@ impl<D: Driver> Connections<D> {
                 self.send_bytes(target, &block[..count]);
                 held -= count;
             }
-            self.pipes.put_back(pipe);
+            self.transfers.pipes.put_back(pipe);
         }
         self.cancel_transfer(source);
         Ok(())
@@ -240,7 +248,7 @@ impl<D: Driver> Connections<D> {
         // A transfer holds a pipe only while there are bytes in it, so one that waits for its
         // source has none.
         if splice.wants_more() {
-            splice.pipe = self.pipes.take(&self.driver);
+            splice.pipe = self.transfers.pipes.take(&self.driver);
             if splice.pipe.is_none() {
                 self.cancel_transfer(source);
                 return NOTHING;
@@ -262,7 +270,7 @@ impl<D: Driver> Connections<D> {
         if splice.held == 0
             && let Some(pipe) = splice.pipe.take()
         {
-            self.pipes.put_back(pipe);
+            self.transfers.pipes.put_back(pipe);
         }
         match outcome {
             RoundOutcome::Ended(end) => {
@@ -283,7 +291,7 @@ impl<D: Driver> Connections<D> {
     /// Returns the next connection whose transfer can continue without waiting for the kernel.
     #[inline]
     pub(crate) fn next_ready(&mut self) -> Option<(Key, Next)> {
-        let key = unlikely(self.ready.pop())?;
+        let key = unlikely(self.transfers.ready.pop())?;
         // The connection may have been closed since it was added.
         if self
             .conns

@@ -10,6 +10,7 @@ use weir_balance::table::{Listener, Protocol};
 use weir_base::cold::unlikely;
 use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
+use weir_config::Steering;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_telemetry::overload::Shed;
@@ -18,6 +19,7 @@ use super::data_plane::DataPlane;
 use super::eviction::relieve_pressure;
 use super::{client_access, proxy_header};
 use crate::http::client::accept_client;
+use crate::listeners::inboxes::AcceptedClient;
 use crate::transport::is_local_resource_error;
 use crate::transport::peer::Arrival;
 use crate::upstreams::placement::PinnedTable;
@@ -36,7 +38,7 @@ impl<D: Driver> DataPlane<D> {
         let wakeups = &cx.upstreams.wakeups;
         let driver = &mut cx.conns.driver;
         if let Some((socket, permit)) = cx.listeners.admit(slot, socket, wakeups, driver) {
-            self.serve(slot, socket, permit);
+            self.steer(slot, socket, permit);
         }
     }
 
@@ -46,7 +48,37 @@ impl<D: Driver> DataPlane<D> {
         let wakeups = &cx.upstreams.wakeups;
         let driver = &mut cx.conns.driver;
         if let Some((socket, permit)) = cx.listeners.capacity_freed(slot, wakeup, wakeups, driver) {
-            self.serve(slot, socket, permit);
+            self.steer(slot, socket, permit);
+        }
+    }
+
+    /// Serves the connections that other workers have passed to this one.
+    #[cold]
+    pub(super) fn serve_inbox(&mut self) {
+        while let Some(client) = self.inbox.pop() {
+            self.serve(client.listener, client.socket, client.permit);
+        }
+    }
+
+    /// Serves a new connection, or passes it to another worker.
+    fn steer(&mut self, slot: ListenerSlot, socket: OwnedFd, permit: Permit) {
+        let listeners = &self.cx.listeners;
+        // Other workers may have forgotten a listener that was removed.
+        let Some(listener) = listeners.listener(slot).filter(|listener| {
+            listener.config.steering == Steering::Even && !listeners.ends_after_request(slot)
+        }) else {
+            return self.serve(slot, socket, permit);
+        };
+        let client = AcceptedClient {
+            listener: slot,
+            socket,
+            permit,
+        };
+        let kept = self.inbox.spread(client, |worker| {
+            listener.stats.for_worker(worker).connections_open.read()
+        });
+        if let Some(client) = kept {
+            self.serve(slot, client.socket, client.permit);
         }
     }
 

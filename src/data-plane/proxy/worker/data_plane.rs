@@ -7,15 +7,16 @@ use rustix::io::Errno;
 use weir_balance::backends::queue::Waiter;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
-use weir_base::limits::CLOSED_MAX;
+use weir_base::limits::{BUFFER_BYTES, CLOSED_MAX};
 use weir_base::slab::Key;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::{Driver, Event, Readiness};
 
-use super::{http3, memory, proxy_header};
+use super::{batches, http3, memory, proxy_header};
 use crate::context::WorkerContext;
 use crate::http::Http;
 use crate::http::client::await_request;
+use crate::listeners::inboxes::ClientInbox;
 use crate::tcp::named_handshake::continue_handshake;
 use crate::tcp::record::note_unannounced_end;
 use crate::tcp::{Relays, open_tunnel};
@@ -40,6 +41,7 @@ pub(crate) struct DataPlane<D> {
     pub(crate) cx: WorkerContext<D>,
     pub(crate) http: Http,
     pub(crate) relays: Relays,
+    pub(super) inbox: ClientInbox,
 }
 
 impl<D: Driver> DataPlane<D> {
@@ -201,6 +203,7 @@ impl<D: Driver> DataPlane<D> {
             }
         }
         http3::close_all(&mut self.cx);
+        while batches::send_next(self) {}
         let conns = &mut self.cx.conns;
         conns
             .departures
@@ -230,7 +233,7 @@ impl<D: Driver> DataPlane<D> {
         match event {
             Event::Accepted { listener, fd } => self.accepted(listener as usize, fd),
             Event::AcceptEnded { listener, error } => self.accept_ended(listener as usize, error),
-            Event::Kicked => {}
+            Event::Kicked => self.serve_inbox(),
             Event::Received { key, segment, more } => self.received(key, segment, more),
             Event::ReceiveEnded { key, error } => self.receive_ended(key, error),
             Event::Sent {
@@ -255,10 +258,30 @@ impl<D: Driver> DataPlane<D> {
         }
     }
 
+    /// Handles an event that does not come from the driver.
+    #[inline(never)]
+    pub(super) fn handle_own(&mut self, event: Event) {
+        self.handle(event);
+        memory::check_when_due(self);
+    }
+
     #[inline(always)]
     fn received(&mut self, key: Key, segment: Segment, more: bool) {
+        let is_full = segment.len() == BUFFER_BYTES;
+        self.block_received(key, segment, more);
+        if unlikely(!more) {
+            if is_full {
+                batches::receive(self, key);
+            }
+            let next = self.cx.conns.after_receive(key);
+            self.continue_with(key, next);
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn block_received(&mut self, key: Key, segment: Segment, more: bool) {
         match self.cx.conns.received(key, more) {
-            OperationEnd::AfterClose => return self.cx.conns.give_back(segment),
+            OperationEnd::AfterClose => self.cx.conns.give_back(segment),
             OperationEnd::Records => self.records_received(key, segment),
             OperationEnd::Plain { is_first } => {
                 if unlikely(is_first) {
@@ -266,10 +289,6 @@ impl<D: Driver> DataPlane<D> {
                 }
                 self.bytes(key, segment);
             }
-        }
-        if unlikely(!more) {
-            let next = self.cx.conns.after_receive(key);
-            self.continue_with(key, next);
         }
     }
 
@@ -306,7 +325,7 @@ impl<D: Driver> DataPlane<D> {
     }
 
     /// Handles the result of processing records.
-    fn tls_progress(&mut self, key: Key, progress: TlsProgress) {
+    pub(super) fn tls_progress(&mut self, key: Key, progress: TlsProgress) {
         if progress.established {
             self.secured(key);
         }
@@ -689,16 +708,15 @@ impl<D: Driver> DataPlane<D> {
         }
     }
 
-    /// Handles the events of streams, then sends the frames of their parents.
+    /// Handles the events of streams, then sends the frames of their parents, and all batches.
     #[cold]
     pub(super) fn serve_streams(&mut self) {
         loop {
             if let Some(event) = self.cx.conns.next_stream_event() {
-                self.handle(event);
-                memory::check_when_due(self);
+                self.handle_own(event);
             } else if let Some((key, step)) = self.cx.conns.flush_next_http2() {
                 self.cx.http2_step(key, step);
-            } else {
+            } else if !batches::send_next(self) {
                 return;
             }
         }

@@ -1,6 +1,7 @@
 //! A worker: its event loop, the routing tables it gets, its regular cleaning up, and its end.
 
 mod arrivals;
+mod batches;
 mod client_access;
 mod closing;
 mod connection_dump;
@@ -39,6 +40,7 @@ use crate::http::Http;
 use crate::http::route::authentication::Authentications;
 use crate::journal::Journal;
 use crate::listeners::Listeners;
+use crate::listeners::inboxes::ClientInbox;
 use crate::listeners::pressure::{HOUSEKEEPING_TICKS, Pressure};
 use crate::tcp::Relays;
 use crate::transport::Connections;
@@ -75,6 +77,7 @@ impl<D: Driver> Worker<D> {
         let wakeups = Wakeups::new(waker.clone());
         let authentications = Authentications::new(setup.authenticator, waker.clone(), seed);
         let store = BufferStore::new(setup.buffer_space, Arc::clone(&stats), waker.clone());
+        let inbox = ClientInbox::new(setup.inboxes, worker, waker.clone());
         setup.shared_pool.join(waker);
         Worker {
             data_plane: DataPlane {
@@ -89,6 +92,7 @@ impl<D: Driver> Worker<D> {
                 },
                 http: Http::new(authentications),
                 relays: Relays::default(),
+                inbox,
             },
             closing: ClosingQueue::default(),
             link: WorkerSide::new(setup.link),
@@ -102,10 +106,16 @@ impl<D: Driver> Worker<D> {
 
     fn take_messages(&mut self) {
         while let Some(message) = self.link.next_message() {
+            self.data_plane.inbox.open_for(None);
+            self.data_plane.serve_inbox();
             match message {
                 ToWorker::Adopt { table, sockets } => self.apply_table(table, sockets),
                 ToWorker::Drain(limits) => self.drain(limits),
                 ToWorker::Stop => self.stop(self.data_plane.cx.listeners.connection_count()),
+            }
+            let listeners = &self.data_plane.cx.listeners;
+            if !self.stopped && !listeners.is_draining() {
+                self.data_plane.inbox.open_for(Some(listeners.epoch()));
             }
         }
     }

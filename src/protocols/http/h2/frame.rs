@@ -130,9 +130,14 @@ pub(super) fn begin_frame(out: &mut Vec<u8>, kind: FrameKind, flags: u8, stream:
 #[inline]
 pub(super) fn end_frame(out: &mut [u8], at: usize) -> usize {
     let length = out.len() - at - HEADER_BYTES;
-    let [_, bytes @ ..] = (length as u32).to_be_bytes();
-    out[at..at + 3].copy_from_slice(&bytes);
+    set_length(&mut out[at..], length);
     length
+}
+
+#[inline]
+pub(super) fn set_length(header: &mut [u8], length: usize) {
+    let [_, bytes @ ..] = (length as u32).to_be_bytes();
+    header[..3].copy_from_slice(&bytes);
 }
 
 pub(super) fn write_frame(

@@ -6,7 +6,7 @@ use super::event::{Step, Stepped, StreamEvent};
 use super::flow_control::{ForwardingRate, ReceiveWindow, SendWindow, WindowGrowth, WindowPool};
 use super::frame::{
     END_HEADERS, END_STREAM, ErrorCode, FrameKind, HEADER_BYTES, PAYLOAD_MAX, begin_frame,
-    end_frame, write_frame, write_go_away, write_reset, write_window_update,
+    end_frame, set_length, write_frame, write_go_away, write_reset, write_window_update,
 };
 use super::from_http1::{Encoded, encode_fields, encode_request, encode_response};
 use super::settings::NUMBER_MAX;
@@ -64,6 +64,36 @@ impl Connection {
             }
         }
         used
+    }
+
+    /// Appends only the header of a DATA frame for the next `length` bytes of a message, which the
+    /// caller must send right behind it. Returns false, and does nothing, unless all these bytes
+    /// are content and fit into one frame and the windows.
+    pub fn send_data_header(&mut self, id: StreamId, length: usize, out: &mut Vec<u8>) -> bool {
+        let Some(stream) = self.streams.find(id.0).filter(|stream| !stream.is_reset) else {
+            return false;
+        };
+        let Outgoing::Body(body) = &mut stream.outgoing else {
+            return false;
+        };
+        let room = stream.send_window.room().min(self.send_window.room());
+        if length > room.min(PAYLOAD_MAX)
+            || body.remaining().is_none_or(|left| left < length as u64)
+        {
+            return false;
+        }
+        body.take_verbatim(length);
+        let mut flags = 0;
+        if body.is_done() {
+            flags = END_STREAM;
+            stream.outgoing = Outgoing::Ended;
+        }
+        let at = begin_frame(out, FrameKind::Data, flags, id.0);
+        set_length(&mut out[at..], length);
+        stream.send_window.take(length);
+        self.send_window.take(length);
+        self.budget.allow_reactions(length);
+        true
     }
 
     /// Lets the windows for received data grow out of this pool. `now_micros` is the time at which

@@ -202,7 +202,11 @@ impl<'r> HeadWriter<'r> {
             return Err(Malformed::Name);
         }
         let value = trim(value);
-        if !value.iter().all(|byte| is_value_byte(*byte)) {
+        // Without an early exit, the compiler checks many bytes at a time.
+        if !value
+            .iter()
+            .fold(true, |is_valid, byte| is_valid & is_value_byte(*byte))
+        {
             return Err(Malformed::Value);
         }
         match classify(name) {

@@ -19,6 +19,7 @@ use super::{
     CloseNotify, HandshakeInput, InputEnd, Plaintext, SocketEnd, State, TlsFailure, TlsProgress,
     TlsQueues, TlsSocket,
 };
+use crate::transport::batch::SEGMENTS_MAX;
 use crate::transport::clock::Clock;
 use crate::transport::conn::{ConnState, PendingOps, Transport};
 use crate::transport::{Connections, Role, SendQueue, UNEXPECTED_PROXY_HEADER};
@@ -164,7 +165,7 @@ impl<D: Driver> TlsConn<'_, D> {
 /// The input.
 impl<D: Driver> TlsConn<'_, D> {
     /// Processes received records, which must come in order.
-    pub(super) fn process(&mut self, records: &mut [u8]) -> TlsProgress {
+    pub(in crate::transport) fn process(&mut self, records: &mut [u8]) -> TlsProgress {
         let State::Open(session) = &mut self.tls.state else {
             return TlsProgress::FAILED;
         };
@@ -211,6 +212,42 @@ impl<D: Driver> TlsConn<'_, D> {
     /// Encrypts a segment and sends its records. Until the handshake is complete, the segment stays
     /// in the queue.
     pub(in crate::transport) fn send(&mut self, segment: Segment, completion: Completion) {
+        if !self.is_established() {
+            return self.out.push_front(segment);
+        }
+        self.encrypt(segment);
+        self.transmit(completion);
+    }
+
+    /// Encrypts a segment, and returns the first records, whose send then counts as pending.
+    pub(in crate::transport) fn begin_batch(&mut self, segment: Segment) -> Option<Segment> {
+        self.encrypt(segment);
+        let records = self.tls.records.pop()?;
+        self.ops.sending = true;
+        Some(records)
+    }
+
+    /// Encrypts the segments that were queued since [`TlsConn::begin_batch`]. Frees all plain
+    /// segments but the last, and returns the number of their bytes.
+    pub(in crate::transport) fn complete_batch(&mut self) -> usize {
+        let mut freed = 0;
+        for _ in 1..SEGMENTS_MAX {
+            if self.state.is_over() || !self.is_established() {
+                break;
+            }
+            let Some(segment) = self.out.pop() else {
+                break;
+            };
+            if let Some(previous) = self.tls.plaintext.take() {
+                freed += previous.len();
+                self.driver.buffers().give(previous);
+            }
+            self.encrypt(segment);
+        }
+        freed
+    }
+
+    fn encrypt(&mut self, segment: Segment) {
         let session = match &mut self.tls.state {
             State::Open(session) if session.is_established() => session,
             _ => return self.out.push_front(segment),
@@ -224,7 +261,6 @@ impl<D: Driver> TlsConn<'_, D> {
             // The role then sees an end of input without close_notify.
             self.driver.finish_receiving(self.tls.socket());
         }
-        self.transmit(completion);
     }
 
     /// Sends the waiting records, unless the kernel is still sending earlier ones.

@@ -9,6 +9,7 @@
 
 mod conn;
 mod failure;
+mod handshakes;
 
 use std::collections::VecDeque;
 use std::mem;
@@ -26,9 +27,9 @@ use weir_runtime::buffers::{BufPool, Segment};
 use weir_runtime::driver::Driver;
 use weir_tls::{ClientHandshake, Session, VerifiedName};
 
+use self::handshakes::{HandshakeTicket, Handshakes};
 use super::Connections;
 use super::conn::{Conn, Transport};
-use super::handshakes::{HandshakeTicket, Handshakes};
 use super::pooling::ConnectionNeeds;
 use super::role::Role;
 use super::send_queue::SendQueue;
@@ -70,7 +71,7 @@ enum HandshakeInput {
     Incomplete(Vec<u8>),
 }
 
-/// The plain segment whose records are being sent.
+/// The plain segment whose records are being sent; of a batch, the last one.
 #[derive(Default)]
 enum Plaintext {
     #[default]
@@ -200,6 +201,19 @@ impl TlsSocket {
     #[inline]
     pub(super) fn socket(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
+    }
+
+    /// Returns the socket, and the records that wait for it.
+    pub(super) fn output(&mut self) -> (BorrowedFd<'_>, &mut SendQueue) {
+        (self.socket.as_fd(), &mut self.records)
+    }
+
+    /// Returns a lower bound for the plain bytes in the records that wait. If the overhead counted,
+    /// encrypting a queue could make it congested without an event that pauses its source.
+    #[inline]
+    pub(super) fn encrypted_bytes(&self) -> usize {
+        const OVERHEAD_MAX: usize = 2048;
+        self.records.bytes().saturating_sub(OVERHEAD_MAX)
     }
 
     /// Records that the input of the socket has ended. Received records may still wait to be
