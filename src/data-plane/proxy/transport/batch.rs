@@ -35,6 +35,9 @@ pub(super) const SEGMENTS_MAX: usize = 10;
 pub(crate) struct Batches {
     /// The first segment of each delayed send.
     delayed: VecDeque<(Key, Segment)>,
+    /// The connection whose batch has just been sent. Its next send goes to the driver, or else a
+    /// client that pipelines could get any number of long responses in one iteration.
+    last_sent: Option<Key>,
     /// The connection from which `blocks` were received.
     source: Option<Key>,
     blocks: VecDeque<Segment>,
@@ -70,6 +73,15 @@ impl Batches {
     /// Whether further blocks of this connection follow. The driver has no receive for it then.
     pub(crate) fn has_blocks(&self, key: Key) -> bool {
         self.source == Some(key)
+    }
+
+    /// Records that the result of [`Connections::send_batch`] has been handled.
+    pub(crate) fn end_send(&mut self) {
+        self.last_sent = None;
+    }
+
+    pub(super) fn has_just_sent(&self, key: Key) -> bool {
+        self.last_sent == Some(key)
     }
 
     #[inline]
@@ -230,6 +242,7 @@ impl<D: Driver> Connections<D> {
                 })
             }
         }
+        self.batches.last_sent = Some(key);
         Some(batch)
     }
 }

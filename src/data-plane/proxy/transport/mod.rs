@@ -451,7 +451,7 @@ impl<D: Driver> Connections<D> {
         let Some(conn) = self.conns.at_mut(key) else {
             return self.give_back(segment);
         };
-        if unlikely(begins_batch(conn, &segment, completion)) {
+        if unlikely(begins_batch(conn, &segment, completion)) && !self.batches.has_just_sent(key) {
             return self.delay_send(key, segment);
         }
         match &conn.transport {

@@ -57,6 +57,7 @@ pub(super) fn send_next<D: Driver>(plane: &mut DataPlane<D>) -> bool {
     if let Some(completion) = batch.completion {
         plane.handle_own(completion);
     }
+    plane.cx.conns.batches.end_send();
     true
 }
 
