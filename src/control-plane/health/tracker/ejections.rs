@@ -88,7 +88,11 @@ pub(crate) fn follow_other_nodes(table: &mut TrackedTable, now: Moment) {
     for slot in &table.agenda.changing {
         if let Some(backend) = table.backends.get_mut(slot)
             && backend.passive.circuit.is_closed()
-            && let Some((cause, reason)) = backend.passive.shared.compare(&backend.entry, now)
+            && let Some((cause, reason)) =
+                backend
+                    .passive
+                    .shared
+                    .compare(&backend.entry, backend.check.is_some(), now)
         {
             agreed.push((*slot, cause, reason));
         }

@@ -234,6 +234,26 @@ fn ejection_by_another_node_is_followed_unless_the_backend_responds_here() {
     assert_eq!(observing.own(keys[2]), failed);
 }
 
+#[test]
+fn quiet_node_keeps_a_backend_that_another_node_cannot_reach() {
+    for cause in [
+        "consecutive_broken_responses",
+        "consecutive_connect_failures",
+        "consecutive_no_response",
+        "success_rate",
+    ] {
+        let (mut world, observing) = World::sharing_of(3, &format!("{THREE}check.kind = 'none'\n"));
+        let backend = &world.tracker.table.backends[&world.group().backends[0].slot];
+        let key = backend.passive.shared.assignment.unwrap().key;
+        observing.hear_in_test(&[node("a")], &[says(&[key], &Finding::Down(cause.into()))]);
+        world.pass(SECOND, |_| true);
+        assert!(!world.is_ejected(0), "{cause}");
+        world.count(0, 500, 1);
+        world.pass(SECOND / 2, |_| true);
+        assert!(world.is_ejected(0), "{cause}: one failure here is enough");
+    }
+}
+
 /// Returns the backends of the relayed heartbeats, and whether each is reported as silent.
 fn relayed(world: &mut World) -> Vec<(serde_json::Value, bool)> {
     let relayed = world.tracker.take_relayed(world.now);

@@ -5,7 +5,9 @@
 //! backend responds to this node, perhaps only the other node has lost its connection to it. This
 //! node then keeps using the backend, and names the other node in the log. Otherwise it ejects the
 //! backend as well, until the other node readmits it.
-//! If the other node could not connect, a health check of this node must fail first.
+//!
+//! A node without traffic believes only error responses, which come from the backend itself. Any
+//! other failure may be that of the other node's network, so a request or a check must fail here too.
 
 use std::time::Duration;
 
@@ -140,10 +142,11 @@ impl SharedEjection {
 
     /// Compares the ejection by another node with this node's traffic since the last comparison;
     /// without requests, the last result stays. If this node agrees, returns the cause and the
-    /// reason to show.
+    /// reason to show. If the backend `has_check`, the caller lets that confirm failed connects.
     pub(crate) fn compare(
         &mut self,
         entry: &TableBackend,
+        has_check: bool,
         now: Moment,
     ) -> Option<(Option<EjectionCause>, String)> {
         let elsewhere = self
@@ -164,6 +167,9 @@ impl SharedEjection {
             );
         }
         (elsewhere.compared_since, elsewhere.responds) = (now, responds);
-        (!responds).then(|| (elsewhere.cause, elsewhere.reason.clone()))
+        let has_evidence = sample.requests > 0
+            || elsewhere.cause == Some(EjectionCause::ServerFailures)
+            || has_check && elsewhere.cause == Some(EjectionCause::ConnectFailures);
+        (!responds && has_evidence).then(|| (elsewhere.cause, elsewhere.reason.clone()))
     }
 }
