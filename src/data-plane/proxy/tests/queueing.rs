@@ -101,6 +101,30 @@ fn client_that_leaves_the_queue_frees_its_place() {
 }
 
 #[test]
+fn client_that_leaves_keeps_its_places_after_an_early_head() {
+    // The client leaves after the head, or before it.
+    for head_micros in [1, 20_000] {
+        let mut world = narrow("");
+        world.backend(1, move |_, _| {
+            vec![
+                Act::Wait(head_micros),
+                send("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n<"),
+                Act::Wait(8_000_000),
+                send(">"),
+            ]
+        });
+        for _ in 0..200 {
+            let clients = crowd(&mut world, 1);
+            world.run_for(millis(10));
+            world.go_on(&clients[0], vec![Act::Reset]);
+            world.run_for(millis(20));
+        }
+        // The first three count as honest cancellations.
+        assert!(world.seen_by(1).len() <= 4, "{}", world.seen_by(1).len());
+    }
+}
+
+#[test]
 fn waiting_requests_go_to_a_backend_that_a_new_table_adds() {
     let mut world = narrow("");
     world.backend(1, |_, _| vec![Act::Wait(1_000_000), reply("slow")]);

@@ -680,7 +680,7 @@ impl Upstreams {
     /// Tells a backend that the client of a request has left, and keeps the places of its `work`.
     ///
     /// Only the sending half is closed. A backend that watches its connections sees the same as
-    /// with a close. Any other responds when it is done, which shows when the places are really
+    /// with a close. Any other closes its half when it is done, which shows when the places are really
     /// free.
     #[cold]
     pub(super) fn abandon<D: Driver>(
@@ -725,13 +725,19 @@ impl Upstreams {
         let is_interim = bytes
             .get("HTTP/1.1".len()..)
             .is_some_and(|rest| rest.starts_with(b" 1"));
-        if is_interim {
+        let now = conns.clock.now.unix_micros();
+        if is_interim
+            || self
+                .abandoned
+                .get_mut(&key)
+                .is_some_and(|work| work.continues_after_piece(now))
+        {
             return;
         }
         let Some(work) = self.abandoned.remove(&key) else {
             return;
         };
-        work.responded(conns.clock.now.unix_micros());
+        work.responded(now);
         if conns
             .upstream(key)
             .is_some_and(|upstream| upstream.permits.is_some())

@@ -533,9 +533,8 @@ pub(super) fn end_attempts<D: Driver>(
             exchange.placement().give_up(times.uploaded, now);
         }
     }
-    // A backend may work on a request even if a part of its body is missing.
+    // A backend may work on a request even if its body is incomplete, or its response has begun.
     let may_work_on = matches!(fault, Fault::ClientAborted | Fault::DeadlineExceeded)
-        && times.responded == 0
         && exchange
             .upstream()
             .is_some_and(|upstream| cx.conns.is_connected(upstream));

@@ -50,6 +50,8 @@ pub struct AbandonedWork {
     permits: [Option<Permit>; 2],
     sent_micros: u64,
     expected_end_micros: u64,
+    /// Number of further pieces of its response for which it keeps its permits.
+    pieces_left: u8,
 }
 
 impl AttemptGuard {
@@ -230,6 +232,11 @@ impl AttemptGuard {
             permits: [self.permits.request.take(), attempts.permit.take()],
             sent_micros,
             expected_end_micros: sent_micros + expected.as_micros() as u64,
+            pieces_left: if group.queue.fairness.is_limited() {
+                AbandonedWork::PIECES_MAX
+            } else {
+                0
+            },
         };
         (work.in_flight.is_some() || work.permits.iter().any(Option::is_some)).then_some(work)
     }
@@ -300,7 +307,8 @@ impl HeldClaim {
             place: None,
             permits: [None, None],
             sent_micros: now_micros,
-            expected_end_micros: now_micros + 2 * AbandonedWork::HELD_MAX.as_micros() as u64,
+            expected_end_micros: now_micros + AbandonedWork::PENALTY_MICROS,
+            pieces_left: 0,
         }
     }
 
@@ -313,6 +321,13 @@ impl HeldClaim {
 impl AbandonedWork {
     /// The longest wait for the backend, so that a URL that hangs cannot keep the places.
     pub const HELD_MAX: Duration = Duration::from_secs(10);
+
+    /// How long a stalled request still counts for its client. No work is kept for longer.
+    pub(crate) const PENALTY_MICROS: u64 = 20_000_000;
+
+    /// A fixed limit counts a request until its end, and an application may send the head and the top
+    /// of a page before it does the work. But one that keeps writing stops when that fails.
+    const PIECES_MAX: u8 = 3;
 
     /// The duration that is assumed for a URL class that has never had a response.
     const UNKNOWN: Duration = Duration::from_secs(1);
@@ -334,6 +349,7 @@ impl AbandonedWork {
             expected_end_micros: self
                 .expected_end_micros
                 .min(self.sent_micros + Self::TRUSTED_MICROS_MAX),
+            pieces_left: 0,
         })
     }
 
@@ -342,9 +358,25 @@ impl AbandonedWork {
         self.expected_end_micros
     }
 
+    /// Records that a piece of the response has arrived. Returns false if the work counts as done.
+    pub fn continues_after_piece(&mut self, now_micros: u64) -> bool {
+        if self.pieces_left == 0 {
+            return false;
+        }
+        self.pieces_left -= 1;
+        // From here on, the backend is done when it closes the connection.
+        self.expected_end_micros = now_micros;
+        self.return_place(now_micros);
+        true
+    }
+
     /// Returns the places, because the backend has responded.
     pub fn responded(mut self, now_micros: u64) {
         self.in_flight = None;
+        self.return_place(now_micros);
+    }
+
+    fn return_place(&mut self, now_micros: u64) {
         if let Some(place) = self.place.take() {
             place.responded(
                 false,

@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use crate::backends::availability::ClientMark;
-use crate::backends::judgement::{CLASSES, ClassSet, RequestProfile, UrlClass};
+use crate::backends::judgement::{CLASSES, ClassSet, RequestProfile, UrlClass, WORK_MILLIS_MIN};
 
 /// No response that is this quick is late.
 pub(super) const LATE_MIN: Duration = Duration::from_millis(100);
 
 /// A quicker response may come from a cache or a file, and need no worker.
-pub(super) const WORK_MIN: Duration = Duration::from_millis(20);
+pub(super) const WORK_MIN: Duration = Duration::from_millis(WORK_MILLIS_MIN as u64);
 
 /// A survey gives no result before the first of these times. It ends after the second if it has
 /// seen enough requests, and else after the third.

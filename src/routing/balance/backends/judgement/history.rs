@@ -31,7 +31,7 @@ const CLASS_STRIKES_MIN: usize = 16;
 
 /// A class that usually takes less than the first of these times may come from a cache or a file.
 /// One that takes the second may consist of long polls.
-const WORK_MILLIS_MIN: u32 = 20;
+pub(crate) const WORK_MILLIS_MIN: u32 = 20;
 const POLL_MILLIS_MIN: u32 = 2000;
 
 /// Fewer clients that leave show nothing about a class.

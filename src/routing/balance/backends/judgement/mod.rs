@@ -33,6 +33,7 @@ pub(super) use classifier::significant_segments;
 pub use filter::AttemptPurpose;
 pub(super) use filter::SuspensionFilter;
 pub use history::GroupHistory;
+pub(crate) use history::WORK_MILLIS_MIN;
 pub use norm::{GroupNorm, Norms};
 pub use observer::{AttemptProgress, ProbedLoad};
 pub use trust::Reputation;

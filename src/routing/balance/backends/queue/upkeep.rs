@@ -31,13 +31,21 @@ struct ContendedGroup {
     name: Arc<str>,
     queue: WaitQueue,
     limit: Option<Arc<AutoLimit>>,
-    /// As of the latest request that had to wait.
     scarcity: Scarcity,
+    /// True if a request has had to wait since the last review, and has updated the above.
+    is_current: bool,
 }
 
 impl LimitUpkeep {
     /// Looks after a group until its queue and its adaptive limit are at rest.
     pub fn watch(&mut self, group: &Group) {
+        if self
+            .groups
+            .get(&group.slot)
+            .is_some_and(|known| known.is_current)
+        {
+            return;
+        }
         let mut scarcity = Scarcity::default();
         if group.queue.fairness.is_limited() {
             let mut with_room = 0;
@@ -53,6 +61,7 @@ impl LimitUpkeep {
         }
         let contended = ContendedGroup {
             scarcity,
+            is_current: true,
             name: Arc::clone(&group.name),
             queue: group.queue.waiting.clone(),
             limit: group.auto_limit.clone(),
@@ -89,7 +98,7 @@ impl LimitUpkeep {
     #[cold]
     pub fn run(&mut self, now_micros: u64) {
         // An end can only be later than this if the clock was set back.
-        let latest = now_micros + 2 * AbandonedWork::HELD_MAX.as_micros() as u64;
+        let latest = now_micros + AbandonedWork::PENALTY_MICROS;
         while let Some(first) = self.work.first_entry()
             && (*first.key() <= now_micros || *first.key() > latest)
         {
@@ -104,7 +113,8 @@ impl LimitUpkeep {
 
 impl ContendedGroup {
     /// Returns whether the group needs further reviews.
-    fn review(&self, now_micros: u64) -> bool {
+    fn review(&mut self, now_micros: u64) -> bool {
+        self.is_current = false;
         let limit = self.limit.as_deref();
         if let Some(limit) = limit {
             limit.advance(now_micros);
