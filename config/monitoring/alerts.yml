@@ -85,6 +85,13 @@ groups:
         annotations:
           summary: "the circuit breaker of group {{ $labels.group }} on {{ $labels.instance }} is open: the group gets no traffic"
           action: "Too many requests to the group failed. The dashboard shows which backends failed, and how."
+      - alert: WeirWorkerReplaced
+        expr: increase(weir_worker_panics_total[1h]) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "a worker on {{ $labels.instance }} has panicked and lost its connections"
+          action: "A new worker has taken over. This is a defect in weir: please report it with the message in the log."
       - alert: WeirGroupPanics
         expr: weir_group_panics == 1
         for: 1m

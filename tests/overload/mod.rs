@@ -3,6 +3,7 @@
 mod connections;
 mod descriptors;
 mod memory;
+mod panics;
 mod storm;
 
 use std::process::Command;

@@ -433,7 +433,11 @@ impl Drop for Proxy {
         if std::thread::panicking() {
             eprintln!("--- log of the proxy ---\n{said}----------------------");
         } else {
-            assert!(!said.contains("panicked at"), "the proxy panicked: {said}");
+            let injected = said.matches("WEIR_PANIC_ON").count();
+            assert!(
+                said.matches("panicked at").count() == injected,
+                "the proxy panicked: {said}"
+            );
         }
     }
 }

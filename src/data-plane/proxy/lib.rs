@@ -44,6 +44,8 @@ pub use crate::listeners::inboxes::ClientInboxes;
 pub use crate::transport::spool::space::BufferSpace;
 pub use crate::upstreams::shared_pool;
 use crate::upstreams::shared_pool::SharedPool;
+use crate::worker::Worker;
+use crate::worker::recovery::GuardedWorker;
 
 /// The parameters of a worker.
 pub struct WorkerSetup {
@@ -101,20 +103,26 @@ fn spawn_over<D: Driver + 'static>(
             .stats
             .io_uring
             .set(u32::from(setup.io == IoKind::IoUring));
-        match make(setup.link.kicked.clone()) {
+        let kicked = setup.link.kicked.clone();
+        let busy_poll = setup.busy_poll;
+        let new_driver = move || match make(kicked.clone()) {
             Ok(mut driver) => {
-                if let Some(span) = setup.busy_poll
+                if let Some(span) = busy_poll
                     && let Err(error) = driver.poll_cards(span)
                 {
                     // Not fatal: the worker then sleeps without polling, as it does by default.
                     tracing::warn!(%error, worker, "busy polling needs Linux 6.9");
                 }
-                Some(worker::Worker::new(setup, driver))
+                Some(driver)
             }
             Err(error) => {
                 tracing::error!(%error, worker, io, "cannot create the I/O driver");
                 None
             }
-        }
+        };
+        Some(GuardedWorker::new(
+            Worker::new(setup, new_driver()?),
+            new_driver,
+        ))
     })
 }

@@ -10,6 +10,7 @@ pub mod histogram;
 pub mod http3;
 pub mod outcome;
 pub mod overload;
+pub mod panics;
 pub mod prefix;
 pub mod quantiles;
 mod route_status;

@@ -21,6 +21,7 @@ use crate::histogram::LatencyHistogram;
 use crate::http3::Http3Stats;
 use crate::outcome::OutcomeKind;
 use crate::overload::OverloadStats;
+use crate::panics::WorkerPanics;
 use crate::route_status::RouteCounts;
 use crate::traffic::OutcomeCounts;
 
@@ -287,6 +288,7 @@ pub struct WorkerStats {
     pub released: Counter,
     /// 1 while other nodes should get the clients; set by the control thread.
     pub not_ready: Gauge,
+    pub panics: WorkerPanics,
     pub overload: OverloadStats,
     pub http2: Http2Stats,
     pub http3: Http3Stats,

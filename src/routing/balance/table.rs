@@ -559,6 +559,22 @@ impl Group {
             .map_or(whole, |time| time.min(whole))
     }
 
+    /// Records that all requests and connections of `worker` have ended at once.
+    pub fn leave_all(&self, worker: WorkerId) {
+        self.load.set(worker, 0);
+        for backend in &self.backends {
+            backend.load.set(worker, 0);
+            for load in &backend.shared_by {
+                load.set(worker, 0);
+            }
+            let stats = backend.stats.for_worker(worker);
+            stats.connections_open.set(0);
+            stats.connections_idle.set(0);
+            stats.long_connections.set(0);
+        }
+        self.queue.waiting.open();
+    }
+
     /// Records the end of a request that `worker` has sent to a backend.
     #[inline(always)]
     pub fn leave(&self, backend: BackendIndex, worker: WorkerId) {

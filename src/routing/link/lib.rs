@@ -74,6 +74,7 @@ pub struct ListenSocket {
 }
 
 /// The place of a UDP socket among those of its address.
+#[derive(Clone)]
 pub struct QuicAssignment {
     pub identity: SocketIdentity,
     /// The number with which this process has marked the socket as its own. Another number shows

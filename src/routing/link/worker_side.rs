@@ -100,6 +100,11 @@ impl<P: LinkParts> WorkerSide<P> {
         current.map_or(Epoch(0), |table| table.epoch())
     }
 
+    /// Returns all tables that this worker may still use.
+    pub fn tables(&self) -> impl Iterator<Item = &Pinned<P::Table>> {
+        self.current.iter().chain(&self.leaving)
+    }
+
     /// Reports whether replaced tables are still in use on this worker.
     #[must_use]
     pub fn has_old_tables(&self) -> bool {

@@ -15,6 +15,9 @@ use crate::ApiContext;
 /// The time for which a reverted trial stays in the list.
 const REVERT_SHOWN_MS: u64 = 15 * 60 * 1000;
 
+/// The time for which a panic stays in the list.
+const PANIC_SHOWN: Duration = Duration::from_secs(24 * 3600);
+
 pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, status: &Status) {
     in_status(list, status);
     for worker in sources.recent.silent_workers() {
@@ -22,6 +25,18 @@ pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, status: &Stat
         if state.is_some_and(|worker| worker.state == "running") {
             let text = format!("worker {worker} does not respond");
             list.add(Critical, Kind::WorkerSilent, text);
+        }
+    }
+    for (worker, stats) in sources.node.workers.iter().enumerate() {
+        if let Some(age) = stats.panics.last().map(|at| at.elapsed())
+            && age < PANIC_SHOWN
+        {
+            let text = format!(
+                "worker {worker} panicked {} min ago, and lost its connections",
+                age.as_secs() / 60
+            );
+            list.add(Warning, Kind::WorkerDied, text)
+                .advise("this is a defect in weir: please report it with the message in the log");
         }
     }
     if let Some(why) = sources.node.reloads.last_rejection() {

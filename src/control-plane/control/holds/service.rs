@@ -277,7 +277,7 @@ impl HoldService {
         let seconds = self.unanswered_seconds();
         (seconds > 0).then(|| HoldObstacle {
             text: format!(
-                "a process has ended abruptly, and its backends may work for {seconds} s"
+                "a process or worker has ended abruptly, and its backends may work for {seconds} s"
             ),
             seconds,
         })
@@ -312,7 +312,12 @@ impl HoldService {
                 holds.note_unanswered();
             }
         }
-        let Some(since) = holds.process.borrow().unanswered_since else {
+        let panics = self
+            .stats
+            .iter()
+            .filter_map(|stats| stats.panics.last())
+            .map(Instant::from_std);
+        let Some(since) = panics.chain(holds.process.borrow().unanswered_since).max() else {
             return 0;
         };
         let table = self.handle.table().unwrap_or_default();

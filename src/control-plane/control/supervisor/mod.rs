@@ -4,8 +4,9 @@
 //! It runs beside `Changes` on the control thread and never waits for it, so a signal to stop is
 //! not delayed by a slow lookup or a slow disk.
 //!
-//! If a worker dies, the process drains the others for a short time and exits with a failure: a
-//! restart by systemd is better than serving with fewer workers unnoticed.
+//! A worker recovers from most panics by itself. If one dies, the process drains the others for a
+//! short time and exits with a failure: a restart by systemd is better than serving with fewer
+//! workers unnoticed.
 
 use std::cell::RefCell;
 use std::io;

@@ -117,7 +117,7 @@ impl BufferedRequest {
 
     /// Makes the next attempt get the request from its beginning.
     pub(super) fn rewind<D: Driver>(&mut self, conns: &mut Connections<D>) {
-        self.body.rewind(&conns.store, conns.driver.buffers());
+        self.body.rewind(conns.driver.buffers());
         self.upstream = None;
     }
 
@@ -194,7 +194,7 @@ impl BufferedRequest {
     /// Frees its blocks and its file.
     #[cold]
     pub(super) fn release<D: Driver>(self, conns: &mut Connections<D>) {
-        self.body.release(&conns.store, conns.driver.buffers());
+        self.body.release(conns.driver.buffers());
     }
 
     pub(super) fn held_bytes(&self) -> usize {

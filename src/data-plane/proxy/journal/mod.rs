@@ -189,6 +189,11 @@ impl Journal {
         }
     }
 
+    /// Takes the access log, for a worker that takes over.
+    pub(super) fn take_log(&mut self) -> Option<AccessLogSender> {
+        self.log.take()
+    }
+
     /// Returns a request id. A worker never repeats one, and its random seed keeps the ids of other
     /// workers and of earlier runs apart.
     fn next_number(&mut self) -> u64 {

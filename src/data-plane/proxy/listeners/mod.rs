@@ -222,6 +222,21 @@ impl Listeners {
             .sum()
     }
 
+    /// Returns the sockets on which it accepts, for a worker that takes over.
+    pub(super) fn listen_sockets(&self) -> impl Iterator<Item = ListenSocket> {
+        self.sockets
+            .iter()
+            .filter(|socket| !socket.closing)
+            .filter_map(|socket| {
+                Some(ListenSocket {
+                    listener: socket.listener,
+                    address: self.listener(socket.listener)?.address.clone(),
+                    fd: socket.fd.clone()?,
+                    quic: None,
+                })
+            })
+    }
+
     /// Returns the listener of the socket at `at`.
     pub(super) fn for_socket(&self, at: usize) -> Option<ListenerSlot> {
         self.sockets.get(at).map(|socket| socket.listener)

@@ -70,7 +70,7 @@ impl<D: Driver> Connections<D> {
             conn.out.push(block);
         }
         if body.is_empty() {
-            body.release(&self.store, self.driver.buffers());
+            body.release(self.driver.buffers());
             return self.after_send(key);
         }
         body.read_ahead(&mut self.store, self.driver.buffers());

@@ -827,7 +827,7 @@ impl<D: Driver> Connections<D> {
     }
 
     pub(super) fn give_back_all(&mut self, queue: SendQueue) {
-        queue.release(&self.store, self.driver.buffers());
+        queue.release(self.driver.buffers());
     }
 
     /// Frees memory that only a burst needed; returns whether a burst has ended.

@@ -20,7 +20,7 @@ use weir_base::id::ListenerSlot;
 use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::{Key, Slab};
 use weir_http::h3::Http3Code;
-use weir_link::QuicAssignment;
+use weir_link::{ListenSocket, QuicAssignment};
 use weir_quic::{GuardedEndpoint, QuicEndpoint};
 use weir_runtime::datagrams::{DatagramBatch, DatagramSocket};
 use weir_runtime::driver::{Driver, Readiness};
@@ -102,6 +102,22 @@ impl QuicSockets {
 
     pub(crate) fn find_mut(&mut self, key: Key) -> Option<&mut QuicSocket> {
         self.sockets.find_mut(key)
+    }
+
+    /// Returns the sockets that accept clients, for a worker that takes over.
+    pub(crate) fn listen_sockets(&self, table: &Table) -> impl Iterator<Item = ListenSocket> {
+        self.open.iter().filter_map(|key| {
+            let socket = self
+                .find(*key)
+                .filter(|socket| socket.service == SocketService::Accepting)?;
+            let listener = table.listener(socket.listener?)?;
+            Some(ListenSocket {
+                listener: listener.slot,
+                address: listener.address.clone(),
+                fd: Arc::clone(&socket.fd),
+                quic: Some(socket.assignment.clone()),
+            })
+        })
     }
 
     /// Calls the endpoint of a socket; returns `None` if it is gone.

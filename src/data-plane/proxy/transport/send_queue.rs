@@ -7,7 +7,6 @@ use weir_base::limits::BUFFER_BYTES;
 use weir_runtime::buffers::{BufPool, Segment};
 
 use super::spool::BodyBuffer;
-use super::spool::space::BufferStore;
 
 /// Segments waiting to be sent, with their total size. Most connections never have waiting segments
 /// and allocate nothing; the others keep the allocation.
@@ -85,14 +84,14 @@ impl SendQueue {
 
     /// Frees all that it holds.
     #[inline]
-    pub(crate) fn release(self, store: &BufferStore, buffers: &mut BufPool) {
+    pub(crate) fn release(self, buffers: &mut BufPool) {
         if let Some(waiting) = unlikely(self.0) {
             waiting
                 .segments
                 .into_iter()
                 .for_each(|segment| buffers.give(segment));
             if let Some(backlog) = waiting.backlog {
-                backlog.release(store, buffers);
+                backlog.release(buffers);
             }
         }
     }

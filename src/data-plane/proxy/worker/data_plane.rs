@@ -1,6 +1,7 @@
 //! The data plane of a worker: each completion is led to the role of its connection.
 
 use std::num::NonZeroU64;
+use std::rc::Rc;
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -41,7 +42,7 @@ pub(crate) struct DataPlane<D> {
     pub(crate) cx: WorkerContext<D>,
     pub(crate) http: Http,
     pub(crate) relays: Relays,
-    pub(super) inbox: ClientInbox,
+    pub(super) inbox: Rc<ClientInbox>,
 }
 
 impl<D: Driver> DataPlane<D> {
@@ -295,6 +296,8 @@ impl<D: Driver> DataPlane<D> {
     /// Handles plain bytes.
     #[inline(always)]
     pub(super) fn bytes(&mut self, key: Key, segment: Segment) {
+        #[cfg(debug_assertions)]
+        super::recovery::inject_panic(segment.bytes());
         let cx = &mut self.cx;
         match cx.conns.role(key) {
             Some(Role::Client(_)) => self.http.client_bytes(cx, key, segment),

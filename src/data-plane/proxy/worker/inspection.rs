@@ -69,6 +69,11 @@ impl Inspector {
         self.scan.is_some() || self.hanging.is_running() || self.inquiries.has_inquiry()
     }
 
+    /// Gives up the current inquiry, because its connections are gone.
+    pub(super) fn cancel(&mut self) {
+        self.scan = None;
+    }
+
     /// Begins to count the requests that hang.
     pub(super) fn count_hanging<D: Driver>(&mut self, plane: &mut DataPlane<D>) {
         self.hanging.start(plane);

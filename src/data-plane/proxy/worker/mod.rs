@@ -13,13 +13,13 @@ mod inspection;
 pub(super) mod memory;
 mod old_tables;
 mod proxy_header;
+pub(super) mod recovery;
+mod resources;
 
 use std::sync::Arc;
-use std::task::Waker;
 use std::time::Duration;
 
 use weir_balance::backends::attempt::HealthReport;
-use weir_balance::backends::queue::Wakeups;
 use weir_balance::table::Table;
 use weir_base::cold::unlikely;
 use weir_link::worker_side::WorkerSide;
@@ -34,19 +34,11 @@ use self::eviction::{evict, relieve_pressure};
 use self::inspection::Inspector;
 use self::old_tables::OldTables;
 pub(super) use self::proxy_header::AwaitedHeader;
+use self::resources::WorkerResources;
 use crate::WorkerSetup;
-use crate::context::WorkerContext;
-use crate::http::Http;
-use crate::http::route::authentication::Authentications;
-use crate::journal::Journal;
-use crate::listeners::Listeners;
-use crate::listeners::inboxes::ClientInbox;
-use crate::listeners::pressure::{HOUSEKEEPING_TICKS, Pressure};
-use crate::tcp::Relays;
-use crate::transport::Connections;
-use crate::transport::spool::space::BufferStore;
-use crate::upstreams::stateful::StatefulKeys;
-use crate::upstreams::{self, Upstreams};
+use crate::listeners::pressure::HOUSEKEEPING_TICKS;
+use crate::upstreams;
+use crate::upstreams::placement::PinnedTable;
 
 /// Longest sleep. A control message whose wake-up was lost is noticed after this time at the
 /// latest.
@@ -55,57 +47,40 @@ const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// A data plane with its event loop and its link to the control thread.
 pub(super) struct Worker<D> {
     pub(super) data_plane: DataPlane<D>,
+    resources: WorkerResources,
     closing: ClosingQueue,
     link: WorkerSide,
     inspector: Inspector,
     stats: Arc<WorkerStats>,
     old_tables: OldTables,
     housekeeping_tick: u64,
+    /// True while it acts on a message of the control thread.
+    is_taking_message: bool,
     stopped: bool,
 }
 
 impl<D: Driver> Worker<D> {
     pub(super) fn new(setup: WorkerSetup, driver: D) -> Worker<D> {
-        let worker = setup.worker;
-        let seed = setup.seed;
-        let stats = setup.stats;
         let thread = rustix::thread::gettid().as_raw_pid();
-        stats.thread.set(thread.unsigned_abs());
-        let log = setup.access_log;
-        let traces = setup.traces;
-        let waker = Waker::from(Arc::new(setup.link.kicked.clone()));
-        let wakeups = Wakeups::new(waker.clone());
-        let authentications = Authentications::new(setup.authenticator, waker.clone(), seed);
-        let store = BufferStore::new(setup.buffer_space, Arc::clone(&stats), waker.clone());
-        let inbox = ClientInbox::new(setup.inboxes, worker, waker.clone());
-        setup.shared_pool.join(waker);
+        setup.stats.thread.set(thread.unsigned_abs());
+        let resources = WorkerResources::new(&setup);
         Worker {
-            data_plane: DataPlane {
-                cx: WorkerContext {
-                    worker,
-                    listeners: Listeners::new(worker),
-                    stateful: StatefulKeys::new(Arc::clone(&stats)),
-                    upstreams: Upstreams::new(worker, seed, wakeups, setup.shared_pool),
-                    journal: Journal::new(worker, seed, log, traces, Arc::clone(&stats)),
-                    pressure: Pressure::new(worker, Arc::clone(&stats), setup.gauges, &driver),
-                    conns: Connections::new(driver, store, Arc::clone(&stats)),
-                },
-                http: Http::new(authentications),
-                relays: Relays::default(),
-                inbox,
-            },
+            data_plane: resources.data_plane(setup.access_log, driver),
+            resources,
             closing: ClosingQueue::default(),
             link: WorkerSide::new(setup.link),
             inspector: Inspector::new(setup.dump_responder),
-            stats,
+            stats: setup.stats,
             old_tables: OldTables::default(),
             housekeeping_tick: 0,
+            is_taking_message: false,
             stopped: false,
         }
     }
 
     fn take_messages(&mut self) {
         while let Some(message) = self.link.next_message() {
+            self.is_taking_message = true;
             self.data_plane.inbox.open_for(None);
             self.data_plane.serve_inbox();
             match message {
@@ -117,6 +92,7 @@ impl<D: Driver> Worker<D> {
             if !self.stopped && !listeners.is_draining() {
                 self.data_plane.inbox.open_for(Some(listeners.epoch()));
             }
+            self.is_taking_message = false;
         }
     }
 
@@ -125,40 +101,51 @@ impl<D: Driver> Worker<D> {
         let Some(table) = self.link.admit(table) else {
             return;
         };
+        let before = self.link.current().map(|table| Arc::clone(table));
+        self.use_table(before.as_deref(), &table, sockets);
+        // The control thread must have the last reference, because freeing a table takes time.
+        drop(before);
+        self.link.adopt(table);
+    }
+
+    /// Takes the data plane from the table `before` to `table`.
+    fn use_table(
+        &mut self,
+        before: Option<&Table>,
+        table: &PinnedTable,
+        sockets: Vec<ListenSocket>,
+    ) {
         let cx = &mut self.data_plane.cx;
-        let before = self.link.current().map(|table| &***table);
-        self.closing.apply_table(before, &table, cx.conns.clock.now);
-        upstreams::apply_table(&mut cx.upstreams, before, &table, &mut cx.conns);
+        self.closing.apply_table(before, table, cx.conns.clock.now);
+        upstreams::apply_table(&mut cx.upstreams, before, table, &mut cx.conns);
         let (udp, sockets) = sockets
             .into_iter()
             .partition(|socket| socket.quic.is_some());
         let driver = &mut cx.conns.driver;
         let wakeups = &cx.upstreams.wakeups;
-        for slot in cx.listeners.apply_table(&table, sockets, wakeups, driver) {
+        for slot in cx.listeners.apply_table(table, sockets, wakeups, driver) {
             self.data_plane.stop_accepting(Some(slot));
             self.closing.review();
         }
-        http3::apply_table(&mut self.data_plane.cx, &table, udp);
+        http3::apply_table(&mut self.data_plane.cx, table, udp);
         if http3::has_stopped_socket(&self.data_plane.cx) {
             self.closing.review();
         }
-        if let Some(before) = self.link.current() {
+        if let Some(before) = before {
             self.data_plane
                 .relays
-                .apply_table(&mut self.data_plane.cx, before, &table);
+                .apply_table(&mut self.data_plane.cx, before, table);
         }
         if self.data_plane.cx.upstreams.wakeups.are_expected() {
             // Waiting requests and clients may use new backends and higher limits.
-            let before = self.link.current().map(|table| &***table);
             let groups = table.changed_groups(before);
             let groups = groups.filter_map(|change| change.after);
             groups.for_each(|group| group.queue.waiting.open());
             let listeners = table.listeners.iter().flatten();
             listeners.for_each(|listener| listener.gate.queue().open());
         }
-        self.data_plane.cx.pressure.apply_table(&table);
-        self.data_plane.cx.stateful.apply_table(&table);
-        self.link.adopt(table);
+        self.data_plane.cx.pressure.apply_table(table);
+        self.data_plane.cx.stateful.apply_table(table);
     }
 
     /// Sends what was learned about backends to the control thread.

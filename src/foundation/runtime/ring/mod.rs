@@ -17,11 +17,11 @@ mod receive_limit;
 mod sends;
 
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::ptr::null_mut;
 use std::time::Duration;
 
-use io_uring::types::{Fd, Napi, Timespec};
+use io_uring::types::{CancelBuilder, Fd, Napi, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
 use rustix::io::Errno;
 use weir_base::cold::unlikely;
@@ -81,6 +81,8 @@ pub struct RingDriver {
     /// Listeners whose accept ended together with a connection. The connection is reported first,
     /// then the end.
     ended_accepts: Vec<u32>,
+    /// One past the highest number of a listener that has accepted.
+    listeners: u32,
     kick: Kick,
     /// Bytes after which a multishot receive ends, if the kernel supports that.
     receive_limit: Option<u32>,
@@ -113,6 +115,7 @@ impl RingDriver {
             is_behind: false,
             pulsing: [false; 2],
             ended_accepts: Vec::new(),
+            listeners: 0,
             kick,
             receive_limit,
         };
@@ -155,6 +158,26 @@ impl RingDriver {
             self.pulsing[which] = true;
             let entry = opcode::Timeout::new(&raw const PULSE_TIMES[which]).build();
             self.push(entry, user_data(OP_PULSE, which as u64));
+        }
+    }
+
+    /// Leaves the listeners to another ring, and closes the connections that were not reported.
+    fn end_accepts(&mut self) {
+        for listener in 0..self.listeners {
+            let accept = CancelBuilder::user_data(user_data(OP_ACCEPT, listener.into()));
+            // An error means that it was not pending.
+            let _ = self
+                .queues
+                .submitter()
+                .register_sync_cancel(Some(PULSE_TIMES[0]), accept);
+        }
+        // This ends, because no blocks are posted for further receives.
+        while self.queues.fetch_completions() {
+            while let Some(completion) = self.queues.next() {
+                if (completion.user_data() >> 56) as u8 == OP_ACCEPT {
+                    drop(self.event(&completion));
+                }
+            }
         }
     }
 
@@ -264,6 +287,7 @@ impl SystemCalls for RingDriver {}
 
 impl Driver for RingDriver {
     fn accept(&mut self, listener: u32, fd: RawFd) {
+        self.listeners = self.listeners.max(listener + 1);
         let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
         // SAFETY: the caller keeps the descriptor open while it accepts on it.
         let socket = unsafe { BorrowedFd::borrow_raw(fd) };
@@ -347,10 +371,11 @@ impl Driver for RingDriver {
     }
 
     fn close(&mut self, fd: OwnedFd) {
-        let entry = opcode::Close::new(Fd(fd.into_raw_fd()))
+        let entry = opcode::Close::new(Fd(fd.as_raw_fd()))
             .build()
             .flags(squeue::Flags::SKIP_SUCCESS);
         self.push(entry, user_data(OP_SILENT, 0));
+        self.queues.own_until_submitted(fd);
     }
 
     fn wait(&mut self, timeout: Duration) -> io::Result<()> {
@@ -411,9 +436,12 @@ impl Driver for RingDriver {
 
 impl Drop for RingDriver {
     /// The kernel ends the operations of a closed ring in the background, so memory that one of
-    /// them may still use is leaked. That happens only once per worker, because its driver lives as
-    /// long as the process serves.
+    /// them may still use is leaked. That happens only when a worker ends or is replaced.
+    ///
+    /// Queued operations are not submitted: after a panic, the numbers of their descriptors may already
+    /// belong to other clients.
     fn drop(&mut self) {
+        self.end_accepts();
         std::mem::forget(std::mem::take(&mut self.sends));
         self.received.leak();
     }
@@ -531,6 +559,31 @@ mod tests {
             }
         }
         assert_eq!(accepted, [5, 5]);
+    }
+
+    #[test]
+    fn dropped_ring_closes_its_descriptors_and_sends_nothing_that_was_queued() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut unreported = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let mut driver = RingDriver::new(Kick::new().unwrap()).unwrap();
+        driver.accept(0, listener.as_raw_fd());
+        driver.wait(Duration::from_secs(1)).unwrap();
+        let (near, mut far) = UnixStream::pair().unwrap();
+        let mut segment = driver.pool.empty();
+        segment.append(b"secret");
+        driver.send(
+            Key::new(0, 1),
+            near.as_raw_fd(),
+            segment,
+            Completion::AtOnce,
+        );
+        driver.close(near.into());
+        drop(driver);
+        let patience = Some(Duration::from_secs(5));
+        far.set_read_timeout(patience).unwrap();
+        unreported.set_read_timeout(patience).unwrap();
+        assert_eq!(far.read(&mut [0]).unwrap(), 0);
+        assert_eq!(unreported.read(&mut [0]).unwrap(), 0);
     }
 
     #[test]

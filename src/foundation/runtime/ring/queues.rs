@@ -9,6 +9,7 @@
 //! otherwise the CPU of an idle worker would look busy with its disk.
 
 use std::io;
+use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::ptr::NonNull;
 
 use io_uring::types::{SubmitArgs, Timespec};
@@ -20,12 +21,18 @@ pub(super) struct RingQueues {
     submissions: SubmissionQueue<'static>,
     completions: CompletionQueue<'static>,
     waiting: EnterFlags,
+    /// The descriptors of the queued operations that close one.
+    closing: Vec<RawFd>,
     /// The ring that the other fields borrow from; fields are dropped in this order.
     _ring: Owned,
 }
 
 impl Drop for RingQueues {
     fn drop(&mut self) {
+        for fd in self.closing.drain(..) {
+            // SAFETY: its owner was the operation that closes it, which will never be submitted.
+            drop(unsafe { OwnedFd::from_raw_fd(fd) });
+        }
         // If it stayed registered, the ring would live as long as its thread.
         let _ = self.submitter.unregister_ring_fd();
     }
@@ -62,6 +69,7 @@ impl RingQueues {
             submissions,
             completions,
             waiting: EnterFlags::GETEVENTS | quietly,
+            closing: Vec::new(),
             _ring: owned,
         }
     }
@@ -76,9 +84,23 @@ impl RingQueues {
         unsafe { self.submissions.push(entry) }.is_ok()
     }
 
+    /// Takes over a descriptor whose closing was just queued.
+    pub(super) fn own_until_submitted(&mut self, fd: OwnedFd) {
+        self.closing.push(fd.into_raw_fd());
+    }
+
+    /// Fetches completions without submitting or waiting. Returns false if there are none.
+    pub(super) fn fetch_completions(&mut self) -> bool {
+        self.completions.sync();
+        // SAFETY: the kernel reads no argument.
+        let _ = unsafe { self.submitter.enter::<()>(0, 0, self.waiting.bits(), None) };
+        !self.all_told()
+    }
+
     /// Submits what is queued, to make room. Errors that are not transient show again in `enter`,
     /// which returns them.
     pub(super) fn submit_early(&mut self) {
+        self.closing.clear();
         self.submissions.sync();
         let _ = self.submitter.submit();
         self.submissions.sync();
@@ -91,6 +113,7 @@ impl RingQueues {
     /// Those of `io_uring_enter(2)`, including ETIME after `limit`.
     #[inline(always)]
     pub(super) fn enter(&mut self, wanted: u32, limit: Option<Timespec>) -> io::Result<()> {
+        self.closing.clear();
         self.submissions.sync();
         self.completions.sync();
         let queued = self.submissions.len() as u32;

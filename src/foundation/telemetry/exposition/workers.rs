@@ -20,6 +20,11 @@ pub(super) fn workers(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
     for (index, worker) in totals.iter().enumerate() {
         series.insert(worker_labels(index), vec![worker]);
     }
+    let panics: usize = facts
+        .workers
+        .iter()
+        .map(|worker| worker.panics.count())
+        .sum();
     metrics! { page;
         /// Epoch this worker uses for new requests.
         Gauge "weir_worker_epoch" => page.sums(series, |worker| worker.epoch);
@@ -43,6 +48,8 @@ pub(super) fn workers(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
         /// 1 if the worker uses io_uring, 0 if it uses epoll.
         Gauge "weir_worker_io_uring" =>
             page.sums(series, |worker| (worker.io == "io_uring").into());
+        /// Panics of workers. Each is a defect, and ends the connections of one worker.
+        Counter "weir_worker_panics_total" => page.value(panics as u64);
         /// Completions per event loop iteration.
         Histogram "weir_worker_completions_per_iteration" =>
             for (index, worker) in facts.workers.iter().enumerate() {

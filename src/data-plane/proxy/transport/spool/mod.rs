@@ -17,9 +17,9 @@ use weir_balance::backends::availability::ClientMark;
 use weir_base::limits::{BODY_MEMORY_MAX, BUFFER_BYTES, FILE_BATCH_BYTES};
 use weir_base::slab::Key;
 use weir_runtime::buffers::{BufPool, Segment};
-use weir_runtime::fs::buffer_files::{FileId, FileJob, FileOperation};
+use weir_runtime::fs::buffer_files::{FileJob, FileOperation};
 
-use self::space::BufferStore;
+use self::space::{BufferStore, FileLease, MemoryLease};
 use crate::transport::{HELD_MAX, SendQueue};
 
 /// Whether a body may grow.
@@ -45,15 +45,14 @@ pub(crate) struct BodyBuffer {
     pub(crate) tail: SendQueue,
     /// The first block of the tail that was not sent completely, and the bytes sent of it.
     sent: (usize, usize),
-    /// The memory that is counted for it, in bytes.
-    memory: u64,
+    memory: Option<MemoryLease>,
     /// True if it was counted as a body that found no space.
     was_denied: bool,
 }
 
 /// The file of a body. Positions count all bytes ever written, whether or not the file wraps.
 struct BodyFile {
-    id: FileId,
+    lease: FileLease,
     /// The position up to which the file was read back.
     read: u64,
     written: u64,
@@ -61,8 +60,6 @@ struct BodyFile {
     reading: u64,
     /// Number of bytes that are being written.
     writing: u64,
-    /// The size that is counted for it, in bytes.
-    size: u64,
     /// True after a failed write. What was written before can still be read.
     is_full: bool,
 }
@@ -78,7 +75,7 @@ impl BodyBuffer {
             ring_bytes: limit + BODY_MEMORY_MAX as u64,
             tail: SendQueue::default(),
             sent: (0, 0),
-            memory: 0,
+            memory: None,
             was_denied: false,
         }
     }
@@ -144,7 +141,7 @@ impl BodyBuffer {
     fn write(&mut self, store: &mut BufferStore, pool: &mut BufPool) {
         let (written, size) = match &self.file {
             Some(file) if file.is_full => return,
-            Some(file) => (file.written, file.size),
+            Some(file) => (file.written, file.lease.size()),
             None => (0, 0),
         };
         let offset = written % self.ring_bytes;
@@ -155,20 +152,19 @@ impl BodyBuffer {
         if bytes == 0 || !store.may_write(self.client, new_size - size) {
             return;
         }
-        store.resize_file(self.client, size, new_size);
         let file = self.file.get_or_insert_with(|| BodyFile {
-            id: store.new_file(),
+            lease: store.new_file(self.client),
             read: 0,
             written: 0,
             reading: 0,
             writing: 0,
-            size: 0,
             is_full: false,
         });
-        (file.writing, file.size) = (bytes, new_size);
+        file.writing = bytes;
+        file.lease.resize(new_size);
         store.submit(FileJob {
             owner: self.owner,
-            file: file.id,
+            file: file.lease.id(),
             operation: FileOperation::Write,
             offset,
             blocks: take_front(&mut self.tail, bytes as usize, pool),
@@ -192,7 +188,7 @@ impl BodyBuffer {
                 file.reading = bytes;
                 store.submit(FileJob {
                     owner: self.owner,
-                    file: file.id,
+                    file: file.lease.id(),
                     operation: FileOperation::Read,
                     offset,
                     blocks: blocks_for(bytes as usize, pool),
@@ -205,7 +201,9 @@ impl BodyBuffer {
 
     /// Reports whether a job is about the file of this body.
     pub(crate) fn owns(&self, job: &FileJob) -> bool {
-        self.file.as_ref().is_some_and(|file| file.id == job.file)
+        self.file
+            .as_ref()
+            .is_some_and(|file| file.lease.id() == job.file)
     }
 
     /// Takes back one of its jobs. The blocks of a failed write return to the tail.
@@ -224,12 +222,9 @@ impl BodyBuffer {
             match (job.operation, job.error) {
                 (FileOperation::Write, None) => file.written += std::mem::take(&mut file.writing),
                 (FileOperation::Write, Some(_)) => {
-                    let size = file.size.min(file.written);
-                    store.resize_file(self.client, file.size, size);
-                    if size == 0 {
-                        store.close(file.id);
-                    }
-                    (file.writing, file.size, file.is_full) = (0, size, true);
+                    file.lease.resize(file.lease.size().min(file.written));
+                    file.writing = 0;
+                    file.is_full = true;
                     (blocks.by_ref().rev()).for_each(|block| self.tail.push_front(block));
                 }
                 (FileOperation::Read, None) if job.offset == file.read % self.ring_bytes => {
@@ -293,8 +288,8 @@ impl BodyBuffer {
     }
 
     /// Makes all bytes unsent again.
-    pub(crate) fn rewind(&mut self, store: &BufferStore, pool: &mut BufPool) {
-        std::mem::take(&mut self.loaded).release(store, pool);
+    pub(crate) fn rewind(&mut self, pool: &mut BufPool) {
+        std::mem::take(&mut self.loaded).release(pool);
         self.sent = (0, 0);
         if let Some(file) = &mut self.file {
             file.read = 0;
@@ -309,19 +304,15 @@ impl BodyBuffer {
             .as_ref()
             .map_or(0, |file| file.reading + file.writing);
         let memory = (blocks * BUFFER_BYTES) as u64 + in_jobs;
-        store.resize_memory(self.client, self.memory, memory);
-        self.memory = memory;
+        self.memory
+            .get_or_insert_with(|| store.lease(self.client))
+            .resize(memory);
     }
 
     /// Frees its blocks and its file.
-    pub(crate) fn release(self, store: &BufferStore, pool: &mut BufPool) {
-        self.loaded.release(store, pool);
-        self.tail.release(store, pool);
-        store.resize_memory(self.client, self.memory, 0);
-        if let Some(file) = self.file {
-            store.resize_file(self.client, file.size, 0);
-            store.close(file.id);
-        }
+    pub(crate) fn release(self, pool: &mut BufPool) {
+        self.loaded.release(pool);
+        self.tail.release(pool);
     }
 
     /// Returns the bytes of memory that releasing it frees. Its jobs keep their blocks.

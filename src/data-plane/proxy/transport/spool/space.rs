@@ -152,12 +152,6 @@ impl BufferStore {
         self.free_memory = bytes.unwrap_or(u64::MAX);
     }
 
-    /// Records that the memory of a body has changed.
-    pub(crate) fn resize_memory(&self, client: ClientMark, before: u64, after: u64) {
-        let gauge = &self.stats.buffering.memory_bytes;
-        self.space.memory.resize(client, before, after, gauge);
-    }
-
     /// Returns an empty lease for a body of `client`.
     pub(crate) fn lease(&self, client: ClientMark) -> MemoryLease {
         MemoryLease {
@@ -168,19 +162,15 @@ impl BufferStore {
         }
     }
 
-    /// Records that the size of a file has changed.
-    pub(crate) fn resize_file(&self, client: ClientMark, before: u64, after: u64) {
-        let gauge = &self.stats.buffering.file_bytes;
-        self.space.files.resize(client, before, after, gauge);
-    }
-
-    pub(crate) fn new_file(&self) -> FileId {
-        FileId(self.space.next_file.fetch_add(1, Relaxed))
-    }
-
-    pub(crate) fn close(&self, file: FileId) {
-        // The thread outlives the workers.
-        let _ = self.space.disk.send(FileRequest::Close(file));
+    /// Returns the lease of a new, empty file for a body of `client`.
+    pub(super) fn new_file(&self, client: ClientMark) -> FileLease {
+        FileLease {
+            space: Arc::clone(&self.space),
+            stats: Arc::clone(&self.stats),
+            client,
+            id: FileId(self.space.next_file.fetch_add(1, Relaxed)),
+            bytes: 0,
+        }
     }
 
     pub(crate) fn submit(&mut self, job: FileJob) {
@@ -238,8 +228,7 @@ impl BufferStore {
     }
 }
 
-/// Counts the memory of a body that is not in a [`BodyBuffer`](super::BodyBuffer), until it is
-/// dropped.
+/// Counts the memory of a body until it is dropped.
 pub(crate) struct MemoryLease {
     space: Arc<BufferSpace>,
     stats: Arc<WorkerStats>,
@@ -260,6 +249,42 @@ impl MemoryLease {
 }
 
 impl Drop for MemoryLease {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+/// Keeps the file of a body, and counts its size, until it is dropped.
+pub(super) struct FileLease {
+    space: Arc<BufferSpace>,
+    stats: Arc<WorkerStats>,
+    client: ClientMark,
+    id: FileId,
+    bytes: u64,
+}
+
+impl FileLease {
+    pub(super) fn id(&self) -> FileId {
+        self.id
+    }
+
+    pub(super) fn size(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Sets the size. A file that shrinks to nothing is closed.
+    pub(super) fn resize(&mut self, bytes: u64) {
+        let gauge = &self.stats.buffering.file_bytes;
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        self.space.files.resize(self.client, before, bytes, gauge);
+        if before > 0 && bytes == 0 {
+            // The thread outlives the workers.
+            let _ = self.space.disk.send(FileRequest::Close(self.id));
+        }
+    }
+}
+
+impl Drop for FileLease {
     fn drop(&mut self) {
         self.resize(0);
     }

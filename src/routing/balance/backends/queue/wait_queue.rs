@@ -342,6 +342,12 @@ impl WaitQueue {
         }
     }
 
+    /// Reports whether a panic has interrupted a change, so that waiting requests may never be woken.
+    #[must_use]
+    pub fn is_poisoned(&self) -> bool {
+        self.0.scheduler.lock().is_err()
+    }
+
     #[cold]
     fn change(&self, change: impl FnOnce(&mut QueueScheduler<TicketHolder>)) {
         let mut scheduler = self.lock();
@@ -350,8 +356,7 @@ impl WaitQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, QueueScheduler<TicketHolder>> {
-        // loom models the mutex of std. No code panics while it holds it, so poisoning can be
-        // ignored.
+        // loom models the mutex of std. If it is poisoned, the process is about to end.
         self.0
             .scheduler
             .lock()
