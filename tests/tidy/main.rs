@@ -276,7 +276,9 @@ const SMALL_TYPE_MODULES: [&str; 10] = [
 ];
 
 /// Files outside `src/foundation/runtime` that may use `unsafe`.
-const UNSAFE_FILES: [&str; 1] = [
+const UNSAFE_FILES: [&str; 2] = [
+    // Calls libFuzzer.
+    "tests/fixtures/fuzz.rs",
     // Installs a seccomp filter in a child, to test weir's error message.
     "tests/node.rs",
 ];
@@ -319,10 +321,7 @@ fn files_below(folder: &str, extension: &str) -> Vec<PathBuf> {
         let entries = fs::read_dir(&folder).into_iter().flatten().flatten();
         for path in entries.map(|entry| entry.path()) {
             if path.is_dir() {
-                // Build output (of tests/fuzz) is not source.
-                if !path.ends_with("target") {
-                    open.push(path);
-                }
+                open.push(path);
             } else if path.extension().is_some_and(|found| found == extension) {
                 found.push(path);
             }
@@ -774,8 +773,7 @@ fn is_root(path: &str) -> bool {
         .or(path.strip_prefix("benches/"));
     inside.is_some_and(|inside| {
         let folders = inside.matches('/').count();
-        // The fuzz targets are a separate package.
-        folders == 0 || folders == 1 && inside.ends_with("/main.rs") || inside.contains("/fuzz_")
+        folders == 0 || folders == 1 && inside.ends_with("/main.rs")
     })
 }
 

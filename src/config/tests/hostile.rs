@@ -2,6 +2,7 @@
 //! although a few hundred kilobytes once took minutes or gigabytes.
 
 use rustix::time::{ClockId, clock_gettime};
+use weir_fixtures::fuzz::fuzz;
 
 use super::*;
 use crate::problem::nearest;
@@ -142,4 +143,14 @@ fn hostile_file_of_backends_is_rejected_in_time() {
         let found = in_time(name, move || load_members(&text, "", form).expect_err(name));
         assert!(found.errors.len() == 100 && found.more > 1000, "{name}");
     }
+}
+
+#[test]
+fn fuzz_target_config() {
+    fuzz("config", |bytes| {
+        match load(&String::from_utf8_lossy(bytes), "weir.toml") {
+            Ok(config) => drop(crate::advice(&config)),
+            Err(errors) => assert!(!errors.to_string().is_empty()),
+        }
+    });
 }

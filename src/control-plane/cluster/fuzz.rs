@@ -5,11 +5,13 @@
 
 use std::time::Duration;
 
+use weir_fixtures::fuzz::fuzz;
+
 use super::crypto::DecryptedDatagram;
 use super::{ClusterKeys, DatagramRejection, Membership, NodeIdentity, NodeSettings};
 
 /// Processes the bytes as a datagram, and again as the decrypted content of one.
-pub fn fuzz_datagram(bytes: &[u8]) {
+fn fuzz_datagram(bytes: &[u8]) {
     let me = NodeIdentity {
         name: "me".into(),
         generation: 1,
@@ -46,68 +48,7 @@ pub fn fuzz_datagram(bytes: &[u8]) {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::super::wire::put_member;
-    use super::*;
-
-    /// Runs the fuzz target's initial corpus, with every truncation and every change of one byte.
-    #[test]
-    fn initial_corpus_breaks_no_invariant() {
-        let member = |name: &str| NodeIdentity {
-            name: name.into(),
-            generation: 3,
-            address: ([127, 0, 0, 1], 2).into(),
-        };
-        let mut swim = Vec::new();
-        put_member(&member("you"), &mut swim);
-        swim.extend_from_slice(&[0, 1]);
-        put_member(&member("me"), &mut swim);
-        swim.extend_from_slice(&[6, 0]);
-        let mut state = vec![2];
-        state.extend_from_slice(&[0; 40]);
-        state.extend_from_slice(&[1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 9]);
-        let pull = [0; 9];
-        let mut page = vec![1];
-        page.extend_from_slice(&[0; 15]);
-        page.push(1);
-        page.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 7, 3, 2, b'n', b'o']);
-        let mut agents = page.clone();
-        agents.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 8, 4]);
-        for text in [&b"drain"[..], b"down#disk", b"75%", b""] {
-            agents.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 3, text.len() as u8]);
-            agents.extend_from_slice(text);
-        }
-        let mut traffic = vec![0; 12];
-        traffic.extend_from_slice(&[2, 5, 1, 200, 1, 3, 0, 0]);
-        for (kind, body) in [
-            (0, &[][..]),
-            (1, &[0; 25]),
-            (2, &state),
-            (3, &[0; 8]),
-            (4, &swim),
-            (5, &[]),
-            (6, &pull),
-            (6, &page),
-            (6, &agents),
-            (8, &[0; 25]),
-            (8, &[1; 33]),
-            (9, &traffic),
-            (10, &[1; 20]),
-            (11, b"\x01g\x01b\0\0\0\0\0\0\0\x07\x01"),
-        ] {
-            let mut bytes = Vec::new();
-            put_member(&member("you"), &mut bytes);
-            bytes.extend_from_slice(&9_u64.to_be_bytes());
-            bytes.push(kind);
-            bytes.extend_from_slice(body);
-            fuzz_datagram(&bytes);
-            for at in 0..bytes.len() {
-                fuzz_datagram(&bytes[..at]);
-                let mut changed = bytes.clone();
-                changed[at] = changed[at].wrapping_add(1);
-                fuzz_datagram(&changed);
-            }
-        }
-    }
+#[test]
+fn fuzz_target_gossip() {
+    fuzz("gossip", fuzz_datagram);
 }

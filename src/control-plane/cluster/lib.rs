@@ -14,8 +14,8 @@
 mod crypto;
 mod external_results;
 pub mod facts;
-#[cfg(any(test, feature = "fuzz"))]
-pub mod fuzz;
+#[cfg(test)]
+mod fuzz;
 mod key;
 mod lag;
 mod member;

@@ -3,11 +3,14 @@
 //! Only the first line of an agent's reply counts, whatever follows it, and letter case does not
 //! matter. A reason is bounded and printable.
 
+use weir_fixtures::fuzz::fuzz;
+
 use super::agent::{AgentLine, LINE_BYTES_MAX, parse};
+use super::metrics::MetricNames;
 use super::status::Opinion;
 
 /// Parses the bytes as a reply of an agent.
-pub fn fuzz_agent(bytes: &[u8]) {
+pub(crate) fn fuzz_agent(bytes: &[u8]) {
     let line = parse(bytes);
     if let Ok(AgentLine {
         opinion: Opinion::Down(reason),
@@ -41,21 +44,23 @@ pub fn fuzz_agent(bytes: &[u8]) {
     assert_eq!(lines[0], lines[1], "{bytes:?}");
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+#[test]
+fn fuzz_target_agent() {
+    fuzz("agent", fuzz_agent);
+}
 
-    /// The fuzz target's initial corpus.
-    #[test]
-    fn initial_corpus_upholds_the_invariants() {
-        for line in [
-            &b"up 75% maxconn:100\n"[..],
-            b"drain,weight:3\r\nup",
-            b"down#\t",
-            b"stopped # \x7f",
-            b"\xff\xfe%",
-        ] {
-            fuzz_agent(line);
-        }
-    }
+#[test]
+fn fuzz_target_load_report() {
+    fuzz("load_report", |bytes| {
+        let text = String::from_utf8_lossy(bytes);
+        let _ = crate::orca::parse(&text);
+        let names = MetricNames {
+            active: Some("a"),
+            capacity: Some("c"),
+            cpu: Some("b_total"),
+            memory: Some("m"),
+            latency: Some("l"),
+        };
+        let _ = crate::metrics::read(&text, &names);
+    });
 }

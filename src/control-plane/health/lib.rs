@@ -13,8 +13,8 @@ pub mod circuit;
 pub mod drain;
 pub mod dynamic_weight;
 pub mod ejection;
-#[cfg(any(test, feature = "fuzz"))]
-pub mod fuzz;
+#[cfg(test)]
+mod fuzz;
 pub mod heartbeat;
 pub mod load_probe_schedule;
 pub mod load_report;

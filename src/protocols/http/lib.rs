@@ -12,8 +12,8 @@
 mod connection;
 mod fields;
 mod forwarded;
-#[cfg(any(test, feature = "fuzz"))]
-pub mod fuzz;
+#[cfg(test)]
+mod fuzz;
 pub mod grpc;
 mod h1;
 pub mod h2;

@@ -6,6 +6,10 @@
 //! on how the form is split, and if there is a key, the parser of queries finds no other value.
 //! Client hello: later bytes never change a final result.
 
+use weir_config::PrefixConfig;
+use weir_fixtures::fuzz::fuzz;
+
+use crate::backends::prefix::text::{TextScanner, TextSource};
 use crate::route::shard::form::FormScanner;
 use crate::route::shard::json::{Scan, Scanner};
 use crate::route::shard::key::{Extracted, parameter_values};
@@ -16,7 +20,7 @@ use crate::route::sni::{ClientHello, read_client_hello};
 const NOWHERE: &str = "/is nowhere";
 
 /// Feeds a document to the scanner; the first byte determines how the rest is split.
-pub fn fuzz_json(data: &[u8]) {
+pub(crate) fn fuzz_json(data: &[u8]) {
     let Some((size, document)) = data.split_first() else {
         return;
     };
@@ -65,7 +69,7 @@ fn scan(pointer: &str, document: &[u8], size: usize) -> String {
 }
 
 /// Feeds a form to the scanner; the first byte determines how the rest is split.
-pub fn fuzz_form(data: &[u8]) {
+pub(crate) fn fuzz_form(data: &[u8]) {
     let Some((size, form)) = data.split_first() else {
         return;
     };
@@ -89,7 +93,7 @@ pub fn fuzz_form(data: &[u8]) {
 }
 
 /// Reads any bytes as the beginning of a connection.
-pub fn fuzz_hello(data: &[u8]) {
+pub(crate) fn fuzz_hello(data: &[u8]) {
     let whole = read_client_hello(data);
     for end in 0..data.len() {
         let early = read_client_hello(&data[..end]);
@@ -97,27 +101,30 @@ pub fn fuzz_hello(data: &[u8]) {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+#[test]
+fn fuzz_target_json() {
+    fuzz("json", fuzz_json);
+}
 
-    /// Inputs with which fuzz targets once failed, and the seeds of fuzzing.
-    #[test]
-    fn what_was_found_once_is_not_found_again() {
-        for document in [
-            &b"\x07{\"is nowhere\":-12}"[..],
-            b"\x03{\"is nowhere\":-12,",
-            b"\x01{\"is nowhere\":{}}",
-            b"\x02[\"\\u00e4\",1.5e3,null,false]",
-            b"\x05{\"a\":{\"0\":{\"b\":\"\\ud83d\\ude00\"}}}",
-        ] {
-            fuzz_json(document);
+#[test]
+fn fuzz_target_form() {
+    fuzz("form", fuzz_form);
+}
+
+#[test]
+fn fuzz_target_hello() {
+    fuzz("hello", fuzz_hello);
+}
+
+#[test]
+fn fuzz_target_prefix() {
+    fuzz("prefix", |body| {
+        let source = TextSource::new(&PrefixConfig::default(), 7);
+        let mut scanner = TextScanner::new(&source);
+        for piece in body.chunks(1 + body.len() % 13) {
+            scanner.feed(piece);
         }
-        for hello in [
-            &b"GET / HTTP/1.1\r\n\r\n"[..],
-            b"\x16\x03\x01\0\x05\x01\0\0\x01\x03",
-        ] {
-            fuzz_hello(hello);
-        }
-    }
+        scanner.finish();
+        assert_eq!(scanner.text(), source.extract_text(body));
+    });
 }

@@ -8,8 +8,8 @@ pub mod admission;
 pub mod backends;
 mod expression;
 pub mod failure;
-#[cfg(any(test, feature = "fuzz"))]
-pub mod fuzz;
+#[cfg(test)]
+mod fuzz;
 pub mod route;
 pub mod rules;
 pub mod table;

@@ -34,6 +34,7 @@ mod responses;
 mod ambiguity;
 mod flow;
 mod forged_headers;
+mod fuzz;
 mod grpc;
 mod heads;
 mod health;

@@ -14,7 +14,7 @@ use crate::tests::world::World;
 
 #[path = "../../../protocols/http/fuzz/canon.rs"]
 #[allow(dead_code, reason = "this test needs only the verdict")]
-mod canon;
+pub(super) mod canon;
 
 /// Generates a header name: a framing header in some spelling, a header of the request, or any
 /// other.

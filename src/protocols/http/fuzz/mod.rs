@@ -4,19 +4,21 @@
 //! finds the same meaning, and the result does not depend on how the input was split. Responses:
 //! the written response parses to the same meaning. Chunked: decoding agrees with the model.
 
-pub use super::h2::fuzz::fuzz_connection;
-pub use super::h3::fuzz::fuzz_http3;
+pub(crate) use super::h2::fuzz::fuzz_connection;
+pub(crate) use super::h3::fuzz::fuzz_http3;
 
 pub(crate) mod canon;
 pub(crate) mod drive;
 mod model;
+
+use weir_fixtures::fuzz::fuzz;
 
 use self::drive::{BODY, Carried, carry, feed, relay, relay_within};
 use self::model::ModelResult;
 use super::*;
 
 /// Treats any bytes as a stream of requests.
-pub fn fuzz_request(data: &[u8]) {
+pub(crate) fn fuzz_request(data: &[u8]) {
     let whole = carry(data, usize::MAX);
     let verdict = canon::judge(&whole.stream());
     assert_eq!(verdict.violations, [""; 0], "not canonical: {data:?}");
@@ -122,7 +124,7 @@ fn as_model(head: &RequestHead<'_, '_>) -> model::ModelHead {
 }
 
 /// Treats any bytes as a backend's output; the first byte selects the request.
-pub fn fuzz_response(data: &[u8]) {
+pub(crate) fn fuzz_response(data: &[u8]) {
     let Some((choice, bytes)) = data.split_first() else {
         return;
     };
@@ -202,7 +204,7 @@ fn check_response_head(head: &[u8]) {
 }
 
 /// Treats any bytes as a chunked body.
-pub fn fuzz_chunked(data: &[u8]) {
+pub(crate) fn fuzz_chunked(data: &[u8]) {
     let decode = |piece| {
         let mut body = Body::new(Framing::Chunked, BodyFraming::Raw, BODY);
         let mut content = Vec::new();
@@ -254,4 +256,70 @@ fn check_encoding(data: &[u8], content: &[u8], done: bool) {
         ModelResult::Incomplete => assert!(!done, "the end is lost"),
         ModelResult::Rejected => panic!("we wrote a malformed body: {encoded:?}"),
     }
+}
+
+#[test]
+fn fuzz_target_request() {
+    fuzz("request", fuzz_request);
+}
+
+#[test]
+fn fuzz_target_response() {
+    fuzz("response", fuzz_response);
+}
+
+#[test]
+fn fuzz_target_chunked() {
+    fuzz("chunked", fuzz_chunked);
+}
+
+#[test]
+fn fuzz_target_http2() {
+    fuzz("http2", fuzz_connection);
+}
+
+#[test]
+fn fuzz_target_http3() {
+    fuzz("http3", fuzz_http3);
+}
+
+#[test]
+fn fuzz_target_proxy_header() {
+    fuzz("proxy_header", |bytes| {
+        use crate::proxy_protocol::{HEADER_BYTES_MAX, read_proxy_header};
+
+        match read_proxy_header(bytes) {
+            Ok(Some(header)) => {
+                assert_eq!(read_proxy_header(&bytes[..header.length]), Ok(Some(header)));
+                assert_eq!(read_proxy_header(&bytes[..header.length - 1]), Ok(None));
+            }
+            Ok(None) => assert!(bytes.len() < HEADER_BYTES_MAX),
+            Err(_) => assert!(read_proxy_header(&[bytes, b"\r\n"].concat()).is_err()),
+        }
+    });
+}
+
+#[test]
+fn fuzz_target_messages() {
+    fuzz("messages", |bytes| {
+        use crate::websocket::Frames;
+
+        let mut storage = FieldStorage::new();
+        let head = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n";
+        let head = parse_response(head, &HeadLimits::default(), &mut storage).unwrap();
+        let events = MessageStream::for_events(&head).unwrap();
+        let positions = |size: usize| {
+            let mut sockets = [Frames::for_client(), Frames::for_server()];
+            let mut streams = [MessageStream::GRPC, events];
+            for piece in bytes.chunks(size) {
+                sockets.iter_mut().for_each(|frames| frames.pass(piece));
+                streams.iter_mut().for_each(|stream| stream.pass(piece));
+            }
+            (
+                sockets.map(|mut frames| (frames.has_close(), frames.pass_rest_of_message(bytes))),
+                streams.map(|mut stream| stream.pass_rest_of_message(bytes)),
+            )
+        };
+        assert_eq!(positions(usize::MAX), positions(1 + bytes.len() % 5));
+    });
 }

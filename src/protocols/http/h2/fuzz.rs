@@ -103,7 +103,7 @@ impl Driven {
 
 /// Treats any bytes as what a client sends after the preface. The result must not depend on how the
 /// bytes are split, and each stream must yield at most one HTTP/1.1 message.
-pub fn fuzz_connection(data: &[u8]) {
+pub(crate) fn fuzz_connection(data: &[u8]) {
     let run = |piece: usize| {
         let mut driven = Driven::greeted_server(Http2Settings::default());
         for input in data.chunks(piece) {

@@ -130,7 +130,7 @@ fn long_code(bits: u64) -> Option<(u8, u8)> {
 }
 
 /// Encodes `text`, for tests: weir sends strings as they are.
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(test)]
 pub(crate) fn encode(text: &[u8], out: &mut Vec<u8>) {
     let mut bits = 0_u64;
     let mut count = 0;

@@ -15,7 +15,7 @@ mod flow_control;
 mod frame;
 mod frame_reader;
 pub(crate) mod from_http1;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(test)]
 pub(crate) mod fuzz;
 mod headers;
 pub(crate) mod hpack_decode;

@@ -35,7 +35,7 @@ pub(super) fn read_unidirectional(stream: &[u8], piece: usize) -> Result<(), Htt
 
 /// Treats any bytes as a request stream, and as a unidirectional one. However they are split, a
 /// request stream must yield at most one request, which a backend gets in canonical form.
-pub fn fuzz_http3(data: &[u8]) {
+pub(crate) fn fuzz_http3(data: &[u8]) {
     let piece = 1 + data.len() % 13;
     for piece in [usize::MAX, piece] {
         let (text, _) = read_request(data, piece);

@@ -8,7 +8,7 @@
 pub mod client;
 mod control;
 mod frame;
-#[cfg(any(test, feature = "fuzz"))]
+#[cfg(test)]
 pub(crate) mod fuzz;
 mod qpack;
 mod request;

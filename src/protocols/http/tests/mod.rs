@@ -2,7 +2,6 @@
 
 mod bodies;
 mod forwarded;
-mod mutation;
 mod properties;
 mod proxy_protocol;
 mod responses;
