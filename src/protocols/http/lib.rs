@@ -38,7 +38,7 @@ pub use h1::encode::{
 pub use h1::framing::Framing;
 pub use h1::legacy::{LegacyHead, rewrite_response};
 pub use h1::request::{RequestHead, parse_request};
-pub use h1::response::{Delivery, ResponseHead, parse_response};
+pub use h1::response::{Delivery, ResponseHead, is_whole_response, parse_response};
 pub use head::{
     FIELDS_MAX, FieldStorage, HeadLimits, Method, NoHead, Parsed, Version, lower_version,
 };

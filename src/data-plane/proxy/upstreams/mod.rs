@@ -44,6 +44,7 @@ use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, WorkerId};
 use weir_base::slab::Key;
 use weir_base::time::ticks::ticks;
+use weir_http::is_whole_response;
 use weir_runtime::driver::Driver;
 use weir_telemetry::stats::BackendStats;
 use weir_tls::VerifiedName;
@@ -730,7 +731,7 @@ impl Upstreams {
             || self
                 .abandoned
                 .get_mut(&key)
-                .is_some_and(|work| work.continues_after_piece(now))
+                .is_some_and(|work| !is_whole_response(bytes) && work.continues_after_piece(now))
         {
             return;
         }

@@ -257,3 +257,10 @@ fn understand<'s, 'b>(
         switches: status == 101,
     })
 }
+
+/// Reports whether `bytes` contain a head and the whole body that its `Content-Length` announces.
+#[must_use]
+pub fn is_whole_response(bytes: &[u8]) -> bool {
+    parse_response(bytes, &HeadLimits::default(), &mut FieldStorage::new())
+        .is_ok_and(|head| head.declared_length() == Some((bytes.len() - head.head_len()) as u64))
+}

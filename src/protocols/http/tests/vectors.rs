@@ -52,14 +52,6 @@ fn cases(file: &str, bytes_key: &str) -> Vec<Case> {
     read_vectors(file).lines().map(case).collect()
 }
 
-/// Returns the bytes of all vectors of both kinds, as seeds for mutation.
-pub(super) fn corpus(file: &str, bytes_key: &str) -> Vec<Vec<u8>> {
-    cases(file, bytes_key)
-        .into_iter()
-        .map(|case| case.bytes)
-        .collect()
-}
-
 pub(super) const REQUESTS: (&str, &str) = ("weir-request-vectors.jsonl", "steps_b64");
 pub(super) const RESPONSES: (&str, &str) = ("weir-response-vectors.jsonl", "backend_b64");
 
