@@ -681,8 +681,8 @@ impl Upstreams {
     /// Tells a backend that the client of a request has left, and keeps the places of its `work`.
     ///
     /// Only the sending half is closed. A backend that watches its connections sees the same as
-    /// with a close. Any other closes its half when it is done, which shows when the places are really
-    /// free.
+    /// with a close. Any other closes its half when it is done, which shows when the places are
+    /// really free.
     #[cold]
     pub(super) fn abandon<D: Driver>(
         &mut self,

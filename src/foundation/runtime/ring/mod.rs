@@ -438,8 +438,8 @@ impl Drop for RingDriver {
     /// The kernel ends the operations of a closed ring in the background, so memory that one of
     /// them may still use is leaked. That happens only when a worker ends or is replaced.
     ///
-    /// Queued operations are not submitted: after a panic, the numbers of their descriptors may already
-    /// belong to other clients.
+    /// Queued operations are not submitted: after a panic, the numbers of their descriptors may
+    /// already belong to other clients.
     fn drop(&mut self) {
         self.end_accepts();
         std::mem::forget(std::mem::take(&mut self.sends));

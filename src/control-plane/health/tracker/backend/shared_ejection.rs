@@ -7,7 +7,7 @@
 //! backend as well, until the other node readmits it.
 //!
 //! A node without traffic believes only error responses, which come from the backend itself. Any
-//! other failure may be that of the other node's network, so a request or a check must fail here too.
+//! other failure may be that of the other node's network, so a request or check must fail here too.
 
 use std::time::Duration;
 

@@ -325,8 +325,8 @@ impl AbandonedWork {
     /// How long a stalled request still counts for its client. No work is kept for longer.
     pub(crate) const PENALTY_MICROS: u64 = 20_000_000;
 
-    /// A fixed limit counts a request until its end, and an application may send the head and the top
-    /// of a page before it does the work. But one that keeps writing stops when that fails.
+    /// A fixed limit counts a request until its end, and an application may send the head and the
+    /// top of a page before it does the work. But one that keeps writing stops when that fails.
     const PIECES_MAX: u8 = 3;
 
     /// The duration that is assumed for a URL class that has never had a response.

@@ -342,7 +342,7 @@ impl WaitQueue {
         }
     }
 
-    /// Reports whether a panic has interrupted a change, so that waiting requests may never be woken.
+    /// Reports whether a panic has interrupted a change, so that requests may never be woken.
     #[must_use]
     pub fn is_poisoned(&self) -> bool {
         self.0.scheduler.lock().is_err()
