@@ -149,7 +149,7 @@ fn hostile_file_of_backends_is_rejected_in_time() {
 fn fuzz_target_config() {
     fuzz("config", |bytes| {
         match load(&String::from_utf8_lossy(bytes), "weir.toml") {
-            Ok(config) => drop(crate::advice(&config)),
+            Ok(config) => drop(advice(&config)),
             Err(errors) => assert!(!errors.to_string().is_empty()),
         }
     });
