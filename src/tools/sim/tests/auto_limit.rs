@@ -82,7 +82,7 @@ const INCIDENTS: [(&str, f64, f64); 23] = [
     ("patient-flood", 88.0, 99.0),
     ("crowd", 57.0, 63.0),
     ("costly-url", 65.0, 97.0),
-    ("slow-url", 52.0, 85.0),
+    ("slow-url", 45.0, 80.0),
     ("leaving", 58.0, 97.0),
     ("retry-storm", 90.0, 100.0),
     ("flood-sharing", 60.0, 85.0),

@@ -18,9 +18,6 @@ const REVIEW_MICROS: u64 = 500_000;
 const REST_FACTOR: u64 = 8;
 const REST_MICROS_MAX: u64 = 60_000_000;
 
-/// A cap must outlast the moments in which another client or URL has the most long requests.
-const CAPS_MAX: usize = 8;
-
 /// Which places of a group are scarce.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Scarcity {
@@ -42,8 +39,8 @@ pub(super) struct Caps {
     is_starving: bool,
     /// All requests in flight at the last review.
     total: u32,
-    /// At most [`CAPS_MAX`], with the one that was lowered last at the end.
-    caps: Vec<Cap>,
+    client: Option<Cap>,
+    url: Option<Cap>,
 }
 
 #[derive(Clone, Copy)]
@@ -69,7 +66,7 @@ struct Heaviest {
 
 impl Caps {
     pub(super) fn is_empty(&self) -> bool {
-        self.caps.is_empty() && !self.is_starving
+        self.client.is_none() && self.url.is_none() && !self.is_starving
     }
 
     pub(super) fn is_starving(&self) -> bool {
@@ -93,7 +90,10 @@ impl Caps {
     }
 
     fn find(&self, key: KeyIndex) -> Option<&Cap> {
-        self.caps.iter().find(|cap| cap.key == key)
+        self.client
+            .iter()
+            .chain(&self.url)
+            .find(|cap| cap.key == key)
     }
 
     /// Adjusts the caps, if that is due.
@@ -115,8 +115,12 @@ impl Caps {
         }
         self.reviewed_micros = now_micros;
         let stranded = scarcity.stranded;
-        self.caps
-            .retain_mut(|cap| cap.relax(loads, stranded, now_micros));
+        self.client = self
+            .client
+            .and_then(|cap| cap.relax(loads, stranded, now_micros));
+        self.url = self
+            .url
+            .and_then(|cap| cap.relax(loads, stranded, now_micros));
         self.total = KeyIndex::clients().map(|key| loads.get(key)).sum();
         let classes = if is_throttled {
             scarcity.throttled
@@ -148,49 +152,46 @@ impl Caps {
                 wait_for_url = wait_for_url.max(waited);
             }
         }
-        for (heaviest, waited) in [(client, wait_for_client), (url, wait_for_url)] {
+        for (cap, heaviest, waited) in [
+            (&mut self.client, client, wait_for_client),
+            (&mut self.url, url, wait_for_url),
+        ] {
             if let Some(key) = heaviest.key
                 && waited >= REVIEW_MICROS
             {
-                self.lower(key, loads.get(key), waited);
+                let held = loads.get(key);
+                let earlier = cap
+                    .filter(|cap| cap.key == key)
+                    .map_or(1.0, |cap| cap.ceiling);
+                *cap = Some(Cap {
+                    key,
+                    in_flight_max: (held / 2).max(1) as f32,
+                    ceiling: earlier.max((held * 7 / 8) as f32),
+                    total: self.total,
+                    is_contested: true,
+                    changed_micros: now_micros,
+                    rest_micros: (waited * REST_FACTOR).min(REST_MICROS_MAX),
+                });
+            }
+            // Others have waited for a restart, or backends have joined since.
+            if !is_throttled && !scarcity.is_local {
+                cap.take_if(|cap| scarcity.places > 2 * cap.total);
             }
         }
-        // Others have waited for a restart, or backends have joined since.
-        if !is_throttled && !scarcity.is_local {
-            self.caps.retain(|cap| scarcity.places <= 2 * cap.total);
-        }
-    }
-
-    /// Caps a key that has `held` places while others have `waited` for so many microseconds.
-    fn lower(&mut self, key: KeyIndex, held: u32, waited: u64) {
-        let earlier = self.find(key).map_or(1.0, |cap| cap.ceiling);
-        self.caps.retain(|cap| cap.key != key);
-        if self.caps.len() == CAPS_MAX {
-            self.caps.remove(0);
-        }
-        self.caps.push(Cap {
-            key,
-            in_flight_max: (held / 2).max(1) as f32,
-            ceiling: earlier.max((held * 7 / 8) as f32),
-            total: self.total,
-            is_contested: true,
-            changed_micros: self.reviewed_micros,
-            rest_micros: (waited * REST_FACTOR).min(REST_MICROS_MAX),
-        });
     }
 }
 
 impl Cap {
     /// Raises the cap by a part of the requests that have begun, so the longer they take, the
-    /// slower it rises. Returns false if it is no longer needed.
-    fn relax(&mut self, loads: &KeyLoads, stranded: u32, now_micros: u64) -> bool {
+    /// slower it rises.
+    fn relax(mut self, loads: &KeyLoads, stranded: u32, now_micros: u64) -> Option<Cap> {
         let usage = loads.usage(self.key);
         let is_resting = now_micros.abs_diff(self.changed_micros) < self.rest_micros;
         let is_unused = 2 * usage.in_flight < self.in_flight_max as u32;
         let is_quick =
             usage.begun > 2 * usage.in_flight.max(1) || (1..=stranded).contains(&usage.long());
         if is_unused && !is_resting || is_quick {
-            return false;
+            return None;
         }
         self.is_contested = false;
         self.in_flight_max += usage.begun as f32 / 8.0;
@@ -201,7 +202,7 @@ impl Cap {
         } else {
             self.ceiling = self.ceiling.max(self.in_flight_max);
         }
-        true
+        Some(self)
     }
 }
 

@@ -31,21 +31,13 @@ struct ContendedGroup {
     name: Arc<str>,
     queue: WaitQueue,
     limit: Option<Arc<AutoLimit>>,
+    /// As of the latest request that had to wait.
     scarcity: Scarcity,
-    /// True if a request has had to wait since the last review, and has updated the above.
-    is_current: bool,
 }
 
 impl LimitUpkeep {
     /// Looks after a group until its queue and its adaptive limit are at rest.
     pub fn watch(&mut self, group: &Group) {
-        if self
-            .groups
-            .get(&group.slot)
-            .is_some_and(|known| known.is_current)
-        {
-            return;
-        }
         let mut scarcity = Scarcity::default();
         if group.queue.fairness.is_limited() {
             let mut with_room = 0;
@@ -61,7 +53,6 @@ impl LimitUpkeep {
         }
         let contended = ContendedGroup {
             scarcity,
-            is_current: true,
             name: Arc::clone(&group.name),
             queue: group.queue.waiting.clone(),
             limit: group.auto_limit.clone(),
@@ -113,8 +104,7 @@ impl LimitUpkeep {
 
 impl ContendedGroup {
     /// Returns whether the group needs further reviews.
-    fn review(&mut self, now_micros: u64) -> bool {
-        self.is_current = false;
+    fn review(&self, now_micros: u64) -> bool {
         let limit = self.limit.as_deref();
         if let Some(limit) = limit {
             limit.advance(now_micros);
