@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The times at which a worker has panicked. A worker is replaced only so often, which bounds them.
+/// The times at which a worker has panicked. The list stays short: too many panics end the node.
 #[derive(Default)]
 pub struct WorkerPanics(Mutex<Vec<Instant>>);
 
