@@ -37,7 +37,7 @@ SERVERS = {
     NODE: r"READY=1",
     r"weir demo\b(?!.* --help)": r"http://",
     VIEWER: r"(?i)requests|\bGET\b",
-    r"python3 -m http\.server": r"Serving HTTP",
+    r"python3 (-m http\.server|app\.py)": r"Serving HTTP",
     r"etcd\b": r"serving (insecure )?client (requests|traffic)",
 }
 
