@@ -163,6 +163,21 @@ fn request_without_a_response_keeps_only_its_own_key_busy_for_the_timeout() {
 }
 
 #[test]
+fn request_without_a_response_keeps_its_key_busy_after_a_rename_of_the_rule() {
+    // The request times out after 3 s, and its backend may work for another 3 s.
+    for renamed_after in [1000, 4000] {
+        let mut world = start(&config(1, ""));
+        begin(&mut world, &post("acme", 9000, 0));
+        world.run_for(millis(renamed_after));
+        change(&mut world, &config(1, HELD).replace("'t'", "'u'"));
+        world.run_for(millis(5500 - renamed_after));
+        assert!(matches!(busy(&mut world), Some(BusyKey::Unanswered(_))));
+        world.run_for(millis(1500));
+        assert_eq!(busy(&mut world), None);
+    }
+}
+
+#[test]
 fn request_from_before_its_route_to_the_rule_keeps_the_key_busy() {
     for (from, to) in [("stateful = true", ""), ("shard = 't'", "group = 'g1'")] {
         let mut world = start(&config(1, "").replace(from, to));
@@ -308,6 +323,27 @@ fn owner_is_remembered_until_it_expires_or_the_key_is_held_or_mapped() {
     assert_eq!(lookups_after(&mut world, "acme"), 4);
     change(&mut world, &config(3, REDIRECTS));
     assert_eq!(world.fetch(&post("acme", 0, 0)).1, "3");
+}
+
+#[test]
+fn redirected_request_in_a_queue_follows_a_quick_move() {
+    let config = |keys: &str| {
+        config(1, &format!("{REDIRECTS}\n{keys}"))
+            .replace("timeouts.", "requests_max = 1\ntimeouts.")
+    };
+    let mut world = start(&config(""));
+    redirect(&mut world, 1, "g2");
+    begin(&mut world, &post("other", 900, 0));
+    let queued = begin(&mut world, &post("acme", 0, 0));
+    world.run_for(millis(20));
+    change(&mut world, &config(HELD));
+    if busy(&mut world).is_some() {
+        world.run_for(millis(300));
+        assert_eq!(busy(&mut world), None);
+    }
+    world.backend(1, |_, _| vec![reply("1")]);
+    change(&mut world, &config(""));
+    assert_eq!(text(&world.wait_for(&queued, 0).unwrap()), "1");
 }
 
 #[test]

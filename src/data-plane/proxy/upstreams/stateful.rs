@@ -46,6 +46,9 @@ pub(crate) struct StatefulKeys {
     hasher: RandomState,
     /// The source of each rule's key, and the first epoch whose requests have kept that key.
     rules: BTreeMap<Arc<str>, (KeySource, Epoch)>,
+    /// The last epoch in which a rule has lost its name or its source. The keys of earlier requests
+    /// may have other hashes now.
+    rehashed_at: Epoch,
     held: BTreeMap<u64, HeldKey>,
     waiting: WaitingClients,
     /// The clients that can go on, the oldest first.
@@ -115,6 +118,7 @@ impl StatefulKeys {
         StatefulKeys {
             hasher: RandomState::new(),
             rules: BTreeMap::new(),
+            rehashed_at: Epoch::default(),
             held: BTreeMap::new(),
             waiting: Rc::default(),
             released: VecDeque::new(),
@@ -127,13 +131,13 @@ impl StatefulKeys {
     }
 
     pub(crate) fn apply_table(&mut self, table: &Table) {
-        let mut previous = std::mem::take(&mut self.rules);
+        let previous = std::mem::take(&mut self.rules);
         self.held.clear();
         for rule in table.shards.iter().filter(|rule| rule.stateful.is_some()) {
             let same = previous
-                .remove(&rule.name)
+                .get(&rule.name)
                 .filter(|(source, _)| *source == rule.source);
-            let known_since = same.map_or(table.epoch, |(_, epoch)| epoch);
+            let known_since = same.map_or(table.epoch, |(_, epoch)| *epoch);
             self.rules
                 .insert(Arc::clone(&rule.name), (rule.source.clone(), known_since));
             for (key, hold) in rule.holds() {
@@ -156,6 +160,14 @@ impl StatefulKeys {
                 );
                 self.owners.remove(hash);
             }
+        }
+        if previous
+            .iter()
+            .any(|(name, known)| self.rules.get(name) != Some(known))
+        {
+            self.rehashed_at = table.epoch;
+            let ends = self.unanswered.values().copied();
+            self.all_unanswered_until = ends.fold(self.all_unanswered_until, u64::max);
         }
         self.release();
     }
@@ -312,23 +324,25 @@ impl StatefulKeys {
             && key.has_open_attempts()
             && let Some(timeout) = placement.response_timeout()
         {
-            self.add_unanswered(key.hash, now.saturating_add(micros(timeout.duration())));
+            let until = now.saturating_add(micros(timeout.duration()));
+            self.add_unanswered(key.hash, placement.epoch(), until);
         }
     }
 
     /// Does the same for a request whose client has not sent its whole body.
     pub(crate) fn settle_incomplete(&mut self, placement: &mut Placement, now: u64) {
+        let epoch = placement.epoch();
         if let Some(key) = placement.stateful_mut()
             && key.has_open_attempts()
         {
             key.set_open(false);
-            self.add_unanswered(key.hash, now + micros(ABORT_NOTICED_WITHIN));
+            self.add_unanswered(key.hash, epoch, now + micros(ABORT_NOTICED_WITHIN));
         }
     }
 
     #[cold]
-    fn add_unanswered(&mut self, hash: u64, until: u64) {
-        let known = if self.unanswered.len() < UNANSWERED_MAX {
+    fn add_unanswered(&mut self, hash: u64, routed_at: Epoch, until: u64) {
+        let known = if routed_at >= self.rehashed_at && self.unanswered.len() < UNANSWERED_MAX {
             self.unanswered.entry(hash).or_default()
         } else {
             &mut self.all_unanswered_until
@@ -373,6 +387,11 @@ impl StatefulKey {
 
     pub(crate) fn stop_waiting(&mut self) {
         self.wait = None;
+    }
+
+    /// Reports whether it goes to a group that a backend has named, whatever the rule says by then.
+    pub(crate) fn is_redirected(&self) -> bool {
+        self.named.is_some()
     }
 
     pub(crate) fn follows_redirects(&self) -> bool {

@@ -110,9 +110,10 @@ impl HoldScan {
         if epoch < oldest.0 {
             *oldest = (epoch, id);
         }
+        // A redirected request forgets its group only if it is routed again during the hold.
         if let Some(key) = placement.stateful()
             && self.held.contains_key(&key.hash())
-            && (placement.upstream().is_some() || key.has_open_attempts())
+            && (placement.upstream().is_some() || key.has_open_attempts() || key.is_redirected())
         {
             self.in_flight
                 .insert(key.hash(), BusyKey::InFlight(id, Arc::clone(&group.name)));
