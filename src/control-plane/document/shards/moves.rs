@@ -19,7 +19,7 @@ use crate::{
     validate_change,
 };
 
-/// The destinations of requests without a usable key, which may have one for the next rule.
+/// The destinations of requests without a usable key. They can still belong to a tenant.
 const OUTCOME_KEYS: [&str; 4] = ["compressed", "malformed", "missing", "oversized"];
 
 /// A document with the configuration that it describes.
@@ -190,15 +190,25 @@ impl<'d> MoveSearch<'d> {
 
     /// Reports whether an earlier rule passes the same requests on to the guarded ones.
     fn keeps_next_rules(&self, old: &Entry, new: &Entry) -> bool {
-        let has_same = |key: &str| old.value.get(key) == new.value.get(key);
         let handover = KeyMapping::previous(new);
-        let has_safe_handover = has_same(HANDOVER_KEY)
+        let has_safe_handover = old.value.get(HANDOVER_KEY) == new.value.get(HANDOVER_KEY)
             || handover.is_none_or(|previous| {
                 self.moved_keys(&previous.into_rule(new), new) == Some(Vec::new())
             });
-        has_safe_handover
-            && OUTCOME_KEYS.into_iter().all(has_same)
-            && self.moved_keys(old, new) == Some(Vec::new())
+        has_safe_handover && self.moved_keys(old, new) == Some(Vec::new())
+    }
+
+    /// Reports whether a rule reads the same keys, and does the same with requests that have none.
+    fn has_same_outcomes(&self, old: &Entry, new: &Entry) -> bool {
+        let outcome = |rule: &Entry, key| rule.value.get(key).cloned().unwrap_or("reject".into());
+        old.value.get("key_bytes_max") == new.value.get("key_bytes_max")
+            && OUTCOME_KEYS.into_iter().all(|key| {
+                let mut previous = outcome(old, key);
+                if let Value::Object(destination) = &mut previous {
+                    self.renames.update_destination(destination);
+                }
+                previous == outcome(new, key)
+            })
     }
 
     /// Returns the keys that had a destination and get another or none; `None` if that could be any
@@ -232,7 +242,7 @@ impl<'d> MoveSearch<'d> {
         } else {
             before.without_entries() == after.without_entries()
         };
-        if !has_same_function || old.value.get("key_bytes_max") != new.value.get("key_bytes_max") {
+        if !has_same_function || !self.has_same_outcomes(old, new) {
             return None;
         }
         let changes = after.changes_since(&before).into_iter();

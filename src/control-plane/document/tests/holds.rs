@@ -222,6 +222,7 @@ fn rerouting_needs_force_and_never_applies_beside_a_hold() {
         ("x-region", "x-zone"),
         ("'x-region'", "'x-region'\nmissing.shard = 's'"),
         ("default = 'a'", "default = 'b'"),
+        ("default = 'a'", "default = 'a'\noversized.group = 'b'"),
         (ROUTED, &swapped),
     ] {
         let op = Operation::Merge {
@@ -251,6 +252,7 @@ fn ordinary_edits_need_no_force_even_beside_a_hold() {
         ("\ngroup = 'b'", "\ngroup = 'a'"),
         ("'web'", "'www'"),
         ("'first'", "'regions'"),
+        ("default = 'a'", "default = 'a'\nmissing = 'reject'"),
         (":1'", ":7'"),
         ("#", "request.set_header = 'A: b'"),
         ("#", "[[site.route]]\npath = '/slow'\nretries = 0"),
