@@ -574,7 +574,10 @@ impl ChangedConfig<'_> {
         if self.index.omits_warnings && warnings.is_empty() {
             return None;
         }
-        warnings.drain(..warnings.len().saturating_sub(KEPT_MAX));
+        if warnings.len() > KEPT_MAX {
+            warnings.sort_by_key(|warning| warning.kind.outranks_warnings());
+            warnings.drain(..warnings.len() - KEPT_MAX);
+        }
         self.config.warnings = Derived(warnings);
         self.config.index = Derived(Some(self.index));
         Some(self.config)

@@ -61,6 +61,14 @@ pub enum ProblemKind {
     Other,
 }
 
+impl ProblemKind {
+    /// Reports whether callers treat a warning of this kind as an error, so that others must not
+    /// take its place.
+    pub(crate) fn outranks_warnings(&self) -> bool {
+        matches!(self, ProblemKind::ClosedRoute { .. })
+    }
+}
+
 impl Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.file)?;
@@ -366,6 +374,15 @@ impl<'v> Reader<'v> {
         what: String,
         fix: &str,
     ) {
+        if self.warnings.len() == KEPT_MAX
+            && kind.outranks_warnings()
+            && let Some(at) = self
+                .warnings
+                .iter()
+                .rposition(|note| !note.kind.outranks_warnings())
+        {
+            self.warnings.remove(at);
+        }
         if self.warnings.len() < KEPT_MAX {
             self.warnings.push(Note {
                 kind,

@@ -60,6 +60,7 @@ pub fn split_source(source: &Source) -> Result<Split, String> {
 
 /// Splits a configuration that was not checked. Returns `None` unless the file is valid whenever
 /// its objects are: they cannot show a name that is used twice, and may have keys that no file has.
+/// A number that JSON lacks, such as `nan`, becomes null, which they may take for an empty list.
 #[must_use]
 pub fn split_exactly(source: &Source) -> Option<Split> {
     let (split, file) = split_with_json(source).ok()?;
@@ -76,8 +77,16 @@ pub fn split_exactly(source: &Source) -> Option<Split> {
                     .get("id")
                     .is_none_or(|id| *id != backend["address"] && *id != backend["srv"])
         });
-    (has_own_names && has_plain_backends && file[SITE_DEFAULTS].get("name").is_none())
-        .then_some(split)
+    let has_plain_defaults = file[SITE_DEFAULTS].get("name").is_none();
+    (has_own_names && has_plain_backends && has_plain_defaults && !has_null(&file)).then_some(split)
+}
+
+fn has_null(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(has_null),
+        Value::Object(section) => section.values().any(has_null),
+        other => other.is_null(),
+    }
 }
 
 fn items(list: &Value) -> &[Value] {

@@ -271,6 +271,7 @@ mod tests {
         for added in [
             &site("a"),
             "polcy = 1",
+            "route = nan",
             "[[site]]\nname = 'site_defaults'",
             "[[site]]\ngroup = 'g'\n[[group]]\nname = 'g'\nbackends = '10.0.0.1:80'\n\
              backend = [{ address = '10.0.0.2:80', health = 'failed' }]",
@@ -281,6 +282,29 @@ mod tests {
                 read(&path).unwrap_err().errors
             );
         }
+    }
+
+    #[test]
+    fn closed_rule_is_rejected_behind_any_number_of_warnings() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("weir.toml");
+        let mut text = "[[site]]\nhosts = 'a'\nbackends = '10.0.0.1:80'\n".to_owned();
+        for number in 0..200 {
+            text += &format!("[[site]]\nhosts = 'h{number}'\ngroup = 'a'\n");
+            text += "route = [{ return.status = 503 }]\n";
+        }
+        fs::write(&path, &text).unwrap();
+        let Split { process, document } = &read(&path).unwrap().0;
+        let config = &weir_document::validate(process, document).unwrap();
+        assert!(config.warnings.len() >= 100);
+        let known = Some(CheckedDocument {
+            process,
+            document,
+            config,
+        });
+        text += "[[shard]]\nname = 's'\nkey.header = 'x-forwarded-for'\nmodulo = ['a']";
+        fs::write(&path, &text).unwrap();
+        assert!(read_after(&path, known).is_err());
     }
 
     #[test]
