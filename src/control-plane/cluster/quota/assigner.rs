@@ -127,6 +127,11 @@ impl SlotAssigner {
         }
     }
 
+    /// Leaves a `pause` of this node out of the time for which others have been missing.
+    pub(super) fn discount(&mut self, pause: Duration, now: Moment) {
+        self.open_at = now.min(self.open_at + pause);
+    }
+
     fn begin_round(&mut self, now: Moment) {
         self.round += 1;
         if !self.is_open {

@@ -141,6 +141,11 @@ impl HeldSlots {
         (now >= self.heard_at + patience).then_some(self.heard_at)
     }
 
+    /// Leaves a `pause` of this node out of the silence of the assigning node.
+    pub(super) fn discount(&mut self, pause: Duration, now: Moment) {
+        self.heard_at = now.min(self.heard_at + pause);
+    }
+
     /// Returns a report without content, to which an assigning node responds.
     pub(super) fn probe(&self) -> QuotaMessage {
         QuotaMessage::Report {

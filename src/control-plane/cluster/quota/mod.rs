@@ -59,6 +59,9 @@ const ASK_OLDEST_EVERY: Duration = Duration::from_secs(1);
 /// nodes from the store, and to hear from them.
 const KNOWS_OTHERS_AFTER: Duration = Duration::from_secs(5);
 
+/// If a node has not run for this long, its process was suspended.
+const SUSPENDED_AFTER: Duration = Duration::from_secs(1);
+
 /// Maximum number of times that the assigning node responds to its own reports in one step.
 const OWN_EXCHANGES_MAX: usize = 8;
 
@@ -123,6 +126,7 @@ pub struct Quotas {
     ask_oldest_at: Moment,
     /// The time at which this node first looked for other nodes.
     begun: Option<Moment>,
+    ran_at: Option<Moment>,
     /// The time at which each node was last seen. Departed nodes stay until the store is read
     /// again.
     seen: BTreeMap<Arc<str>, Moment>,
@@ -143,6 +147,7 @@ impl Quotas {
 
     /// Sets the nodes of the cluster, and determines which one assigns the slots.
     pub fn look_around(&mut self, me: &NodeIdentity, others: OtherNodes<'_>, now: Moment) {
+        self.discount_suspension(now);
         self.store_read_at = others.read_at;
         let active = others.active.iter().copied().chain([me]);
         let oldest = NodeIdentity::oldest(me, others.active.iter().copied());
@@ -174,6 +179,18 @@ impl Quotas {
         self.nodes = expected.len();
         if let Some(assigner) = &mut self.assigner {
             assigner.expect(expected, now);
+        }
+    }
+
+    /// Keeps a node that was suspended from taking the others for missing, and thus from creating
+    /// slots that they hold.
+    fn discount_suspension(&mut self, now: Moment) {
+        let pause = now.saturating_sub(self.ran_at.replace(now).unwrap_or(now));
+        if pause >= SUSPENDED_AFTER {
+            self.held.discount(pause, now);
+            if let Some(assigner) = &mut self.assigner {
+                assigner.discount(pause, now);
+            }
         }
     }
 
@@ -259,6 +276,7 @@ impl Quotas {
     }
 
     fn exchange(&mut self, mut scope: LimitScope, now: Moment, slots: &mut dyn LimitedSlots) {
+        self.discount_suspension(now);
         let Some(to) = self.held.assigner().cloned() else {
             return;
         };

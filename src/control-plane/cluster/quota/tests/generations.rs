@@ -49,3 +49,26 @@ fn requests_never_exceed_the_maximum_although_the_assigning_node_begins_again() 
         assert!(excess < all / 4, "{excess} of {all} moments prove nothing");
     });
 }
+
+#[test]
+fn node_that_was_suspended_does_not_take_the_others_for_missing() {
+    for (suspended, busy) in [(0, 2), (2, 0), (2, 1)] {
+        // The assigning node may be in the middle of a round.
+        for ticks in 0..12 {
+            let mut world = World::new(3, 4, 1);
+            world.nodes[busy].as_mut().unwrap().demand = 5;
+            world.run(2 * SOON + ticks * TICK);
+            let node = world.nodes[suspended].take();
+            world.run(2 * SOON);
+            world.nodes[suspended] = node;
+            for _ in 0..20 {
+                world.tick();
+                assert!(
+                    world.limits().iter().sum::<u32>() <= 4,
+                    "{:?}",
+                    world.limits()
+                );
+            }
+        }
+    }
+}
