@@ -36,6 +36,8 @@ pub struct TrialConfig {
     pub sites: Vec<Arc<str>>,
     /// The original names of the groups of which these sites use both versions.
     pub groups: Vec<Arc<str>>,
+    /// [`Config::needs_raised_maxima`] for the changed configuration.
+    pub(crate) needs_raised_maxima: bool,
 }
 
 /// Returns the name of the version on trial of a site or group.
@@ -100,6 +102,7 @@ impl Config {
             percent,
             sites: sites.map(|[site, _]| Arc::clone(&site.name)).collect(),
             groups: joining.compared_groups(),
+            needs_raised_maxima: changed.needs_raised_maxima(),
         };
         Ok(Config {
             trial: Derived(Some(Arc::new(trial))),

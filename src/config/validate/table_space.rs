@@ -32,14 +32,16 @@ const TABLES_MIB_MAX: u64 = 256;
 pub const ALL_BACKENDS_MAX: usize = 8 * BACKENDS_MAX;
 
 impl Config {
-    /// Reports whether weir 0.9 would reject the number of groups or backends.
+    /// Reports whether weir 0.9 would reject the number of groups or backends, also on trial.
     #[must_use]
     pub fn needs_raised_maxima(&self) -> bool {
         let room = match &*self.index {
             Some(index) => index.room,
             None => check(self, &Value::empty(), &mut Reader::silent()),
         };
-        self.groups.len() > 16_384 || ALL_BACKENDS_MAX - room.backends > 65_536
+        self.groups.len() > 16_384
+            || ALL_BACKENDS_MAX - room.backends > 65_536
+            || self.trial.iter().any(|trial| trial.needs_raised_maxima)
     }
 }
 

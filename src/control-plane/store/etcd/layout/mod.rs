@@ -56,8 +56,8 @@ pub(super) const PARTS_BYTES_MAX: usize = 256 * PART_BYTES;
 /// must fit into a base.
 const CONTENT_BYTES_MAX: usize = PARTS_BYTES_MAX / 2;
 
-/// Maximum number of records of a state or change: several times what the largest configuration
-/// has. A limit of bytes is not enough, because a tiny record takes far more memory than its bytes.
+/// Maximum number of records of a state or change. A limit of bytes is not enough, because a tiny
+/// record takes far more memory than its bytes.
 pub(super) const RECORDS_MAX: usize = 1 << 18;
 
 /// The kinds of signed values.
