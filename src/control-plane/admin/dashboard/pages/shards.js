@@ -89,7 +89,7 @@ export class Shards {
     );
   }
 
-  async load({ shards }) {
+  async load({ attention, shards }) {
     const rule =
       this.name === undefined ? shards[0] : shards.find((each) => each.name === this.name);
     if (!rule && this.name !== undefined)
@@ -109,8 +109,12 @@ export class Shards {
     if (!rule) return null;
     // The first response takes a while, because the nodes begin to count.
     if (!this.groups.firstChild) this.showGroups(rule, []);
+    const holds = attention.filter(
+      ({ kind, subject }) => kind === "key_held" && subject?.name === rule.name,
+    );
     return [
       rule,
+      holds.map((hold) => hold.text),
       await ask(
         "GET",
         `/v1/shards/${encodeURIComponent(rule.name)}/top?` +
@@ -121,7 +125,7 @@ export class Shards {
 
   show(loaded) {
     if (!loaded) return;
-    const [rule, { groups, scope, attention }] = loaded;
+    const [rule, holds, { groups, scope, attention }] = loaded;
     this.showGroups(rule, groups);
     const keys = groups.flatMap((group) =>
       group.keys.map(({ key, load, placed, placed_in: to }) => ({
@@ -146,7 +150,7 @@ export class Shards {
     );
     patch(
       this.warnings,
-      attention.map((text) => el("p", { class: "notice mild" }, text)),
+      [...holds, ...attention].map((text) => el("p", { class: "notice mild" }, text)),
     );
   }
 
