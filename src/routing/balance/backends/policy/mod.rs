@@ -182,7 +182,11 @@ impl Policy {
         standings: &AvailabilityBoard,
         placements: &mut PlacementCache,
     ) -> Policy {
-        let mut among = |tier, is_member: &dyn Fn(&Backend) -> bool| {
+        let mut among = |tier: Tier, is_member: &dyn Fn(&Backend) -> bool| {
+            let mut settings = settings;
+            if tier.is_backup() {
+                settings.kind = settings.backup_kind;
+            }
             Policy::among(
                 settings, backends, tier, is_member, board, standings, placements,
             )

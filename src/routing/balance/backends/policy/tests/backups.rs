@@ -1,5 +1,7 @@
 //! Backup backends get nothing while another backend can be used.
 
+use weir_config::{GroupConfig, StickyConfig};
+
 use super::*;
 use crate::backends::judgement::ProbedLoad;
 
@@ -49,6 +51,32 @@ fn sticky_client_leaves_a_backup_when_another_backend_is_back() {
     assert!(!sticky_allowed(&group, BackendIndex(2), &ask));
     take_down(&group, &[0, 1]);
     assert!(sticky_allowed(&group, BackendIndex(2), &ask));
+}
+
+#[test]
+fn client_that_sticks_by_address_keeps_its_backup() {
+    let sticky = StickyConfig {
+        source: true,
+        ..StickyConfig::default()
+    };
+    let config = GroupConfig {
+        policy: PolicyKind::Random,
+        sticky: Some(sticky.into()),
+        ..GroupConfig::default()
+    };
+    let group = with_backups(PolicySettings::for_group(&config));
+    take_down(&group, &[0, 1]);
+    let mut used = BTreeSet::new();
+    for client in 0..20 {
+        let ask = PickRequest {
+            key: Some(group.place_of_client([10, 0, 1, client].into())),
+            ..PickRequest::new(&AttemptedBackends::NONE, 0)
+        };
+        let serve = |seed| pick(&group, &mut seeded(seed), &ask).unwrap().index();
+        assert!((1..20).all(|seed| serve(seed) == serve(0)));
+        used.insert(serve(0));
+    }
+    assert_eq!(used, [2, 3].into());
 }
 
 #[test]
