@@ -86,6 +86,21 @@ fn an_absolute_target_is_routed_by_its_own_host() {
 }
 
 #[test]
+fn condition_on_the_host_header_sees_the_host_of_an_absolute_target() {
+    let (app, api) = (Upstream::named("app"), Upstream::named("api"));
+    let proxy = app_and(
+        "header = [{ name = \"host\", regex = \"^api\" }]",
+        &app,
+        &api,
+    );
+    assert_eq!(ask(&proxy, "api.test", "/"), "api");
+    assert_eq!(ask(&proxy, "test", "http://api.test/"), "api");
+    assert_eq!(ask(&proxy, "api.test", "http://test/"), "app");
+    let without_host = proxy.client().ask("GET http://api.test/ HTTP/1.0\r\n\r\n");
+    assert_eq!(without_host.text(), "api");
+}
+
+#[test]
 fn each_listener_routes_to_its_own_group() {
     let (app, relay) = (Upstream::named("app"), Upstream::named("relay"));
     let proxy = Settings::new()

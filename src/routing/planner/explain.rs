@@ -87,7 +87,10 @@ impl RequestView for HypotheticalRequest {
     fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
         let fields = self.fields.iter();
         let named = fields.filter(move |(field, _)| field.eq_ignore_ascii_case(name));
-        let values: Vec<&[u8]> = named.map(|(_, value)| value.as_bytes()).collect();
+        let mut values: Vec<&[u8]> = named.map(|(_, value)| value.as_bytes()).collect();
+        if name.eq_ignore_ascii_case("host") && !self.host.is_empty() {
+            values = vec![self.authority()];
+        }
         values.into_iter()
     }
 

@@ -66,11 +66,18 @@ impl<'r> IncomingRequest<'r, '_, '_> {
         }
     }
 
-    /// Returns the values of a header that rules see.
+    /// Returns the values of a header that rules see. An absolute target replaces Host, as it does
+    /// for the backend.
     #[inline]
     pub(super) fn values(&self, name: &str) -> impl Iterator<Item = &'r [u8]> {
         let head: &'r RequestHead<'r, 'r> = self.head;
-        self.filter().values(name, head.fields_named(name))
+        let (host, others) = if name.eq_ignore_ascii_case("host") {
+            (Some(head.authority()).filter(|host| !host.is_empty()), None)
+        } else {
+            (None, Some(head.fields_named(name)))
+        };
+        let sent = host.into_iter().chain(others.into_iter().flatten());
+        self.filter().values(name, sent)
     }
 
     /// Returns a copy of the head for variables.
