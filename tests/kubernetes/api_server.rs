@@ -51,6 +51,13 @@ impl ApiServer {
             );
             server.write(user, &kubeconfig);
         }
+        // weir gets its token from a program, and the first one is no longer valid.
+        let exec =
+            "{exec: {apiVersion: client.authentication.k8s.io/v1, command: cat, args: [FILE]}}";
+        let exec = exec.replace("FILE", server.file("credential").to_str().unwrap());
+        let kubeconfig = fs::read_to_string(server.file("weir")).unwrap();
+        server.write("weir", &kubeconfig.replace("{token: weir}", &exec));
+        server.issue_token("revoked");
         let archive = definitions.join("definitions-v1.6.1.tar.xz");
         let [archive, folder] = [&*archive, server.folder.path()].map(|it| it.to_str().unwrap());
         tool::run("tar", &["-xJf", archive, "-C", folder]);
@@ -60,6 +67,11 @@ impl ApiServer {
     /// Returns the path of a file of its own; `weir` is the kubeconfig of weir's service account.
     pub fn file(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
+    }
+
+    /// Sets the token that weir gets when it logs in.
+    pub fn issue_token(&self, token: &str) {
+        self.write("credential", &format!("status: {{token: {token}}}"));
     }
 
     fn write(&self, name: &str, text: &str) {

@@ -130,6 +130,10 @@ fn example_is_served_whatever_happens_to_the_api_server() {
             gateway.port()
         ))
         .launch();
+    wait_for("the token is rejected", || {
+        proxy.stderr().contains("401 Unauthorized")
+    });
+    server.issue_token("weir");
     wait_for("the node is ready", || {
         listens(proxy.admin_address()) && proxy.admin("/ready").status() == 200
     });
@@ -149,8 +153,10 @@ fn example_is_served_whatever_happens_to_the_api_server() {
     });
 
     server.kill();
+    std::fs::remove_file(server.file("credential")).unwrap();
     proxy.kill_and_start();
     assert_eq!(response(gateway), "new");
+    server.issue_token("weir");
 
     server.start("empty", "kind=DaemonSet");
     wait_for("the loss is noticed", || {

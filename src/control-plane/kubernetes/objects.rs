@@ -119,10 +119,7 @@ impl PlannedObject {
         let mut keys = self.settings.clone();
         if !self.routes.is_empty() {
             let routes = self.routes.iter().map(|route| route.settings.clone());
-            keys.insert(
-                key!("site", "route").into(),
-                routes.map(Value::Object).collect(),
-            );
+            keys.insert(key!("site", "route").into(), routes.collect());
         }
         keys
     }

@@ -11,6 +11,7 @@ pub(crate) mod watch;
 
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -22,6 +23,8 @@ use kube_client::config::{KubeConfigOptions, Kubeconfig};
 use kube_client::{Client, Config};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tower::{BoxError, ServiceBuilder};
@@ -50,7 +53,9 @@ const METADATA_LIST: &str =
 
 pub(crate) struct ApiServer {
     pub(crate) authority: String,
-    client: Client,
+    config: Config,
+    /// `None` before the first login, and after the API server has rejected its credentials.
+    client: Arc<Mutex<Option<Client>>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +89,7 @@ impl ApiError {
 }
 
 impl ApiServer {
-    /// Prepares a client for the current context of a kubeconfig, or else for the pod's cluster.
+    /// Reads the current context of a kubeconfig, or else the settings of the pod's cluster.
     pub(crate) async fn new(kubeconfig: Option<&Path>) -> Result<ApiServer, BoxError> {
         let config = match kubeconfig {
             Some(path) => {
@@ -97,27 +102,24 @@ impl ApiServer {
         let (Some("https"), Some(authority)) = (url.scheme_str(), url.authority()) else {
             return Err(format!("the server {url} is not like https://10.0.0.1:6443").into());
         };
-        // The default client of `kube` has no TCP keepalive.
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_WITHIN));
-        tcp.set_keepalive(Some(KEEPALIVE_EVERY));
-        tcp.set_keepalive_interval(Some(KEEPALIVE_EVERY));
-        tcp.set_keepalive_retries(Some(3));
-        let pool = legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .build(config.rustls_https_connector_with_connector(tcp)?);
-        let service = ServiceBuilder::new()
-            .layer(config.base_uri_layer())
-            .option_layer(config.auth_layer()?)
-            .layer(config.extra_headers_layer()?)
-            .map_err(BoxError::from)
-            .service(pool);
         Ok(ApiServer {
             authority: authority.to_string(),
-            client: Client::new(service, ""),
+            config,
+            client: Arc::default(),
         })
+    }
+
+    /// Returns a client that has logged in. That may run a program, which may fail or hang, and
+    /// must not keep the node from serving its cache file.
+    async fn client(&self) -> Result<Client, ApiError> {
+        let mut known = Arc::clone(&self.client).lock_owned().await;
+        if let Some(client) = &*known {
+            return Ok(client.clone());
+        }
+        let config = self.config.clone();
+        let login = spawn_blocking(move || Ok(known.insert(log_in(&config)?).clone()));
+        let result: Result<_, BoxError> = login.await.map_err(ApiError::from_display)?;
+        result.map_err(ApiError::from_display)
     }
 
     /// Sends a request and returns the JSON of its response. A PATCH is a merge patch.
@@ -158,13 +160,20 @@ impl ApiServer {
             .header(header::CONTENT_TYPE, content_type);
         let body = body.map(Value::to_string).unwrap_or_default().into_bytes();
         let request = request.body(body.into()).map_err(ApiError::from_display)?;
-        let response = in_time(self.client.send(request))
+        let client = in_time(self.client()).await??;
+        let response = in_time(client.send(request))
             .await?
             .map_err(|error| ApiError::from_root_cause(&error))?;
         let status = response.status();
         let body = Body::new(response.into_body());
         if status.is_success() {
             return Ok(body);
+        }
+        // `kube` renews neither certificates nor tokens without a time of expiry.
+        if status == StatusCode::UNAUTHORIZED
+            && let Ok(mut client) = self.client.try_lock()
+        {
+            *client = None;
         }
         let reply = read_body(body, RESPONSE_BYTES_MAX)
             .await
@@ -173,6 +182,27 @@ impl ApiServer {
         let message = reply["message"].as_str().unwrap_or("no message");
         Err(ApiError::Rejected(status, message.to_owned()))
     }
+}
+
+fn log_in(config: &Config) -> Result<Client, BoxError> {
+    // The default client of `kube` has no TCP keepalive.
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(Some(CONNECT_WITHIN));
+    tcp.set_keepalive(Some(KEEPALIVE_EVERY));
+    tcp.set_keepalive_interval(Some(KEEPALIVE_EVERY));
+    tcp.set_keepalive_retries(Some(3));
+    let pool = legacy::Client::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .build(config.rustls_https_connector_with_connector(tcp)?);
+    let service = ServiceBuilder::new()
+        .layer(config.base_uri_layer())
+        .option_layer(config.auth_layer()?)
+        .layer(config.extra_headers_layer()?)
+        .map_err(BoxError::from)
+        .service(pool);
+    Ok(Client::new(service, ""))
 }
 
 async fn read_body(body: Body, bytes_max: usize) -> Result<Vec<u8>, ApiError> {

@@ -195,11 +195,8 @@ impl ScopeWatch {
             1 => WHOLE_LIST_BYTES_MAX,
             _ => RESPONSE_BYTES_MAX,
         };
-        let body = self
-            .context
-            .server
-            .open(Method::GET, &path, None, accept)
-            .await?;
+        let server = &self.context.server;
+        let body = server.open(Method::GET, &path, None, accept).await?;
         let bytes = read_body(body, bytes_max).await?;
         if size > 1 && json::parsed_bytes(&bytes) > PARSED_PAGE_BYTES_MAX {
             return Err(ApiError::TooLong);
@@ -272,11 +269,8 @@ impl ScopeWatch {
         let is_on_demand = self.scope.kind.is_read_on_demand();
         let accept = if is_on_demand { METADATA } else { WHOLE };
         let begun = Instant::now();
-        let body = self
-            .context
-            .server
-            .open(Method::GET, &path, None, accept)
-            .await?;
+        let server = &self.context.server;
+        let body = server.open(Method::GET, &path, None, accept).await?;
         let mut chunks = body.into_data_stream();
         let mut pending = Vec::new();
         let mut is_current = true;

@@ -219,6 +219,7 @@ fn other_namespace_cannot_pose_as_the_service_of_an_auth_url() {
         site["route"][0]["forward_auth"]["url"],
         "https://login.test:443/check"
     );
+    assert!(cluster.warnings.concat().contains("a public CA"));
 }
 
 #[test]
@@ -541,6 +542,15 @@ fn snippets_that_reject_nobody_keep_the_protection_of_their_ingress() {
     let site = cluster.site(80, "a.test").to_string();
     assert_eq!(site.matches("Cache-Control: public").count(), 1);
     assert_eq!(site.matches("Cache-Control: max-age=3600").count(), 2);
+}
+
+#[test]
+fn redirect_for_one_host_applies_to_each_spelling_of_it() {
+    let snippet = "if ($host = a.test) { return 301 https://b.test/; }";
+    let cluster = cluster_with(&[root().with("configuration-snippet", snippet)]);
+    let lines = "http://a.test/ -> 301 https://b.test/
+        http://A.test.:80/ -> 301 https://b.test/";
+    Probe::check(&cluster, lines);
 }
 
 #[test]

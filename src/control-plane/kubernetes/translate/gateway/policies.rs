@@ -207,10 +207,8 @@ impl BackendTlsRules {
     pub(crate) fn keys(&self) -> Section {
         let mut keys = self.keys.clone();
         if !self.ca_bundles.is_empty() {
-            keys.insert(
-                key!("group.tls", "ca").into(),
-                self.ca_bundles.concat().into(),
-            );
+            let ca = self.ca_bundles.concat();
+            keys.insert(key!("group.tls", "ca").into(), ca.into());
         }
         keys
     }

@@ -625,10 +625,8 @@ impl<'a> UnreadAnnotations<'a> {
             tls = draft!("group.tls", {"ca": ca});
         }
         if let Some(name) = self.take("proxy-ssl-name") {
-            tls.insert(
-                key!("group.tls", "server_name").into(),
-                template(name, self.ingress)?.into(),
-            );
+            let name = template(name, self.ingress)?;
+            tls.insert(key!("group.tls", "server_name").into(), name.into());
         }
         if secret.data.contains_key("tls.key") {
             let found = self.resources.certificate(&id, &reference_in(&id.name), "");

@@ -301,11 +301,8 @@ impl<'t> HostPlanner<'t> {
         if self.is_tls_only {
             let mut redirect = self.https_redirect();
             redirect[key!("site.redirect", "always")] = true.into();
-            let entry = self.entry(
-                &rest,
-                draft!("site.route", {"redirect": redirect}),
-                Vec::new(),
-            );
+            let keys = draft!("site.route", {"redirect": redirect});
+            let entry = self.entry(&rest, keys, Vec::new());
             self.plain.push(entry);
         }
         if self.secure.is_empty() {
@@ -521,11 +518,8 @@ impl<'t> HostPlanner<'t> {
         if is_redirected && !path.is_challenge() && !self.is_tls_only {
             let redirect = self.https_redirect();
             is_plain = redirect.get(key!("site.redirect", "always")).is_none();
-            let entry = self.entry(
-                slot,
-                draft!("site.route", {"redirect": redirect}),
-                Vec::new(),
-            );
+            let redirect = draft!("site.route", {"redirect": redirect});
+            let entry = self.entry(slot, redirect, Vec::new());
             self.plain.push(entry);
         }
         let variants = self
@@ -591,16 +585,17 @@ impl<'t> HostPlanner<'t> {
         if let Some(known) = self.authentications.get(&member) {
             return known.clone();
         }
-        let inside = self
-            .service_authority(member, service)
-            .map(|authority| format!("http://{authority}"));
-        // Its certificate proves that a service elsewhere is the one that was meant.
-        let outside = service
-            .host
-            .as_ref()
-            .filter(|host| **host != self.locations.host && is_host_name(host))
-            .map(|host| format!("https://{host}:443"));
-        let found = inside.or(outside).map(|origin| {
+        let origin = match (self.service_authority(member, service), &service.host) {
+            (Some(authority), _) => Some(format!("http://{authority}")),
+            // Its certificate proves that a service elsewhere is the one that was meant.
+            (None, Some(host)) if *host != self.locations.host && is_host_name(host) => {
+                let note = format!("auth-url: {host} needs a certificate from a public CA");
+                self.problems.insert((member, "DifferentBehaviour", note));
+                Some(format!("https://{host}:443"))
+            }
+            (None, _) => None,
+        };
+        let found = origin.map(|origin| {
             let mut keys = service.keys.clone();
             let url = origin + &service.target;
             keys.insert(key!("site.forward_auth", "url").into(), url.into());
@@ -670,17 +665,13 @@ impl<'t> HostPlanner<'t> {
             !plan.is_canary() && plan.host().is_some_and(|host| host.redirects_www)
         })?;
         let other = www_name(host)?;
-        let redirect = table!("site.redirect", {"status": 308, "host": host, "always": true});
+        let keys = draft!("site.route", {
+            "redirect": {"status": 308, "host": host, "always": true},
+        });
         let slot = RouteSlot::for_all_paths(member, LocationRank::Last);
         let site = IngressSite {
             is_relayed: false,
-            entries: vec![self.entry(
-                &slot,
-                draft!("site.route", {
-                    "redirect": redirect,
-                }),
-                Vec::new(),
-            )],
+            entries: vec![self.entry(&slot, keys, Vec::new())],
             settings: Section::new(),
             owner: None,
         };

@@ -35,6 +35,8 @@ const TUNING: &str = "access_log chunked_transfer_encoding client_body_buffer_si
     proxy_pass_header proxy_read_timeout proxy_request_buffering proxy_send_timeout \
     proxy_socket_keepalive send_timeout server_tokens underscores_in_headers";
 
+const HEAD_SIZES: [&str; 2] = ["client_header_buffer_size", "large_client_header_buffers"];
+
 /// The effects of a snippet.
 #[derive(Default)]
 pub(crate) struct NginxSnippet {
@@ -108,10 +110,8 @@ impl NginxSnippet {
             // Lua has other quotes and comments, so the end of its block would be a guess.
             return Err("weir runs no Lua".to_owned());
         }
-        let snippet = NginxSnippet::from_directives(
-            &read_block(&mut NginxLexer::new(text), None, 0)?,
-            ingress,
-        )?;
+        let directives = read_block(&mut NginxLexer::new(text), None, 0)?;
+        let snippet = NginxSnippet::from_directives(&directives, ingress)?;
         if snippet.locations.len() > LOCATIONS_MAX || snippet.rewrites.len() > REWRITES_MAX {
             return Err(format!(
                 "it has more than {LOCATIONS_MAX} locations or {REWRITES_MAX} rewrites"
@@ -139,13 +139,7 @@ impl NginxSnippet {
                 (["if", ..], Some(block)) if snippet.reply.is_none() => {
                     snippet.add_branch(&directive.words[1..], block, ingress)?
                 }
-                (
-                    [
-                        "large_client_header_buffers" | "client_header_buffer_size",
-                        ..,
-                    ],
-                    None,
-                ) => snippet.sizes_heads = true,
+                ([name, ..], None) if HEAD_SIZES.contains(name) => snippet.sizes_heads = true,
                 (_, Some(_)) => return Err(unknown(&words)),
                 ([verb @ ("allow" | "deny"), network], None) => access.push((*verb, *network)),
                 (["default_type", kind], None) => content_type = Some(*kind),
@@ -218,10 +212,8 @@ impl NginxSnippet {
             }
         }
         let inner = NginxSnippet::from_directives(block, ingress)?;
-        merge(
-            &mut keys,
-            draft!("site.route", {"response": inner.response.keys()}),
-        );
+        let response = inner.response.keys();
+        merge(&mut keys, draft!("site.route", {"response": response}));
         match inner.reply {
             Some(reply) => {
                 merge(&mut keys, reply);
@@ -337,12 +329,7 @@ impl SnippetLocation {
             let mut keys = inner.reply.unwrap_or_else(|| {
                 // nginx looks for a file, and has none.
                 let mut keys = inner.access.unwrap_or_default().keys();
-                keys.insert(
-                    key!("site.route", "return").into(),
-                    table!("site.return", {
-                        "status": 404,
-                    }),
-                );
+                keys.extend(draft!("site.route", {"return": {"status": 404}}));
                 keys
             });
             let response = inner.response.keys();

@@ -8,7 +8,6 @@ use weir_nginx::pcre::count_groups;
 use weir_nginx::{RequestVariable, WordPiece, pieces};
 
 use crate::kinds::ResourceId;
-use crate::objects::section;
 
 /// Stand for the backend of a path until [`name_service`] replaces them.
 const SERVICE_NAME: &str = "{service_name}";
@@ -168,11 +167,9 @@ impl NginxRedirect {
         let (scheme, host, path) = split_url(url);
         if !has_groups && (!keeps_query || path.contains('$')) {
             let location = format!("Location: {}", template(url, ingress)?);
-            let response = table!("site.response", {"set_header": [location]});
-            let keys = table!("site.route", {
-                "return": {"status": self.status}, "response": response,
-            });
-            return Ok(section(keys));
+            return Ok(draft!("site.route", {
+                "return": {"status": self.status}, "response": {"set_header": [location]},
+            }));
         }
         let host = Some(template(host, ingress)?);
         let redirect = draft!("site.redirect", {

@@ -180,13 +180,8 @@ pub(crate) fn destination(
             })
         });
         let hash = table!("shard.hash", {"groups": groups.collect::<Value>()});
-        needs.insert(
-            0,
-            shards.plan(
-                "hash",
-                table!("shard", {"key": {"random": true}, "hash": hash}),
-            ),
-        );
+        let shard = table!("shard", {"key": {"random": true}, "hash": hash});
+        needs.insert(0, shards.plan("hash", shard));
     }
     let mut map = Vec::new();
     for entry in sharding.iter().flat_map(|sharding| &sharding.map) {
@@ -201,10 +196,8 @@ pub(crate) fn destination(
     }
     if !map.is_empty() {
         let default = needs[0].as_destination();
-        needs.insert(
-            0,
-            shards.plan("map", table!("shard", {"map": map, "default": default})),
-        );
+        let shard = table!("shard", {"map": map, "default": default});
+        needs.insert(0, shards.plan("map", shard));
     }
     needs
 }

@@ -12,7 +12,7 @@ use weir_document::{Document, ObjectError, ObjectPath, Operation, Section, valid
 use super::patterns::has_unicode_flag;
 use super::sites::ordered_routes;
 use crate::budget::{Commodity, RouteCost, Usage};
-use crate::objects::{MatchEntry, PlannedObject, PlannedObjects, section};
+use crate::objects::{MatchEntry, PlannedObject, PlannedObjects};
 
 /// Maximum size of the expressions whose compiled sizes are remembered.
 const REMEMBERED_BYTES_MAX: usize = 16 << 20;
@@ -227,13 +227,10 @@ impl IsolatedConfig {
         }
         let hosts = Vec::from_iter(self.hosts);
         for (number, hosts) in hosts.chunks(HOSTS_MAX).enumerate() {
-            let site = table!("site", {
+            let site = draft!("site", {
                 "hosts": hosts, "listeners": "plain", "return": {"status": 404},
             });
-            all.push((
-                ObjectPath::Site(format!("hosts{number}").into()),
-                section(site),
-            ));
+            all.push((ObjectPath::Site(format!("hosts{number}").into()), site));
         }
         let planned = self
             .needs
