@@ -45,7 +45,7 @@ pub struct Difference<'a> {
     pub aspect: Aspect,
     pub request: &'a TestRequest,
     pub old: &'a Observation,
-    /// What the original did with [`TestRequest::readings`].
+    /// What the original did with [`TestRequest::readings`], perhaps also without its rewrites.
     readings: &'a [Observation],
     pub new: &'a Observation,
 }

@@ -166,14 +166,18 @@ fn run_seed(original: &Original, seed: u64, backends: &StubBackends, tally: &mut
         }
         remaining.push('\n');
     }
-    fs::write(&file, remaining).unwrap();
-    let before = observe(
-        (original.command)(&file),
-        &scenario,
-        TestRequest::readings,
-        &stage,
-        &context,
-    );
+    let observe_original = |config: &str| {
+        fs::write(&file, config).unwrap();
+        let command = (original.command)(&file);
+        observe(command, &scenario, TestRequest::readings, &stage, &context)
+    };
+    let mut before = observe_original(&remaining);
+    if imported.reports(haproxy::TESTS_ORIGINAL_REQUEST) {
+        let further = observe_original(&haproxy::without_rewrites(&remaining));
+        for (readings, further) in before.iter_mut().zip(further) {
+            readings.extend(further);
+        }
+    }
     let _behind = imported.start_nginx(&stage, &context);
     let after = observe(
         imported.command(&deleted),

@@ -162,7 +162,7 @@ fn run_seed(
     let old = observe(command(&file));
     let new = observe(imported.command(&[]));
     let notes = situation
-        .deviations(&old, &new)
+        .deviations(&config, &old, &new)
         .into_iter()
         .map(|deviation| {
             let mut notes = situation.excuses(deviation, &config, &old, &new);
@@ -272,13 +272,20 @@ impl Situation {
         RunOutcome(results)
     }
 
-    fn deviations(&self, old: &RunOutcome, new: &RunOutcome) -> Vec<Deviation> {
+    fn deviations(&self, config: &str, old: &RunOutcome, new: &RunOutcome) -> Vec<Deviation> {
         let is_post = self.method == "POST";
+        // nginx may spend its only retry on a backend that refuses, which no stub can record.
+        let may_hide_repeats = config.contains("error timeout non_idempotent")
+            && self
+                .stubs
+                .iter()
+                .any(|stub| stub.fault == StubFault::Refuses)
+            && !old.serves_all();
         let mut all = vec![
             (new.service() < old.service(), Deviation::ServesFewer),
             (new.service() > old.service(), Deviation::ServesMore),
             (
-                is_post && new.repeats() && !old.repeats(),
+                is_post && new.repeats() && !old.repeats() && !may_hide_repeats,
                 Deviation::RepeatsPost,
             ),
             (
@@ -333,6 +340,9 @@ impl Situation {
                 .all(|(is_served, _)| *is_served);
         let large = (was_too_large, "accepts some heads that do not fit");
         let once = (lacks_retries, "weir retries only idempotent requests here");
+        let repeats_at_one = old.0.iter().any(|(_, backends)| {
+            backends.len() > 1 && backends.iter().all(|backend| *backend == backends[0])
+        });
         let notes = match deviation {
             Deviation::ServesFewer if ejects_later => vec![(has_faults, "only after several")],
             Deviation::ServesFewer | Deviation::SkipsBackend => {
@@ -346,6 +356,7 @@ impl Situation {
                 vec![
                     once,
                     (has_large_responses, "none after an invalid response"),
+                    (repeats_at_one, "weir retries only at other servers"),
                 ]
             }
             Deviation::ServesMore => vec![large, (has_faults, "weir retries a failed connection")],

@@ -1,6 +1,6 @@
 //! The differences between HAProxy and weir that a note in the report may explain.
 
-use super::HOSTS;
+use super::{HOSTS, TESTS_ORIGINAL_REQUEST};
 use crate::difference::{Aspect, Difference, Excuse, Observation, list};
 
 pub const EXCUSES: &[Excuse] = &[
@@ -117,13 +117,14 @@ pub const EXCUSES: &[Excuse] = &[
         },
     },
     Excuse {
-        note: "weir tests the request as the client sent it",
+        note: TESTS_ORIGINAL_REQUEST,
         // Only a request whose path was changed looks different to later rules.
         covers: |difference| {
             let sides = [difference.old, difference.new].into_iter();
             let mut forwarded = sides.filter_map(Observation::forwarded).peekable();
-            forwarded.peek().is_none()
-                || forwarded.any(|got| got.head.second_word() != difference.request.target)
+            let is_changed = forwarded.peek().is_none()
+                || forwarded.any(|got| got.head.second_word() != difference.request.target);
+            is_changed && difference.follows_a_reading()
         },
     },
     Excuse {

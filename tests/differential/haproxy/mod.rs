@@ -18,6 +18,9 @@ use crate::{Original, REQUESTS, Scenario, Stage, UNTRANSLATABLE, compare_with, p
 
 const DIRECTORIES: [&str; 5] = ["/api", "/admin", "/files", "/api/v1", "/v2"];
 const FILES: [&str; 7] = ["", "/", "/a", "/a.js", "/admin", "/a/b.php", "/v1/a"];
+/// The note for a rule that follows a rewrite.
+pub const TESTS_ORIGINAL_REQUEST: &str = "weir tests the request as the client sent it";
+
 const HOSTS: [&str; 4] = ["a.test", "b.test", "www.b.test", "other.example"];
 const HEADERS: [&str; 2] = ["X-Mode", "X-Role"];
 const NAMES: [&str; 2] = ["role", "debug"];
@@ -40,6 +43,12 @@ fn imported_haproxy_differs_only_as_reported() {
         excuses: excuses::EXCUSES,
     };
     compare_with(&haproxy, 8);
+}
+
+/// Returns a configuration whose rules all see the path that the client sent, as those of weir do.
+pub fn without_rewrites(config: &str) -> String {
+    let lines = config.split_inclusive('\n');
+    lines.filter(|line| !line.contains("-path ")).collect()
 }
 
 pub fn command(file: &Path) -> Command {

@@ -141,6 +141,15 @@ fn group_keys(
         file.limit_heads(&mut keys);
     }
     stickiness(proxy, is_tcp, &mut keys);
+    // Otherwise all retries of a sticky client would go to its own server.
+    if keys.has(Key::RetryAfterResetMax)
+        && (keys.has(Key::StickySource) || keys.has(Key::StickyCookie))
+        && let Some(line) = proxy.setting(&["option:redispatch", "redispatch"])
+    {
+        keys.set(Key::RetrySameBackend, false, line.id);
+        let text = "weir retries only at other servers here; see retry.same_backend";
+        proxy.report.different(line.id, text);
+    }
     keys.extend(of_servers);
     if !keys.has(Key::Check) {
         check::add_keys(proxy, is_tcp, &mut keys);
