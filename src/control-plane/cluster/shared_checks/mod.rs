@@ -38,6 +38,7 @@ mod agent_topics;
 mod backend;
 mod choice;
 mod finding;
+mod majority;
 mod quorum;
 #[cfg(test)]
 mod tests;
@@ -55,6 +56,7 @@ use backend::CheckedBackend;
 use choice::{Bidders, bidder, ranked};
 use finding::newest;
 pub use finding::{Finding, Subject, TIMED_OUT};
+pub use majority::Majority;
 pub use quorum::{judge, quorum};
 
 /// A node that was silent for this long is replaced as an observer. It has missed three reports by
@@ -63,9 +65,6 @@ pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
 
 /// Time in which a new observer must report its first finding, or another node replaces it.
 const TAKE_WITHIN: Duration = Duration::from_secs(3);
-
-/// Longest wait for the registered nodes after a start.
-const REGISTERED_WITHIN: Duration = Duration::from_secs(5);
 
 /// If a node has not run for this long, its process was suspended.
 const STOPPED_AFTER: Duration = Duration::from_secs(1);
@@ -128,11 +127,6 @@ pub struct SharedChecks {
     looked: Moment,
     /// The time until which no node counts as silent.
     lenient_until: Moment,
-    /// The time until which verdicts may be those of a minority of the nodes.
-    minority_until: Moment,
-    /// The time until which this node waits to learn how many nodes there are; `None` once it
-    /// knows, or without a store.
-    uncounted_until: Option<Moment>,
 }
 
 impl SharedChecks {
@@ -151,8 +145,6 @@ impl SharedChecks {
             changed: BTreeSet::new(),
             looked: Moment::ZERO,
             lenient_until: Moment::ZERO,
-            minority_until: Moment::ZERO,
-            uncounted_until: None,
         }
     }
 
@@ -226,10 +218,6 @@ impl SharedChecks {
                 bidders.insert(Arc::clone(name), bidder(name));
             }
         }
-        if bidders.is_empty() && self.uncounted_until.is_some() {
-            // A node that has started without the store and hears nobody is probably cut off.
-            self.minority_until = now + TAKE_WITHIN;
-        }
         if serves || bidders.is_empty() {
             bidders.insert(Arc::clone(&self.me), bidder(&self.me));
         }
@@ -241,32 +229,6 @@ impl SharedChecks {
         };
         self.bidders = bidders;
         keys.into_iter().for_each(|key| self.refresh(key, now));
-    }
-
-    /// Notes that a store will soon say which other nodes exist.
-    pub fn await_registrations(&mut self, now: Moment) {
-        self.uncounted_until = Some(now + REGISTERED_WITHIN);
-    }
-
-    /// Compares the nodes that are heard with the other nodes that are `registered` in the store.
-    pub fn count_nodes(&mut self, there: &[ActiveNode<'_>], registered: &[Arc<str>], now: Moment) {
-        let heard: BTreeSet<_> = there
-            .iter()
-            .filter(|node| node.heard.is_some_and(|at| now <= at + SILENT_AFTER))
-            .map(|node| &node.member.name)
-            .collect();
-        let silent = registered.iter().filter(|name| !heard.contains(name));
-        if silent.count() > heard.len() {
-            // Nodes that return need a moment to send their findings.
-            self.minority_until = now + TAKE_WITHIN;
-        }
-        self.uncounted_until = None;
-    }
-
-    /// Reports whether the verdicts of this node rest on more than half of the nodes.
-    #[must_use]
-    pub fn has_majority(&self, now: Moment) -> bool {
-        now >= self.minority_until && self.uncounted_until.is_none_or(|until| now >= until)
     }
 
     /// Records a finding of this node: the result of a check, or an ejection. If this node is not

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -13,9 +14,10 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use weir_cluster::facts::Topic;
 use weir_cluster::shared_checks::{
-    CheckTotals, Finding, FindingsMessage, Observer, SharedCheckState, SharedChecks, Subject,
+    CheckTotals, Finding, FindingsMessage, Majority, Observer, SharedCheckState, SharedChecks,
+    Subject,
 };
-use weir_cluster::{Membership, Moment, NodeIdentity, NodePhase};
+use weir_cluster::{Membership, Moment, NodeIdentity, NodePhase, PeerStatus};
 use weir_health::tracker::shared_checks::CheckExchange;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -27,6 +29,8 @@ pub(crate) struct CheckSharing(Arc<Shared>);
 
 struct Shared {
     observers: Mutex<SharedChecks>,
+    majority: Mutex<Majority>,
+    stands_back: AtomicBool,
     origin: Instant,
     salt: u64,
     /// Notified when there are findings to send.
@@ -38,16 +42,20 @@ struct Shared {
 impl CheckSharing {
     /// Creates the state for a node with these settings.
     pub(crate) fn from_settings(settings: &weir_config::Cluster) -> CheckSharing {
-        CheckSharing::new(
+        let sharing = CheckSharing::new(
             &local_node_name(Some(settings)),
             settings.checking_nodes as usize,
-        )
+        );
+        sharing.0.majority.lock().expect_seeds(settings.seeds.len());
+        sharing
     }
 
     /// Creates the state for the node of this name, where `observers` nodes check each backend.
     pub(crate) fn new(me: &Arc<str>, observers: usize) -> CheckSharing {
         CheckSharing(Arc::new(Shared {
             observers: Mutex::new(SharedChecks::new(Arc::clone(me), observers)),
+            majority: Mutex::default(),
+            stands_back: AtomicBool::new(false),
             origin: Instant::now(),
             salt: xxh3_64(me.as_bytes()),
             found: Notify::new(),
@@ -78,7 +86,12 @@ impl CheckSharing {
     /// Notes that a store will soon say which other nodes exist.
     pub(crate) fn await_registrations(&self) {
         let now = self.now();
-        self.lock().await_registrations(now);
+        self.0.majority.lock().await_registrations(now);
+    }
+
+    /// Sets whether this node is isolated, and configured not to serve then.
+    pub(crate) fn stand_back(&self, stands_back: bool) {
+        self.0.stands_back.store(stands_back, Ordering::Relaxed);
     }
 
     /// Updates which nodes are present, and whether this node serves. `registered` are the other
@@ -91,11 +104,20 @@ impl CheckSharing {
     ) {
         let there = circle.active(Topic::Findings);
         let serves = circle.state().phase == NodePhase::Serving;
-        let mut checks = self.lock();
         if let Some(registered) = registered {
-            checks.count_nodes(&there, registered, now);
+            self.0
+                .majority
+                .lock()
+                .count_registered(&there, registered, now);
+        } else {
+            let left: Vec<_> = circle
+                .peers()
+                .filter(|peer| peer.standing == PeerStatus::Left)
+                .map(|peer| Arc::clone(&peer.member.name))
+                .collect();
+            self.0.majority.lock().count_known(&there, &left, now);
         }
-        checks.look_around(&there, serves, now);
+        self.lock().look_around(&there, serves, now);
     }
 
     /// Makes this process check all backends itself, because the findings of the other nodes now go
@@ -183,7 +205,11 @@ impl CheckExchange for CheckSharing {
 
     fn has_majority(&self) -> bool {
         let now = self.now();
-        self.lock().has_majority(now)
+        self.0.majority.lock().is_heard(now)
+    }
+
+    fn stands_back(&self) -> bool {
+        self.0.stands_back.load(Ordering::Relaxed)
     }
 
     fn others(&self, key: u64) -> [usize; 2] {

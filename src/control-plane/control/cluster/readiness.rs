@@ -1,12 +1,16 @@
 //! Takes a node out of service if it may be routing by an old configuration.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use weir_cluster::{Moment, RevisionLag};
 use weir_health::tracker::readiness_key;
 use weir_health::tracker::shared_checks::CheckExchange as _;
 
 use super::{CheckSharing, ClusterView, OwnState};
+
+/// Time after its start in which a node meets the others, if it can reach them.
+const MEETS_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) struct ClusterReadiness {
     lag: RevisionLag,
@@ -41,7 +45,13 @@ impl ClusterReadiness {
         };
         own.handle
             .set_behind(self.lag.judge(&view.state, is_stuck, peers, impaired, now));
-        let is_fenced = !self.ready_when_isolated && view.is_isolated();
+        // A node that has started without the store does not know which nodes it misses.
+        let is_alone = view.state.is_cut_off
+            && now >= MEETS_WITHIN
+            && view.there().next().is_none()
+            && !checks.has_majority();
+        let is_fenced = !self.ready_when_isolated && (view.is_isolated() || is_alone);
+        checks.stand_back(is_fenced);
         own.handle.is_fenced.store(is_fenced, Ordering::Relaxed);
     }
 }

@@ -7,7 +7,8 @@
 //! once, and then in the configuration, so that other nodes and later processes follow.
 //!
 //! A node that hears no majority of the nodes follows only operators. Its own network may be
-//! broken, while the others go on writing to the backend that it cannot reach.
+//! broken, while the others go on writing to the backend that it cannot reach. If it is
+//! configured not to serve in isolation, it uses no backend at all, because they may have switched.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -85,15 +86,27 @@ impl Failovers {
     ) {
         self.groups
             .retain(|slot, _| table.groups.contains_key(slot));
+        if self.groups.is_empty() && self.retired.is_empty() {
+            return;
+        }
+        let has_majority = shared.is_none_or(|shared| shared.exchange.has_majority());
+        let stands_back = shared.is_some_and(|shared| shared.exchange.stands_back());
         for (slot, began) in &mut self.groups {
             let group = Arc::clone(&table.groups[slot].compiled);
+            let state = group.standing.failover().get();
+            if stands_back {
+                pause(&group);
+                continue;
+            }
+            if matches!(state, FailoverState::Paused(_)) && !has_majority {
+                continue;
+            }
             let Some(next) = choose(&group, table, now) else {
                 continue;
             };
-            let state = group.standing.failover().get();
             if state != FailoverState::Active(next.slot)
                 && !is_configured_choice(next, &group, table)
-                && shared.is_some_and(|shared| !shared.exchange.has_majority())
+                && !has_majority
             {
                 if state != FailoverState::Undecided && self.warned.admit(now) {
                     let name = &group.name;
@@ -104,7 +117,9 @@ impl Failovers {
             let is_alone = group.load.in_flight() <= next.load.in_flight();
             let may_begin = match state {
                 FailoverState::Undecided => is_alone,
-                FailoverState::Switching(slot) | FailoverState::Active(slot) => {
+                FailoverState::Switching(slot)
+                | FailoverState::Active(slot)
+                | FailoverState::Paused(slot) => {
                     slot == next.slot && is_alone && now >= *began + SWITCH_MIN
                 }
             };
@@ -138,6 +153,18 @@ impl Failovers {
             });
             is_pending == Some(true)
         });
+    }
+}
+
+/// Has the workers close all sessions of a group.
+fn pause(group: &Group) {
+    let failover = group.standing.failover();
+    if let FailoverState::Switching(slot) | FailoverState::Active(slot) = failover.get() {
+        let name = &group.name;
+        tracing::warn!(
+            "group {name} uses no backend while this node is isolated (ready_when_isolated = false)"
+        );
+        failover.set(FailoverState::Paused(slot));
     }
 }
 

@@ -49,8 +49,11 @@ pub trait CheckExchange: Send + Sync {
     /// Returns how many other nodes serve, and how many of them report this as down.
     fn others(&self, key: u64) -> [usize; 2];
 
-    /// Reports whether this node hears more than half of the nodes.
+    /// Reports whether this node hears enough of the nodes to choose another writer.
     fn has_majority(&self) -> bool;
+
+    /// Reports whether this node is isolated, and configured not to serve then.
+    fn stands_back(&self) -> bool;
 
     /// Returns the newest known report of a backend's agent.
     fn agent_topics(&self, key: u64) -> Arc<AgentTopics> {

@@ -126,6 +126,34 @@ fn node_replaces_a_primary_only_with_a_majority_of_the_nodes() {
 }
 
 #[test]
+fn node_that_stands_back_uses_no_primary_until_it_has_a_majority() {
+    let (mut world, observing) = with_failover();
+    let in_use = |world: &World| {
+        let group = world.group();
+        group
+            .backends
+            .iter()
+            .filter(|backend| !group.is_inactive(backend))
+            .count()
+    };
+    world.pass(SECOND, |_| true);
+    assert_eq!(in_use(&world), 1);
+    observing.stand_back(true);
+    world.pass(SECOND, |_| true);
+    assert_eq!(in_use(&world), 0);
+    observing.stand_back(false);
+    world.pass(SECOND, |_| true);
+    assert_eq!(in_use(&world), 1);
+
+    observing.stand_back(true);
+    world.pass(SECOND, |_| true);
+    observing.await_registrations();
+    observing.stand_back(false);
+    world.pass(SECOND, |_| true);
+    assert_eq!(in_use(&world), 0);
+}
+
+#[test]
 fn node_stays_ready_if_no_other_serves_better() {
     let rejected = Finding::Down("refused".into());
     for (others, finding, is_impaired) in [

@@ -20,6 +20,8 @@ pub enum FailoverState {
     /// This one takes over when the others have no connections left.
     Switching(BackendSlot),
     Active(BackendSlot),
+    /// None may have connections. This one was chosen last.
+    Paused(BackendSlot),
 }
 
 impl FailoverState {
@@ -27,7 +29,9 @@ impl FailoverState {
     pub fn backend(self) -> Option<BackendSlot> {
         match self {
             FailoverState::Undecided => None,
-            FailoverState::Switching(slot) | FailoverState::Active(slot) => Some(slot),
+            FailoverState::Switching(slot)
+            | FailoverState::Active(slot)
+            | FailoverState::Paused(slot) => Some(slot),
         }
     }
 }
@@ -43,7 +47,8 @@ impl SharedFailoverState {
         match word >> 32 {
             0 => FailoverState::Undecided,
             1 => FailoverState::Switching(BackendSlot(word as u32)),
-            _ => FailoverState::Active(BackendSlot(word as u32)),
+            2 => FailoverState::Active(BackendSlot(word as u32)),
+            _ => FailoverState::Paused(BackendSlot(word as u32)),
         }
     }
 
@@ -52,6 +57,7 @@ impl SharedFailoverState {
             FailoverState::Undecided => 0,
             FailoverState::Switching(slot) => 1 << 32 | u64::from(slot.0),
             FailoverState::Active(slot) => 2 << 32 | u64::from(slot.0),
+            FailoverState::Paused(slot) => 3 << 32 | u64::from(slot.0),
         };
         self.0.store(word, Release);
     }
@@ -79,11 +85,15 @@ impl Group {
         self.backends.iter().find(|backend| backend.slot == slot)
     }
 
-    /// Reports whether `failover` has chosen another backend, so this one must have no sessions.
+    /// Reports whether `failover` has chosen another backend or none, so this one must have no
+    /// sessions.
     #[must_use]
     pub fn is_inactive(&self, backend: &Backend) -> bool {
-        let chosen = self.standing.failover().get().backend();
-        chosen.is_some_and(|slot| slot != backend.slot)
+        match self.standing.failover().get() {
+            FailoverState::Undecided => false,
+            FailoverState::Switching(slot) | FailoverState::Active(slot) => slot != backend.slot,
+            FailoverState::Paused(_) => true,
+        }
     }
 
     /// Reports whether an inactive backend may have sessions, even one that has left the group.
