@@ -82,9 +82,11 @@ impl Http {
     ) {
         if fault == Fault::ClientTimeout
             && let Some(exchange) = self.exchanges.find(id)
-            && let Some(penalty) = exchange.placement_mut().take_penalty(cx.conns.clock.now)
+            && let Some(in_flight) = exchange.placement_mut().take_in_flight()
         {
-            cx.upstreams.upkeep.hold(penalty);
+            cx.upstreams
+                .upkeep
+                .penalize(in_flight, cx.conns.clock.now.unix_micros());
         }
         let step = match self.exchanges.peek(id) {
             Some(exchange) if exchange.is_awaiting() => Step::respond(fault),

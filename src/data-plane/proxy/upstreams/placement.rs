@@ -14,7 +14,7 @@ use weir_balance::backends::limit::LimitReached;
 use weir_balance::backends::prefix::text::MarkedText;
 use weir_balance::backends::queue::claim::{Claim, UrlName};
 use weir_balance::backends::queue::{
-    SubqueueId, Ticket, TicketRequest, Waiter, WaiterNeeds, Wakeups,
+    InFlightGuard, SubqueueId, Ticket, TicketRequest, Waiter, WaiterNeeds, Wakeups,
 };
 use weir_balance::backends::shared_limits::{self, SLOTS_MOVE_WITHIN};
 use weir_balance::route::shard::chain::PreviousGroup;
@@ -640,8 +640,8 @@ impl Placement {
             .take_work(group, &mut self.attempts, claim, micros, now.unix_micros())
     }
 
-    pub(crate) fn take_penalty(&mut self, now: LoopTime) -> Option<AbandonedWork> {
-        Some(held_claim(&mut self.rare)?.take_penalty(now.unix_micros()))
+    pub(crate) fn take_in_flight(&mut self) -> Option<InFlightGuard> {
+        held_claim(&mut self.rare)?.take_in_flight()
     }
 
     /// Whether a new request must wait because other requests of its group do. `pooled` is false if

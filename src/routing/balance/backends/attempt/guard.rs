@@ -300,16 +300,9 @@ impl HeldClaim {
         }
     }
 
-    /// Takes the count of a request that has stalled, so that its client goes last for a while.
-    pub fn take_penalty(&mut self, now_micros: u64) -> AbandonedWork {
-        AbandonedWork {
-            in_flight: self.in_flight.take(),
-            place: None,
-            permits: [None, None],
-            sent_micros: now_micros,
-            expected_end_micros: now_micros + AbandonedWork::PENALTY_MICROS,
-            pieces_left: 0,
-        }
+    /// Takes the count of its key, so that it can outlast the request.
+    pub fn take_in_flight(&mut self) -> Option<InFlightGuard> {
+        self.in_flight.take()
     }
 
     pub fn stop_counting(&mut self) {
@@ -321,9 +314,6 @@ impl HeldClaim {
 impl AbandonedWork {
     /// The longest wait for the backend, so that a URL that hangs cannot keep the places.
     pub const HELD_MAX: Duration = Duration::from_secs(10);
-
-    /// How long a stalled request still counts for its client. No work is kept for longer.
-    pub(crate) const PENALTY_MICROS: u64 = 20_000_000;
 
     /// A fixed limit counts a request until its end, and an application may send the head and the
     /// top of a page before it does the work. But one that keeps writing stops when that fails.

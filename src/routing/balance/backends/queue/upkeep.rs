@@ -3,19 +3,22 @@
 //! A group in trouble may have no events at all: its requests hang, and its clients wait. Running
 //! the timers here instead of on the control thread costs idle groups nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use weir_base::id::GroupSlot;
 
-use super::WaitQueue;
 use super::caps::Scarcity;
+use super::{InFlightGuard, WaitQueue};
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::auto_limit::AutoLimit;
 use crate::table::Group;
 
 const INTERVAL_MICROS: u64 = 50_000;
+
+/// How long a request that has stalled still counts for its client.
+const PENALTY_MICROS: u64 = 20_000_000;
 
 /// The timers of one worker. Times are on the clock that all workers share.
 #[derive(Default)]
@@ -25,34 +28,29 @@ pub struct LimitUpkeep {
     reviewed_micros: u64,
     /// By the time at which it is probably done.
     work: BTreeMap<u64, Vec<AbandonedWork>>,
+    /// The counts of stalled requests and when each was ended, oldest first.
+    penalties: VecDeque<(InFlightGuard, u64)>,
 }
 
 struct ContendedGroup {
     name: Arc<str>,
     queue: WaitQueue,
     limit: Option<Arc<AutoLimit>>,
-    /// As of the latest request that had to wait.
     scarcity: Scarcity,
+    /// True if a request has had to wait since the last review, and has updated `scarcity`.
+    is_current: bool,
 }
 
 impl LimitUpkeep {
     /// Looks after a group until its queue and its adaptive limit are at rest.
     pub fn watch(&mut self, group: &Group) {
-        let mut scarcity = Scarcity::default();
-        if group.queue.fairness.is_limited() {
-            let mut with_room = 0;
-            for backend in &group.backends {
-                if !backend.is_in_rotation() || backend.is_suspended() {
-                    scarcity.stranded += backend.load.in_flight();
-                } else if !backend.is_full(&|_| true) {
-                    with_room += 1;
-                }
-            }
-            scarcity.places = group.requests_limit().unwrap_or(u32::MAX);
-            scarcity.is_local = group.keeps_sessions() && 2 * with_room >= group.backends.len();
-        }
+        let scarcity = match self.groups.get(&group.slot) {
+            Some(known) if known.is_current => known.scarcity,
+            _ => find_scarcity(group),
+        };
         let contended = ContendedGroup {
             scarcity,
+            is_current: true,
             name: Arc::clone(&group.name),
             queue: group.queue.waiting.clone(),
             limit: group.auto_limit.clone(),
@@ -68,10 +66,15 @@ impl LimitUpkeep {
             .push(work);
     }
 
+    /// Keeps the count of a request that has stalled, so that its client goes last for a while.
+    pub fn penalize(&mut self, in_flight: InFlightGuard, now_micros: u64) {
+        self.penalties.push_back((in_flight, now_micros));
+    }
+
     #[inline]
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.groups.is_empty() && self.work.is_empty()
+        self.groups.is_empty() && self.work.is_empty() && self.penalties.is_empty()
     }
 
     /// Returns the time until [`run`](Self::run) is due, provided that it is not idle.
@@ -89,7 +92,7 @@ impl LimitUpkeep {
     #[cold]
     pub fn run(&mut self, now_micros: u64) {
         // An end can only be later than this if the clock was set back.
-        let latest = now_micros + AbandonedWork::PENALTY_MICROS;
+        let latest = now_micros + AbandonedWork::HELD_MAX.as_micros() as u64;
         while let Some(first) = self.work.first_entry()
             && (*first.key() <= now_micros || *first.key() > latest)
         {
@@ -97,6 +100,11 @@ impl LimitUpkeep {
         }
         if now_micros.abs_diff(self.reviewed_micros) >= INTERVAL_MICROS {
             self.reviewed_micros = now_micros;
+            while let Some((_, since)) = self.penalties.front()
+                && now_micros.abs_diff(*since) >= PENALTY_MICROS
+            {
+                self.penalties.pop_front();
+            }
             self.groups.retain(|_, group| group.review(now_micros));
         }
     }
@@ -104,7 +112,8 @@ impl LimitUpkeep {
 
 impl ContendedGroup {
     /// Returns whether the group needs further reviews.
-    fn review(&self, now_micros: u64) -> bool {
+    fn review(&mut self, now_micros: u64) -> bool {
+        self.is_current = false;
         let limit = self.limit.as_deref();
         if let Some(limit) = limit {
             limit.advance(now_micros);
@@ -120,4 +129,21 @@ impl ContendedGroup {
         );
         self.queue.is_contended() || !throttled.is_empty()
     }
+}
+
+fn find_scarcity(group: &Group) -> Scarcity {
+    let mut scarcity = Scarcity::default();
+    if group.queue.fairness.is_limited() {
+        let mut with_room = 0;
+        for backend in &group.backends {
+            if !backend.is_in_rotation() || backend.is_suspended() {
+                scarcity.stranded += backend.load.in_flight();
+            } else if !backend.is_full(&|_| true) {
+                with_room += 1;
+            }
+        }
+        scarcity.places = group.requests_limit().unwrap_or(u32::MAX);
+        scarcity.is_local = group.keeps_sessions() && 2 * with_room >= group.backends.len();
+    }
+    scarcity
 }
