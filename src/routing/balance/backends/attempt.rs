@@ -33,8 +33,8 @@ use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, BackendSlot, GroupSlot, WorkerId};
 
 pub use self::guard::{AbandonedWork, AttemptGuard, HeldClaim};
-use self::resets::Resets;
 pub(crate) use self::resets::Substitute;
+use self::resets::{Resets, substitute};
 use super::availability::{
     ClientMark, ConsecutiveLimits, EjectionCause, ExchangeResult, HalfOpenProbe,
 };
@@ -42,7 +42,7 @@ use super::judgement::{AttemptPurpose, RequestProfile, SuspensionFilter};
 use super::limit::{LimitReached, Permit};
 use super::policy::{
     AttemptedBackends, Exclusion, NoPick, PickRequest, PickState, TRIED_MAX, pick, pick_fewest,
-    sticky_allowed, sticky_pick,
+    sticky_pick,
 };
 use super::prefix::text::MarkedText;
 use super::restart::may_accept;
@@ -181,6 +181,8 @@ struct FurtherAttempts {
     /// The backends that were tried before the last one, and those to which this node could not
     /// connect.
     tried: AttemptedBackends,
+    /// Those of them that were sent the request, and must not get it again even after a pause.
+    barred: AttemptedBackends,
     /// The backend that failed and its fault, if the next attempt is a retry.
     failure: Option<(BackendIndex, Fault)>,
     retries: u8,
@@ -332,12 +334,19 @@ impl Attempts {
     ) -> Result<Attempt, Fault> {
         // If no backend is in rotation, one was tried that may have returned.
         let is_down = !request.group.backends.iter().any(Backend::is_in_rotation);
+        let was_sent = !matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout);
         let fault = match fault {
             Fault::ConnectFailed if is_down => Fault::NoBackend,
             _ => fault,
         };
         if u32::from(self.retries()) >= request.retries_max {
             return Err(fault);
+        }
+        if was_sent
+            && !request.group.retry.same_backend
+            && let Some(last) = self.last
+        {
+            self.more.get_or_insert_default().barred.insert(last);
         }
         if !self.may_retry_same(request) {
             self.exclude_last();
@@ -494,11 +503,13 @@ impl Attempts {
     }
 
     /// Forgets which backends were tried, so that the next attempt is like a first one. The retries
-    /// made so far still count.
+    /// made so far still count, and so does `retry.same_backend`.
     pub fn start_over(&mut self) {
         self.last = None;
         if let Some(more) = &mut self.more {
             **more = FurtherAttempts {
+                tried: more.barred,
+                barred: more.barred,
                 retries: more.retries,
                 resets: more.resets,
                 ..FurtherAttempts::default()
@@ -516,9 +527,10 @@ impl Attempts {
             return;
         };
         more.resets.backend = more.resets.backend.and_then(&find);
-        let tried = std::mem::take(&mut more.tried);
-        for backend in tried.iter().filter_map(&find) {
-            more.tried.insert(backend);
+        for set in [&mut more.tried, &mut more.barred] {
+            for backend in std::mem::take(set).iter().filter_map(&find) {
+                set.insert(backend);
+            }
         }
         if let Some((failed, fault)) = more.failure {
             match find(failed) {
@@ -736,29 +748,6 @@ fn by_policy(
         local.picks.return_turn(before);
     }
     found
-}
-
-/// Returns the backend for a request that `failed` has reset: the one that got the other requests
-/// from the same crash, or else `picked`. A request with a key keeps the next backend for that key.
-fn substitute(
-    request: &AttemptRequest<'_>,
-    failed: BackendIndex,
-    picked: BackendIndex,
-    tried: &AttemptedBackends,
-) -> BackendIndex {
-    let group = request.group;
-    let Affinity { preferred, place } = request.affinity;
-    if place.is_some() || preferred == Some(picked) || group.is_failover() {
-        return picked;
-    }
-    let ask = PickRequest::new(tried, request.now_micros);
-    let substitute = group.backends[failed.index()].standing.substitute();
-    substitute.choose(picked, request.now_micros, |index| {
-        sticky_allowed(group, index, &ask) && {
-            let backend = &group.backends[index.index()];
-            may_accept(backend) && !backend.is_full(ask.has_idle) && !backend.is_failing()
-        }
-    })
 }
 
 /// Prefers backends without a long queue, for a request under the adaptive limit that may go to

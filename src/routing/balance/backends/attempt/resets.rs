@@ -8,6 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use weir_base::id::BackendIndex;
 
+use super::{Affinity, AttemptRequest};
+use crate::backends::policy::{AttemptedBackends, PickRequest, sticky_allowed};
+use crate::backends::restart::may_accept;
+
 /// Resets within this time of the first one count as one crash.
 const CRASH_MILLIS: u32 = 250;
 
@@ -46,4 +50,27 @@ impl Substitute {
             Err(word) => BackendIndex(word as u32),
         }
     }
+}
+
+/// Returns the backend for a request that `failed` has reset: the one that got the other requests
+/// from the same crash, or else `picked`. A request with a key keeps the next backend for that key.
+pub(super) fn substitute(
+    request: &AttemptRequest<'_>,
+    failed: BackendIndex,
+    picked: BackendIndex,
+    tried: &AttemptedBackends,
+) -> BackendIndex {
+    let group = request.group;
+    let Affinity { preferred, place } = request.affinity;
+    if place.is_some() || preferred == Some(picked) || group.is_failover() {
+        return picked;
+    }
+    let ask = PickRequest::new(tried, request.now_micros);
+    let substitute = group.backends[failed.index()].standing.substitute();
+    substitute.choose(picked, request.now_micros, |index| {
+        sticky_allowed(group, index, &ask) && {
+            let backend = &group.backends[index.index()];
+            may_accept(backend) && !backend.is_full(ask.has_idle) && !backend.is_failing()
+        }
+    })
 }

@@ -654,3 +654,16 @@ fn permits_of_a_request_are_free_when_it_ends() {
         assert_eq!(case.group.breaker.gate.taken(what), 0, "{what:?}");
     }
 }
+
+#[test]
+fn backend_that_got_the_request_stays_excluded_after_a_pause_without_same_backend() {
+    let mut case = Case::new(2);
+    case.group.retry.same_backend = false;
+    let first = case.send().backend;
+    case.attempts.failed(first, Fault::UpstreamAborted);
+    let refusing = case.send_in_vain();
+    for _ in 0..4 {
+        case.attempts.start_over();
+        assert_eq!(case.send_in_vain(), refusing);
+    }
+}
