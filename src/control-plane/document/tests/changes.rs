@@ -318,8 +318,16 @@ fn warnings(config: &Config) -> BTreeSet<String> {
 
 /// Returns the content of a configuration, whatever positions its objects have.
 fn content(config: &Config) -> String {
-    let names: Vec<_> = config.backend_names().collect();
-    format!("{}{names:?} {:?}", config.to_toml(), *config.trial)
+    let names: BTreeSet<_> = config.backend_names().collect();
+    let mut text = config.to_toml();
+    for kind in ["site", "shard", "group"] {
+        text = text.replace(&format!("\n[[{kind}]]"), &format!("\0{kind}"));
+    }
+    // The order of sites and groups has no meaning.
+    let (shards, others): (Vec<_>, Vec<_>) =
+        text.split('\0').partition(|part| part.starts_with("shard"));
+    let others = BTreeSet::from_iter(others);
+    format!("{shards:?} {others:?} {names:?} {:?}", *config.trial)
 }
 
 /// Returns the rule or the group, with its backends, to which a target leads.
@@ -344,8 +352,7 @@ fn place(table: &Table, rule: &ShardRule, key: &str) -> Option<String> {
 /// Returns where a table leads requests, whatever positions its objects have.
 fn routing(table: &Table) -> BTreeSet<String> {
     let mut groups: Vec<_> = table.groups.iter().collect();
-    // The groups for the URLs of logins have no order.
-    groups.sort_by_key(|group| group.config.is_for_login_url().then_some(&group.name));
+    groups.sort_by_key(|group| &group.name);
     let groups: Vec<_> = groups
         .iter()
         .map(|group| (&group.name, &group.required))
