@@ -280,6 +280,7 @@ impl CompiledGroups {
             return;
         }
         let mut all = AllGroups::default();
+        let mut with_marks = Vec::new();
         let special = self.special.iter();
         for (at, group) in special.filter_map(|at| Some((*at, self.list.get(*at)?))) {
             all.warnings.extend(group.warnings.iter().cloned());
@@ -287,16 +288,20 @@ impl CompiledGroups {
             let names = group.whole.config.request.certificate_headers();
             all.certificate_headers
                 .extend(names.map(|name| (GroupRef(at), Arc::clone(name))));
-            if group.whole.session_marks().is_some()
-                && all.session_groups.len() < SESSION_GROUPS_MAX
-                && all
-                    .session_groups
-                    .iter()
-                    .all(|other| other.config.sticky != group.whole.config.sticky)
-            {
-                all.session_groups.push(Arc::clone(&group.whole));
+            if group.whole.session_marks().is_some() {
+                with_marks.push(&group.whole);
             }
             all.are_cut |= group.is_cut;
+        }
+        // Positions depend on the changes that a node has seen, but all nodes must choose alike.
+        with_marks.sort_unstable_by_key(|group| &group.name);
+        for group in with_marks {
+            let mut chosen = all.session_groups.iter();
+            if chosen.len() < SESSION_GROUPS_MAX
+                && chosen.all(|other| other.config.sticky != group.config.sticky)
+            {
+                all.session_groups.push(Arc::clone(group));
+            }
         }
         self.all = Arc::new(all);
     }
