@@ -74,16 +74,18 @@ fn shares(scenario: &Scenario, entrant: &Entrant, seeds: std::ops::Range<u64>) -
 
 /// The least percentages that each incident must leave with three seeds: in all, and in its last
 /// 10 s.
-const INCIDENTS: [(&str, f64, f64); 23] = [
+const INCIDENTS: [(&str, f64, f64); 25] = [
     ("flood", 80.0, 99.0),
     ("flood-static", 80.0, 99.0),
-    ("flood-one-address", 76.0, 99.0),
+    ("flood-cache-hits", 80.0, 99.0),
+    ("flood-one-address", 77.0, 99.0),
     ("crawler", 78.0, 99.0),
     ("patient-flood", 88.0, 99.0),
     ("crowd", 57.0, 63.0),
     ("costly-url", 65.0, 97.0),
-    ("slow-url", 45.0, 80.0),
-    ("leaving", 58.0, 97.0),
+    ("slow-url", 58.0, 97.0),
+    ("slow-urls", 45.0, 70.0),
+    ("leaving", 60.0, 97.0),
     ("retry-storm", 90.0, 100.0),
     ("flood-sharing", 60.0, 85.0),
     ("flood-3-nodes", 75.0, 97.0),

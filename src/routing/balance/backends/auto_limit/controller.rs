@@ -32,11 +32,12 @@ const PERIOD_MIN: Duration = Duration::from_secs(3);
 /// The limit ends when it has hardly been reached for this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// If the backends stay silent for this long, even the first few places may be too many.
+/// The time that backends may need to work off their queues.
 const DRAINING_MAX: Duration = Duration::from_secs(15);
 
 pub(super) struct LimitController {
     size: f32,
+    first_size: f32,
     base: Duration,
     /// `None` if a previous process has started the limit.
     evidence: Option<OverloadEvidence>,
@@ -123,6 +124,7 @@ impl LimitController {
         LimitController {
             size: size.max(1) as f32,
             base: base.max(LATE_MIN / 2),
+            first_size: size as f32,
             evidence: None,
             due: now,
             stage: ControlStage::Steady(ControlPeriod::new(size as f32, now)),
@@ -199,9 +201,13 @@ impl LimitController {
         {
             self.places.remove(&place);
             let may_shrink = match self.stage {
-                ControlStage::Draining { since } => now >= since + DRAINING_MAX,
+                // With costly requests, even the first few places keep the backends full.
+                ControlStage::Draining { since } => now >= since + PERIOD_MIN,
+                ControlStage::Proving { before, .. } => self
+                    .patience()
+                    .is_some_and(|patience| before > 2 * patience),
                 ControlStage::Steady(_) => true,
-                ControlStage::Proving { .. } | ControlStage::Useless(_) => false,
+                ControlStage::Useless(_) => false,
             };
             let backend = self.backends.entry(place.backend).or_default();
             backend.expired = Some(place);
@@ -250,6 +256,9 @@ impl LimitController {
             ControlStage::Proving { before, .. } if took < (*before / 2).max(self.base) => {
                 // The usual time may have been learned during the overload.
                 self.base = self.base.min(3 * took).max(LATE_MIN / 2);
+                self.size = self.size.max(self.first_size);
+                // Other backends may still be working off their queues.
+                self.due = self.due.max(now + 2 * PERIOD_MIN);
                 self.stage = ControlStage::Steady(ControlPeriod::new(self.size, now));
             }
             ControlStage::Proving {

@@ -27,6 +27,8 @@ const LOSSES_MIN: u32 = 5;
 /// How the wait for the head of a response has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WaitResult {
+    /// The response has needed no worker, so it shows nothing.
+    CacheHit,
     Prompt,
     /// The response was neither prompt nor late.
     Slow,
@@ -136,6 +138,9 @@ impl Survey {
         let tally = &mut self.classes[class.index()];
         tally.usual = wait.usual;
         match wait.result {
+            WaitResult::CacheHit => {
+                tally.sent.requests = tally.sent.requests.saturating_sub(1);
+            }
             WaitResult::Prompt => tally.prompt += 1,
             WaitResult::Slow => tally.slow += 1,
             WaitResult::Late => tally.late += 1,

@@ -235,6 +235,8 @@ impl AutoLimit {
             WaitResult::Late
         } else if exceeds(2) {
             WaitResult::Slow
+        } else if group.history.is_cache_hit(profile.class, micros) {
+            WaitResult::CacheHit
         } else if is_served {
             WaitResult::Prompt
         } else {
@@ -358,7 +360,7 @@ impl LimitState {
     /// Counts a late response as prompt if a limit has shown that the backends can do no better.
     fn excuse_slowness(&mut self, wait: &mut ResponseWait) {
         if let Some(slowness) = &mut self.slowness
-            && wait.result != WaitResult::Prompt
+            && !matches!(wait.result, WaitResult::CacheHit | WaitResult::Prompt)
             && wait.took <= slowness.time_max
         {
             wait.result = WaitResult::Prompt;

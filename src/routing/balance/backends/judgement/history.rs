@@ -16,7 +16,9 @@ use parking_lot::{Mutex, MutexGuard};
 use super::atomics::{AtomicStamp, MilliStamp};
 use super::classifier::ClassTable;
 use super::suspension::Suspension;
-use super::url_class::{CLASSES, ClassHistory, ClassSet, RequestProfile, UrlClass};
+use super::url_class::{
+    CLASSES, ClassHistory, ClassSet, POLL_MILLIS_MIN, RequestProfile, UrlClass, WORK_MILLIS_MIN,
+};
 
 /// Requests become strikes once an earlier one has been without a response for this long.
 const GRACE_MILLIS: u32 = 250;
@@ -28,11 +30,6 @@ const STRIKE_INTERVAL_MILLIS: u32 = 100;
 /// [`CLASS_STRIKES_MIN`], so that long polls or a broken URL cannot crowd out the others.
 pub(super) const STRIKES_MAX: usize = 128;
 const CLASS_STRIKES_MIN: usize = 16;
-
-/// A class that usually takes less than the first of these times may come from a cache or a file.
-/// One that takes the second may consist of long polls.
-pub(crate) const WORK_MILLIS_MIN: u32 = 20;
-const POLL_MILLIS_MIN: u32 = 2000;
 
 /// Fewer clients that leave show nothing about a class.
 const DESERTED_MIN: u32 = 3;
@@ -108,10 +105,21 @@ impl GroupHistory {
         classes.classify(host, path, now_micros)
     }
 
-    /// Returns the usual time to the head of a response in a class, once it is known.
+    /// Returns the usual time to the head of a response in a class, once it is known. Cache hits
+    /// among slower responses are left out.
     pub(crate) fn usual_time(&self, class: UrlClass) -> Option<Duration> {
-        let millis = self.class(class).usual_millis();
+        let millis = self.class(class).work_millis();
         (millis > 0).then(|| Duration::from_millis(millis.into()))
+    }
+
+    /// Reports whether a response after `micros` has needed no worker, unlike others of its class.
+    pub(crate) fn is_cache_hit(&self, class: UrlClass, micros: u64) -> bool {
+        let millis = micros / 1000;
+        millis < WORK_MILLIS_MIN.into()
+            && self
+                .class(class)
+                .mixed_work_millis()
+                .is_some_and(|usual| 4 * millis < usual.into())
     }
 
     pub(crate) fn is_silent_for(&self, micros: u64, now_micros: u64) -> bool {
@@ -129,14 +137,14 @@ impl GroupHistory {
     pub(crate) fn was_overtaken(&self, class: UrlClass, micros: u64, now_micros: u64) -> bool {
         let sent = MilliStamp::from_micros(now_micros.saturating_sub(micros));
         let now = MilliStamp::from_micros(now_micros);
-        let comparable = match self.class(class).usual_millis() {
+        let comparable = match self.class(class).work_millis() {
             0 | POLL_MILLIS_MIN.. => 0..=u32::MAX,
             usual => (usual / 4).max(WORK_MILLIS_MIN)..=usual * 4,
         };
         ClassSet::ALL.iter().any(|other| {
             let history = self.class(other);
-            (other == class || comparable.contains(&history.usual_millis()))
-                && history.was_served_since(Milestone::Head, sent, now)
+            (other == class || comparable.contains(&history.work_millis()))
+                && history.has_worked_since(sent, now)
         })
     }
 

@@ -143,7 +143,7 @@ impl AttemptProgress {
         }
         let now = group.history.advance(now_micros);
         let class = group.history.class(self.profile.class);
-        class.observe_time(micros, now);
+        class.observe_time(micros, self.sent, now);
         class.served(Milestone::Head, self.profile.client, self.sent, now);
         let is_in_time = self.note_head(group, backend, now);
 

@@ -42,6 +42,15 @@ const MEMORY_MILLIS: f32 = 30_000.0;
 /// that lasts would become the norm.
 const FROZEN_MILLIS: u32 = 5000;
 
+/// A response that is quicker than this may come from a cache or a file, and need no worker.
+pub(crate) const WORK_MILLIS_MIN: u32 = 20;
+
+/// A class that usually takes this long may consist of long polls.
+pub(super) const POLL_MILLIS_MIN: u32 = 2000;
+
+/// A class is mixed if at least this share of its responses need a worker, and as many do not.
+const MIXED_SHARE_MIN: f32 = 1.0 / 16.0;
+
 /// A set of similar requests to one group; see [`super::classifier`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UrlClass(u8);
@@ -135,6 +144,12 @@ pub(super) struct ClassHistory {
     /// The geometric mean of the time to the head, in milliseconds; 0 before the first response.
     usual: AtomicF32,
     usual_updated: AtomicStamp,
+    /// The share of the responses that have needed a worker, and the mean of the logarithms of their
+    /// times multiplied by that share.
+    work_share: AtomicF32,
+    work_log: AtomicF32,
+    /// When the newest of their requests was sent.
+    worked: AtomicStamp,
     /// Number of responses in `usual`, up to [`FIRST_RESPONSES`].
     responses: AtomicU16,
     /// Decaying counts of the samples, of the misses among them, and of the late ones among those.
@@ -158,7 +173,14 @@ impl ClassHistory {
     /// Forgets what is normal, because other URLs have the class from now on.
     pub(super) fn start_over(&self, now: MilliStamp) {
         self.claimed.set(now);
-        for average in [&self.usual, &self.samples, &self.misses, &self.late] {
+        for average in [
+            &self.usual,
+            &self.work_share,
+            &self.work_log,
+            &self.samples,
+            &self.misses,
+            &self.late,
+        ] {
             average.set(0.0);
         }
         self.responses.store(0, Relaxed);
@@ -186,6 +208,32 @@ impl ClassHistory {
     /// Returns the usual time to the head in milliseconds; 0 if it is unknown.
     pub(super) fn usual_millis(&self) -> u32 {
         self.usual.get().ceil() as u32
+    }
+
+    /// Returns the usual time of the requests that need a worker, if the class also has cache hits.
+    /// Those would make it look quick, and go on while the backends are full.
+    pub(super) fn mixed_work_millis(&self) -> Option<u32> {
+        let share = self.work_share.get();
+        if !(MIXED_SHARE_MIN..=1.0 - MIXED_SHARE_MIN).contains(&share) {
+            return None;
+        }
+        let millis = (self.work_log.get() / share).exp().ceil() as u32;
+        (millis < POLL_MILLIS_MIN).then_some(millis)
+    }
+
+    /// Returns the usual time in milliseconds, leaving out cache hits; 0 if it is unknown.
+    pub(super) fn work_millis(&self) -> u32 {
+        self.mixed_work_millis()
+            .unwrap_or_else(|| self.usual_millis())
+    }
+
+    /// Reports whether a request that was sent at `earliest` or later has had a good response, other
+    /// than a cache hit.
+    pub(super) fn has_worked_since(&self, earliest: MilliStamp, now: MilliStamp) -> bool {
+        match self.mixed_work_millis() {
+            Some(_) => self.worked.age(now) <= earliest.age(now),
+            None => self.was_served_since(Milestone::Head, earliest, now),
+        }
     }
 
     /// Returns the time after which a response is late.
@@ -300,16 +348,20 @@ impl ClassHistory {
 
     /// Records the time to the head of a good response.
     #[inline]
-    pub(super) fn observe_time(&self, micros: u64, now: MilliStamp) {
+    pub(super) fn observe_time(&self, micros: u64, sent: MilliStamp, now: MilliStamp) {
         if self.usual_updated.age(now) >= SAMPLE_INTERVAL_MILLIS {
-            self.update_usual((micros as f32 / 1000.0).max(1.0), now);
+            self.update_usual((micros as f32 / 1000.0).max(1.0), sent, now);
         }
     }
 
     /// Only longer times are capped. So if a class has both quick requests and long polls, the
     /// usual time stays near that of the quick ones, and a hung backend is still noticed soon.
     #[cold]
-    fn update_usual(&self, millis: f32, now: MilliStamp) {
+    fn update_usual(&self, millis: f32, sent: MilliStamp, now: MilliStamp) {
+        let is_work = millis >= WORK_MILLIS_MIN as f32;
+        if is_work && sent.age(now) < self.worked.age(now) {
+            self.worked.set(sent);
+        }
         let elapsed = self.usual_updated.age(now) as f32;
         self.usual_updated.set(now);
         let usual = match self.usual.get() {
@@ -328,6 +380,13 @@ impl ClassHistory {
         };
         self.usual
             .set(usual * (millis / usual).min(LATE_FACTOR).powf(step));
+        let work = f32::from(is_work);
+        for (average, value) in [
+            (&self.work_share, work),
+            (&self.work_log, work * millis.ln()),
+        ] {
+            average.set(average.get() + (value - average.get()) * step);
+        }
     }
 
     pub(super) fn note_abandoned(&self, now: MilliStamp) {

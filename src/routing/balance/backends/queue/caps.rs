@@ -4,9 +4,14 @@
 //! moment, and the next quick request then waits until one of them ends. So when others have to
 //! wait, the client and the URL class with the most long requests each get a cap below what they
 //! hold. A cap rises again while no others wait, and ends when it is no longer reached.
+//!
+//! Requests that wait behind costly ones in a backend are long too. So a URL class gets a cap only
+//! in favour of one whose requests have lately been much shorter, and keeps it when another gets one.
+
+use std::collections::BTreeMap;
 
 use super::claim::KeyIndex;
-use super::loads::KeyLoads;
+use super::loads::{IntervalLoad, KeyLoads};
 use super::scheduler::QueueEntry;
 use crate::backends::judgement::ClassSet;
 
@@ -40,7 +45,15 @@ pub(super) struct Caps {
     /// All requests in flight at the last review.
     total: u32,
     client: Option<Cap>,
-    url: Option<Cap>,
+    urls: Vec<Cap>,
+    costs: BTreeMap<KeyIndex, UrlCost>,
+}
+
+/// The requests of a URL class in about the last 20 reviews.
+#[derive(Clone, Copy, Default)]
+struct UrlCost {
+    in_flight: f32,
+    begun: f32,
 }
 
 #[derive(Clone, Copy)]
@@ -66,7 +79,7 @@ struct Heaviest {
 
 impl Caps {
     pub(super) fn is_empty(&self) -> bool {
-        self.client.is_none() && self.url.is_none() && !self.is_starving
+        self.client.is_none() && self.urls.is_empty() && !self.is_starving
     }
 
     pub(super) fn is_starving(&self) -> bool {
@@ -86,13 +99,13 @@ impl Caps {
 
     /// Reports whether a client or URL class is holding up others with nearly all places.
     pub(super) fn is_monopoly(&self, key: KeyIndex, loads: &KeyLoads) -> bool {
-        self.is_contested(key) && 4 * loads.get(key) > 3 * self.total
+        self.is_contested(key) && self.has_nearly_all(key, loads)
     }
 
     fn find(&self, key: KeyIndex) -> Option<&Cap> {
         self.client
             .iter()
-            .chain(&self.url)
+            .chain(&self.urls)
             .find(|cap| cap.key == key)
     }
 
@@ -110,7 +123,8 @@ impl Caps {
             *self = Caps::default();
             return;
         }
-        if now_micros.abs_diff(self.reviewed_micros) < REVIEW_MICROS {
+        let interval = now_micros.abs_diff(self.reviewed_micros);
+        if interval < REVIEW_MICROS {
             return;
         }
         self.reviewed_micros = now_micros;
@@ -118,15 +132,25 @@ impl Caps {
         self.client = self
             .client
             .and_then(|cap| cap.relax(loads, stranded, now_micros));
-        self.url = self
-            .url
-            .and_then(|cap| cap.relax(loads, stranded, now_micros));
+        self.urls = self
+            .urls
+            .iter()
+            .filter_map(|cap| cap.relax(loads, stranded, now_micros))
+            .collect();
         self.total = KeyIndex::clients().map(|key| loads.get(key)).sum();
         let classes = if is_throttled {
             scarcity.throttled
         } else {
             ClassSet::ALL
         };
+        if interval > 4 * REVIEW_MICROS {
+            // The counters cover the whole time since the queue was last in use.
+            self.costs.clear();
+        } else {
+            for key in classes.iter().map(KeyIndex::from) {
+                self.costs.entry(key).or_default().add(loads.usage(key));
+            }
+        }
         let client = Heaviest::find(KeyIndex::clients(), loads, stranded);
         let url = Heaviest::find(classes.iter().map(KeyIndex::from), loads, stranded);
         self.is_starving = false;
@@ -147,37 +171,70 @@ impl Caps {
             if (has_nothing || is_proxy)
                 && url.is_major
                 && !is_local
-                && url.key != Some(claim.url())
+                && url
+                    .key
+                    .is_some_and(|key| self.outweighs(key, claim.url(), loads))
             {
                 wait_for_url = wait_for_url.max(waited);
             }
         }
-        for (cap, heaviest, waited) in [
-            (&mut self.client, client, wait_for_client),
-            (&mut self.url, url, wait_for_url),
-        ] {
-            if let Some(key) = heaviest.key
-                && waited >= REVIEW_MICROS
-            {
-                let held = loads.get(key);
-                let earlier = cap
-                    .filter(|cap| cap.key == key)
-                    .map_or(1.0, |cap| cap.ceiling);
-                *cap = Some(Cap {
-                    key,
-                    in_flight_max: (held / 2).max(1) as f32,
-                    ceiling: earlier.max((held * 7 / 8) as f32),
-                    total: self.total,
-                    is_contested: true,
-                    changed_micros: now_micros,
-                    rest_micros: (waited * REST_FACTOR).min(REST_MICROS_MAX),
-                });
-            }
-            // Others have waited for a restart, or backends have joined since.
-            if !is_throttled && !scarcity.is_local {
-                cap.take_if(|cap| scarcity.places > 2 * cap.total);
-            }
+        if let Some(key) = client.key
+            && wait_for_client >= REVIEW_MICROS
+        {
+            self.client = Some(self.tighten(key, loads, wait_for_client));
         }
+        if let Some(key) = url.key
+            && wait_for_url >= REVIEW_MICROS
+        {
+            let cap = self.tighten(key, loads, wait_for_url);
+            self.urls.retain(|other| other.key != key);
+            self.urls.push(cap);
+        }
+        // Others have waited for a restart, or backends have joined since.
+        if !is_throttled && !scarcity.is_local {
+            let is_outgrown = |cap: &Cap| scarcity.places > 2 * cap.total;
+            self.client.take_if(|cap| is_outgrown(cap));
+            self.urls.retain(|cap| !is_outgrown(cap));
+        }
+    }
+
+    /// Reports whether the requests of a URL class take much longer than those of an `other`, or
+    /// have nearly all places.
+    fn outweighs(&self, url: KeyIndex, other: KeyIndex, loads: &KeyLoads) -> bool {
+        let duration = |key| self.costs.get(&key).map_or(0.0, |cost| cost.duration());
+        url != other && (duration(url) > 2.0 * duration(other) || self.has_nearly_all(url, loads))
+    }
+
+    fn has_nearly_all(&self, key: KeyIndex, loads: &KeyLoads) -> bool {
+        4 * loads.get(key) > 3 * self.total
+    }
+
+    /// Returns the new cap of a key for which others have `waited`.
+    fn tighten(&self, key: KeyIndex, loads: &KeyLoads, waited: u64) -> Cap {
+        let held = loads.get(key);
+        let earlier = self.find(key).map_or(1.0, |cap| cap.ceiling);
+        Cap {
+            key,
+            in_flight_max: (held / 2).max(1) as f32,
+            ceiling: earlier.max((held * 7 / 8) as f32),
+            total: self.total,
+            is_contested: true,
+            changed_micros: self.reviewed_micros,
+            rest_micros: (waited * REST_FACTOR).min(REST_MICROS_MAX),
+        }
+    }
+}
+
+impl UrlCost {
+    fn add(&mut self, usage: IntervalLoad) {
+        const KEPT: f32 = 0.95;
+        self.in_flight = self.in_flight * KEPT + usage.in_flight as f32;
+        self.begun = self.begun * KEPT + usage.begun as f32;
+    }
+
+    /// Returns the mean duration of a request in reviews, by Little's law.
+    fn duration(self) -> f32 {
+        self.in_flight / (self.begun + 0.5)
     }
 }
 
