@@ -70,18 +70,17 @@ fn load_probes_steer_requests_away_from_a_busy_backend() {
     let (one, two, slow) = (laden("one", 0), laden("two", 0), laden("slow", 40));
     let settings = adaptive([&one, &two, &slow], "2");
     let proxy = settings.group_with("probe", "{ timeout = \"2s\" }").start();
-    let responded = |proxy: &crate::support::Proxy| {
-        let metrics = proxy.metrics();
-        metrics.count("weir_load_probes_total", &[("result", "ok")])
-    };
-    // Without traffic there are ten probes a second.
-    eventually("all backends were probed", || responded(&proxy) >= 6.0);
+    // A backend gets its next probe only after weir has read the response to the last one.
+    eventually("all backends were probed twice", || {
+        [&one, &two, &slow]
+            .iter()
+            .all(|backend| backend.requests().len() >= 2)
+    });
+    let results = [("result", "ok")];
+    assert!(proxy.metrics().count("weir_load_probes_total", &results) >= 3.0);
     // Only the probes distinguish the three backends.
     let shares = shares(&proxy, 90, ["one", "two", "slow"]);
     assert!(shares[2] <= 3, "{shares:?}");
-    let of_slow = slow.requests();
-    let probes = of_slow.iter().filter(|request| request.target() == "/load");
-    assert!(probes.count() >= 2, "it was probed");
     assert!(slow.accepted() <= 3, "probes reuse their connection");
 }
 
