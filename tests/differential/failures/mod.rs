@@ -333,6 +333,10 @@ impl Situation {
             && !old.serves_all()
             && (0..self.stubs.len())
                 .any(|index| is_backup(index) && old.uses(index) && !new.uses(index));
+        // Until then, the retries after one crash all go to the same backup.
+        let only_retries_at_backups = new.serves_all()
+            && new.0.iter().all(|(_, backends)| is_faulty(backends[0]))
+            && (0..self.stubs.len()).all(|index| is_backup(index) || is_faulty(index));
         // With few tries, a client may meet only backends that are not ejected yet.
         let ejects_later = (config.contains("_tries") || config.contains("upstream off"))
             && new.0[new.0.len() / 2..]
@@ -349,7 +353,10 @@ impl Situation {
                 vec![
                     large,
                     once,
-                    (lacks_backup, "turns to the backup much later"),
+                    (
+                        lacks_backup || only_retries_at_backups,
+                        "turns to the backup much later",
+                    ),
                 ]
             }
             Deviation::SendsPostOnce => {

@@ -20,7 +20,12 @@ pub const EXCUSES: &[Excuse] = &[
     Excuse {
         note: "weir matches the decoded path",
         covers: |difference| {
-            has_other_meaning(difference.request.path()) && difference.follows_a_reading()
+            // Conditions on the URL still see it as it was sent, so one rule can send a request to
+            // a backend whose rule for the decoded path rejects it.
+            let is_rejected = difference.new.forwarded().is_none()
+                && matches!(difference.new.status(), Some(400..=499));
+            has_other_meaning(difference.request.path())
+                && (is_rejected || difference.follows_a_reading())
         },
     },
     Excuse {
