@@ -25,6 +25,9 @@ const HOLD_MAX: Duration = Duration::from_secs(3);
 /// Minimum time for which a group waits for all results, although any backend would do.
 const GROUP_HOLD_MIN: Duration = Duration::from_millis(100);
 
+/// The time that requests have to leave the queue after a backend was opened for them.
+const EMPTYING_MAX: Duration = Duration::from_secs(1);
+
 /// The progress of a backend's first check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FirstCheck {
@@ -54,6 +57,8 @@ pub(crate) struct FirstChecks {
     pending: usize,
     /// Set while all backends are held.
     held_since: Option<Moment>,
+    /// Until then, requests in the queue may be those that were held.
+    emptying_until: Moment,
 }
 
 impl FirstChecks {
@@ -95,9 +100,10 @@ pub(crate) fn judge(table: &mut TrackedTable, group: &Group) {
         return;
     };
     let survey = GroupSurvey::new(table, group);
-    let after = FirstChecks {
+    let mut after = FirstChecks {
         pending: survey.pending,
         held_since: survey.group_hold(before),
+        ..before
     };
     let mut changes = Vec::new();
     let mut holds_any = false;
@@ -112,14 +118,16 @@ pub(crate) fn judge(table: &mut TrackedTable, group: &Group) {
             }
         }
     }
-    // Requests that were held need a moment to leave the queue.
-    let is_emptying = before.holds_group() && !group.queue.waiting.is_empty();
-    group.standing.set_awaits_checks(holds_any || is_emptying);
+    let has_changes = !changes.is_empty();
+    if has_changes || before.holds_group() {
+        after.emptying_until = survey.now + EMPTYING_MAX;
+    }
+    // A request must not find the backends held and the queue off.
+    if holds_any {
+        group.standing.set_awaits_checks(true);
+    }
     if let Some(tracked) = table.groups.get_mut(&group.slot) {
         tracked.first_checks = after;
-    }
-    if changes.is_empty() {
-        return;
     }
     for (slot, gate) in changes {
         table.update(slot, survey.now, |backend, context| {
@@ -129,8 +137,13 @@ pub(crate) fn judge(table: &mut TrackedTable, group: &Group) {
             backend.set_availability(context);
         });
     }
-    // Only now, so that every request finds its own backend open.
-    group.queue.waiting.open();
+    // Requests that were held need a moment to leave the queue, and new ones wait behind them.
+    let is_emptying = survey.now < after.emptying_until && !group.queue.waiting.is_empty();
+    group.standing.set_awaits_checks(holds_any || is_emptying);
+    if has_changes {
+        // Only now, so that every request finds its own backend open.
+        group.queue.waiting.open();
+    }
 }
 
 impl<'g> GroupSurvey<'g> {
