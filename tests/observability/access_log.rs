@@ -418,11 +418,14 @@ fn slow_request_head_counts_as_client_time() {
         .access_log("httplog")
         .start();
     let mut client = proxy.client();
-    client.send("GET / HTTP/1.1\r\n");
+    // The first response shows that the proxy has read the beginning of the second head.
+    client.send("GET / HTTP/1.1\r\nHost: test\r\n\r\nGET / HTTP/1.1\r\n");
+    client.response();
+    proxy.wait_for_log_lines(1);
     std::thread::sleep(Duration::from_millis(100));
     client.send("Host: test\r\n\r\n");
     client.response();
-    let line = &proxy.wait_for_log_lines(1)[0];
+    let line = &proxy.wait_for_log_lines(2)[1];
     let times: Vec<u64> = line
         .split(' ')
         .nth(4)

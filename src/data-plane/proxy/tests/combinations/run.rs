@@ -343,6 +343,10 @@ impl Run {
 
     fn check_after_a_second(&mut self) -> Vec<Violation> {
         self.pass(SECOND, 25 * MILLISECOND);
+        // An idle connection that is being closed just now has a block for its close_notify.
+        if self.world.buffers() > 0 {
+            self.pass(25 * MILLISECOND, 25 * MILLISECOND);
+        }
         let connected = self
             .visitors
             .iter()
