@@ -144,8 +144,8 @@ pub(super) struct ClassHistory {
     /// The geometric mean of the time to the head, in milliseconds; 0 before the first response.
     usual: AtomicF32,
     usual_updated: AtomicStamp,
-    /// The share of the responses that have needed a worker, and the mean of the logarithms of their
-    /// times multiplied by that share.
+    /// The share of the responses that have needed a worker, and the mean of the logarithms of
+    /// their times multiplied by that share.
     work_share: AtomicF32,
     work_log: AtomicF32,
     /// When the newest of their requests was sent.
@@ -227,8 +227,8 @@ impl ClassHistory {
             .unwrap_or_else(|| self.usual_millis())
     }
 
-    /// Reports whether a request that was sent at `earliest` or later has had a good response, other
-    /// than a cache hit.
+    /// Reports whether a request that was sent at `earliest` or later has had a good response,
+    /// other than a cache hit.
     pub(super) fn has_worked_since(&self, earliest: MilliStamp, now: MilliStamp) -> bool {
         match self.mixed_work_millis() {
             Some(_) => self.worked.age(now) <= earliest.age(now),

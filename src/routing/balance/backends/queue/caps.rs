@@ -6,7 +6,8 @@
 //! hold. A cap rises again while no others wait, and ends when it is no longer reached.
 //!
 //! Requests that wait behind costly ones in a backend are long too. So a URL class gets a cap only
-//! in favour of one whose requests have lately been much shorter, and keeps it when another gets one.
+//! in favour of one whose requests have lately been much shorter, and keeps it when another
+//! gets one.
 
 use std::collections::BTreeMap;
 
