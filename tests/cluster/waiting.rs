@@ -187,7 +187,8 @@ fn target(template: &str, wait: &str) -> String {
         .fold(template.to_owned(), |path, (part, name)| {
             path.replace(part, name)
         });
-    if template == "/v1/shards/{shard}" {
+    // The rule is stateful, and the site leads to it.
+    if template == "/v1/shards/{shard}" || template.starts_with("/v1/sites/") {
         format!("{named}?wait={wait}&force=true")
     } else {
         format!("{named}?wait={wait}")
