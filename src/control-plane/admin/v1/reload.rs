@@ -1,6 +1,5 @@
 //! `/v1/reload`: reads the configuration file again, as SIGHUP does, and responds with the result.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use axum::extract::{Extension, State};
@@ -9,10 +8,10 @@ use axum::response::Response;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use weir_config::ConfigErrors;
+use weir_config::{Config, ConfigErrors};
 use weir_control::certificates::{CertificateReader, directory_warnings};
+use weir_control::reload::ReloadError;
 use weir_control::startup::named_files;
-use weir_host::config_file;
 use weir_runtime::fs::files::{READ_WITHIN, within};
 use weir_state::{FieldError, Reload};
 
@@ -28,28 +27,25 @@ pub(super) async fn run(
     Extension(user): Extension<ApiUser>,
     _: NoTrial,
 ) -> Response {
-    // The file is validated here first, because the response must contain its errors and the
-    // control loop only logs them.
-    let path = sources.node.config_path.clone();
-    let certificates = sources.node.certificates.clone();
-    let mut warnings = match spawn_blocking(move || file_warnings(&path, certificates)).await {
-        Ok(Ok(warnings)) => warnings,
-        Ok(Err(errors)) => return config_problems(&errors),
-        Err(_) => Vec::new(),
+    let node = &sources.node;
+    let reloaded = match timeout(WAIT_DEFAULT, node.reloads.request(user.name)).await {
+        Ok(Ok(reloaded)) => reloaded,
+        Ok(Err(ReloadError::Invalid(errors))) => return config_problems(&errors),
+        Ok(Err(rejected)) => return problem(StatusCode::CONFLICT, &rejected.to_string()),
+        Err(_) => return problem(StatusCode::GATEWAY_TIMEOUT, "the reload has not finished"),
     };
-    match timeout(WAIT_DEFAULT, sources.node.reloads.request(user.name)).await {
-        Ok(Ok(more)) => {
-            warnings.extend(more);
-            pages::json(&Reload {
-                epoch: sources.node.handle.snapshot().epoch.revision(),
-                path: sources.node.config_path.display().to_string(),
-                ignored: sources.node.control.file_ignored.read() > 0,
-                warnings,
-            })
-        }
-        Ok(Err(why)) => problem(StatusCode::CONFLICT, &format!("not reloaded: {why}")),
-        Err(_) => problem(StatusCode::GATEWAY_TIMEOUT, "the reload has not finished"),
-    }
+    let epoch = node.handle.snapshot().epoch.revision();
+    let certificates = node.certificates.clone();
+    let mut warnings = spawn_blocking(move || file_warnings(reloaded.config, certificates))
+        .await
+        .unwrap_or_default();
+    warnings.extend(reloaded.warnings);
+    pages::json(&Reload {
+        epoch,
+        path: node.config_path.display().to_string(),
+        ignored: node.control.file_ignored.read() > 0,
+        warnings,
+    })
 }
 
 fn config_problems(errors: &ConfigErrors) -> Response {
@@ -82,12 +78,8 @@ fn config_problems(errors: &ConfigErrors) -> Response {
     )
 }
 
-/// Returns everything that is wrong with the files that the configuration names.
-fn file_warnings(
-    path: &Path,
-    certificates: CertificateReader,
-) -> Result<Vec<String>, ConfigErrors> {
-    let (_, config) = config_file::read(path)?;
+/// Returns the warnings of a configuration, and everything that is wrong with the files it names.
+fn file_warnings(config: Config, certificates: CertificateReader) -> Vec<String> {
     let mut warnings: Vec<String> = config.warnings.iter().map(ToString::to_string).collect();
     // A file that was damaged after weir read it does not prevent a reload, but would prevent the
     // next start.
@@ -104,5 +96,5 @@ fn file_warnings(
     warnings
         .extend(config_problems.map(|problem| format!("{problem}; weir could not start with it")));
     warnings.extend(in_directory);
-    Ok(warnings)
+    warnings
 }

@@ -45,7 +45,7 @@ impl ReloadedFile {
     /// not, but its differences from the `current` objects cause warnings.
     pub(super) fn read(&mut self, served: &ValidConfig) -> Option<Split> {
         let known = self.last_valid.as_ref().unwrap_or(served).checked();
-        let Some((split, config)) = reload::read(&self.path, known) else {
+        let Some((split, config)) = self.reloads.read(&self.path, known) else {
             self.reload_failed(&"the file has errors, which are in the log");
             return None;
         };
