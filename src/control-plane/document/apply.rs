@@ -313,10 +313,10 @@ fn put(
         ObjectPath::Certificate(_) | ObjectPath::Listener(_) | ObjectPath::Settings
     );
     let complete = match old {
-        Some(old) if has_records => Some(merged(path, value, Some(&old.value), true)),
-        _ => None,
+        Some(old) if has_records => merged(path, value, Some(&old.value), true),
+        _ => value.clone(),
     };
-    put_at(document, path, complete.as_ref().unwrap_or(value), order)?;
+    put_at(document, path, complete, order)?;
     match place {
         Some(place) => move_to(document, path, place),
         None => Ok(()),
@@ -327,10 +327,9 @@ fn put(
 pub(super) fn put_at(
     document: &mut Document,
     path: &ObjectPath,
-    value: &Section,
+    mut value: Section,
     order: u32,
 ) -> Result<(), OperationError> {
-    let mut value = value.clone();
     let parts = take_parts(path, &mut value)?;
     take_name(path, &mut value)?;
     set(document, path, value, order)?;
@@ -391,13 +390,18 @@ fn set_parts(
     let before = remove_family(document, &family);
     let mut seen = BTreeSet::new();
     for (order, (index, mut part)) in (0_u32..).zip(parts.into_iter().enumerate()) {
-        let field = format!("{key}[#{}]", index + 1);
+        let field = || format!("{key}[#{}]", index + 1);
         let member = match named(&family, &part, index) {
             Ok(name) => family.member(&name),
-            Err((problem, fix)) => return misshapen(path, field, problem, fix),
+            Err((problem, fix)) => return misshapen(path, field(), problem, fix),
         };
         if !seen.insert(member.clone()) {
-            return misshapen(path, field, "has a duplicate name", "give it another name");
+            return misshapen(
+                path,
+                field(),
+                "has a duplicate name",
+                "give it another name",
+            );
         }
         take_name(&member, &mut part)?;
         let entry = Entry::new(order, part);
@@ -434,10 +438,8 @@ fn named(
             let place = part.get("address").or_else(|| part.get("srv"));
             place.and_then(Value::as_str).map(Into::into)
         }
-        (None, Family::Routes(site)) if **site == *SITE_DEFAULTS => {
-            Some(format!("default-{}", index + 1))
-        }
-        (None, _) => Some(format!("route-{}", index + 1)),
+        (None, Family::Routes(site)) => Some(default_route_name(site, index)),
+        (None, _) => None,
     };
     let is_written = named.is_some();
     let named = named.filter(|name| is_name(name));
@@ -449,6 +451,15 @@ fn named(
         Family::Backends(_) => ("has no address", "add address = \"127.0.0.1:9001\""),
         _ => ("has no name", "write a name as a string"),
     })
+}
+
+/// Returns the name of the route at `index` in a site, if it has none of its own.
+pub(super) fn default_route_name(site: &str, index: usize) -> String {
+    if site == SITE_DEFAULTS {
+        format!("default-{}", index + 1)
+    } else {
+        format!("route-{}", index + 1)
+    }
 }
 
 /// Removes the list of backends or routes from a section and returns it, if there is one.

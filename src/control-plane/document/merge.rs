@@ -82,7 +82,10 @@ pub(super) fn without_states(document: &Document) -> Document {
     let mut next = document.clone();
     for (path, entry) in &document.entries {
         if matches!(path, ObjectPath::Backend { .. })
-            && STATE_KEYS.iter().any(|key| entry.value.contains_key(*key))
+            && entry
+                .value
+                .keys()
+                .any(|key| STATE_KEYS.contains(&key.as_str()))
             && let Some(entry) = next.entries.get_mut(path)
         {
             let value = &mut Arc::make_mut(entry).value;
@@ -111,14 +114,16 @@ pub(super) fn states_since(
     file: &Document,
     renames: &Renames,
 ) -> BackendStates {
-    let backends = document.entries.iter().filter_map(|(path, entry)| {
-        if let ObjectPath::Shard(_) = path {
+    let rules = document
+        .family_entries(&Family::Shards)
+        .filter_map(|(path, entry)| {
             let renamed = renames.renamed_path(path);
             let in_file = file.entries.get(path).or_else(|| file.entries.get(renamed));
             let state = kept_entries::state(entry, in_file.map(Arc::as_ref), renames)?;
-            return Some((renamed.to_string(), state));
-        }
-        let ObjectPath::Backend { .. } = path else {
+            Some((renamed.to_string(), state))
+        });
+    let backends = document.differences_from(file).filter_map(|difference| {
+        let (path @ ObjectPath::Backend { .. }, in_file, Some(entry)) = difference else {
             return None;
         };
         let keys = entry
@@ -126,7 +131,7 @@ pub(super) fn states_since(
             .iter()
             .filter(|(key, _)| STATE_KEYS.contains(&key.as_str()));
         let mut state: Section = keys.map(|(key, it)| (key.clone(), it.clone())).collect();
-        let in_file = file.value(path).and_then(|value| value.get("state"));
+        let in_file = in_file.and_then(|in_file| in_file.value.get("state"));
         if state.get("state") == in_file {
             for key in ["state"].into_iter().chain(DRAIN_KEYS) {
                 state.remove(key);
@@ -136,7 +141,7 @@ pub(super) fn states_since(
         }
         (!state.is_empty()).then(|| (renames.renamed_path(path).to_string(), state))
     });
-    backends.collect()
+    rules.chain(backends).collect()
 }
 
 pub(super) fn with_states(document: &Document, states: &BackendStates) -> Document {

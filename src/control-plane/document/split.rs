@@ -6,7 +6,7 @@
 //! document, and are kept in the store if there is one.
 
 use serde_json::Value;
-use weir_config::{SITE_DEFAULTS, Source, default_certificate_name};
+use weir_config::{SITE_DEFAULTS, Source, WrittenObject, default_certificate_name};
 
 use super::file_places::FilePlaces;
 use super::path::ObjectPath;
@@ -55,7 +55,9 @@ pub fn split(text: &str) -> Result<Split, String> {
 /// # Errors
 /// If the file is not TOML, and as for [`split_json`].
 pub fn split_source(source: &Source) -> Result<Split, String> {
-    split_with_json(source).map(|(split, _)| split)
+    let read = weir_config::to_json_with_places(source);
+    let (file, objects) = read.map_err(|error| error.to_string())?;
+    split_with_places(file, objects)
 }
 
 /// Splits a configuration that was not checked. Returns `None` unless the file is valid whenever
@@ -63,11 +65,7 @@ pub fn split_source(source: &Source) -> Result<Split, String> {
 /// A number that JSON lacks, such as `nan`, becomes null, which they may take for an empty list.
 #[must_use]
 pub fn split_exactly(source: &Source) -> Option<Split> {
-    let (split, file) = split_with_json(source).ok()?;
-    let has_own_names = LISTS.iter().all(|(key, family)| {
-        let members = split.document.family_entries(family);
-        members.filter(|(path, _)| !path.is_site_defaults()).count() == items(&file[*key]).len()
-    });
+    let (file, objects) = weir_config::to_json_with_places(source).ok()?;
     let has_plain_backends = items(&file["group"])
         .iter()
         .flat_map(|group| items(&group["backend"]))
@@ -78,7 +76,16 @@ pub fn split_exactly(source: &Source) -> Option<Split> {
                     .is_none_or(|id| *id != backend["address"] && *id != backend["srv"])
         });
     let has_plain_defaults = file[SITE_DEFAULTS].get("name").is_none();
-    (has_own_names && has_plain_backends && has_plain_defaults && !has_null(&file)).then_some(split)
+    if !has_plain_backends || !has_plain_defaults || has_null(&file) {
+        return None;
+    }
+    let lengths = LISTS.map(|(key, family)| (family, items(&file[key]).len()));
+    let split = split_with_places(file, objects).ok()?;
+    let has_own_names = lengths.iter().all(|(family, length)| {
+        let members = split.document.family_entries(family);
+        members.filter(|(path, _)| !path.is_site_defaults()).count() == *length
+    });
+    has_own_names.then_some(split)
 }
 
 fn has_null(value: &Value) -> bool {
@@ -93,52 +100,58 @@ fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
-fn split_with_json(source: &Source) -> Result<(Split, Value), String> {
-    let read = weir_config::to_json_with_places(source);
-    let (file, objects) = read.map_err(|error| error.to_string())?;
-    let mut split = split_json(&file)?;
+fn split_with_places(file: Value, objects: Vec<WrittenObject>) -> Result<Split, String> {
+    let mut split = split_json(file)?;
     split.document.places = FilePlaces::new(objects);
-    Ok((split, file))
+    Ok(split)
 }
 
 /// Splits a configuration file that is given as JSON.
 ///
 /// # Errors
 /// If a key that takes a list of named sections has any other value.
-pub fn split_json(file: &Value) -> Result<Split, String> {
+pub fn split_json(file: Value) -> Result<Split, String> {
     let mut split = Split::default();
     let mut settings = Section::new();
-    for (key, value) in file.as_object().into_iter().flatten() {
-        let Some((_, family)) = LISTS.iter().find(|(list, _)| list == key) else {
+    for (key, value) in into_section(file).unwrap_or_default() {
+        let Some((_, family)) = LISTS.iter().find(|(list, _)| *list == key) else {
             let process = PROCESS_KEYS.contains(&key.as_str());
             let section = if process {
                 &mut split.process
             } else {
                 &mut settings
             };
-            section.insert(key.clone(), value.clone());
+            section.insert(key, value);
             continue;
         };
-        let sections = value.as_array().ok_or_else(|| not_a_list(key))?;
+        let Value::Array(sections) = value else {
+            return Err(not_a_list(&key));
+        };
         for (order, section) in (0..).zip(sections) {
-            let section = section.as_object().ok_or_else(|| not_a_list(key))?;
-            let name = section_name(family, section, order).ok_or_else(|| not_a_list(key))?;
+            let section = into_section(section).ok_or_else(|| not_a_list(&key))?;
+            let name = section_name(family, &section, order).ok_or_else(|| not_a_list(&key))?;
             let path = family.member(&name);
             put(&mut split.document, &path, section, order)?;
         }
     }
     if let Some(defaults) = settings.remove(SITE_DEFAULTS) {
-        let defaults = defaults
-            .as_object()
-            .ok_or_else(|| format!("{SITE_DEFAULTS} is not a section"))?;
+        let defaults =
+            into_section(defaults).ok_or_else(|| format!("{SITE_DEFAULTS} is not a section"))?;
         let order = split.document.next_order(&Family::Sites);
         let path = Family::Sites.member(SITE_DEFAULTS);
         put(&mut split.document, &path, defaults, order)?;
     }
     if !settings.is_empty() {
-        put(&mut split.document, &ObjectPath::Settings, &settings, 0)?;
+        put(&mut split.document, &ObjectPath::Settings, settings, 0)?;
     }
     Ok(split)
+}
+
+fn into_section(value: Value) -> Option<Section> {
+    match value {
+        Value::Object(section) => Some(section),
+        _ => None,
+    }
 }
 
 fn not_a_list(key: &str) -> String {
@@ -157,9 +170,8 @@ fn section_name(family: &Family, section: &Section, order: u32) -> Option<String
     (*family == Family::Certificates).then(|| default_certificate_name(ordered, number))
 }
 
-fn put(to: &mut Document, path: &ObjectPath, value: &Section, order: u32) -> Result<(), String> {
-    let put = apply::put_at(to, path, value, order);
-    put.map_err(|error| error.to_string())?;
-    unnamed::record(to, path, value);
-    Ok(())
+fn put(to: &mut Document, path: &ObjectPath, value: Section, order: u32) -> Result<(), String> {
+    let unnamed = unnamed::find(path, &value);
+    to.unnamed.extend(unnamed);
+    apply::put_at(to, path, value, order).map_err(|error| error.to_string())
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use weir_config::is_default_route_name;
 
-use super::apply::{OperationError, misshapen};
+use super::apply::{OperationError, default_route_name, misshapen};
 use super::{Document, Entry, Family, ObjectPath, Section};
 
 const CERTIFICATE_PREFIX: &str = "certificate-";
@@ -34,22 +34,21 @@ const ROUTE_CONDITIONS: [&str; 12] = [
     "target",
 ];
 
-/// Records what has no name in a section of a file, which `file` has at `path`.
-pub(super) fn record(file: &mut Document, path: &ObjectPath, section: &Section) {
+/// Returns the paths of what has no name in the section of a file at `path`.
+pub(super) fn find(path: &ObjectPath, section: &Section) -> Vec<ObjectPath> {
     let has_name = section.contains_key("name") || section.contains_key("names");
     match (path, section.get("route")) {
-        (ObjectPath::Certificate(_), _) if !has_name => {
-            file.unnamed.insert(path.clone());
-        }
+        (ObjectPath::Certificate(_), _) if !has_name => vec![path.clone()],
         (ObjectPath::Site(site), Some(Value::Array(routes))) => {
-            let paths = file.members(&Family::Routes(Arc::clone(site)));
-            for (path, route) in paths.into_iter().zip(routes) {
-                if route.get("name").is_none() {
-                    file.unnamed.insert(path);
-                }
-            }
+            let family = Family::Routes(Arc::clone(site));
+            routes
+                .iter()
+                .enumerate()
+                .filter(|(_, route)| route.get("name").is_none())
+                .map(|(index, _)| family.member(&default_route_name(site, index)))
+                .collect()
         }
-        _ => {}
+        _ => Vec::new(),
     }
 }
 

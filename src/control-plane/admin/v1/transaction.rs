@@ -164,7 +164,7 @@ fn read_operation(operation: OperationBody, number: usize) -> Result<Operation, 
             path: read_path(&path, &field)?,
         },
         OperationBody::Merge { value, prune } => Operation::Merge {
-            file: split_json(&value)
+            file: split_json(value)
                 .map_err(|problem| field_error(&format!("{field}.value"), problem))?,
             prune,
         },

@@ -289,7 +289,7 @@ impl TrafficTuning {
             "priority": self.priority,
             "rate_limit": self.rate_limits,
         });
-        let file = split_json(&json!({
+        let file = split_json(json!({
             "listener": [{"name": "policy", "address": "127.0.0.1:80"}],
             "site": [section(site)],
             "shard": shards.collect::<Value>(),
