@@ -141,7 +141,7 @@ impl Monitor {
         telling.adopt(measuring, &changed);
         yield_to_workers();
         scraped.adopt(table.changed_groups(before.as_deref()), now);
-        state.zones.adopt(table, self.zone());
+        state.zones.adopt(before.as_deref(), table, self.zone());
         state.without_remote = None;
         drop(state);
         self.0.changed.notify_one();

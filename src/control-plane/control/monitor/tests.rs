@@ -218,3 +218,18 @@ async fn node_gives_requests_away_if_the_other_zone_reports_fewer() {
         .map(|(_, share)| (100.0 * share).round());
     assert_eq!(Vec::from_iter(percents), [72.0, 26.0]);
 }
+
+#[tokio::test]
+async fn zones_have_shares_in_each_table_in_which_their_group_has_locality() {
+    let monitor = new_monitor();
+    monitor.0.health.set_zone("a");
+    for (locality, zoned) in [("none", 0), ("zone", 1), ("zone", 1), ("none", 0)] {
+        let table = table_with(&format!(
+            "locality = '{locality}'\nbackend = [{{ address = '10.0.0.1:80', labels = 'zone=a' }}, \
+             {{ address = '10.0.0.2:80', labels = 'zone=b' }}]"
+        ));
+        monitor.adopt(&table);
+        assert_eq!(table.groups[0].zone_shares().count(), zoned);
+        assert_eq!(monitor.state().zones.positions.len(), zoned);
+    }
+}

@@ -1,6 +1,6 @@
 //! Counts the requests of groups with zones over all nodes, and sets the shares of the zones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weir_balance::backends::policy::{GroupRequestCount, ZoneId};
@@ -16,6 +16,8 @@ const REPORTS_MAX: usize = 64;
 
 #[derive(Default)]
 pub(super) struct ZoneTraffic {
+    /// The positions in the table of the groups and subsets that have zones.
+    pub(super) positions: BTreeSet<usize>,
     groups: BTreeMap<u64, ZonedGroup>,
     /// The groups that have had requests at this node.
     busy: SendingOrder,
@@ -30,11 +32,19 @@ struct ZonedGroup {
 
 impl ZoneTraffic {
     /// Follows the groups of a new table, whose policies begin without shares.
-    pub(super) fn adopt(&mut self, table: &Table, zone: Option<ZoneId>) {
+    pub(super) fn adopt(&mut self, before: Option<&Table>, table: &Table, zone: Option<ZoneId>) {
+        for change in table.changed_groups_and_subsets(before) {
+            if change.after.is_some_and(|group| group.has_zones()) {
+                self.positions.insert(change.index);
+            } else {
+                self.positions.remove(&change.index);
+            }
+        }
         for group in self.groups.values_mut() {
             group.compiled.clear();
         }
-        for group in table.groups.iter().filter(|group| group.has_zones()) {
+        for position in &self.positions {
+            let group = &table.groups[*position];
             let key = hash_strings(&["zones", &group.name]);
             let known = self.groups.entry(key).or_insert_with(|| ZonedGroup {
                 compiled: Vec::new(),

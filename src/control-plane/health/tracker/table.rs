@@ -30,8 +30,8 @@ use crate::tracker::{first_checks, unix_millis};
 pub(crate) struct TickAgenda {
     /// Backends whose state may change without any event, just because time passes.
     pub(crate) changing: BTreeSet<BackendSlot>,
-    /// The sum of the results of all groups when backends were last searched for traffic, and when
-    /// that was.
+    /// The sum of the results of all groups with checks when backends were last searched for
+    /// traffic, and when that was.
     searched: (u32, Moment),
     /// At least the groups for which the same is true.
     pub(crate) changing_groups: BTreeSet<GroupSlot>,
@@ -216,10 +216,19 @@ impl TrackedTable {
         let mut slots = self.agenda.changing.clone();
         let mut sum = 0_u32;
         let mut is_busy = false;
-        for group in self.groups.values().map(|group| &group.compiled) {
+        let mut has_checks = false;
+        let checked = self
+            .groups
+            .values()
+            .filter(|group| group.check_hash.is_some());
+        for group in checked.map(|group| &group.compiled) {
+            has_checks = true;
             let results = group.standing.results();
             sum = sum.wrapping_add(results.well).wrapping_add(results.failed);
             is_busy |= group.load.in_flight() > 0 || !group.queue.waiting.is_empty();
+        }
+        if !has_checks {
+            return slots;
         }
         let (before, searched_at) = self.agenda.searched;
         if is_busy || sum != before || now >= searched_at + Duration::from_secs(1) {
