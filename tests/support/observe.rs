@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::time::Duration;
 
 use super::port;
 
@@ -50,6 +51,20 @@ fn status_bytes(pid: u32, name: &str) -> u64 {
     let line = status.lines().find(|line| line.starts_with(name)).unwrap();
     let kib: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
     kib * 1024
+}
+
+/// Returns the CPU time that the threads with this name have used.
+pub fn cpu_time(pid: u32, thread: &str) -> Duration {
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
+    let nanos = tasks.filter_map(|task| {
+        let path = task.ok()?.path();
+        if fs::read_to_string(path.join("comm")).ok()?.trim_end() != thread {
+            return None;
+        }
+        let times = fs::read_to_string(path.join("schedstat")).ok()?;
+        times.split(' ').next()?.parse::<u64>().ok()
+    });
+    Duration::from_nanos(nanos.sum())
 }
 
 /// Returns the names of all threads of a process, including its kernel workers.

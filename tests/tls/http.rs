@@ -6,6 +6,7 @@ use weir_fixtures::certificates::{Ca, client};
 
 use super::Certificates;
 use crate::support::bulk::{Pattern, bulk_bytes, send_pattern};
+use crate::support::observe::cpu_time;
 use crate::support::wire::find;
 use crate::support::{Broken, ServerResponse, Settings, Upstream, eventually};
 
@@ -22,6 +23,19 @@ fn requests_are_served_and_their_scheme_is_known() {
         assert_eq!(request.field("x-forwarded-proto"), Some("https"));
     }
     assert_eq!(upstream.accepted(), 1);
+}
+
+/// Seeding the random generator takes 60 to 80 ms.
+#[test]
+fn first_handshake_does_not_seed_the_random_generator_on_the_worker() {
+    let upstream = Upstream::named("a");
+    let certificates = Certificates::of(&["a.test"]);
+    let settings = Settings::http_to(&[&upstream]).workers("1");
+    let proxy = certificates.secure(settings).start();
+    let before = cpu_time(proxy.pid(), "weir-0");
+    assert_eq!(certificates.client(&proxy, "a.test").get("/").text(), "a");
+    let used = cpu_time(proxy.pid(), "weir-0") - before;
+    assert!(!used.is_zero() && used.as_millis() < 35, "{used:?}");
 }
 
 #[test]
