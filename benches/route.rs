@@ -11,7 +11,6 @@ use std::time::Duration;
 use criterion::{Criterion, criterion_group, criterion_main};
 use weir_balance::backends::availability::{AvailabilityBoard, GroupStanding};
 use weir_balance::backends::breaker::CircuitBreaker;
-use weir_balance::backends::judgement::outlier::Outlier;
 use weir_balance::backends::judgement::{GroupHistory, Norms};
 use weir_balance::backends::limit::QueueLimit;
 use weir_balance::backends::load::{BackendLoad, LoadBoard};
@@ -26,7 +25,7 @@ use weir_balance::route::shard::key::Plain;
 use weir_balance::table::{Backend, BackendState, Group, GroupTimeouts, OnDown, Reuse, Tier};
 use weir_base::drain::DrainTerms;
 use weir_base::id::{BackendSlot, GroupIndex, GroupSlot, WorkerId};
-use weir_config::{HostPattern, PolicyKind, Queue, Retry};
+use weir_config::{HostPattern, PolicyKind, Queue};
 use weir_hashing::hash_key;
 use weir_telemetry::stats::PerWorker;
 
@@ -143,8 +142,8 @@ fn group(policy: PolicySettings, backends: u32) -> Group {
         prefixes: None,
         sticky: None,
         queue: no_queue(),
-        outlier: Outlier::default(),
-        retry: Retry::default(),
+        outlier: Arc::default(),
+        retry: Arc::default(),
         retry_allowance: RetryAllowance::default(),
         hedge: None,
         breaker: CircuitBreaker::default(),

@@ -18,7 +18,7 @@ pub struct WrittenObject {
     pub list: &'static str,
     pub name: Arc<str>,
     pub file: Arc<str>,
-    pub keys: Vec<WrittenKey>,
+    pub keys: Box<[WrittenKey]>,
 }
 
 /// A key with the line on which it stands.

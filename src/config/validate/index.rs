@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use imbl::{HashMap, OrdSet};
+use imbl::{OrdMap, OrdSet};
 use weir_base::address::Address;
 
 use crate::Config;
@@ -21,23 +21,24 @@ use crate::validate::rate_zones::RateZones;
 use crate::validate::shard_chains::Chains;
 use crate::validate::table_space::TableSpace;
 
-pub(crate) type SitesByHost = HashMap<Option<HostPattern>, Vec<usize>>;
+pub(crate) type SitesByHost = OrdMap<Option<HostPattern>, Vec<usize>>;
 
-/// An index of a configuration. Copies share what they have in common.
+/// An index of a configuration. Copies share what they have in common. The maps are ordered,
+/// because persistent hash maps take several times as much memory.
 #[derive(Clone, Debug)]
 pub struct ObjectIndex {
     pub(crate) positions: Positions,
     pub(crate) chains: Arc<Chains>,
     pub(crate) site_defaults: Option<KnownDefaults>,
     /// The position of each site.
-    pub(crate) sites: HashMap<Arc<str>, usize>,
+    pub(crate) sites: OrdMap<Arc<str>, usize>,
     /// The positions of the sites with each host, which may be on different listeners; `None` is
     /// every other host.
     pub(crate) hosts: SitesByHost,
     /// Number of sites on each listener.
     pub(crate) served: Vec<usize>,
     /// Number of times that each group and shard rule is named.
-    pub(crate) uses: HashMap<DestinationRef, usize>,
+    pub(crate) uses: OrdMap<DestinationRef, usize>,
     /// Each group with the position of each site that names it.
     users: OrdSet<(GroupRef, usize)>,
     pub(crate) required: RequiredLabels,
@@ -75,10 +76,10 @@ impl ObjectIndex {
             positions: reader.references.positions(),
             chains: Arc::new(chains),
             site_defaults: reader.site_defaults.as_ref().map(KnownDefaults::unchanged),
-            sites: HashMap::new(),
-            hosts: HashMap::new(),
+            sites: OrdMap::new(),
+            hosts: OrdMap::new(),
             served: vec![0; config.listeners.len()],
-            uses: HashMap::new(),
+            uses: OrdMap::new(),
             users: OrdSet::new(),
             required: RequiredLabels::default(),
             with_names: OrdSet::new(),

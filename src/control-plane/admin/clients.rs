@@ -12,8 +12,11 @@ pub(crate) fn limits_by_id(table: &Table) -> BTreeMap<u64, &ClientRate> {
     let listeners = table.listeners.iter().flatten();
     let rules = listeners.flat_map(|listener| {
         let of_sites = listener.sites.iter().flat_map(|site| {
-            let of_routes = site.routes.iter().flat_map(|route| &route.access);
-            site.access.iter().chain(of_routes)
+            let of_routes = site
+                .routes
+                .iter()
+                .filter_map(|route| route.access.as_deref());
+            site.access.as_deref().into_iter().chain(of_routes)
         });
         listener.access.iter().chain(of_sites)
     });

@@ -26,7 +26,7 @@ pub(super) struct FilePlaces(Arc<BTreeMap<ObjectPath, ObjectPlaces>>);
 #[derive(Debug)]
 struct ObjectPlaces {
     file: Arc<str>,
-    keys: Vec<WrittenKey>,
+    keys: Box<[WrittenKey]>,
 }
 
 impl FilePlaces {

@@ -23,7 +23,8 @@ pub struct Circuit {
     /// The time at which half-open probes were last granted.
     granted: Moment,
     /// Attempts and failures of the last ten seconds, and their sums when they were last counted.
-    window: SlidingCounter,
+    /// Only groups with an error rate count them.
+    window: Option<Box<SlidingCounter>>,
     recent: [u64; 2],
     /// Consecutive health checks that passed.
     passes: u32,
@@ -119,15 +120,18 @@ impl Circuit {
 
     /// Adds attempts, and the failures among them.
     pub fn count(&mut self, attempts: u64, failures: u64, now: Moment) {
+        let window = self.window.get_or_insert_default();
         for (sort, count) in [attempts, failures].into_iter().enumerate() {
             let count = u32::try_from(count).unwrap_or(u32::MAX);
-            self.window.add(now.as_secs(), sort, count);
+            window.add(now.as_secs(), sort, count);
         }
-        self.recent = self.window.sums(now.as_secs());
+        self.recent = window.sums(now.as_secs());
     }
 
     pub fn forget_attempts(&mut self) {
-        self.window.clear();
+        if let Some(window) = &mut self.window {
+            window.clear();
+        }
         self.recent = [0; 2];
     }
 

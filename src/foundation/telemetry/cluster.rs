@@ -28,7 +28,7 @@ impl Default for ClusterStats {
             unsent: Counter::default(),
             received: Counter::default(),
             received_bytes: Counter::default(),
-            rejected: LabelledCounters::new([
+            rejected: LabelledCounters::new(&[
                 "crowded",
                 "foreign",
                 "malformed",

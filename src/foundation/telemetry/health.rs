@@ -8,12 +8,12 @@ use crate::counter::Counter;
 /// Counters for a fixed list of label values.
 #[derive(Debug)]
 pub struct LabelledCounters<const N: usize> {
-    words: [&'static str; N],
+    words: &'static [&'static str; N],
     counts: [Counter; N],
 }
 
 impl<const N: usize> LabelledCounters<N> {
-    pub(super) fn new(words: [&'static str; N]) -> Self {
+    pub(super) fn new(words: &'static [&'static str; N]) -> Self {
         LabelledCounters {
             words,
             counts: std::array::from_fn(|_| Counter::default()),
@@ -60,13 +60,13 @@ pub struct HealthStats {
 impl Default for HealthStats {
     fn default() -> Self {
         HealthStats {
-            agents: LabelledCounters::new(["ok", "not_understood", "unreachable"]),
-            checks: LabelledCounters::new(["failed", "passed"]),
-            scrapes: LabelledCounters::new(["read", "unreachable"]),
-            load_probes: LabelledCounters::new(["ok", "not_understood", "unreachable"]),
-            breakers: LabelledCounters::new(["closed", "half_open", "open"]),
-            heartbeats: LabelledCounters::new(["full", "without_load"]),
-            rejected: LabelledCounters::new([
+            agents: LabelledCounters::new(&["ok", "not_understood", "unreachable"]),
+            checks: LabelledCounters::new(&["failed", "passed"]),
+            scrapes: LabelledCounters::new(&["read", "unreachable"]),
+            load_probes: LabelledCounters::new(&["ok", "not_understood", "unreachable"]),
+            breakers: LabelledCounters::new(&["closed", "half_open", "open"]),
+            heartbeats: LabelledCounters::new(&["full", "without_load"]),
+            rejected: LabelledCounters::new(&[
                 "contradictory",
                 "future",
                 "impossible",
@@ -78,7 +78,7 @@ impl Default for HealthStats {
                 "unauthorized",
                 "unknown",
             ]),
-            transitions: LabelledCounters::new([
+            transitions: LabelledCounters::new(&[
                 "agent",
                 "check",
                 "ejection",
@@ -100,7 +100,7 @@ pub struct EjectionStats {
 impl Default for EjectionStats {
     fn default() -> Self {
         EjectionStats {
-            by_cause: LabelledCounters::new([
+            by_cause: LabelledCounters::new(&[
                 "consecutive_5xx",
                 "consecutive_broken_responses",
                 "consecutive_connect_failures",

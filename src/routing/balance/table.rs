@@ -345,8 +345,8 @@ impl Listener {
 
     /// Returns the access rules for the requests of a route, in their order.
     pub fn access_rules(&self, at: Option<RoutePosition>) -> impl Iterator<Item = &AccessRules> {
-        let for_site = at.and_then(|at| self.site(at).access.as_ref());
-        let for_route = at.and_then(|at| self.route(at).access.as_ref());
+        let for_site = at.and_then(|at| self.site(at).access.as_deref());
+        let for_route = at.and_then(|at| self.route(at).access.as_deref());
         self.access.iter().chain(for_site).chain(for_route)
     }
 
@@ -450,8 +450,8 @@ pub struct Group {
     pub sticky: Option<Sticky>,
     /// The queue in which requests wait while every backend is at a hard limit.
     pub queue: QueueLimit,
-    pub outlier: Outlier,
-    pub retry: Retry,
+    pub outlier: Arc<Outlier>,
+    pub retry: Arc<Retry>,
     /// The retries that one worker may start.
     pub retry_allowance: RetryAllowance,
     /// The time without a response after which a hedge is sent.

@@ -254,7 +254,7 @@ pub fn plan_with_pauses(
         groups: groups.table.clone(),
         session_groups: groups.all.session_groups.clone(),
         moves_connections: rules.iter().any(|rule| rule.on_move == OnMove::Close)
-            || groups.table.iter().any(|group| group.rebalances()),
+            || groups.all.rebalance,
         shards: rules,
         rerouted_at: *rerouted_at,
         spread_percent: config.shutdown.spread_percent,

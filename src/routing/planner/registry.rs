@@ -24,6 +24,7 @@ use weir_balance::admission::token::Issuers;
 use weir_balance::backends::auto_limit::AutoLimit;
 use weir_balance::backends::availability::{AvailabilityBoard, BackendAvailability, GroupStanding};
 use weir_balance::backends::breaker::Overflows;
+use weir_balance::backends::connection_settings::ConnectionSettings;
 use weir_balance::backends::judgement::{GroupHistory, GroupNorm, Norms};
 use weir_balance::backends::limit::LimitCounter;
 use weir_balance::backends::load::{BackendLoad, LoadBoard};
@@ -93,6 +94,8 @@ pub struct Registry {
     norms: Norms,
     /// The hash tables of policies and sticky sessions.
     pub(super) placements: PlacementCache,
+    /// Those of the group that was compiled last.
+    connection_settings: Arc<ConnectionSettings>,
     /// Counters of shard rules in handover, by rule and start of the handover.
     handovers: BTreeMap<(Arc<str>, Duration), PerWorker<HandoverStats>>,
     /// The clients' usage of their limits.
@@ -253,6 +256,7 @@ impl Registry {
             standings: AvailabilityBoard::default(),
             norms: Norms::new(workers),
             placements: PlacementCache::default(),
+            connection_settings: Arc::default(),
             handovers: BTreeMap::new(),
             client_limits: Arc::new(ClientLimits::new(0)),
             issuers: Arc::default(),
@@ -532,6 +536,17 @@ impl Registry {
             }
         });
         (GroupSlot(slot), state.clone())
+    }
+
+    /// Returns the settings of the previous group instead, if those are equal.
+    pub(super) fn share_connection_settings(
+        &mut self,
+        settings: ConnectionSettings,
+    ) -> Arc<ConnectionSettings> {
+        if *self.connection_settings != settings {
+            self.connection_settings = Arc::new(settings);
+        }
+        Arc::clone(&self.connection_settings)
     }
 
     /// Creates a policy for these backends, once all backends are claimed.

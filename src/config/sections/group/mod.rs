@@ -187,7 +187,7 @@ section! {
         /// unless they have a port of their own; load probes and metrics must have a port of their
         /// own. Not available with TLS to the backends.
         proxy_protocol: Option<ProxyProtocol>, like "v2";
-        timeouts: GroupTimeouts;
+        timeouts: Arc<GroupTimeouts>;
         limits: GroupLimits;
         request: Arc<RequestRules>;
         response: Arc<ResponseRules>;

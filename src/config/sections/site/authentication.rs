@@ -25,12 +25,12 @@ one_of! {
         Basic(BasicAuth) = "basic_auth", like { users = "${file:/etc/weir/users}" };
         /// Another service decides about each request, as with auth_request in nginx and
         /// forwardAuth in Traefik.
-        Forward(ForwardAuth) = "forward_auth", like {
+        Forward(Arc<ForwardAuth>) = "forward_auth", like {
             url = "http://127.0.0.1:9091/verify", set_header = ["remote-user"]
         };
         /// Clients need a JSON web token in "Authorization: Bearer" (RFC 6750), with a valid
         /// signature and an exp in the future. Others get 401.
-        Jwt(JwtAuth) = "jwt", like { issuer = "https://login.example.org", audience = "shop" };
+        Jwt(Arc<JwtAuth>) = "jwt", like { issuer = "https://login.example.org", audience = "shop" };
     }
 }
 

@@ -224,7 +224,7 @@ impl SiteConfig {
             .flat_map(|route| &mut route.authentication)
             .chain(&mut self.authentication)
             .filter_map(|login| match login {
-                Authentication::Forward(service) => Some(service),
+                Authentication::Forward(service) => Some(Arc::make_mut(service)),
                 Authentication::Basic(_) | Authentication::Jwt(_) => None,
             })
     }

@@ -268,7 +268,7 @@ one_of! {
 }
 
 /// A pattern for the host of a request.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum HostPattern {
     /// This name (lower case, no final dot) or address (IPv6 without brackets).
     Exact(String),

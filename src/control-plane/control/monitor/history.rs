@@ -70,7 +70,8 @@ pub(super) struct NodeStatistics {
 #[derive(Default)]
 pub(super) struct MonitorHistory {
     pub(super) nodes: BTreeMap<Arc<str>, NodeStatistics>,
-    pub(super) backends: BTreeMap<u64, BackendStatistics>,
+    /// Boxed, because a third of each node of the map is empty.
+    pub(super) backends: BTreeMap<u64, Box<BackendStatistics>>,
 }
 
 impl BackendStatistics {
@@ -151,9 +152,8 @@ fn response_sums<'f>(all: impl Iterator<Item = &'f SharedBackendStats>) -> (u32,
 impl MonitorHistory {
     /// Adds a backend, unless it is known already.
     pub(super) fn add(&mut self, key: u64, place: &BackendPlace) {
-        self.backends
-            .entry(key)
-            .or_insert_with(|| BackendStatistics {
+        self.backends.entry(key).or_insert_with(|| {
+            Box::new(BackendStatistics {
                 place: place.clone(),
                 own: SharedBackendStats {
                     key,
@@ -163,7 +163,8 @@ impl MonitorHistory {
                 bursts: BTreeMap::new(),
                 validity: BELIEVED_FOR,
                 series: Series::default(),
-            });
+            })
+        });
     }
 
     /// Stores a node's statistics of a backend. Returns false if the backend is unknown here; the

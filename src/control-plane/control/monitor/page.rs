@@ -53,6 +53,7 @@ impl MonitorHistory {
         let mut backends: Vec<&BackendStatistics> = self
             .backends
             .values()
+            .map(Box::as_ref)
             .filter(|backend| {
                 is_wanted(query.group.as_deref(), &backend.place.group)
                     && is_wanted(query.backend.as_deref(), &backend.place.id)

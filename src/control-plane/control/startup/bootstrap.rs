@@ -264,6 +264,12 @@ async fn settle(
         tracing::warn!("hash_seed differs from that of the old process: most hashed keys move");
     }
     file.document.share_with(&stored);
+    // Nothing reads a store in memory again, so it need not keep a copy of every object.
+    let store = if lasting {
+        store
+    } else {
+        Arc::new(MemoryStore::after(revision))
+    };
     Ok(InitialConfig {
         store,
         lasting,

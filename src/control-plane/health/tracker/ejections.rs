@@ -152,7 +152,7 @@ pub(crate) fn recall_needed(
             continue;
         };
         let others_respond =
-            has_responsive_backend(group, &ConsecutiveLimits::from(&group.outlier));
+            has_responsive_backend(group, &ConsecutiveLimits::from(&*group.outlier));
         let is_strained = strains
             .entry(group.slot)
             .or_insert_with(|| GroupStrain::new(group, now))

@@ -122,7 +122,7 @@ pub(crate) fn publish(event: CircuitEvent, group: &Group, origin: Duration, stat
 /// Returns whether a backend of the group responds, as far as several clients can tell.
 fn responds(group: &Group) -> bool {
     let limits = ConsecutiveLimits {
-        few_clients: ConsecutiveLimits::from(&group.outlier).few_clients,
+        few_clients: ConsecutiveLimits::from(&*group.outlier).few_clients,
         ..ConsecutiveLimits::from(&Outlier::default())
     };
     has_responsive_backend(group, &limits)

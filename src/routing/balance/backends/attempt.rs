@@ -925,7 +925,7 @@ impl Group {
         probe: &mut HalfOpenProbe,
         passed: bool,
     ) -> Option<HealthReport> {
-        let limits = ConsecutiveLimits::from(&self.outlier);
+        let limits = ConsecutiveLimits::from(&*self.outlier);
         let counts = passed
             || !backend.standing.is_half_open()
             || backend.standing.failures_in_row(&limits) > 0;

@@ -45,16 +45,7 @@ impl ConnectionSettings {
             breaker,
             idle_connections_max,
             limits: GroupLimits { head_bytes },
-            timeouts:
-                GroupTimeouts {
-                    idle,
-                    tcp_keepalive,
-                    connect: _,
-                    response: _,
-                    tunnel: _,
-                    half_closed: _,
-                    removed: _,
-                },
+            timeouts,
             // Part of `http2_limits`.
             protocol: _,
             http2: _,
@@ -102,6 +93,15 @@ impl ConnectionSettings {
             scrape: _,
             sticky: _,
         } = group;
+        let GroupTimeouts {
+            idle,
+            tcp_keepalive,
+            connect: _,
+            response: _,
+            tunnel: _,
+            half_closed: _,
+            removed: _,
+        } = &**timeouts;
         let prefixes = source.iter().map(|network| (network.address, network.bits));
         ConnectionSettings {
             sources: SourceAddresses::from_prefixes(prefixes),

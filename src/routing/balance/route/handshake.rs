@@ -200,7 +200,9 @@ impl Listener {
     ) -> Result<(), Denial> {
         let is_http = self.config.protocol == Protocol::Http;
         let for_listener = if is_http { self.access.as_ref() } else { None };
-        let mut rules = for_listener.into_iter().chain(&self.site(at).access);
+        let mut rules = for_listener
+            .into_iter()
+            .chain(self.site(at).access.as_deref());
         rules
             .try_for_each(|rules| rules.check_connection(client, now_micros))
             .map_err(|by| by.denial)

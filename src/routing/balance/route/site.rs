@@ -51,7 +51,7 @@ pub struct Site {
     /// The access log for its requests.
     pub log: SiteLog,
     /// The clients that may use the site.
-    pub access: Option<AccessRules>,
+    pub access: Option<Box<AccessRules>>,
     /// True if the site or one of its routes has access rules or authentication, or CORS, whose
     /// preflights are served between the two. Identity headers and closed routes count too.
     pub has_access_rules: bool,
@@ -71,7 +71,7 @@ pub struct Route {
     pub redirect: Option<Box<RedirectTarget>>,
     pub rules: Option<Arc<MessageRules>>,
     pub responses: RouteResponses,
-    pub limits: Option<RouteLimits>,
+    pub limits: Option<Box<RouteLimits>>,
     pub mirrors: Box<[Mirror]>,
     /// True if a complete request goes on after its client has left.
     pub ignores_client_abort: bool,
@@ -85,7 +85,7 @@ pub struct Route {
     pub request_buffering: Option<BufferLimit>,
     /// The setting of the route or its site; `None` if that of the group applies.
     pub response_buffering: Option<BufferLimit>,
-    pub access: Option<AccessRules>,
+    pub access: Option<Box<AccessRules>>,
     pub authentication: Option<Arc<AuthRules>>,
     pub account: RouteAccount,
 }

@@ -17,7 +17,7 @@ use weir_balance::table::{Backend, Group, Tier};
 use weir_base::id::GroupSlot;
 use weir_config::{
     BACKENDS_MAX, BackendAddress, BackendConfig, Capacity, Config, GroupConfig, GroupRef,
-    HostAddress, ObjectList, OwnInterfaces, RequestsMax, Retry, Switch, TableSpace, is_trial_name,
+    HostAddress, ObjectList, OwnInterfaces, RequestsMax, Switch, TableSpace, is_trial_name,
 };
 use weir_hashing::hash_key;
 
@@ -70,6 +70,8 @@ pub(super) struct AllGroups {
     pub(super) certificate_headers: Vec<(GroupRef, Arc<str>)>,
     /// One group for each way of marking session ids.
     pub(super) session_groups: Vec<Arc<Group>>,
+    /// True if some group has `rebalance_connections`.
+    pub(super) rebalance: bool,
     /// True if backends are left out because the table has no room for them.
     are_cut: bool,
 }
@@ -291,6 +293,7 @@ impl CompiledGroups {
             if group.whole.session_marks().is_some() {
                 with_marks.push(&group.whole);
             }
+            all.rebalance |= group.whole.rebalances();
             all.are_cut |= group.is_cut;
         }
         // Positions depend on the changes that a node has seen, but all nodes must choose alike.
@@ -313,6 +316,7 @@ impl CompiledGroup {
         self.warnings.is_empty()
             && !self.replaces_path
             && !self.is_cut
+            && !self.whole.rebalances()
             && self.whole.session_marks().is_none()
             && self
                 .whole
@@ -464,7 +468,7 @@ fn plan_group(
             waiting: state.waiting,
         },
         outlier: policies::compile_outlier(group),
-        retry: Retry::clone(&group.retry),
+        retry: Arc::clone(&group.retry),
         retry_allowance: RetryAllowance::for_worker(&group.retry, registry.workers()),
         hedge: group.hedge,
         breaker: CircuitBreaker {
@@ -476,7 +480,7 @@ fn plan_group(
         auto_limit,
         standing: state.standing,
         backends,
-        connection: Arc::new(ConnectionSettings::for_group(group)),
+        connection: registry.share_connection_settings(ConnectionSettings::for_group(group)),
         http2: group.http2_limits(),
         proxy_protocol: group.proxy_protocol,
         rules: MessageRules::new(&group.request, &group.response),
@@ -484,7 +488,7 @@ fn plan_group(
         norm: state.norm,
         history: state.history,
         key_seed: hash_key(hash_seed, format!("group/{}", group.hash_name).as_bytes()),
-        timeouts: group.timeouts,
+        timeouts: *group.timeouts,
         retries_max: group.retries,
         idle_connections_max: group.idle_connections_max,
         reuse: group.reuse,
@@ -605,6 +609,20 @@ mod tests {
     use crate::compile::plan;
     use crate::discovered::{Resolved, SrvTarget};
     use crate::registry::Registry;
+
+    #[test]
+    fn table_moves_connections_while_a_group_rebalances() {
+        let mut registry = Registry::new(1);
+        let keys = ["", "rebalance_connections = '1m'", "retries = 1"];
+        for (epoch, key) in (1..).map(Epoch).zip(keys) {
+            let text = format!(
+                "[[site]]\ngroup = 'app'\n[[group]]\nname = 'app'\nbackends = '10.0.0.1:80'\n{key}"
+            );
+            let config = weir_config::load(&text, "weir.toml").unwrap();
+            let table = plan(&config, &Resolved::default(), epoch, &mut registry).table;
+            assert_eq!(table.moves_connections, epoch == Epoch(2));
+        }
+    }
 
     #[test]
     fn each_srv_priority_takes_space_for_its_hash_table() {

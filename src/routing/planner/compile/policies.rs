@@ -20,10 +20,10 @@ pub(super) fn compile(
 
 /// Returns the rules by which traffic judges backends. With `failover` it does not: nodes would
 /// disagree, and clients could cause a switch.
-pub(super) fn compile_outlier(group: &GroupConfig) -> Outlier {
-    let mut outlier = Outlier::clone(&group.outlier);
+pub(super) fn compile_outlier(group: &GroupConfig) -> Arc<Outlier> {
+    let mut outlier = Arc::clone(&group.outlier);
     if group.policy == PolicyKind::Failover {
-        outlier.max_ejection_percent = 0;
+        Arc::make_mut(&mut outlier).max_ejection_percent = 0;
     }
     outlier
 }

@@ -315,7 +315,8 @@ fn compile_site(
     }
     let for_site = MessageRules::new(&site.request, &site.response);
     let authenticates = routes.iter().any(|route| route.authentication.is_some());
-    let access = access::for_site(site, routes[rest as usize].account.serial, registry);
+    let access =
+        access::for_site(site, routes[rest as usize].account.serial, registry).map(Box::new);
     let restricts = access.is_some() || routes.iter().any(|route| route.access.is_some());
     let has_cors = routes.iter().any(|route| route.responses.cors.is_some());
     let compresses = routes
@@ -467,7 +468,7 @@ fn compile_route(
         },
         rules: MessageRules::new(&route.request, &route.response),
         responses: compile_responses(site, route, action),
-        limits: (limits != RouteLimits::default()).then_some(limits),
+        limits: (limits != RouteLimits::default()).then(|| Box::new(limits)),
         mirrors: site
             .route_mirrors(route)
             .filter_map(|config| {
@@ -483,7 +484,7 @@ fn compile_route(
         body_timeout: route.timeouts.body.unwrap_or(site.timeouts.body),
         request_buffering: route.request_buffering.or(site.request_buffering),
         response_buffering: route.response_buffering.or(site.response_buffering),
-        access: access::for_route(site, route, &name, account.serial, registry),
+        access: access::for_route(site, route, &name, account.serial, registry).map(Box::new),
         authentication: authentication
             .map(|method| Arc::new(AuthRules::new(method, shared, &registry.issuers))),
         account,

@@ -37,10 +37,10 @@ pub(super) fn explain(
         let site = listener.site(at);
         let route = listener.route(at);
         let name = format!("site {}", site.name());
-        levels.push((name, site.access.as_ref(), &site.config.rate_limits));
+        levels.push((name, site.access.as_deref(), &site.config.rate_limits));
         if let Some(config) = site.config.routes.get(at.route as usize) {
             let name = format!("route {}", route.name);
-            levels.push((name, route.access.as_ref(), &config.rate_limits));
+            levels.push((name, route.access.as_deref(), &config.rate_limits));
         }
         let rules = route.authentication.as_ref();
         explanation.authentication = rules.map(|rules| match rules.method {

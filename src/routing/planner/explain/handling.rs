@@ -32,7 +32,7 @@ pub(super) fn explain(
             sentences.push(format!("mirror: group {name} gets {}", mirror.config));
         }
     }
-    let retries = route.limits.and_then(|limits| limits.retries);
+    let retries = route.limits.as_ref().and_then(|limits| limits.retries);
     if retries.unwrap_or(group.retries_max) > 0 && group.retry.keeps_requests() {
         if group.retry.retries_non_idempotent() {
             sentences.push("retries: also of POST and other non-idempotent methods".to_owned());

@@ -120,8 +120,12 @@ async fn node(store: &Shared) -> Asleep {
 /// Returns a store with the content that `node` starts with.
 async fn filled() -> Shared {
     let store = Shared::new();
-    let other = start(|initial| initial).await;
-    let content = other.control.store.load().await.unwrap();
+    let mut content = Content::default();
+    start(|initial| {
+        content.clone_from(&initial.states[0]);
+        initial
+    })
+    .await;
     let records = content.records.into_iter();
     let writes = records.map(|(key, record)| (key, Some(record))).collect();
     store.inner.commit(Revision(0), writes).await.unwrap();

@@ -23,12 +23,12 @@ pub struct BackendDrains {
     /// Configured terms of the operator's drain.
     pub(crate) terms: DrainTerms,
     /// The drain by each of [`SOURCES`].
-    drains: [Option<Drain>; 3],
+    drains: [Option<Box<Drain>>; 3],
 }
 
 impl BackendDrains {
     pub(super) fn new(terms: DrainTerms) -> BackendDrains {
-        let drains = [None; 3];
+        let drains = Default::default();
         BackendDrains { terms, drains }
     }
 
@@ -40,14 +40,21 @@ impl BackendDrains {
                 HealthSource::Operator => self.terms,
                 _ => DrainTerms::default(),
             };
-            *drain = (opinions.admin_state_from(source) == OperatorState::Drain)
-                .then(|| Drain::follow(*drain, terms, timeout, context.unix));
+            let before = drain.take().map(|drain| *drain);
+            if opinions.admin_state_from(source) == OperatorState::Drain {
+                *drain = Some(Box::new(Drain::follow(
+                    before,
+                    terms,
+                    timeout,
+                    context.unix,
+                )));
+            }
         }
     }
 
     /// Returns when the operator's drain began, as the time since 1970.
     pub(super) fn started_at(&self) -> Option<Duration> {
-        self.drains[0].map(|drain| drain.started_at)
+        self.drains[0].as_ref().map(|drain| drain.started_at)
     }
 
     /// Restores the start of an operator's drain that began before this process. A configured start
@@ -79,8 +86,8 @@ impl BackendDrains {
     pub fn first(&self) -> Option<(HealthSource, Drain)> {
         SOURCES
             .into_iter()
-            .zip(self.drains)
-            .filter_map(|(source, drain)| Some((source, drain?)))
+            .zip(&self.drains)
+            .filter_map(|(source, drain)| Some((source, *drain.as_deref()?)))
             .min_by_key(|(_, drain)| drain.until.unwrap_or(Duration::MAX))
     }
 }

@@ -2,6 +2,8 @@
 
 mod backups;
 
+use std::sync::Arc;
+
 use weir_config::{BreakerConfig, PolicyKind};
 use weir_telemetry::stats::{BackendStats, PerWorker};
 
@@ -658,7 +660,7 @@ fn permits_of_a_request_are_free_when_it_ends() {
 #[test]
 fn backend_that_got_the_request_stays_excluded_after_a_pause_without_same_backend() {
     let mut case = Case::new(2);
-    case.group.retry.same_backend = false;
+    Arc::make_mut(&mut case.group.retry).same_backend = false;
     let first = case.send().backend;
     case.attempts.failed(first, Fault::UpstreamAborted);
     let refusing = case.send_in_vain();

@@ -116,7 +116,7 @@ impl Group {
         client: ClientMark,
     ) -> Option<EjectionCause> {
         let backend = self.backends.get(index.index())?;
-        let limits = &ConsecutiveLimits::from(&self.outlier);
+        let limits = &ConsecutiveLimits::from(&*self.outlier);
         if result != ExchangeResult::ConnectFailed {
             let more = backend.standing.discount(client, limits);
             let stats = backend.stats.for_worker(worker);
@@ -159,7 +159,7 @@ impl Group {
     /// Returns the share of the other backends that have a run of failures at least as long as this
     /// one.
     fn share_alike(&self, index: BackendIndex, row: &FailureRun) -> f64 {
-        let limits = &ConsecutiveLimits::from(&self.outlier);
+        let limits = &ConsecutiveLimits::from(&*self.outlier);
         let mut others = 0_u32;
         let mut alike = 0_u32;
         for (at, backend) in (0..).zip(&self.backends) {

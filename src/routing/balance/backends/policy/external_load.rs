@@ -13,6 +13,7 @@
 //! share it. A used probe is not removed, because the requests that this node has sent since then
 //! are counted exactly.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use crate::backends::load::STAMP_MICROS;
@@ -36,8 +37,8 @@ const TOLD_SHARE: f32 = 1.0 / 64.0;
 #[derive(Default)]
 pub(super) struct Outside {
     /// The index of a probed backend in the lower half, the stamp in the upper half; 0 before the
-    /// first probe.
-    probed: [AtomicU64; PROBED],
+    /// first probe. Most groups have no probes.
+    probed: OnceLock<Box<[AtomicU64; PROBED]>>,
     next: AtomicU32,
     /// Mean requests in flight at one backend, from this node and from others, two f32.
     means: AtomicU64,
@@ -51,7 +52,7 @@ impl Outside {
         let at = self.next.load(Relaxed);
         self.next.store(at.wrapping_add(1), Relaxed);
         let word = u64::from(now) << 32 | u64::from(index);
-        self.probed[at as usize % PROBED].store(word, Relaxed);
+        self.probed.get_or_init(Box::default)[at as usize % PROBED].store(word, Relaxed);
     }
 
     /// Records the requests in flight at a backend, from this node and from others.
@@ -84,7 +85,9 @@ impl Outside {
     /// Returns the recently probed backends, beginning with a random one.
     pub(super) fn fresh(&self, random: u64, now: u32) -> impl Iterator<Item = u32> {
         let start = random as usize % PROBED;
-        let words = (0..PROBED).map(move |step| self.probed[(start + step) % PROBED].load(Relaxed));
+        let words = self.probed.get().into_iter().flat_map(move |probed| {
+            (0..PROBED).map(move |step| probed[(start + step) % PROBED].load(Relaxed))
+        });
         words.filter_map(move |word| {
             let fresh = word != 0 && age((word >> 32) as u32, now) <= FRESH;
             fresh.then_some(word as u32)

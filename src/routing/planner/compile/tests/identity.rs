@@ -170,7 +170,10 @@ fn rate_limits_follow_renames_and_stay_apart_from_those_of_the_old_name() {
     let ([before, after, last], _) = plans([text, renamed.clone(), renamed + &other]);
     let ids = |plan| -> Vec<u64> {
         let listener = first_listener(plan);
-        let of_sites = listener.sites.iter().flat_map(|site| &site.access);
+        let of_sites = listener
+            .sites
+            .iter()
+            .filter_map(|site| site.access.as_deref());
         let rules = listener.access.iter().chain(of_sites);
         let ids = rules.map(|rules| rules.rates()[0].id());
         ids.chain(rate_ids(route(plan, "/a"))).collect()

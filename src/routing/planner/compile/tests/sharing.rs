@@ -328,7 +328,7 @@ fn describe_listeners(table: &Table) -> Vec<String> {
             .map(|(at, site)| {
                 let routes = site.routes.iter().map(|route| {
                     let serial = route.account.serial;
-                    (&route.name, route.destination, serial, route.limits)
+                    (&route.name, route.destination, serial, &route.limits)
                 });
                 let tls = listener.tls_by_site.as_ref().map(|tls| tls.sites[at]);
                 let (redirect, guards) = (site.to_https, site.path_guard);

@@ -14,7 +14,8 @@ fn group(backends: usize, outlier: Outlier) -> Group {
         outlier: Outlier {
             clients_min: 1,
             ..outlier
-        },
+        }
+        .into(),
         ..even(PolicyKind::RoundRobin, backends)
     }
 }

@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use weir_base::drain::DrainTerms;
 use weir_base::id::{BackendSlot, GroupSlot, WorkerId};
-use weir_config::{Queue, Retry};
+use weir_config::Queue;
 use weir_hashing::{PlacementCache, hash_key};
 use weir_telemetry::stats::PerWorker;
 
 use super::*;
 use crate::backends::availability::{Availability, GroupStanding};
 use crate::backends::breaker::CircuitBreaker;
-use crate::backends::judgement::outlier::Outlier;
 use crate::backends::judgement::{GroupHistory, Norms};
 use crate::backends::limit::{Limited, QueueLimit};
 use crate::backends::queue::WaitQueue;
@@ -145,8 +144,8 @@ fn group_of(
             waiting: WaitQueue::default(),
             fairness: Fairness::default(),
         },
-        outlier: Outlier::default(),
-        retry: Retry::default(),
+        outlier: Arc::default(),
+        retry: Arc::default(),
         retry_allowance: RetryAllowance::default(),
         hedge: None,
         breaker: CircuitBreaker::default(),
