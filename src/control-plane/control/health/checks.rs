@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use hyper::body::Incoming;
 use regex::bytes::{Regex, RegexBuilder};
 use rustix::io::Errno;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use tokio_rustls::{TlsConnector, rustls};
 use weir_balance::table::{BackendTls, Group};
 use weir_base::address::Address;
@@ -33,6 +34,7 @@ use weir_health::status::{
 };
 use weir_host::http_client::{HttpConnection, HttpStream, next_frame};
 use weir_http::proxy_protocol::{ProxyVersion, write_proxy_header};
+use weir_runtime::clock::peer_timeout_at;
 use weir_tls::TlsError;
 
 use crate::health::fetch::open;
@@ -140,7 +142,8 @@ impl HealthCheck {
             protocol,
             deadline: began + within,
         };
-        match timeout_at(call.deadline, self.ask(&call, tls.map(|tls| &**tls))).await {
+        let asking = pin!(self.ask(&call, tls.map(|tls| &**tls)));
+        match peer_timeout_at(call.deadline, asking).await {
             Ok(Ok(())) => Ok(began.elapsed()),
             Ok(Err(reason)) => Err(reason),
             Err(_) => Err(TIMED_OUT.into()),
@@ -325,7 +328,7 @@ async fn converse(
             if seen.len() >= CHECK_BODY_BYTES_MAX || reads >= READS_MAX {
                 return Err(mismatch().into());
             }
-            match timeout_at(deadline, stream.read_buf(&mut seen)).await {
+            match peer_timeout_at(deadline, pin!(stream.read_buf(&mut seen))).await {
                 Ok(Ok(1..)) => reads += 1,
                 Ok(_) | Err(_) if reads > 0 => return Err(mismatch().into()),
                 Ok(_) => {

@@ -4,16 +4,21 @@
 //! request to one of them waits for ever. Here each attempt has a time limit, and a member that
 //! exceeds it is replaced by the next in the list. The caller decides whether a request may be
 //! repeated.
+//!
+//! A node that starts without a copy would exit if a request failed. So it repeats those that time
+//! out for a while.
 
 use std::future::Future;
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 use weir_config::{Password, Secret, StoreConfig};
+use weir_runtime::clock::peer_timeout_at;
 use weir_runtime::fs::files::read_secret;
 
 use super::client::{Error, EtcdClient, Options};
@@ -22,6 +27,9 @@ use super::client::{Error, EtcdClient, Options};
 /// one member. This leaves time for a second member, and with the default timeout a node that has
 /// lost etcd rejects a change within 2 s.
 const TIMEOUTS_MAX_TENTHS: u32 = 18;
+
+/// Time for which a node that cannot start without etcd repeats a request that times out.
+const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The error of an etcd whose database is full, with the remedy.
 pub(super) const FULL: &str = "the database of etcd has reached its quota: compact and defragment \
@@ -50,6 +58,7 @@ impl EtcdError {
 pub(super) struct EtcdMembers {
     settings: StoreConfig,
     chosen: AtomicUsize,
+    is_patient: AtomicBool,
     /// The connection in use, with the number of its member.
     client: Mutex<Option<(usize, EtcdClient)>>,
 }
@@ -59,6 +68,7 @@ impl EtcdMembers {
         EtcdMembers {
             settings,
             chosen: AtomicUsize::new(0),
+            is_patient: AtomicBool::new(false),
             client: Mutex::new(None),
         }
     }
@@ -72,8 +82,37 @@ impl EtcdMembers {
     }
 
     /// Returns the time after which a request that begins now is not sent again.
-    pub(super) fn deadline(&self) -> Instant {
+    fn deadline(&self) -> Instant {
         Instant::now() + self.settings.timeout * TIMEOUTS_MAX_TENTHS / 10
+    }
+
+    /// Sets whether requests that time out are repeated for as long as [`PATIENCE`].
+    pub(super) fn set_patient(&self, is_patient: bool) {
+        self.is_patient.store(is_patient, Ordering::Relaxed);
+    }
+
+    /// Yields the deadline for each attempt at a request that is sent `most` times to each member.
+    pub(super) fn attempts(&self, most: usize) -> impl Iterator<Item = Instant> {
+        let is_patient = self.is_patient.load(Ordering::Relaxed);
+        let mut began = Instant::now();
+        let mut deadline = self.deadline();
+        if is_patient {
+            deadline = deadline.max(began + PATIENCE);
+        }
+        let mut left = most * self.count();
+        std::iter::from_fn(move || {
+            let now = Instant::now();
+            if now >= deadline {
+                return None;
+            }
+            if is_patient && now >= began + self.settings.timeout {
+                tracing::warn!("etcd has not responded in time, trying again");
+            } else {
+                left = left.checked_sub(1)?;
+            }
+            began = now;
+            Some(deadline)
+        })
     }
 
     /// Returns a number that changes whenever another member is chosen.
@@ -112,8 +151,7 @@ impl EtcdMembers {
         self.within_timeout(member, deadline, request(client)).await
     }
 
-    /// Sends a request to one member after the other until [`EtcdMembers::deadline`]. The request
-    /// must be safe to repeat.
+    /// Sends a request to one member after the other. The request must be safe to repeat.
     pub(super) async fn ask_all<T, F>(
         &self,
         request: impl Fn(EtcdClient) -> F,
@@ -122,11 +160,7 @@ impl EtcdMembers {
         F: Future<Output = Result<T, Error>>,
     {
         let mut last = EtcdError::Away("no member to query".to_owned());
-        let deadline = self.deadline();
-        for _ in 0..self.count() {
-            if Instant::now() >= deadline {
-                break;
-            }
+        for deadline in self.attempts(1) {
             match self.ask_until(deadline, &request).await {
                 Ok(response) => return Ok(response),
                 Err(away @ EtcdError::Away(_)) => last = away,
@@ -167,7 +201,13 @@ impl EtcdMembers {
         let left = deadline.saturating_duration_since(Instant::now());
         let limit = self.settings.timeout.min(left);
         let name = self.name(member);
-        let error = match timeout(limit, response).await {
+        // The last attempt ends on time, because a client may be waiting for it.
+        let result = if limit == left {
+            timeout(limit, response).await
+        } else {
+            peer_timeout_at((Instant::now() + limit).into(), pin!(response)).await
+        };
+        let error = match result {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(Error::Response(why))) if why.contains("database space exceeded") => {
                 EtcdError::Full(format!("{name}: {FULL}"))
@@ -292,9 +332,34 @@ async fn read_tls(ca: &Path, settings: &StoreConfig) -> Result<ClientTlsConfig, 
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
+
+    #[tokio::test]
+    async fn patient_node_repeats_only_requests_that_time_out() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let members = EtcdMembers::new(StoreConfig {
+            etcd: vec![format!("http://{}", listener.local_addr().unwrap())],
+            timeout: Duration::from_millis(20),
+            ..StoreConfig::default()
+        });
+        let ask = async || {
+            let asked = &AtomicUsize::new(0);
+            let response = members.ask_all(|_| async {
+                if asked.fetch_add(1, Ordering::Relaxed) < 3 {
+                    std::future::pending::<()>().await;
+                }
+                Ok(())
+            });
+            response.await
+        };
+        assert!(ask().await.is_err());
+        members.set_patient(true);
+        assert!(ask().await.is_ok());
+        drop(listener);
+        members.disconnect();
+        let began = Instant::now();
+        assert!(ask().await.is_err() && began.elapsed() < PATIENCE);
+    }
 
     #[tokio::test]
     async fn error_of_concurrent_requests_names_the_member_that_failed_and_the_cause() {

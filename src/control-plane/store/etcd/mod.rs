@@ -254,6 +254,7 @@ impl Store for Etcd {
     }
 
     fn follow(&self) -> Option<Following> {
+        self.shared.members.set_patient(false);
         let following = Following {
             feed: self.shared.feed.subscribe(),
             stats: Arc::clone(&self.shared.stats),
@@ -345,10 +346,15 @@ impl Shared {
         }
     }
 
-    /// Reads etcd until this node may rely on its state.
+    /// Reads etcd until this node, which cannot start without it, may rely on its state.
     async fn look_until_settled(&self) -> Result<(), StoreError> {
+        self.members.set_patient(true);
         loop {
+            let member = self.members.chosen();
             let head = self.read_head().await?;
+            if self.members.chosen() != member {
+                self.settling().record(ReadOutcome::Failed, Instant::now());
+            }
             let outcome = if head.kvs.is_empty() {
                 ReadOutcome::Empty
             } else {
@@ -486,11 +492,7 @@ impl Shared {
         let made = self.make(known, writes, is_rewrite).await?;
         let txn = made.txn(self, known.head_at.unwrap_or_default())?;
         let mut last = String::new();
-        let deadline = self.members.deadline();
-        for _ in 0..SENDS_MAX * self.members.count() {
-            if Instant::now() >= deadline {
-                break;
-            }
+        for deadline in self.members.attempts(SENDS_MAX) {
             let txn = txn.clone();
             let asked = self
                 .members
