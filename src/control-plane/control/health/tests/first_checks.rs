@@ -1,5 +1,11 @@
 //! New backends before their first result, and the roles that checks find.
 
+use std::task::Waker;
+
+use weir_balance::backends::queue::claim::{Claim, UrlName};
+use weir_balance::backends::queue::{SubqueueId, TicketRequest, Waiter, Wakeups};
+use weir_base::slab::Key;
+use weir_config::{Priority, QueueOrder};
 use weir_health::status::{BackendRole, NO_LOCAL_RESOURCES};
 
 use super::*;
@@ -50,6 +56,35 @@ fn group_opens_as_soon_as_all_backends_have_a_result() {
     world.end_check(2, Ok(()));
     assert_eq!(world.gates(), "o-o");
     assert!(!world.group().standing.awaits_checks());
+}
+
+/// With the queue off, a request behind one that was held would otherwise be rejected.
+#[test]
+fn requests_may_wait_until_those_that_were_held_have_left_the_queue_but_not_for_ever() {
+    for leaves in [true, false] {
+        let mut world = World::new(&format!("{ONE}{CHECK}"));
+        let request = TicketRequest {
+            subqueue: SubqueueId::new(world.group().slot),
+            waiter: Waiter::Client(Key::new(1, 0)),
+            claim: Claim::anonymous(Priority::Normal),
+            url: UrlName::default(),
+            order: QueueOrder::Auto,
+            now_micros: 0,
+        };
+        let wakeups = Wakeups::new(Waker::noop().clone());
+        let ticket = world.group().queue.waiting.enter(request, &wakeups, 1);
+        world.end_check(0, Ok(()));
+        world.hang(2 * TICK);
+        assert_eq!(world.gates(), "o");
+        assert!(world.group().standing.awaits_checks());
+        if leaves {
+            drop(ticket);
+            world.hang(TICK);
+        } else {
+            world.hang(SECOND);
+        }
+        assert!(!world.group().standing.awaits_checks());
+    }
 }
 
 #[test]
