@@ -26,6 +26,7 @@ pub mod quota;
 mod receive_window;
 pub mod shared_checks;
 mod state;
+mod suspension;
 mod swim;
 #[cfg(test)]
 mod tests;

@@ -3,9 +3,9 @@
 //!
 //! A received datagram is decrypted, checked for replay, and passed to SWIM or read as a report of
 //! its sender. A datagram to be sent is numbered and encrypted. A node whose state changes reports
-//! the new state to all others at once, again after 50 ms, and then at doubling intervals up to a
-//! second. These reports also show that the node is alive, as SWIM's probes do, and make up for
-//! reports that were lost.
+//! the new state to all others at once, again after 50 ms (later in a large cluster), and then at
+//! doubling intervals up to a second. These reports also show that the node is alive, as SWIM's
+//! probes do, and make up for reports that were lost.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -34,6 +34,10 @@ use crate::messages::rate_message;
 /// Shortest and longest interval between two reports of the same state.
 const TELL_FIRST: Duration = Duration::from_millis(50);
 const TELL_LAST: Duration = Duration::from_secs(1);
+
+/// The shortest interval is at least this long for each other node, because all nodes report a
+/// change at the same time.
+const TELL_FIRST_PER_PEER: Duration = Duration::from_millis(10);
 
 /// Interval between `Hello` messages to the seed addresses: while no other node is known, and
 /// afterwards. The version of this node is sent at the same times.
@@ -183,12 +187,11 @@ impl Membership {
 
     /// Sets the state that this node reports. An important change is sent at once.
     pub fn set_state(&mut self, state: NodeState, now: Moment) {
-        let news = state.is_news(&self.state);
+        let news = state.is_news(&self.state) && !state.is_in_transition(&self.state);
         let versions = self.state.versions;
         self.state = NodeState { versions, ..state };
         if news {
-            self.tell_pause = TELL_FIRST;
-            self.send_state(now);
+            self.send_news(now);
         }
     }
 
@@ -324,8 +327,7 @@ impl Membership {
                 if known > self.me.generation && known <= highest {
                     let me = self.me.after(known);
                     self.swim.become_member(me.clone(), now);
-                    self.me = me;
-                    self.ask_at = now;
+                    self.continue_as(me, now);
                 }
             }
             DatagramKind::Slots => {
@@ -354,7 +356,8 @@ impl Membership {
 
     /// Performs all actions whose time has come.
     pub fn handle_deadline(&mut self, now: Moment) {
-        self.swim.handle_deadline(now);
+        self.swim
+            .handle_deadline(|member| self.peers.alive_until(member), now);
         self.follow_swim(now);
         if self.ask_at <= now {
             self.ask(now);
@@ -463,11 +466,20 @@ impl Membership {
             }
         }
         // The report that a node got when it joined may have been lost.
-        self.send_version();
+        self.say(None, DatagramKind::Version, &NodeVersion::own().bytes());
     }
 
-    fn send_version(&mut self) {
-        self.say(None, DatagramKind::Version, &NodeVersion::own().bytes());
+    /// Begins a new generation, about which the other nodes know nothing yet.
+    fn continue_as(&mut self, me: NodeIdentity, now: Moment) {
+        self.me = me;
+        self.ask_at = now;
+        self.send_news(now);
+    }
+
+    fn send_news(&mut self, now: Moment) {
+        let peers = self.peers.there().count() as u32;
+        self.tell_pause = (TELL_FIRST_PER_PEER * peers).clamp(TELL_FIRST, TELL_LAST);
+        self.send_state(now);
     }
 
     fn send_state(&mut self, now: Moment) {
@@ -502,18 +514,19 @@ impl Membership {
         }
     }
 
-    /// Sends SWIM's messages, and schedules a report if a node has joined.
+    /// Sends SWIM's messages, and reports to the nodes that have joined.
     fn follow_swim(&mut self, now: Moment) {
         if let Some(me) = self.swim.take_rejoined() {
-            self.me = me;
+            self.continue_as(me, now);
         }
         while let Some((to, message)) = self.swim.poll_message() {
             self.send(&to, DatagramKind::Swim, &message);
         }
-        if self.peers.adopt_swim(self.swim.known(), now) {
-            self.tell_pause = TELL_FIRST;
-            self.tell_at = self.tell_at.min(now);
-            self.send_version();
+        for member in self.peers.adopt_swim(self.swim.known(), now) {
+            let mut state = Vec::new();
+            self.state.put(&mut state);
+            self.send(&member, DatagramKind::Version, &NodeVersion::own().bytes());
+            self.send(&member, DatagramKind::State, &state);
         }
     }
 

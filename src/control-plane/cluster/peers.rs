@@ -14,7 +14,7 @@ use strum::{IntoStaticStr, VariantArray};
 use super::member::NodeIdentity;
 use super::receive_window::SequenceWindow;
 use super::state::{NodePhase, NodeState};
-use super::swim::{REMEMBER_FOR, REMEMBERED_MAX, SUSPECT_FOR};
+use super::swim::{REMEMBER_FOR, REMEMBERED_MAX, SUSPECT_FOR, SUSPECT_FOR_MAX};
 use super::version::{Formats, NodeVersion};
 use super::{DatagramRejection, Moment};
 
@@ -148,6 +148,17 @@ impl Peers {
         self.there().any(|peer| peer.member == *member)
     }
 
+    /// Returns the time until which the reports of a suspected node show that it is alive.
+    pub(super) fn alive_until(&self, member: &NodeIdentity) -> Moment {
+        if let Some(peer) = self.peers.get(&member.name)
+            && let Some(suspected) = peer.suspected
+        {
+            (peer.state_at + SUSPECT_FOR).min(suspected + SUSPECT_FOR_MAX)
+        } else {
+            Moment::ZERO
+        }
+    }
+
     /// Accepts a datagram with this sender and number, unless it is a replay or from an earlier
     /// generation of the sender.
     pub(super) fn admit(
@@ -240,13 +251,13 @@ impl Peers {
         }
     }
 
-    /// Adopts the list of nodes that SWIM knows; returns whether a node has joined.
+    /// Adopts the list of nodes that SWIM knows; returns those that have joined.
     pub(super) fn adopt_swim<'a>(
         &mut self,
         known: impl Iterator<Item = (&'a NodeIdentity, Known)>,
         now: Moment,
-    ) -> bool {
-        let mut come = false;
+    ) -> Vec<NodeIdentity> {
+        let mut joined = Vec::new();
         for (member, state) in known {
             if !self.peers.contains_key(&member.name) && !self.make_room() {
                 continue;
@@ -260,8 +271,10 @@ impl Peers {
             }
             if member.generation == peer.member.generation {
                 let before = peer.standing;
-                come |= peer.stands(state, now);
-                self.has_news |= come || peer.standing != before;
+                if peer.stands(state, now) {
+                    joined.push(member.clone());
+                }
+                self.has_news |= !joined.is_empty() || peer.standing != before;
             }
         }
         for peer in self.peers.values_mut() {
@@ -269,7 +282,7 @@ impl Peers {
             // needed to reject old datagrams.
             peer.known &= peer.standing.is_there() || now < peer.changed_at + REMEMBER_FOR;
         }
-        come
+        joined
     }
 
     /// Makes room for another node. If the maximum is reached, removes the node that has been gone

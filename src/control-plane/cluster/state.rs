@@ -93,6 +93,14 @@ impl NodeState {
             }
     }
 
+    /// True if the workers are changing to a newer epoch, and the slowest has not moved since
+    /// `before`. Other nodes wait only for that one.
+    pub(super) fn is_in_transition(&self, before: &NodeState) -> bool {
+        self.phase == before.phase
+            && self.adopted() == before.adopted()
+            && self.adopted() < self.epoch
+    }
+
     pub(super) fn put(&self, to: &mut Vec<u8>) {
         to.push(match self.phase {
             NodePhase::Draining => 0,

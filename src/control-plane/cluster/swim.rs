@@ -1,5 +1,9 @@
 //! The SWIM protocol, as implemented by the crate `foca`: the encoding of its messages, its timers
 //! and its output.
+//!
+//! A wrong death makes work for every node, so that an overloaded cluster would produce more and
+//! more of them. Therefore a node gets more time while its reports arrive, and neither a node that
+//! is suspected nor one that has just resumed from a suspension declares another dead.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::num::{NonZeroU8, NonZeroUsize};
@@ -7,12 +11,13 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut};
 use foca::{
-    Codec, Config, Foca, Header, Member as Known, Message, NoCustomBroadcast, Notification,
-    PeriodicParams, Runtime, State, Timer,
+    Codec, Config, Foca, Header, Incarnation, Member as Known, Message, NoCustomBroadcast,
+    Notification, PeriodicParams, Runtime, State, Timer,
 };
 use rand_xoshiro::Xoshiro256PlusPlus;
 
 use super::member::NodeIdentity;
+use super::suspension::SuspensionDetector;
 use super::wire::{MalformedValue, WireReader, put_member};
 use super::{DATAGRAM_BYTES_MAX, DatagramRejection, Moment, NAME_BYTES_MAX, NODES_MAX, crypto};
 
@@ -24,6 +29,9 @@ const PROBE_RTT: Duration = Duration::from_millis(400);
 
 /// Time that a suspected node has to prove that it is alive before it counts as dead.
 pub(super) const SUSPECT_FOR: Duration = Duration::from_secs(3);
+
+/// The same for a node whose reports still arrive. It is either slow, or receives nothing.
+pub(super) const SUSPECT_FOR_MAX: Duration = Duration::from_secs(12);
 
 /// Time for which dead nodes are remembered.
 pub(super) const REMEMBER_FOR: Duration = Duration::from_secs(3600);
@@ -42,6 +50,9 @@ const AROUND_BYTES: usize = crypto::SEAL_BYTES + NAME_BYTES_MAX + 1 + 8 + 19 + 8
 pub(super) struct Swim {
     foca: Foca<NodeIdentity, SwimCodec, Xoshiro256PlusPlus, NoCustomBroadcast>,
     wishes: SwimOutput,
+    suspensions: SuspensionDetector,
+    /// The time until which this node declares no other dead.
+    lenient_until: Moment,
 }
 
 /// The timers and messages that `foca` has requested.
@@ -85,6 +96,8 @@ impl Swim {
         Swim {
             foca: Foca::new(me, config(), chance, SwimCodec),
             wishes: SwimOutput::default(),
+            suspensions: SuspensionDetector::default(),
+            lenient_until: Moment::ZERO,
         }
     }
 
@@ -98,6 +111,12 @@ impl Swim {
     ) -> Result<(), DatagramRejection> {
         self.wishes.now = now;
         self.make_room();
+        let header = SwimCodec.decode_header(message)?;
+        if header.message == Message::TurnUndead
+            && self.is_suspected(&header.src, header.src_incarnation)
+        {
+            return Ok(());
+        }
         let message = self.without_excess(message, latest)?;
         match self.foca.handle_data(&message, &mut self.wishes) {
             Err(
@@ -128,7 +147,12 @@ impl Swim {
     fn without_excess(&self, message: &[u8], latest: u64) -> Result<Vec<u8>, DatagramRejection> {
         let mut room = REMEMBERED_MAX.saturating_sub(self.known().count());
         let mut rest = message;
-        let sender = SwimCodec.decode_header(&mut rest)?.src;
+        let Header {
+            src: sender,
+            src_incarnation,
+            ..
+        } = SwimCodec.decode_header(&mut rest)?;
+        let is_suspected = self.is_suspected(&sender, src_incarnation);
         if !self.admit(&sender, latest, &mut room) {
             return Err(DatagramRejection::Crowded);
         }
@@ -141,7 +165,8 @@ impl Swim {
         for _ in 0..rest.try_get_u16().map_err(|_| MalformedValue)? {
             let from = rest;
             let member = SwimCodec.decode_member(&mut rest)?;
-            if self.admit(member.id(), latest, &mut room) {
+            let is_verdict = member.state() == State::Down && *member.id() != sender;
+            if !(is_suspected && is_verdict) && self.admit(member.id(), latest, &mut room) {
                 accepted.extend_from_slice(&from[..from.len() - rest.len()]);
                 count += 1;
             }
@@ -161,13 +186,47 @@ impl Swim {
         is_accepted
     }
 
-    pub(super) fn handle_deadline(&mut self, now: Moment) {
+    /// Reports whether a node is suspected in this incarnation. It refutes that by a later one.
+    fn is_suspected(&self, member: &NodeIdentity, incarnation: Incarnation) -> bool {
+        self.foca.iter_members().any(|known| {
+            known.state() == State::Suspect
+                && known.incarnation() == incarnation
+                && known.id() == member
+        })
+    }
+
+    /// Runs the timers that are due. `alive_until` returns the time before which a suspected node
+    /// must not be declared dead.
+    pub(super) fn handle_deadline(
+        &mut self,
+        alive_until: impl Fn(&NodeIdentity) -> Moment,
+        now: Moment,
+    ) {
         self.wishes.now = now;
+        if self.suspensions.resumes(now).is_some() {
+            self.lenient_until = now + SUSPECT_FOR;
+        }
         while let Some(entry) = self.wishes.timers.first_entry() {
             if entry.key().0 > now {
                 break;
             }
             let timer = entry.remove();
+            if let Timer::ChangeSuspectToDown {
+                member_id,
+                incarnation,
+                ..
+            } = &timer
+            {
+                // `foca` would tell a node that it is dead even if it has refuted the suspicion.
+                if now < self.lenient_until || !self.is_suspected(member_id, *incarnation) {
+                    continue;
+                }
+                let left = alive_until(member_id).saturating_sub(now);
+                if !left.is_zero() {
+                    (&mut self.wishes).submit_after(timer, left);
+                    continue;
+                }
+            }
             // An error means that this process was suspended during a probe; `foca` starts a new
             // probe.
             let _ = self.foca.handle_timer(timer, &mut self.wishes);

@@ -125,6 +125,12 @@ impl<F: Fact> FactTable<F> {
         self.peers.get(node)?.facts.get(&key)
     }
 
+    /// Returns the keys under which another node has facts.
+    pub(crate) fn peer_keys(&self, node: &str) -> impl Iterator<Item = u64> {
+        let peer = self.peers.get(node).into_iter();
+        peer.flat_map(|peer| peer.facts.keys().copied())
+    }
+
     /// Returns the facts of all nodes under a key, first that of this node.
     pub(crate) fn all_nodes(&self, key: u64) -> impl Iterator<Item = &F> {
         let peers = self

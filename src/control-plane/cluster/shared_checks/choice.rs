@@ -4,7 +4,7 @@
 //! Ravishankar 1998). So all nodes compute the same order without messages, each node has about an
 //! equal part, and a node that joins or leaves moves only its own part.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -18,17 +18,16 @@ pub(super) fn bidder(name: &str) -> u64 {
 }
 
 /// Returns all nodes, the one with the best bid for `key` first.
-pub(super) fn ranked(key: u64, bidders: &Bidders) -> Vec<&Arc<str>> {
-    let mut bids: Vec<(u64, &Arc<str>)> = bidders
+pub(super) fn ranked(key: u64, bidders: &Bidders) -> impl Iterator<Item = &Arc<str>> {
+    let mut bids: BinaryHeap<(u64, &Arc<str>)> = bidders
         .iter()
         .map(|(name, number)| (bid(*number, key), name))
         .collect();
-    bids.sort_unstable_by(|one, other| other.cmp(one));
-    bids.into_iter().map(|(_, name)| name).collect()
+    std::iter::from_fn(move || bids.pop().map(|(_, name)| name))
 }
 
 /// Hashes both numbers with the finalizer of SplitMix64.
-fn bid(number: u64, key: u64) -> u64 {
+pub(super) fn bid(number: u64, key: u64) -> u64 {
     let mut mixed = number ^ key.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -56,9 +55,8 @@ mod tests {
             let all = bidders(0..count);
             let fewer = bidders((0..count).filter(|number| *number != gone));
             let gone = format!("n{gone}");
-            let mut order = ranked(key, &all);
-            order.retain(|name| ***name != gone);
-            prop_assert_eq!(order, ranked(key, &fewer));
+            let order = ranked(key, &all).filter(|name| ***name != gone);
+            prop_assert!(order.eq(ranked(key, &fewer)));
         }
     }
 
@@ -67,10 +65,7 @@ mod tests {
         let bidders = bidders(0..50);
         let mut parts: BTreeMap<&Arc<str>, u32> = BTreeMap::new();
         for key in 0..10_000_u64 {
-            for name in ranked(xxh3_64(&key.to_le_bytes()), &bidders)
-                .into_iter()
-                .take(3)
-            {
+            for name in ranked(xxh3_64(&key.to_le_bytes()), &bidders).take(3) {
                 *parts.entry(name).or_default() += 1;
             }
         }

@@ -51,9 +51,10 @@ use super::Moment;
 pub use super::facts::ActiveNode;
 use super::facts::{FactMessage, FactTable, UNKNOWN_MAX};
 use super::member::NodeIdentity;
+use super::suspension::SuspensionDetector;
 pub use agent_topics::{AgentTopics, TOPICS};
 use backend::CheckedBackend;
-use choice::{Bidders, bidder, ranked};
+use choice::{Bidders, bid, bidder, ranked};
 use finding::newest;
 pub use finding::{Finding, Subject, TIMED_OUT};
 pub use majority::Majority;
@@ -65,9 +66,6 @@ pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(3);
 
 /// Time in which a new observer must report its first finding, or another node replaces it.
 const TAKE_WITHIN: Duration = Duration::from_secs(3);
-
-/// If a node has not run for this long, its process was suspended.
-const STOPPED_AFTER: Duration = Duration::from_secs(1);
 
 /// Maximum number of backends with shared checks.
 const KEYS_MAX: usize = 131_072;
@@ -124,7 +122,7 @@ pub struct SharedChecks {
     /// Backends to recompute, and when.
     waiting: BTreeSet<(Moment, u64)>,
     changed: BTreeSet<u64>,
-    looked: Moment,
+    suspensions: SuspensionDetector,
     /// The time until which no node counts as silent.
     lenient_until: Moment,
 }
@@ -143,7 +141,7 @@ impl SharedChecks {
             findings: FactTable::default(),
             waiting: BTreeSet::new(),
             changed: BTreeSet::new(),
-            looked: Moment::ZERO,
+            suspensions: SuspensionDetector::default(),
             lenient_until: Moment::ZERO,
         }
     }
@@ -204,10 +202,9 @@ impl SharedChecks {
 
     /// Sets which other nodes are present, and whether this node serves.
     pub fn look_around(&mut self, there: &[ActiveNode<'_>], serves: bool, now: Moment) {
-        if now > self.looked + STOPPED_AFTER {
+        if self.suspensions.resumes(now).is_some() {
             self.lenient_until = now + SILENT_AFTER;
         }
-        self.looked = now;
         let mut bidders = Bidders::new();
         for active in there {
             let name = &active.member.name;
@@ -221,14 +218,39 @@ impl SharedChecks {
         if serves || bidders.is_empty() {
             bidders.insert(Arc::clone(&self.me), bidder(&self.me));
         }
+        let mut keys = self.affected_keys(&bidders);
         let ended = self.findings.look_around(there);
-        let keys: Vec<u64> = if self.bidders == bidders {
-            ended.into_iter().map(|(key, _)| key).collect()
-        } else {
-            self.backends.keys().copied().collect()
-        };
+        keys.extend(ended.into_iter().map(|(key, _)| key));
         self.bidders = bidders;
         keys.into_iter().for_each(|key| self.refresh(key, now));
+    }
+
+    /// Returns the backends whose observers or verdicts may change with the new `bidders`.
+    /// Recomputing all of them would slow down every node whenever one is late, so that more are.
+    fn affected_keys(&self, bidders: &Bidders) -> BTreeSet<u64> {
+        if self.bidders == *bidders {
+            return BTreeSet::new();
+        }
+        let changed: Vec<_> = self
+            .bidders
+            .iter()
+            .chain(bidders)
+            .filter(|(name, _)| self.bidders.contains_key(*name) != bidders.contains_key(*name))
+            .collect();
+        let mut keys: BTreeSet<u64> = changed
+            .iter()
+            .flat_map(|(name, _)| self.findings.peer_keys(name))
+            .collect();
+        for (key, backend) in &self.backends {
+            let last = backend.observers.get(self.observers_max(backend) - 1);
+            let bid_min = last.map_or(0, |name| bid(bidder(name), *key));
+            if backend.subject != Subject::Ejection
+                && changed.iter().any(|(_, node)| bid(**node, *key) >= bid_min)
+            {
+                keys.insert(*key);
+            }
+        }
+        keys
     }
 
     /// Records a finding of this node: the result of a check, or an ejection. If this node is not

@@ -487,3 +487,45 @@ fn node_that_was_stopped_does_not_take_all_seats_at_once() {
     }
     assert_eq!(stopped.observers.sums(world.now).held, 30);
 }
+
+#[test]
+fn node_that_falls_silent_or_returns_affects_only_its_own_backends() {
+    let mut world = World::new(50, 200, 3, 1);
+    world.until("known", seconds(20), World::know);
+    world.run(seconds(4));
+    let now = world.now;
+    let members = Vec::from_iter(world.running().map(|node| node.member.clone()));
+    let version = world.running().last().unwrap().observers.findings.version();
+    let checks = &mut world.nodes[0].as_mut().unwrap().observers;
+    let ejection = u64::MAX;
+    checks.adopt(&[(ejection, Some(Subject::Ejection))].into(), now);
+    let page = FindingsMessage::Page {
+        from: version,
+        to: version + 1,
+        entries: vec![(ejection, Some(down()))],
+    };
+    checks.handle(&members[49], page, now);
+    for serving in [49, 50, 49, 48, 49, 50] {
+        let bidders = members[..serving]
+            .iter()
+            .map(|member| (Arc::clone(&member.name), bidder(&member.name)))
+            .collect();
+        let affected = checks.affected_keys(&bidders).len();
+        assert!(affected < 30, "{affected} of 200; a node checks about 12");
+        let there = (1..50).map(|node| ActiveNode {
+            member: &members[node],
+            heard: Some(now),
+            serves: node < serving,
+            version: 0,
+        });
+        checks.look_around(&Vec::from_iter(there), true, now);
+        for key in (0..200).map(key) {
+            let best = ranked(key, &bidders).take(3);
+            assert!(checks.backends[&key].observers.iter().eq(best));
+        }
+        assert_eq!(
+            checks.case(ejection).unwrap().verdict.is_down(),
+            serving == 50
+        );
+    }
+}

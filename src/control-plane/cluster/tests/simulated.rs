@@ -29,6 +29,8 @@ struct World {
     replayed: u64,
     /// Every datagram that was sent, if recording is on.
     recorded: Option<Vec<Vec<u8>>>,
+    /// A node that handles each datagram this much later than it arrives.
+    slow: Option<(usize, Duration)>,
 }
 
 fn address(node: usize) -> SocketAddr {
@@ -49,6 +51,7 @@ impl World {
             network: SimulatedNetwork::new(nodes, weather),
             replayed: 0,
             recorded: None,
+            slow: None,
         };
         for node in 0..nodes {
             world.start(node, 1000);
@@ -83,8 +86,11 @@ impl World {
             if let Some(recorded) = &mut self.recorded {
                 recorded.push(datagram.clone());
             }
-            self.network
-                .send(&mut self.chance, ends, datagram, self.now);
+            let sent_at = match self.slow {
+                Some((slow, delay)) if slow == to => self.now + delay,
+                _ => self.now,
+            };
+            self.network.send(&mut self.chance, ends, datagram, sent_at);
         }
     }
 
@@ -198,6 +204,11 @@ impl World {
                     })
             })
         })
+    }
+
+    fn generations(&self) -> Vec<u64> {
+        let running = self.nodes.iter().flatten();
+        running.map(|node| node.me().generation).collect()
     }
 
     fn all_see(&self, other: usize, standing: PeerStatus) -> bool {
@@ -390,4 +401,82 @@ fn fifty_nodes_find_each_other_with_few_datagrams() {
             Epoch::from_revision(2)
         );
     }
+}
+
+/// Each death, and each new generation, makes work for all nodes and so delays more of them.
+#[test]
+fn slow_node_is_not_declared_dead_and_declares_no_other_dead() {
+    for delay in [2, 8] {
+        let mut world = World::new(10, NetworkFaults::FAIR, delay);
+        world.until("found", seconds(20), World::is_whole);
+        for second in 0..40 {
+            world.slow = Some((3, seconds(delay).min(seconds(second) / 2)));
+            world.run(seconds(1));
+        }
+        world.slow = None;
+        world.until("whole", seconds(30), World::is_whole);
+        assert_eq!(world.generations(), [1000; 10], "{delay} s late");
+    }
+}
+
+#[test]
+fn node_that_receives_nothing_is_declared_dead_and_its_verdicts_are_soon_ignored() {
+    let mut world = World::new(30, NetworkFaults::FAIR, 1);
+    world.until("found", seconds(20), World::is_whole);
+    world.slow = Some((3, seconds(3600)));
+    world.until("dead", seconds(17), |world| {
+        world.all_see(3, PeerStatus::Dead)
+    });
+    let mut renewed = world.generations();
+    renewed.retain(|generation| *generation > 1000);
+    assert!(renewed.len() <= 2, "{renewed:?}");
+}
+
+#[test]
+fn node_that_resumes_does_not_act_on_an_old_suspicion() {
+    let mut world = World::new(2, NetworkFaults::FAIR, 1);
+    world.until("found", seconds(20), World::is_whole);
+    let other = world.nodes[1].take();
+    world.until("suspected", seconds(5), |world| {
+        world.all_see(1, PeerStatus::Suspect)
+    });
+    world.nodes[1] = other;
+    world.now += seconds(10);
+    world.run(seconds(10));
+    assert!(world.is_whole());
+    assert_eq!(world.generations(), [1000; 2]);
+}
+
+#[test]
+fn join_and_change_cost_each_of_fifty_nodes_few_datagrams() {
+    let mut world = World::new(50, NetworkFaults::FAIR, 5);
+    world.until("found", seconds(30), World::is_whole);
+    world.run(seconds(10));
+    let mut sent_after = |event: fn(&mut World)| {
+        let before = world.network.sent;
+        event(&mut world);
+        world.run(seconds(5));
+        (world.network.sent - before) / 50
+    };
+    let idle = sent_after(|_| {});
+    let join = sent_after(|world| world.start(7, 2000));
+    let change = sent_after(|world| {
+        for node in 0..50 {
+            let circle = world.nodes[node].as_mut().unwrap();
+            for adopted in 0..=8 {
+                let workers = (0..8).map(|worker| Epoch::from_revision((worker < adopted).into()));
+                let state = NodeState {
+                    epoch: Epoch::from_revision(1),
+                    workers: workers.collect(),
+                    ..NodeState::default()
+                };
+                circle.set_state(state, world.now);
+            }
+            world.send_all(node);
+        }
+    });
+    eprintln!(
+        "in 5 s, each node sends {idle} datagrams; {join} with a join, {change} with a change"
+    );
+    assert!(join < idle + 49 && change < idle + 2 * 49);
 }
