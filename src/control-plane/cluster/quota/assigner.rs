@@ -65,6 +65,8 @@ pub(super) struct SlotAssigner {
     limits: BTreeMap<u64, SharedLimit>,
     agenda: LimitAgenda,
     supply: Supply,
+    /// True from a suspension of this node until the slots have been counted again.
+    is_outdated: bool,
 }
 
 /// The limits that need work, which few of thousands do.
@@ -114,6 +116,7 @@ impl SlotAssigner {
             limits: BTreeMap::new(),
             agenda: LimitAgenda::default(),
             supply: Supply::Known,
+            is_outdated: false,
         }
     }
 
@@ -127,9 +130,12 @@ impl SlotAssigner {
         }
     }
 
-    /// Leaves a `pause` of this node out of the time for which others have been missing.
-    pub(super) fn discount(&mut self, pause: Duration, now: Moment) {
+    /// Continues after a `pause` of this node, in which another may have assigned the slots. The
+    /// pause does not count as time for which others have been missing.
+    pub(super) fn resume(&mut self, pause: Duration, now: Moment) {
         self.open_at = now.min(self.open_at + pause);
+        self.is_outdated = true;
+        self.begin_round(now);
     }
 
     fn begin_round(&mut self, now: Moment) {
@@ -241,6 +247,7 @@ impl SlotAssigner {
             })
         {
             self.is_open = false;
+            self.is_outdated = false;
             self.recount(now);
         } else if !self.is_open && now >= self.round_at + pause {
             self.begin_round(now);
@@ -286,7 +293,11 @@ impl SlotAssigner {
                     .map(|name| (Arc::clone(name), Vec::new())),
             );
         }
-        let due = std::mem::take(&mut self.agenda.due);
+        let due = if self.is_outdated && supply == Supply::Known {
+            BTreeSet::new()
+        } else {
+            std::mem::take(&mut self.agenda.due)
+        };
         let responding = if due.is_empty() {
             BTreeMap::new()
         } else {

@@ -8,7 +8,7 @@ use super::super::Moment;
 use super::messages::{LIMITS_MAX, QuotaMessage, Round, SlotAssignment, SlotReport};
 use super::recent_need::RecentNeed;
 use super::scarce::is_scarce;
-use super::{ASK_AGAIN, Limit, LimitedSlots, NodeKey, QuotaTotals};
+use super::{ASK_AGAIN, Limit, LimitedSlots, NodeKey, QuotaTotals, part_after_pause};
 
 /// Shortest interval between two reports if only the need has grown and this node has enough slots
 /// for it.
@@ -40,6 +40,7 @@ pub(super) struct HeldSlots {
     assigner: Option<NodeKey>,
     /// When that node last responded, or when this node turned to it.
     heard_at: Moment,
+    has_responded: bool,
     session: u64,
     sequence: u64,
     /// The newest round that the assigning node has begun in this session.
@@ -51,6 +52,8 @@ pub(super) struct HeldSlots {
     unknown: Vec<SlotReport>,
     /// The limits whose slots are moving.
     watched: BTreeSet<u64>,
+    /// True from a suspension until the slots that are left have been set.
+    has_resumed: bool,
 }
 
 struct HeldLimit {
@@ -115,7 +118,13 @@ impl HeldSlots {
 
     /// Begins a new session with this assigning node. The slots stay.
     pub(super) fn follow(&mut self, assigner: &NodeKey, now: Moment) {
-        (self.assigner, self.heard_at) = (Some(assigner.clone()), now);
+        self.assigner = Some(assigner.clone());
+        self.has_responded = false;
+        self.begin_session(now);
+    }
+
+    fn begin_session(&mut self, now: Moment) {
+        self.heard_at = now;
         self.session += 1;
         (self.round, self.reported_at) = (Round::default(), None);
         for limit in self.limits.values_mut() {
@@ -134,16 +143,27 @@ impl HeldSlots {
 
     /// Returns when the assigning node last responded, if that is too long ago.
     pub(super) fn silent_since(&self, now: Moment) -> Option<Moment> {
-        let patience = match self.round.number {
-            0 => FIRST_RESPONSES_WITHIN,
-            _ => RESPONSES_WITHIN,
+        let patience = if self.has_responded {
+            RESPONSES_WITHIN
+        } else {
+            FIRST_RESPONSES_WITHIN
         };
         (now >= self.heard_at + patience).then_some(self.heard_at)
     }
 
-    /// Leaves a `pause` of this node out of the silence of the assigning node.
-    pub(super) fn discount(&mut self, pause: Duration, now: Moment) {
-        self.heard_at = now.min(self.heard_at + pause);
+    /// Gives up the slots that the other nodes may have taken during a `pause` of this one. The
+    /// assignments that have arrived meanwhile are outdated, so a new session begins.
+    pub(super) fn resume(&mut self, pause: Duration, nodes: usize, now: Moment) {
+        if self.assigner.is_none() {
+            return;
+        }
+        self.begin_session(now);
+        self.has_resumed = true;
+        for (key, limit) in &mut self.limits {
+            let part = part_after_pause(limit.max, nodes, pause);
+            limit.slots = limit.slots.map(|slots| slots.min(part));
+            self.watched.insert(*key);
+        }
     }
 
     /// Returns a report without content, to which an assigning node responds.
@@ -178,6 +198,7 @@ impl HeldSlots {
         };
         // Makes a report due, which shows the assigning node that this node is alive.
         (self.heard_at, self.reported_at) = (now, None);
+        self.has_responded = true;
         for SlotAssignment {
             key,
             number,
@@ -218,6 +239,11 @@ impl HeldSlots {
         now: Moment,
         slots: &mut dyn LimitedSlots,
     ) -> Vec<QuotaMessage> {
+        if std::mem::take(&mut self.has_resumed) {
+            for (key, held) in self.slots() {
+                slots.set(key, held);
+            }
+        }
         let mut due = std::mem::take(&mut self.unknown);
         // A removed limit may have been added again.
         due.retain(|report| !self.limits.contains_key(&report.key));

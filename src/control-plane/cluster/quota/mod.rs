@@ -19,6 +19,9 @@
 //! still runs, the limit can be exceeded. This is accepted, because the others cannot know whether
 //! it runs, and their clients need the backends.
 //!
+//! A node that was suspended must assume that the others have done so. It keeps only what they have
+//! left to it ([`part_after_pause`]), and asks for more like a node that has just joined.
+//!
 //! A node that gets no response from the assigning node, because the network is cut or their
 //! versions or settings differ, assigns slots to itself by the same rule until it gets a response.
 
@@ -39,6 +42,7 @@ use std::time::Duration;
 
 use super::Moment;
 use super::member::NodeIdentity;
+use super::suspension::{SUSPENDED_AFTER, SuspensionDetector};
 use assigner::SlotAssigner;
 pub use division::divide;
 use held::{HeldSlots, LimitScope};
@@ -59,8 +63,8 @@ const ASK_OLDEST_EVERY: Duration = Duration::from_secs(1);
 /// nodes from the store, and to hear from them.
 const KNOWS_OTHERS_AFTER: Duration = Duration::from_secs(5);
 
-/// If a node has not run for this long, its process was suspended.
-const SUSPENDED_AFTER: Duration = Duration::from_secs(1);
+/// Time after which the registration of a suspended node may have ended.
+const UNREGISTERED_AFTER: Duration = Duration::from_secs(25);
 
 /// Maximum number of times that the assigning node responds to its own reports in one step.
 const OWN_EXCHANGES_MAX: usize = 8;
@@ -126,7 +130,7 @@ pub struct Quotas {
     ask_oldest_at: Moment,
     /// The time at which this node first looked for other nodes.
     begun: Option<Moment>,
-    ran_at: Option<Moment>,
+    suspensions: SuspensionDetector,
     /// The time at which each node was last seen. Departed nodes stay until the store is read
     /// again.
     seen: BTreeMap<Arc<str>, Moment>,
@@ -147,7 +151,7 @@ impl Quotas {
 
     /// Sets the nodes of the cluster, and determines which one assigns the slots.
     pub fn look_around(&mut self, me: &NodeIdentity, others: OtherNodes<'_>, now: Moment) {
-        self.discount_suspension(now);
+        self.follow_suspension(now);
         self.store_read_at = others.read_at;
         let active = others.active.iter().copied().chain([me]);
         let oldest = NodeIdentity::oldest(me, others.active.iter().copied());
@@ -182,14 +186,12 @@ impl Quotas {
         }
     }
 
-    /// Keeps a node that was suspended from taking the others for missing, and thus from creating
-    /// slots that they hold.
-    fn discount_suspension(&mut self, now: Moment) {
-        let pause = now.saturating_sub(self.ran_at.replace(now).unwrap_or(now));
-        if pause >= SUSPENDED_AFTER {
-            self.held.discount(pause, now);
+    /// Keeps a node that was suspended from using or creating slots that the others hold.
+    fn follow_suspension(&mut self, now: Moment) {
+        if let Some(pause) = self.suspensions.resumes(now) {
+            self.held.resume(pause, self.nodes, now);
             if let Some(assigner) = &mut self.assigner {
-                assigner.discount(pause, now);
+                assigner.resume(pause, now);
             }
         }
     }
@@ -276,7 +278,7 @@ impl Quotas {
     }
 
     fn exchange(&mut self, mut scope: LimitScope, now: Moment, slots: &mut dyn LimitedSlots) {
-        self.discount_suspension(now);
+        self.follow_suspension(now);
         let Some(to) = self.held.assigner().cloned() else {
             return;
         };
@@ -360,6 +362,19 @@ impl Quotas {
         if let Some(assigner) = &self.assigner {
             assigner.check();
         }
+    }
+}
+
+/// Returns the most slots of a limit of `max` that one of this many `nodes` may use if its
+/// [`Quotas`] have not run for the time `pause`.
+#[must_use]
+pub fn part_after_pause(max: u32, nodes: usize, pause: Duration) -> u32 {
+    if nodes <= 1 || pause < SUSPENDED_AFTER {
+        max
+    } else if pause < UNREGISTERED_AFTER {
+        max / nodes as u32
+    } else {
+        0
     }
 }
 

@@ -227,7 +227,8 @@ impl SharedLimit {
         };
         // A reserve is taken from a node only if another node lacks slots, or if all together hold
         // too many.
-        let lowers = is_scarce || lacks || total < held;
+        let excess = held.saturating_sub(total);
+        let lowers = is_scarce || lacks || excess > 0;
         let not_busy = quotas
             .iter()
             .filter(|(_, quota)| !quota.report.is_busy)
@@ -238,7 +239,9 @@ impl SharedLimit {
                 // The node would believe that others use the whole limit.
                 continue;
             }
-            let most = bound.saturating_add(self.free);
+            // While the nodes hold too many, a request that ends does not free a slot.
+            let kept = bound.saturating_sub(excess).max(quota.slots.unwrap_or(0));
+            let most = kept.min(bound).saturating_add(self.free);
             let part = if lowers {
                 part.min(most)
             } else {

@@ -31,6 +31,7 @@ struct Shared {
     observers: Mutex<SharedChecks>,
     majority: Mutex<Majority>,
     stands_back: AtomicBool,
+    requires_majority: AtomicBool,
     origin: Instant,
     salt: u64,
     /// Notified when there are findings to send.
@@ -56,6 +57,7 @@ impl CheckSharing {
             observers: Mutex::new(SharedChecks::new(Arc::clone(me), observers)),
             majority: Mutex::default(),
             stands_back: AtomicBool::new(false),
+            requires_majority: AtomicBool::new(false),
             origin: Instant::now(),
             salt: xxh3_64(me.as_bytes()),
             found: Notify::new(),
@@ -92,6 +94,13 @@ impl CheckSharing {
     /// Sets whether this node is isolated, and configured not to serve then.
     pub(crate) fn stand_back(&self, stands_back: bool) {
         self.0.stands_back.store(stands_back, Ordering::Relaxed);
+    }
+
+    /// Sets whether this node has lost its store, and is configured not to serve in isolation.
+    pub(crate) fn require_majority(&self, is_required: bool) {
+        self.0
+            .requires_majority
+            .store(is_required, Ordering::Relaxed);
     }
 
     /// Updates which nodes are present, and whether this node serves. `registered` are the other
@@ -210,6 +219,10 @@ impl CheckExchange for CheckSharing {
 
     fn stands_back(&self) -> bool {
         self.0.stands_back.load(Ordering::Relaxed)
+    }
+
+    fn requires_majority(&self) -> bool {
+        self.0.requires_majority.load(Ordering::Relaxed)
     }
 
     fn others(&self, key: u64) -> [usize; 2] {

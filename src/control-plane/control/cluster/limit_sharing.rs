@@ -5,6 +5,7 @@
 //! without its limit.
 
 mod demand;
+mod lease;
 mod processes;
 mod shortage;
 
@@ -15,6 +16,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 
 use demand::{ScarceGroups, SlotDemand};
+use lease::SlotLease;
 pub(crate) use processes::HandedLimits;
 use processes::{ProcessRole, Processes};
 use shortage::SlotShortage;
@@ -51,6 +53,8 @@ pub struct LimitSharing {
 struct Shared {
     /// This node's part of the limits; `None` if it shares them with no other node.
     quotas: Option<Quotas>,
+    /// Present together with `quotas`.
+    lease: Option<Arc<SlotLease>>,
     /// The division of that part; `None` before the first upgrade.
     processes: Option<Processes>,
     /// The table with these limits.
@@ -174,9 +178,18 @@ impl LimitedSlots for NodeLimits {
 }
 
 impl LimitSharing {
-    /// Shares the limits with the other nodes of the cluster.
-    pub(super) fn share_with_nodes(&self) {
-        self.lock().quotas = Some(Quotas::default());
+    /// Shares the limits with the other nodes of the cluster, whose clock has started at `origin`.
+    pub(super) fn share_with_nodes(&self, origin: Instant) {
+        let mut shared = self.lock();
+        shared.quotas = Some(Quotas::default());
+        shared.lease = Some(Arc::new(SlotLease::new(origin)));
+    }
+
+    /// Lets this process keep its slots, although it no longer exchanges them with other nodes.
+    pub(super) fn stop_exchange(&self) {
+        if let Some(lease) = &self.lock().lease {
+            lease.waive();
+        }
     }
 
     /// Sets the limits for a table that is about to be published.
@@ -190,8 +203,10 @@ impl LimitSharing {
             shared.table.replace(Arc::clone(table))
         };
         let changes = table.changed_groups(before.as_deref());
-        let previous = node_limits(changes.clone().filter_map(|change| change.before));
-        let new = node_limits(changes.filter_map(|change| change.after));
+        let previous: Vec<u64> = node_limits(changes.clone().filter_map(|change| change.before))
+            .map(|(key, _)| key)
+            .collect();
+        let new = node_limits(changes.filter_map(|change| change.after)).collect();
         self.lock().adopt(&previous, new, before.is_none());
     }
 
@@ -222,6 +237,7 @@ impl LimitSharing {
             shared.scarce.follow_queues(&mut shared.limits, quotas, now);
         }
         shared.with_quotas(|quotas, slots| quotas.respond(now, slots));
+        shared.renew_lease(now);
     }
 
     /// Waits until it is time to [`respond`](Self::respond) without a message. `origin` is the
@@ -270,6 +286,7 @@ impl LimitSharing {
             quotas.step(now, slots);
             quotas.check();
         });
+        shared.renew_lease(now);
         shared.log_missing_nodes(others);
     }
 
@@ -296,13 +313,8 @@ impl LimitSharing {
 impl Shared {
     /// Replaces the `previous` limits by the `new` ones. Most backends have none, so that nothing
     /// has to be divided again.
-    fn adopt(
-        &mut self,
-        previous: &BTreeMap<u64, NodeLimit>,
-        mut new: BTreeMap<u64, NodeLimit>,
-        is_first: bool,
-    ) {
-        let mut divides = is_first || previous.keys().any(|key| self.maxima.contains_key(key));
+    fn adopt(&mut self, previous: &[u64], new: BTreeMap<u64, NodeLimit>, is_first: bool) {
+        let mut divides = is_first || previous.iter().any(|key| self.maxima.contains_key(key));
         for known in new.values() {
             if known.limit(&self.capacities).is_some() {
                 divides = true;
@@ -310,13 +322,20 @@ impl Shared {
                 known.counter.set_part(known.what, u32::MAX);
             }
         }
-        for key in previous.keys() {
-            if let (Some(before), Some(after)) = (self.limits.0.remove(key), new.get_mut(key)) {
-                after.shortage = before.shortage;
-                after.demand = before.demand;
+        for key in previous.iter().filter(|key| !new.contains_key(key)) {
+            self.limits.0.remove(key);
+        }
+        for (key, after) in new {
+            if let Some(known) = self.limits.0.get_mut(&key) {
+                *known = NodeLimit {
+                    shortage: known.shortage.take(),
+                    demand: known.demand,
+                    ..after
+                };
+            } else {
+                self.limits.0.insert(key, after);
             }
         }
-        self.limits.0.extend(new);
         if !divides {
             return;
         }
@@ -341,6 +360,9 @@ impl Shared {
                 && maxima.len() < LIMITS_SHARED_MAX
             {
                 maxima.insert(*key, limit);
+                if let Some(lease) = &self.lease {
+                    known.counter.bound_by(|| lease.clone());
+                }
             } else if known.counter.part(known.what) != u32::MAX {
                 known.counter.set_part(known.what, u32::MAX);
             }
@@ -354,6 +376,12 @@ impl Shared {
             self.divide();
         }
         left_out
+    }
+
+    fn renew_lease(&self, now: Moment) {
+        if let (Some(lease), Some(quotas)) = (&self.lease, &self.quotas) {
+            lease.renew(quotas.nodes(), now);
+        }
     }
 
     fn is_replaced(&self) -> bool {
@@ -401,15 +429,13 @@ impl Shared {
     }
 }
 
-fn node_limits<'t>(groups: impl Iterator<Item = &'t Arc<Group>>) -> BTreeMap<u64, NodeLimit> {
-    let mut limits = BTreeMap::new();
-    for group in groups {
-        limits.extend(limits_of_group(group));
-        for backend in yielding(group.backends.iter()) {
-            limits.extend(limits_of_backend(group, backend));
-        }
-    }
-    limits
+fn node_limits<'t>(
+    groups: impl Iterator<Item = &'t Arc<Group>>,
+) -> impl Iterator<Item = (u64, NodeLimit)> {
+    groups.flat_map(|group| {
+        let backends = yielding(group.backends.iter());
+        limits_of_group(group).chain(backends.flat_map(|backend| limits_of_backend(group, backend)))
+    })
 }
 
 fn limits_of_group(group: &Group) -> impl Iterator<Item = (u64, NodeLimit)> {

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use weir_cluster::{Moment, RevisionLag};
+use weir_cluster::{Moment, NodeState, RevisionLag};
 use weir_health::tracker::readiness_key;
 use weir_health::tracker::shared_checks::CheckExchange as _;
 
@@ -25,6 +25,11 @@ impl ClusterReadiness {
         }
     }
 
+    /// Notes whether this node has the store, without which it may be isolated before it knows.
+    pub(super) fn follow_store(&self, state: &NodeState, checks: &CheckSharing) {
+        checks.require_majority(!self.ready_when_isolated && state.is_cut_off);
+    }
+
     /// Makes this node unready while it serves an older revision than its peers or, if that is
     /// configured, while it is isolated.
     pub(super) fn judge(
@@ -37,6 +42,7 @@ impl ClusterReadiness {
         let Some(store) = &own.store else {
             return;
         };
+        self.follow_store(&view.state, checks);
         let is_stuck = view.state.is_cut_off || store.unserved.load().is_some();
         let peers = view.there().filter_map(|peer| peer.state.as_ref());
         let impaired = || {

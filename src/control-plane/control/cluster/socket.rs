@@ -76,6 +76,8 @@ impl ClusterSocket {
             address: settings.advertise,
         };
         let state = own.state(&progress.borrow());
+        let readiness = ClusterReadiness::new(settings);
+        readiness.follow_store(&state, &observing);
         let (show, roll) = watch::channel(Arc::new(ClusterView {
             me: me.clone(),
             state,
@@ -86,7 +88,7 @@ impl ClusterSocket {
         let shares_limits = settings.global_limits && (own.store.is_some() || is_replica);
         let sharing = shares_limits.then_some(limits);
         if let Some(limits) = &sharing {
-            limits.share_with_nodes();
+            limits.share_with_nodes(origin);
         }
         let cluster = ClusterHandle {
             roll,
@@ -116,7 +118,7 @@ impl ClusterSocket {
             measurements: FactTable::default(),
             registered: None,
             warnings: Warnings::default(),
-            readiness: ClusterReadiness::new(settings),
+            readiness,
         };
         Ok(ClusterSocket {
             address: settings.bind,

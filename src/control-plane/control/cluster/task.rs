@@ -343,6 +343,14 @@ impl ClusterTask {
     }
 }
 
+impl Drop for ClusterTask {
+    fn drop(&mut self) {
+        if let Some(sharing) = &self.sharing {
+            sharing.stop_exchange();
+        }
+    }
+}
+
 async fn slots_move(sharing: Option<&LimitSharing>, origin: Instant) {
     match sharing {
         Some(sharing) => sharing.slots_move(origin).await,

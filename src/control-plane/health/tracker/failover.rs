@@ -9,6 +9,7 @@
 //! A node that hears no majority of the nodes follows only operators. Its own network may be
 //! broken, while the others go on writing to the backend that it cannot reach. If it is
 //! configured not to serve in isolation, it uses no backend at all, because they may have switched.
+//! For the same reason, such a node that starts without its store waits for a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -91,6 +92,7 @@ impl Failovers {
         }
         let has_majority = shared.is_none_or(|shared| shared.exchange.has_majority());
         let stands_back = shared.is_some_and(|shared| shared.exchange.stands_back());
+        let requires_majority = shared.is_some_and(|shared| shared.exchange.requires_majority());
         for (slot, began) in &mut self.groups {
             let group = Arc::clone(&table.groups[slot].compiled);
             let state = group.standing.failover().get();
@@ -98,7 +100,12 @@ impl Failovers {
                 pause(&group);
                 continue;
             }
-            if matches!(state, FailoverState::Paused(_)) && !has_majority {
+            let awaits_majority = match state {
+                FailoverState::Undecided => requires_majority,
+                FailoverState::Switching(_) | FailoverState::Active(_) => false,
+                FailoverState::Paused(_) => true,
+            };
+            if awaits_majority && !has_majority {
                 continue;
             }
             let Some(next) = choose(&group, table, now) else {
@@ -156,7 +163,7 @@ impl Failovers {
     }
 }
 
-/// Has the workers close all sessions of a group.
+/// Has the workers close all sessions of a group. One that is undecided gets none.
 fn pause(group: &Group) {
     let failover = group.standing.failover();
     if let FailoverState::Switching(slot) | FailoverState::Active(slot) = failover.get() {

@@ -55,6 +55,9 @@ pub trait CheckExchange: Send + Sync {
     /// Reports whether this node is isolated, and configured not to serve then.
     fn stands_back(&self) -> bool;
 
+    /// Reports whether this node needs a majority even to begin with the first writer of a group.
+    fn requires_majority(&self) -> bool;
+
     /// Returns the newest known report of a backend's agent.
     fn agent_topics(&self, key: u64) -> Arc<AgentTopics> {
         let verdict = self.state(key).map(|state| state.verdict);

@@ -9,6 +9,7 @@
 //! therefore holds from the first moment, with one exception: while there are requests without a
 //! permit, workers that start a request at the same instant may exceed it by one each.
 
+use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
@@ -35,6 +36,13 @@ pub enum Limited {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitReached;
 
+/// Bounds this node's part of a shared limit while the control thread cannot. After a suspension,
+/// the workers may run before that thread has found out what the other nodes have taken.
+pub trait PartCeiling: Debug + Send + Sync {
+    /// Returns how much of a limit of `max` this node may use at most.
+    fn ceiling(&self, max: u32) -> u32;
+}
+
 /// The shared counters of one backend or group.
 #[derive(Debug, Default)]
 #[repr(align(128))]
@@ -48,6 +56,7 @@ pub struct LimitCounter {
     starved: AtomicBool,
     /// Has the workers close idle connections.
     reclaimer: OnceLock<Waker>,
+    ceiling: OnceLock<Arc<dyn PartCeiling>>,
 }
 
 /// The permits of one kind.
@@ -146,6 +155,18 @@ impl LimitCounter {
         }
     }
 
+    /// Sets what bounds this node's parts, unless that is set.
+    pub fn bound_by(&self, ceiling: impl FnOnce() -> Arc<dyn PartCeiling>) {
+        self.ceiling.get_or_init(ceiling);
+    }
+
+    fn bounded(&self, what: Limited, max: u32) -> u32 {
+        match self.ceiling.get() {
+            Some(bound) if self.is_shared(what) => bound.ceiling(max),
+            _ => max,
+        }
+    }
+
     /// Returns whether the limit is divided among nodes or processes.
     pub(crate) fn is_shared(&self, what: Limited) -> bool {
         self.part(what) != u32::MAX
@@ -180,7 +201,7 @@ impl LimitCounter {
     pub(crate) fn is_reached(&self, what: Limited, max: u32, seen: impl Fn() -> u32) -> bool {
         let permits = &self.permits[what as usize];
         let (taken, part) = permits.parts();
-        let limit = max.min(part);
+        let limit = self.bounded(what, max).min(part);
         let is_reached = taken >= limit || seen() >= limit;
         if is_reached && part < max {
             permits.short.store(true, Ordering::Relaxed);
@@ -213,7 +234,7 @@ impl LimitCounter {
     /// # Errors
     /// If none is left.
     pub fn take(self: &Arc<Self>, what: Limited, max: u32) -> Result<Permit, LimitReached> {
-        self.permits[what as usize].take(max)?;
+        self.permits[what as usize].take(self.bounded(what, max))?;
         Ok(Permit {
             gate: Arc::clone(self),
             what,
@@ -523,6 +544,26 @@ mod tests {
         gate.set_part(what, 2);
         assert!(!gate.is_reached(what, 3, || 1));
         assert!(gate.is_reached(what, 3, || 2) && gate.take_short(what));
+    }
+
+    #[test]
+    fn ceiling_bounds_only_a_limit_that_is_shared() {
+        #[derive(Debug)]
+        struct Half;
+
+        impl PartCeiling for Half {
+            fn ceiling(&self, max: u32) -> u32 {
+                max / 2
+            }
+        }
+
+        let gate = Arc::new(LimitCounter::default());
+        gate.bound_by(|| Arc::new(Half));
+        let what = Limited::Requests;
+        let _first = gate.take(what, 2).unwrap();
+        assert!(gate.take(what, 2).is_ok());
+        gate.set_part(what, 2);
+        assert!(gate.is_reached(what, 2, || 1) && gate.take(what, 2).is_err());
     }
 
     #[test]

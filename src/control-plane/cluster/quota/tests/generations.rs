@@ -72,3 +72,42 @@ fn node_that_was_suspended_does_not_take_the_others_for_missing() {
         }
     }
 }
+
+#[test]
+fn node_that_resumes_gives_up_the_slots_that_the_others_have_taken_and_gets_them_again() {
+    for (nodes, suspended, pause) in [
+        (3, 0, 2 * SOON),
+        (3, 2, 2 * SOON),
+        (5, 0, 2 * SOON),
+        (5, 3, 2 * SOON),
+        (3, 0, 2 * LEASE),
+        (3, 2, 2 * LEASE),
+    ] {
+        let mut world = World::new(nodes, 4, 1);
+        world.nodes[suspended].as_mut().unwrap().demand = 5;
+        world.run(2 * SOON);
+        assert_eq!(world.limits()[suspended], 4);
+        let mut node = world.nodes[suspended].take().unwrap();
+        world.demand(&[0, 5]);
+        world.run(pause);
+        assert!(world.limits().iter().sum::<u32>() >= 2);
+        node.backend.under_way.retain(|end| *end > world.now);
+        // Until the first step, it is up to the workers to observe `part_after_pause`.
+        node.demand = 0;
+        world.nodes[suspended] = Some(node);
+        world.live(suspended);
+        world.nodes[suspended].as_mut().unwrap().demand = 5;
+        for _ in 0..40 {
+            world.tick();
+            let limits = world.limits();
+            assert!(
+                limits.iter().sum::<u32>() <= 4,
+                "{limits:?} after {pause:?}"
+            );
+        }
+        world.nodes[1].as_mut().unwrap().demand = 0;
+        world.nodes[1].as_mut().unwrap().backend.waiting = 0;
+        world.run(LONGEST + SOON);
+        assert_eq!(world.limits()[suspended], 4);
+    }
+}

@@ -154,6 +154,25 @@ fn node_that_stands_back_uses_no_primary_until_it_has_a_majority() {
 }
 
 #[test]
+fn node_that_may_be_isolated_begins_with_no_primary_also_after_an_upgrade() {
+    let (mut old, observing) = with_failover();
+    observing.stand_back(true);
+    old.pass(SECOND, |_| true);
+    for known in [Vec::new(), old.tracker.known()] {
+        let (mut world, observing) = World::sharing_of(1, &format!("{THREE}{CHECK}"));
+        observing.await_registrations();
+        observing.require_majority(true);
+        world.publish(&format!("policy = 'failover'\n{THREE}{CHECK}"));
+        world.tracker.restore(&known, world.now);
+        world.pass(2 * SECOND, |_| true);
+        assert!(world.group().active_backend().is_none());
+        observing.require_majority(false);
+        world.pass(SECOND, |_| true);
+        assert!(world.group().active_backend().is_some());
+    }
+}
+
+#[test]
 fn node_stays_ready_if_no_other_serves_better() {
     let rejected = Finding::Down("refused".into());
     for (others, finding, is_impaired) in [

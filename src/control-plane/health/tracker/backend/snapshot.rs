@@ -125,7 +125,11 @@ impl TrackedBackend {
             node_state: (self.local.state != OperatorState::Ready)
                 .then(|| self.local.state.name().to_owned()),
             node_failure: opinion_reason(&self.local.verdict),
-            is_active: group.standing.failover().get().backend() == Some(self.entry.slot),
+            is_active: matches!(
+                group.standing.failover().get(),
+                FailoverState::Switching(slot) | FailoverState::Active(slot)
+                    if slot == self.entry.slot
+            ),
             since: self.record.changed_at(),
             history: self
                 .record
