@@ -765,12 +765,15 @@ fn without_backlogs(
         || group.is_failover()
         || group.policy.has_backups();
     if !is_tied && let Some(limit) = &group.auto_limit {
-        let is_excluded = |index: BackendIndex| {
-            excluded.is_some_and(|excluded| excluded(index))
-                || limit.is_backlogged(group.backends[index.index()].slot)
-        };
-        if let Ok(index) = by_policy(request, local, tried, Some(&is_excluded), kind) {
-            return Ok(index);
+        let is_backlogged =
+            |index: BackendIndex| limit.is_backlogged(group.backends[index.index()].slot);
+        let is_excluded =
+            |index| excluded.is_some_and(|excluded| excluded(index)) || is_backlogged(index);
+        // The only backend without a backlog may still be suspended for the one that it had.
+        for passed_over in [&is_excluded as Exclusion<'_>, &is_backlogged] {
+            if let Ok(index) = by_policy(request, local, tried, Some(passed_over), kind) {
+                return Ok(index);
+            }
         }
     }
     by_policy(request, local, tried, excluded, kind)

@@ -72,6 +72,12 @@ fn shares(scenario: &Scenario, entrant: &Entrant, seeds: std::ops::Range<u64>) -
     })
 }
 
+fn read(name: &str) -> Scenario {
+    let root = env!("CARGO_MANIFEST_DIR");
+    let path = format!("{root}/../../../benches/scenarios/{name}.toml");
+    load(&std::fs::read_to_string(path).unwrap())
+}
+
 /// The least percentages that each incident must leave with three seeds: in all, and in its last
 /// 10 s.
 const INCIDENTS: [(&str, f64, f64); 25] = [
@@ -83,8 +89,8 @@ const INCIDENTS: [(&str, f64, f64); 25] = [
     ("patient-flood", 88.0, 99.0),
     ("crowd", 57.0, 63.0),
     ("costly-url", 65.0, 97.0),
-    ("slow-url", 58.0, 97.0),
-    ("slow-urls", 45.0, 70.0),
+    ("slow-url", 60.0, 97.0),
+    ("slow-urls", 60.0, 97.0),
     ("leaving", 60.0, 97.0),
     ("retry-storm", 90.0, 100.0),
     ("flood-sharing", 60.0, 85.0),
@@ -107,15 +113,30 @@ const INCIDENTS: [(&str, f64, f64); 25] = [
 fn incidents_are_survived_without_a_key() {
     let mut report = String::new();
     for (name, overall, at_end) in INCIDENTS {
-        let root = env!("CARGO_MANIFEST_DIR");
-        let path = format!("{root}/../../../benches/scenarios/incidents/{name}.toml");
-        let scenario = load(&std::fs::read_to_string(path).unwrap());
+        let scenario = read(&format!("incidents/{name}"));
         let served = shares(&scenario, &scenario.entrants[0], 1..4);
         if served[0] < overall || served[1] < at_end {
             report += &format!("\n{name}: {served:.1?}");
         }
     }
     assert!(report.is_empty(), "{report}");
+}
+
+/// A mean hides the few runs in which the limit caps the victims, or ends too early.
+#[test]
+#[ignore = "takes a while"]
+fn no_run_stays_overloaded() {
+    for (name, entrant, seeds) in [
+        ("incidents/slow-urls", "default", 1..17),
+        ("overload/holdout-sharing", "auto", 2..3),
+    ] {
+        let scenario = read(name);
+        let entrant = scenario.entrants.iter().find(|other| other.name == entrant);
+        for seed in seeds {
+            let [_, at_end] = shares(&scenario, entrant.unwrap(), seed..seed + 1);
+            assert!(at_end > 90.0, "{name} with seed {seed}: {at_end:.1}");
+        }
+    }
 }
 
 /// After tuning a rule, run seeds that you have not looked at: `WEIR_SEEDS` of them from
@@ -127,7 +148,8 @@ fn limit_does_no_harm_to_generated_traffic() {
         |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let first = number("WEIR_SEED", 0);
     let mut report = String::new();
-    for seed in first..first + number("WEIR_SEEDS", 100) {
+    // In the last of these, four of a few clients give up together by chance.
+    for seed in (first..first + number("WEIR_SEEDS", 100)).chain([9_101_651]) {
         let text = draw_mix(seed);
         let served = |keys: &str| {
             let scenario = load(&format!("{text}\n[group]\n{keys}"));

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use weir_base::id::BackendSlot;
 
+use super::classes::{ClassRecords, ClassVerdicts};
 use super::detector::{LATE_MIN, OverloadEvidence, WORK_MIN};
+use crate::backends::judgement::UrlClass;
 
 /// Number of responses that show whether the limit helps.
 const SAMPLES: usize = 4;
@@ -22,6 +24,9 @@ const SMALL: f32 = 6.0;
 /// do not use the limit up.
 const HELD_BASES: u32 = 8;
 const HELD_MIN: Duration = Duration::from_secs(1);
+
+/// A response within this many base times is quick.
+const QUICK_BASES: u32 = 3;
 
 /// The time that other nodes may need to start their limits.
 const PROVING_MIN: Duration = Duration::from_millis(1500);
@@ -47,6 +52,7 @@ pub(super) struct LimitController {
     places: BTreeSet<PlaceId>,
     next_number: u64,
     backends: BTreeMap<BackendSlot, BackendProgress>,
+    classes: ClassRecords,
     /// The share of recent samples in which it was reached, and when that share was last high.
     reached: f32,
     was_reached_at: Duration,
@@ -58,21 +64,24 @@ pub(super) struct PlaceId {
     expires: Duration,
     number: u64,
     backend: BackendSlot,
+    class: UrlClass,
 }
 
 #[derive(Default)]
 struct BackendProgress {
     /// The number of its newest place that has had a response.
     responded: u64,
-    /// Its newest place that has expired.
-    expired: Option<PlaceId>,
+    /// The number of its newest place that has had a quick response.
+    quick: u64,
+    /// The number of its newest place that has expired.
+    expired: u64,
+    /// When it last got a place.
+    sent: Duration,
 }
 
 enum ControlStage {
     /// No request with a place has had a response yet.
-    Draining {
-        since: Duration,
-    },
+    Draining,
     /// Collects the times of the places from the number `first` on, to compare them with the time
     /// `before` the limit.
     Proving {
@@ -112,7 +121,7 @@ impl LimitController {
                 } else {
                     PROVING_MIN
                 },
-            stage: ControlStage::Draining { since: now },
+            stage: ControlStage::Draining,
             ..LimitController::resume(size as u32, evidence.usual, now)
         }
     }
@@ -131,6 +140,7 @@ impl LimitController {
             places: BTreeSet::new(),
             next_number: first + 1,
             backends: BTreeMap::new(),
+            classes: ClassRecords::default(),
             reached: 1.0,
             was_reached_at: now,
         }
@@ -160,6 +170,11 @@ impl LimitController {
         }
     }
 
+    pub(super) fn verdicts(&self, now: Duration) -> ClassVerdicts {
+        let is_steady = matches!(self.stage, ControlStage::Steady(_));
+        self.classes.verdicts(!is_steady, now)
+    }
+
     pub(super) fn is_idle(&self, now: Duration) -> bool {
         now >= self.was_reached_at + IDLE_MAX.max(2 * self.base)
     }
@@ -178,12 +193,24 @@ impl LimitController {
         }
     }
 
-    pub(super) fn take_place(&mut self, backend: BackendSlot, now: Duration) -> PlaceId {
+    /// `usual` is the usual response time of the class.
+    pub(super) fn take_place(
+        &mut self,
+        class: UrlClass,
+        usual: Option<Duration>,
+        backend: BackendSlot,
+        now: Duration,
+    ) -> PlaceId {
+        let held = HELD_MIN.max(self.base * HELD_BASES);
         let place = PlaceId {
-            expires: now + HELD_MIN.max(self.base * HELD_BASES),
+            expires: now + held,
             number: self.next_number,
             backend,
+            class,
         };
+        let is_usually_long = usual.is_some_and(|usual| usual > held / 2);
+        self.classes.count_sent(class, is_usually_long, now);
+        self.backends.entry(backend).or_default().sent = now;
         self.next_number += 1;
         self.places.insert(place);
         place
@@ -200,30 +227,26 @@ impl LimitController {
             && place.expires <= now
         {
             self.places.remove(&place);
-            let may_shrink = match self.stage {
-                // With costly requests, even the first few places keep the backends full.
-                ControlStage::Draining { since } => now >= since + PERIOD_MIN,
-                ControlStage::Proving { before, .. } => self
-                    .patience()
-                    .is_some_and(|patience| before > 2 * patience),
-                ControlStage::Steady(_) => true,
-                ControlStage::Useless(_) => false,
-            };
+            // With costly requests, even the first few places keep the backends full. But the proof
+            // needs its samples soon.
+            let may_shrink = !matches!(self.stage, ControlStage::Proving { .. });
             let backend = self.backends.entry(place.backend).or_default();
-            backend.expired = Some(place);
+            // Once one request is stuck at a backend, the later ones may only wait behind it.
+            if backend.quick > place.number.min(backend.expired) {
+                self.classes.count_overdue(place.class);
+            }
+            backend.expired = place.number;
             if may_shrink && place.number > backend.responded {
                 self.size = (self.size - 0.5).max(1.0);
             }
         }
     }
 
-    /// Reports whether a backend has a long queue: a place has lately expired there, and no later
-    /// request has had a response.
+    /// Reports whether a backend has a long queue: a place has expired there, and no later request
+    /// has had a response. It still gets a request every few seconds.
     pub(super) fn is_backlogged(&self, backend: BackendSlot, now: Duration) -> bool {
         self.backends.get(&backend).is_some_and(|backend| {
-            backend.expired.is_some_and(|place| {
-                place.number > backend.responded && now < place.expires + 2 * PERIOD_MIN
-            })
+            backend.expired > backend.responded && now < backend.sent + 2 * PERIOD_MIN
         })
     }
 
@@ -242,11 +265,21 @@ impl LimitController {
             return;
         }
         let backend = self.backends.entry(place.backend).or_default();
-        let was_overtaken = place.number < backend.responded && !self.places.contains(&place);
+        let is_timely = self.places.contains(&place);
+        let was_overtaken = place.number < backend.responded && !is_timely;
+        let is_quick = took <= QUICK_BASES * self.base;
+        if is_timely {
+            self.classes.count_timely(place.class, is_quick);
+        } else if place.number < backend.quick {
+            self.classes.count_overdue(place.class);
+        }
+        if is_quick {
+            backend.quick = backend.quick.max(place.number);
+        }
         backend.responded = backend.responded.max(place.number);
         let patience = self.patience().unwrap_or(16 * self.base);
         match &mut self.stage {
-            ControlStage::Draining { .. } => {
+            ControlStage::Draining => {
                 self.stage = ControlStage::Proving {
                     before: took.max(patience),
                     first: self.next_number,
@@ -258,7 +291,7 @@ impl LimitController {
                 self.base = self.base.min(3 * took).max(LATE_MIN / 2);
                 self.size = self.size.max(self.first_size);
                 // Other backends may still be working off their queues.
-                self.due = self.due.max(now + 2 * PERIOD_MIN);
+                self.due = self.due.max(now + DRAINING_MAX);
                 self.stage = ControlStage::Steady(ControlPeriod::new(self.size, now));
             }
             ControlStage::Proving {
@@ -332,7 +365,11 @@ impl LimitController {
             && self
                 .evidence
                 .is_some_and(|evidence| 3.0 * throughput < evidence.throughput);
-        if serves_fewer || is_minimal && 2 * typical > patience.max(4 * self.base) {
+        let stays_slow = is_minimal && 2 * typical > patience.max(4 * self.base);
+        if self.classes.has_slow() && (is_minimal || serves_fewer) {
+            // That is the doing of the slow classes, whose cap needs time to free the workers.
+            self.due = self.due.max(now + DRAINING_MAX);
+        } else if serves_fewer || stays_slow {
             if now >= self.due {
                 self.stage = ControlStage::Useless(typical);
                 return;
@@ -342,6 +379,8 @@ impl LimitController {
             self.due = self.due.max(now + 2 * PERIOD_MIN);
             if is_minimal {
                 self.base = self.base.max(typical * 2 / 3);
+            } else if let Some(evidence) = self.evidence {
+                self.base = self.base.min(typical.max(evidence.usual));
             }
         }
         self.stage = ControlStage::Steady(ControlPeriod::new(self.size, now));

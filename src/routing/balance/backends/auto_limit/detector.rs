@@ -7,13 +7,18 @@
 use std::time::Duration;
 
 use crate::backends::availability::ClientMark;
-use crate::backends::judgement::{CLASSES, ClassSet, RequestProfile, UrlClass, WORK_MILLIS_MIN};
+use crate::backends::judgement::{
+    CLASSES, ClassSet, POLL_MILLIS_MIN, RequestProfile, UrlClass, WORK_MILLIS_MIN,
+};
 
 /// No response that is this quick is late.
 pub(super) const LATE_MIN: Duration = Duration::from_millis(100);
 
 /// A quicker response may come from a cache or a file, and need no worker.
 pub(super) const WORK_MIN: Duration = Duration::from_millis(WORK_MILLIS_MIN as u64);
+
+/// A class with slower responses may consist of long polls.
+const POLL_MIN: Duration = Duration::from_millis(POLL_MILLIS_MIN as u64);
 
 /// A survey gives no result before the first of these times. It ends after the second if it has
 /// seen enough requests, and else after the third.
@@ -169,6 +174,22 @@ impl Survey {
             && self.classes[class.index()].is_late()
     }
 
+    /// Reports whether a class that is usually prompt gets no responses, only clients that give up.
+    /// That starts no limit if other classes are served. But it may be what fills the backends.
+    pub(super) fn is_deserted(&self, class: UrlClass) -> bool {
+        let tally = &self.classes[class.index()];
+        tally.given_up > 0
+            && tally.prompt + tally.slow == 0
+            && tally.usual.is_some_and(|usual| usual < POLL_MIN)
+    }
+
+    /// Reports whether nearly all clients of some class give up.
+    pub(super) fn has_few_responses(&self) -> bool {
+        self.classes.iter().any(|tally| {
+            tally.given_up >= REQUESTS_ENOUGH + 8 * (tally.prompt + tally.slow + tally.late)
+        })
+    }
+
     pub(super) fn late_classes(&self, now: Duration) -> ClassSet {
         self.watched
             .iter()
@@ -186,6 +207,7 @@ impl Survey {
             let tally = &self.classes[class.index()];
             all.sent.merge(tally.sent);
             all.given_up += tally.given_up;
+            all.prompt += tally.prompt;
             all.late += tally.late;
             all.too_late += tally.too_late;
             responses += tally.prompt + tally.slow + tally.late;
@@ -208,9 +230,12 @@ impl Survey {
             .sum();
         let loses_most = all.given_up >= REQUESTS_ENOUGH + 4 * all.late + 8 * worked
             && 4 * all.given_up >= 3 * all.sent.requests;
+        // With little traffic, a few clients can give up together by chance.
+        let is_chance = all.lost.requests < LOSSES_MIN + 2 * all.prompt;
         let is_overloaded = loses_most
-            || loses_quarter(|tally| tally.requests)
-            || loses_quarter(RequestTally::client_count);
+            || !is_chance
+                && (loses_quarter(|tally| tally.requests)
+                    || loses_quarter(RequestTally::client_count));
         // Late responses alone are no overload while they come as often as the requests.
         let keeps_up =
             all.given_up - all.too_late < LOSSES_MIN && 3 * responses >= 2 * all.sent.requests;

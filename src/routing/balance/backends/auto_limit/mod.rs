@@ -7,6 +7,7 @@
 //! At rest, a request only reads two words. All else is behind one lock, which the workers of a
 //! node share. Workers that start a request at the same instant may exceed the limit by one each.
 
+mod classes;
 mod controller;
 mod detector;
 
@@ -20,6 +21,7 @@ use weir_base::cold::unlikely;
 use weir_base::id::BackendSlot;
 use weir_config::RequestsMax;
 
+pub(crate) use self::classes::ClassVerdicts;
 use self::controller::{LimitController, PlaceId};
 use self::detector::{LATE_MIN, ResponseWait, Survey, WaitResult};
 use super::judgement::{ClassSet, RequestProfile, UrlClass};
@@ -65,6 +67,8 @@ struct LimitState {
 struct Slowness {
     /// A response that takes no longer is not late.
     time_max: Duration,
+    found_at: Duration,
+    /// When a response last took about that long.
     seen_at: Duration,
 }
 
@@ -157,6 +161,12 @@ impl AutoLimit {
         }
     }
 
+    pub(super) fn verdicts(&self) -> Option<ClassVerdicts> {
+        let state = self.state.lock();
+        let state = state.as_ref()?;
+        Some(state.controller.as_ref()?.verdicts(state.now))
+    }
+
     #[inline]
     pub(super) fn limited_classes(&self) -> ClassSet {
         ClassSet::from_bits(self.limited.load(Relaxed))
@@ -186,13 +196,17 @@ impl AutoLimit {
     pub(super) fn take_place(
         self: &Arc<Self>,
         class: UrlClass,
+        group: &Group,
         backend: BackendSlot,
     ) -> Option<LimitPlace> {
         if !self.limited_classes().contains(class) {
             return None;
         }
-        let id =
-            self.change(|state| Some(state.controller.as_mut()?.take_place(backend, state.now)))?;
+        let usual = group.history.usual_time(class);
+        let id = self.change(|state| {
+            let controller = state.controller.as_mut()?;
+            Some(controller.take_place(class, usual, backend, state.now))
+        })?;
         Some(LimitPlace {
             limit: Arc::clone(self),
             id,
@@ -379,13 +393,14 @@ impl LimitState {
         };
         survey.count(wait);
         if self.controller.is_some() {
-            if survey.is_late(wait.profile.class, self.now) {
-                self.limited = self.limited.with(wait.profile.class);
+            let class = wait.profile.class;
+            if survey.is_late(class, self.now) || survey.is_deserted(class) {
+                self.limited = self.limited.with(class);
             }
         } else if wait.is_loss()
             && self
                 .slowness
-                .is_none_or(|slowness| self.now > slowness.seen_at + slowness.time_max / 2)
+                .is_none_or(|slowness| slowness.is_refuted(survey, self.now))
             && survey.is_late(wait.profile.class, self.now)
             && let Some(evidence) = survey.find_overload(self.now)
         {
@@ -403,6 +418,7 @@ impl LimitState {
         let reason = if let Some(time) = controller.slow_time() {
             self.slowness = Some(Slowness {
                 time_max: 4 * time,
+                found_at: self.now,
                 seen_at: self.now,
             });
             self.survey = Some(Survey::new(self.now));
@@ -419,6 +435,19 @@ impl LimitState {
         }
         self.controller = None;
         self.limited = ClassSet::default();
+    }
+}
+
+impl Slowness {
+    /// Reports whether the responses that slow backends would give have stopped. Full backends that
+    /// share their CPU still give a few.
+    fn is_refuted(self, survey: &Survey, now: Duration) -> bool {
+        let since = if survey.has_few_responses() {
+            self.found_at
+        } else {
+            self.seen_at
+        };
+        now > since + self.time_max / 2
     }
 }
 

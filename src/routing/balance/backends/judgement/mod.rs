@@ -37,5 +37,5 @@ pub use norm::{GroupNorm, Norms};
 pub use observer::{AttemptProgress, ProbedLoad};
 pub use trust::Reputation;
 pub(super) use trust::{Reputations, SharedReputation};
-pub(super) use url_class::{CLASSES, ClassSet, WORK_MILLIS_MIN};
+pub(super) use url_class::{CLASSES, ClassSet, POLL_MILLIS_MIN, WORK_MILLIS_MIN};
 pub use url_class::{RequestProfile, UrlClass};

@@ -8,12 +8,17 @@
 //! Requests that wait behind costly ones in a backend are long too. So a URL class gets a cap only
 //! in favour of one whose requests have lately been much shorter, and keeps it when another
 //! gets one.
+//!
+//! Under the adaptive limit that is not enough, because the backends have long queues at first.
+//! There the limit's [`ClassVerdicts`] come first. Its slow classes share one cap, so that many of
+//! them take no more workers than one.
 
 use std::collections::BTreeMap;
 
 use super::claim::KeyIndex;
 use super::loads::{IntervalLoad, KeyLoads};
 use super::scheduler::QueueEntry;
+use crate::backends::auto_limit::ClassVerdicts;
 use crate::backends::judgement::ClassSet;
 
 /// Interval of the reviews. A request that is in flight for a whole interval is long, and one that
@@ -24,11 +29,16 @@ const REVIEW_MICROS: u64 = 500_000;
 const REST_FACTOR: u64 = 8;
 const REST_MICROS_MAX: u64 = 60_000_000;
 
+/// Slow classes that have sent nothing for this many reviews may send one request. So a class that
+/// was wrongly found slow is not blocked by a request that hangs.
+const BLOCKED_REVIEWS_MAX: u32 = 20;
+
 /// Which places of a group are scarce.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Scarcity {
     /// The classes under the adaptive limit. If there are any, the others use no scarce place.
     pub(super) throttled: ClassSet,
+    pub(super) verdicts: ClassVerdicts,
     /// Requests at backends that get no traffic. They may hang, but take no place from others.
     pub(super) stranded: u32,
     /// True if most backends have room, so that a session only waits for its own.
@@ -45,8 +55,12 @@ pub(super) struct Caps {
     is_starving: bool,
     /// All requests in flight at the last review.
     total: u32,
-    client: Option<Cap>,
-    urls: Vec<Cap>,
+    client: Option<(KeyIndex, Cap)>,
+    urls: BTreeMap<KeyIndex, Cap>,
+    verdicts: ClassVerdicts,
+    /// The cap of all slow classes together, and the reviews since one of them has sent a request.
+    slow: Option<Cap>,
+    blocked_reviews: u32,
     costs: BTreeMap<KeyIndex, UrlCost>,
 }
 
@@ -59,7 +73,6 @@ struct UrlCost {
 
 #[derive(Clone, Copy)]
 struct Cap {
-    key: KeyIndex,
     in_flight_max: f32,
     /// It rises no higher than this for `rest_micros` from `changed_micros`.
     ceiling: f32,
@@ -71,6 +84,14 @@ struct Cap {
     rest_micros: u64,
 }
 
+/// The longest waits of the requests for whose sake each cap would be lowered.
+#[derive(Default)]
+struct Waits {
+    for_client: u64,
+    for_url: u64,
+    for_slow: u64,
+}
+
 /// The key with the most long requests.
 struct Heaviest {
     key: Option<KeyIndex>,
@@ -80,7 +101,11 @@ struct Heaviest {
 
 impl Caps {
     pub(super) fn is_empty(&self) -> bool {
-        self.client.is_none() && self.urls.is_empty() && !self.is_starving
+        self.client.is_none()
+            && self.urls.is_empty()
+            && self.slow.is_none()
+            && self.verdicts.unproven.is_empty()
+            && !self.is_starving
     }
 
     pub(super) fn is_starving(&self) -> bool {
@@ -89,8 +114,16 @@ impl Caps {
 
     /// Reports whether a client or URL class may have no further request in flight.
     pub(super) fn is_reached(&self, key: KeyIndex, loads: &KeyLoads) -> bool {
+        if key.is_in(self.verdicts.unproven) {
+            return loads.get(key) > 0;
+        }
+        let held = if key.is_in(self.verdicts.slow) {
+            loads.joint_usage(self.verdicts.slow).in_flight
+        } else {
+            loads.get(key)
+        };
         self.find(key)
-            .is_some_and(|cap| loads.get(key) >= cap.in_flight_max as u32)
+            .is_some_and(|cap| held >= cap.in_flight_max as u32)
     }
 
     /// Reports whether a client or URL class is holding up others.
@@ -104,10 +137,11 @@ impl Caps {
     }
 
     fn find(&self, key: KeyIndex) -> Option<&Cap> {
-        self.client
-            .iter()
-            .chain(&self.urls)
-            .find(|cap| cap.key == key)
+        match &self.client {
+            Some((client, cap)) if *client == key => Some(cap),
+            _ if key.is_in(self.verdicts.slow) => self.slow.as_ref(),
+            _ => self.urls.get(&key),
+        }
     }
 
     /// Adjusts the caps, if that is due.
@@ -124,28 +158,23 @@ impl Caps {
             *self = Caps::default();
             return;
         }
+        self.adopt(scarcity.verdicts, loads);
         let interval = now_micros.abs_diff(self.reviewed_micros);
         if interval < REVIEW_MICROS {
             return;
         }
         self.reviewed_micros = now_micros;
         let stranded = scarcity.stranded;
-        self.client = self
-            .client
-            .and_then(|cap| cap.relax(loads, stranded, now_micros));
-        self.urls = self
-            .urls
-            .iter()
-            .filter_map(|cap| cap.relax(loads, stranded, now_micros))
-            .collect();
+        let slow = loads.joint_usage(self.verdicts.slow);
+        self.relax(loads, slow, stranded);
         self.total = KeyIndex::clients().map(|key| loads.get(key)).sum();
         let classes = if is_throttled {
             scarcity.throttled
         } else {
             ClassSet::ALL
         };
-        if interval > 4 * REVIEW_MICROS {
-            // The counters cover the whole time since the queue was last in use.
+        // After a long interval, the counters cover the whole time since the queue was last in use.
+        if interval > 4 * REVIEW_MICROS || self.verdicts.is_draining {
             self.costs.clear();
         } else {
             for key in classes.iter().map(KeyIndex::from) {
@@ -154,48 +183,103 @@ impl Caps {
         }
         let client = Heaviest::find(KeyIndex::clients(), loads, stranded);
         let url = Heaviest::find(classes.iter().map(KeyIndex::from), loads, stranded);
+        let waits = self.measure_waits(waiting, &client, &url, loads, scarcity);
+        if let Some(key) = client.key
+            && waits.for_client >= REVIEW_MICROS
+        {
+            let cap = self.tighten(self.find(key), loads.get(key), waits.for_client);
+            self.client = Some((key, cap));
+        }
+        if let Some(key) = url.key
+            && waits.for_url >= REVIEW_MICROS
+            && (!key.is_in(self.verdicts.quick) || self.has_nearly_all(key, loads))
+        {
+            let cap = self.tighten(self.urls.get(&key), loads.get(key), waits.for_url);
+            self.urls.insert(key, cap);
+        }
+        self.review_slow(slow, waits.for_slow);
+        // Others have waited for a restart, or backends have joined since.
+        if !is_throttled && !scarcity.is_local {
+            let is_outgrown = |cap: &Cap| scarcity.places > 2 * cap.total;
+            self.client.take_if(|(_, cap)| is_outgrown(cap));
+            self.urls.retain(|_, cap| !is_outgrown(cap));
+        }
+    }
+
+    /// Frees the classes that have proved quick, and caps those that have proved slow.
+    fn adopt(&mut self, verdicts: ClassVerdicts, loads: &KeyLoads) {
+        let before = std::mem::replace(&mut self.verdicts, verdicts);
+        self.urls.retain(|key, _| !key.is_in(verdicts.quick));
+        self.costs.retain(|key, _| !key.is_in(verdicts.quick));
+        if verdicts.slow.is_empty() {
+            self.slow = None;
+        } else if verdicts.slow.union(before.slow) != before.slow {
+            let held = loads.joint_usage(verdicts.slow).in_flight;
+            self.slow = Some(self.tighten(self.slow.as_ref(), held, REVIEW_MICROS));
+        }
+    }
+
+    fn relax(&mut self, loads: &KeyLoads, slow: IntervalLoad, stranded: u32) {
+        let now_micros = self.reviewed_micros;
+        self.client
+            .take_if(|(key, cap)| !cap.relax(loads.usage(*key), stranded, now_micros));
+        self.urls
+            .retain(|key, cap| cap.relax(loads.usage(*key), stranded, now_micros));
+        self.slow
+            .take_if(|cap| !cap.relax(slow, stranded, now_micros));
+    }
+
+    /// Finds how long requests have waited for the heaviest client and URL class, and for the slow
+    /// classes.
+    fn measure_waits<'w, H: 'w>(
+        &mut self,
+        waiting: impl Iterator<Item = &'w QueueEntry<H>>,
+        client: &Heaviest,
+        url: &Heaviest,
+        loads: &KeyLoads,
+        scarcity: Scarcity,
+    ) -> Waits {
         self.is_starving = false;
-        let mut wait_for_client = 0;
-        let mut wait_for_url = 0;
+        let mut waits = Waits::default();
         for entry in waiting {
             let claim = &entry.claim;
-            let waited = now_micros.saturating_sub(entry.since_micros);
+            let waited = self.reviewed_micros.saturating_sub(entry.since_micros);
             let is_local = scarcity.is_local && entry.subqueue.backend.is_some();
+            let is_capped = self.is_reached(claim.url(), loads);
             // A flood must not get others capped. But all clients may be behind one address.
             let has_nothing = loads.get(claim.key()) == 0;
             self.is_starving |= has_nothing && waited >= REVIEW_MICROS;
             let is_proxy = client.is_major && client.key == Some(claim.key());
-            if has_nothing && (client.is_major || is_local) && !self.is_reached(claim.url(), loads)
-            {
-                wait_for_client = wait_for_client.max(waited);
+            if has_nothing && (client.is_major || is_local) && !is_capped {
+                waits.for_client = waits.for_client.max(waited);
             }
-            if (has_nothing || is_proxy)
-                && url.is_major
-                && !is_local
-                && url
-                    .key
-                    .is_some_and(|key| self.outweighs(key, claim.url(), loads))
-            {
-                wait_for_url = wait_for_url.max(waited);
+            if !(has_nothing || is_proxy) || is_local {
+                continue;
+            }
+            let outweighs = |key| self.outweighs(key, claim.url(), loads);
+            if url.is_major && url.key.is_some_and(outweighs) {
+                waits.for_url = waits.for_url.max(waited);
+            }
+            if !is_capped && !claim.url().is_in(self.verdicts.slow) {
+                waits.for_slow = waits.for_slow.max(waited);
             }
         }
-        if let Some(key) = client.key
-            && wait_for_client >= REVIEW_MICROS
-        {
-            self.client = Some(self.tighten(key, loads, wait_for_client));
+        waits
+    }
+
+    /// Adjusts the cap of the slow classes, for which others have `waited`.
+    fn review_slow(&mut self, usage: IntervalLoad, waited: u64) {
+        if waited >= REVIEW_MICROS && !self.verdicts.slow.is_empty() {
+            self.slow = Some(self.tighten(self.slow.as_ref(), usage.in_flight, waited));
         }
-        if let Some(key) = url.key
-            && wait_for_url >= REVIEW_MICROS
+        self.blocked_reviews = match (usage.begun, self.slow) {
+            (0, Some(_)) => self.blocked_reviews + 1,
+            _ => 0,
+        };
+        if let Some(cap) = &mut self.slow
+            && self.blocked_reviews >= BLOCKED_REVIEWS_MAX
         {
-            let cap = self.tighten(key, loads, wait_for_url);
-            self.urls.retain(|other| other.key != key);
-            self.urls.push(cap);
-        }
-        // Others have waited for a restart, or backends have joined since.
-        if !is_throttled && !scarcity.is_local {
-            let is_outgrown = |cap: &Cap| scarcity.places > 2 * cap.total;
-            self.client.take_if(|cap| is_outgrown(cap));
-            self.urls.retain(|cap| !is_outgrown(cap));
+            cap.in_flight_max = cap.in_flight_max.max((usage.in_flight + 1) as f32);
         }
     }
 
@@ -210,12 +294,11 @@ impl Caps {
         4 * loads.get(key) > 3 * self.total
     }
 
-    /// Returns the new cap of a key for which others have `waited`.
-    fn tighten(&self, key: KeyIndex, loads: &KeyLoads, waited: u64) -> Cap {
-        let held = loads.get(key);
-        let earlier = self.find(key).map_or(1.0, |cap| cap.ceiling);
+    /// Returns the cap that replaces an `earlier` one, after others have `waited` for the requests
+    /// that are `held`.
+    fn tighten(&self, earlier: Option<&Cap>, held: u32, waited: u64) -> Cap {
+        let earlier = earlier.map_or(1.0, |cap| cap.ceiling);
         Cap {
-            key,
             in_flight_max: (held / 2).max(1) as f32,
             ceiling: earlier.max((held * 7 / 8) as f32),
             total: self.total,
@@ -241,15 +324,14 @@ impl UrlCost {
 
 impl Cap {
     /// Raises the cap by a part of the requests that have begun, so the longer they take, the
-    /// slower it rises.
-    fn relax(mut self, loads: &KeyLoads, stranded: u32, now_micros: u64) -> Option<Cap> {
-        let usage = loads.usage(self.key);
+    /// slower it rises. Returns false if it is no longer needed.
+    fn relax(&mut self, usage: IntervalLoad, stranded: u32, now_micros: u64) -> bool {
         let is_resting = now_micros.abs_diff(self.changed_micros) < self.rest_micros;
         let is_unused = 2 * usage.in_flight < self.in_flight_max as u32;
         let is_quick =
             usage.begun > 2 * usage.in_flight.max(1) || (1..=stranded).contains(&usage.long());
         if is_unused && !is_resting || is_quick {
-            return None;
+            return false;
         }
         self.is_contested = false;
         self.in_flight_max += usage.begun as f32 / 8.0;
@@ -260,7 +342,7 @@ impl Cap {
         } else {
             self.ceiling = self.ceiling.max(self.in_flight_max);
         }
-        Some(self)
+        true
     }
 }
 

@@ -16,7 +16,7 @@ use weir_config::Priority;
 use weir_hashing::hash_key;
 
 use crate::admission::client_limits::{ClientLimits, hash_of_customer};
-use crate::backends::judgement::{CLASSES, UrlClass, significant_segments};
+use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, significant_segments};
 use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
 
 /// Number of keys that the queue of a group can distinguish.
@@ -176,6 +176,11 @@ impl From<UrlClass> for KeyIndex {
 impl KeyIndex {
     pub(super) fn clients() -> impl Iterator<Item = KeyIndex> {
         (0..KEYS as u16).map(KeyIndex)
+    }
+
+    pub(super) fn is_in(self, classes: ClassSet) -> bool {
+        let class = self.index().checked_sub(KEYS);
+        class.is_some_and(|class| class < CLASSES && classes.to_bits() >> class & 1 == 1)
     }
 
     pub(crate) fn index(self) -> usize {

@@ -123,6 +123,7 @@ impl ContendedGroup {
         self.queue.review_caps(
             Scarcity {
                 throttled,
+                verdicts: limit.and_then(AutoLimit::verdicts).unwrap_or_default(),
                 ..self.scarcity
             },
             now_micros,
