@@ -65,8 +65,9 @@ pub(super) struct SlotAssigner {
     limits: BTreeMap<u64, SharedLimit>,
     agenda: LimitAgenda,
     supply: Supply,
-    /// True from a suspension of this node until the slots have been counted again.
-    is_outdated: bool,
+    /// The first round after the last suspension of this node. Until a follower has confirmed it,
+    /// it may hold slots that another node has assigned.
+    resumed_in: u64,
 }
 
 /// The limits that need work, which few of thousands do.
@@ -87,6 +88,8 @@ struct QuotaFollower {
     generation: u64,
     session: u64,
     number: u64,
+    /// Its number in the previous session, if only this node has assigned slots to it since then.
+    previous: Option<u64>,
     /// The last round that it has confirmed.
     confirmed: u64,
     heard_at: Moment,
@@ -116,7 +119,7 @@ impl SlotAssigner {
             limits: BTreeMap::new(),
             agenda: LimitAgenda::default(),
             supply: Supply::Known,
-            is_outdated: false,
+            resumed_in: 0,
         }
     }
 
@@ -134,8 +137,8 @@ impl SlotAssigner {
     /// pause does not count as time for which others have been missing.
     pub(super) fn resume(&mut self, pause: Duration, now: Moment) {
         self.open_at = now.min(self.open_at + pause);
-        self.is_outdated = true;
         self.begin_round(now);
+        self.resumed_in = self.round;
     }
 
     fn begin_round(&mut self, now: Moment) {
@@ -175,11 +178,17 @@ impl SlotAssigner {
             }) {
                 return;
             }
+            // This is how a node returns from a suspension.
+            let previous = known
+                .filter(|known| known.generation == *generation && known.session + 1 == session)
+                .filter(|known| known.confirmed > 0)
+                .map(|known| known.number);
             self.last += 1;
             let follower = QuotaFollower {
                 generation: *generation,
                 session,
                 number: self.last,
+                previous,
                 confirmed: 0,
                 heard_at: now,
             };
@@ -208,6 +217,9 @@ impl SlotAssigner {
                 .limits
                 .entry(report.key)
                 .or_insert_with(|| SharedLimit::new(now));
+            if let Some(previous) = follower.previous {
+                limit.release(name, previous, report.held);
+            }
             if !limit.reported(name, follower.number, sequence, report, now) {
                 continue;
             }
@@ -247,7 +259,6 @@ impl SlotAssigner {
             })
         {
             self.is_open = false;
-            self.is_outdated = false;
             self.recount(now);
         } else if !self.is_open && now >= self.round_at + pause {
             self.begin_round(now);
@@ -293,7 +304,12 @@ impl SlotAssigner {
                     .map(|name| (Arc::clone(name), Vec::new())),
             );
         }
-        let due = if self.is_outdated && supply == Supply::Known {
+        let mut followers = self.followers.values();
+        let is_outdated = followers.any(|follower| follower.confirmed < self.resumed_in);
+        if !is_outdated && self.followers.len() == self.expected.len() {
+            self.resumed_in = 0;
+        }
+        let due = if self.resumed_in > 0 && supply == Supply::Known {
             BTreeSet::new()
         } else {
             std::mem::take(&mut self.agenda.due)

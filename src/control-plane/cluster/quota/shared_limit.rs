@@ -160,6 +160,15 @@ impl SharedLimit {
         report != previous
     }
 
+    /// Frees the slots that a node had as this `follower`, except for those that it still holds.
+    pub(super) fn release(&mut self, name: &str, follower: u64, held: u32) {
+        if let Some(quota) = self.quotas.get(name)
+            && quota.follower == follower
+        {
+            self.free = self.free.saturating_add(quota.bound()).saturating_sub(held);
+        }
+    }
+
     /// Recounts the free slots: the limit less what the nodes hold. `followers` must contain every
     /// node that can hold slots, and each must just have confirmed that it follows this node.
     pub(super) fn recount(&mut self, followers: &BTreeMap<Arc<str>, u64>) {

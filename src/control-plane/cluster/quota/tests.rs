@@ -689,6 +689,8 @@ fn storm(seed: u64, splits: bool) -> World {
             None => world.start(node),
         }
     }
+    // Under load, a scarce slot may be on its way to another node.
+    world.demand(&vec![0; count]);
     world.run(LEASE + READ_EVERY + LONGEST + SOON);
     assert_eq!(world.limits().iter().sum::<u32>(), world.max);
     world

@@ -111,3 +111,20 @@ fn node_that_resumes_gives_up_the_slots_that_the_others_have_taken_and_gets_them
         assert_eq!(world.limits()[suspended], 4);
     }
 }
+
+/// Counting the slots needs a response of every node, which a starved cluster may never give.
+#[test]
+fn slots_that_a_resumed_node_gives_up_are_free_although_another_is_late() {
+    let mut world = World::new(3, 12, 1);
+    world.demand(&[0, 0, 30]);
+    world.run(2 * SOON);
+    assert_eq!(world.limits(), [0, 0, 12]);
+    let suspended = world.nodes[2].take();
+    world.run(SUSPENDED_AFTER + TICK);
+    world.nodes[1] = None;
+    world.nodes[2] = suspended;
+    world.nodes[2].as_mut().unwrap().backend.under_way.clear();
+    world.demand(&[0, 0, 1]);
+    world.run(8 * TICK);
+    assert_eq!(world.limits().iter().sum::<u32>(), 12);
+}
