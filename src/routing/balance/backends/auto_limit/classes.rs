@@ -13,6 +13,11 @@ use crate::backends::judgement::{ClassSet, UrlClass};
 const SCORE_MIN: i8 = -6;
 const SCORE_MAX: i8 = 4;
 
+/// A class is costly in part after this many long responses with no more than [`LONG_MEMORY`]
+/// between them.
+const LONG_RESPONSES_MIN: u8 = 3;
+const LONG_MEMORY: Duration = Duration::from_secs(60);
+
 /// What a limit has found out about its classes, for the caps of the queue.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ClassVerdicts {
@@ -20,7 +25,8 @@ pub(crate) struct ClassVerdicts {
     pub(crate) unproven: ClassSet,
     /// These keep workers for long, and share one cap.
     pub(crate) slow: ClassSet,
-    /// These have mostly had quick responses of late, and need no cap.
+    /// These have mostly had quick responses of late and are not costly in part, so they need no
+    /// cap.
     pub(crate) quick: ClassSet,
     /// True while the backends work off their queues, so that all classes seem costly.
     pub(crate) is_draining: bool,
@@ -32,12 +38,15 @@ pub(super) struct ClassRecords(BTreeMap<UrlClass, ClassRecord>);
 #[derive(Default)]
 struct ClassRecord {
     stage: ClassStage,
-    /// Quick responses raise it by two, and others lower it by one.
+    /// Quick responses raise it by two, and others lower it by one unless they may have waited.
     score: i8,
     /// When it last got a place.
     sent: Duration,
     /// True if it takes long even on a good day. That is no sign of trouble.
     is_usually_long: bool,
+    /// Its recent long responses, and the time of the last.
+    long_responses: u8,
+    long_at: Duration,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -56,9 +65,13 @@ impl ClassRecords {
     }
 
     /// Counts a response that came before its place expired.
-    pub(super) fn count_timely(&mut self, class: UrlClass, is_quick: bool) {
+    pub(super) fn count_timely(&mut self, class: UrlClass, is_quick: bool, may_have_waited: bool) {
         let record = self.0.entry(class).or_default();
-        record.add_score(if is_quick { 2 } else { -1 });
+        if is_quick {
+            record.add_score(2);
+        } else if !may_have_waited {
+            record.add_score(-1);
+        }
         if is_quick || record.stage == ClassStage::Unproven {
             record.stage = ClassStage::Proven;
         }
@@ -70,6 +83,17 @@ impl ClassRecords {
         record.add_score(-1);
         if record.score < 0 && !record.is_usually_long {
             record.stage = ClassStage::Slow;
+        }
+    }
+
+    /// Counts the response to an overdue request. One that took very long may be a long poll, which
+    /// keeps no worker.
+    pub(super) fn count_long(&mut self, class: UrlClass, took: Duration, now: Duration) {
+        self.count_overdue(class);
+        if took <= AbandonedWork::HELD_MAX {
+            let record = self.0.entry(class).or_default();
+            record.long_responses = record.recent_long_responses(now).saturating_add(1);
+            record.long_at = now;
         }
     }
 
@@ -90,7 +114,9 @@ impl ClassRecords {
             unproven: self
                 .select(|record| record.stage == ClassStage::Unproven && is_on_trial(record)),
             slow: self.select(|record| record.stage == ClassStage::Slow),
-            quick: self.select(|record| record.score > 0),
+            quick: self.select(|record| {
+                record.score > 0 && record.recent_long_responses(now) < LONG_RESPONSES_MIN
+            }),
             is_draining,
         }
     }
@@ -102,6 +128,14 @@ impl ClassRecords {
 }
 
 impl ClassRecord {
+    fn recent_long_responses(&self, now: Duration) -> u8 {
+        if now < self.long_at + LONG_MEMORY {
+            self.long_responses
+        } else {
+            0
+        }
+    }
+
     fn add_score(&mut self, step: i8) {
         self.score = (self.score + step).clamp(SCORE_MIN, SCORE_MAX);
     }
@@ -126,7 +160,7 @@ mod tests {
     #[test]
     fn class_is_on_trial_until_it_responds_or_has_hung_for_long() {
         let (mut records, [page, other, _]) = three_classes();
-        records.count_timely(other, false);
+        records.count_timely(other, false, false);
         let unproven = |now| Vec::from_iter(records.verdicts(true, now).unproven.iter());
         assert_eq!(unproven(2 * SECOND), [page]);
         assert_eq!(unproven(11 * SECOND), []);
@@ -135,13 +169,28 @@ mod tests {
     #[test]
     fn only_a_class_without_quick_responses_becomes_slow() {
         let (mut records, classes @ [page, search, _]) = three_classes();
-        records.count_timely(page, true);
+        records.count_timely(page, true, false);
+        for _ in 0..5 {
+            records.count_timely(page, false, true);
+        }
         for class in classes {
             records.count_overdue(class);
         }
         let slow = records.verdicts(false, SECOND).slow;
         assert_eq!(Vec::from_iter(slow.iter()), [search]);
-        records.count_timely(search, true);
+        records.count_timely(search, true, false);
         assert!(!records.has_slow());
+    }
+
+    #[test]
+    fn quick_responses_excuse_long_polls_but_not_costly_requests() {
+        let (mut records, [page, search, _]) = three_classes();
+        for (class, took) in [(page, 30 * SECOND), (search, 8 * SECOND)].repeat(3) {
+            records.count_long(class, took, SECOND);
+            records.count_timely(class, true, false);
+        }
+        let quick = |now| Vec::from_iter(records.verdicts(false, now).quick.iter());
+        assert_eq!(quick(2 * SECOND), [page]);
+        assert_eq!(quick(SECOND + LONG_MEMORY), [page, search]);
     }
 }

@@ -49,6 +49,8 @@ pub(super) struct LimitController {
     stage: ControlStage,
     /// The earliest time at which it may turn out useless.
     due: Duration,
+    /// Until then, slow classes explain a limit that is minimal or serves few.
+    excused_until: Duration,
     places: BTreeSet<PlaceId>,
     next_number: u64,
     backends: BTreeMap<BackendSlot, BackendProgress>,
@@ -136,6 +138,7 @@ impl LimitController {
             first_size: size as f32,
             evidence: None,
             due: now,
+            excused_until: now + 2 * DRAINING_MAX,
             stage: ControlStage::Steady(ControlPeriod::new(size as f32, now)),
             places: BTreeSet::new(),
             next_number: first + 1,
@@ -268,10 +271,12 @@ impl LimitController {
         let is_timely = self.places.contains(&place);
         let was_overtaken = place.number < backend.responded && !is_timely;
         let is_quick = took <= QUICK_BASES * self.base;
+        let may_have_waited = place.number >= backend.quick;
         if is_timely {
-            self.classes.count_timely(place.class, is_quick);
-        } else if place.number < backend.quick {
-            self.classes.count_overdue(place.class);
+            self.classes
+                .count_timely(place.class, is_quick, may_have_waited);
+        } else if !may_have_waited {
+            self.classes.count_long(place.class, took, now);
         }
         if is_quick {
             backend.quick = backend.quick.max(place.number);
@@ -366,9 +371,12 @@ impl LimitController {
                 .evidence
                 .is_some_and(|evidence| 3.0 * throughput < evidence.throughput);
         let stays_slow = is_minimal && 2 * typical > patience.max(4 * self.base);
-        if self.classes.has_slow() && (is_minimal || serves_fewer) {
+        if !is_minimal && !serves_fewer {
+            self.excused_until = now + 2 * DRAINING_MAX;
+        }
+        if (is_minimal || serves_fewer) && self.classes.has_slow() && now < self.excused_until {
             // That is the doing of the slow classes, whose cap needs time to free the workers.
-            self.due = self.due.max(now + DRAINING_MAX);
+            self.due = self.due.max(self.excused_until.min(now + DRAINING_MAX));
         } else if serves_fewer || stays_slow {
             if now >= self.due {
                 self.stage = ControlStage::Useless(typical);
@@ -407,5 +415,28 @@ impl ControlPeriod {
     /// Returns the geometric mean of the times.
     fn typical(&self) -> Duration {
         Duration::from_secs_f32((self.log_sum / self.responses as f32).exp())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_class_does_not_keep_a_minimal_limit_for_good() {
+        let [page, search] = [0, 1].map(UrlClass::from);
+        let mut now = Duration::ZERO;
+        let mut controller = LimitController::resume(1, Duration::from_millis(200), now);
+        controller.classes.count_overdue(search);
+        // The backends have become slow, but are not full.
+        let took = Duration::from_millis(1200);
+        while now < 3 * DRAINING_MAX {
+            let place = controller.take_place(page, None, BackendSlot(0), now);
+            now += took;
+            controller.record_response(place, took, now);
+            controller.return_place(place);
+            assert!(controller.size() == 1 || now > DRAINING_MAX);
+        }
+        assert!(controller.size() > 1);
     }
 }

@@ -61,6 +61,8 @@ pub(super) struct Caps {
     /// The cap of all slow classes together, and the reviews since one of them has sent a request.
     slow: Option<Cap>,
     blocked_reviews: u32,
+    /// The slow classes that have had a turn, the latest last.
+    slow_turns: Vec<KeyIndex>,
     costs: BTreeMap<KeyIndex, UrlCost>,
 }
 
@@ -124,6 +126,29 @@ impl Caps {
         };
         self.find(key)
             .is_some_and(|cap| held >= cap.in_flight_max as u32)
+    }
+
+    /// Returns the load by which a URL class waits for its turn. Slow classes take turns. Otherwise
+    /// one with parked long polls could never show that its other requests are quick.
+    pub(super) fn url_load(&self, url: KeyIndex, loads: &KeyLoads) -> u32 {
+        if !self.is_slow(url) {
+            return loads.get(url);
+        }
+        let position = self.slow_turns.iter().position(|other| *other == url);
+        position.map_or(0, |position| position as u32 + 1)
+    }
+
+    pub(super) fn is_slow(&self, url: KeyIndex) -> bool {
+        url.is_in(self.verdicts.slow)
+    }
+
+    pub(super) fn count_served(&mut self, url: KeyIndex) {
+        let slow = self.verdicts.slow;
+        if url.is_in(slow) {
+            self.slow_turns
+                .retain(|other| *other != url && other.is_in(slow));
+            self.slow_turns.push(url);
+        }
     }
 
     /// Reports whether a client or URL class is holding up others.
@@ -192,7 +217,7 @@ impl Caps {
         }
         if let Some(key) = url.key
             && waits.for_url >= REVIEW_MICROS
-            && (!key.is_in(self.verdicts.quick) || self.has_nearly_all(key, loads))
+            && !key.is_in(self.verdicts.quick)
         {
             let cap = self.tighten(self.urls.get(&key), loads.get(key), waits.for_url);
             self.urls.insert(key, cap);
@@ -213,9 +238,18 @@ impl Caps {
         self.costs.retain(|key, _| !key.is_in(verdicts.quick));
         if verdicts.slow.is_empty() {
             self.slow = None;
-        } else if verdicts.slow.union(before.slow) != before.slow {
-            let held = loads.joint_usage(verdicts.slow).in_flight;
+            return;
+        }
+        let held = loads.joint_usage(verdicts.slow).in_flight;
+        let all = verdicts.slow.union(before.slow);
+        if all != before.slow {
             self.slow = Some(self.tighten(self.slow.as_ref(), held, REVIEW_MICROS));
+        } else if all != verdicts.slow
+            && let Some(cap) = &mut self.slow
+        {
+            // The others must not inherit the places of a class that had only parked requests.
+            cap.in_flight_max = cap.in_flight_max.min(held.max(1) as f32);
+            cap.ceiling = cap.ceiling.min(cap.in_flight_max);
         }
     }
 
@@ -363,5 +397,69 @@ impl Heaviest {
             key: heaviest,
             is_major: 6 * (most - stranded) + stranded >= total,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_base::id::GroupSlot;
+    use weir_config::{Priority, QueueOrder};
+
+    use super::*;
+    use crate::backends::judgement::UrlClass;
+    use crate::backends::queue::claim::{Claim, UrlName};
+    use crate::backends::queue::scheduler::{QueueScheduler, SubqueueId};
+
+    fn claim(client: u64, class: UrlClass) -> Claim {
+        Claim::from_hash(client, Priority::ALL[0]).with_class(class)
+    }
+
+    fn found_slow(classes: &[UrlClass]) -> ClassVerdicts {
+        ClassVerdicts {
+            slow: classes.iter().copied().collect(),
+            ..ClassVerdicts::default()
+        }
+    }
+
+    #[test]
+    fn newest_request_of_a_slow_class_goes_first() {
+        let class = UrlClass::from(0);
+        let mut scheduler = QueueScheduler::new(KeyLoads::default());
+        let scarcity = Scarcity {
+            verdicts: found_slow(&[class]),
+            ..Scarcity::default()
+        };
+        scheduler.review_caps(scarcity, 0);
+        for number in 0..3 {
+            let entry = QueueEntry {
+                subqueue: SubqueueId::new(GroupSlot(0)),
+                number,
+                claim: claim(number, class),
+                url: UrlName::default(),
+                since_micros: 0,
+                holder: (),
+            };
+            scheduler.push(entry, QueueOrder::Auto);
+        }
+        assert_eq!(scheduler.next_wakeup().unwrap().number, 2);
+    }
+
+    #[test]
+    fn parked_requests_cost_a_slow_class_no_turn_and_give_others_no_places() {
+        let classes = [0, 1].map(UrlClass::from);
+        let [polled, costly] = classes.map(KeyIndex::from);
+        let loads = KeyLoads::default();
+        for client in 0..10 {
+            loads.count_sent(&claim(client, classes[0]));
+        }
+        let mut caps = Caps::default();
+        caps.adopt(found_slow(&classes), &loads);
+        for (served, next) in [(costly, polled), (polled, costly), (costly, polled)] {
+            caps.count_served(served);
+            assert!(caps.url_load(next, &loads) < caps.url_load(served, &loads));
+        }
+        caps.adopt(found_slow(&classes[1..]), &loads);
+        loads.count_sent(&claim(10, classes[1]));
+        assert!(caps.is_reached(costly, &loads));
     }
 }

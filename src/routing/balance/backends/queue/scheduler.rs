@@ -233,7 +233,9 @@ impl<H> QueueScheduler<H> {
     /// Adds a ticket. Its subqueue uses `order` from now on.
     pub(crate) fn push(&mut self, entry: QueueEntry<H>, order: QueueOrder) {
         self.steps += 1;
-        let turn = if self.is_newest_key_first(order) {
+        // The oldest requests of a slow class may all be long polls, whose clients wait longest.
+        let is_slow = order == QueueOrder::Auto && self.caps.is_slow(entry.claim.url());
+        let turn = if is_slow || self.is_newest_key_first(order) {
             Turn::Newest(Reverse(self.steps))
         } else {
             Turn::Since {
@@ -323,6 +325,7 @@ impl<H> QueueScheduler<H> {
         self.free = self.free.map(|units| units.saturating_sub(1));
 
         self.last_url = Some(claim.url());
+        self.caps.count_served(claim.url());
         let priority = claim.priority() as usize;
         for lead in &mut self.lead[..priority] {
             *lead = lead.saturating_sub(PLACES_BEFORE_LOWER);
@@ -486,7 +489,9 @@ impl<H> QueueScheduler<H> {
         wakeable
             .filter_map(|(id, subqueue)| {
                 let next = subqueue.waiting[priority].next(
-                    |url| self.loads.get(url) + u32::from(self.last_url == Some(url)),
+                    |url| {
+                        self.caps.url_load(url, &self.loads) + u32::from(self.last_url == Some(url))
+                    },
                     |key| self.caps.is_reached(key, &self.loads),
                     |key| self.is_newest_first(subqueue.order, key),
                 );
