@@ -55,6 +55,7 @@ pub(crate) struct HandshakeState {
 
 impl SharedHandshakeState {
     pub(crate) fn new(listener: Arc<Listener>) -> SharedHandshakeState {
+        LazyLock::force(&CONSTANT_KEYS);
         SharedHandshakeState(Mutex::new(HandshakeState {
             listener,
             unix_time: Duration::ZERO,

@@ -90,6 +90,8 @@ impl SelfSigned {
     }
 
     fn add(&mut self, site: &SiteConfig) {
+        // Otherwise a worker would generate it in a handshake, while the others wait.
+        LazyLock::force(&KEY);
         self.rest.sites += 1;
         for host in &site.hosts {
             self.hosts.entry(host.to_string().into()).or_default().sites += 1;
