@@ -770,7 +770,10 @@ fn without_backlogs(
         let is_excluded =
             |index| excluded.is_some_and(|excluded| excluded(index)) || is_backlogged(index);
         // The only backend without a backlog may still be suspended for the one that it had.
-        for passed_over in [&is_excluded as Exclusion<'_>, &is_backlogged] {
+        let is_no_better = |index: BackendIndex| {
+            is_backlogged(index) || group.backends[index.index()].is_suspended_for_errors()
+        };
+        for passed_over in [&is_excluded as Exclusion<'_>, &is_no_better] {
             if let Ok(index) = by_policy(request, local, tried, Some(passed_over), kind) {
                 return Ok(index);
             }

@@ -80,7 +80,7 @@ fn read(name: &str) -> Scenario {
 
 /// The least percentages that each incident must leave with three seeds: in all, and in its last
 /// 10 s.
-const INCIDENTS: [(&str, f64, f64); 25] = [
+const INCIDENTS: [(&str, f64, f64); 26] = [
     ("flood", 80.0, 99.0),
     ("flood-static", 80.0, 99.0),
     ("flood-cache-hits", 80.0, 99.0),
@@ -100,6 +100,7 @@ const INCIDENTS: [(&str, f64, f64); 25] = [
     ("pauses", 95.0, 90.0),
     ("slower-8", 95.5, 95.0),
     ("slower-14", 63.0, 60.0),
+    ("slower-after-pause", 55.0, 99.0),
     ("hung-url", 100.0, 100.0),
     ("abandoned-polls", 100.0, 100.0),
     ("misled-by-losses", 91.0, 95.0),

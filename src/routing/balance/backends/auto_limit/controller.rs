@@ -12,6 +12,7 @@ use weir_base::id::BackendSlot;
 
 use super::classes::{ClassRecords, ClassVerdicts};
 use super::detector::{LATE_MIN, OverloadEvidence, WORK_MIN};
+use super::slowdown::SlowdownSigns;
 use crate::backends::judgement::UrlClass;
 
 /// Number of responses that show whether the limit helps.
@@ -55,6 +56,7 @@ pub(super) struct LimitController {
     next_number: u64,
     backends: BTreeMap<BackendSlot, BackendProgress>,
     classes: ClassRecords,
+    slowdown: SlowdownSigns,
     /// The share of recent samples in which it was reached, and when that share was last high.
     reached: f32,
     was_reached_at: Duration,
@@ -144,6 +146,7 @@ impl LimitController {
             next_number: first + 1,
             backends: BTreeMap::new(),
             classes: ClassRecords::default(),
+            slowdown: SlowdownSigns::default(),
             reached: 1.0,
             was_reached_at: now,
         }
@@ -188,9 +191,12 @@ impl LimitController {
     }
 
     /// Looks whether requests are held back, by the limit or by the caps of its queue.
-    pub(super) fn sample_demand(&mut self, has_caps: bool, now: Duration) {
+    pub(super) fn sample_demand(&mut self, has_caps: bool, is_waiting: bool, now: Duration) {
         let is_reached = has_caps || self.free_places() == 0;
         self.reached += (f32::from(is_reached) - self.reached) / 16.0;
+        if matches!(self.stage, ControlStage::Steady(_)) {
+            self.slowdown.count_sample(is_waiting);
+        }
         if is_reached && self.reached > 0.25 {
             self.was_reached_at = now;
         }
@@ -275,6 +281,13 @@ impl LimitController {
         if is_timely {
             self.classes
                 .count_timely(place.class, is_quick, may_have_waited);
+            // A node that began with fewer places may be one of so many that no response is quick.
+            if let Some(evidence) = self.evidence
+                && self.first_size >= SMALL
+            {
+                self.slowdown
+                    .count_response(took <= QUICK_BASES * evidence.usual);
+            }
         } else if !may_have_waited {
             self.classes.count_long(place.class, took, now);
         }
@@ -364,6 +377,7 @@ impl LimitController {
         }
         let typical = period.typical();
         let is_minimal = period.largest_size < 1.5;
+        let is_large = period.largest_size >= 2.0 * SMALL;
         let is_stuck = self.free_places() == 0 && self.size < 1.5 * period.first_size;
         let throughput = period.responses as f32 / length.as_secs_f32();
         let serves_fewer = is_stuck
@@ -385,7 +399,13 @@ impl LimitController {
         } else {
             // One bad period may be the doing of another node.
             self.due = self.due.max(now + 2 * PERIOD_MIN);
-            if is_minimal {
+            self.slowdown.count_period(is_large);
+            let is_slower =
+                !is_large && is_stuck && typical > 2 * self.base && self.slowdown.take();
+            if is_slower {
+                self.size = self.size.max(self.first_size);
+            }
+            if is_minimal || is_slower {
                 self.base = self.base.max(typical * 2 / 3);
             } else if let Some(evidence) = self.evidence {
                 self.base = self.base.min(typical.max(evidence.usual));

@@ -10,6 +10,7 @@
 mod classes;
 mod controller;
 mod detector;
+mod slowdown;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -134,7 +135,7 @@ impl AutoLimit {
         self.change(|state| {
             state.advance(now_micros);
             if let Some(controller) = &mut state.controller {
-                controller.sample_demand(self.queue.has_caps(), state.now);
+                controller.sample_demand(self.queue.has_caps(), !self.queue.is_empty(), state.now);
             }
         });
     }

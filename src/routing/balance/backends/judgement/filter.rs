@@ -6,6 +6,7 @@ use weir_base::cold::unlikely;
 use weir_base::id::BackendIndex;
 
 use super::atomics::MilliStamp;
+use super::avoidance::Avoidance;
 use super::suspension::{Measure, Suspension};
 use super::url_class::RequestProfile;
 use crate::backends::attempt::AttemptRequest;
@@ -156,6 +157,10 @@ impl Backend {
 
     pub(crate) fn is_suspended(&self) -> bool {
         self.suspension().and_then(Suspension::reason).is_some()
+    }
+
+    pub(crate) fn is_suspended_for_errors(&self) -> bool {
+        self.suspension().and_then(Suspension::reason) == Some(Avoidance::Failing)
     }
 
     /// Reports whether the backend is suspended, or evidently has more errors than its group.
