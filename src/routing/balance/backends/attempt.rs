@@ -760,11 +760,9 @@ fn without_backlogs(
     kind: Kind,
 ) -> Result<BackendIndex, NoPick> {
     let group = request.group;
-    let is_tied = group.sticky.is_some()
-        || group.needs_key()
-        || group.is_failover()
-        || group.policy.has_backups();
-    if !is_tied && let Some(limit) = &group.auto_limit {
+    if group.avoids_backlogs()
+        && let Some(limit) = &group.auto_limit
+    {
         let is_backlogged =
             |index: BackendIndex| limit.is_backlogged(group.backends[index.index()].slot);
         let is_excluded =

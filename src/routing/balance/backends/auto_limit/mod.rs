@@ -485,6 +485,15 @@ impl Group {
         self.config.requests_max == Some(RequestsMax::Auto)
     }
 
+    /// Reports whether requests may pass over a backend with a long queue, because no session, key
+    /// or order of preference ties them to it.
+    pub(super) fn avoids_backlogs(&self) -> bool {
+        self.sticky.is_none()
+            && !self.needs_key()
+            && !self.is_failover()
+            && !self.policy.has_backups()
+    }
+
     /// Returns the classes to which the adaptive limit applies now.
     #[inline]
     pub(super) fn throttled_classes(&self) -> ClassSet {
