@@ -148,10 +148,6 @@ struct Candidate {
 }
 
 /// The data structure built from the weights.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "there is one for each group, and every pick reads it"
-)]
 enum Rule {
     Adaptive(adaptive::AdaptiveRule),
     Draw {
