@@ -45,6 +45,8 @@ pub(super) struct LimitController {
     size: f32,
     first_size: f32,
     base: Duration,
+    /// It bounds a limit without `evidence`.
+    first_base: Duration,
     /// `None` if a previous process has started the limit.
     evidence: Option<OverloadEvidence>,
     stage: ControlStage,
@@ -137,9 +139,11 @@ impl LimitController {
         LimitController {
             size: size.max(1) as f32,
             base: base.max(LATE_MIN / 2),
+            first_base: base.max(LATE_MIN / 2),
             first_size: size as f32,
             evidence: None,
-            due: now,
+            // The backends may still be working off their queues.
+            due: now + DRAINING_MAX,
             excused_until: now + 2 * DRAINING_MAX,
             stage: ControlStage::Steady(ControlPeriod::new(size as f32, now)),
             places: BTreeSet::new(),
@@ -295,7 +299,7 @@ impl LimitController {
             backend.quick = backend.quick.max(place.number);
         }
         backend.responded = backend.responded.max(place.number);
-        let patience = self.patience().unwrap_or(16 * self.base);
+        let patience = self.patience().unwrap_or(HELD_BASES * self.first_base);
         match &mut self.stage {
             ControlStage::Draining => {
                 self.stage = ControlStage::Proving {
@@ -400,8 +404,12 @@ impl LimitController {
             // One bad period may be the doing of another node.
             self.due = self.due.max(now + 2 * PERIOD_MIN);
             self.slowdown.count_period(is_large);
-            let is_slower =
-                !is_large && is_stuck && typical > 2 * self.base && self.slowdown.take();
+            // A base that is too long for the clients would lose them all, and never fall again.
+            let is_slower = !is_large
+                && is_stuck
+                && typical > 2 * self.base
+                && 2 * typical <= patience
+                && self.slowdown.take();
             if is_slower {
                 self.size = self.size.max(self.first_size);
             }
@@ -458,5 +466,25 @@ mod tests {
             assert!(controller.size() == 1 || now > DRAINING_MAX);
         }
         assert!(controller.size() > 1);
+    }
+
+    #[test]
+    fn limit_that_resumes_during_a_backlog_does_not_adopt_its_times() {
+        let base = Duration::from_millis(200);
+        let mut now = Duration::ZERO;
+        let mut controller = LimitController::resume(2, base, now);
+        for _ in 0..40 {
+            controller.sample_demand(false, false, now);
+        }
+        let mut took = 4 * base;
+        while controller.slow_time().is_none() && now < 8 * DRAINING_MAX {
+            let place = controller.take_place(UrlClass::from(0), None, BackendSlot(0), now);
+            now += took;
+            controller.record_response(place, took, now);
+            controller.return_place(place);
+            assert!(controller.base() < 4 * base, "{:?}", controller.base());
+            took = 7 * controller.base();
+        }
+        assert!(controller.slow_time().is_some());
     }
 }
