@@ -463,9 +463,9 @@ mod tests {
             now += took;
             controller.record_response(place, took, now);
             controller.return_place(place);
-            assert!(controller.size() == 1 || now > DRAINING_MAX);
+            assert!(controller.slow_time().is_none() || now >= 2 * DRAINING_MAX);
         }
-        assert!(controller.size() > 1);
+        assert!(controller.slow_time().is_some());
     }
 
     #[test]
