@@ -145,16 +145,18 @@ fn run(proxy: &Proxy, ports: &[Port], span: Duration) -> Traffic {
         failed: AtomicU64::new(0),
         odd: Mutex::new(Vec::new()),
     };
+    // They outlive the clients. Otherwise the last requests would wait for a restart, which weir
+    // allows as much time as the clients do.
+    let mut upstreams: Vec<_> = ports
+        .iter()
+        .map(|port| Some(Upstream::http_at(port.clone(), serve)))
+        .collect();
     std::thread::scope(|scope| {
         for seed in 0..8 {
             let traffic = &traffic;
             scope.spawn(move || traffic.client(proxy, seed));
         }
         scope.spawn(|| traffic.tunnels(proxy));
-        let mut upstreams: Vec<_> = ports
-            .iter()
-            .map(|port| Some(Upstream::http_at(port.clone(), serve)))
-            .collect();
         let end = Instant::now() + span;
         let mut dice = Dice::new(42);
         while Instant::now() < end {
