@@ -1,5 +1,6 @@
 //! The translation, from manifests to a configuration that a node accepts.
 
+mod fuzz;
 mod ingresses;
 mod loss;
 mod nginx;

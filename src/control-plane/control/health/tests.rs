@@ -34,6 +34,7 @@ mod drains;
 mod early_probes;
 mod first_checks;
 mod following;
+mod fuzz;
 mod observed;
 mod on_demand;
 mod paces;

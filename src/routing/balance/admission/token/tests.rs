@@ -1,12 +1,15 @@
 //! Which tokens are accepted, how long they are cached, and when keys are fetched.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use serde_json::json;
 use weir_config::Authentication;
+use weir_fixtures::fuzz::fuzz;
 use weir_fixtures::tokens::{ISSUER, TokenKey};
 
 use super::*;
+use crate::admission::authentication::Credentials;
 
 const SECOND: u64 = 1_000_000;
 const NOW: u64 = 1000 * SECOND;
@@ -145,6 +148,30 @@ fn failed_fetch_keeps_the_last_keys_and_without_any_is_repeated_soon() {
     keys.end_fetch(KeySet::parse(&KEY.key_set()), NOW);
     keys.end_fetch(None, NOW);
     assert_eq!(error(&verifier, &token), None);
+}
+
+/// The input is read as credentials, as the keys of an issuer, and as the claims of a signed token.
+#[test]
+fn fuzz_target_token() {
+    static VERIFIER: LazyLock<TokenVerifier> =
+        LazyLock::new(|| fetched("set_header = ['X-User: /sub', 'X-Org: /org/id']"));
+    fuzz("token", |bytes| {
+        assert!(VERIFIER.verify(bytes, NOW).is_err());
+        let _ = Credentials::parse(bytes);
+        let Ok(json @ Value::Object(_)) = serde_json::from_slice(bytes) else {
+            return;
+        };
+        let keys = KeySet::parse_published(&json.to_string());
+        let token = KEY.token(json);
+        if let (Some(keys), Some(parts)) = (keys, TokenParts::parse(token.as_bytes())) {
+            let _ = keys.verify(&parts);
+        }
+        if let Ok(verified) = VERIFIER.verify(token.as_bytes(), NOW) {
+            for (_, value) in verified.headers() {
+                assert!(!value.iter().any(|byte| b"\0\r\n".contains(byte)));
+            }
+        }
+    });
 }
 
 fn verifier(keys: &str, issuers: &Issuers) -> TokenVerifier {
