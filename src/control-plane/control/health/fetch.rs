@@ -7,13 +7,17 @@ use axum::body::Body;
 use axum::http::{HeaderName, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use tokio::net::{TcpStream, UnixStream};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use weir_base::address::Address;
 use weir_base::limits::CHECK_HEAD_BYTES_MAX;
 use weir_host::http_client::{HttpConnection, HttpStream, read_body};
 use weir_runtime::net;
 
-/// Connects to a backend.
+/// The time between two tries to connect to a unix socket whose queue is full.
+const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(100);
+
+/// Connects to a backend. While its accept queue is full, this waits, because the backend may only
+/// be busy. With TCP the kernel does that.
 pub(super) async fn open(address: &Address) -> io::Result<Box<dyn HttpStream>> {
     match address {
         Address::Ip(address) => {
@@ -21,10 +25,15 @@ pub(super) async fn open(address: &Address) -> io::Result<Box<dyn HttpStream>> {
             let _ = stream.set_nodelay(true);
             Ok(Box::new(stream))
         }
-        Address::Unix(path) => {
-            let stream = std::os::unix::net::UnixStream::from(net::connect_unix(path)?);
-            Ok(Box::new(UnixStream::from_std(stream)?))
-        }
+        Address::Unix(path) => loop {
+            match net::connect_unix(path).map_err(io::Error::from) {
+                Ok(socket) => return Ok(Box::new(UnixStream::from_std(socket.into())?)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    sleep(FULL_QUEUE_PAUSE).await;
+                }
+                Err(error) => return Err(error),
+            }
+        },
     }
 }
 
@@ -83,4 +92,29 @@ pub(crate) async fn fetch(
         }
     };
     timeout(within, fetch).await.unwrap_or(Err(FetchError))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connection_waits_for_room_in_the_queue_of_a_unix_socket() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("backend");
+        let listener = UnixListener::bind(&path).unwrap();
+        rustix::net::listen(&listener, 0).unwrap();
+        let address: Address = format!("unix:{}", path.display()).parse().unwrap();
+        let _first = open(&address).await.unwrap();
+
+        let mut second = pin!(open(&address));
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(second.as_mut().poll(&mut context).is_pending());
+        listener.accept().unwrap();
+        assert!(second.await.is_ok());
+    }
 }
