@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use weir_http::h2::{Connection, Http2Settings, Room, StreamEvent};
+use weir_http::h2::{Connection, Http2Settings, Room, StreamEvent, head_end};
 
-use super::servers::header;
+use super::servers::{CONTINUE, header};
 use super::{MILLI, SECOND};
 use crate::tests::network::{End, LinkId, Network, Notice, Peer};
 
@@ -13,7 +13,11 @@ pub(super) enum Shape {
     Get,
     /// The last byte of its body follows after this time.
     Post(u64),
+    /// A POST whose body follows after 100 (Continue).
+    Expecting,
     Grpc,
+    /// A gRPC call that sends one message, and keeps its stream open.
+    Duplex,
     WebSocket,
 }
 
@@ -70,7 +74,13 @@ impl Call {
         let (method, rest) = match self.shape {
             Shape::Get => ("GET", "\r\n".to_owned()),
             Shape::Post(_) => ("POST", body("json")),
+            Shape::Expecting => ("POST", format!("expect: 100-continue\r\n{}", body("json"))),
             Shape::Grpc => ("POST", body("grpc")),
+            Shape::Duplex => (
+                "POST",
+                "content-type: application/grpc\r\ntransfer-encoding: chunked\r\n\r\n2\r\n{}\r\n"
+                    .to_owned(),
+            ),
             Shape::WebSocket => (
                 "GET",
                 "connection: upgrade\r\nupgrade: websocket\r\n\r\n".to_owned(),
@@ -115,6 +125,8 @@ struct OpenVisit {
     position: usize,
     http2: Option<Connection>,
     is_uploading: bool,
+    /// The part of the request that waits for 100 (Continue).
+    withheld: Vec<u8>,
     response: String,
 }
 
@@ -125,7 +137,11 @@ impl Clients {
             .set_ip([198, 51, 100, call.address].into());
         let cookie = self.cookies.get(&call.user).map_or("a=b", String::as_str);
         let mut bytes = call.text(cookie).into_bytes();
-        let http2 = (call.shape == Shape::Grpc).then(|| {
+        let withheld = match call.shape {
+            Shape::Expecting => bytes.split_off(head_end(&bytes).unwrap()),
+            _ => Vec::new(),
+        };
+        let http2 = matches!(call.shape, Shape::Grpc | Shape::Duplex).then(|| {
             let text = std::mem::take(&mut bytes);
             let mut http2 = Connection::client(Http2Settings::default(), "http", &mut bytes);
             let stream = http2.open().unwrap();
@@ -142,6 +158,7 @@ impl Clients {
             position: self.visits.len(),
             http2,
             is_uploading,
+            withheld,
             response: String::new(),
         };
         self.open.insert(link, open);
@@ -230,6 +247,9 @@ impl Peer for Clients {
         };
         match notice {
             Notice::Connected => {}
+            Notice::Bytes(bytes) if bytes.starts_with(&CONTINUE[..12]) => {
+                network.send(link, &open.withheld);
+            }
             Notice::Bytes(bytes) => {
                 if open.receive(&bytes) {
                     self.end(network, link);

@@ -12,6 +12,11 @@ use crate::tests::rule::Fate;
 /// The path of the request that crashes a backend with [`Failure::Crashes`].
 pub(super) const POISON: &str = "/poison";
 
+pub(super) const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+
+/// The beginning of a response.
+const UNFINISHED: &[u8] = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
 pub(super) enum Failure {
     None,
@@ -48,6 +53,8 @@ pub(super) struct Server {
     pub(super) names_sessions: bool,
     /// True if it does not notice that a client has left, like gunicorn or PHP.
     pub(super) is_blocking: bool,
+    /// True if it begins its response before it hangs.
+    pub(super) sends_early_head: bool,
     pub(super) requests: usize,
     pub(super) crashes: usize,
 }
@@ -74,6 +81,7 @@ impl Server {
             responses: BTreeMap::new(),
             names_sessions: false,
             is_blocking: false,
+            sends_early_head: false,
             requests: 0,
             crashes: 0,
         }
@@ -134,14 +142,12 @@ impl Server {
         };
         let socket = network.links[link].parent.unwrap_or(link);
         match failure {
+            Failure::Hangs if self.sends_early_head => return network.send(link, UNFINISHED),
             Failure::Hangs | Failure::DropsPackets | Failure::Refuses => return,
             Failure::AcceptsAndCloses => return network.close(socket, End::Peer, true),
             Failure::HalfCloses => return network.finish(link, End::Peer),
             Failure::BreaksOff => {
-                network.send(
-                    link,
-                    b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n",
-                );
+                network.send(link, UNFINISHED);
                 return network.close(link, End::Peer, link != socket);
             }
             Failure::Unavailable => return self.respond(network, link, request, 503, MILLI),
@@ -225,6 +231,9 @@ impl Peer for Server {
                 if request.contains(end) {
                     self.serve(network, link, &request);
                 } else {
+                    if request.contains("100-continue") && self.failure != Failure::Hangs {
+                        network.send(link, CONTINUE);
+                    }
                     self.received.insert(link, request);
                 }
             }

@@ -1,8 +1,9 @@
 //! Situations in which a backend must lose its traffic, and similar ones in which it must not.
 
 use weir_fixtures::simulated::SeededRng;
+use weir_telemetry::traffic::Reading;
 
-use super::clients::{Call, Visit};
+use super::clients::{Call, Shape, Visit};
 use super::node::{Node, STICKY, backends};
 use super::servers::Failure;
 use super::{MILLI, SECOND};
@@ -63,6 +64,86 @@ fn backend_whose_application_hangs_keeps_only_its_static_files() {
     let settled = 8 * SECOND..14 * SECOND;
     assert_eq!(node.percent(settled.clone(), Visit::is_served), 100.0);
     assert!(node.percent(settled, |visit| visit.backend == Some(0)) > 10.0);
+}
+
+/// Creates a node with three backends and `round_robin`, which speaks the protocol of `shape`.
+fn node_for(shape: Shape) -> Node {
+    let protocol = if shape == Shape::Duplex {
+        "protocol = 'h2'"
+    } else {
+        ""
+    };
+    let group = format!("{protocol}\n{}", backends(vec![String::new(); 3]));
+    Node::new(0, &load(&site(0, "http2 = {}", &group)), &[16; 3])
+}
+
+#[test]
+fn hang_is_noticed_although_it_keeps_requests_incomplete() {
+    for shape in [Shape::Expecting, Shape::Duplex] {
+        let mut node = node_for(shape);
+        node.plan(15, 0..12 * SECOND, |rng| Call { shape, ..page(rng) });
+        node.run_until(2 * SECOND);
+        node.fail(0, Failure::Hangs, "");
+        node.run_until(9 * SECOND);
+        let served = node.percent(5 * SECOND..8 * SECOND, Visit::is_served);
+        assert!(served > 95.0, "{shape:?}: {served}");
+        (1..3).for_each(|backend| node.fail(backend, Failure::Hangs, ""));
+        node.run_until(10 * SECOND);
+        let before = node.reading();
+        node.run_until(13 * SECOND);
+        let availability = node.reading().since(&before).availability();
+        assert_eq!(availability, Some(0.0), "{shape:?}");
+    }
+}
+
+#[test]
+fn quiet_streams_without_a_response_are_no_outage() {
+    let mut node = node_for(Shape::Duplex);
+    node.plan(3, 0..6 * SECOND, |rng| Call {
+        shape: Shape::Duplex,
+        wait: 100 * SECOND,
+        patience: 10 * SECOND,
+        ..page(rng)
+    });
+    node.run_until(18 * SECOND);
+    assert_eq!((node.alarm, node.avoided.len()), (None, 0));
+}
+
+#[test]
+fn backend_whose_responses_stall_loses_its_traffic_until_it_completes_one() {
+    let mut node = node("");
+    node.plan(15, SECOND..24 * SECOND, |rng| Call {
+        patience: 4 * SECOND,
+        ..page(rng)
+    });
+    node.servers[0].borrow_mut().sends_early_head = true;
+    node.fail(0, Failure::Hangs, "");
+    node.run_until(17 * SECOND);
+    node.fail(0, Failure::None, "");
+    node.run_until(25 * SECOND);
+    let served = node.percent(9 * SECOND..17 * SECOND, Visit::is_served);
+    assert!(served > 95.0, "{served}");
+    assert!(node.backends_used(22 * SECOND..24 * SECOND).contains(&0));
+}
+
+#[test]
+fn streams_that_their_clients_end_beside_quick_responses_suspend_nobody() {
+    let mut node = node("");
+    node.plan(8, SECOND..12 * SECOND, |rng| Call {
+        path: "/events",
+        ..page(rng)
+    });
+    node.plan(4, SECOND..12 * SECOND, page);
+    for backend in 0..3 {
+        node.servers[backend].borrow_mut().sends_early_head = true;
+        node.fail(backend, Failure::Hangs, "/events");
+    }
+    node.run_until(15 * SECOND);
+    assert_eq!((node.alarm, node.avoided.len()), (None, 0));
+    assert_eq!(
+        node.reading().since(&Reading::default()).availability(),
+        Some(1.0)
+    );
 }
 
 #[test]

@@ -34,9 +34,11 @@ use weir_http::RejectionReason;
 use weir_telemetry::outcome::Outcome;
 
 use super::detached::outlives_client;
+use super::flow::{Flow, Links, Progress};
 use super::summary::RejectionCause;
 use super::{Exchange, Phase};
 use crate::transport::clock::LoopTime;
+use crate::transport::link::ReadMode;
 use crate::upstreams::FailedAttempt;
 use crate::upstreams::failures::{NO_HTTP1, NO_RESPONSE, classify_error, is_of_backend};
 use crate::upstreams::sent_attempt::SentAttempt;
@@ -410,12 +412,57 @@ impl Exchange {
             })
     }
 
-    /// Starts the wait for the backend's response once the whole request has arrived.
+    /// Begins or ends the wait for the backend after an event.
     #[inline(always)]
-    pub(crate) fn note_progress(&mut self, now: LoopTime) {
-        if self.is_awaiting() && self.has_request() {
+    pub(crate) fn note_progress(
+        &mut self,
+        links: &Links,
+        flow: Flow,
+        progress: Progress,
+        now: LoopTime,
+    ) {
+        if !self.is_awaiting() {
+            if progress == Progress::Response {
+                self.summary.times.downloaded = now.micros;
+            }
+            return;
+        }
+        if unlikely(!self.has_request() || self.request.is_held_up) {
+            let is_blocked = flow.client == ReadMode::Pause || links.client.is_in_pipe;
+            self.note_upload(is_blocked, progress, now);
+        }
+        if self.waits_for_backend() {
             self.attempts.placement.await_response(now);
         }
+    }
+
+    /// A backend that hangs can keep a request from becoming complete. So a client also waits if
+    /// its upload is blocked, if it expects 100 (Continue), or if it has sent a gRPC message, to
+    /// which it may need the reply. That wait ends with the next bytes of the request, so a
+    /// transfer that moves is never late.
+    fn note_upload(&mut self, is_blocked: bool, progress: Progress, now: LoopTime) {
+        let expects_reply = match self.request.body().bytes() {
+            0 => self.info.wants_continue && !self.response.has_interims(),
+            _ => self.is_duplex(),
+        };
+        let is_held_up = !self.has_request() && (is_blocked || expects_reply);
+        if self.request.is_held_up && (!is_held_up || progress == Progress::Request) {
+            self.attempts.placement.resume_sending(now);
+        }
+        self.request.is_held_up = is_held_up;
+    }
+
+    /// Reports whether the client has sent all that it can before the response.
+    #[inline]
+    pub(crate) fn waits_for_backend(&self) -> bool {
+        self.has_request() || self.request.is_held_up
+    }
+
+    /// Returns when the request last moved, if a client is still waiting for its response.
+    pub(crate) fn waiting_since(&self) -> Option<u64> {
+        let times = &self.summary.times;
+        let is_waiting = self.is_awaiting() && self.waits_for_backend() && !self.is_detached();
+        is_waiting.then(|| times.uploaded.max(times.started + times.head))
     }
 
     /// Records whether the request, which is ending early, has waited unusually long.
@@ -424,6 +471,19 @@ impl Exchange {
         if self.awaits_response() {
             let outcome = Outcome::new(0, Some(Fault::ClientAborted), self.is_backend_overdue(now));
             self.attempts.placement.judge_attempt(outcome, now);
+        }
+    }
+
+    /// Records that the client has left a response whose backend was free to send more.
+    pub(crate) fn note_unfinished_response(&self, now: LoopTime) {
+        let placement = self.placement();
+        if let (Some(group), Some(attempt)) = (placement.group(), placement.attempt()) {
+            let times = self.summary.times;
+            let moved = times.downloaded.max(times.responded).max(times.uploaded);
+            let silence = now.micros.saturating_sub(moved);
+            attempt
+                .guard
+                .left_unfinished(group, silence, now.unix_micros());
         }
     }
 
@@ -458,12 +518,16 @@ impl Exchange {
         };
         let sent = attempt.sent_micros.max(self.summary.times.uploaded);
         let waited = now.micros.saturating_sub(sent);
+        // Many streams get no response before their end, however long that takes.
+        let may_be_quiet =
+            !self.has_request() && self.is_duplex() && !group.expects_prompt_response(profile);
         self.awaits_response()
+            && !may_be_quiet
             && group.is_overdue(Some(attempt.backend()), profile, waited, now.unix_micros())
     }
 
     fn awaits_response(&self) -> bool {
-        self.has_request() && self.summary.times.responded == 0
+        self.waits_for_backend() && self.summary.times.responded == 0
     }
 
     /// Sends the response for `fault`, or closes the client's connection if a response has already

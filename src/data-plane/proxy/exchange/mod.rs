@@ -347,13 +347,6 @@ impl Exchange {
         !matches!(self.phase, Phase::Relaying | Phase::Done)
     }
 
-    /// Returns when the request was complete, if a client is still waiting for its response.
-    pub(super) fn waiting_since(&self) -> Option<u64> {
-        let times = &self.summary.times;
-        let is_waiting = self.is_awaiting() && self.has_request() && !self.is_detached();
-        is_waiting.then(|| times.uploaded.max(times.started + times.head))
-    }
-
     /// Whether the client may wait for the response before it sends all of its body. A header alone
     /// does not make a gRPC call, because any client could then evade the rules for slow uploads.
     pub(crate) fn is_duplex(&self) -> bool {

@@ -28,6 +28,8 @@ pub(crate) struct RequestBody {
     pub(super) replay: Replay,
     /// True if the rest of the request is discarded because the backend takes no more of it.
     is_discarded: bool,
+    /// True while the request is incomplete, and its client waits for the backend.
+    pub(super) is_held_up: bool,
     /// Its copies for mirrors, until the request is complete.
     copies: Option<Box<MirrorCopy>>,
     /// They read the content before it passes, if a key in it has chosen the group.
@@ -60,6 +62,7 @@ impl RequestBody {
             body: empty_body(),
             replay: Replay::Nothing,
             is_discarded: false,
+            is_held_up: false,
             copies: None,
             guards: Vec::new(),
         }

@@ -43,6 +43,8 @@ pub(crate) struct Times {
     pub(crate) uploaded: u64,
     /// The arrival time of the response head; 0 until it has arrived.
     pub(crate) responded: u64,
+    /// When an unfinished response last moved; 0 if there has been none.
+    pub(crate) downloaded: u64,
 }
 
 impl Times {

@@ -137,6 +137,13 @@ impl Client {
         unlikely(self.authentication.as_ref())?.deadline_micros()
     }
 
+    /// Reports whether a request without an exchange has waited long for its authentication, or
+    /// in vain.
+    pub(super) fn is_login_late(&self, now_micros: u64) -> bool {
+        let pending = self.authentication.as_ref();
+        self.exchange.is_none() && pending.is_some_and(|pending| pending.is_late(now_micros))
+    }
+
     /// Reports whether its request is being authenticated, and goes on if the client leaves.
     pub(crate) fn has_request_that_outlives_it(&self) -> bool {
         let pending = self.authentication.as_ref();

@@ -114,7 +114,6 @@ impl Http {
         if unlikely(exchange.request().is_buffered()) {
             exchange.send_buffered(conns, &cx.upstreams);
         }
-        exchange.note_progress(conns.clock.now);
         let Some(mut links) = Links::look_up(conns, exchange) else {
             return;
         };
@@ -122,6 +121,7 @@ impl Http {
             links.backlog_has_room = slow_clients::make_room(conns, exchange, &links);
         }
         let flow = flow(exchange, &links, progress);
+        exchange.note_progress(&links, flow, progress, conns.clock.now);
         let client = exchange.client();
         if unlikely(flow.client != ReadMode::Receive || links.client.reading != ReadMode::Receive) {
             conns.set_reading(client, flow.client);
@@ -535,7 +535,7 @@ impl Http {
                 && client.has_request_that_outlives_it() => {}
             None => {
                 let fault = client.has_routed_request().then_some(Fault::ClientAborted);
-                cx.close_client(key, fault);
+                self.left_without_exchange(cx, key, fault);
             }
         }
     }
@@ -548,7 +548,7 @@ impl Http {
                 self.conclude(cx, id, Step::Continue(Progress::Nothing))
             }
             Some(id) => self.on_event(cx, id, Event::ClientFailed),
-            None => cx.close_client(key, None),
+            None => self.left_without_exchange(cx, key, None),
         }
     }
 

@@ -289,16 +289,45 @@ impl Http {
         self.authenticated(cx, key);
     }
 
+    /// Closes the connection of a client that has left. If it has given up on its authentication,
+    /// its request is rejected first, because only one with an exchange is counted and logged.
+    pub(super) fn left_without_exchange<D: Driver>(
+        &mut self,
+        cx: &mut WorkerContext<D>,
+        key: Key,
+        fault: Option<Fault>,
+    ) {
+        let now = cx.conns.clock.now.micros;
+        if let Some(client) = cx.conns.client(key)
+            && client.is_login_late(now)
+            && let Some(pending) = &mut client.authentication
+        {
+            pending.give_up();
+            let stash = client.stash.take();
+            self.read_head(cx, key, Input::Gathered(stash));
+            if cx.conns.find_role(key).is_none() {
+                return;
+            }
+            if let Some(id) = cx.client_exchange(key) {
+                return self.on_event(cx, id, Event::ClientFailed);
+            }
+        }
+        cx.close_client(key, fault);
+    }
+
     /// Routes a request again, now that its authentication has a result.
     fn authenticated<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        let now = cx.conns.clock.now.micros;
         let Some(client) = cx.conns.client(key) else {
             return;
         };
         if let Some(id) = client.exchange {
             return self.conclude(cx, id, Step::Reroute);
         }
+        let has_failed = client.is_login_late(now);
         let stash = client.stash.take();
-        if !client.has_request_that_outlives_it()
+        if !has_failed
+            && !client.has_request_that_outlives_it()
             && cx.conns.is_paused(key)
             && cx.conns.has_left(key)
         {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_base::limits::WALKED_MAX;
+use weir_http::h2::Http2Settings;
 use weir_link::connection_dump::Inquiry;
 use weir_telemetry::outcome::OutcomeKind;
 use weir_telemetry::traffic::{Rates, Reading};
@@ -11,6 +12,7 @@ use weir_telemetry::traffic::{Rates, Reading};
 use crate::tests::inspection::inquire;
 use crate::tests::peers::Act;
 use crate::tests::site::{millis, reply, request, send};
+use crate::tests::streams::{Browser, HTTP2};
 use crate::tests::world::World;
 
 #[test]
@@ -72,6 +74,39 @@ fn long_polls_and_type_ahead_neither_hang_nor_lower_the_availability() {
             Inquiry::Requests(Arc::default(), 1, reply)
         });
         assert!(dump.hanging.is_empty(), "{dump:?}");
+    }
+}
+
+#[test]
+fn upload_hangs_if_its_backend_takes_no_more_but_not_if_its_client_pauses() {
+    for (sent, hanging) in [(10, 0), (2 << 20, 1)] {
+        let mut world = World::site(1, "", "");
+        world.backend(1, |_, _| vec![reply("ok"), Act::Read(false)]);
+        assert_eq!(world.get("/").0, 200);
+        let client = world.connect();
+        let head = "PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 9000000\r\n\r\n";
+        world.go_on(&client, vec![send(head), Act::Send(vec![b'a'; sent])]);
+        world.run_for(millis(7000));
+        assert_eq!(rates(&world).hanging(), hanging);
+    }
+}
+
+#[test]
+fn request_whose_client_gives_up_on_the_login_is_unserved() {
+    for (patience, unserved) in [(100, 0), (1000, 1)] {
+        let keys = format!("forward_auth.url = 'http://10.0.0.9:80/'\n{HTTP2}");
+        let mut world = World::site(1, &keys, "");
+        world.backend(9, |_, _| vec![Act::Wait(100_000_000)]);
+        let wait = || Act::Wait(patience * 1000);
+        begin(&mut world, "/", vec![wait(), Act::Close]);
+        begin(&mut world, "/", vec![wait(), Act::Reset]);
+        let mut browser = Browser::connect(&mut world, Http2Settings::default());
+        let stream = browser.ask(&world, &request("GET", "/"));
+        browser.run(&mut world, patience, true);
+        browser.cancel(&world, stream);
+        browser.run(&mut world, 5000, true);
+        assert_eq!(rates(&world).count(OutcomeKind::Failed), 3 * unserved);
+        assert_eq!(world.open_links(), 1);
     }
 }
 

@@ -478,6 +478,14 @@ impl Placement {
         }
     }
 
+    /// Records that an incomplete request, which has waited for the backend, has moved on.
+    pub(crate) fn resume_sending(&mut self, now: LoopTime) {
+        if let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) {
+            let group = self.table.group(group);
+            attempt.guard.resume_sending(group, now.unix_micros());
+        }
+    }
+
     /// Records that the response to the attempt has begun. The time until `uploaded` is not
     /// measured, because the client has spent it.
     #[inline(always)]

@@ -42,6 +42,7 @@ use super::route::reroute;
 use crate::context::WorkerContext;
 use crate::exchange::detached::is_mirrored;
 use crate::exchange::{DispatchReason, Event, Exchange, Fallback, NextAttempt};
+use crate::transport::link::{LinkState, ReadMode};
 use crate::transport::{ExchangeId, Roles, SendQueue};
 use crate::upstreams::placement::Placement;
 use crate::upstreams::sent_attempt::SentAttempt;
@@ -509,6 +510,14 @@ fn assign_connection<D: Driver>(
     Some(SentAttempt::new(guard, upstream, is_connected, now.micros))
 }
 
+/// Reports whether an exchange has a backend, and takes what that sends.
+fn is_backend_read<D: Driver>(cx: &WorkerContext<D>, exchange: &Exchange) -> bool {
+    let link = exchange
+        .upstream()
+        .and_then(|upstream| LinkState::look_up(&cx.conns, upstream));
+    link.is_some_and(|link| link.reading != ReadMode::Pause && !link.is_in_pipe)
+}
+
 /// Ends the attempts of an exchange, and closes their connections, which cannot be reused.
 pub(super) fn end_attempts<D: Driver>(
     cx: &mut WorkerContext<D>,
@@ -521,20 +530,22 @@ pub(super) fn end_attempts<D: Driver>(
     {
         backend.stats.for_worker(cx.worker).count_fault(fault);
     }
-    let awaits_backend = match fault {
-        Fault::ClientAborted | Fault::DeadlineExceeded => exchange.has_request(),
-        _ => fault == Fault::UpstreamTimeout,
-    };
+    let has_left = matches!(fault, Fault::ClientAborted | Fault::DeadlineExceeded);
+    let has_timed_out = fault == Fault::UpstreamTimeout;
     let times = exchange.summary().times;
     let now = cx.conns.clock.now;
-    if awaits_backend {
+    if has_timed_out || has_left && exchange.waits_for_backend() {
         exchange.note_wait(now);
-        if times.responded == 0 {
+    }
+    if times.responded == 0 {
+        if has_timed_out || has_left && exchange.has_request() {
             exchange.placement().give_up(times.uploaded, now);
         }
+    } else if has_left && is_backend_read(cx, exchange) {
+        exchange.note_unfinished_response(now);
     }
     // A backend may work on a request even if its body is incomplete, or its response has begun.
-    let may_work_on = matches!(fault, Fault::ClientAborted | Fault::DeadlineExceeded)
+    let may_work_on = has_left
         && exchange
             .upstream()
             .is_some_and(|upstream| cx.conns.is_connected(upstream));

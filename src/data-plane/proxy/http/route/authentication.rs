@@ -35,6 +35,9 @@ use crate::exchange::question::{LoginQuestion, QuestionEvent, QuestionEvents, Qu
 use crate::exchange::{AUTHENTICATION_WAIT, Exchange};
 use crate::transport::{Connections, ExchangeId, Role, Roles};
 
+/// A client that leaves after this long without a result has given up, as it has in a queue.
+const LATE_AFTER: Duration = Duration::from_millis(500);
+
 /// The logins that are in progress in a worker, and the credentials that it has found to be valid.
 pub(crate) struct Authentications {
     /// Verifies passwords on another thread.
@@ -271,6 +274,15 @@ impl PendingAuthentication {
     /// Returns until when the request may wait; `None` if it has a result.
     pub(crate) fn deadline_micros(&self) -> Option<u64> {
         self.result().is_none().then_some(self.deadline_micros)
+    }
+
+    /// Reports whether the login has failed, or has had no result for an unusually long time.
+    pub(crate) fn is_late(&self, now_micros: u64) -> bool {
+        let left = Duration::from_micros(self.deadline_micros.saturating_sub(now_micros));
+        match self.result() {
+            Some(result) => matches!(result, AuthResult::Failed),
+            None => left + LATE_AFTER <= AUTHENTICATION_WAIT,
+        }
     }
 
     /// Reports whether its client should be read, so that the question ends when the client leaves.

@@ -47,7 +47,8 @@ pub(super) fn find_stall<D: Driver>(conns: &Connections<D>, exchange: &Exchange)
     {
         return Some(Fault::ClientTimeout);
     }
-    let hangs = exchange.waiting_since().is_some()
+    let hangs = exchange.has_request()
+        && exchange.waiting_since().is_some()
         && silence > LOCKOUT_MAX.max(group.late_after(placement.attempts().profile()?));
     (hangs && queue.fairness.is_limited() && queue.waiting.locks_out_others(&claim))
         .then_some(Fault::UpstreamTimeout)

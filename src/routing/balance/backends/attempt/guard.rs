@@ -133,11 +133,18 @@ impl AttemptGuard {
         self.backend = backend;
     }
 
-    /// Records that the whole request has arrived from the client. Further calls have no effect.
+    /// Records that the client waits for the backend. Further calls have no effect.
     #[inline(always)]
     pub fn await_response(&mut self, group: &Group, now_micros: u64) {
         if let Some(progress) = &mut self.progress {
             progress.await_response(group, self.backend, now_micros);
+        }
+    }
+
+    /// Records that an incomplete request, which has waited for the backend, has moved on.
+    pub fn resume_sending(&mut self, group: &Group, now_micros: u64) {
+        if let Some(progress) = &mut self.progress {
+            progress.resume_sending(group, self.backend, now_micros);
         }
     }
 
@@ -187,6 +194,13 @@ impl AttemptGuard {
     pub fn failed(&mut self, group: &Group, outcome: Outcome, now_micros: u64) {
         if let Some(progress) = &mut self.progress {
             progress.failed(group, self.backend, outcome, now_micros);
+        }
+    }
+
+    /// Records that the client has left a response of which nothing had arrived for `micros`.
+    pub fn left_unfinished(&self, group: &Group, micros: u64, now_micros: u64) {
+        if let Some(progress) = &self.progress {
+            progress.left_unfinished(group, self.backend, micros, now_micros);
         }
     }
 

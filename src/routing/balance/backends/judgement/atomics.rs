@@ -50,6 +50,13 @@ impl AtomicStamp {
         }
     }
 
+    /// Forgets the time, if it is this one.
+    pub(super) fn withdraw(&self, stamp: MilliStamp) {
+        if self.get() == stamp {
+            self.0.store(MilliStamp::NEVER.0, Relaxed);
+        }
+    }
+
     #[inline]
     pub(super) fn age(&self, now: MilliStamp) -> u32 {
         self.get().age(now)

@@ -193,6 +193,12 @@ impl Group {
         Duration::from_millis(self.history.class(profile.class).late_millis().into())
     }
 
+    /// Reports whether requests like this one nearly always get their responses in time.
+    #[must_use]
+    pub fn expects_prompt_response(&self, profile: RequestProfile) -> bool {
+        self.history.is_prompt(profile.class)
+    }
+
     /// Reports whether another backend is likely to serve what this one has just failed.
     #[must_use]
     pub fn has_more_trusted_than(&self, index: BackendIndex) -> bool {

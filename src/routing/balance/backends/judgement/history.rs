@@ -62,6 +62,8 @@ pub(super) enum StrikeKind {
     GivenUp,
     /// The attempt has failed before this milestone.
     Failed(Milestone),
+    /// The response has stopped after its head, and the client has given up.
+    Stalled,
 }
 
 impl StrikeKind {
@@ -70,6 +72,7 @@ impl StrikeKind {
         match self {
             StrikeKind::Outstanding | StrikeKind::GivenUp => Milestone::Head,
             StrikeKind::Failed(milestone) => milestone,
+            StrikeKind::Stalled => Milestone::End,
         }
     }
 }
@@ -314,6 +317,15 @@ impl BackendHistory {
         }
     }
 
+    /// Removes the strike of a request as if it had never been noted.
+    pub(super) fn withdraw_strike(&self, class: UrlClass, sent: MilliStamp) {
+        self.settle_strike(class, sent, None);
+        let progress = self.class(class);
+        progress.last_strike.withdraw(sent);
+        let count = progress.strike_count();
+        progress.strikes.store(count.saturating_sub(1), Relaxed);
+    }
+
     /// Locks the strikes. Workers must not call it.
     pub(super) fn strikes(&self) -> MutexGuard<'_, Vec<Strike>> {
         self.strikes.lock()
@@ -345,6 +357,11 @@ impl ClassProgress {
             self.deserted.store(0, Relaxed);
         }
         head == self.prompt.get()
+    }
+
+    /// Takes back [`sent`](Self::sent), unless the backend has owed a response for longer.
+    pub(super) fn withdraw(&self, sent: MilliStamp) {
+        self.waiting.withdraw(sent);
     }
 
     #[inline]

@@ -46,7 +46,7 @@ pub struct AttemptProgress {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ResponseStage {
-    /// The client is still sending, so the backend owes no response yet.
+    /// It is the client's turn to send, so the backend owes nothing.
     Sending,
     Awaiting,
     /// A good response has begun.
@@ -100,7 +100,7 @@ impl AttemptProgress {
         self.profile
     }
 
-    /// Records that the whole request has arrived from the client. Further calls have no effect.
+    /// Records that the client waits for the backend. Further calls have no effect.
     #[inline(always)]
     pub fn await_response(&mut self, group: &Group, index: BackendIndex, now_micros: u64) {
         if self.stage != ResponseStage::Sending {
@@ -121,6 +121,29 @@ impl AttemptProgress {
             && history.add_strike(self.profile, StrikeKind::Outstanding, now, now);
         if self.is_strike {
             group.history.request_review();
+        }
+    }
+
+    /// Records that an incomplete request has moved on, so the wait that
+    /// [`await_response`](Self::await_response) has begun is over. That is no sign of life, because
+    /// the kernel of a hung backend takes bytes too.
+    #[cold]
+    pub fn resume_sending(&mut self, group: &Group, index: BackendIndex, now_micros: u64) {
+        if self.stage != ResponseStage::Awaiting {
+            return;
+        }
+        self.stage = ResponseStage::Sending;
+        let class = self.profile.class;
+        let reputation = group.backends[index.index()].load.reputation();
+        reputation.withdraw_expectation(self.sent);
+        let history = reputation.history_or_new();
+        history.class(class).withdraw(self.sent);
+        if std::mem::take(&mut self.is_strike) {
+            history.withdraw_strike(class, self.sent);
+        }
+        if std::mem::take(&mut self.is_sample) {
+            let now = MilliStamp::from_micros(now_micros);
+            group.history.class(class).withdraw_sample(self.sent, now);
         }
     }
 
@@ -218,7 +241,9 @@ impl AttemptProgress {
             backend.note_victim(self.profile.client);
         }
         match (stage, outcome.is_unserved()) {
-            (ResponseStage::Responding(_), true) => self.miss_end(group, backend, now),
+            (ResponseStage::Responding(_), true) => {
+                self.miss_end(group, backend, StrikeKind::Failed(Milestone::End), now);
+            }
             (ResponseStage::Responding(_), false) => {}
             (_, true) => self.miss_head(group, backend, outcome, now),
             (_, false) => _ = self.note_head(group, backend, now),
@@ -255,7 +280,32 @@ impl AttemptProgress {
         }
     }
 
-    fn miss_end(&self, group: &Group, backend: &Backend, now: MilliStamp) {
+    /// Records that the client has left a response of which nothing had arrived for `micros`. Quiet
+    /// streams end like that too. So it counts only if another backend has completed a later
+    /// response of its class while this one has completed none, and it costs no trust.
+    #[cold]
+    pub fn left_unfinished(
+        &self,
+        group: &Group,
+        index: BackendIndex,
+        micros: u64,
+        now_micros: u64,
+    ) {
+        let backend = &group.backends[index.index()];
+        let now = group.history.advance(now_micros);
+        let class = group.history.class(self.profile.class);
+        let history = backend.load.reputation().history_or_new();
+        if matches!(self.stage, ResponseStage::Responding(_))
+            && micros / 1000 >= class.late_millis().into()
+            && class.was_served_since(Milestone::End, self.sent, now)
+            && history.age(Milestone::End, Some(self.profile.class), now) > self.sent.age(now)
+        {
+            backend.note_victim(self.profile.client);
+            self.miss_end(group, backend, StrikeKind::Stalled, now);
+        }
+    }
+
+    fn miss_end(&self, group: &Group, backend: &Backend, kind: StrikeKind, now: MilliStamp) {
         let history = backend.load.reputation().history_or_new();
         // Like other misses, it shows what is normal only if the backend has worked until now.
         let completed_age = history.age(Milestone::End, Some(self.profile.class), now);
@@ -263,7 +313,6 @@ impl AttemptProgress {
             group.history.class(self.profile.class).retract_hit();
         }
         history.note_broken_response(now);
-        let kind = StrikeKind::Failed(Milestone::End);
         if group.outlier.consecutive_broken_responses > 0
             && history.add_strike(self.profile, kind, now, now)
         {

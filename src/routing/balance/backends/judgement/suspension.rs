@@ -132,7 +132,7 @@ struct BackendFinding {
 impl BackendFinding {
     fn is_refuted_in(&self, class: UrlClass, history: &BackendHistory, now: MilliStamp) -> bool {
         let head_age = history.age(Milestone::Head, Some(class), now);
-        let is_streaming = self.kind.milestone() == Milestone::End
+        let is_streaming = self.kind == StrikeKind::Failed(Milestone::End)
             && (STREAM_MILLIS..history.broken_response_age(now)).contains(&head_age);
         is_streaming || history.age(self.kind.milestone(), Some(class), now) <= self.time.age(now)
     }
@@ -253,7 +253,9 @@ impl Suspension {
     pub(super) fn reason(&self) -> Option<Avoidance> {
         let finding = self.find(|finding| finding.measure == Measure::Avoid)?;
         Some(match finding.kind {
-            StrikeKind::Outstanding | StrikeKind::GivenUp => Avoidance::Unresponsive,
+            StrikeKind::Outstanding | StrikeKind::GivenUp | StrikeKind::Stalled => {
+                Avoidance::Unresponsive
+            }
             StrikeKind::Failed(_) => Avoidance::Failing,
         })
     }
@@ -538,7 +540,7 @@ impl BackendReview<'_> {
     fn due_millis(&self, strike: &Strike) -> Option<u32> {
         let age = strike.time.age(self.now);
         match strike.kind {
-            StrikeKind::Failed(_) => Some(age),
+            StrikeKind::Failed(_) | StrikeKind::Stalled => Some(age),
             StrikeKind::Outstanding | StrikeKind::GivenUp => {
                 age.checked_sub(self.group.history.class(strike.profile.class).late_millis())
             }

@@ -243,6 +243,11 @@ impl Reputation {
         }
     }
 
+    /// Takes back the expectation for a request that was `sent` at this time.
+    pub(super) fn withdraw_expectation(&self, sent: MilliStamp) {
+        self.owed.withdraw(sent);
+    }
+
     /// Reports whether such a request has become old, and no prompt response has come since. That
     /// is too little for a suspension, but each of many nodes sees no more of a slow backend.
     #[inline]

@@ -307,6 +307,16 @@ impl ClassHistory {
         }
     }
 
+    /// Ends a sample whose wait was not that for the response. It counts only if it was late.
+    pub(super) fn withdraw_sample(&self, sent: MilliStamp, now: MilliStamp) {
+        if sent.age(now) >= self.late_millis() {
+            self.end_sample(sent, SampleResult::Late);
+        } else if self.sampled.get() == sent {
+            self.is_sample_open.store(false, Relaxed);
+            self.sampled.set(MilliStamp::NEVER);
+        }
+    }
+
     /// Turns a hit into a miss, because its response has failed after the head.
     pub(super) fn retract_hit(&self) {
         self.misses
