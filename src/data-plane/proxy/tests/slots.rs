@@ -153,3 +153,56 @@ fn tcp_connections_wait_for_slots_until_the_limit_is_exhausted() {
         assert_eq!(open().count(), 2, "{}", limit.group);
     }
 }
+
+/// Creates a worker with two hashed backends, and returns the limit of the one that has the key of
+/// all clients, with its number.
+fn hashed(key: &str) -> (World, Arc<LimitCounter>, u8) {
+    let backend = |number| format!("{{ address = '10.0.0.{number}:80', {key} = 3 }}");
+    let group = format!(
+        "policy = 'maglev'\nhash_on = {{ path = true }}\nbackend = [{}, {}]",
+        backend(1),
+        backend(2)
+    );
+    let start = || {
+        let mut world = World::site(0, "", &group);
+        for number in 1..=2 {
+            world.backend(number, |_, _| vec![Act::Wait(1_000_000), reply("")]);
+        }
+        world
+    };
+    let mut unshared = start();
+    crowd(&mut unshared, 1);
+    let own = if unshared.seen_by(1).is_empty() { 2 } else { 1 };
+    let world = start();
+    let gate = Arc::clone(&world.tables[0].1.groups[0].backends[usize::from(own) - 1].gate);
+    (world, gate, own)
+}
+
+#[test]
+fn hashed_key_waits_for_slots_of_its_backend_and_moves_only_if_that_is_full() {
+    for (key, what) in [
+        ("requests_max", Limited::Requests),
+        ("connections_max", Limited::Connections),
+    ] {
+        for is_used_elsewhere in [false, true] {
+            let (mut world, gate, own) = hashed(key);
+            let seen = |world: &World| [own, 3 - own].map(|number| world.seen_by(number).len());
+            gate.set_part(what, 0);
+            crowd(&mut world, 4);
+            assert_eq!(seen(&world), [0, 0], "{key}");
+            // The control thread asks other nodes for the slots of this backend.
+            let subqueues = gate.queue().subqueues();
+            assert!(subqueues.iter().all(|id| id.backend.is_some()), "{key}");
+            let expected = if is_used_elsewhere {
+                gate.set_part(what, 1);
+                gate.set_exhausted(what, true);
+                [1, 3]
+            } else {
+                gate.set_part(what, 3);
+                [3, 1]
+            };
+            world.run_for(millis(10));
+            assert_eq!(seen(&world), expected, "{key}");
+        }
+    }
+}

@@ -47,6 +47,7 @@ use super::policy::{
 use super::prefix::text::MarkedText;
 use super::restart::may_accept;
 use super::retry_budget::RetryBudget;
+use super::shared_limits::{awaited_by_key, key_waits_for};
 use super::sticky::Sticky;
 use crate::failure::FailedRequests;
 use crate::table::{Backend, Group};
@@ -103,6 +104,12 @@ impl AttemptRequest<'_> {
         let is_by_source = matches!(self.group.sticky, Some(Sticky::Source(_)));
         let own = self.affinity.preferred;
         self.group.keeps_sessions() && own.is_some_and(|own| own == backend || is_by_source)
+    }
+
+    /// Reports whether the request waits for the chosen `backend` if that has no permit left.
+    fn waits_for(&self, backend: BackendIndex) -> bool {
+        let chosen = &self.group.backends[backend.index()];
+        self.is_bound_to(backend) || key_waits_for(self.group, self.affinity.place, chosen)
     }
 }
 
@@ -559,13 +566,13 @@ impl Attempts {
     #[cold]
     #[must_use]
     pub fn awaited_backend(&self, group: &Group, affinity: &Affinity) -> Option<BackendSlot> {
-        if !group.keeps_sessions() {
-            return None;
-        }
         let tried = self
             .more
             .as_ref()
             .map_or(&AttemptedBackends::NONE, |more| &more.tried);
+        if !group.keeps_sessions() || affinity.preferred.is_none() {
+            return awaited_by_key(group, affinity.place, tried, self.profile);
+        }
         let ask = PickRequest {
             excluded: Some(&|index| {
                 self.profile
@@ -641,7 +648,7 @@ impl Attempts {
             }
             match admit(request, index, kind) {
                 Ok(attempt) => return Ok(attempt),
-                Err(NoPick::Full) if request.is_bound_to(index) => return Err(NoPick::Full),
+                Err(NoPick::Full) if request.waits_for(index) => return Err(NoPick::Full),
                 Err(NoPick::Full) => full_tier = Some(tier()),
                 Err(NoPick::Nobody) => {}
             }

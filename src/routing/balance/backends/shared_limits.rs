@@ -5,11 +5,18 @@
 //! queue of its group, even if the queue is full or turned off. No more requests wait in this way
 //! than the whole limit would admit. They give up when the control thread has found that the rest
 //! of the limit is in use ([`LimitCounter::set_exhausted`]).
+//!
+//! Most policies avoid the wait by choosing a backend at which this process has a slot. A hashed
+//! key waits for its own, because its backend would otherwise depend on the node that it reaches.
 
 use std::time::Duration;
 
+use weir_base::id::BackendSlot;
+
+use super::judgement::RequestProfile;
 use super::limit::{LimitCounter, Limited};
 use super::load::BackendLoad;
+use super::policy::{AttemptedBackends, PickRequest, PickState, pick};
 use crate::table::{Backend, Group};
 
 /// Time in which slots move to the process that needs them.
@@ -31,7 +38,7 @@ pub fn room(group: &Group) -> Option<u32> {
     if !is_shared {
         return None;
     }
-    let streams = group.http2.map_or(1, |http2| http2.concurrent_streams_max);
+    let streams = streams(group);
     let of_breaker = HardLimits {
         gate: &group.breaker.gate,
         load: &group.load,
@@ -45,6 +52,42 @@ pub fn room(group: &Group) -> Option<u32> {
     let room = of_breaker.room(streams).min(of_backends);
     // If nothing limits the group, further slots would not help.
     Some(if room == u32::MAX { 0 } else { room })
+}
+
+/// Reports whether a request with this hashed key waits for `backend`, which is not full, although
+/// this process has used up its part.
+#[cold]
+pub(super) fn key_waits_for(group: &Group, key: Option<u64>, backend: &Backend) -> bool {
+    let is_used_up = |what| backend.gate.taken(what) >= backend.gate.part(what);
+    key.is_some()
+        && group.needs_key()
+        && (is_used_up(Limited::Requests) || is_used_up(Limited::Connections))
+        && HardLimits::for_backend(backend).room(streams(group)) > 0
+}
+
+/// Returns the backend for whose slots a request with this hashed key waits.
+pub(super) fn awaited_by_key(
+    group: &Group,
+    key: Option<u64>,
+    tried: &AttemptedBackends,
+    profile: Option<RequestProfile>,
+) -> Option<BackendSlot> {
+    if key.is_none() || !group.needs_key() {
+        return None;
+    }
+    let ask = PickRequest {
+        key,
+        excluded: Some(&|index| profile.is_some_and(|profile| group.is_suspected(index, profile))),
+        ..PickRequest::new(tried, 0)
+    };
+    let index = pick(group, &mut PickState::default(), &ask).ok()?;
+    let backend = &group.backends[index.index()];
+    key_waits_for(group, key, backend).then_some(backend.slot)
+}
+
+/// Returns the number of requests that one connection can carry.
+fn streams(group: &Group) -> u32 {
+    group.http2.map_or(1, |http2| http2.concurrent_streams_max)
 }
 
 /// The limits of a backend or of a circuit breaker.

@@ -2,7 +2,8 @@
 //!
 //! A backend that drains or is in maintenance keeps its place and is only skipped, like one that is
 //! full or was tried: its keys move to the next candidates and come back when it returns, and all
-//! other keys stay. A change of weight does move keys.
+//! other keys stay. A change of weight does move keys. A backend is not full while other processes
+//! have unused slots of its limit, so it is chosen, and the request waits for one.
 //!
 //! An exchange without a key gets a random one, so such exchanges are distributed by weight.
 //!

@@ -68,6 +68,7 @@ use crate::backends::availability::{AvailabilityBits, AvailabilityBoard, RAMP_FU
 use crate::backends::judgement::Reputation;
 use crate::backends::load::LoadBoard;
 use crate::backends::prefix::text::MarkedText;
+use crate::backends::shared_limits::key_waits_for;
 use crate::backends::sticky::Sticky;
 use crate::table::{Backend, BackendState, Group};
 
@@ -637,7 +638,7 @@ impl<'c> Choice<'c> {
         if !is_usable {
             return false;
         }
-        if backend.is_full(self.ask.has_idle) {
+        if backend.is_full(self.ask.has_idle) && !key_waits_for(self.group, self.ask.key, backend) {
             self.full.set(true);
             return false;
         }
