@@ -163,6 +163,19 @@ fn request_without_a_response_keeps_only_its_own_key_busy_for_the_timeout() {
 }
 
 #[test]
+fn short_timeout_of_a_route_keeps_the_key_busy_for_that_of_the_group() {
+    let route = "[[site.route]]\npath_prefix = '/'\ntimeouts.response = '100ms'\n[[shard]]";
+    let config = |keys| config(1, keys).replace("[[shard]]", route);
+    let mut world = start(&config(""));
+    assert_eq!(world.fetch(&post("acme", 2500, 0)).0, 504);
+    change(&mut world, &config(HELD));
+    world.run_for(millis(2900));
+    assert!(matches!(busy(&mut world), Some(BusyKey::Unanswered(_))));
+    world.run_for(millis(100));
+    assert_eq!(busy(&mut world), None);
+}
+
+#[test]
 fn request_without_a_response_keeps_its_key_busy_after_a_rename_of_the_rule() {
     // The request times out after 3 s, and its backend may work for another 3 s.
     for renamed_after in [1000, 4000] {

@@ -322,8 +322,11 @@ impl StatefulKeys {
     pub(crate) fn settle(&mut self, placement: &Placement, now: u64) {
         if let Some(key) = placement.stateful()
             && key.has_open_attempts()
+            && let Some(group) = placement.group()
             && let Some(timeout) = placement.response_timeout()
         {
+            // A route that gives up sooner does not make the backend any faster.
+            let timeout = timeout.max(group.timeouts.response);
             let until = now.saturating_add(micros(timeout.duration()));
             self.add_unanswered(key.hash, placement.epoch(), until);
         }
