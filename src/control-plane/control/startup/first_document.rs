@@ -12,7 +12,8 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use weir_config::{Config, ShardFunction, ShardKeySource};
 use weir_document::{
-    ChangeAuthor, CheckedDocument, Document, ObjectPath, Section, Split, check_moves, validate,
+    ChangeAuthor, CheckedDocument, Document, ObjectPath, OperationError, Section, Split,
+    check_moves, validate,
 };
 use weir_runtime::clock::unix_time;
 use weir_store::Revision;
@@ -59,6 +60,13 @@ pub(super) fn for_memory(
     config: &Config,
     before: &HandedState,
 ) -> Result<Document, InitialConfigError> {
+    if before.store_path.is_some() && before.has_stateful_rules {
+        return Err(InitialConfigError::Moves(OperationError::Hold(
+            "only the store knows where the keys of its stateful shard rules are; keep [store], or \
+             restart weir with the file that \"weir export --with-secrets\" prints"
+                .to_owned(),
+        )));
+    }
     // Passing the seed on would only put off the move until the next reload.
     if before.store_path.is_some()
         && file.document.hash_seed().is_none()

@@ -439,6 +439,7 @@ impl Supervisor {
                     .store_path
                     .as_ref()
                     .and_then(|path| absolute(path).ok()),
+                has_stateful_rules: snapshot.document.has_stateful_rules(),
                 unsaved: UnsavedChanges::new(&snapshot),
                 token_keys: tables.planner.issuers().fetched_sets(),
                 names: Some(self.handle.names.hand_over(&snapshot.facts.resolved)),

@@ -133,6 +133,9 @@ pub struct HandedState {
     /// The file of the store, or of the copy of etcd.
     #[serde(default)]
     pub store_path: Option<PathBuf>,
+    /// True if the old process serves a stateful shard rule.
+    #[serde(default)]
+    pub has_stateful_rules: bool,
     /// The changes that the old process has only in memory, because it has no store.
     #[serde(default)]
     pub unsaved: Option<UnsavedChanges>,

@@ -141,6 +141,21 @@ async fn upgrade_fills_a_new_store_from_the_previous_one_and_does_not_drop_its_s
 }
 
 #[tokio::test]
+async fn upgrade_cannot_remove_a_store_that_has_stateful_rules() {
+    for has_stateful_rules in [false, true] {
+        let before = HandedState {
+            pid: 1,
+            store_path: Some("previous.redb".into()),
+            has_stateful_rules,
+            ..HandedState::default()
+        };
+        let result = initial_after(FILE, &before).await;
+        let is_rejected = matches!(result, Err(InitialConfigError::Moves(_)));
+        assert_eq!(is_rejected, has_stateful_rules);
+    }
+}
+
+#[tokio::test]
 async fn new_store_gets_unsaved_changes_unless_the_objects_of_the_file_were_edited() {
     let unsaved = UnsavedChanges::new(&Snapshot {
         file: split(FILE).unwrap().document,
