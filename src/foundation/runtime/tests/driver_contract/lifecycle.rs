@@ -101,10 +101,14 @@ pub(super) fn closed_listener_ends_no_wait_although_a_duplicate_is_open<D: Drive
     rig.driver.close(listener.into());
     rig.silent();
     let address = duplicate.local_addr().expect("an address");
-    let _client = TcpStream::connect(address).expect("a connection");
-    let start = Instant::now();
-    rig.driver.wait(Duration::from_millis(30)).expect("a wait");
-    assert!(start.elapsed() >= Duration::from_millis(29));
+    // A timer of an earlier wait may end one of them, but the listener would end all.
+    assert!((0..5).any(|_| {
+        let _client = TcpStream::connect(address).expect("a connection");
+        let start = Instant::now();
+        rig.driver.wait(Duration::from_millis(30)).expect("a wait");
+        assert!(rig.driver.next().is_none());
+        start.elapsed() >= Duration::from_millis(29)
+    }));
 }
 
 pub(super) fn cancel_without_an_operation_reports_nothing<D: Driver>(mut rig: Rig<D>) {
