@@ -136,22 +136,22 @@ impl Connection {
         })
     }
 
-    /// Opens a connection for plain HTTP with these time limits.
-    pub fn open_within(
-        address: SocketAddr,
-        connect: Duration,
-        respond: Duration,
-    ) -> io::Result<Connection> {
-        let mut wire = Wire::new(TcpStream::connect_timeout(&address, connect)?);
-        wire.patient_for(respond);
+    /// Opens a connection for plain HTTP with this time limit.
+    pub fn open_within(address: SocketAddr, connect: Duration) -> io::Result<Connection> {
+        let wire = Wire::new(TcpStream::connect_timeout(&address, connect)?);
         Ok(Connection::Http1(wire))
     }
 
     /// Sends a request. Returns `None` if the node has not processed it and has said so, as HTTP/2
     /// and HTTP/3 can; clients then use a new connection.
-    pub fn exchange(&mut self, request: &Request) -> io::Result<Option<Response>> {
+    pub fn exchange(
+        &mut self,
+        request: &Request,
+        patience: Duration,
+    ) -> io::Result<Option<Response>> {
         match self {
             Connection::Http1(wire) => {
+                wire.patient_for(patience);
                 send(wire, request.to_http1())?;
                 let response = wire.read_response(request.method()).map_err(broken)?;
                 let field = |name| response.field(name).map(str::to_owned);
@@ -163,9 +163,10 @@ impl Connection {
                     body: response.body,
                 }))
             }
-            Connection::Http2(connection) => connection.exchange(request),
-            Connection::Http3(connection) => connection.exchange(request),
+            Connection::Http2(connection) => connection.exchange(request, patience),
+            Connection::Http3(connection) => connection.exchange(request, patience),
             Connection::WebSocket(wire) => {
+                wire.patient_for(patience);
                 let message = [request.nonce.as_bytes(), &request.body].concat();
                 send(wire, frame(&message, true))?;
                 Ok(Some(Response {
@@ -225,7 +226,7 @@ impl Http2 {
         Ok(Http2 { sender, runtime })
     }
 
-    fn exchange(&mut self, request: &Request) -> io::Result<Option<Response>> {
+    fn exchange(&mut self, request: &Request, patience: Duration) -> io::Result<Option<Response>> {
         let sender = self.sender.clone();
         let exchanging = async {
             // Lets the connection read what arrived since the last exchange.
@@ -260,7 +261,7 @@ impl Http2 {
         };
         let result = self
             .runtime
-            .block_on(async { timeout(PATIENCE, exchanging).await })?;
+            .block_on(async { timeout(patience, exchanging).await })?;
         result.or_else(|error| {
             let is_excluded = error.is_go_away() && error.reason() == Some(h2::Reason::NO_ERROR);
             if is_excluded || error.reason() == Some(h2::Reason::REFUSED_STREAM) {
@@ -281,13 +282,13 @@ impl Http3 {
         let config = client_config(tls).unwrap();
         let client = Http3Client::connect(config, address, HOST, Instant::now()).unwrap();
         let mut connection = Http3 { client, socket };
-        connection.run_until(|client| !client.connection.is_handshaking())?;
+        connection.run_until(PATIENCE, |client| !client.connection.is_handshaking())?;
         let start = Bytes::from_static(&CONTROL_START);
         connection.client.open(Dir::Uni, start, false);
         Ok(connection)
     }
 
-    fn exchange(&mut self, request: &Request) -> io::Result<Option<Response>> {
+    fn exchange(&mut self, request: &Request, patience: Duration) -> io::Result<Option<Response>> {
         self.socket.set_nonblocking(true)?;
         while self.receive() {}
         self.socket.set_nonblocking(false)?;
@@ -305,7 +306,9 @@ impl Http3 {
         let is_excluded = |client: &Http3Client| {
             last_go_away(&client.control).is_some_and(|first| u64::from(stream) >= first)
         };
-        self.run_until(|client| !client.outcomes.is_empty() || is_excluded(client))?;
+        self.run_until(patience, |client| {
+            !client.outcomes.is_empty() || is_excluded(client)
+        })?;
         match self.client.outcomes.pop_front().map(|(_, outcome)| outcome) {
             None => Ok(None),
             Some(Err(code)) if code == Http3Code::RequestRejected as u64 => Ok(None),
@@ -324,7 +327,11 @@ impl Http3 {
         }
     }
 
-    fn run_until(&mut self, is_done: impl Fn(&Http3Client) -> bool) -> io::Result<()> {
+    fn run_until(
+        &mut self,
+        patience: Duration,
+        is_done: impl Fn(&Http3Client) -> bool,
+    ) -> io::Result<()> {
         let begun = Instant::now();
         loop {
             self.transmit();
@@ -334,7 +341,7 @@ impl Http3 {
             if let Some(error) = &self.client.error {
                 return Err(io::Error::other(error.to_string()));
             }
-            if begun.elapsed() > PATIENCE {
+            if begun.elapsed() > patience {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             // The successor of a killed node resets the connection only when it gets a packet.

@@ -9,7 +9,8 @@
 //!   start.
 //! * A node that is not itself disturbed serves every request, whatever fails around it, over
 //!   every transport and during upgrades.
-//! * In a long run, memory and descriptors do not grow.
+//! * In a long run, memory and descriptors do not grow, a hung backend loses its traffic, and a
+//!   move loses no write.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -22,6 +23,7 @@ use serde_json::Value;
 use crate::author::{Author, Record, Told, count};
 use crate::connection::Transport;
 use crate::growth::Growth;
+use crate::incidents::Incidents;
 use crate::judge::Verdict;
 use crate::load::{Seen, Visitor};
 use crate::node::Node;
@@ -257,6 +259,7 @@ impl Stage {
     pub fn until_same(&self) -> Duration {
         let begun = Instant::now();
         let mut last = Vec::new();
+        let mut is_late = false;
         while begun.elapsed() < PATIENCE {
             last = self
                 .nodes
@@ -265,6 +268,11 @@ impl Stage {
                 .collect();
             if are_same(&last) {
                 return begun.elapsed();
+            }
+            if begun.elapsed() > WHOLE_WITHIN && !std::mem::replace(&mut is_late, true) {
+                for page in last.iter().flatten() {
+                    eprintln!("late: {} {}", page["epoch"], page["cluster"]);
+                }
             }
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -330,6 +338,19 @@ impl Plan {
         }
     }
 
+    /// Returns the clients of all nodes, each with its pause between two requests.
+    fn visitors<'a>(&self, stage: &'a Stage) -> Vec<(Visitor<'a>, Duration)> {
+        let mut visitors = Vec::new();
+        for node in &stage.nodes {
+            for (transport, percent) in CLIENTS {
+                let seed = self.seed * 1000 + visitors.len() as u64;
+                let visitor = Visitor::new(node, transport, &stage.tls, seed);
+                visitors.push((visitor, self.pause(percent)));
+            }
+        }
+        visitors
+    }
+
     /// Returns the pause of a client that has this percentage of the requests of its node.
     fn pause(&self, percent: u64) -> Duration {
         Duration::from_micros(100_000_000 * self.nodes as u64 / (self.rate * percent))
@@ -356,7 +377,11 @@ fn upgrades_succeed(faults: &BTreeMap<String, u64>) -> bool {
 #[ignore = "needs root"]
 fn faults_cause_no_wrong_response_lost_change_or_older_epoch() {
     let plan = Plan::from_env();
-    let stage = Stage::start(plan.nodes);
+    let incidents = (!plan.span.is_zero()).then(Incidents::new);
+    let stage = match &incidents {
+        Some(incidents) => Stage::start_with(plan.nodes, |at| incidents.start_backends(at)),
+        None => Stage::start(plan.nodes),
+    };
     stage.until_same();
     let epoch = stage.nodes[0].page("/v1/status").unwrap()["epoch"]["published"]
         .as_u64()
@@ -370,14 +395,12 @@ fn faults_cause_no_wrong_response_lost_change_or_older_epoch() {
     let seen: Vec<Seen> = std::thread::scope(|scope| {
         let end = Ending(&stop);
         let (stage, record, stop) = (&stage, &record, &stop);
-        let mut clients = Vec::new();
-        for node in &stage.nodes {
-            for (transport, percent) in CLIENTS {
-                let seed = plan.seed * 1000 + clients.len() as u64;
-                let visitor = Visitor::new(node, transport, &stage.tls, seed);
-                let pause = plan.pause(percent);
-                clients.push(scope.spawn(move || visitor.load(pause, stop)));
-            }
+        let clients = plan.visitors(stage).into_iter();
+        let clients: Vec<_> = clients
+            .map(|(visitor, pause)| scope.spawn(move || visitor.load(pause, stop)))
+            .collect();
+        if let Some(incidents) = &incidents {
+            scope.spawn(move || incidents.run(stage, record, stop));
         }
         let between = plan.between_changes;
         let author = Author::new(stage, record, stop, plan.seed);
@@ -419,6 +442,9 @@ fn faults_cause_no_wrong_response_lost_change_or_older_epoch() {
         record.outcomes.lock().unwrap(),
         healing.hashes.len(),
     );
+    if let Some(incidents) = &incidents {
+        incidents.judge(&stage);
+    }
     assert_eq!(verdict.wrong, [""; 0]);
     assert!(verdict.went_back.is_empty(), "{:#?}", verdict.went_back);
     assert!(verdict.lost.is_empty(), "{:#?}", verdict.lost);

@@ -12,7 +12,7 @@ use crate::schedule::ToNode;
 use crate::support::observe;
 
 /// The node whose process stays.
-const KEPT: usize = 0;
+pub const KEPT: usize = 0;
 
 /// The node whose process is replaced only by upgrades.
 const UPGRADED: usize = 1;

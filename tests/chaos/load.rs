@@ -16,6 +16,7 @@ use crate::connection::{Connection, Request, Response, Transport};
 use crate::model::{self, TENANTS, tenant};
 use crate::node::Node;
 use crate::stage::RELAY_BACKEND;
+use crate::support::PATIENCE;
 use crate::support::bulk::Dice;
 
 /// One in this many requests uses a new connection; the previous one is closed or abandoned.
@@ -78,7 +79,7 @@ impl<'a> Visitor<'a> {
                 self.disconnect(&request);
             }
             let floor = self.node.newest.load(Ordering::SeqCst);
-            match self.exchange(&request) {
+            match self.exchange(&request, PATIENCE) {
                 Ok(response) => {
                     // While two processes serve, one may be a moment behind the other.
                     let is_ordered = alone.is_some() && self.node.alone() == alone;
@@ -130,7 +131,7 @@ impl<'a> Visitor<'a> {
     }
 
     /// Returns a response with status 200. An error closes the connection.
-    fn exchange(&mut self, request: &Request) -> io::Result<Response> {
+    pub fn exchange(&mut self, request: &Request, patience: Duration) -> io::Result<Response> {
         // A new connection may still reach the old process of an upgrade.
         for _ in 0..3 {
             let address = SocketAddr::from((self.node.place.address, self.transport.port()));
@@ -138,7 +139,7 @@ impl<'a> Visitor<'a> {
                 Some(connection) => connection,
                 None => Connection::open(self.transport, address, self.tls)?,
             };
-            let Some(response) = connection.exchange(request)? else {
+            let Some(response) = connection.exchange(request, patience)? else {
                 connection.close();
                 continue;
             };

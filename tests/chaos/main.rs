@@ -26,12 +26,15 @@ mod clock;
 mod connection;
 mod faults;
 mod growth;
+mod hangs;
+mod incidents;
 mod judge;
 mod load;
 /// Shared with tests/changes.
 #[allow(dead_code, reason = "it uses more of it")]
 #[path = "../changes/model.rs"]
 mod model;
+mod moves;
 mod network;
 mod node;
 mod schedule;

@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -118,9 +118,7 @@ impl Node {
             .append(true)
             .open(self.folder.join("log"));
         let log = log.unwrap();
-        let binary = std::env::var("WEIR_CHAOS_BINARY");
-        let binary = binary.as_deref().unwrap_or(env!("CARGO_BIN_EXE_weir"));
-        let mut command = inside(&self.place.space, binary);
+        let mut command = inside(&self.place.space, &binary());
         self.clock.of(&mut command);
         command
             .args(["run", "-c"])
@@ -264,6 +262,22 @@ impl Node {
         api.try_ask(method, target, body, RESPONSES_WITHIN)
     }
 
+    /// Runs `weir ctl` with these words. Returns its output, or prints its error.
+    pub fn ctl(&self, words: &str) -> Option<String> {
+        let socket = self.folder.join("admin.sock");
+        let output = Command::new(binary())
+            .arg("ctl")
+            .args(words.split(' '))
+            .env("WEIR_ADMIN", format!("unix:{}", socket.display()))
+            .output()
+            .unwrap();
+        if !output.status.success() {
+            eprint!("{words}: {}", String::from_utf8_lossy(&output.stderr));
+            return None;
+        }
+        String::from_utf8(output.stdout).ok()
+    }
+
     fn api(&self) -> Api {
         Api::at_socket(&self.folder.join("admin.sock"))
     }
@@ -278,6 +292,10 @@ impl Node {
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.folder.join("log")).unwrap_or_default()
     }
+}
+
+fn binary() -> String {
+    std::env::var("WEIR_CHAOS_BINARY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_weir").to_owned())
 }
 
 impl Drop for Node {

@@ -1,7 +1,7 @@
 //! Nodes, etcd and backends, each in its own place on the network.
 
 use std::fmt::Write as _;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, MutexGuard};
 
 use weir_fixtures::certificates::Ca;
@@ -38,6 +38,11 @@ pub struct Stage {
 impl Stage {
     /// Starts this many nodes and waits until they serve requests.
     pub fn start(count: usize) -> Stage {
+        Stage::start_with(count, |_| String::new())
+    }
+
+    /// Does the same with further configuration. `more` gets the address for its backends.
+    pub fn start_with(count: usize, more: impl FnOnce(IpAddr) -> String) -> Stage {
         let folder = tempfile::Builder::new().prefix("weir-chaos-").tempdir();
         let folder = folder.unwrap();
         let key = folder.path().join("key");
@@ -49,7 +54,8 @@ impl Stage {
         let clocks = Clocks::build(folder.path());
         let mut network = Network::new();
         let own = network.own_address();
-        let backend = |backend: usize| backends::start(own, model::name(backend));
+        let backend = |backend: usize| backends::start(own, model::name(backend), |_| {});
+        let more = more(own);
         let backends: Vec<SocketAddr> = (0..BACKENDS).map(backend).collect();
         let member =
             |network: &mut Network, number| network.place(&format!("e{number}"), 31 + number);
@@ -68,7 +74,7 @@ impl Stage {
         let nodes = places.into_iter().enumerate().map(|(number, place)| {
             let folder = folder.path().join(&place.name);
             let clock = clocks.clock(folder.with_extension("clock"));
-            let toml = configuration(number, &place, &of_all, &etcd, &backends);
+            let toml = configuration(number, &place, &of_all, &etcd, &backends) + &more;
             let toml = toml.replace("DIRECTORY", &folder.to_string_lossy());
             Node::new(place, clock, folder, &toml)
         });

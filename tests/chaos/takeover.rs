@@ -122,12 +122,12 @@ fn client(address: SocketAddr, [reply, connect]: [Duration; 2], stop: &AtomicBoo
         // Only a connection that has served a request counts as broken: not a failed attempt, nor
         // one that was still in the backlog of a killed process.
         let is_served = kept.is_some();
-        let open = || Connection::open_within(address, connect, reply).ok();
+        let open = || Connection::open_within(address, connect).ok();
         let Some(mut connection) = kept.take().or_else(open) else {
             std::thread::sleep(Duration::from_millis(1));
             continue;
         };
-        match connection.exchange(&request) {
+        match connection.exchange(&request, reply) {
             Ok(Some(response)) if response.status == 200 => {
                 kept = Some(connection);
                 story.responses += 1;
