@@ -20,7 +20,7 @@ use super::crypto::{ClusterKeys, DecryptedDatagram, Nonce, Recipient};
 use super::external_results::ExternalResult;
 use super::facts::{ActiveNode, Fact, FactMessage, FactTable, Topic};
 use super::member::NodeIdentity;
-use super::peers::{Peer, Peers};
+use super::peers::{Peer, PeerStatus, Peers};
 use super::quota::QuotaMessage;
 use super::shared_checks::FindingsMessage;
 use super::state::{NodePhase, NodeState};
@@ -43,6 +43,9 @@ const TELL_FIRST_PER_PEER: Duration = Duration::from_millis(10);
 /// afterwards. The version of this node is sent at the same times.
 const ASK_ALONE: Duration = Duration::from_secs(1);
 const ASK_LATER: Duration = Duration::from_secs(5);
+
+/// For this long after its death, a node gets a `Hello` in place of each report.
+const ASK_DEAD_FOR: Duration = Duration::from_secs(30);
 
 /// Maximum number of received messages that wait to be polled.
 const HEARD_MAX: usize = 256;
@@ -364,6 +367,7 @@ impl Membership {
         }
         if self.tell_at <= now {
             self.send_state(now);
+            self.ask_dead(now);
         }
     }
 
@@ -467,6 +471,17 @@ impl Membership {
         }
         // The report that a node got when it joined may have been lost.
         self.say(None, DatagramKind::Version, &NodeVersion::own().bytes());
+    }
+
+    /// Looks for the nodes that have just died, because they may only have been cut off.
+    fn ask_dead(&mut self, now: Moment) {
+        let dead = self.peers().filter(|peer| {
+            peer.standing == PeerStatus::Dead && now < peer.changed_at + ASK_DEAD_FOR
+        });
+        let addresses: Vec<SocketAddr> = dead.map(|peer| peer.member.address).collect();
+        for address in addresses {
+            self.send_hello(address);
+        }
     }
 
     /// Begins a new generation, about which the other nodes know nothing yet.

@@ -53,6 +53,8 @@ pub(super) struct Swim {
     suspensions: SuspensionDetector,
     /// The time until which this node declares no other dead.
     lenient_until: Moment,
+    /// The suspected nodes whose first verdict on this node was ignored.
+    doubted: Vec<(NodeIdentity, Incarnation)>,
 }
 
 /// The timers and messages that `foca` has requested.
@@ -98,6 +100,7 @@ impl Swim {
             wishes: SwimOutput::default(),
             suspensions: SuspensionDetector::default(),
             lenient_until: Moment::ZERO,
+            doubted: Vec::new(),
         }
     }
 
@@ -112,9 +115,8 @@ impl Swim {
         self.wishes.now = now;
         self.make_room();
         let header = SwimCodec.decode_header(message)?;
-        if header.message == Message::TurnUndead
-            && self.is_suspected(&header.src, header.src_incarnation)
-        {
+        if header.message == Message::TurnUndead && self.doubts_verdict(&header) {
+            self.announce(header.src, now);
             return Ok(());
         }
         let message = self.without_excess(message, latest)?;
@@ -125,6 +127,22 @@ impl Swim {
             // Errors are normal in a healthy cluster, for example because of late acknowledgements.
             Err(_) | Ok(()) => Ok(()),
         }
+    }
+
+    /// Reports whether a message that declares this node dead is the first of a suspected node. Its
+    /// sender may receive nothing. If it does receive, it repeats the verdict in response to any
+    /// message, and only a new generation can end that.
+    fn doubts_verdict(&mut self, header: &Header<NodeIdentity>) -> bool {
+        let sender = (header.src.clone(), header.src_incarnation);
+        if !self.is_suspected(&header.src, header.src_incarnation) || self.doubted.contains(&sender)
+        {
+            return false;
+        }
+        let mut doubted = std::mem::take(&mut self.doubted);
+        doubted.retain(|(member, incarnation)| self.is_suspected(member, *incarnation));
+        doubted.push(sender);
+        self.doubted = doubted;
+        true
     }
 
     /// Forgets the node that has been dead longest, if the maximum is reached.

@@ -480,3 +480,23 @@ fn join_and_change_cost_each_of_fifty_nodes_few_datagrams() {
     );
     assert!(join < idle + 49 && change < idle + 2 * 49);
 }
+
+/// A partition of a few seconds ends while some nodes are suspected and others dead.
+#[test]
+fn nodes_count_as_present_soon_after_a_short_partition() {
+    for_seeds("cluster::simulated", 60, |seed| {
+        let mut world = World::new(3, NetworkFaults::FAIR, seed);
+        world.until("found", seconds(20), World::is_whole);
+        world.run(Duration::from_millis(3000 + seed * 737 % 5000));
+        world.network.part(vec![0, 1, 1 + (seed % 2) as u8]);
+        world.run(Duration::from_millis(4000 + seed * 25 % 3000));
+        world.network.heal();
+        for _ in 0..50 {
+            world.until("present", seconds(2), |world| {
+                let mut nodes = world.nodes.iter().flatten();
+                nodes.all(|node| node.peers().filter(|peer| peer.standing.is_there()).count() == 2)
+            });
+            world.run(Duration::from_millis(100));
+        }
+    });
+}
