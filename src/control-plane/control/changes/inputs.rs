@@ -146,12 +146,15 @@ impl Changes {
             self.start_with(newer.revision, document, config, before);
             states.insert(0, newer);
         }
+        // A revision that arrives while the first table is made is an ordinary change.
+        let newest = self.store.newest_shared();
         let mut states = states.into_iter();
         let mut state = states.next();
         while let Err(rejected) = self.publish_first(before, is_takeover).await {
             state = Some(self.go_back(&mut states, before, &rejected)?);
         }
-        if let Some(newest) = self.store.started_with(state, self.revision) {
+        self.store.started_with(state);
+        if let Some(newest) = newest.filter(|newest| *newest > self.revision) {
             // The revision is retried soon, and then the actual reason replaces this one.
             self.not_served(newest, "it could not be served at startup".to_owned());
         }

@@ -344,16 +344,16 @@ impl StoreSync {
         bootstrap::read(source, &current.process, &self.vault, state).ok()
     }
 
-    /// Records the state of the first table, and returns the newest revision if that is another.
-    pub(super) fn started_with(
-        &self,
-        state: Option<Content>,
-        served: Revision,
-    ) -> Option<Revision> {
-        let following = self.following.as_ref()?;
-        following.served.store(state.map(Arc::new));
-        let newest = following.feed.borrow().content.revision;
-        (newest > served).then_some(newest)
+    /// Returns the newest known revision of a shared store.
+    pub(super) fn newest_shared(&self) -> Option<Revision> {
+        Some(self.following.as_ref()?.feed.borrow().content.revision)
+    }
+
+    /// Records the state of the first table.
+    pub(super) fn started_with(&self, state: Option<Content>) {
+        if let Some(following) = &self.following {
+            following.served.store(state.map(Arc::new));
+        }
     }
 
     /// Closes a store in a file. One in memory cannot be opened by others, and a shared one is open
