@@ -23,6 +23,9 @@ const LONG_MEMORY: Duration = Duration::from_secs(60);
 pub(crate) struct ClassVerdicts {
     /// These have had no timely response yet, and get one request at a time.
     pub(crate) unproven: ClassSet,
+    /// These have sent nothing for long. One more request may go, so that a request that hangs does
+    /// not block its class.
+    pub(crate) blocked: ClassSet,
     /// These keep workers for long, and share one cap.
     pub(crate) slow: ClassSet,
     /// These have mostly had quick responses of late and are not costly in part, so they need no
@@ -77,6 +80,16 @@ impl ClassRecords {
         }
     }
 
+    /// Counts all classes as active. Under a small limit, some have had no turn for long.
+    pub(super) fn renew(&mut self, now: Duration) {
+        self.0.values_mut().for_each(|record| record.sent = now);
+    }
+
+    /// Ends the suspicion against a class.
+    pub(super) fn clear(&mut self, class: UrlClass) {
+        self.0.entry(class).or_default().stage = ClassStage::Proven;
+    }
+
     /// Counts a request that is overdue although it has not waited behind others.
     pub(super) fn count_overdue(&mut self, class: UrlClass) {
         let record = self.0.entry(class).or_default();
@@ -97,27 +110,42 @@ impl ClassRecords {
         }
     }
 
-    pub(super) fn has_slow(&self) -> bool {
-        self.0
-            .values()
-            .any(|record| record.stage == ClassStage::Slow)
+    /// Returns the classes that are slow, or may still turn out to be.
+    pub(super) fn suspects(&self, now: Duration) -> ClassSet {
+        self.select(|record| {
+            self.is_on_trial(record, now)
+                || record.stage == ClassStage::Slow && record.is_active(now)
+        })
+    }
+
+    /// A single class has no others to harm, so it needs no trial.
+    fn is_on_trial(&self, record: &ClassRecord, now: Duration) -> bool {
+        record.stage == ClassStage::Unproven
+            && self.0.len() > 1
+            && !record.is_usually_long
+            && record.is_active(now)
     }
 
     pub(super) fn verdicts(&self, is_draining: bool, now: Duration) -> ClassVerdicts {
-        // A single class has no others to harm. And a request that hangs must not block its class.
-        let is_on_trial = |record: &ClassRecord| {
-            self.0.len() > 1
-                && !record.is_usually_long
-                && now < record.sent + AbandonedWork::HELD_MAX
-        };
         ClassVerdicts {
-            unproven: self
-                .select(|record| record.stage == ClassStage::Unproven && is_on_trial(record)),
+            unproven: self.select(|record| self.is_on_trial(record, now)),
+            blocked: self.select(|record| now >= record.sent + AbandonedWork::HELD_MAX),
             slow: self.select(|record| record.stage == ClassStage::Slow),
             quick: self.select(|record| {
                 record.score > 0 && record.recent_long_responses(now) < LONG_RESPONSES_MIN
             }),
             is_draining,
+        }
+    }
+
+    /// Returns verdicts that give each suspect one request at a time, and the others any number.
+    pub(super) fn trials_of_suspects(&self, now: Duration) -> ClassVerdicts {
+        let suspects = self.suspects(now);
+        ClassVerdicts {
+            unproven: suspects,
+            slow: ClassSet::default(),
+            quick: ClassSet::from_bits(!suspects.to_bits()),
+            ..self.verdicts(true, now)
         }
     }
 
@@ -128,6 +156,11 @@ impl ClassRecords {
 }
 
 impl ClassRecord {
+    /// A class with requests gets a place at the latest when it is [`ClassVerdicts::blocked`].
+    fn is_active(&self, now: Duration) -> bool {
+        now < self.sent + 2 * AbandonedWork::HELD_MAX
+    }
+
     fn recent_long_responses(&self, now: Duration) -> u8 {
         if now < self.long_at + LONG_MEMORY {
             self.long_responses
@@ -158,12 +191,14 @@ mod tests {
     }
 
     #[test]
-    fn class_is_on_trial_until_it_responds_or_has_hung_for_long() {
+    fn class_is_on_trial_until_it_responds() {
         let (mut records, [page, other, _]) = three_classes();
         records.count_timely(other, false, false);
-        let unproven = |now| Vec::from_iter(records.verdicts(true, now).unproven.iter());
-        assert_eq!(unproven(2 * SECOND), [page]);
-        assert_eq!(unproven(11 * SECOND), []);
+        for (now, is_blocked) in [(2 * SECOND, false), (11 * SECOND, true)] {
+            let verdicts = records.verdicts(true, now);
+            assert_eq!(Vec::from_iter(verdicts.unproven.iter()), [page]);
+            assert_eq!(verdicts.blocked.contains(page), is_blocked);
+        }
     }
 
     #[test]
@@ -179,7 +214,7 @@ mod tests {
         let slow = records.verdicts(false, SECOND).slow;
         assert_eq!(Vec::from_iter(slow.iter()), [search]);
         records.count_timely(search, true, false);
-        assert!(!records.has_slow());
+        assert!(records.verdicts(false, SECOND).slow.is_empty());
     }
 
     #[test]

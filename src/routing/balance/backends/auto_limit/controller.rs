@@ -3,7 +3,8 @@
 //! It begins with a few places, so that the backends can work off their queues. If responses then
 //! get quicker, the backends were full. From there on the limit keeps responses at about twice the
 //! *base*, which is their time without a queue, much as FAST TCP does (Wei et al., 2006). If they
-//! do not, the backends are only slow, and the limit ends.
+//! do not, the backends seem to be only slow. The limit then *opens* for every URL class that
+//! responds in about that time, and ends when none is left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,11 +13,12 @@ use weir_base::id::BackendSlot;
 
 use super::classes::{ClassRecords, ClassVerdicts};
 use super::detector::{LATE_MIN, OverloadEvidence, WORK_MIN};
+use super::proof::Proof;
 use super::slowdown::SlowdownSigns;
-use crate::backends::judgement::UrlClass;
+use crate::backends::judgement::{ClassSet, UrlClass};
 
-/// Number of responses that show whether the limit helps.
-const SAMPLES: usize = 4;
+/// The fewest responses in a [`ControlPeriod`].
+const SAMPLES: u32 = 4;
 
 /// The most places that a limit begins with.
 const SMALL: f32 = 6.0;
@@ -25,6 +27,12 @@ const SMALL: f32 = 6.0;
 /// do not use the limit up.
 const HELD_BASES: u32 = 8;
 const HELD_MIN: Duration = Duration::from_secs(1);
+
+/// An open limit has more places than its requests can take.
+const OPEN_PLACES: u32 = 1 << 20;
+
+/// Backends that are slow but not full may take this many times as long as they were found to.
+pub(super) const SLOW_SPREAD: u32 = 4;
 
 /// A response within this many base times is quick.
 const QUICK_BASES: u32 = 3;
@@ -50,9 +58,9 @@ pub(super) struct LimitController {
     /// `None` if a previous process has started the limit.
     evidence: Option<OverloadEvidence>,
     stage: ControlStage,
-    /// The earliest time at which it may turn out useless.
+    /// The earliest time at which it may open.
     due: Duration,
-    /// Until then, slow classes explain a limit that is minimal or serves few.
+    /// Until then, suspect classes explain a limit that is minimal or serves few.
     excused_until: Duration,
     places: BTreeSet<PlaceId>,
     next_number: u64,
@@ -88,16 +96,14 @@ struct BackendProgress {
 enum ControlStage {
     /// No request with a place has had a response yet.
     Draining,
-    /// Collects the times of the places from the number `first` on, to compare them with the time
-    /// `before` the limit.
-    Proving {
-        before: Duration,
-        first: u64,
-        times: Vec<Duration>,
-    },
+    Proving(Proof),
     Steady(ControlPeriod),
-    /// The backends take this long even without a queue, so the limit does not help.
-    Useless(Duration),
+    /// The backends seem to take this `time` even without a queue. Only the classes that take far
+    /// longer are held back: backends that share a CPU need minutes to work off their requests.
+    Open {
+        time: Duration,
+        period: ControlPeriod,
+    },
 }
 
 /// The responses of a few seconds.
@@ -169,18 +175,33 @@ impl LimitController {
     }
 
     pub(super) fn free_places(&self) -> u32 {
+        if self.is_open() {
+            return OPEN_PLACES;
+        }
         self.size().saturating_sub(self.places.len() as u32)
     }
 
     /// Returns the time of responses without a queue, if that is too long for the limit to help.
     pub(super) fn slow_time(&self) -> Option<Duration> {
         match self.stage {
-            ControlStage::Useless(time) => Some(time),
+            ControlStage::Open { time, .. } => Some(time),
             _ => None,
         }
     }
 
+    pub(super) fn is_open(&self) -> bool {
+        self.slow_time().is_some()
+    }
+
+    pub(super) fn suspects(&self, now: Duration) -> ClassSet {
+        self.classes.suspects(now)
+    }
+
     pub(super) fn verdicts(&self, now: Duration) -> ClassVerdicts {
+        if self.is_open() {
+            // A cap for slow classes would rise without end, because no others wait.
+            return self.classes.trials_of_suspects(now);
+        }
         let is_steady = matches!(self.stage, ControlStage::Steady(_));
         self.classes.verdicts(!is_steady, now)
     }
@@ -240,9 +261,12 @@ impl LimitController {
             && place.expires <= now
         {
             self.places.remove(&place);
+            if self.is_open() {
+                continue;
+            }
             // With costly requests, even the first few places keep the backends full. But the proof
             // needs its samples soon.
-            let may_shrink = !matches!(self.stage, ControlStage::Proving { .. });
+            let may_shrink = !matches!(self.stage, ControlStage::Proving(_));
             let backend = self.backends.entry(place.backend).or_default();
             // Once one request is stuck at a backend, the later ones may only wait behind it.
             if backend.quick > place.number.min(backend.expired) {
@@ -277,6 +301,9 @@ impl LimitController {
             // It has bypassed the queue of its backend, so it shows nothing about that.
             return;
         }
+        if self.is_open() {
+            return self.record_open_response(place.class, took, now);
+        }
         let backend = self.backends.entry(place.backend).or_default();
         let is_timely = self.places.contains(&place);
         let was_overtaken = place.number < backend.responded && !is_timely;
@@ -302,13 +329,10 @@ impl LimitController {
         let patience = self.patience().unwrap_or(HELD_BASES * self.first_base);
         match &mut self.stage {
             ControlStage::Draining => {
-                self.stage = ControlStage::Proving {
-                    before: took.max(patience),
-                    first: self.next_number,
-                    times: Vec::new(),
-                };
+                let proof = Proof::new(took.max(patience), self.next_number);
+                self.stage = ControlStage::Proving(proof);
             }
-            ControlStage::Proving { before, .. } if took < (*before / 2).max(self.base) => {
+            ControlStage::Proving(proof) if took < (proof.before() / 2).max(self.base) => {
                 // The usual time may have been learned during the overload.
                 self.base = self.base.min(3 * took).max(LATE_MIN / 2);
                 self.size = self.size.max(self.first_size);
@@ -316,24 +340,18 @@ impl LimitController {
                 self.due = self.due.max(now + DRAINING_MAX);
                 self.stage = ControlStage::Steady(ControlPeriod::new(self.size, now));
             }
-            ControlStage::Proving {
-                before,
-                first,
-                times,
-            } if place.number >= *first => {
-                times.push(took);
-                if times.len() < SAMPLES {
+            ControlStage::Proving(proof) => {
+                let Some(quickest) = proof.add(place.class, place.number, took, self.next_number)
+                else {
                     return;
-                }
-                let quickest = times.drain(..).fold(took, Duration::min);
+                };
                 // Without the limit these clients would not be served either, so it can try longer.
                 let is_hopeless = quickest > 2 * patience && now < self.due + 2 * DRAINING_MAX;
-                if quickest > *before * 3 / 2 || now < self.due || is_hopeless {
+                if quickest > proof.before() * 3 / 2 || now < self.due || is_hopeless {
                     // The queues are long, or other nodes have not begun to limit yet.
-                    *before = quickest.max(*before);
-                    *first = self.next_number;
+                    *proof = Proof::new(quickest.max(proof.before()), self.next_number);
                 } else {
-                    self.stage = ControlStage::Useless(quickest);
+                    self.open(quickest, now);
                 }
             }
             // A request that others have overtaken was slow for a reason of its own.
@@ -343,6 +361,37 @@ impl LimitController {
                 self.review_period(patience, now);
             }
             _ => {}
+        }
+    }
+
+    fn open(&mut self, time: Duration, now: Duration) {
+        self.base = self.first_base;
+        self.backends.clear();
+        self.classes.renew(now);
+        let period = ControlPeriod::new(self.size, now);
+        self.stage = ControlStage::Open { time, period };
+    }
+
+    /// Clears a class that is no slower than the others, and closes the limit again if holding back
+    /// the suspects has made the backends quick.
+    fn record_open_response(&mut self, class: UrlClass, took: Duration, now: Duration) {
+        let ControlStage::Open { time, period } = &mut self.stage else {
+            return;
+        };
+        if took > SLOW_SPREAD * *time {
+            return;
+        }
+        self.classes.clear(class);
+        period.add(took, self.size);
+        if now < period.began + PERIOD_MIN || period.responses < SAMPLES {
+            return;
+        }
+        if period.typical() < (*time / 2).min(QUICK_BASES * self.base) {
+            self.size = self.first_size.max(self.places.len() as f32);
+            self.due = now + DRAINING_MAX;
+            self.stage = ControlStage::Steady(ControlPeriod::new(self.size, now));
+        } else {
+            *period = ControlPeriod::new(self.size, now);
         }
     }
 
@@ -376,7 +425,7 @@ impl LimitController {
             return;
         };
         let length = now.saturating_sub(period.began);
-        if length < PERIOD_MIN.max(self.base * HELD_BASES) || period.responses < SAMPLES as u32 {
+        if length < PERIOD_MIN.max(self.base * HELD_BASES) || period.responses < SAMPLES {
             return;
         }
         let typical = period.typical();
@@ -392,13 +441,13 @@ impl LimitController {
         if !is_minimal && !serves_fewer {
             self.excused_until = now + 2 * DRAINING_MAX;
         }
-        if (is_minimal || serves_fewer) && self.classes.has_slow() && now < self.excused_until {
-            // That is the doing of the slow classes, whose cap needs time to free the workers.
+        let is_excused = now < self.excused_until && !self.suspects(now).is_empty();
+        if (is_minimal || serves_fewer) && is_excused {
+            // That may be the doing of slow classes, whose cap needs time to free the workers.
             self.due = self.due.max(self.excused_until.min(now + DRAINING_MAX));
         } else if serves_fewer || stays_slow {
             if now >= self.due {
-                self.stage = ControlStage::Useless(typical);
-                return;
+                return self.open(typical, now);
             }
         } else {
             // One bad period may be the doing of another node.
@@ -459,6 +508,7 @@ mod tests {
         // The backends have become slow, but are not full.
         let took = Duration::from_millis(1200);
         while now < 3 * DRAINING_MAX {
+            controller.classes.count_sent(search, false, now);
             let place = controller.take_place(page, None, BackendSlot(0), now);
             now += took;
             controller.record_response(place, took, now);
@@ -466,6 +516,28 @@ mod tests {
             assert!(controller.slow_time().is_none() || now >= 2 * DRAINING_MAX);
         }
         assert!(controller.slow_time().is_some());
+    }
+
+    #[test]
+    fn open_limit_holds_back_only_what_takes_far_longer_until_the_backends_are_quick() {
+        let [page, search] = [0, 1].map(UrlClass::from);
+        let base = Duration::from_millis(200);
+        let mut now = Duration::ZERO;
+        let mut controller = LimitController::resume(1, base, now);
+        controller.take_place(search, None, BackendSlot(0), now);
+        controller.open(10 * base, now);
+        for (took, stays_open) in [(10 * base, true), (4 * base, true), (base, false)] {
+            let end = now + 2 * PERIOD_MIN;
+            while now < end {
+                let place = controller.take_place(page, None, BackendSlot(0), now);
+                now += took;
+                controller.record_response(place, took, now);
+                controller.return_place(place);
+            }
+            assert_eq!(controller.is_open(), stays_open, "{took:?}");
+            let held_back = controller.verdicts(now).unproven;
+            assert_eq!(Vec::from_iter(held_back.iter()), [search]);
+        }
     }
 
     #[test]

@@ -183,11 +183,17 @@ impl Survey {
             && tally.usual.is_some_and(|usual| usual < POLL_MIN)
     }
 
-    /// Reports whether nearly all clients of some class give up.
+    /// Reports whether nearly all clients give up, not counting those that need no worker.
     pub(super) fn has_few_responses(&self) -> bool {
-        self.classes.iter().any(|tally| {
-            tally.given_up >= REQUESTS_ENOUGH + 8 * (tally.prompt + tally.slow + tally.late)
-        })
+        let given_up: u32 = self.classes.iter().map(|tally| tally.given_up).sum();
+        let responses = |tally: &ClassTally| tally.prompt + tally.slow + tally.late;
+        given_up >= REQUESTS_ENOUGH + 8 * self.working_classes().map(responses).sum::<u32>()
+    }
+
+    /// Returns the classes whose requests usually need a worker.
+    fn working_classes(&self) -> impl Iterator<Item = &ClassTally> {
+        let classes = self.classes.iter();
+        classes.filter(|tally| tally.usual >= Some(WORK_MIN))
     }
 
     pub(super) fn late_classes(&self, now: Duration) -> ClassSet {
@@ -223,9 +229,7 @@ impl Survey {
         // This needs no knowledge of what is usual. It also holds for backends that share their CPU
         // among all requests, and so still serve the smallest ones.
         let worked: u32 = self
-            .classes
-            .iter()
-            .filter(|tally| tally.usual >= Some(WORK_MIN))
+            .working_classes()
             .map(|tally| tally.prompt + tally.slow)
             .sum();
         let loses_most = all.given_up >= REQUESTS_ENOUGH + 4 * all.late + 8 * worked

@@ -10,6 +10,7 @@
 mod classes;
 mod controller;
 mod detector;
+mod proof;
 mod slowdown;
 
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use weir_base::id::BackendSlot;
 use weir_config::RequestsMax;
 
 pub(crate) use self::classes::ClassVerdicts;
-use self::controller::{LimitController, PlaceId};
+use self::controller::{LimitController, PlaceId, SLOW_SPREAD};
 use self::detector::{LATE_MIN, ResponseWait, Survey, WaitResult};
 use super::judgement::{ClassSet, RequestProfile, UrlClass};
 use super::queue::{FreedCapacity, WaitQueue};
@@ -108,12 +109,19 @@ impl AutoLimit {
     #[must_use]
     pub fn active(&self) -> Option<ActiveLimit> {
         let state = self.state.lock();
-        let controller = state.as_ref()?.controller.as_ref()?;
+        let state = state.as_ref()?;
+        let controller = state.controller.as_ref()?;
+        let (size, classes) = if controller.is_open() {
+            let suspects = controller.suspects(state.now);
+            (suspects.iter().count() as u32, suspects)
+        } else {
+            (controller.size(), state.limited)
+        };
         Some(ActiveLimit {
-            size: controller.size(),
+            size,
             base: controller.base(),
             patience: controller.patience(),
-            classes: self.limited_classes().to_bits(),
+            classes: classes.to_bits(),
         })
     }
 
@@ -398,14 +406,19 @@ impl LimitState {
             if survey.is_late(class, self.now) || survey.is_deserted(class) {
                 self.limited = self.limited.with(class);
             }
-        } else if wait.is_loss()
+        }
+        if self
+            .controller
+            .as_ref()
+            .is_none_or(LimitController::is_open)
+            && wait.is_loss()
             && self
                 .slowness
                 .is_none_or(|slowness| slowness.is_refuted(survey, self.now))
             && survey.is_late(wait.profile.class, self.now)
             && let Some(evidence) = survey.find_overload(self.now)
         {
-            self.limited = survey.late_classes(self.now);
+            self.limited = self.limited.union(survey.late_classes(self.now));
             let is_repeated = self.slowness.take().is_some();
             self.controller = Some(LimitController::new(evidence, is_repeated, self.now));
         }
@@ -416,13 +429,19 @@ impl LimitState {
         let Some(controller) = &self.controller else {
             return;
         };
-        let reason = if let Some(time) = controller.slow_time() {
-            self.slowness = Some(Slowness {
-                time_max: 4 * time,
-                found_at: self.now,
-                seen_at: self.now,
-            });
-            self.survey = Some(Survey::new(self.now));
+        match (controller.slow_time(), self.slowness) {
+            (Some(time), None) => {
+                self.slowness = Some(Slowness {
+                    time_max: SLOW_SPREAD * time,
+                    found_at: self.now,
+                    seen_at: self.now,
+                });
+                self.survey = Some(Survey::new(self.now));
+            }
+            (Some(_), Some(_)) => {}
+            (None, _) => self.slowness = None,
+        }
+        let reason = if controller.is_open() && controller.suspects(self.now).is_empty() {
             "is slow even with few requests"
         } else if controller.is_idle(self.now) {
             self.survey = None;

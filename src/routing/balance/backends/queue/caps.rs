@@ -58,6 +58,8 @@ pub(super) struct Caps {
     client: Option<(KeyIndex, Cap)>,
     urls: BTreeMap<KeyIndex, Cap>,
     verdicts: ClassVerdicts,
+    /// The requests in flight of each blocked class when the verdicts came.
+    blocked: BTreeMap<KeyIndex, u32>,
     /// The cap of all slow classes together, and the reviews since one of them has sent a request.
     slow: Option<Cap>,
     blocked_reviews: u32,
@@ -117,7 +119,7 @@ impl Caps {
     /// Reports whether a client or URL class may have no further request in flight.
     pub(super) fn is_reached(&self, key: KeyIndex, loads: &KeyLoads) -> bool {
         if key.is_in(self.verdicts.unproven) {
-            return loads.get(key) > 0;
+            return loads.get(key) > self.blocked.get(&key).copied().unwrap_or(0);
         }
         let held = if key.is_in(self.verdicts.slow) {
             loads.joint_usage(self.verdicts.slow).in_flight
@@ -234,6 +236,8 @@ impl Caps {
     /// Frees the classes that have proved quick, and caps those that have proved slow.
     fn adopt(&mut self, verdicts: ClassVerdicts, loads: &KeyLoads) {
         let before = std::mem::replace(&mut self.verdicts, verdicts);
+        let blocked = verdicts.blocked.iter().map(KeyIndex::from);
+        self.blocked = blocked.map(|key| (key, loads.get(key))).collect();
         self.urls.retain(|key, _| !key.is_in(verdicts.quick));
         self.costs.retain(|key, _| !key.is_in(verdicts.quick));
         if verdicts.slow.is_empty() {
@@ -291,7 +295,9 @@ impl Caps {
                 continue;
             }
             let outweighs = |key| self.outweighs(key, claim.url(), loads);
-            if url.is_major && url.key.is_some_and(outweighs) {
+            // A class on trial waits for its own request.
+            let is_on_trial = is_capped && claim.url().is_in(self.verdicts.unproven);
+            if !is_on_trial && url.is_major && url.key.is_some_and(outweighs) {
                 waits.for_url = waits.for_url.max(waited);
             }
             if !is_capped && !claim.url().is_in(self.verdicts.slow) {
@@ -442,6 +448,23 @@ mod tests {
             scheduler.push(entry, QueueOrder::Auto);
         }
         assert_eq!(scheduler.next_wakeup().unwrap().number, 2);
+    }
+
+    #[test]
+    fn blocked_class_on_trial_sends_only_one_more_request() {
+        let class = UrlClass::from(0);
+        let loads = KeyLoads::default();
+        loads.count_sent(&claim(0, class));
+        let verdicts = ClassVerdicts {
+            unproven: ClassSet::ALL,
+            blocked: ClassSet::ALL,
+            ..ClassVerdicts::default()
+        };
+        let mut caps = Caps::default();
+        caps.adopt(verdicts, &loads);
+        assert!(!caps.is_reached(class.into(), &loads));
+        loads.count_sent(&claim(1, class));
+        assert!(caps.is_reached(class.into(), &loads));
     }
 
     #[test]
