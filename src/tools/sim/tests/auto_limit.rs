@@ -80,7 +80,7 @@ fn read(name: &str) -> Scenario {
 
 /// The least percentages that each incident must leave with three seeds: in all, and in its last
 /// 10 s.
-const INCIDENTS: [(&str, f64, f64); 26] = [
+const INCIDENTS: [(&str, f64, f64); 28] = [
     ("flood", 80.0, 99.0),
     ("flood-static", 80.0, 99.0),
     ("flood-cache-hits", 80.0, 99.0),
@@ -102,8 +102,10 @@ const INCIDENTS: [(&str, f64, f64); 26] = [
     ("slower-14", 63.0, 60.0),
     ("slower-after-pause", 55.0, 99.0),
     ("hung-url", 100.0, 100.0),
+    ("hung-url-slow-pages", 96.0, 96.0),
     ("abandoned-polls", 100.0, 100.0),
     ("misled-by-losses", 87.0, 95.0),
+    ("misled-by-one-client", 84.0, 92.0),
     ("misled-by-delay", 51.0, 65.0),
     ("misled-by-polls", 32.0, 30.0),
     ("misled-by-parking", 99.0, 99.0),

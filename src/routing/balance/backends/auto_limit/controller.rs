@@ -31,8 +31,8 @@ const HELD_MIN: Duration = Duration::from_secs(1);
 /// An open limit has more places than its requests can take.
 const OPEN_PLACES: u32 = 1 << 20;
 
-/// Backends that are slow but not full may take this many times as long as they were found to.
-pub(super) const SLOW_SPREAD: u32 = 4;
+/// An open limit holds back a class that takes this many times as long as the backends seem to.
+const SUSPECT_FACTOR: u32 = 10;
 
 /// A response within this many base times is quick.
 const QUICK_BASES: u32 = 3;
@@ -378,7 +378,7 @@ impl LimitController {
         let ControlStage::Open { time, period } = &mut self.stage else {
             return;
         };
-        if took > SLOW_SPREAD * *time {
+        if took > SUSPECT_FACTOR * *time {
             return;
         }
         self.classes.clear(class);

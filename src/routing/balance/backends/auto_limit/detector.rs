@@ -78,6 +78,9 @@ pub(super) struct Survey {
     began: Duration,
     watched: ClassSet,
     sent: u32,
+    /// The requests whose clients have given up, and those that got a response from a worker.
+    deserted: RequestTally,
+    answered: RequestTally,
     classes: Box<[ClassTally; CLASSES]>,
 }
 
@@ -119,6 +122,8 @@ impl Survey {
             began,
             watched: ClassSet::ALL,
             sent: 0,
+            deserted: RequestTally::default(),
+            answered: RequestTally::default(),
             classes: Box::new([ClassTally::default(); CLASSES]),
         }
     }
@@ -162,6 +167,14 @@ impl Survey {
         if wait.is_loss() {
             tally.given_up += 1;
             tally.waited += wait.took;
+            self.deserted.add(client);
+        }
+        let is_response = matches!(
+            wait.result,
+            WaitResult::Prompt | WaitResult::Slow | WaitResult::Late | WaitResult::TooLate
+        );
+        if is_response && wait.usual >= Some(WORK_MIN) {
+            self.answered.add(client);
         }
         if tally.prompt >= 2 * REQUESTS_ENOUGH && !tally.is_late() {
             self.watched = self.watched.without(class);
@@ -176,24 +189,19 @@ impl Survey {
 
     /// Reports whether a class that is usually prompt gets no responses, only clients that give up.
     /// That starts no limit if other classes are served. But it may be what fills the backends.
-    pub(super) fn is_deserted(&self, class: UrlClass) -> bool {
+    pub(super) fn is_deserted(&self, class: UrlClass, now: Duration) -> bool {
         let tally = &self.classes[class.index()];
         tally.given_up > 0
+            && now >= self.began + SURVEY_MIN
             && tally.prompt + tally.slow == 0
             && tally.usual.is_some_and(|usual| usual < POLL_MIN)
     }
 
-    /// Reports whether nearly all clients give up, not counting those that need no worker.
+    /// Reports whether nearly all clients give up, not counting those that need no worker. The
+    /// requests of one client do not outweigh many others that are served.
     pub(super) fn has_few_responses(&self) -> bool {
-        let given_up: u32 = self.classes.iter().map(|tally| tally.given_up).sum();
-        let responses = |tally: &ClassTally| tally.prompt + tally.slow + tally.late;
-        given_up >= REQUESTS_ENOUGH + 8 * self.working_classes().map(responses).sum::<u32>()
-    }
-
-    /// Returns the classes whose requests usually need a worker.
-    fn working_classes(&self) -> impl Iterator<Item = &ClassTally> {
-        let classes = self.classes.iter();
-        classes.filter(|tally| tally.usual >= Some(WORK_MIN))
+        self.deserted.requests >= REQUESTS_ENOUGH + 8 * self.answered.requests
+            && self.deserted.client_count() >= self.answered.client_count()
     }
 
     pub(super) fn late_classes(&self, now: Duration) -> ClassSet {
@@ -229,7 +237,9 @@ impl Survey {
         // This needs no knowledge of what is usual. It also holds for backends that share their CPU
         // among all requests, and so still serve the smallest ones.
         let worked: u32 = self
-            .working_classes()
+            .classes
+            .iter()
+            .filter(|tally| tally.usual >= Some(WORK_MIN))
             .map(|tally| tally.prompt + tally.slow)
             .sum();
         let loses_most = all.given_up >= REQUESTS_ENOUGH + 4 * all.late + 8 * worked

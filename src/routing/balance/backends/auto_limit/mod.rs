@@ -24,7 +24,7 @@ use weir_base::id::BackendSlot;
 use weir_config::RequestsMax;
 
 pub(crate) use self::classes::ClassVerdicts;
-use self::controller::{LimitController, PlaceId, SLOW_SPREAD};
+use self::controller::{LimitController, PlaceId};
 use self::detector::{LATE_MIN, ResponseWait, Survey, WaitResult};
 use super::judgement::{ClassSet, RequestProfile, UrlClass};
 use super::queue::{FreedCapacity, WaitQueue};
@@ -105,23 +105,16 @@ impl AutoLimit {
         }
     }
 
-    /// Returns the limit, if it is in force.
+    /// Returns the limit, if it is in force. One that only holds back suspect classes has no size.
     #[must_use]
     pub fn active(&self) -> Option<ActiveLimit> {
         let state = self.state.lock();
-        let state = state.as_ref()?;
-        let controller = state.controller.as_ref()?;
-        let (size, classes) = if controller.is_open() {
-            let suspects = controller.suspects(state.now);
-            (suspects.iter().count() as u32, suspects)
-        } else {
-            (controller.size(), state.limited)
-        };
-        Some(ActiveLimit {
-            size,
+        let controller = state.as_ref()?.controller.as_ref()?;
+        (!controller.is_open()).then(|| ActiveLimit {
+            size: controller.size(),
             base: controller.base(),
             patience: controller.patience(),
-            classes: classes.to_bits(),
+            classes: self.limited_classes().to_bits(),
         })
     }
 
@@ -137,7 +130,12 @@ impl AutoLimit {
 
     /// Lets time pass: places expire, and a limit that is rarely reached ends.
     pub fn advance(&self, now_micros: u64) {
-        if self.active().is_none() {
+        if self
+            .state
+            .lock()
+            .as_ref()
+            .is_none_or(|state| state.controller.is_none())
+        {
             return;
         }
         self.change(|state| {
@@ -403,7 +401,7 @@ impl LimitState {
         survey.count(wait);
         if self.controller.is_some() {
             let class = wait.profile.class;
-            if survey.is_late(class, self.now) || survey.is_deserted(class) {
+            if survey.is_late(class, self.now) || survey.is_deserted(class, self.now) {
                 self.limited = self.limited.with(class);
             }
         }
@@ -432,7 +430,7 @@ impl LimitState {
         match (controller.slow_time(), self.slowness) {
             (Some(time), None) => {
                 self.slowness = Some(Slowness {
-                    time_max: SLOW_SPREAD * time,
+                    time_max: 4 * time,
                     found_at: self.now,
                     seen_at: self.now,
                 });

@@ -135,14 +135,14 @@ impl GroupHistory {
     }
 
     /// Reports whether a later request was served while one of `class` waited for `micros`, which
-    /// shows that the backends have a free worker. Other classes count if they need about as much
-    /// time. If this one may consist of long polls, they all do.
+    /// shows that the backends have a free worker. Other classes count unless they need much less
+    /// time, or may be long polls. If this one may consist of long polls, they all do.
     pub(crate) fn was_overtaken(&self, class: UrlClass, micros: u64, now_micros: u64) -> bool {
         let sent = MilliStamp::from_micros(now_micros.saturating_sub(micros));
         let now = MilliStamp::from_micros(now_micros);
         let comparable = match self.class(class).work_millis() {
             0 | POLL_MILLIS_MIN.. => 0..=u32::MAX,
-            usual => (usual / 4).max(WORK_MILLIS_MIN)..=usual * 4,
+            usual => (usual / 4).max(WORK_MILLIS_MIN)..=(usual * 4).max(POLL_MILLIS_MIN),
         };
         ClassSet::ALL.iter().any(|other| {
             let history = self.class(other);
