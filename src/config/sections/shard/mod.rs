@@ -182,9 +182,9 @@ one_of! {
         /// weight, such as 5 % for a canary release. To keep each client in one group, use another
         /// key.
         Random(bool) = "random", in true, like true;
-        /// An RFC 6901 pointer to a value in a JSON body: a string, an integer, true or false. Data
-        /// after the value is not parsed, so a later member of the same name is ignored. If two
-        /// members of the same name on the path come before the value, the key is malformed.
+        /// An RFC 6901 pointer to a value in a JSON body: a string, an integer, true or false. If
+        /// two members of the same name on the path come before the value, the key is malformed.
+        /// The rest is checked while it is forwarded, and a second value fails the request.
         Json(Arc<str>) = "json", as pointer, like "/user/id";
         /// A field of a form in the body, decoded. Bodies of any type but
         /// application/x-www-form-urlencoded have no key. The whole form is read, because the key
