@@ -102,8 +102,10 @@ fn check_head(data: &[u8]) {
 fn has_special_rules(data: &[u8]) -> bool {
     let lower = data.to_ascii_lowercase();
     // The parser limits how many fields Connection may nominate; the model does not.
-    let many = data.iter().filter(|byte| **byte == b',').count() > 16;
-    many || canon::find(&lower, b"max-forwards").is_some()
+    let commas = data.iter().filter(|byte| **byte == b',').count();
+    let lines = lower.windows(11).filter(|name| name == b"connection:");
+    commas + lines.count() > 16
+        || canon::find(&lower, b"max-forwards").is_some()
         || canon::find(&lower, b"expect").is_some()
 }
 
