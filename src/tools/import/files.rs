@@ -10,6 +10,10 @@ const FILE_BYTES_MAX: u64 = 32 << 20;
 
 /// Reads a regular file; bytes that are not UTF-8 are replaced.
 pub(crate) fn read(path: &Path) -> io::Result<String> {
+    #[cfg(test)]
+    if crate::tests::fuzz::is_running() {
+        return crate::tests::fuzz::read(path);
+    }
     // Opening a FIFO would block.
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("not a regular file"));
@@ -61,6 +65,10 @@ pub(crate) fn has_wildcard(path: &str) -> bool {
 /// Returns the existing paths that match a pattern with wildcards, in the order of their names.
 pub(crate) fn matching(pattern: &Path) -> Vec<PathBuf> {
     const PATHS_MAX: usize = 100_000;
+    #[cfg(test)]
+    if crate::tests::fuzz::is_running() {
+        return Vec::new();
+    }
     let mut paths = vec![PathBuf::new()];
     for part in pattern {
         let text = part.to_string_lossy();

@@ -162,7 +162,7 @@ fn is_unreachable(problem: &Problem) -> bool {
 }
 
 /// Returns the value of `${NAME}` in a configuration.
-fn variable(name: &str) -> Option<String> {
+pub(crate) fn variable(name: &str) -> Option<String> {
     let Some(path) = name.strip_prefix("file:") else {
         return std::env::var(name).ok();
     };

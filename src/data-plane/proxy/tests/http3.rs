@@ -3,6 +3,7 @@
 mod attacks;
 mod certificates;
 mod floods;
+mod fuzz;
 mod h3spec;
 mod interop;
 mod lifecycle;

@@ -1,5 +1,6 @@
 //! Imports of whole files. The results are asked about requests, as `weir explain` does.
 
+pub(crate) mod fuzz;
 mod haproxy;
 mod hostile;
 mod logs;

@@ -92,6 +92,10 @@ impl RawClient {
         self.write_tls();
     }
 
+    pub(super) fn can_send(&self, kind: usize) -> bool {
+        self.keys[kind].is_some()
+    }
+
     pub(super) fn send_hello(&mut self) {
         self.begin(PARAMETERS, b"h3");
         self.send_flight(INITIAL);

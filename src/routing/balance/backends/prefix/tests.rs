@@ -1,8 +1,10 @@
 //! What a group remembers and forgets, what it chooses, and what other nodes learn of it.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use weir_config::{Bytes, PolicyKind};
+use weir_fixtures::fuzz::fuzz;
 
 use super::sharing::{MESSAGE_BYTES_MAX, PrefixSharing};
 use super::text::ValueHasher;
@@ -230,4 +232,33 @@ fn flood_of_requests_makes_few_messages() {
             .iter()
             .all(|message| message.len() <= MESSAGE_BYTES_MAX)
     );
+}
+
+/// The messages of an input are separated by 0x1e, and two nodes send them in turn. In them,
+/// `backend0` and `backend1` stand for the keys of the backends.
+#[test]
+fn fuzz_target_prefix_sharing() {
+    // All inputs share one table of marks, which takes long to allocate.
+    static PREFIXES: LazyLock<Arc<GroupPrefixes>> =
+        LazyLock::new(|| Arc::clone(prefixes(&group(2))));
+    fuzz("prefix_sharing", |input| {
+        let mut sharing = PrefixSharing::default();
+        sharing.adopt_groups(vec![Arc::clone(&PREFIXES)]);
+        let messages = input.split(|byte| *byte == 0x1e);
+        for (bytes, node) in messages.zip(["a", "b"].into_iter().cycle()) {
+            let mut message = bytes.to_vec();
+            for (name, member) in ["backend0", "backend1"].iter().zip(PREFIXES.members.iter()) {
+                for at in memchr::memmem::find_iter(bytes, name) {
+                    message[at..at + 8].copy_from_slice(&member.key.to_be_bytes());
+                }
+            }
+            sharing.receive(&node.into(), &message, Duration::ZERO);
+        }
+        // Nothing is passed on, and no load outlasts the silence of its node.
+        assert!(sharing.step(2, Duration::from_secs(1)).is_empty());
+        for backend in 0..2 {
+            let load = PREFIXES.load(BackendIndex(backend));
+            assert_eq!((load.unread_bytes, load.remote_in_flight), (0, 0));
+        }
+    });
 }
