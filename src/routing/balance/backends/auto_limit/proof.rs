@@ -17,11 +17,11 @@ pub(super) struct Proof {
     /// The number of the first place that counts.
     first: u64,
     quickest: Duration,
-    series: BTreeMap<UrlClass, Series>,
+    series: BTreeMap<UrlClass, RequestSeries>,
 }
 
 #[derive(Default)]
-struct Series {
+struct RequestSeries {
     length: u32,
     /// The number of the first place that can continue it.
     next: u64,
