@@ -40,7 +40,8 @@ pub(crate) fn fuzz_json(data: &[u8]) {
     match serde_json::from_str::<serde_json::Value>(text) {
         Ok(value) if value.pointer(NOWHERE).is_some() => {}
         Ok(_) => assert_eq!(found, "Missing", "{text}"),
-        Err(_) if found.starts_with("Key") => {}
+        // A fuzzer does find the name, and the scanner stops after its value.
+        Err(_) if found.starts_with("Key") || text.contains(&NOWHERE[1..]) => {}
         Err(error) => {
             let excused = [
                 "trailing characters",
