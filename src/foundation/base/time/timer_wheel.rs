@@ -61,9 +61,9 @@ impl TimerWheel {
             if !slot.is_empty() {
                 return;
             }
-            if slot.capacity() > 64 {
-                *slot = Vec::new();
-            }
+            // If slots kept their memory, each would grow to its busiest tick ever. Thousands of
+            // small allocations would also keep the pages of past bursts from being returned.
+            *slot = Vec::new();
             self.now = tick;
         }
     }
@@ -149,6 +149,17 @@ mod tests {
             wheel.advance(9, &mut due, 10);
             assert_eq!((due.len(), wheel.next_within(1)), (count, next));
         }
+    }
+
+    #[test]
+    fn memory_follows_the_entries_and_not_the_age_of_the_wheel() {
+        let mut wheel = TimerWheel::new(0);
+        for now in 0..2 * SLOTS as u64 {
+            wheel.advance(now, &mut Vec::new(), usize::MAX);
+            wheel.insert(now + 10, key(0));
+        }
+        let allocated = wheel.slots.iter().filter(|slot| slot.capacity() > 0);
+        assert_eq!((allocated.count(), wheel.len()), (10, 10));
     }
 
     #[test]
