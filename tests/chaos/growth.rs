@@ -1,6 +1,6 @@
 //! Memory and descriptors of the nodes over the second half of a long run.
 //!
-//! A new process would hide a leak. So after the first quarter, the first node keeps its process,
+//! A new process would hide a leak. So after the first minutes, the first node keeps its process,
 //! and the second is only upgraded, which shows descriptors that pile up from one upgrade to the
 //! next. The others are still killed and restarted.
 
@@ -16,6 +16,10 @@ pub const KEPT: usize = 0;
 
 /// The node whose process is replaced only by upgrades.
 const UPGRADED: usize = 1;
+
+/// The time from which they are spared. It is early, because the histories of a new process take an
+/// hour to fill.
+const SPARED_FROM: Duration = Duration::from_secs(2 * 60);
 
 /// Shorter runs are reported but not judged, because pools and histories are still filling.
 const JUDGED_FROM: Duration = Duration::from_secs(20 * 60);
@@ -51,7 +55,7 @@ impl Growth {
     /// Returns the node that gets a fault: the drawn one, unless it has to keep its process.
     pub fn victim(&self, drawn: usize, what: ToNode, elapsed: Duration) -> usize {
         let count = self.nodes.len();
-        if self.span.is_zero() || elapsed < self.span / 4 {
+        if self.span.is_zero() || elapsed < SPARED_FROM.min(self.span / 4) {
             return drawn % count;
         }
         let first = match what {
