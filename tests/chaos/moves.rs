@@ -2,11 +2,12 @@
 //! the group that serves a tenant must have each write that was acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::author::Record;
 use crate::backends;
@@ -48,7 +49,9 @@ pub struct MoveVerdict {
     lost_writes: usize,
     /// Writes that a backend had got before, or that got the response to another request.
     wrong_writes: u64,
-    /// A write may fail with its node, or because a hold cannot end.
+    /// Writes that failed at a node that was killed or stopped. Its clients retry at once.
+    excused_writes: u64,
+    /// A write may also fail because a hold cannot end. Each is printed.
     failed_writes: u64,
 }
 
@@ -80,13 +83,7 @@ impl Moves {
         std::thread::scope(|scope| {
             for node in &stage.nodes {
                 for tenant in TENANTS {
-                    let mut visitor = Visitor::new(node, Transport::Http, &stage.tls, 0);
-                    scope.spawn(move || {
-                        while !stop.load(Ordering::Relaxed) {
-                            self.write(&mut visitor, tenant);
-                            sleep(BETWEEN_WRITES);
-                        }
-                    });
+                    scope.spawn(move || self.visit(stage, node, tenant, stop));
                 }
             }
             for (node, tenant) in stage.nodes.iter().cycle().zip(TENANTS.iter().cycle()) {
@@ -105,24 +102,42 @@ impl Moves {
         });
     }
 
+    fn visit(&self, stage: &Stage, node: &Node, tenant: &str, stop: &AtomicBool) {
+        let mut visitor = Visitor::new(node, Transport::Http, &stage.tls, 0);
+        let mut previous = node.undisturbed();
+        while !stop.load(Ordering::Relaxed) {
+            // The connection of the previous write may lead to a process that is gone.
+            let before = std::mem::replace(&mut previous, node.undisturbed());
+            let sent = Instant::now();
+            if let Err(why) = self.write(&mut visitor, tenant) {
+                let mut verdict = self.verdict.lock().unwrap();
+                if before.is_some() && node.undisturbed() == before {
+                    let (name, waited) = (node.name(), sent.elapsed());
+                    eprintln!("a write of {tenant} failed at {name} after {waited:.1?}: {why}");
+                    verdict.failed_writes += 1;
+                } else {
+                    verdict.excused_writes += 1;
+                }
+            }
+            sleep(BETWEEN_WRITES);
+        }
+    }
+
     /// Sends a write, and returns the group that has acknowledged it.
-    fn write(&self, visitor: &mut Visitor<'_>, tenant: &str) -> Option<usize> {
+    fn write(&self, visitor: &mut Visitor<'_>, tenant: &str) -> io::Result<Option<usize>> {
         let number = self.sent.fetch_add(1, Ordering::Relaxed);
         let request = Request {
             tenant: tenant.to_owned(),
             nonce: format!("{tenant}/{number}"),
             body: b"!".to_vec(),
         };
-        let Ok(response) = visitor.exchange(&request, PATIENCE) else {
-            self.verdict.lock().unwrap().failed_writes += 1;
-            return None;
-        };
+        let response = visitor.exchange(&request, PATIENCE)?;
         add(&self.acknowledged, tenant, number);
         let group = GROUPS
             .iter()
             .position(|group| response.body == format!("{group}{}!", request.nonce).as_bytes());
         self.verdict.lock().unwrap().wrong_writes += u64::from(group.is_none());
-        group
+        Ok(group)
     }
 
     fn move_tenant(&self, node: &Node, tenant: &str) -> Option<()> {
@@ -144,7 +159,7 @@ impl Moves {
         for tenant in TENANTS {
             let mut group = None;
             eventually("the tenant is served", || {
-                group = self.write(&mut visitor, tenant);
+                group = self.write(&mut visitor, tenant).unwrap_or_default();
                 group.is_some()
             });
             let stored = &self.stored[group.unwrap()].lock().unwrap()[tenant];
