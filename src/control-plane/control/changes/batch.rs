@@ -20,20 +20,20 @@ use weir_telemetry::stats::ControlStats;
 use super::{ValidConfig, stamp};
 use crate::changes::request::{AppliedChange, Change, ChangeError, ChangeQueue, Snapshot};
 
-/// Time after which further requests are left to the next batch, because signals wait meanwhile.
-const EVALUATION_MAX: Duration = Duration::from_millis(100);
-
 /// Requests of the API that are made together.
 pub(super) struct ChangeBatch {
     requests: Vec<Change>,
+    /// Time after which further requests are left to the next batch.
+    evaluation_max: Duration,
     /// For each request, the objects before it or the reason why it is rejected.
     results: Vec<Result<Document, ChangeError>>,
 }
 
 impl ChangeBatch {
-    pub(super) fn new(requests: Vec<Change>) -> ChangeBatch {
+    pub(super) fn new(requests: Vec<Change>, evaluation_max: Duration) -> ChangeBatch {
         ChangeBatch {
             requests,
+            evaluation_max,
             results: Vec::new(),
         }
     }
@@ -62,7 +62,7 @@ impl ChangeBatch {
         for request in &self.requests {
             // The epoch of the requests before it is known only when they are stored.
             let needs_epoch = next.is_some() && request.conditions.epochs.is_some();
-            if needs_epoch || !self.results.is_empty() && begun.elapsed() >= EVALUATION_MAX {
+            if needs_epoch || !self.results.is_empty() && begun.elapsed() >= self.evaluation_max {
                 break;
             }
             let before: &ValidConfig = next.as_ref().unwrap_or(current);

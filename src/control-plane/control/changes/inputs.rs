@@ -63,7 +63,8 @@ impl Changes {
             () = self.supervisor.changed() => {}
             requests = self.queue.next(), if is_current && takes_requests => {
                 set_backlog(requests.len() > 1);
-                self.begin(ChangeOrigin::Api(ChangeBatch::new(requests))).await;
+                let batch = ChangeBatch::new(requests, self.evaluation_max);
+                self.begin(ChangeOrigin::Api(batch)).await;
                 set_backlog(false);
             }
             () = self.store.changed(), if is_current && mode == ChangeMode::Open => {

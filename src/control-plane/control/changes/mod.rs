@@ -23,6 +23,7 @@ use std::collections::HashSet;
 use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 use weir_base::epoch::Epoch;
@@ -60,11 +61,16 @@ use lookups::{EarlierLookup, Lookups};
 use store_sync::StoreSync;
 use supervision::SupervisorLink;
 
+/// Time after which further requests are left to the next batch, because signals wait meanwhile.
+pub(crate) const EVALUATION_MAX: Duration = Duration::from_millis(100);
+
 /// Owns the configuration and its revision, and everything that changes them.
 pub(crate) struct Changes {
     pub(crate) current: ValidConfig,
     pub(crate) revision: Revision,
     pub(crate) queue: ChangeQueue,
+    /// [`EVALUATION_MAX`], except in tests.
+    pub(crate) evaluation_max: Duration,
     pub(crate) lookups: Lookups,
     pub(crate) file: ReloadedFile,
     pub(crate) discovery: Discovery,

@@ -55,7 +55,7 @@ pub(super) async fn start(change: impl FnOnce(InitialConfig) -> InitialConfig) -
 }
 
 /// Starts a node, and calls `first` before it runs.
-async fn start_with(
+pub(super) async fn start_with(
     change: impl FnOnce(InitialConfig) -> InitialConfig,
     first: impl FnOnce(&mut Changes),
 ) -> Asleep {
@@ -83,6 +83,8 @@ async fn start_from(
     let (mut changes, mut supervisor) = crate::startup::starting::start(setup, open_admin)
         .await
         .unwrap();
+    // Otherwise the speed of the machine would decide which changes are made together.
+    changes.evaluation_max = Duration::MAX;
     first(&mut changes);
     let stats = Arc::clone(&changes.tables.borrow().stats);
     let control = Control {

@@ -22,7 +22,7 @@ use crate::changes::file::ReloadedFile;
 use crate::changes::request::{ChangeQueue, Snapshot};
 use crate::changes::store_sync::{ReachabilityLog, StoreSync};
 use crate::changes::trials::TrialJudge;
-use crate::changes::{Changes, ValidConfig, supervision};
+use crate::changes::{Changes, EVALUATION_MAX, ValidConfig, supervision};
 use crate::cluster::{self, CheckSharing, ClusterSocket, LimitSharing};
 use crate::handle::Handle;
 use crate::health::{HealthHandle, HeartbeatSocket};
@@ -91,6 +91,7 @@ pub(crate) async fn start(
     let mut changes = Changes {
         revision: initial.revision,
         queue: parts.queue,
+        evaluation_max: EVALUATION_MAX,
         lookups: Default::default(),
         discovery: Discovery::new(
             &initial.config,

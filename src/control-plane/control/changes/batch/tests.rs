@@ -1,13 +1,15 @@
 //! Tests of changes that are made together: their responses, and what happens to the others if one
 //! cannot be made.
 
+use std::time::Duration;
+
 use serde_json::json;
 use weir_balance::table::BackendState;
 use weir_base::epoch::Epoch;
 use weir_document::{ObjectPath, Operation};
 use weir_store::{Revision, Store as _};
 
-use super::super::tests::{Control, Fragile, behind, beside, published, start};
+use super::super::tests::{Control, Fragile, behind, beside, published, start, start_with};
 use crate::changes::request::{AppliedChange, ChangeConditions, ChangeError};
 
 fn patch(path: &str, value: serde_json::Value) -> Operation {
@@ -127,6 +129,22 @@ async fn change_that_requires_an_epoch_is_evaluated_after_those_before_it() {
 }
 
 #[tokio::test]
+async fn changes_that_remain_when_the_time_is_up_are_left_to_the_next_batch() {
+    let node = start_with(
+        |initial| initial,
+        |changes| changes.evaluation_max = Duration::ZERO,
+    );
+    let mut node = node.await;
+    let changes = (5..8).map(|count| {
+        let op = patch("groups/app", json!({"retries": count}));
+        (op, ChangeConditions::default())
+    });
+    let responses = together(&mut node.control, changes.collect()).await;
+    assert_eq!(epochs(&responses), [Some(2), Some(3), Some(4)]);
+    assert_eq!(node.control.config().groups[0].retries, 7);
+}
+
+#[tokio::test]
 async fn listener_that_cannot_be_bound_is_rejected_alone() {
     let mut node = start(|initial| initial).await;
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -181,7 +199,6 @@ async fn hundred_changes_of_many_clients_need_few_epochs() {
         }
     })
     .await;
-    // Usually 6. On a busy machine the time for evaluation ends earlier.
     let epoch = published(&node.control);
     assert!(epoch < Epoch::from_revision(50), "{epoch}");
     assert_eq!(node.control.config().groups[0].backends.len(), before + 25);
