@@ -21,6 +21,7 @@ use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 use weir_runtime::cpu::priority;
@@ -40,7 +41,7 @@ const NETWORK_WAITING_MAX: usize = 2;
 /// Maximum number of rendered parts that wait to be sent.
 const PARTS_MAX: usize = 2;
 
-/// Time limit for a page, including the time its reader takes.
+/// Age of a page after which its reader is no longer waited for.
 const WITHIN: Duration = Duration::from_secs(60);
 
 /// Time limit for the reader alone while other requests wait for a page. One network can delay
@@ -114,17 +115,27 @@ impl PageSender {
         if self.over {
             return;
         }
+        self.over = match self.parts.try_send((part, is_last)) {
+            Ok(()) => false,
+            Err(TrySendError::Closed(_)) => true,
+            Err(TrySendError::Full(part)) => !self.wait_and_send(part),
+        };
+    }
+
+    /// Sends a part when the reader has made room for it; returns false if it is gone or late. Only
+    /// this wait counts against it, because on a busy machine this thread itself waits for seconds.
+    fn wait_and_send(&mut self, part: (String, bool)) -> bool {
         let begun = Instant::now();
         let sent = self.runtime.block_on(async {
             while !self.is_late(self.delay + begun.elapsed()) {
                 if let Ok(place) = timeout(CHECK_EVERY, self.parts.reserve()).await {
-                    return place.map(|place| place.send((part, is_last))).is_ok();
+                    return place.map(|place| place.send(part)).is_ok();
                 }
             }
             false
         });
         self.delay += begun.elapsed();
-        self.over = !sent;
+        sent
     }
 
     fn is_late(&self, delay: Duration) -> bool {
@@ -265,6 +276,15 @@ mod tests {
         drop(page(&slots, ClientAddress::default(), "text/plain", send_many).await);
         let free = slots.pages.acquire_many(PAGES_MAX as u32).await;
         assert!(free.is_ok());
+    }
+
+    #[tokio::test]
+    async fn page_whose_thread_has_waited_for_the_cpu_is_sent() {
+        let response = responded(|mut sender| {
+            sender.delay = 2 * READ_WITHIN_IF_OTHERS_WAIT;
+            sender.put("whole".into(), true);
+        });
+        assert_eq!(response.await.status(), StatusCode::OK);
     }
 
     /// Takes three seconds, the time limit for such a reader.
