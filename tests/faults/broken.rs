@@ -23,10 +23,10 @@ fn truncated_heads_fail_few_requests_until_the_backend_is_down() {
     let size = Size::wanted();
     let fleet = fleet();
     let load = fleet.load(size.rate, false);
-    std::thread::sleep(size.pause);
+    load.run_for(size.pause);
     fleet.between[&BEHIND].set(Fault::Truncate(20));
     fleet.becomes(BEHIND, "down");
-    std::thread::sleep(size.pause);
+    load.run_for(size.pause);
     let tally = Tally::of(load.stop());
     eprintln!("truncated heads: {tally}");
     let lost = tally.lost();
@@ -68,9 +68,9 @@ fn trickling_responses_arrive_whole() {
     let size = Size::wanted();
     let fleet = fleet();
     let load = fleet.load(size.rate.min(1000), false);
-    std::thread::sleep(size.pause);
+    load.run_for(size.pause);
     fleet.between[&BEHIND].set(Fault::Trickle(10, Duration::from_millis(20)));
-    std::thread::sleep(size.pause * 2);
+    load.run_for(size.pause * 2);
     fleet.between[&BEHIND].set(Fault::None);
     let tally = Tally::of(load.stop());
     eprintln!("trickling responses: {tally}");

@@ -29,7 +29,7 @@ fn flapping_backend_changes_state_only_a_few_times() {
     ];
     let fleet = Fleet::start(Settings::http_to(&[]), &keys, &[]);
     let load = fleet.load(size.rate, false);
-    std::thread::sleep(size.pause);
+    load.run_for(size.pause);
     let since = now_ms();
     for turn in 0..TURNS {
         fleet.servers[FLAPPING].respond_with(if turn % 2 == 0 { 500 } else { 200 });

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::Value;
 
 use crate::between::Between;
-use crate::load::{Load, Running};
+use crate::load::{FULL_RATE, Load, Running};
 use crate::server::Server;
 use crate::support::{Proxy, Settings, eventually, from_env};
 
@@ -32,7 +32,7 @@ impl Size {
     /// Reads the scale from the environment.
     pub fn wanted() -> Size {
         let rate = from_env("WEIR_FAULT_RATE", 300);
-        if rate >= 5000 {
+        if rate >= FULL_RATE {
             Size {
                 rate,
                 per_try: 50,
@@ -110,7 +110,7 @@ impl Fleet {
             fresh,
         };
         let running = load.start();
-        eventually("the load runs", || running.responded() > rate / 10);
+        running.run_for(Duration::from_millis(100));
         running
     }
 

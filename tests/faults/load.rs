@@ -1,6 +1,6 @@
 //! An open-loop load generator: it sends each request when it is due, whether or not earlier ones
 //! were served, so a slow server does not reduce the load. It uses one thread, one epoll and as
-//! many connections as needed.
+//! many connections as needed. Only a light load has a limit, which makes it leave requests out.
 //!
 //! Each request is recorded: when it was due, when it ended, its result and the backend that
 //! responded.
@@ -16,15 +16,22 @@ use std::time::{Duration, Instant};
 use rustix::event::{Timespec, epoll};
 use rustix::fd::OwnedFd;
 
-use crate::support::PATIENCE;
 use crate::support::message::{Framing, Head};
 use crate::support::wire::find;
+use crate::support::{PATIENCE, eventually};
 
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: test\r\n\r\n";
 const LAST_REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n";
 
 /// Connection limit; beyond it requests wait, and the wait counts as latency.
 const CONNECTIONS_MAX: usize = 4096;
+
+/// Requests per second from which a load is at full scale, and needs a machine of its own.
+pub const FULL_RATE: u64 = 5000;
+
+/// A lighter load leaves out requests that become due while this many are in flight. It shares its
+/// machine with other tests, and would turn each stall into a burst that fills all backends.
+const LIGHT_IN_FLIGHT_MAX: usize = 10;
 
 /// One request. Times are relative to the start of the load.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +62,7 @@ pub struct Load {
 /// A load in progress.
 pub struct Running {
     start: Instant,
+    rate: u64,
     shared: Arc<Shared>,
     thread: JoinHandle<Vec<Record>>,
 }
@@ -73,6 +81,7 @@ impl Load {
         let thread = std::thread::spawn(move || Asker::new(self, start, seen).run());
         Running {
             start,
+            rate: self.rate,
             shared,
             thread,
         }
@@ -85,9 +94,12 @@ impl Running {
         self.start.elapsed()
     }
 
-    /// Returns the number of responses so far, of any status.
-    pub fn responded(&self) -> u64 {
-        self.shared.responded.load(Relaxed)
+    /// Waits for as many further responses, of any status, as are due in `time`.
+    #[track_caller]
+    pub fn run_for(&self, time: Duration) {
+        let responded = || self.shared.responded.load(Relaxed);
+        let wanted = responded() + (time.as_secs_f64() * self.rate as f64) as u64;
+        eventually("the load gets responses", || responded() >= wanted);
     }
 
     /// Stops the load and waits for all requests in flight.
@@ -147,7 +159,9 @@ impl Asker {
                 let due =
                     |number: u64| Duration::from_nanos(number * 1_000_000_000 / self.load.rate);
                 while due(issued) <= now {
-                    self.waiting.push_back(due(issued));
+                    if self.has_room() {
+                        self.waiting.push_back(due(issued));
+                    }
                     issued += 1;
                 }
                 wait = wait.min(due(issued) - now);
@@ -180,6 +194,11 @@ impl Asker {
                 self.receive(usize::try_from(event.data.u64()).unwrap());
             }
         }
+    }
+
+    fn has_room(&self) -> bool {
+        let in_flight = self.connections.len() - self.free.len() - self.idle.len();
+        self.load.rate >= FULL_RATE || in_flight + self.waiting.len() < LIGHT_IN_FLIGHT_MAX
     }
 
     /// Sends the request that was due at `due`; returns false if no connection is available.

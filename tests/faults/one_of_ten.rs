@@ -88,20 +88,22 @@ impl Case {
         let number = u16::try_from(self.victim).unwrap();
         let fleet = Fleet::start(Settings::http_to(&[]), keys, &[BEHIND]);
         let load = fleet.load(size.rate, false);
-        std::thread::sleep(size.pause);
-        let (since, began) = (now_ms(), load.elapsed());
+        load.run_for(size.pause);
+        let began = load.elapsed();
+        let since = now_ms();
         (self.begin)(&fleet);
         fleet.becomes(self.victim, "down");
         let out = load.elapsed();
-        std::thread::sleep(size.pause);
+        load.run_for(size.pause);
         let found = fleet.transitions(self.victim, since)[0].clone();
         // Read before the backend recovers, because a health check may pass before `end` returns.
         let healed = load.elapsed();
         (self.end)(&fleet);
         fleet.becomes(self.victim, "up");
-        std::thread::sleep(size.pause);
+        load.run_for(size.pause);
         let span = load.elapsed();
         let tally = Tally::of(load.stop());
+        let readmitted = began + fleet.transitions(self.victim, since)[1].after;
         let retries = fleet.sum("weir_backend_retries_total");
         eprintln!(
             "{what}, by {source}: down after {:?} ({}); {tally}; {retries} retries",
@@ -117,10 +119,10 @@ impl Case {
         );
         let allowed = tally.count() as f64 * 0.2 + 10.0 * (span.as_secs_f64() + 10.0);
         assert!(retries <= allowed, "{what}: {retries} retries");
-        // Requests in flight at the ejection may still be served.
+        // Requests in flight at the ejection may still be served, and so may those after its end.
         let quiet = tally.between(out + Duration::from_millis(50), healed);
         assert_eq!(
-            quiet.by(number),
+            quiet.over_by(readmitted).by(number),
             0,
             "{what}: requests went to a backend that is down"
         );

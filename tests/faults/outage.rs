@@ -33,7 +33,7 @@ fn group_recovers_after_half_and_then_all_backends_died() {
     let fleet = Fleet::start(Settings::http_to(&[]), &KEYS, &[]);
     let load = fleet.load(size.rate, false);
     let mut phases = vec![("all are healthy", Duration::ZERO)];
-    std::thread::sleep(size.pause);
+    load.run_for(size.pause);
     let pooled = fleet.sum("weir_backend_connections");
 
     phases.push(("half are dead", load.elapsed()));
@@ -41,25 +41,25 @@ fn group_recovers_after_half_and_then_all_backends_died() {
     let kill = |servers: &[Server]| servers.iter().for_each(Server::kill);
     kill(&fleet.servers[..half]);
     (0..half).for_each(|number| fleet.becomes(number, "down"));
-    std::thread::sleep(size.pause);
+    load.run_for(size.pause);
 
     phases.push(("all are dead", load.elapsed()));
     kill(&fleet.servers[half..]);
     let dead = load.elapsed();
     (half..BACKENDS).for_each(|number| fleet.becomes(number, "down"));
-    std::thread::sleep(size.pause * 2);
+    load.run_for(size.pause * 2);
 
     phases.push(("one is back", load.elapsed()));
     fleet.servers[0].revive();
     fleet.becomes(0, "up");
     let one_is_up = load.elapsed();
-    std::thread::sleep(size.pause);
+    load.run_for(size.pause);
 
     phases.push(("all are back", load.elapsed()));
     fleet.revive_all();
     let back = load.elapsed();
     (0..BACKENDS).for_each(|number| fleet.becomes(number, "up"));
-    std::thread::sleep(size.pause);
+    load.run_for(size.pause);
     let span = load.elapsed();
     let tally = Tally::of(load.stop());
 

@@ -18,7 +18,7 @@ fn connections_to_a_dead_backend_go_to_another() {
     ];
     let fleet = Fleet::start(Settings::tcp_to(&[]), &keys, &[]);
     let load = fleet.load(rate, true);
-    std::thread::sleep(size.pause);
+    load.run_for(size.pause);
     let mut deaths = Vec::new();
     for victims in [0..1, 1..BACKENDS / 2] {
         let begin = load.elapsed();
@@ -27,12 +27,12 @@ fn connections_to_a_dead_backend_go_to_another() {
             .for_each(|server| server.kill());
         deaths.push((begin, load.elapsed()));
         victims.for_each(|number| fleet.becomes(number, "down"));
-        std::thread::sleep(size.pause);
+        load.run_for(size.pause);
     }
     fleet.revive_all();
     // The others were never checked or ejected, so their state is unknown.
     (0..BACKENDS / 2).for_each(|number| fleet.becomes(number, "up"));
-    std::thread::sleep(size.pause);
+    load.run_for(size.pause);
     let tally = Tally::of(load.stop());
     eprintln!("relay, one connection per request: {tally}");
     // Connections that had reached a backend died with it: bytes already sent cannot be retried.
