@@ -3,6 +3,7 @@
 mod control_cpu;
 mod steering;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -141,17 +142,18 @@ fn check_memory<T>(settings: Settings, count: usize, bytes_max: u64, use_once: i
     let open = |number| use_once(connect_from(number, proxy.address()));
     // The first connections use memory that the start has left free.
     let mut clients: Vec<T> = (0..count / 4).map(open).collect();
-    let before = settled_memory(&proxy);
+    let (before, heaps_before) = settled_memory(&proxy);
     let began = Instant::now();
     clients.extend((count / 4..count).map(open));
-    let full = settled_memory(&proxy);
-    // Slabs and timers grow in steps, and other threads take a page or two each second at first.
+    let (full, heaps) = settled_memory(&proxy);
+    // Slabs and timers grow in steps, and a slow run takes a page or two more for each second.
     let noise = 48 * 1024 + 8 * 1024 * began.elapsed().as_secs();
-    let growth = full.saturating_sub(before + noise);
+    let unrelated = growth_of_other_threads(&heaps_before, &heaps);
+    let growth = full.saturating_sub(before + noise + unrelated);
     let each = growth / (count - count / 4) as u64;
     eprintln!("{each} bytes of resident memory for an idle connection");
     // epoll needs further state for each socket.
-    let has_epoll = proxy.log_lines().iter().any(|line| line.contains("epoll"));
+    let has_epoll = proxy.stderr().contains("epoll");
     assert!(
         each <= bytes_max || has_epoll,
         "{each} bytes for each of {count}"
@@ -170,17 +172,29 @@ fn ask(mut wire: Wire) -> Wire {
     wire
 }
 
-/// Returns the resident memory once it is stable.
-fn settled_memory(proxy: &crate::support::Proxy) -> u64 {
-    let mut last = observe::anonymous_bytes(proxy.pid());
+/// Returns the resident memory and its part in the heaps of threads, once both are stable.
+fn settled_memory(proxy: &crate::support::Proxy) -> (u64, BTreeMap<u64, u64>) {
+    let pid = proxy.pid();
+    let read = || (observe::anonymous_bytes(pid), observe::thread_heaps(pid));
+    let mut last = read();
     let mut since = Instant::now();
     let start = Instant::now();
     while since.elapsed() < Duration::from_millis(500) && start.elapsed() < PATIENCE {
         std::thread::sleep(Duration::from_millis(50));
-        let now = observe::anonymous_bytes(proxy.pid());
+        let now = read();
         if now != last {
             (last, since) = (now, Instant::now());
         }
     }
     last
+}
+
+/// Returns the growth of all heaps but the worker's, which has grown most. They hold histories of
+/// traffic, which grow with time, and at once by 200 KiB after about half a minute.
+fn growth_of_other_threads(before: &BTreeMap<u64, u64>, after: &BTreeMap<u64, u64>) -> u64 {
+    let growths = after.iter().map(|(start, bytes)| {
+        let earlier = before.get(start).copied();
+        bytes.saturating_sub(earlier.unwrap_or(0))
+    });
+    growths.clone().sum::<u64>() - growths.max().unwrap_or(0)
 }

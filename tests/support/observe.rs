@@ -1,6 +1,6 @@
 //! Observes a process from outside, through /proc.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::Duration;
 
@@ -44,6 +44,22 @@ pub fn resident_bytes(pid: u32) -> u64 {
 /// Returns the resident memory without the pages of the binary, in bytes.
 pub fn anonymous_bytes(pid: u32) -> u64 {
     status_bytes(pid, "RssAnon:")
+}
+
+/// Returns the part of [`anonymous_bytes`] that is in each heap of a thread, by its address. glibc
+/// begins these heaps at multiples of 64 MiB.
+pub fn thread_heaps(pid: u32) -> BTreeMap<u64, u64> {
+    let mappings = fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap();
+    let starts = mappings.lines().filter_map(|line| {
+        let (start, _) = line.split_once('-')?;
+        u64::from_str_radix(start, 16).ok()
+    });
+    let sizes = mappings.lines().filter_map(|line| {
+        let kib = line.strip_prefix("Anonymous:")?.strip_suffix("kB")?;
+        Some(kib.trim().parse::<u64>().unwrap() * 1024)
+    });
+    let heaps = starts.zip(sizes);
+    heaps.filter(|(start, _)| start % (64 << 20) == 0).collect()
 }
 
 fn status_bytes(pid: u32, name: &str) -> u64 {
