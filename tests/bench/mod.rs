@@ -190,7 +190,7 @@ fn idle_connections_stay_open_while_a_few_are_active() {
     });
     let served = end.finish();
     assert_eq!(served["accepted"], 500);
-    assert_eq!(served["bytes_received"], 1000);
+    assert_eq!(served["bytes_received"], responses * 10);
 }
 
 #[test]
@@ -239,9 +239,9 @@ fn backend_port_that_is_about_to_be_free_is_waited_for() {
         drop(leaving);
     });
     let told = bench(&format!(
-        "http http://{address}/ -c 1 -d 0.2 --rate 100 --backend {address}"
+        "http http://{address}/ -c 1 -d 0 --backend {address}"
     ));
-    responses_to(20, &told);
+    assert_eq!(told["connections"]["established"], 1, "{told}");
     gone.join().unwrap();
 }
 

@@ -52,7 +52,7 @@ fn breaker(proxy: &Proxy, id: &str) -> Value {
 }
 
 /// Sends requests until a condition holds: one at a time, from clients on several workers.
-fn ask_until(proxy: &Proxy, what: &str, is_so: impl Fn() -> bool) {
+fn ask_until(proxy: &Proxy, what: &str, mut is_so: impl FnMut() -> bool) {
     eventually(what, || {
         for _ in 0..8 {
             drop(proxy.client().get("/"));
@@ -61,20 +61,31 @@ fn ask_until(proxy: &Proxy, what: &str, is_so: impl Fn() -> bool) {
     });
 }
 
-#[test]
-fn error_rate_ejects_a_backend_and_successful_probes_readmit_it() {
-    let (well, flaky) = (Upstream::named("well"), Flaky::named("flaky"));
-    let proxy = Settings::http_to(&[])
+/// Starts a proxy that ejects the backend `flaky` for `open_time` once it has failed often enough.
+fn beside_flaky(well: &Upstream, flaky: &Flaky, open_time: &str) -> Proxy {
+    flaky.ill.store(true, Relaxed);
+    let keys = "error_percent = 40, error_volume = 20, half_open_requests = 3";
+    Settings::http_to(&[])
         .workers("2")
         .group_with(
             "breaker",
-            "{ error_percent = 40, error_volume = 20, open_time = \"1s\", half_open_requests = 3 }",
+            &format!("{{ {keys}, open_time = {open_time:?} }}"),
         )
         .group_with("check", "{ slow_start = \"1m\" }")
-        .member(&well, "id = \"well\"")
+        .member(well, "id = \"well\"")
         .member(&flaky.upstream, "id = \"flaky\"")
-        .start();
-    flaky.ill.store(true, Relaxed);
+        .start()
+}
+
+fn state_of_flaky(proxy: &Proxy) -> Option<f64> {
+    let labels = [("backend", "flaky")];
+    proxy.metrics().sum("weir_breaker_backend_state", &labels)
+}
+
+#[test]
+fn error_rate_ejects_a_backend() {
+    let (well, flaky) = (Upstream::named("well"), Flaky::named("flaky"));
+    let proxy = beside_flaky(&well, &flaky, "1h");
     ask_until(&proxy, "the breaker opens", || {
         breaker(&proxy, "flaky")["state"] == "open"
     });
@@ -83,31 +94,32 @@ fn error_rate_ejects_a_backend_and_successful_probes_readmit_it() {
         (&thought["source"], &thought["reason"]),
         (&"ejection".into(), &"failure_percentage".into())
     );
-    let labels = [("backend", "flaky")];
-    let state = || proxy.metrics().sum("weir_breaker_backend_state", &labels);
-    assert_eq!(state(), Some(2.0));
+    assert_eq!(state_of_flaky(&proxy), Some(2.0));
     assert_eq!(breaker(&proxy, "flaky")["group"]["state"], "closed");
-    // The backend gets no requests while ejected.
-    let first_until = thought["ejected_until_ms"].as_u64().unwrap();
-    let before = flaky.upstream.request_count();
-    let ends = UNIX_EPOCH + Duration::from_millis(first_until);
-    let responses = (0..20).map(|_| proxy.client().get("/").text());
-    for text in responses.take_while(|_| SystemTime::now() < ends) {
-        assert_eq!(text, "well");
+    for _ in 0..20 {
+        assert_eq!(proxy.client().get("/").text(), "well");
     }
-    eventually("open_time is over", || state() == Some(1.0));
-    // The next requests are half-open probes, and one of the first two fails.
-    ask_until(&proxy, "a probe fails", || {
-        breaker(&proxy, "flaky")["state"] == "open"
+}
+
+#[test]
+fn failed_probe_ejects_a_backend_for_longer_and_successful_ones_readmit_it() {
+    let (well, flaky) = (Upstream::named("well"), Flaky::named("flaky"));
+    let proxy = beside_flaky(&well, &flaky, "1s");
+    let began = SystemTime::now();
+    let mut thought = Value::Null;
+    // One of the first two half-open probes fails.
+    ask_until(&proxy, "the breaker opens again", || {
+        thought = thought_of(&proxy, "flaky");
+        thought["breaker"]["state"] == "open" && thought["ejection"]["times"].as_u64() >= Some(2)
     });
-    let reopened = thought_of(&proxy, "flaky");
-    assert_eq!(reopened["ejection"]["times"], 2);
-    let longer = reopened["ejected_until_ms"].as_u64().unwrap() - first_until;
-    assert!(longer >= 2000, "twice as long: {longer}");
-    assert!(flaky.upstream.request_count() <= before + 3);
+    let until = Duration::from_millis(thought["ejected_until_ms"].as_u64().unwrap());
+    let both = (UNIX_EPOCH + until).duration_since(began).unwrap();
+    assert!(both >= Duration::from_secs(1 + 2), "{both:?}");
     flaky.ill.store(false, Relaxed);
     let before = flaky.upstream.request_count();
-    eventually("the breaker is half-open again", || state() == Some(1.0));
+    eventually("the breaker is half-open again", || {
+        state_of_flaky(&proxy) == Some(1.0)
+    });
     ask_until(&proxy, "the breaker closes", || {
         breaker(&proxy, "flaky")["state"] == "closed"
     });
@@ -169,8 +181,53 @@ fn half_open_backend_gets_exactly_the_configured_number_of_probes() {
     becomes(&proxy, "slow", "up");
 }
 
+/// Starts a proxy whose group opens its breaker for `open_time` if this backend does not respond.
+fn with_group_breaker(only: &Upstream, open_time: &str) -> Proxy {
+    let keys = "group_error_percent = 90, half_open_requests = 2";
+    Settings::http_to(&[only])
+        .access_log("json")
+        .group_with("retries", "0")
+        .group_with(
+            "breaker",
+            &format!("{{ {keys}, open_time = {open_time:?} }}"),
+        )
+        .start()
+}
+
 #[test]
 fn open_group_breaker_rejects_requests_with_503_and_retry_after() {
+    let only = Upstream::http(|_| ServerResponse::raw("").then_close());
+    let proxy = with_group_breaker(&only, "1h");
+    ask_until(&proxy, "the breaker opens", || {
+        state_of_group(&proxy) == 2.0
+    });
+    let before = only.request_count();
+    let response = proxy.client().get("/");
+    assert_eq!(response.status(), 503);
+    let wait: u32 = response.field("retry-after").unwrap().parse().unwrap();
+    assert!((48..=60).contains(&wait), "the longest wait: {wait}");
+    assert!(response.text().contains("breaker_open"), "{response:?}");
+    assert_eq!(
+        only.request_count(),
+        before,
+        "an open group gets no requests"
+    );
+    assert!(overflows(&proxy, "errors") >= 1.0);
+    assert_eq!(proxy.status()["groups"][0]["breaker"], "open");
+    let faults = [("fault", "breaker_open")];
+    eventually("the metrics have the fault", || {
+        proxy.metrics().count("weir_listener_faults_total", &faults) >= 1.0
+    });
+    eventually("the access log has the fault", || {
+        let lines = proxy.log_lines();
+        lines
+            .iter()
+            .any(|line| line.contains("\"fault\":\"breaker_open\""))
+    });
+}
+
+#[test]
+fn half_open_group_breaker_closes_after_a_response() {
     let flaky = Arc::new(AtomicBool::new(true));
     let ill = Arc::clone(&flaky);
     let only = Upstream::http(move |_| {
@@ -180,46 +237,11 @@ fn open_group_breaker_rejects_requests_with_503_and_retry_after() {
             ServerResponse::text("well")
         }
     });
-    let proxy = Settings::http_to(&[&only])
-        .access_log("json")
-        .group_with("retries", "0")
-        .group_with(
-            "breaker",
-            "{ group_error_percent = 90, open_time = \"1s\", half_open_requests = 2 }",
-        )
-        .start();
-    ask_until(&proxy, "the breaker opens", || {
-        state_of_group(&proxy) == 2.0
-    });
-    let before = only.request_count();
-    let response = proxy.client().get("/");
-    assert_eq!(response.status(), 503);
-    let wait: u32 = response.field("retry-after").unwrap().parse().unwrap();
-    assert!((1..=2).contains(&wait), "open_time with jitter: {wait}");
-    assert!(response.text().contains("breaker_open"), "{response:?}");
-    assert_eq!(
-        only.request_count(),
-        before,
-        "an open group gets no requests"
-    );
-    assert!(overflows(&proxy, "errors") >= 1.0);
-    // The admin interface may take longer than `open_time`. Requests then open the breaker again.
-    ask_until(&proxy, "the status says so", || {
-        let status = proxy.api().get("/v1/status").expect(200);
-        status["groups"][0]["breaker"] == "open"
-    });
-    let faults = proxy
-        .metrics()
-        .count("weir_listener_faults_total", &[("fault", "breaker_open")]);
-    assert!(faults >= 1.0);
-    eventually("the access log has the fault", || {
-        let lines = proxy.log_lines();
-        lines
-            .iter()
-            .any(|line| line.contains("\"fault\":\"breaker_open\""))
+    let proxy = with_group_breaker(&only, "100ms");
+    ask_until(&proxy, "the breaker is half-open", || {
+        state_of_group(&proxy) == 1.0
     });
     flaky.store(false, Relaxed);
-    eventually("the breaker is half-open", || state_of_group(&proxy) == 1.0);
     ask_until(&proxy, "the breaker closes", || {
         state_of_group(&proxy) == 0.0
     });

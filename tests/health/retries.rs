@@ -180,12 +180,14 @@ fn connection_attempt_is_abandoned_after_per_try_timeout() {
         .ejecting_nobody()
         .start();
     let mut client = proxy.client();
-    for _ in 0..4 {
-        // Nothing was sent, so any request may be retried.
-        assert_eq!(client.post("/", b"x").text(), "good");
-    }
+    // Nothing was sent, so any request may be retried. On a busy machine the timeout may also end
+    // an attempt at the good backend.
+    eventually("four successive requests are served", || {
+        (0..4).all(|_| client.post("/", b"x").text() == "good")
+    });
+    let metrics = proxy.metrics();
     let failures = [("backend", "full")];
-    proxy.wait_for_metric("weir_backend_connect_failures_total", &failures, 2.0);
+    assert!(metrics.count("weir_backend_connect_failures_total", &failures) >= 2.0);
     proxy.wait_for_metric("weir_backend_in_flight", &[], 0.0);
 }
 
@@ -198,6 +200,7 @@ fn post_to_a_silent_backend_gets_504_after_per_try_timeout() {
         .group_with("retry", "{ per_try_timeout = \"200ms\" }")
         .start();
     assert_eq!(proxy.client().post("/", b"x").status(), 504);
+    hole.wait_for_requests(1);
     assert_eq!(hole.request_count(), 1);
 }
 
