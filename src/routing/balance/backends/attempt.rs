@@ -106,6 +106,16 @@ impl AttemptRequest<'_> {
         self.group.keeps_sessions() && own.is_some_and(|own| own == backend || is_by_source)
     }
 
+    /// Reports whether the request is tied to the chosen `backend`, and the adaptive limit leaves
+    /// that no room.
+    fn is_held_back_at(&self, backend: BackendIndex, profile: RequestProfile) -> bool {
+        let has_key = self.group.needs_key() && self.affinity.place.is_some();
+        let slot = self.group.backends[backend.index()].slot;
+        let limit = self.group.auto_limit.as_ref();
+        (has_key || self.is_bound_to(backend))
+            && limit.is_some_and(|limit| limit.holds_back_at(slot, profile))
+    }
+
     /// Reports whether the request waits for the chosen `backend` if that has no permit left.
     fn waits_for(&self, backend: BackendIndex) -> bool {
         let chosen = &self.group.backends[backend.index()];
@@ -199,6 +209,8 @@ struct FurtherAttempts {
     /// True if this node could not connect for lack of a local resource, such as ports.
     lacking: bool,
     purpose: AttemptPurpose,
+    /// The backend at which the adaptive limit has held back the last attempt.
+    awaited: Option<BackendSlot>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -237,29 +249,40 @@ impl Attempts {
         local: &mut LocalGroup,
         filter: Option<&SuspensionFilter<'_>>,
     ) -> Result<Attempt, Fault> {
+        let throttled = self
+            .profile
+            .filter(|_| request.group.throttles(self.profile));
         let pick = if self.is_long {
             by_long_connections
-        } else if request.group.throttles(self.profile) {
+        } else if throttled.is_some() {
             without_backlogs
         } else {
             by_policy
         };
         let mut purpose = self.purpose();
+        let mut awaited = None;
         let attempt = self.next_with(request, local, |kind, tried, local| {
-            let Some(filter) = filter else {
-                return pick(request, local, tried, None, kind);
-            };
             let is_first = kind == Kind::First;
-            let (index, found) = filter.choose(is_first, |excluded| {
-                pick(request, local, tried, excluded, kind)
-            })?;
+            let (index, found) = match filter {
+                Some(filter) => filter.choose(is_first, |excluded| {
+                    pick(request, local, tried, excluded, kind)
+                })?,
+                None => (pick(request, local, tried, None, kind)?, purpose),
+            };
             if is_first {
                 purpose = found;
             }
+            if found == AttemptPurpose::Ordinary
+                && throttled.is_some_and(|profile| request.is_held_back_at(index, profile))
+            {
+                awaited = Some(request.group.backends[index.index()].slot);
+                return Err(NoPick::Full);
+            }
             Ok(index)
         });
-        if purpose != self.purpose() {
-            self.more.get_or_insert_default().purpose = purpose;
+        if purpose != self.purpose() || awaited.is_some() || self.more.is_some() {
+            let more = self.more.get_or_insert_default();
+            (more.purpose, more.awaited) = (purpose, awaited);
         }
         attempt
     }
@@ -566,6 +589,11 @@ impl Attempts {
     #[cold]
     #[must_use]
     pub fn awaited_backend(&self, group: &Group, affinity: &Affinity) -> Option<BackendSlot> {
+        if let Some(awaited) = self.more.as_ref().and_then(|more| more.awaited)
+            && group.throttles(self.profile)
+        {
+            return Some(awaited);
+        }
         let tried = self
             .more
             .as_ref()

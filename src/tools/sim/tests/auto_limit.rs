@@ -72,15 +72,18 @@ fn shares(scenario: &Scenario, entrant: &Entrant, seeds: std::ops::Range<u64>) -
     })
 }
 
-fn read(name: &str) -> Scenario {
+fn read_text(name: &str) -> String {
     let root = env!("CARGO_MANIFEST_DIR");
-    let path = format!("{root}/../../../benches/scenarios/{name}.toml");
-    load(&std::fs::read_to_string(path).unwrap())
+    std::fs::read_to_string(format!("{root}/../../../benches/scenarios/{name}.toml")).unwrap()
+}
+
+fn read(name: &str) -> Scenario {
+    load(&read_text(name))
 }
 
 /// The least percentages that each incident must leave with three seeds: in all, and in its last
 /// 10 s.
-const INCIDENTS: [(&str, f64, f64); 28] = [
+const INCIDENTS: [(&str, f64, f64); 29] = [
     ("flood", 80.0, 99.0),
     ("flood-static", 80.0, 99.0),
     ("flood-cache-hits", 80.0, 99.0),
@@ -101,6 +104,7 @@ const INCIDENTS: [(&str, f64, f64); 28] = [
     ("slower-8", 95.5, 95.0),
     ("slower-14", 63.0, 60.0),
     ("slower-after-pause", 55.0, 99.0),
+    ("slower-backend-hashed", 83.0, 99.0),
     ("hung-url", 100.0, 100.0),
     ("hung-url-slow-pages", 96.0, 96.0),
     ("abandoned-polls", 100.0, 100.0),
@@ -142,6 +146,27 @@ fn no_run_stays_overloaded() {
             let [_, at_end] = shares(&scenario, entrant.unwrap(), seed..seed + 1);
             assert!(at_end > 90.0, "{name} with seed {seed}: {at_end:.1}");
         }
+    }
+}
+
+/// Once the backlog is gone, neither a rising cap nor a flood that is tied to one backend may
+/// bring it back.
+#[test]
+#[ignore = "takes a while"]
+fn recovery_lasts() {
+    for (name, policy, seed, recovered, duration) in [
+        ("flood", "maglev", 1, 80.0, 130),
+        ("slow-urls", "maglev", 2, 60.0, 130),
+        ("slow-urls-sharing", "maglev", 3, 260.0, 300),
+        ("slow-urls-sharing", "adaptive", 1, 200.0, 300),
+    ] {
+        let text = read_text(&format!("incidents/{name}"));
+        let own = text.lines().find(|line| line.starts_with("duration"));
+        let scenario = load(&text.replace(own.unwrap(), &format!("duration = '{duration}s'")));
+        let (_, mut requests) = seen(&scenario, &weir(&scenario, policy), seed);
+        requests.retain(|it| scenario.traffic.kinds[it.kind].measured && it.arrived >= recovered);
+        let lost = requests.iter().filter(|it| it.failed.is_some()).count();
+        assert!(100 * lost < requests.len(), "{name}, {policy}: {lost} lost");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use weir_balance::backends::attempt::AbandonedWork;
+use weir_balance::backends::attempt::{AbandonedWork, Affinity};
 use weir_balance::backends::queue::claim::{Claim, UrlName};
 use weir_balance::backends::queue::{SubqueueId, TicketRequest, Waiter, WaiterNeeds};
 use weir_balance::table::Group;
@@ -27,8 +27,16 @@ impl Request {
             .map_or(claim, |profile| claim.with_class(profile.class))
     }
 
+    pub(super) fn affinity(&self) -> Affinity {
+        Affinity {
+            preferred: None,
+            place: Some(self.key),
+        }
+    }
+
     fn subqueue(&self, group: &Group) -> SubqueueId {
         SubqueueId {
+            backend: self.attempts.awaited_backend(group, &self.affinity()),
             is_throttled: group.throttles(self.attempts.profile()),
             ..SubqueueId::new(group.slot)
         }
@@ -169,7 +177,7 @@ impl World<'_> {
                     let request = &mut self.requests[id as usize];
                     let group = self.balancers[request.balancer as usize].group();
                     let needs = WaiterNeeds {
-                        backend: None,
+                        backend: request.attempts.awaited_backend(group, &request.affinity()),
                         is_throttled: group.throttles(request.attempts.profile()),
                     };
                     ticket.wait_for(needs, &wakeup);

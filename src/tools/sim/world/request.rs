@@ -3,9 +3,7 @@
 //! Attempts and their counts are weir's own (`balance::backends::attempt`). What follows a response
 //! is done in the same order as in a worker, without the sockets.
 
-use weir_balance::backends::attempt::{
-    Affinity, Attempt, AttemptGuard, AttemptRequest, Attempts, HeldClaim,
-};
+use weir_balance::backends::attempt::{Attempt, AttemptGuard, AttemptRequest, Attempts, HeldClaim};
 use weir_balance::backends::availability::{ClientMark, ExchangeResult as Shown};
 use weir_balance::backends::judgement::{RequestProfile, UrlClass};
 use weir_balance::backends::policy::NoPick;
@@ -139,10 +137,7 @@ impl World<'_> {
             now_micros,
             retries_max: group.retries_max,
             text: None,
-            affinity: Affinity {
-                preferred: None,
-                place: Some(request.key),
-            },
+            affinity: request.affinity(),
             has_idle: &|_| false,
         };
         if let Some(index) = prescribed {

@@ -33,6 +33,9 @@ pub(crate) struct ClassVerdicts {
     pub(crate) quick: ClassSet,
     /// True while the backends work off their queues, so that all classes seem costly.
     pub(crate) is_draining: bool,
+    /// True if other requests are late at a backend that works for slow classes. They then wait
+    /// there instead of in the queue.
+    pub(crate) is_crowded: bool,
 }
 
 #[derive(Default)]
@@ -85,6 +88,12 @@ impl ClassRecords {
         self.0.values_mut().for_each(|record| record.sent = now);
     }
 
+    pub(super) fn is_slow(&self, class: UrlClass) -> bool {
+        self.0
+            .get(&class)
+            .is_some_and(|record| record.stage == ClassStage::Slow)
+    }
+
     /// Ends the suspicion against a class.
     pub(super) fn clear(&mut self, class: UrlClass) {
         self.0.entry(class).or_default().stage = ClassStage::Proven;
@@ -135,6 +144,7 @@ impl ClassRecords {
                 record.score > 0 && record.recent_long_responses(now) < LONG_RESPONSES_MIN
             }),
             is_draining,
+            is_crowded: false,
         }
     }
 

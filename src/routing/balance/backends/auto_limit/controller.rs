@@ -11,11 +11,13 @@ use std::time::Duration;
 
 use weir_base::id::BackendSlot;
 
+use super::backend_limits::BackendLimits;
 use super::classes::{ClassRecords, ClassVerdicts};
 use super::detector::{LATE_MIN, OverloadEvidence, WORK_MIN};
 use super::proof::Proof;
 use super::slowdown::SlowdownSigns;
-use crate::backends::judgement::{ClassSet, UrlClass};
+use crate::backends::availability::ClientMark;
+use crate::backends::judgement::{ClassSet, RequestProfile, UrlClass};
 
 /// The fewest responses in a [`ControlPeriod`].
 const SAMPLES: u32 = 4;
@@ -36,6 +38,9 @@ const SUSPECT_FACTOR: u32 = 10;
 
 /// A response within this many base times is quick.
 const QUICK_BASES: u32 = 3;
+
+/// How long a backend counts as crowded after a late response: until the caps are reviewed.
+const CROWDED_MIN: Duration = Duration::from_millis(500);
 
 /// The time that other nodes may need to start their limits.
 const PROVING_MIN: Duration = Duration::from_millis(1500);
@@ -65,7 +70,12 @@ pub(super) struct LimitController {
     places: BTreeSet<PlaceId>,
     next_number: u64,
     backends: BTreeMap<BackendSlot, BackendProgress>,
+    backend_limits: BackendLimits,
+    /// When those have last held back a request.
+    held_back_at: Option<Duration>,
     classes: ClassRecords,
+    /// Until then, slow classes count as holding up others within a backend.
+    crowded_until: Duration,
     slowdown: SlowdownSigns,
     /// The share of recent samples in which it was reached, and when that share was last high.
     reached: f32,
@@ -75,10 +85,11 @@ pub(super) struct LimitController {
 /// Identifies a place. The first in order is the next to expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PlaceId {
-    expires: Duration,
-    number: u64,
-    backend: BackendSlot,
-    class: UrlClass,
+    pub(super) expires: Duration,
+    pub(super) number: u64,
+    pub(super) backend: BackendSlot,
+    pub(super) class: UrlClass,
+    pub(super) client: ClientMark,
 }
 
 #[derive(Default)]
@@ -91,6 +102,10 @@ struct BackendProgress {
     expired: u64,
     /// When it last got a place.
     sent: Duration,
+    /// Until then, it may be working for a slow class.
+    burdened_until: Duration,
+    /// The geometric mean of its last eight or so response times, without those of slow classes.
+    typical: Option<Duration>,
 }
 
 enum ControlStage {
@@ -155,7 +170,10 @@ impl LimitController {
             places: BTreeSet::new(),
             next_number: first + 1,
             backends: BTreeMap::new(),
+            backend_limits: BackendLimits::default(),
+            held_back_at: None,
             classes: ClassRecords::default(),
+            crowded_until: Duration::ZERO,
             slowdown: SlowdownSigns::default(),
             reached: 1.0,
             was_reached_at: now,
@@ -203,7 +221,10 @@ impl LimitController {
             return self.classes.trials_of_suspects(now);
         }
         let is_steady = matches!(self.stage, ControlStage::Steady(_));
-        self.classes.verdicts(!is_steady, now)
+        ClassVerdicts {
+            is_crowded: now < self.crowded_until,
+            ..self.classes.verdicts(!is_steady, now)
+        }
     }
 
     pub(super) fn is_idle(&self, now: Duration) -> bool {
@@ -217,7 +238,8 @@ impl LimitController {
 
     /// Looks whether requests are held back, by the limit or by the caps of its queue.
     pub(super) fn sample_demand(&mut self, has_caps: bool, is_waiting: bool, now: Duration) {
-        let is_reached = has_caps || self.free_places() == 0;
+        let is_held_back = self.held_back_at.is_some_and(|at| now < at + LATE_MIN);
+        let is_reached = has_caps || is_held_back || self.free_places() == 0;
         self.reached += (f32::from(is_reached) - self.reached) / 16.0;
         if matches!(self.stage, ControlStage::Steady(_)) {
             self.slowdown.count_sample(is_waiting);
@@ -230,7 +252,7 @@ impl LimitController {
     /// `usual` is the usual response time of the class.
     pub(super) fn take_place(
         &mut self,
-        class: UrlClass,
+        RequestProfile { class, client, .. }: RequestProfile,
         usual: Option<Duration>,
         backend: BackendSlot,
         now: Duration,
@@ -241,17 +263,44 @@ impl LimitController {
             number: self.next_number,
             backend,
             class,
+            client,
         };
         let is_usually_long = usual.is_some_and(|usual| usual > held / 2);
         self.classes.count_sent(class, is_usually_long, now);
-        self.backends.entry(backend).or_default().sent = now;
+        let progress = self.backends.entry(backend).or_default();
+        progress.sent = now;
+        if self.classes.is_slow(class) {
+            progress.burdened_until = now + DRAINING_MAX;
+        }
+        self.backend_limits.take_place(place, self.size);
         self.next_number += 1;
         self.places.insert(place);
         place
     }
 
     pub(super) fn return_place(&mut self, place: PlaceId) {
-        self.places.remove(&place);
+        if self.places.remove(&place) {
+            self.backend_limits.return_place(place);
+        }
+    }
+
+    /// Reports whether a request that is tied to a backend has to wait for it.
+    pub(super) fn holds_back_at(
+        &mut self,
+        backend: BackendSlot,
+        profile: RequestProfile,
+        now: Duration,
+    ) -> bool {
+        let is_held_back = !self.is_open() && self.backend_limits.holds_back(backend, profile);
+        if is_held_back {
+            self.held_back_at = Some(now);
+        }
+        is_held_back
+    }
+
+    /// Reports whether requests may be waiting for single backends.
+    pub(super) fn limits_backends(&self) -> bool {
+        self.held_back_at.is_some()
     }
 
     /// Frees the places that have expired. Each counts as a late response unless a later request
@@ -260,7 +309,7 @@ impl LimitController {
         while let Some(&place) = self.places.first()
             && place.expires <= now
         {
-            self.places.remove(&place);
+            self.return_place(place);
             if self.is_open() {
                 continue;
             }
@@ -273,8 +322,11 @@ impl LimitController {
                 self.classes.count_overdue(place.class);
             }
             backend.expired = place.number;
-            if may_shrink && place.number > backend.responded {
-                self.size = (self.size - 0.5).max(1.0);
+            if place.number > backend.responded {
+                self.backend_limits.count_overdue(place.backend);
+                if may_shrink {
+                    self.size = (self.size - 0.5).max(1.0);
+                }
             }
         }
     }
@@ -302,7 +354,7 @@ impl LimitController {
             return;
         }
         if self.is_open() {
-            return self.record_open_response(place.class, took, now);
+            return self.record_open_response(place, took, now);
         }
         let backend = self.backends.entry(place.backend).or_default();
         let is_timely = self.places.contains(&place);
@@ -326,6 +378,9 @@ impl LimitController {
             backend.quick = backend.quick.max(place.number);
         }
         backend.responded = backend.responded.max(place.number);
+        if !was_overtaken {
+            self.record_backend_response(place, took, now);
+        }
         let patience = self.patience().unwrap_or(HELD_BASES * self.first_base);
         match &mut self.stage {
             ControlStage::Draining => {
@@ -364,6 +419,20 @@ impl LimitController {
         }
     }
 
+    /// Adjusts the limit of a single backend, and looks whether slow classes take its workers.
+    fn record_backend_response(&mut self, place: PlaceId, took: Duration, now: Duration) {
+        self.backend_limits
+            .record_response(place, took, self.base, now);
+        if self.classes.is_slow(place.class) {
+            return;
+        }
+        let base = self.backend_limits.base(place.backend, self.base);
+        let backend = self.backends.entry(place.backend).or_default();
+        if backend.add_time(took) > 2 * base && now < backend.burdened_until {
+            self.crowded_until = now + CROWDED_MIN;
+        }
+    }
+
     fn open(&mut self, time: Duration, now: Duration) {
         self.base = self.first_base;
         self.backends.clear();
@@ -374,14 +443,17 @@ impl LimitController {
 
     /// Clears a class that is no slower than the others, and closes the limit again if holding back
     /// the suspects has made the backends quick.
-    fn record_open_response(&mut self, class: UrlClass, took: Duration, now: Duration) {
+    fn record_open_response(&mut self, place: PlaceId, took: Duration, now: Duration) {
         let ControlStage::Open { time, period } = &mut self.stage else {
             return;
         };
-        if took > SUSPECT_FACTOR * *time {
+        // Its backend may have become quicker since.
+        let backend = self.backends.entry(place.backend).or_default();
+        if took > SUSPECT_FACTOR * backend.typical.map_or(*time, |typical| typical.min(*time)) {
             return;
         }
-        self.classes.clear(class);
+        backend.add_time(took);
+        self.classes.clear(place.class);
         period.add(took, self.size);
         if now < period.began + PERIOD_MIN || period.responses < SAMPLES {
             return;
@@ -395,11 +467,8 @@ impl LimitController {
         }
     }
 
-    /// The second term of the step favours small limits. So nodes that know nothing of each other
-    /// end up with equal shares.
     fn resize(&mut self, took: Duration) {
-        let headroom = (2 * self.base).div_duration_f32(took) - 1.0;
-        let step = (headroom.clamp(-0.5, 1.0) + 0.5 / self.size) / 2.0;
+        let step = size_step(self.size, self.base, took);
         if step < 0.0 || self.is_used() {
             self.size = (self.size + step).max(1.0);
         }
@@ -472,6 +541,24 @@ impl LimitController {
     }
 }
 
+/// Returns how much a response changes a limit. The second term favours small limits, so nodes that
+/// know nothing of each other end up with equal shares.
+pub(super) fn size_step(size: f32, base: Duration, took: Duration) -> f32 {
+    let headroom = (2 * base).div_duration_f32(took) - 1.0;
+    (headroom.clamp(-0.5, 1.0) + 0.5 / size) / 2.0
+}
+
+impl BackendProgress {
+    /// Adds a response time, and returns the new typical time.
+    fn add_time(&mut self, took: Duration) -> Duration {
+        let took = took.max(LATE_MIN / 2);
+        let typical = self.typical.unwrap_or(took);
+        *self
+            .typical
+            .insert(typical.mul_f32(took.div_duration_f32(typical).powf(0.125)))
+    }
+}
+
 impl ControlPeriod {
     fn new(size: f32, now: Duration) -> ControlPeriod {
         ControlPeriod {
@@ -499,6 +586,14 @@ impl ControlPeriod {
 mod tests {
     use super::*;
 
+    fn request(class: UrlClass) -> RequestProfile {
+        RequestProfile {
+            class,
+            client: ClientMark::from(0),
+            is_repeatable: true,
+        }
+    }
+
     #[test]
     fn slow_class_does_not_keep_a_minimal_limit_for_good() {
         let [page, search] = [0, 1].map(UrlClass::from);
@@ -509,7 +604,7 @@ mod tests {
         let took = Duration::from_millis(1200);
         while now < 3 * DRAINING_MAX {
             controller.classes.count_sent(search, false, now);
-            let place = controller.take_place(page, None, BackendSlot(0), now);
+            let place = controller.take_place(request(page), None, BackendSlot(0), now);
             now += took;
             controller.record_response(place, took, now);
             controller.return_place(place);
@@ -524,12 +619,12 @@ mod tests {
         let base = Duration::from_millis(200);
         let mut now = Duration::ZERO;
         let mut controller = LimitController::resume(1, base, now);
-        controller.take_place(search, None, BackendSlot(0), now);
+        controller.take_place(request(search), None, BackendSlot(0), now);
         controller.open(10 * base, now);
         for (took, stays_open) in [(10 * base, true), (4 * base, true), (base, false)] {
             let end = now + 2 * PERIOD_MIN;
             while now < end {
-                let place = controller.take_place(page, None, BackendSlot(0), now);
+                let place = controller.take_place(request(page), None, BackendSlot(0), now);
                 now += took;
                 controller.record_response(place, took, now);
                 controller.return_place(place);
@@ -550,7 +645,8 @@ mod tests {
         }
         let mut took = 4 * base;
         while controller.slow_time().is_none() && now < 8 * DRAINING_MAX {
-            let place = controller.take_place(UrlClass::from(0), None, BackendSlot(0), now);
+            let place =
+                controller.take_place(request(UrlClass::from(0)), None, BackendSlot(0), now);
             now += took;
             controller.record_response(place, took, now);
             controller.return_place(place);

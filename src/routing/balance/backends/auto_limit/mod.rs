@@ -7,6 +7,7 @@
 //! At rest, a request only reads two words. All else is behind one lock, which the workers of a
 //! node share. Workers that start a request at the same instant may exceed the limit by one each.
 
+mod backend_limits;
 mod classes;
 mod controller;
 mod detector;
@@ -138,12 +139,17 @@ impl AutoLimit {
         {
             return;
         }
-        self.change(|state| {
+        let limits_backends = self.change(|state| {
             state.advance(now_micros);
-            if let Some(controller) = &mut state.controller {
+            state.controller.as_mut().is_some_and(|controller| {
                 controller.sample_demand(self.queue.has_caps(), !self.queue.is_empty(), state.now);
-            }
+                controller.limits_backends()
+            })
         });
+        if limits_backends {
+            // A backend can gain room while the group gains none.
+            self.queue.release(FreedCapacity::GroupRequest);
+        }
     }
 
     /// Logs the limit once, when the queue shows who waits for it.
@@ -199,20 +205,29 @@ impl AutoLimit {
         })
     }
 
+    /// Reports whether a request that a session or a key ties to a backend has to wait for it.
+    pub(super) fn holds_back_at(&self, backend: BackendSlot, profile: RequestProfile) -> bool {
+        self.state.lock().as_mut().is_some_and(|state| {
+            let controller = state.controller.as_mut();
+            controller
+                .is_some_and(|controller| controller.holds_back_at(backend, profile, state.now))
+        })
+    }
+
     /// Takes a place for a request that is being sent, if its class needs one.
     pub(super) fn take_place(
         self: &Arc<Self>,
-        class: UrlClass,
+        profile: RequestProfile,
         group: &Group,
         backend: BackendSlot,
     ) -> Option<LimitPlace> {
-        if !self.limited_classes().contains(class) {
+        if !self.limited_classes().contains(profile.class) {
             return None;
         }
-        let usual = group.history.usual_time(class);
+        let usual = group.history.usual_time(profile.class);
         let id = self.change(|state| {
             let controller = state.controller.as_mut()?;
-            Some(controller.take_place(class, usual, backend, state.now))
+            Some(controller.take_place(profile, usual, backend, state.now))
         })?;
         Some(LimitPlace {
             limit: Arc::clone(self),

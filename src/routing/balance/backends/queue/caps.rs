@@ -309,7 +309,9 @@ impl Caps {
 
     /// Adjusts the cap of the slow classes, for which others have `waited`.
     fn review_slow(&mut self, usage: IntervalLoad, waited: u64) {
-        if waited >= REVIEW_MICROS && !self.verdicts.slow.is_empty() {
+        let is_in_the_way = waited >= REVIEW_MICROS || self.verdicts.is_crowded;
+        if is_in_the_way && !self.verdicts.slow.is_empty() {
+            let waited = waited.max(REVIEW_MICROS);
             self.slow = Some(self.tighten(self.slow.as_ref(), usage.in_flight, waited));
         }
         self.blocked_reviews = match (usage.begun, self.slow) {

@@ -13,7 +13,6 @@ use super::caps::Scarcity;
 use super::{InFlightGuard, WaitQueue};
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::auto_limit::AutoLimit;
-use crate::backends::judgement::ClassSet;
 use crate::table::Group;
 
 const INTERVAL_MICROS: u64 = 50_000;
@@ -38,7 +37,6 @@ struct ContendedGroup {
     queue: WaitQueue,
     limit: Option<Arc<AutoLimit>>,
     scarcity: Scarcity,
-    avoids_backlogs: bool,
     /// True if a request has had to wait since the last review, and has updated `scarcity`.
     is_current: bool,
 }
@@ -52,7 +50,6 @@ impl LimitUpkeep {
         };
         let contended = ContendedGroup {
             scarcity,
-            avoids_backlogs: group.avoids_backlogs(),
             is_current: true,
             name: Arc::clone(&group.name),
             queue: group.queue.waiting.clone(),
@@ -123,11 +120,7 @@ impl ContendedGroup {
             limit.log_start(&self.name, now_micros);
         }
         let throttled = limit.map(AutoLimit::limited_classes).unwrap_or_default();
-        let mut verdicts = limit.and_then(AutoLimit::verdicts).unwrap_or_default();
-        if !self.avoids_backlogs {
-            // One request that is tied to a hung backend would block its class at all the others.
-            verdicts.unproven = ClassSet::default();
-        }
+        let verdicts = limit.and_then(AutoLimit::verdicts).unwrap_or_default();
         self.queue.review_caps(
             Scarcity {
                 throttled,
