@@ -108,12 +108,12 @@ impl AttemptRequest<'_> {
 
     /// Reports whether the request is tied to the chosen `backend`, and the adaptive limit leaves
     /// that no room.
-    fn is_held_back_at(&self, backend: BackendIndex, profile: RequestProfile) -> bool {
+    fn is_held_back_at(&self, backend: BackendIndex, has_waited: bool) -> bool {
         let has_key = self.group.needs_key() && self.affinity.place.is_some();
         let slot = self.group.backends[backend.index()].slot;
         let limit = self.group.auto_limit.as_ref();
         (has_key || self.is_bound_to(backend))
-            && limit.is_some_and(|limit| limit.holds_back_at(slot, profile))
+            && limit.is_some_and(|limit| limit.holds_back_at(slot, has_waited))
     }
 
     /// Reports whether the request waits for the chosen `backend` if that has no permit left.
@@ -249,19 +249,20 @@ impl Attempts {
         local: &mut LocalGroup,
         filter: Option<&SuspensionFilter<'_>>,
     ) -> Result<Attempt, Fault> {
-        let throttled = self
-            .profile
-            .filter(|_| request.group.throttles(self.profile));
+        let is_throttled = request.group.throttles(self.profile);
         let pick = if self.is_long {
             by_long_connections
-        } else if throttled.is_some() {
+        } else if is_throttled {
             without_backlogs
         } else {
             by_policy
         };
         let mut purpose = self.purpose();
-        let mut awaited = None;
+        // It stays as it is while the whole group is full, because no backend is picked then.
+        let mut awaited = self.more.as_ref().and_then(|more| more.awaited);
+        let has_waited = self.has_waited;
         let attempt = self.next_with(request, local, |kind, tried, local| {
+            awaited = None;
             let is_first = kind == Kind::First;
             let (index, found) = match filter {
                 Some(filter) => filter.choose(is_first, |excluded| {
@@ -273,7 +274,8 @@ impl Attempts {
                 purpose = found;
             }
             if found == AttemptPurpose::Ordinary
-                && throttled.is_some_and(|profile| request.is_held_back_at(index, profile))
+                && is_throttled
+                && request.is_held_back_at(index, has_waited)
             {
                 awaited = Some(request.group.backends[index.index()].slot);
                 return Err(NoPick::Full);

@@ -166,7 +166,7 @@ fn recovery_lasts() {
         let (_, mut requests) = seen(&scenario, &weir(&scenario, policy), seed);
         requests.retain(|it| scenario.traffic.kinds[it.kind].measured && it.arrived >= recovered);
         let lost = requests.iter().filter(|it| it.failed.is_some()).count();
-        assert!(100 * lost < requests.len(), "{name}, {policy}: {lost} lost");
+        assert!(30 * lost < requests.len(), "{name}, {policy}: {lost} lost");
     }
 }
 

@@ -304,7 +304,7 @@ impl HeldClaim {
         profile: Option<RequestProfile>,
     ) {
         if let (None, Some(limit), Some(profile)) = (&self.place, &group.auto_limit, profile) {
-            self.place = limit.take_place(profile, group, group.backends[backend.index()].slot);
+            self.place = limit.take_place(profile.class, group, &group.backends[backend.index()]);
         }
         let bypasses_limit = self.place.is_none()
             && !group.throttled_classes().is_empty()

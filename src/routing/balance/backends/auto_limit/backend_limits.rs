@@ -3,66 +3,91 @@
 //! The limit of the group is not enough for those. A flood that is tied to one backend would keep
 //! that full, while the quick responses of the others raise the limit.
 //!
-//! A backend that is only slow looks the same at first. So its limit holds back only those who may
-//! be the cause: clients that have a place there already, and a URL class that crowds only there.
+//! A backend that is only slow looks the same at first. So a limit holds requests back only while
+//! its backend gets more of them than the others do.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weir_base::id::BackendSlot;
 
-use super::controller::{PlaceId, size_step};
-use super::proof::Proof;
-use crate::backends::availability::ClientMark;
-use crate::backends::judgement::{RequestProfile, UrlClass};
+use super::controller::size_step;
 
-/// How long a backend counts as slower than its group. The finding may be due to a backlog.
+/// The time constant with which the requests that were sent are forgotten.
+const SENT_MEMORY: Duration = Duration::from_secs(4);
+
+/// A backend may always get this many times the requests of the others.
+const SHARE_MIN: f32 = 1.125;
+
+/// A backend is slower than its group if a minimal limit has not made it quick within this time.
+const PROVING_TIME: Duration = Duration::from_secs(5);
+
+/// How long that counts. The finding may be due to a backlog.
 const SLOW_MEMORY: Duration = Duration::from_secs(30);
+
+/// Requests count as waiting for this long after one was held back. They are woken more often.
+const WAITING_TIME: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
 pub(super) struct BackendLimits {
     backends: BTreeMap<BackendSlot, BackendLimit>,
-    /// The places at all backends.
-    classes: PlaceCounts<UrlClass>,
-    next_number: u64,
+    /// The sum of `sent`, and the number of backends that have lately been sent anything.
+    sent: f32,
+    in_use: u32,
+    advanced: Duration,
+    /// `None` until a request has been held back.
+    waiting_until: Option<Duration>,
 }
 
 #[derive(Default)]
 struct BackendLimit {
     size: f32,
-    clients: PlaceCounts<ClientMark>,
-    classes: PlaceCounts<UrlClass>,
-    /// Runs while the size is minimal.
-    proof: Option<Proof>,
+    places: u32,
+    /// The recent requests, divided by its weight.
+    sent: f32,
+    sent_at: Duration,
+    waiting_until: Duration,
+    /// Since when the size is minimal although clients get their responses.
+    minimal_since: Option<Duration>,
     /// Its response time without a queue, if that was found to be longer than in the group.
     base: Duration,
     slow_until: Duration,
 }
 
-/// Numbers of places by their holder.
-struct PlaceCounts<K> {
-    held: BTreeMap<K, u32>,
-    total: u32,
+/// The times by which a response adjusts the limit of its backend.
+#[derive(Clone, Copy)]
+pub(super) struct ResponseTimes {
+    pub(super) took: Duration,
+    /// That of the backend's last responses.
+    pub(super) typical: Duration,
+    /// That of the group.
+    pub(super) base: Duration,
+    pub(super) patience: Duration,
 }
 
 impl BackendLimits {
     /// The first place at a backend sets its limit to `size`.
-    pub(super) fn take_place(&mut self, place: PlaceId, size: f32) {
-        let limit = self.backends.entry(place.backend).or_insert(BackendLimit {
+    pub(super) fn take_place(
+        &mut self,
+        backend: BackendSlot,
+        weight: u32,
+        size: f32,
+        now: Duration,
+    ) {
+        let limit = self.backends.entry(backend).or_insert(BackendLimit {
             size,
             ..BackendLimit::default()
         });
-        limit.clients.add(place.client);
-        limit.classes.add(place.class);
-        self.classes.add(place.class);
-        self.next_number = place.number + 1;
+        let step = 1.0 / weight.max(1) as f32;
+        limit.places += 1;
+        limit.sent += step;
+        limit.sent_at = now;
+        self.sent += step;
     }
 
-    pub(super) fn return_place(&mut self, place: PlaceId) {
-        if let Some(limit) = self.backends.get_mut(&place.backend) {
-            limit.clients.remove(place.client);
-            limit.classes.remove(place.class);
-            self.classes.remove(place.class);
+    pub(super) fn return_place(&mut self, backend: BackendSlot) {
+        if let Some(limit) = self.backends.get_mut(&backend) {
+            limit.places -= 1;
         }
     }
 
@@ -73,35 +98,39 @@ impl BackendLimits {
         }
     }
 
-    /// Adjusts the limit of a backend to the time of a response. `base` is that of the group.
+    pub(super) fn advance(&mut self, now: Duration) {
+        let elapsed = now.saturating_sub(std::mem::replace(&mut self.advanced, now));
+        let kept = (-elapsed.div_duration_f32(SENT_MEMORY)).exp();
+        (self.sent, self.in_use) = (0.0, 0);
+        self.backends.retain(|_, limit| {
+            limit.sent *= kept;
+            self.sent += limit.sent;
+            self.in_use += u32::from(now < limit.sent_at + SENT_MEMORY);
+            limit.places > 0 || now < limit.sent_at + SLOW_MEMORY
+        });
+    }
+
     pub(super) fn record_response(
         &mut self,
-        place: PlaceId,
-        took: Duration,
-        base: Duration,
+        backend: BackendSlot,
+        times: ResponseTimes,
         now: Duration,
     ) {
-        let Some(limit) = self.backends.get_mut(&place.backend) else {
+        let Some(limit) = self.backends.get_mut(&backend) else {
             return;
         };
-        limit.base = if now < limit.slow_until {
-            limit.base.min(3 * took)
-        } else {
-            Duration::ZERO
-        };
-        let step = size_step(limit.size, base.max(limit.base), took);
-        if step < 0.0 || 2.0 * limit.classes.total as f32 >= limit.size {
+        if now >= limit.slow_until {
+            limit.base = Duration::ZERO;
+        }
+        let step = size_step(limit.size, times.base.max(limit.base), times.took);
+        if step < 0.0 || 2.0 * limit.places as f32 >= limit.size {
             limit.size = (limit.size + step).max(1.0);
         }
-        if limit.size >= 2.0 {
-            limit.proof = None;
-            return;
-        }
-        let next = self.next_number;
-        let proof = limit.proof.get_or_insert_with(|| Proof::new(took, next));
-        if let Some(quickest) = proof.add(place.class, place.number, took, next) {
-            limit.proof = None;
-            limit.base = quickest;
+        if limit.size >= 2.0 || times.typical > times.patience {
+            limit.minimal_since = None;
+        } else if now >= *limit.minimal_since.get_or_insert(now) + PROVING_TIME {
+            // If the finding is wrong, clients must still get their responses in time.
+            limit.base = times.typical.min(times.patience / 3);
             limit.slow_until = now + SLOW_MEMORY;
         }
     }
@@ -112,44 +141,33 @@ impl BackendLimits {
         limit.map_or(base, |limit| limit.base.max(base))
     }
 
-    /// Reports whether a request has to wait for the backend to which it is tied.
-    pub(super) fn holds_back(&self, backend: BackendSlot, profile: RequestProfile) -> bool {
-        let Some(limit) = self.backends.get(&backend) else {
+    /// Reports whether a request has to wait for the backend to which it is tied. Unless it
+    /// `has_waited`, it does not overtake those that wait.
+    pub(super) fn holds_back(
+        &mut self,
+        backend: BackendSlot,
+        has_waited: bool,
+        now: Duration,
+    ) -> bool {
+        let Some(limit) = self.backends.get_mut(&backend) else {
             return false;
         };
-        let (here, all_here) = (limit.classes.get(profile.class), limit.classes.total);
-        let elsewhere = self.classes.get(profile.class) - here;
-        let crowds_only_here = 2 * here > all_here && 4 * elsewhere < self.classes.total - all_here;
-        all_here as f32 >= limit.size.round()
-            && (limit.clients.get(profile.client) > 0 || crowds_only_here)
-    }
-}
-
-impl<K: Ord> PlaceCounts<K> {
-    fn get(&self, holder: K) -> u32 {
-        self.held.get(&holder).copied().unwrap_or(0)
-    }
-
-    fn add(&mut self, holder: K) {
-        *self.held.entry(holder).or_default() += 1;
-        self.total += 1;
-    }
-
-    fn remove(&mut self, holder: K) {
-        match self.held.get_mut(&holder) {
-            Some(count @ 2..) => *count -= 1,
-            _ => drop(self.held.remove(&holder)),
+        let others = self.in_use.saturating_sub(1) as f32;
+        let is_above_share = limit.sent * others > SHARE_MIN * (self.sent - limit.sent);
+        if is_above_share && limit.places as f32 >= limit.size.round() {
+            limit.waiting_until = now + WAITING_TIME;
+            self.waiting_until = Some(limit.waiting_until);
+            return true;
         }
-        self.total -= 1;
+        !has_waited && now < limit.waiting_until
     }
-}
 
-impl<K> Default for PlaceCounts<K> {
-    fn default() -> PlaceCounts<K> {
-        PlaceCounts {
-            held: BTreeMap::new(),
-            total: 0,
-        }
+    pub(super) fn has_held_back(&self) -> bool {
+        self.waiting_until.is_some()
+    }
+
+    pub(super) fn is_reached(&self, now: Duration) -> bool {
+        self.waiting_until.is_some_and(|until| now < until)
     }
 }
 
@@ -160,57 +178,57 @@ mod tests {
     const BASE: Duration = Duration::from_millis(200);
     const HOT: BackendSlot = BackendSlot(0);
 
-    fn request(class: u64, client: u64) -> RequestProfile {
-        RequestProfile {
-            class: class.into(),
-            client: client.into(),
-            is_repeatable: true,
+    /// Returns limits of one place, after two backends with these weights have got these requests.
+    fn after(requests: [(u32, u32); 2]) -> BackendLimits {
+        let mut limits = BackendLimits::default();
+        for (backend, (weight, count)) in [HOT, BackendSlot(1)].into_iter().zip(requests) {
+            for _ in 0..count {
+                limits.take_place(backend, weight, 1.0, Duration::ZERO);
+            }
         }
-    }
-
-    fn send(limits: &mut BackendLimits, backend: BackendSlot, profile: RequestProfile) -> PlaceId {
-        let place = PlaceId {
-            expires: Duration::MAX,
-            number: limits.next_number,
-            backend,
-            class: profile.class,
-            client: profile.client,
-        };
-        limits.take_place(place, 2.0);
-        place
+        limits.advance(Duration::ZERO);
+        limits
     }
 
     #[test]
-    fn full_backend_holds_back_only_its_own_clients_and_a_url_that_crowds_there() {
-        let mut limits = BackendLimits::default();
-        let other = send(&mut limits, BackendSlot(1), request(1, 10));
-        let first = send(&mut limits, HOT, request(0, 11));
-        assert!(!limits.holds_back(HOT, request(0, 11)));
-        send(&mut limits, HOT, request(0, 12));
-        let are_held_back = |limits: &BackendLimits| {
-            [request(1, 11), request(0, 13), request(1, 13)].map(|it| limits.holds_back(HOT, it))
-        };
-        assert_eq!(are_held_back(&limits), [true, true, false]);
-        limits.return_place(other);
-        send(&mut limits, BackendSlot(1), request(0, 10));
-        assert_eq!(are_held_back(&limits), [true, false, false]);
-        limits.return_place(first);
-        assert_eq!(are_held_back(&limits), [false; 3]);
+    fn only_a_backend_that_gets_more_than_its_share_is_limited() {
+        for (requests, is_limited) in [
+            ([(1, 11), (1, 10)], false),
+            ([(1, 12), (1, 10)], true),
+            ([(2, 20), (1, 10)], false),
+            ([(1, 10), (2, 10)], true),
+            ([(1, 10), (1, 0)], false),
+        ] {
+            let is_held_back = after(requests).holds_back(HOT, false, Duration::ZERO);
+            assert_eq!(is_held_back, is_limited, "{requests:?}");
+        }
     }
 
     #[test]
-    fn backend_that_is_slow_with_one_request_gets_more_again() {
-        let mut limits = BackendLimits::default();
-        let mut now = Duration::ZERO;
-        let mut were_held_back = Vec::new();
-        for _ in 0..8 {
-            let place = send(&mut limits, HOT, request(0, 1));
-            now += 10 * BASE;
-            limits.record_response(place, 10 * BASE, BASE, now);
-            were_held_back.push(limits.holds_back(HOT, request(0, 1)));
-            limits.return_place(place);
+    fn new_request_does_not_overtake_one_that_was_held_back() {
+        let mut limits = after([(1, 2), (1, 1)]);
+        assert!(limits.holds_back(HOT, false, Duration::ZERO));
+        (0..2).for_each(|_| limits.return_place(HOT));
+        assert!(limits.holds_back(HOT, false, Duration::ZERO));
+        assert!(!limits.holds_back(HOT, true, Duration::ZERO));
+        assert!(!limits.holds_back(HOT, false, WAITING_TIME));
+    }
+
+    #[test]
+    fn slow_backend_gets_more_places_again_unless_its_clients_give_up() {
+        for (took, stays_limited) in [(5 * BASE, false), (20 * BASE, true)] {
+            let mut limits = after([(1, 2), (1, 1)]);
+            let times = ResponseTimes {
+                took,
+                typical: took,
+                base: BASE,
+                patience: 15 * BASE,
+            };
+            let end = 2 * PROVING_TIME;
+            for number in 0..10 {
+                limits.record_response(HOT, times, end * number / 10);
+            }
+            assert_eq!(limits.holds_back(HOT, true, end), stays_limited);
         }
-        assert!(were_held_back.contains(&true));
-        assert_eq!(were_held_back.last(), Some(&false));
     }
 }

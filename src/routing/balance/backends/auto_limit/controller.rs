@@ -11,13 +11,12 @@ use std::time::Duration;
 
 use weir_base::id::BackendSlot;
 
-use super::backend_limits::BackendLimits;
+use super::backend_limits::{BackendLimits, ResponseTimes};
 use super::classes::{ClassRecords, ClassVerdicts};
 use super::detector::{LATE_MIN, OverloadEvidence, WORK_MIN};
 use super::proof::Proof;
 use super::slowdown::SlowdownSigns;
-use crate::backends::availability::ClientMark;
-use crate::backends::judgement::{ClassSet, RequestProfile, UrlClass};
+use crate::backends::judgement::{ClassSet, UrlClass};
 
 /// The fewest responses in a [`ControlPeriod`].
 const SAMPLES: u32 = 4;
@@ -71,8 +70,6 @@ pub(super) struct LimitController {
     next_number: u64,
     backends: BTreeMap<BackendSlot, BackendProgress>,
     backend_limits: BackendLimits,
-    /// When those have last held back a request.
-    held_back_at: Option<Duration>,
     classes: ClassRecords,
     /// Until then, slow classes count as holding up others within a backend.
     crowded_until: Duration,
@@ -85,11 +82,10 @@ pub(super) struct LimitController {
 /// Identifies a place. The first in order is the next to expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PlaceId {
-    pub(super) expires: Duration,
-    pub(super) number: u64,
-    pub(super) backend: BackendSlot,
-    pub(super) class: UrlClass,
-    pub(super) client: ClientMark,
+    expires: Duration,
+    number: u64,
+    backend: BackendSlot,
+    class: UrlClass,
 }
 
 #[derive(Default)]
@@ -171,7 +167,6 @@ impl LimitController {
             next_number: first + 1,
             backends: BTreeMap::new(),
             backend_limits: BackendLimits::default(),
-            held_back_at: None,
             classes: ClassRecords::default(),
             crowded_until: Duration::ZERO,
             slowdown: SlowdownSigns::default(),
@@ -238,8 +233,8 @@ impl LimitController {
 
     /// Looks whether requests are held back, by the limit or by the caps of its queue.
     pub(super) fn sample_demand(&mut self, has_caps: bool, is_waiting: bool, now: Duration) {
-        let is_held_back = self.held_back_at.is_some_and(|at| now < at + LATE_MIN);
-        let is_reached = has_caps || is_held_back || self.free_places() == 0;
+        self.backend_limits.advance(now);
+        let is_reached = has_caps || self.free_places() == 0 || self.backend_limits.is_reached(now);
         self.reached += (f32::from(is_reached) - self.reached) / 16.0;
         if matches!(self.stage, ControlStage::Steady(_)) {
             self.slowdown.count_sample(is_waiting);
@@ -252,9 +247,10 @@ impl LimitController {
     /// `usual` is the usual response time of the class.
     pub(super) fn take_place(
         &mut self,
-        RequestProfile { class, client, .. }: RequestProfile,
+        class: UrlClass,
         usual: Option<Duration>,
         backend: BackendSlot,
+        weight: u32,
         now: Duration,
     ) -> PlaceId {
         let held = HELD_MIN.max(self.base * HELD_BASES);
@@ -263,7 +259,6 @@ impl LimitController {
             number: self.next_number,
             backend,
             class,
-            client,
         };
         let is_usually_long = usual.is_some_and(|usual| usual > held / 2);
         self.classes.count_sent(class, is_usually_long, now);
@@ -272,7 +267,8 @@ impl LimitController {
         if self.classes.is_slow(class) {
             progress.burdened_until = now + DRAINING_MAX;
         }
-        self.backend_limits.take_place(place, self.size);
+        self.backend_limits
+            .take_place(backend, weight, self.size, now);
         self.next_number += 1;
         self.places.insert(place);
         place
@@ -280,7 +276,7 @@ impl LimitController {
 
     pub(super) fn return_place(&mut self, place: PlaceId) {
         if self.places.remove(&place) {
-            self.backend_limits.return_place(place);
+            self.backend_limits.return_place(place.backend);
         }
     }
 
@@ -288,19 +284,15 @@ impl LimitController {
     pub(super) fn holds_back_at(
         &mut self,
         backend: BackendSlot,
-        profile: RequestProfile,
+        has_waited: bool,
         now: Duration,
     ) -> bool {
-        let is_held_back = !self.is_open() && self.backend_limits.holds_back(backend, profile);
-        if is_held_back {
-            self.held_back_at = Some(now);
-        }
-        is_held_back
+        !self.is_open() && self.backend_limits.holds_back(backend, has_waited, now)
     }
 
     /// Reports whether requests may be waiting for single backends.
     pub(super) fn limits_backends(&self) -> bool {
-        self.held_back_at.is_some()
+        self.backend_limits.has_held_back()
     }
 
     /// Frees the places that have expired. Each counts as a late response unless a later request
@@ -421,16 +413,25 @@ impl LimitController {
 
     /// Adjusts the limit of a single backend, and looks whether slow classes take its workers.
     fn record_backend_response(&mut self, place: PlaceId, took: Duration, now: Duration) {
-        self.backend_limits
-            .record_response(place, took, self.base, now);
-        if self.classes.is_slow(place.class) {
-            return;
-        }
         let base = self.backend_limits.base(place.backend, self.base);
         let backend = self.backends.entry(place.backend).or_default();
-        if backend.add_time(took) > 2 * base && now < backend.burdened_until {
+        if !self.classes.is_slow(place.class)
+            && backend.add_time(took) > 2 * base
+            && now < backend.burdened_until
+        {
             self.crowded_until = now + CROWDED_MIN;
         }
+        let times = ResponseTimes {
+            took,
+            typical: backend.typical.unwrap_or(took),
+            base: self.base,
+            patience: self
+                .patience()
+                .unwrap_or_default()
+                .max(HELD_BASES * self.first_base),
+        };
+        self.backend_limits
+            .record_response(place.backend, times, now);
     }
 
     fn open(&mut self, time: Duration, now: Duration) {
@@ -586,14 +587,6 @@ impl ControlPeriod {
 mod tests {
     use super::*;
 
-    fn request(class: UrlClass) -> RequestProfile {
-        RequestProfile {
-            class,
-            client: ClientMark::from(0),
-            is_repeatable: true,
-        }
-    }
-
     #[test]
     fn slow_class_does_not_keep_a_minimal_limit_for_good() {
         let [page, search] = [0, 1].map(UrlClass::from);
@@ -604,7 +597,7 @@ mod tests {
         let took = Duration::from_millis(1200);
         while now < 3 * DRAINING_MAX {
             controller.classes.count_sent(search, false, now);
-            let place = controller.take_place(request(page), None, BackendSlot(0), now);
+            let place = controller.take_place(page, None, BackendSlot(0), 1, now);
             now += took;
             controller.record_response(place, took, now);
             controller.return_place(place);
@@ -619,12 +612,12 @@ mod tests {
         let base = Duration::from_millis(200);
         let mut now = Duration::ZERO;
         let mut controller = LimitController::resume(1, base, now);
-        controller.take_place(request(search), None, BackendSlot(0), now);
+        controller.take_place(search, None, BackendSlot(0), 1, now);
         controller.open(10 * base, now);
         for (took, stays_open) in [(10 * base, true), (4 * base, true), (base, false)] {
             let end = now + 2 * PERIOD_MIN;
             while now < end {
-                let place = controller.take_place(request(page), None, BackendSlot(0), now);
+                let place = controller.take_place(page, None, BackendSlot(0), 1, now);
                 now += took;
                 controller.record_response(place, took, now);
                 controller.return_place(place);
@@ -645,8 +638,7 @@ mod tests {
         }
         let mut took = 4 * base;
         while controller.slow_time().is_none() && now < 8 * DRAINING_MAX {
-            let place =
-                controller.take_place(request(UrlClass::from(0)), None, BackendSlot(0), now);
+            let place = controller.take_place(UrlClass::from(0), None, BackendSlot(0), 1, now);
             now += took;
             controller.record_response(place, took, now);
             controller.return_place(place);

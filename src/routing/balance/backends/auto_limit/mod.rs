@@ -29,7 +29,7 @@ use self::controller::{LimitController, PlaceId};
 use self::detector::{LATE_MIN, ResponseWait, Survey, WaitResult};
 use super::judgement::{ClassSet, RequestProfile, UrlClass};
 use super::queue::{FreedCapacity, WaitQueue};
-use crate::table::Group;
+use crate::table::{Backend, Group};
 
 /// A client that has waited this long, and longer than usual, has given up. Before that it may just
 /// have cancelled, as type-ahead does.
@@ -206,28 +206,29 @@ impl AutoLimit {
     }
 
     /// Reports whether a request that a session or a key ties to a backend has to wait for it.
-    pub(super) fn holds_back_at(&self, backend: BackendSlot, profile: RequestProfile) -> bool {
+    pub(super) fn holds_back_at(&self, backend: BackendSlot, has_waited: bool) -> bool {
         self.state.lock().as_mut().is_some_and(|state| {
             let controller = state.controller.as_mut();
             controller
-                .is_some_and(|controller| controller.holds_back_at(backend, profile, state.now))
+                .is_some_and(|controller| controller.holds_back_at(backend, has_waited, state.now))
         })
     }
 
     /// Takes a place for a request that is being sent, if its class needs one.
     pub(super) fn take_place(
         self: &Arc<Self>,
-        profile: RequestProfile,
+        class: UrlClass,
         group: &Group,
-        backend: BackendSlot,
+        backend: &Backend,
     ) -> Option<LimitPlace> {
-        if !self.limited_classes().contains(profile.class) {
+        if !self.limited_classes().contains(class) {
             return None;
         }
-        let usual = group.history.usual_time(profile.class);
+        let usual = group.history.usual_time(class);
+        let weight = backend.weight.into();
         let id = self.change(|state| {
             let controller = state.controller.as_mut()?;
-            Some(controller.take_place(profile, usual, backend, state.now))
+            Some(controller.take_place(class, usual, backend.slot, weight, state.now))
         })?;
         Some(LimitPlace {
             limit: Arc::clone(self),
