@@ -71,6 +71,8 @@ pub(crate) struct Changes {
     pub(crate) queue: ChangeQueue,
     /// [`EVALUATION_MAX`], except in tests.
     pub(crate) evaluation_max: Duration,
+    /// How long the state of a backend waits for workers that serve an older table.
+    pub(crate) adoption_max: Duration,
     pub(crate) lookups: Lookups,
     pub(crate) file: ReloadedFile,
     pub(crate) discovery: Discovery,
@@ -144,6 +146,10 @@ impl Changes {
         }
         let epoch = self.next_epoch(origin)?;
         let prepared = if let Some(backends) = self.changed_states(origin, &next) {
+            // A state applies to all tables at once, and an older one may lack the replacement of
+            // a backend that is drained.
+            let adoption = self.tables.borrow().adoption(self.adoption_max);
+            adoption.await;
             PreparedChange::States(backends)
         } else {
             let mut lookup = self.lookup(origin, &next);

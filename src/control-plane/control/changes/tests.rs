@@ -85,6 +85,8 @@ async fn start_from(
         .unwrap();
     // Otherwise the speed of the machine would decide which changes are made together.
     changes.evaluation_max = Duration::MAX;
+    // These workers adopt no table.
+    changes.adoption_max = Duration::ZERO;
     first(&mut changes);
     let stats = Arc::clone(&changes.tables.borrow().stats);
     let control = Control {

@@ -44,9 +44,9 @@ use crate::startup::setup::ControlSetup;
 use crate::supervisor::services::ControlServices;
 use crate::supervisor::upgrading::UpgradeState;
 use crate::supervisor::{LOOK_EVERY, Supervisor};
-use crate::tables::NodeTables;
 use crate::tables::planning::TablePlanner;
 use crate::tables::publisher::Publisher;
+use crate::tables::{ADOPTION_EXPECTED, NodeTables};
 use crate::upgrade::{InheritedState, TakeoverClaim};
 
 /// Maximum time for which the start waits for the addresses of the store's members.
@@ -92,6 +92,7 @@ pub(crate) async fn start(
         revision: initial.revision,
         queue: parts.queue,
         evaluation_max: EVALUATION_MAX,
+        adoption_max: ADOPTION_EXPECTED,
         lookups: Default::default(),
         discovery: Discovery::new(
             &initial.config,

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use weir_access_log::{AccessLogSwitch, LogHandle};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
@@ -33,7 +33,7 @@ use crate::tables::planning::{PlanError, PreparedTable, TablePlanner};
 use crate::tables::publisher::{LifecyclePhase, PublishProgress, Publisher};
 
 /// Time after which an epoch that some worker has not adopted is logged as a warning.
-const ADOPTION_EXPECTED: Duration = Duration::from_secs(2);
+pub(crate) const ADOPTION_EXPECTED: Duration = Duration::from_secs(2);
 
 /// Maximum number of listeners that are named in the log at the start, or after a change.
 const LISTENERS_LOGGED_MAX: usize = 10;
@@ -124,6 +124,22 @@ impl NodeTables {
             }
         }
         Ok(epoch)
+    }
+
+    /// Returns a future that ends when every worker serves the newest table, or `limit` after that
+    /// was published.
+    pub(crate) fn adoption(&self, limit: Duration) -> impl Future<Output = ()> + use<> {
+        let awaited = self
+            .awaited
+            .as_ref()
+            .map(|it| (it.epoch, it.published + limit));
+        let mut progress = self.publisher.watch();
+        async move {
+            if let Some((epoch, end)) = awaited {
+                let adopted = progress.wait_for(|now| now.lagging_workers(epoch).is_empty());
+                let _ = timeout_at(end, adopted).await;
+            }
+        }
     }
 
     /// Sets backends to their states in this configuration, at once and without a new table.

@@ -245,6 +245,24 @@ async fn state_of_a_backend_makes_an_epoch_but_no_table() {
 }
 
 #[tokio::test]
+async fn state_waits_a_while_for_workers_that_serve_an_older_table() {
+    let limit = Duration::from_millis(300);
+    let mut node = start_with(|initial| initial, |changes| changes.adoption_max = limit).await;
+    let control = &mut node.control;
+    let begun = std::time::Instant::now();
+    let add = put(
+        "groups/app/backends/new",
+        json!({"address": "127.0.0.1:10"}),
+    );
+    let drain = patch(&first_backend(control), json!({"state": "drain"}));
+    for op in [add, drain] {
+        let responses = together(control, vec![(op, ChangeConditions::default())]).await;
+        assert!(responses[0].is_ok(), "{responses:?}");
+    }
+    assert!(begun.elapsed() >= limit);
+}
+
+#[tokio::test]
 async fn state_that_cannot_be_stored_never_takes_effect() {
     let store = Fragile::default();
     store.inner.commit(Revision(0), Vec::new()).await.unwrap();
