@@ -368,7 +368,9 @@ fn shared_hosts(for_listener: &str, for_route: &[String]) -> BTreeSet<String> {
     if for_route.is_empty() {
         return BTreeSet::from([for_listener.to_owned()]);
     }
-    let shared = for_route.iter().filter_map(|host| {
+    // The schema of the API forbids capitals. With them, a route would claim another one's site.
+    let is_lowercase = |host: &&String| !host.contains(char::is_uppercase);
+    let shared = for_route.iter().filter(is_lowercase).filter_map(|host| {
         if for_listener.is_empty() || wider_hosts(host).any(|wider| wider == for_listener) {
             Some(host.clone())
         } else {
