@@ -24,6 +24,7 @@
 //! is counted and charged to the budget when it is sent, not before. Permits return when they are
 //! dropped. While an attempt is in flight, an [`AttemptGuard`] holds them and counts it.
 
+mod choice;
 mod guard;
 mod resets;
 
@@ -32,6 +33,7 @@ use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, BackendSlot, GroupSlot, WorkerId};
 
+use self::choice::{by_long_connections, by_policy, without_backlogs};
 pub use self::guard::{AbandonedWork, AttemptGuard, HeldClaim};
 pub(crate) use self::resets::Substitute;
 use self::resets::{Resets, substitute};
@@ -40,10 +42,7 @@ use super::availability::{
 };
 use super::judgement::{AttemptPurpose, RequestProfile, SuspensionFilter};
 use super::limit::{LimitReached, Permit};
-use super::policy::{
-    AttemptedBackends, Exclusion, NoPick, PickRequest, PickState, TRIED_MAX, pick, pick_fewest,
-    sticky_pick,
-};
+use super::policy::{AttemptedBackends, NoPick, PickRequest, PickState, TRIED_MAX, sticky_pick};
 use super::prefix::text::MarkedText;
 use super::restart::may_accept;
 use super::retry_budget::RetryBudget;
@@ -747,95 +746,6 @@ impl Attempts {
 
 fn second(micros: u64) -> u64 {
     micros / 1_000_000
-}
-
-/// Returns the backend the client sticks to, or else the pick of the group's policy.
-#[inline(always)]
-fn by_policy(
-    request: &AttemptRequest<'_>,
-    local: &mut LocalGroup,
-    tried: &AttemptedBackends,
-    excluded: Option<Exclusion<'_>>,
-    kind: Kind,
-) -> Result<BackendIndex, NoPick> {
-    let group = request.group;
-    let ask = PickRequest {
-        key: request.affinity.place,
-        text: request.text,
-        tried,
-        excluded,
-        now_micros: request.now_micros,
-        has_idle: match kind {
-            Kind::Retry if group.http2.is_none() => &|_| false,
-            Kind::First | Kind::Hedge | Kind::Retry => request.has_idle,
-        },
-    };
-    if request.affinity.preferred.is_some()
-        && kind != Kind::Hedge
-        && let Some(index) = sticky_pick(group, &request.affinity, &ask)
-    {
-        if group.backends[index.index()].is_full(ask.has_idle) {
-            return Err(NoPick::Full);
-        }
-        return Ok(index);
-    }
-    let before = local.picks;
-    let found = pick(group, &mut local.picks, &ask);
-    if unlikely(kind != Kind::First) {
-        local.picks.return_turn(before);
-    }
-    found
-}
-
-/// Prefers backends without a long queue, for a request under the adaptive limit that may go to
-/// any. Policies do not see that queue, because its clients have left.
-fn without_backlogs(
-    request: &AttemptRequest<'_>,
-    local: &mut LocalGroup,
-    tried: &AttemptedBackends,
-    excluded: Option<Exclusion<'_>>,
-    kind: Kind,
-) -> Result<BackendIndex, NoPick> {
-    let group = request.group;
-    if group.avoids_backlogs()
-        && let Some(limit) = &group.auto_limit
-    {
-        let is_backlogged =
-            |index: BackendIndex| limit.is_backlogged(group.backends[index.index()].slot);
-        let is_excluded =
-            |index| excluded.is_some_and(|excluded| excluded(index)) || is_backlogged(index);
-        // The only backend without a backlog may still be suspended for the one that it had.
-        let is_no_better = |index: BackendIndex| {
-            is_backlogged(index) || group.backends[index.index()].is_suspended_for_errors()
-        };
-        for passed_over in [&is_excluded as Exclusion<'_>, &is_no_better] {
-            if let Ok(index) = by_policy(request, local, tried, Some(passed_over), kind) {
-                return Ok(index);
-            }
-        }
-    }
-    by_policy(request, local, tried, excluded, kind)
-}
-
-/// Returns the backend with the fewest long connections, unless a key or a cookie decides.
-fn by_long_connections(
-    request: &AttemptRequest<'_>,
-    local: &mut LocalGroup,
-    tried: &AttemptedBackends,
-    excluded: Option<Exclusion<'_>>,
-    kind: Kind,
-) -> Result<BackendIndex, NoPick> {
-    let ask = PickRequest {
-        excluded,
-        ..PickRequest::new(tried, request.now_micros)
-    };
-    if request.affinity.preferred.is_none()
-        && !request.group.needs_key()
-        && let Some(index) = pick_fewest(request.group, &mut local.picks, &ask)
-    {
-        return Ok(index);
-    }
-    by_policy(request, local, tried, excluded, kind)
 }
 
 /// Takes the permits for an attempt at a backend. The error shows whether a limit is the reason.

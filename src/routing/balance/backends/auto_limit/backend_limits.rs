@@ -56,7 +56,7 @@ struct BackendLimit {
 
 /// The times by which a response adjusts the limit of its backend.
 #[derive(Clone, Copy)]
-pub(super) struct ResponseTimes {
+pub(super) struct LimitFeedback {
     pub(super) took: Duration,
     /// That of the backend's last responses.
     pub(super) typical: Duration,
@@ -113,7 +113,7 @@ impl BackendLimits {
     pub(super) fn record_response(
         &mut self,
         backend: BackendSlot,
-        times: ResponseTimes,
+        times: LimitFeedback,
         now: Duration,
     ) {
         let Some(limit) = self.backends.get_mut(&backend) else {
@@ -218,7 +218,7 @@ mod tests {
     fn slow_backend_gets_more_places_again_unless_its_clients_give_up() {
         for (took, stays_limited) in [(5 * BASE, false), (20 * BASE, true)] {
             let mut limits = after([(1, 2), (1, 1)]);
-            let times = ResponseTimes {
+            let times = LimitFeedback {
                 took,
                 typical: took,
                 base: BASE,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use weir_base::id::BackendSlot;
 
-use super::backend_limits::{BackendLimits, ResponseTimes};
+use super::backend_limits::{BackendLimits, LimitFeedback};
 use super::classes::{ClassRecords, ClassVerdicts};
 use super::detector::{LATE_MIN, OverloadEvidence, WORK_MIN};
 use super::proof::Proof;
@@ -421,7 +421,7 @@ impl LimitController {
         {
             self.crowded_until = now + CROWDED_MIN;
         }
-        let times = ResponseTimes {
+        let times = LimitFeedback {
             took,
             typical: backend.typical.unwrap_or(took),
             base: self.base,

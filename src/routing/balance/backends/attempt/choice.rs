@@ -1,0 +1,98 @@
+//! The ways in which an attempt chooses its backend, before it takes any permit.
+
+use weir_base::cold::unlikely;
+use weir_base::id::BackendIndex;
+
+use super::{AttemptRequest, Kind, LocalGroup};
+use crate::backends::policy::{
+    AttemptedBackends, Exclusion, NoPick, PickRequest, pick, pick_fewest, sticky_pick,
+};
+
+/// Returns the backend the client sticks to, or else the pick of the group's policy.
+#[inline(always)]
+pub(super) fn by_policy(
+    request: &AttemptRequest<'_>,
+    local: &mut LocalGroup,
+    tried: &AttemptedBackends,
+    excluded: Option<Exclusion<'_>>,
+    kind: Kind,
+) -> Result<BackendIndex, NoPick> {
+    let group = request.group;
+    let ask = PickRequest {
+        key: request.affinity.place,
+        text: request.text,
+        tried,
+        excluded,
+        now_micros: request.now_micros,
+        has_idle: match kind {
+            Kind::Retry if group.http2.is_none() => &|_| false,
+            Kind::First | Kind::Hedge | Kind::Retry => request.has_idle,
+        },
+    };
+    if request.affinity.preferred.is_some()
+        && kind != Kind::Hedge
+        && let Some(index) = sticky_pick(group, &request.affinity, &ask)
+    {
+        if group.backends[index.index()].is_full(ask.has_idle) {
+            return Err(NoPick::Full);
+        }
+        return Ok(index);
+    }
+    let before = local.picks;
+    let found = pick(group, &mut local.picks, &ask);
+    if unlikely(kind != Kind::First) {
+        local.picks.return_turn(before);
+    }
+    found
+}
+
+/// Prefers backends without a long queue, for a request under the adaptive limit that may go to
+/// any. Policies do not see that queue, because its clients have left.
+pub(super) fn without_backlogs(
+    request: &AttemptRequest<'_>,
+    local: &mut LocalGroup,
+    tried: &AttemptedBackends,
+    excluded: Option<Exclusion<'_>>,
+    kind: Kind,
+) -> Result<BackendIndex, NoPick> {
+    let group = request.group;
+    if group.avoids_backlogs()
+        && let Some(limit) = &group.auto_limit
+    {
+        let is_backlogged =
+            |index: BackendIndex| limit.is_backlogged(group.backends[index.index()].slot);
+        let is_excluded =
+            |index| excluded.is_some_and(|excluded| excluded(index)) || is_backlogged(index);
+        // The only backend without a backlog may still be suspended for the one that it had.
+        let is_no_better = |index: BackendIndex| {
+            is_backlogged(index) || group.backends[index.index()].is_suspended_for_errors()
+        };
+        for passed_over in [&is_excluded as Exclusion<'_>, &is_no_better] {
+            if let Ok(index) = by_policy(request, local, tried, Some(passed_over), kind) {
+                return Ok(index);
+            }
+        }
+    }
+    by_policy(request, local, tried, excluded, kind)
+}
+
+/// Returns the backend with the fewest long connections, unless a key or a cookie decides.
+pub(super) fn by_long_connections(
+    request: &AttemptRequest<'_>,
+    local: &mut LocalGroup,
+    tried: &AttemptedBackends,
+    excluded: Option<Exclusion<'_>>,
+    kind: Kind,
+) -> Result<BackendIndex, NoPick> {
+    let ask = PickRequest {
+        excluded,
+        ..PickRequest::new(tried, request.now_micros)
+    };
+    if request.affinity.preferred.is_none()
+        && !request.group.needs_key()
+        && let Some(index) = pick_fewest(request.group, &mut local.picks, &ask)
+    {
+        return Ok(index);
+    }
+    by_policy(request, local, tried, excluded, kind)
+}
