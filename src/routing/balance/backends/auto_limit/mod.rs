@@ -174,10 +174,17 @@ impl AutoLimit {
         }
     }
 
-    pub(super) fn verdicts(&self) -> Option<ClassVerdicts> {
+    pub(super) fn verdicts(&self, avoids_backlogs: bool) -> Option<ClassVerdicts> {
         let state = self.state.lock();
         let state = state.as_ref()?;
-        Some(state.controller.as_ref()?.verdicts(state.now))
+        let controller = state.controller.as_ref()?;
+        let mut verdicts = controller.verdicts(state.now);
+        // One request that is tied to a hung backend would block its class at all the others. But
+        // an open limit has no other means to hold a class back.
+        if !avoids_backlogs && !controller.is_open() {
+            verdicts.unproven = ClassSet::default();
+        }
+        Some(verdicts)
     }
 
     #[inline]

@@ -37,6 +37,7 @@ struct ContendedGroup {
     queue: WaitQueue,
     limit: Option<Arc<AutoLimit>>,
     scarcity: Scarcity,
+    avoids_backlogs: bool,
     /// True if a request has had to wait since the last review, and has updated `scarcity`.
     is_current: bool,
 }
@@ -50,6 +51,7 @@ impl LimitUpkeep {
         };
         let contended = ContendedGroup {
             scarcity,
+            avoids_backlogs: group.avoids_backlogs(),
             is_current: true,
             name: Arc::clone(&group.name),
             queue: group.queue.waiting.clone(),
@@ -120,7 +122,8 @@ impl ContendedGroup {
             limit.log_start(&self.name, now_micros);
         }
         let throttled = limit.map(AutoLimit::limited_classes).unwrap_or_default();
-        let verdicts = limit.and_then(AutoLimit::verdicts).unwrap_or_default();
+        let verdicts = limit.and_then(|limit| limit.verdicts(self.avoids_backlogs));
+        let verdicts = verdicts.unwrap_or_default();
         self.queue.review_caps(
             Scarcity {
                 throttled,
