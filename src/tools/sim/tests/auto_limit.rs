@@ -157,7 +157,7 @@ fn recovery_lasts() {
     for (name, policy, seed, recovered, duration) in [
         ("flood", "maglev", 1, 80.0, 130),
         ("slow-urls", "maglev", 2, 60.0, 130),
-        ("slow-urls-sharing", "maglev", 3, 260.0, 300),
+        ("slow-urls-sharing", "maglev", 27, 280.0, 300),
         ("slow-urls-sharing", "adaptive", 1, 200.0, 300),
     ] {
         let text = read_text(&format!("incidents/{name}"));

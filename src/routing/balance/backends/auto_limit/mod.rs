@@ -437,8 +437,12 @@ impl LimitState {
                 .slowness
                 .is_none_or(|slowness| slowness.is_refuted(survey, self.now))
             && survey.is_late(wait.profile.class, self.now)
-            && let Some(evidence) = survey.find_overload(self.now)
+            && let Some(mut evidence) = survey.find_overload(self.now)
         {
+            if let Some(open) = &self.controller {
+                // By now, the times of the overload may have become the usual ones.
+                evidence.usual = evidence.usual.min(open.base());
+            }
             self.limited = self.limited.union(survey.late_classes(self.now));
             let is_repeated = self.slowness.take().is_some();
             self.controller = Some(LimitController::new(evidence, is_repeated, self.now));
