@@ -192,6 +192,10 @@ fn next_server_is_chosen_at_once_among_thousands_of_checked_backends() {
          Authorization: Bearer {TOKEN}\r\n\r\n"
     );
     let mut client = Client::connect(proxy.admin_address());
+    // The listener may count the checks before weir has their results.
+    eventually_within(PATIENCE, "a backend is up", || {
+        client.ask(&request).status() == 200
+    });
     let mut times: Vec<Duration> = (0..200)
         .map(|_| {
             std::thread::sleep(Duration::from_millis(5));
