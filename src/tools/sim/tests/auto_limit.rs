@@ -179,8 +179,9 @@ fn limit_does_no_harm_to_generated_traffic() {
         |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let first = number("WEIR_SEED", 0);
     let mut report = String::new();
-    // In the last of these, four of a few clients give up together by chance.
-    for seed in (first..first + number("WEIR_SEEDS", 100)).chain([9_101_651]) {
+    // Four of a few clients give up together by chance; clients leave after about the usual time.
+    let regressions = [9_101_651, 9_800_905];
+    for seed in (first..first + number("WEIR_SEEDS", 100)).chain(regressions) {
         let text = draw_mix(seed);
         let served = |keys: &str| {
             let scenario = load(&format!("{text}\n[group]\n{keys}"));

@@ -320,13 +320,15 @@ impl AutoLimit {
             && !group
                 .history
                 .is_silent_for(2 * SILENCE_MICROS_MIN, now_micros);
+        // A client may leave before even free backends could have served a later request.
+        let late_micros = usual.map_or(0, |usual| 4 * usual.as_micros() as u64);
+        let period = micros.max(late_micros).max(SILENCE_MICROS_MIN);
         let result = if took < given_up_after || may_be_typing {
             WaitResult::Cancelled
-        } else if group.history.was_overtaken(
-            profile.class,
-            micros.max(SILENCE_MICROS_MIN),
-            now_micros,
-        ) {
+        } else if group
+            .history
+            .was_overtaken(profile.class, period, now_micros)
+        {
             WaitResult::Overtaken
         } else if took >= PATIENCE_MIN && group.history.is_prompt(profile.class) {
             WaitResult::Lost
