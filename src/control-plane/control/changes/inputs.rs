@@ -77,7 +77,10 @@ impl Changes {
                 Ok(earlier) => self.process(origin, earlier).await,
                 Err(rejection) => self.reject(origin, rejection).await,
             },
-            event = self.discovery.next(is_current), if mode.discovers() => self.found(event),
+            event = self.discovery.next(is_current), if mode.discovers() => {
+                self.found(event);
+                self.withdraw_backends().await;
+            }
         }
     }
 
@@ -154,6 +157,8 @@ impl Changes {
         while let Err(rejected) = self.publish_first(before, is_takeover).await {
             state = Some(self.go_back(&mut states, before, &rejected)?);
         }
+        // A state that was tried first may have left its backends in use.
+        self.handle.health().withdraw();
         self.store.started_with(state);
         if let Some(newest) = newest.filter(|newest| *newest > self.revision) {
             // The revision is retried soon, and then the actual reason replaces this one.

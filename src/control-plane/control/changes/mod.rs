@@ -71,7 +71,7 @@ pub(crate) struct Changes {
     pub(crate) queue: ChangeQueue,
     /// [`EVALUATION_MAX`], except in tests.
     pub(crate) evaluation_max: Duration,
-    /// How long the state of a backend waits for workers that serve an older table.
+    /// How long a backend stays in use for workers that serve an older table.
     pub(crate) adoption_max: Duration,
     pub(crate) lookups: Lookups,
     pub(crate) file: ReloadedFile,
@@ -146,10 +146,6 @@ impl Changes {
         }
         let epoch = self.next_epoch(origin)?;
         let prepared = if let Some(backends) = self.changed_states(origin, &next) {
-            // A state applies to all tables at once, and an older one may lack the replacement of
-            // a backend that is drained.
-            let adoption = self.tables.borrow().adoption(self.adoption_max);
-            adoption.await;
             PreparedChange::States(backends)
         } else {
             let mut lookup = self.lookup(origin, &next);
@@ -160,7 +156,11 @@ impl Changes {
             self.bind(origin, &next, resolved, epoch)?
         };
         match self.commit(origin, &next, epoch).await {
-            Ok(revision) => self.publish(origin, next, prepared, revision, epoch),
+            Ok(revision) => {
+                let outcome = self.publish(origin, next, prepared, revision, epoch);
+                self.withdraw_backends().await;
+                outcome
+            }
             Err(StoreError::Conflict { now }) => Ok(ChangeOutcome::Behind(now)),
             Err(error) => Err(ChangeError::Store(error.to_string())),
         }
@@ -377,6 +377,17 @@ impl Changes {
         self.discovery.published();
         self.announce(epoch);
         Ok(())
+    }
+
+    /// Takes out the backends that were just drained or put into maintenance. A state applies to
+    /// all tables at once, so it waits for workers whose table may lack the replacement.
+    async fn withdraw_backends(&self) {
+        let health = self.handle.health();
+        if health.has_withdrawals() {
+            let adoption = self.tables.borrow().adoption(self.adoption_max);
+            adoption.await;
+            health.withdraw();
+        }
     }
 
     /// Makes the current configuration visible to readers under the given epoch.

@@ -31,7 +31,7 @@ pub(super) struct Asleep {
     pub(super) control: Control,
     pub(super) state: crate::interfaces::admin_interface::ControlState,
     dir: tempfile::TempDir,
-    workers: Vec<WorkerEnd>,
+    pub(super) workers: Vec<WorkerEnd>,
 }
 
 /// Both halves of the control side, which run only while a test waits `beside` them.

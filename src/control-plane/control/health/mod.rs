@@ -243,6 +243,17 @@ impl HealthHandle {
         self.runner.reschedule();
     }
 
+    pub(super) fn has_withdrawals(&self) -> bool {
+        self.tracker().has_withdrawals()
+    }
+
+    /// Takes out the backends for which the last table or `set_states` has asked that.
+    pub(super) fn withdraw(&self) {
+        let now = self.now();
+        self.tracker().withdraw(now);
+        self.runner.reschedule();
+    }
+
     /// Handles a report from a worker about a backend.
     pub(super) fn handle_report(&self, report: HealthReport) {
         let now = self.now();

@@ -105,6 +105,7 @@ impl World {
             |group: &Group, backend: &Backend| declared::in_document(&document, group, backend);
         self.tracker
             .adopt(&planned.table, &said, self.now, &mut || ());
+        self.tracker.withdraw(self.now);
         self.table = Some(planned.table);
     }
 

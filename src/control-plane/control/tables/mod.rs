@@ -142,7 +142,7 @@ impl NodeTables {
         }
     }
 
-    /// Sets backends to their states in this configuration, at once and without a new table.
+    /// Sets backends to their states in this configuration, without a new table.
     pub(crate) fn set_states(&self, valid: &ValidConfig, backends: &[ObjectPath]) {
         self.health
             .set_states(&valid.document, &valid.config, backends);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::Moment;
 use weir_balance::table::{Backend, BackendState, Group, Table};
 use weir_balance::table_changes::ChangedGroup;
+use weir_base::id::BackendSlot;
 
 use crate::tracker::backend::{DeclaredState, StepContext, TrackedBackend};
 use crate::tracker::group::TrackedGroup;
@@ -134,6 +135,20 @@ impl TrackedTable {
         has_new_intervals
     }
 
+    /// Returns the state that a known backend has for now, if `next` is declared for it.
+    pub(crate) fn defer_withdrawal(
+        &mut self,
+        slot: BackendSlot,
+        next: DeclaredState,
+    ) -> DeclaredState {
+        let current = &self.backends[&slot].configured;
+        if next.withdraws(current) {
+            self.withdrawals.push((slot, next));
+            return current.clone();
+        }
+        next
+    }
+
     /// Keeps the state of a backend in the new table, or starts tracking it.
     fn track(
         &mut self,
@@ -150,6 +165,7 @@ impl TrackedTable {
         if let Some(old) = old
             && is_known
         {
+            let configured = self.defer_withdrawal(backend.slot, configured);
             self.update(backend.slot, now, |known, context| {
                 known.carry_over(backend, configured, old, context);
             });

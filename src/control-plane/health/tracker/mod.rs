@@ -112,6 +112,7 @@ impl HealthTracker {
 
     /// Prepares for a table that is about to be published, by looking into the groups that differ
     /// from the last table. Calls `pause` now and then, because this takes long with many backends.
+    /// Call [`withdraw`](Self::withdraw) once the workers have the table.
     pub fn adopt(
         &mut self,
         routing: &Arc<Table>,
@@ -415,7 +416,8 @@ impl HealthTracker {
         });
     }
 
-    /// Sets what the configuration says about a backend, without a new table.
+    /// Sets what the configuration says about a backend, without a new table. Call
+    /// [`withdraw`](Self::withdraw) afterwards.
     pub fn set_state(
         &mut self,
         group: &str,
@@ -425,12 +427,34 @@ impl HealthTracker {
         now: Moment,
     ) {
         let named = self.table.named(Some(group), id);
-        let groups: Vec<_> = named.map(|backend| backend.entry.group).collect();
-        self.table.restated.extend(groups);
-        self.table.update_named(group, id, now, |backend, context| {
-            backend.drains.terms = terms;
-            backend.configure(configured.clone(), context);
-        });
+        let slots: Vec<_> = named.map(|it| (it.entry.group, it.entry.slot)).collect();
+        for (group, slot) in slots {
+            self.table.restated.insert(group);
+            let configured = self.table.defer_withdrawal(slot, configured.clone());
+            self.table.update(slot, now, |backend, context| {
+                backend.drains.terms = terms;
+                backend.configure(configured, context);
+            });
+        }
+        self.table.judge_groups();
+    }
+
+    #[must_use]
+    pub fn has_withdrawals(&self) -> bool {
+        !self.table.withdrawals.is_empty()
+    }
+
+    /// Applies the declared states that take backends out. Such a state holds for all tables at
+    /// once, so call this when no worker has a table that lacks the replacements.
+    pub fn withdraw(&mut self, now: Moment) {
+        for (slot, configured) in std::mem::take(&mut self.table.withdrawals) {
+            self.table.update(slot, now, |backend, context| {
+                backend.configure(configured, context);
+            });
+        }
+        self.table.judge_groups();
+        self.failovers
+            .advance(&mut self.table, self.shared.as_ref(), now);
     }
 
     /// Sets the state of a backend on this node only; ready ends everything that applies to this

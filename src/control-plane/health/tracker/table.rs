@@ -58,6 +58,8 @@ pub struct TrackedTable {
     /// Groups to look into even if the next table has them unchanged: the state of a backend was
     /// set, or HTTP requests begin or cease to reach them.
     pub(crate) restated: BTreeSet<GroupSlot>,
+    /// Declared states that take backends out, until workers can use the replacements.
+    pub(crate) withdrawals: Vec<(BackendSlot, DeclaredState)>,
     pub(crate) http_uses: HttpUses,
     /// Backends at which a check or a connection has failed, until discovery takes them.
     pub(crate) failing: BTreeSet<BackendSlot>,

@@ -10,7 +10,9 @@ use weir_document::{ObjectPath, Operation};
 use weir_store::{Revision, Store as _};
 
 use super::super::tests::{Control, Fragile, behind, beside, published, start, start_with};
+use crate::changes::Changes;
 use crate::changes::request::{AppliedChange, ChangeConditions, ChangeError};
+use crate::tests::fake_worker::{self, WorkerBehaviour};
 
 fn patch(path: &str, value: serde_json::Value) -> Operation {
     Operation::Patch {
@@ -245,21 +247,33 @@ async fn state_of_a_backend_makes_an_epoch_but_no_table() {
 }
 
 #[tokio::test]
-async fn state_waits_a_while_for_workers_that_serve_an_older_table() {
-    let limit = Duration::from_millis(300);
-    let mut node = start_with(|initial| initial, |changes| changes.adoption_max = limit).await;
-    let control = &mut node.control;
-    let begun = std::time::Instant::now();
-    let add = put(
-        "groups/app/backends/new",
-        json!({"address": "127.0.0.1:10"}),
-    );
-    let drain = patch(&first_backend(control), json!({"state": "drain"}));
-    for op in [add, drain] {
-        let responses = together(control, vec![(op, ChangeConditions::default())]).await;
-        assert!(responses[0].is_ok(), "{responses:?}");
+async fn backend_stays_in_use_until_workers_have_its_replacement() {
+    for is_one_change in [true, false] {
+        let patient = |changes: &mut Changes| changes.adoption_max = Duration::from_secs(3600);
+        let mut node = start_with(|initial| initial, patient).await;
+        let control = &mut node.control;
+        let address = json!({"address": "127.0.0.1:10"});
+        let add = put("groups/app/backends/new", address);
+        let mut operations = vec![patch(&first_backend(control), json!({"state": "drain"}))];
+        if is_one_change {
+            operations.push(add);
+        } else {
+            together(control, vec![(add, ChangeConditions::default())]).await;
+        }
+
+        let handle = control.handle.clone();
+        let before = handle.snapshot().epoch;
+        let mut change = Box::pin(handle.change(operations, ChangeConditions::default()));
+        while handle.snapshot().epoch == before {
+            let waiting = tokio::time::timeout(Duration::from_millis(10), &mut change);
+            assert!(beside(control, waiting).await.is_err(), "the reply waits");
+        }
+        assert_eq!(state_and_table(control).0, BackendState::Ready);
+
+        let _threads = fake_worker::start(node.workers, WorkerBehaviour::Good);
+        beside(control, change).await.unwrap();
+        assert_eq!(state_and_table(control).0, BackendState::Drain);
     }
-    assert!(begun.elapsed() >= limit);
 }
 
 #[tokio::test]

@@ -115,6 +115,13 @@ pub(crate) struct StepContext<'s> {
     pub(crate) group: &'s TrackedGroup,
 }
 
+impl DeclaredState {
+    /// Reports whether it replaces `before` with a state in which a backend gets no new clients.
+    pub(crate) fn withdraws(&self, before: &DeclaredState) -> bool {
+        self != before && *self != DeclaredState::default()
+    }
+}
+
 impl From<OperatorState> for DeclaredState {
     fn from(state: OperatorState) -> DeclaredState {
         let verdict = Opinion::Unknown;
