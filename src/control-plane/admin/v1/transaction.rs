@@ -211,3 +211,75 @@ fn field_error(field: &str, problem: String) -> ObjectError {
         missing: None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use weir_config::Config;
+    use weir_document::{ChangeAuthor, ChangeStamp, Document, split, validate, validate_change};
+    use weir_fixtures::fuzz::fuzz;
+    use weir_planner::discovered::Discovered;
+    use weir_planner::dry_run;
+
+    use super::*;
+
+    const FILE: &str = "
+        listener = [{ name = 'web', address = '127.0.0.1:8080' }]
+        group = [{ name = 'a', backends = '10.0.0.1:80' }, { name = 'b', backends = '10.0.0.2:80' }]
+        [[site]]
+        name = 'shop'
+        shard = 'tenants'
+        route = [{ name = 'r', path = '/', group = 'a' }]
+        [[shard]]
+        name = 'tenants'
+        key = { header = 'x-tenant' }
+        map = [{ key = 'acme', group = 'a' }]
+        stateful = true";
+
+    /// Each line is a transaction, or the key and the content of a record in the store.
+    #[test]
+    fn fuzz_target_changes() {
+        fuzz("changes", |bytes| {
+            let mut document = split(FILE).unwrap().document;
+            let process = Section::new();
+            let mut config = validate(&process, &document).unwrap();
+            for (line, epoch) in String::from_utf8_lossy(bytes).lines().zip(1..=4) {
+                if let Some(next) = apply(&document, line, epoch)
+                    && let Ok(accepted) = validate_change(&process, &document, &config, &next)
+                {
+                    check(&config, &next);
+                    (document, config) = (next, accepted);
+                }
+            }
+        });
+    }
+
+    fn apply(document: &Document, line: &str, epoch: u64) -> Option<Document> {
+        let Ok(body) = serde_json::from_str(line) else {
+            let (key, record) = line.split_once(' ')?;
+            return document.with_records([(key, Some(record.as_bytes()))]).ok();
+        };
+        let operations = read(body).ok()?;
+        let stamp = ChangeStamp {
+            author: ChangeAuthor {
+                name: "ada".into(),
+                is_automatic: false,
+            },
+            node: "one".into(),
+            epoch,
+            at: Duration::from_secs(1_800_000_000 + epoch),
+        };
+        let changed = document.changed(&operations, stamp.at).ok()?;
+        Some(changed.recorded(document, &operations, stamp))
+    }
+
+    /// A node must be able to start with every change that it has accepted.
+    fn check(before: &Config, accepted: &Document) {
+        let records = accepted.records_since(&Document::default());
+        let records = records.iter().map(|(key, it)| (&**key, it.as_deref()));
+        let stored = Document::default().with_records(records).unwrap();
+        let config = validate(&Section::new(), &stored).unwrap();
+        let _ = dry_run::run(before, &config, &Discovered::default(), 4);
+    }
+}
