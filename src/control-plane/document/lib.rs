@@ -519,20 +519,23 @@ impl Document {
     /// Returns the document after a reload, in which `file` replaces the earlier file `before`. The
     /// states that operators have given to backends stay, such as maintenance, unless `file` has a
     /// new state for the backend. So do the entries that they have set in shard rules. Both follow
-    /// a group that is renamed.
+    /// a group that is renamed. A group that would have no ready backend keeps the replacements.
     #[must_use]
     pub fn reloaded(&self, before: &Document, file: &Split) -> Document {
         let mut next = merge::without_states(self);
         next.merge(file, true);
         let states = merge::states_since(self, before, &Renames::between(self, &next));
-        self.pass_on_handovers(next.with_states(&states), &file.document)
+        let next =
+            merge::with_replacements(next.with_states(&states), self, before, &file.document);
+        self.pass_on_handovers(next, &file.document)
     }
 
     /// Returns the `file` of a new process with the same states as in [`Document::reloaded`].
     #[must_use]
     pub fn upgraded(&self, before: &Document, file: &Document) -> Document {
         let states = merge::states_since(self, before, &Renames::between(self, file));
-        self.pass_on_handovers(file.with_states(&states), file)
+        let next = merge::with_replacements(file.with_states(&states), self, before, file);
+        self.pass_on_handovers(next, file)
     }
 
     /// Returns this file with the entries and handovers that its shard rules have in `served`.

@@ -167,6 +167,38 @@ pub(super) fn with_states(document: &Document, states: &BackendStates) -> Docume
     next
 }
 
+/// Returns `next` with the backends that commands have added since the file `before`, in groups
+/// where they have also taken out all backends of `file`. Undoing only the first would be an outage.
+pub(super) fn with_replacements(
+    mut next: Document,
+    served: &Document,
+    before: &Document,
+    file: &Document,
+) -> Document {
+    let is_ready = |backend: &Section| {
+        backend.get("state").is_none_or(|state| state == "ready")
+            && backend.get(HEALTH_KEY).is_none_or(|it| it != "failed")
+    };
+    let has_ready = |document: &Document, backends: &Family| {
+        let members = document.members(backends);
+        let mut values = members.iter().filter_map(|path| document.value(path));
+        values.any(is_ready)
+    };
+    let mut is_emptied = BTreeMap::new();
+    for (path, old, now) in served.differences_from(before) {
+        if let (ObjectPath::Backend { .. }, None, Some(added)) = (path, old, now)
+            && is_ready(&added.value)
+            && !next.contains(path)
+            && *is_emptied
+                .entry(path.family())
+                .or_insert_with_key(|group| has_ready(file, group) && !has_ready(&next, group))
+        {
+            next.insert(path.clone(), Arc::clone(added));
+        }
+    }
+    next
+}
+
 pub(super) fn undone_by(document: &Document, next: &Document, file: &Document) -> Vec<ObjectPath> {
     let renames = Renames::between(document, next);
     let changed = document.differences_from(file);
@@ -476,6 +508,29 @@ mod tests {
         let merged = merge(&drained, &long, true);
         assert_eq!(merged.value(&path).unwrap()["state"], "ready");
         assert_eq!(merged.value(&path).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn added_backend_stays_while_it_replaces_all_those_of_the_file() {
+        let first = file(FILE);
+        let new = "groups/app/backends/new";
+        let mut served = put(&first, new, r#"{"address": "127.0.0.1:10"}"#);
+        for (drained, stays) in [("127.0.0.1:8", false), ("127.0.0.1:9", true)] {
+            let path = format!("groups/app/backends/{drained}").parse().unwrap();
+            let value = Section::from_iter([("state".to_owned(), "drain".into())]);
+            served = change(&served, Operation::Patch { path, value });
+            let reloaded = served.reloaded(&first, &split(FILE).unwrap());
+            for next in [reloaded, served.upgraded(&first, &first)] {
+                assert!(validate(&Section::new(), &next).is_ok());
+                assert_eq!(next.contains(&new.parse().unwrap()), stays);
+            }
+        }
+        let edited = split(&FILE.replace("127.0.0.1:9", "127.0.0.1:11")).unwrap();
+        assert!(
+            !served
+                .reloaded(&first, &edited)
+                .contains(&new.parse().unwrap())
+        );
     }
 
     #[test]
