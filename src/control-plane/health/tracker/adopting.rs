@@ -143,10 +143,15 @@ impl TrackedTable {
     ) -> DeclaredState {
         let current = &self.backends[&slot].configured;
         if next.withdraws(current) {
-            self.withdrawals.push((slot, next));
+            self.withdrawals.insert(slot, next);
             return current.clone();
         }
         next
+    }
+
+    /// Reports whether a backend is in use only until the workers have the newest table.
+    pub(crate) fn is_leaving(&self, slot: BackendSlot) -> bool {
+        self.withdrawals.contains_key(&slot)
     }
 
     /// Keeps the state of a backend in the new table, or starts tracking it.

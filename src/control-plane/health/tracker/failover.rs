@@ -71,6 +71,7 @@ impl Failovers {
     ) {
         if group.config.failback.is_none()
             && let Some(active) = group.active_backend()
+            && !table.is_leaving(active.slot)
         {
             let known: BTreeSet<_> = before.backends.iter().map(|backend| backend.slot).collect();
             let newcomers = slots_before(active, group).filter(|slot| !known.contains(slot));
@@ -98,6 +99,11 @@ impl Failovers {
             let state = group.standing.failover().get();
             if stands_back {
                 pause(&group);
+                continue;
+            }
+            // Half of a change must not begin a switch.
+            let is_changing = || group.backends.iter().any(|it| table.is_leaving(it.slot));
+            if state != FailoverState::Undecided && is_changing() {
                 continue;
             }
             let awaits_majority = match state {

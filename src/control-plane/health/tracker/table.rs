@@ -59,7 +59,7 @@ pub struct TrackedTable {
     /// set, or HTTP requests begin or cease to reach them.
     pub(crate) restated: BTreeSet<GroupSlot>,
     /// Declared states that take backends out, until workers can use the replacements.
-    pub(crate) withdrawals: Vec<(BackendSlot, DeclaredState)>,
+    pub(crate) withdrawals: BTreeMap<BackendSlot, DeclaredState>,
     pub(crate) http_uses: HttpUses,
     /// Backends at which a check or a connection has failed, until discovery takes them.
     pub(crate) failing: BTreeSet<BackendSlot>,

@@ -126,6 +126,30 @@ fn node_replaces_a_primary_only_with_a_majority_of_the_nodes() {
 }
 
 #[test]
+fn failover_sees_the_order_and_the_states_of_a_change_together() {
+    let group = |failback: &str, backends: [(u16, &str); 2]| {
+        let backends = backends
+            .map(|(port, state)| format!("{{ address = '127.0.0.1:{port}', state = '{state}' }}"))
+            .join(", ");
+        format!("policy = 'failover'\nfailback = '{failback}'\nbackend = [{backends}]\n{CHECK}")
+    };
+    let active = |world: &World| world.group().active_backend().unwrap().address.port();
+    let first = [(9001, "ready"), (9002, "ready")];
+
+    let mut world = World::new(&group("0s", first));
+    world.pass(SECOND, |_| true);
+    let before = world.group().standing.failover().get();
+    world.publish(&group("0s", [(9002, "maint"), (9001, "ready")]));
+    assert_eq!(world.group().standing.failover().get(), before);
+
+    let mut world = World::new(&group("none", first));
+    world.pass(SECOND, |_| true);
+    world.publish(&group("none", [(9003, "ready"), (9001, "drain")]));
+    world.pass(4 * SECOND, |_| true);
+    assert_eq!(active(&world), 9003);
+}
+
+#[test]
 fn node_that_stands_back_uses_no_primary_until_it_has_a_majority() {
     let (mut world, observing) = with_failover();
     let in_use = |world: &World| {

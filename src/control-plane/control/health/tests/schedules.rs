@@ -151,6 +151,7 @@ impl Model {
         world
             .tracker
             .adopt(&planned.table, &said, world.now, &mut || ());
+        world.tracker.withdraw(world.now);
         world.table = Some(planned.table);
     }
 
