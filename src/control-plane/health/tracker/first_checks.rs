@@ -150,7 +150,7 @@ impl<'g> GroupSurvey<'g> {
     fn new(table: &TrackedTable, group: &'g Group) -> GroupSurvey<'g> {
         let mut survey = GroupSurvey {
             group,
-            now: table.ticked,
+            now: table.agenda.ticked,
             pending: 0,
             newest: None,
             serving: BTreeSet::new(),

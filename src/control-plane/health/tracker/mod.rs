@@ -163,8 +163,8 @@ impl HealthTracker {
     /// Advances the state to `now`. Returns the checks to run.
     pub fn turn(&mut self, now: Moment) -> Vec<DueCheck> {
         self.follow_other_nodes(now);
-        if now >= self.table.ticked + TICK {
-            self.table.ticked = now;
+        if now >= self.table.agenda.ticked + TICK {
+            self.table.agenda.ticked = now;
             self.tick(now);
         }
         let mut checks = Vec::new();
@@ -184,7 +184,7 @@ impl HealthTracker {
     /// because waking the thread costs more than a check.
     #[must_use]
     pub fn next(&self) -> Moment {
-        let tick = self.table.ticked + TICK;
+        let tick = self.table.agenda.ticked + TICK;
         let backends = self.table.backends.len().min(BATCHED_BACKENDS_MAX);
         let batch = self
             .table

@@ -39,6 +39,8 @@ pub(crate) struct TickAgenda {
     pub(crate) comparisons: BTreeSet<(Moment, GroupSlot)>,
     /// Groups in which a backend has changed since they were last judged.
     pub(crate) unjudged: BTreeSet<GroupSlot>,
+    /// Time of the last tick.
+    pub(crate) ticked: Moment,
 }
 
 #[derive(Default)]
@@ -66,8 +68,6 @@ pub struct TrackedTable {
     pub(crate) agenda: TickAgenda,
     pub(crate) queue: CheckQueue,
     pub(crate) reception: HeartbeatReception,
-    /// Time of the last tick.
-    pub(crate) ticked: Moment,
 }
 
 impl TrackedTable {
@@ -339,7 +339,7 @@ impl TrackedTable {
             }
             let returns = first.map_or(0, |at| unix_millis(self.origin + at));
             compiled.standing.set_returns(Return::Backend, returns);
-            group.judge_panic(counts, self.ticked);
+            group.judge_panic(counts, self.agenda.ticked);
             self.agenda
                 .changing_groups
                 .extend(group.has_left_out().then_some(slot));
@@ -351,7 +351,7 @@ impl TrackedTable {
                 continue;
             }
             for backend in &compiled.backends {
-                self.update(backend.slot, self.ticked, |backend, context| {
+                self.update(backend.slot, self.agenda.ticked, |backend, context| {
                     if let Some(check) = &mut backend.check {
                         check.probe.change_pace(&context.group.pace, context.now);
                     }
@@ -373,7 +373,7 @@ impl TrackedTable {
             }
         }
         for (slot, fails_open) in changed {
-            self.update(slot, self.ticked, |backend, context| {
+            self.update(slot, self.agenda.ticked, |backend, context| {
                 backend.fails_open = fails_open;
                 backend.publish_availability(context);
             });
