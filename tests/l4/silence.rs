@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use socket2::{SockFilter, SockRef};
 
-use crate::support::{Proxy, Settings, Wire, eventually};
+use crate::support::{Proxy, Settings, Wire, eventually, tool};
 
 const KEEPALIVE: &str = "{ idle = '1s', interval = '1s', count = 1 }";
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,14 +41,17 @@ impl Session {
     }
 }
 
-/// Drops every packet for a socket, by a filter whose only instruction is "return 0".
+/// Drops every packet for a socket, by a filter whose only instruction is "return 0". Recent
+/// kernels let only root attach one to a TCP socket.
 fn lose_power(stream: &TcpStream) {
+    tool::needs("root");
     SockRef::from(stream)
         .attach_filter(&[SockFilter::new(6, 0, 0, 0)])
         .unwrap();
 }
 
 #[test]
+#[ignore = "needs root"]
 fn query_to_a_dead_backend_ends_the_session_and_starts_a_check() {
     let mut session = Session::open();
     lose_power(session.backend.stream());
@@ -61,6 +64,7 @@ fn query_to_a_dead_backend_ends_the_session_and_starts_a_check() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn heartbeats_for_a_dead_client_do_not_keep_its_session() {
     let mut session = Session::open();
     lose_power(session.client.stream());
@@ -79,6 +83,7 @@ fn client_may_keep_its_window_closed_for_longer_than_the_keepalive_timeout() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn half_closed_client_keeps_its_session_for_as_long_as_it_exists() {
     const OPEN: &str = "weir_backend_connections";
     let mut session = Session::open();
