@@ -53,12 +53,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, Complaint> {
         millis = number
             .checked_mul(factor)
             .and_then(|part| millis.checked_add(part))
-            .ok_or_else(|| {
-                (
-                    format!("{text:?} is too large"),
-                    "write a smaller value".to_owned(),
-                )
-            })?;
+            .ok_or_else(|| too_large(text))?;
         rest = after;
     }
     if text.is_empty() {
@@ -85,15 +80,18 @@ pub(super) fn size(text: &str) -> Result<u64, Complaint> {
     let factor = SIZE_UNITS
         .iter()
         .find(|(name, _)| *name == unit && after.is_empty());
-    match (number.parse::<u64>(), factor) {
-        (Ok(number), Some((_, factor))) => number.checked_mul(*factor).ok_or_else(|| {
-            (
-                format!("{text:?} is too large"),
-                "write a smaller value".to_owned(),
-            )
-        }),
-        _ => Err(size_rejection(text, number, unit)),
-    }
+    let Some((_, factor)) = factor.filter(|_| !number.is_empty()) else {
+        return Err(size_rejection(text, number, unit));
+    };
+    let number = number.parse::<u64>().ok();
+    number
+        .and_then(|number| number.checked_mul(*factor))
+        .ok_or_else(|| too_large(text))
+}
+
+fn too_large(text: &str) -> Complaint {
+    let fix = "write a smaller value".to_owned();
+    (format!("{text:?} is too large"), fix)
 }
 
 /// Formats a size in the largest binary unit that represents it exactly.
@@ -220,6 +218,8 @@ mod tests {
             "1KiB1B",
             "1 KiB",
             "99999999999999999999B",
+            "99999999999999999999KiB",
+            "99999999999999999999k",
         ] {
             assert!(size(text).is_err(), "{text:?}");
         }
