@@ -168,7 +168,7 @@ pub(super) fn with_states(document: &Document, states: &BackendStates) -> Docume
 }
 
 /// Returns `next` with the backends that commands have added since the file `before`, in groups
-/// where they have also taken out all backends of `file`. Undoing only the first would be an outage.
+/// where they have also taken out all backends of `file`. Otherwise those would have none.
 pub(super) fn with_replacements(
     mut next: Document,
     served: &Document,
