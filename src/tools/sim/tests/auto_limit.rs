@@ -108,7 +108,7 @@ const INCIDENTS: [(&str, f64, f64); 29] = [
     ("hung-url", 100.0, 100.0),
     ("hung-url-slow-pages", 96.0, 96.0),
     ("abandoned-polls", 100.0, 100.0),
-    ("misled-by-losses", 87.0, 95.0),
+    ("misled-by-losses", 91.0, 95.0),
     ("misled-by-one-client", 84.0, 92.0),
     ("misled-by-delay", 51.0, 65.0),
     ("misled-by-polls", 32.0, 30.0),

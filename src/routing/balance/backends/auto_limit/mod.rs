@@ -36,7 +36,7 @@ use crate::table::{Backend, Group};
 const PATIENCE_MIN: Duration = Duration::from_millis(500);
 
 /// A shorter time without a response may be chance, however soon clients give up.
-const SILENCE_MICROS_MIN: u64 = 1_000_000;
+const SILENCE_MICROS_MIN: u64 = 2_000_000;
 
 /// How long after their last slow response backends still count as slow but not full.
 const SLOW_MEMORY: Duration = Duration::from_secs(60);
@@ -316,10 +316,8 @@ impl AutoLimit {
             (4 * usual).clamp(LATE_MIN, PATIENCE_MIN).max(usual)
         });
         // Type-ahead looks like short deadlines, except that other requests get responses.
-        let may_be_typing = took < PATIENCE_MIN
-            && !group
-                .history
-                .is_silent_for(2 * SILENCE_MICROS_MIN, now_micros);
+        let may_be_typing =
+            took < PATIENCE_MIN && !group.history.is_silent_for(SILENCE_MICROS_MIN, now_micros);
         // A client may leave before even free backends could have served a later request.
         let late_micros = usual.map_or(0, |usual| 4 * usual.as_micros() as u64);
         let period = micros.max(late_micros).max(SILENCE_MICROS_MIN);
