@@ -77,16 +77,14 @@ pub fn duration_text(duration: &Duration) -> String {
 /// Parses a number and a unit: "16KiB", "10MB".
 pub(super) fn size(text: &str) -> Result<u64, Complaint> {
     let (number, unit, after) = split(text);
-    let factor = SIZE_UNITS
-        .iter()
-        .find(|(name, _)| *name == unit && after.is_empty());
-    let Some((_, factor)) = factor.filter(|_| !number.is_empty()) else {
-        return Err(size_rejection(text, number, unit));
-    };
-    let number = number.parse::<u64>().ok();
-    number
-        .and_then(|number| number.checked_mul(*factor))
-        .ok_or_else(|| too_large(text))
+    let factor = SIZE_UNITS.iter().find(|(name, _)| *name == unit);
+    match factor {
+        Some((_, factor)) if !number.is_empty() && after.is_empty() => {
+            let number = number.parse::<u64>().map_err(|_| too_large(text))?;
+            number.checked_mul(*factor).ok_or_else(|| too_large(text))
+        }
+        _ => Err(size_rejection(text, number, unit)),
+    }
 }
 
 fn too_large(text: &str) -> Complaint {

@@ -177,7 +177,9 @@ pub(super) fn with_replacements(
 ) -> Document {
     let is_ready = |backend: &Section| {
         backend.get("state").is_none_or(|state| state == "ready")
-            && backend.get(HEALTH_KEY).is_none_or(|it| it != "failed")
+            && backend
+                .get(HEALTH_KEY)
+                .is_none_or(|health| health != "failed")
     };
     let has_ready = |document: &Document, backends: &Family| {
         let members = document.members(backends);

@@ -71,7 +71,7 @@ pub(crate) struct Changes {
     pub(crate) queue: ChangeQueue,
     /// [`EVALUATION_MAX`], except in tests.
     pub(crate) evaluation_max: Duration,
-    /// How long a backend stays in use for workers that serve an older table.
+    /// The maximum time that a backend stays in use for workers with an older table.
     pub(crate) adoption_max: Duration,
     pub(crate) lookups: Lookups,
     pub(crate) file: ReloadedFile,

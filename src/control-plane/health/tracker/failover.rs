@@ -102,8 +102,8 @@ impl Failovers {
                 continue;
             }
             // Half of a change must not begin a switch.
-            let is_changing = || group.backends.iter().any(|it| table.is_leaving(it.slot));
-            if state != FailoverState::Undecided && is_changing() {
+            let mut slots = group.backends.iter().map(|backend| backend.slot);
+            if state != FailoverState::Undecided && slots.any(|slot| table.is_leaving(slot)) {
                 continue;
             }
             let awaits_majority = match state {

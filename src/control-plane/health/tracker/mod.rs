@@ -427,7 +427,9 @@ impl HealthTracker {
         now: Moment,
     ) {
         let named = self.table.named(Some(group), id);
-        let slots: Vec<_> = named.map(|it| (it.entry.group, it.entry.slot)).collect();
+        let slots: Vec<_> = named
+            .map(|backend| (backend.entry.group, backend.entry.slot))
+            .collect();
         for (group, slot) in slots {
             self.table.restated.insert(group);
             let configured = self.table.defer_withdrawal(slot, configured.clone());
@@ -444,7 +446,7 @@ impl HealthTracker {
         !self.table.withdrawals.is_empty()
     }
 
-    /// Applies the declared states that take backends out. Such a state holds for all tables at
+    /// Applies the declared states that take backends out. Such a state affects all tables at
     /// once, so call this when no worker has a table that lacks the replacements.
     pub fn withdraw(&mut self, now: Moment) {
         for (slot, configured) in std::mem::take(&mut self.table.withdrawals) {
