@@ -538,6 +538,12 @@ impl Document {
         self.pass_on_handovers(next, file)
     }
 
+    /// Returns this document with the backends of `served` that replace all those of `file`.
+    #[must_use]
+    pub fn with_replacements(self, served: &Document, file: &Document) -> Document {
+        merge::with_replacements(self, served, file, file)
+    }
+
     /// Returns this file with the entries and handovers that its shard rules have in `served`.
     #[must_use]
     pub fn with_shard_keys(&self, served: &Document) -> Document {

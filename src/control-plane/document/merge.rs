@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::acme_records::{ORDER_KEYS, differ_in_order_state, keep_account};
 use super::difference::changed_keys;
-use super::renames::{PREVIOUS_NAMES_KEY, Renames};
+use super::renames::{PREVIOUS_NAMES_KEY, Renames, backend_address};
 use super::{DRAIN_KEYS, Document, Entry, Family, HEALTH_KEY, ObjectPath, Section, Split, unnamed};
 use crate::shards::kept_entries;
 
@@ -175,30 +175,42 @@ pub(super) fn with_replacements(
     before: &Document,
     file: &Document,
 ) -> Document {
-    let is_ready = |backend: &Section| {
-        backend.get("state").is_none_or(|state| state == "ready")
-            && backend
-                .get(HEALTH_KEY)
-                .is_none_or(|health| health != "failed")
-    };
-    let has_ready = |document: &Document, backends: &Family| {
-        let members = document.members(backends);
-        let mut values = members.iter().filter_map(|path| document.value(path));
-        values.any(is_ready)
-    };
+    let renames = Renames::between(served, &next);
+    let on_trial = next.on_trial();
     let mut is_emptied = BTreeMap::new();
     for (path, old, now) in served.differences_from(before) {
-        if let (ObjectPath::Backend { .. }, None, Some(added)) = (path, old, now)
-            && is_ready(&added.value)
-            && !next.contains(path)
-            && *is_emptied
-                .entry(path.family())
-                .or_insert_with_key(|group| has_ready(file, group) && !has_ready(&next, group))
+        let (ObjectPath::Backend { .. }, None, Some(added)) = (path, old, now) else {
+            continue;
+        };
+        let path = renames.in_renamed_group(path);
+        let group = path.family();
+        let needs_replacement = *is_emptied.entry(path.family()).or_insert_with(|| {
+            let mut versions = std::iter::once(&next).chain(&on_trial);
+            has_ready(file, &group) && versions.any(|version| !has_ready(version, &group))
+        });
+        if needs_replacement
+            && is_ready(added)
+            && !next.contains(&path)
+            && file
+                .family_entries(&group)
+                .all(|(_, listed)| backend_address(listed) != backend_address(added))
         {
-            next.insert(path.clone(), Arc::clone(added));
+            next.insert(path, Arc::clone(added));
         }
     }
     next
+}
+
+fn has_ready(document: &Document, backends: &Family) -> bool {
+    let mut entries = document.family_entries(backends);
+    entries.any(|(_, backend)| is_ready(backend))
+}
+
+fn is_ready(backend: &Entry) -> bool {
+    let get = |key| backend.value.get(key);
+    get("state").is_none_or(|state| state == "ready")
+        && get("weight").is_none_or(|weight| weight != 0)
+        && get(HEALTH_KEY).is_none_or(|health| health != "failed")
 }
 
 pub(super) fn undone_by(document: &Document, next: &Document, file: &Document) -> Vec<ObjectPath> {
@@ -533,6 +545,40 @@ mod tests {
                 .reloaded(&first, &edited)
                 .contains(&new.parse().unwrap())
         );
+    }
+
+    #[test]
+    fn replacement_follows_a_rename_and_gives_way_to_its_address_in_the_file() {
+        let with = |name: &str, more: &str| {
+            format!(
+                "[[listener]]\nname = \"web\"\naddress = \"127.0.0.1:80\"\n\
+                 [[site]]\nname = \"s\"\ngroup = \"{name}\"\n[[group]]\nname = \"{name}\"\n\
+                 [[group.backend]]\nid = \"old\"\naddress = \"127.0.0.1:8\"\n{more}"
+            )
+        };
+        let first = file(&with("app", ""));
+        let added = r#"{"address": "127.0.0.1:10"}"#;
+        let served = put(&first, "groups/app/backends/new", added);
+        let path = "groups/app/backends/old".parse().unwrap();
+        let value = Section::from_iter([("state".to_owned(), "drain".into())]);
+        let served = change(&served, Operation::Patch { path, value });
+        let unused = "[[group.backend]]\naddress = \"127.0.0.1:9\"\nweight = 0";
+        let listed = "[[group.backend]]\naddress = \"127.0.0.1:10\"\nstate = \"maint\"";
+        for (name, more, stays) in [
+            ("shop", "", true),
+            ("app", unused, true),
+            ("app", listed, false),
+        ] {
+            let edited = split(&with(name, more)).unwrap();
+            let new = format!("groups/{name}/backends/new").parse().unwrap();
+            for next in [
+                served.reloaded(&first, &edited),
+                served.upgraded(&first, &edited.document),
+            ] {
+                assert!(validate(&Section::new(), &next).is_ok(), "{more}");
+                assert_eq!(next.contains(&new), stays, "{name}: {more}");
+            }
+        }
     }
 
     #[test]

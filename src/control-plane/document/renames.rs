@@ -93,6 +93,17 @@ impl Renames {
         renamed.get(path).unwrap_or(path)
     }
 
+    /// Returns the path of a backend after the change, also if the change leaves it out.
+    pub(super) fn in_renamed_group(&self, backend: &ObjectPath) -> ObjectPath {
+        let renamed = backend.parent().and_then(|old| self.destinations.get(&old));
+        match (renamed, backend.name()) {
+            (Some(ObjectPath::Group(new)), Some(id)) => {
+                Family::Backends(Arc::clone(new)).member(id)
+            }
+            _ => backend.clone(),
+        }
+    }
+
     /// Returns the name that a shard rule has after the change.
     pub(super) fn rule_name(&self, name: &Arc<str>) -> Arc<str> {
         let renamed = self.destinations.get(&ObjectPath::Shard(Arc::clone(name)));
@@ -227,7 +238,7 @@ fn same_backends(
         .collect()
 }
 
-fn backend_address(backend: &Entry) -> Option<&Value> {
+pub(super) fn backend_address(backend: &Entry) -> Option<&Value> {
     let keys = &backend.value;
     keys.get("address").or_else(|| keys.get("srv"))
 }

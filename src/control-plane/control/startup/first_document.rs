@@ -203,7 +203,7 @@ fn with_states(
                  them; weir ctl apply --prune replaces them"
             );
         }
-        restored = kept;
+        restored = kept.with_replacements(served, document);
     }
     let Err(errors) = validate(process, &restored) else {
         return Ok(restored);

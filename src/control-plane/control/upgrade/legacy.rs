@@ -1,6 +1,6 @@
-//! Recovers what weir 0.9.0 does not hand over: its hash seed, the path of its store, and the shard
-//! keys that commands have moved. They are in its export, which it still serves while it rejects
-//! changes.
+//! Recovers what weir 0.9.0 does not hand over: its hash seed, the path of its store, the shard
+//! keys that commands have moved, and the backends that replace drained ones. They are in its
+//! export, which it still serves while it rejects changes.
 
 use std::io;
 use std::path::{Path, PathBuf, absolute};
@@ -22,7 +22,7 @@ impl InheritedState {
         }
         let is_needed = match &config.store {
             Some(store) => !self.has_served(&store.path),
-            None => !config.shards.is_empty(),
+            None => !config.shards.is_empty() || !self.state.states.is_empty(),
         };
         if !is_needed {
             return;
@@ -41,8 +41,9 @@ impl InheritedState {
             }
             Err(error) => {
                 tracing::warn!(
-                    "cannot export the configuration of the old process, so shard keys that were \
-                     moved by command may return to their groups in the file: {error}"
+                    "cannot export the configuration of the old process, so backends that were \
+                     added by command are lost, and shard keys that were moved by command may \
+                     return to their groups in the file: {error}"
                 );
                 self.state.recovered = Some(self.with_pinned_keys(file));
             }
