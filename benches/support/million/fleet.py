@@ -205,7 +205,7 @@ address = "127.0.0.1:{port}"
 protocol = "{protocol}"
 backlog = 65535
 timeouts = {{ idle = "1h"{head} }}
-[[site]]
+{site}
 group = "g"
 [[group]]
 name = "g"
@@ -286,8 +286,8 @@ def filled(text, **words):
 
 
 CONFIGURATIONS = {
-    ("weir", "tcp"): filled(WEIR, protocol="tcp", head=""),
-    ("weir", "http"): filled(WEIR, protocol="http", head=', head = "1h"'),
+    ("weir", "tcp"): filled(WEIR, protocol="tcp", head="", site=""),
+    ("weir", "http"): filled(WEIR, protocol="http", head=', head = "1h"', site="[[site]]"),
     ("haproxy", "tcp"): filled(HAPROXY, mode="tcp"),
     ("haproxy", "http"): filled(HAPROXY, mode="http"),
     ("nginx", "tcp"): NGINX_TCP,
