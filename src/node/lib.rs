@@ -36,7 +36,7 @@ use weir_control::process::signals::ControlSignal;
 use weir_control::startup::bootstrap::{self, InitialConfig, InitialConfigError};
 use weir_control::startup::setup::{ControlSetup, ExitOutcome, ReadyNode};
 use weir_control::startup::{first_document, named_files};
-use weir_control::upgrade::{self, HandedState, TakeoverClaim, TakeoverError};
+use weir_control::upgrade::{self, HandedState, Launcher, TakeoverClaim, TakeoverError};
 use weir_document::Split;
 use weir_host::admin_paths;
 use weir_host::config_file;
@@ -635,6 +635,8 @@ fn serve(
     let pid = std::process::id();
     let pinned = Vec::from_iter(cpus.iter().flatten());
     tracing::info!(pid, workers = cpus.len(), cpus = ?pinned, "started");
+    // An upgrade would start a second demonstration, or lack the objects from Kubernetes.
+    let can_upgrade = setting.on_ready.is_none();
     let setup = ControlSetup {
         initial,
         config_path: setting.config_path,
@@ -647,8 +649,7 @@ fn serve(
         access_log: Some(logs.handle),
         collecting: logs.collecting,
         claim: setting.claim,
-        // An upgrade would start a second demonstration, or lack the objects from Kubernetes.
-        upgrades: setting.on_ready.is_none(),
+        launcher: can_upgrade.then(Launcher::start).transpose()?,
         on_ready: setting.on_ready,
         signals: setting.orders.is_none(),
         orders: setting.orders,

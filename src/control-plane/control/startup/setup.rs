@@ -28,7 +28,7 @@ use crate::interfaces::collector::SpanExporter;
 use crate::process::signals::ControlSignal;
 use crate::startup::bootstrap::InitialConfig;
 use crate::startup::starting;
-use crate::upgrade::TakeoverClaim;
+use crate::upgrade::{Launcher, TakeoverClaim};
 
 /// Maximum number of threads for blocking work: one for each concurrent DNS lookup, and 5 for the
 /// store, the validation of its revisions, the addresses of other nodes, and sending counters to a
@@ -61,8 +61,8 @@ pub struct ControlSetup {
     pub on_ready: Option<Box<dyn FnOnce(ReadyNode)>>,
     /// The sockets and state taken over from another process.
     pub claim: Option<TakeoverClaim>,
-    /// True if SIGUSR2 may start another process that takes over from this one.
-    pub upgrades: bool,
+    /// Starts the process that takes over after SIGUSR2; `None` if that is not allowed.
+    pub launcher: Option<Launcher>,
     /// True if this process handles signals and reports its status to its supervisor.
     pub signals: bool,
     /// Signals from a channel, for tests and embedding.

@@ -80,7 +80,7 @@ pub(crate) async fn start(
     let services = parts
         .open_services(&mut setup, &mut handed, open_admin)
         .await?;
-    let mut upgrade = UpgradeState::new(setup.upgrades, claim, &handed.state);
+    let mut upgrade = UpgradeState::new(setup.launcher, claim, &handed.state);
     upgrade.open_socket(&setup.initial.config, handed.socket.take())?;
     let (link, to_supervisor) = supervision::link(upgrade.mode(), setup.initial.config.clone());
     let initial = setup.initial;

@@ -150,7 +150,7 @@ pub(crate) fn setup(
         collecting: None,
         on_ready: None,
         claim: None,
-        upgrades: false,
+        launcher: None,
         signals: false,
         orders: None,
     };
@@ -188,7 +188,7 @@ fn start(habit: WorkerBehaviour, text: &str) -> Node {
             collecting: None,
             on_ready: Some(Box::new(move |ready| told.send(ready).unwrap())),
             claim: None,
-            upgrades: false,
+            launcher: None,
             signals: false,
             orders: Some(receiver),
         };

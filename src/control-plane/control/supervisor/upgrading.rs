@@ -28,8 +28,8 @@ use crate::process::container;
 use crate::process::signals::ControlSignal;
 use crate::tables::publisher::PublishProgress;
 use crate::upgrade::{
-    self, HandedState, Handoff, NewProcess, TakeoverClaim, UnsavedChanges, UpgradeChannel,
-    UpgradeOutbox, UpgradeSocket, UpgradeStep, conclude, spawn,
+    self, HandedState, Handoff, Launcher, NewProcess, TakeoverClaim, UnsavedChanges,
+    UpgradeChannel, UpgradeOutbox, UpgradeSocket, UpgradeStep, conclude,
 };
 
 /// Maximum number of queued steps.
@@ -46,8 +46,8 @@ const LAST_REPORT_WITHIN: Duration = Duration::from_millis(100);
 
 /// The state of a handover or takeover.
 pub(crate) struct UpgradeState {
-    /// True if a signal may start another process.
-    allowed: bool,
+    /// `None` if no signal may start another process.
+    launcher: Option<Launcher>,
     sender: mpsc::Sender<UpgradeStep>,
     steps: mpsc::Receiver<UpgradeStep>,
     /// The socket through which another process can start a takeover.
@@ -102,13 +102,13 @@ impl Successor {
 
 impl UpgradeState {
     pub(crate) fn new(
-        allowed: bool,
+        launcher: Option<Launcher>,
         claim: Option<TakeoverClaim>,
         before: &HandedState,
     ) -> UpgradeState {
         let (sender, steps) = mpsc::channel(STEPS_MAX);
         UpgradeState {
-            allowed,
+            launcher,
             sender,
             steps,
             socket: None,
@@ -202,10 +202,10 @@ impl UpgradeState {
 impl Supervisor {
     /// Starts a new weir process, to hand everything over to it.
     pub(super) fn upgrade(&mut self) {
-        if !self.upgrade.allowed {
+        let Some(launcher) = &self.upgrade.launcher else {
             tracing::warn!("this process cannot be upgraded in place");
             return;
-        }
+        };
         if self.is_busy() {
             tracing::warn!("upgrade ignored: the process is starting, stopping or being upgraded");
             return;
@@ -213,7 +213,7 @@ impl Supervisor {
         if container::ends_with_this_process() {
             return self.upgrade_failed(container::NO_UPGRADE);
         }
-        match spawn() {
+        match launcher.launch() {
             Ok((child, line)) => {
                 tracing::info!(
                     pid = child.id(),

@@ -27,6 +27,7 @@
 //! cannot use the store sends `Keep` itself, so that the old one can log the reason.
 
 mod channel;
+mod launcher;
 mod legacy;
 mod outbox;
 mod predecessor;
@@ -41,12 +42,13 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
 pub use channel::UpgradeChannel;
+pub use launcher::Launcher;
 pub use outbox::UpgradeOutbox;
 pub use predecessor::{Handoff, NewProcess, UpgradeStep, give};
 pub use protocol::{FollowedConfig, HandedState};
 pub use successor::{TakeoverClaim, TakeoverError, claim, conclude};
 pub use unsaved::UnsavedChanges;
-pub use upgrade_socket::{UpgradeSocket, spawn};
+pub use upgrade_socket::UpgradeSocket;
 use weir_base::address::Address;
 
 /// The sockets and state that a process takes over.

@@ -14,10 +14,11 @@ use weir_cluster::UPGRADE_FORMATS;
 
 use super::InheritedState;
 use super::channel::UpgradeChannel;
+use super::launcher::{STDIN, VARIABLE};
 use super::outbox::UpgradeOutbox;
 use super::predecessor::UpgradeStep;
 use super::protocol::{HandedState, SocketId, UpgradeMessage};
-use super::upgrade_socket::{STDIN, VARIABLE, check_peer};
+use super::upgrade_socket::check_peer;
 use crate::cluster::{HandedLimits, LimitSharing};
 
 /// A channel to the old process, and what that process has handed over.

@@ -1,57 +1,19 @@
-//! Connects two processes for an upgrade: a child is started, or a process connects to the upgrade
-//! socket.
+//! The socket to which a process connects that was started with `--takeover`.
 
-use std::ffi::OsString;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::geteuid;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use weir_runtime::cpu::control_cpu;
-use weir_runtime::process::user::Permission;
 
 use super::channel::UpgradeChannel;
 use super::predecessor::UpgradeStep;
 use crate::interfaces::private_socket;
-
-/// The environment variable that declares standard input to be the channel.
-pub(super) const VARIABLE: &str = "WEIR_TAKEOVER";
-
-/// The value of [`VARIABLE`] if standard input is the channel.
-pub(super) const STDIN: &str = "stdin";
-
-/// The variable with the id of the process that a supervisor expects keep-alives from. It is
-/// removed from the environment of the new process, which has another id.
-const WATCHDOG_PID: &str = "WATCHDOG_PID";
-
-/// Starts the program again with the same arguments. The executable is looked up by the name in the
-/// first argument, so that a replaced file or link takes effect.
-///
-/// # Errors
-/// If it cannot be started.
-pub fn spawn() -> io::Result<(Child, UpgradeChannel)> {
-    let mut words = std::env::args_os();
-    let program: OsString = words.next().unwrap_or_else(|| "weir".into());
-    let (ours, theirs) = UnixStream::pair()?;
-    let mut command = Command::new(&program);
-    command
-        .args(words)
-        .env(VARIABLE, STDIN)
-        .env_remove(WATCHDOG_PID)
-        .stdin(Stdio::from(OwnedFd::from(theirs)));
-    let child = control_cpu::unpinned(|| command.spawn()).map_err(|error| {
-        let error = Permission::Execute.explain(error);
-        let text = format!("{} cannot be started: {error}", program.display());
-        io::Error::new(error.kind(), text)
-    })?;
-    Ok((child, UpgradeChannel::new(ours)))
-}
 
 /// The unix socket at which another process may take over.
 pub struct UpgradeSocket {
@@ -143,6 +105,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
     use std::os::unix::net::UnixListener;
     use std::os::unix::process::CommandExt as _;
+    use std::process::{Child, Command, Stdio};
     use std::time::Duration;
 
     use super::super::{TakeoverError, claim};
