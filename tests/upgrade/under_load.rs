@@ -102,7 +102,9 @@ fn upgrades_succeed_while_another_node_changes_the_store() {
     let upstream = upstream();
     let etcd = Etcd::start(1);
     let settings = Settings::http_to(&[&upstream]).with("share_port", "true");
-    let settings = settings.section(&etcd.section());
+    // A line for each change would bury the reason for a failure.
+    let quiet = settings.section("[log]\nlevel = 'warn'");
+    let settings = quiet.section(&etcd.section());
     let (other, mut proxy) = (settings.start(), Nodes::beside(&settings).start());
     let stop = AtomicBool::new(false);
     scope(|scope| {

@@ -4,9 +4,15 @@
 //! or written, so that the next process of the node can open it.
 
 use std::path::Path;
+use std::time::Duration;
 
 use super::embedded::CopyOrigin;
 use super::{Content, Embedded, StoreError};
+
+/// Maximum time for which a starting process waits for the copy. In an upgrade, the old process may
+/// be writing it, which takes as long as the disk needs. A write that fails is tried again later,
+/// but a failed read ends the upgrade.
+const READ_WITHIN: Duration = Duration::from_secs(20);
 
 /// The content of a local copy.
 #[derive(Debug)]
@@ -31,7 +37,7 @@ pub(super) fn read(path: &Path) -> Result<Option<Copied>, StoreError> {
 }
 
 fn read_existing(path: &Path) -> Result<Option<Copied>, StoreError> {
-    let embedded = Embedded::open(path)?;
+    let embedded = Embedded::open_within(path, READ_WITHIN)?;
     let content = embedded.read_all()?;
     match embedded.origin()? {
         Some(origin) => Ok(Some(Copied {
@@ -54,7 +60,7 @@ pub(super) fn read_local_store(path: &Path) -> Result<Option<Content>, StoreErro
     if !path.exists() {
         return Ok(None);
     }
-    let embedded = Embedded::open(path)?;
+    let embedded = Embedded::open_within(path, READ_WITHIN)?;
     if embedded.origin()?.is_some() {
         return Ok(None);
     }
@@ -135,19 +141,19 @@ mod tests {
         };
         write(&path, origin, &content, None, None).unwrap();
         std::thread::scope(|scope| {
-            for _ in 0..2 {
+            let keep_open = |millis| {
                 let open = Embedded::open(&path).unwrap();
                 scope.spawn(move || {
-                    std::thread::sleep(std::time::Duration::from_millis(50));
+                    std::thread::sleep(Duration::from_millis(millis));
                     drop(open);
                 });
-                assert!(read(&path).unwrap().is_some());
-            }
-            let open = Embedded::open(&path).unwrap();
-            scope.spawn(move || {
-                std::thread::sleep(std::time::Duration::from_millis(50));
-                drop(open);
-            });
+            };
+            // As long as a write takes on a disk that stalls.
+            keep_open(1200);
+            assert_eq!(read_local_store(&path), Ok(None));
+            keep_open(1200);
+            assert!(read(&path).unwrap().is_some());
+            keep_open(50);
             write(&path, origin, &content, None, None).unwrap();
         });
     }

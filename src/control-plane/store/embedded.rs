@@ -79,7 +79,12 @@ impl Embedded {
     /// # Errors
     /// If the file cannot be opened or created, is not a store, or another process keeps it open.
     pub fn open(path: &Path) -> Result<Embedded, StoreError> {
-        let deadline = Instant::now() + FREE_WITHIN;
+        Embedded::open_within(path, FREE_WITHIN)
+    }
+
+    /// Like [`Embedded::open`], but waits up to `limit` for another process to close the file.
+    pub(super) fn open_within(path: &Path, limit: Duration) -> Result<Embedded, StoreError> {
+        let deadline = Instant::now() + limit;
         loop {
             match Embedded::try_open(path) {
                 Err(StoreError::Busy) if Instant::now() < deadline => sleep(TRY_EVERY),
