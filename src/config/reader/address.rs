@@ -68,6 +68,20 @@ strings! {
     Network: network, Network::to_string, Network { address: IpAddr::from([0; 4]), bits: 32 };
 }
 
+impl BackendAddress {
+    /// Parses the value of the key `address`.
+    #[must_use]
+    pub fn parse_host(text: &str) -> Option<BackendAddress> {
+        backend(text).ok().map(BackendAddress::Host)
+    }
+
+    /// Parses the value of the key `srv`.
+    #[must_use]
+    pub fn parse_service(text: &str) -> Option<BackendAddress> {
+        service(text).ok().map(BackendAddress::Service)
+    }
+}
+
 impl HttpUrl {
     /// Returns `None` unless the string is a URL with a host and a path. Only one with `https` may
     /// omit the port.

@@ -10,9 +10,11 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use weir_config::BackendAddress;
+
 use super::acme_records::{ORDER_KEYS, differ_in_order_state, keep_account};
 use super::difference::changed_keys;
-use super::renames::{PREVIOUS_NAMES_KEY, Renames, backend_address};
+use super::renames::{PREVIOUS_NAMES_KEY, Renames};
 use super::{DRAIN_KEYS, Document, Entry, Family, HEALTH_KEY, ObjectPath, Section, Split, unnamed};
 use crate::shards::kept_entries;
 
@@ -177,28 +179,38 @@ pub(super) fn with_replacements(
 ) -> Document {
     let renames = Renames::between(served, &next);
     let on_trial = next.on_trial();
-    let mut is_emptied = BTreeMap::new();
+    // For each group that has no ready backend left, the addresses that the file lists.
+    let mut emptied = BTreeMap::new();
     for (path, old, now) in served.differences_from(before) {
         let (ObjectPath::Backend { .. }, None, Some(added)) = (path, old, now) else {
             continue;
         };
         let path = renames.in_renamed_group(path);
         let group = path.family();
-        let needs_replacement = *is_emptied.entry(path.family()).or_insert_with(|| {
+        let listed = emptied.entry(path.family()).or_insert_with(|| {
             let mut versions = std::iter::once(&next).chain(&on_trial);
-            has_ready(file, &group) && versions.any(|version| !has_ready(version, &group))
+            let is_emptied =
+                has_ready(file, &group) && versions.any(|version| !has_ready(version, &group));
+            let backends = file.family_entries(&group);
+            is_emptied.then(|| Vec::from_iter(backends.map(|(_, it)| parsed_address(it))))
         });
-        if needs_replacement
+        if let Some(listed) = listed
             && is_ready(added)
             && !next.contains(&path)
-            && file
-                .family_entries(&group)
-                .all(|(_, listed)| backend_address(listed) != backend_address(added))
+            && !listed.contains(&parsed_address(added))
         {
             next.insert(path, Arc::clone(added));
         }
     }
     next
+}
+
+/// Returns the address as validation compares it, however it is spelled.
+fn parsed_address(backend: &Entry) -> Option<BackendAddress> {
+    match backend.value.get("address") {
+        Some(address) => BackendAddress::parse_host(address.as_str()?),
+        None => BackendAddress::parse_service(backend.value.get("srv")?.as_str()?),
+    }
 }
 
 fn has_ready(document: &Document, backends: &Family) -> bool {
@@ -557,13 +569,13 @@ mod tests {
             )
         };
         let first = file(&with("app", ""));
-        let added = r#"{"address": "127.0.0.1:10"}"#;
+        let added = r#"{"address": "LocalHost:10"}"#;
         let served = put(&first, "groups/app/backends/new", added);
         let path = "groups/app/backends/old".parse().unwrap();
         let value = Section::from_iter([("state".to_owned(), "drain".into())]);
         let served = change(&served, Operation::Patch { path, value });
         let unused = "[[group.backend]]\naddress = \"127.0.0.1:9\"\nweight = 0";
-        let listed = "[[group.backend]]\naddress = \"127.0.0.1:10\"\nstate = \"maint\"";
+        let listed = "[[group.backend]]\naddress = \"localhost:10\"\nstate = \"maint\"";
         for (name, more, stays) in [
             ("shop", "", true),
             ("app", unused, true),

@@ -238,7 +238,7 @@ fn same_backends(
         .collect()
 }
 
-pub(super) fn backend_address(backend: &Entry) -> Option<&Value> {
+fn backend_address(backend: &Entry) -> Option<&Value> {
     let keys = &backend.value;
     keys.get("address").or_else(|| keys.get("srv"))
 }

@@ -203,7 +203,13 @@ fn with_states(
                  them; weir ctl apply --prune replaces them"
             );
         }
-        restored = kept.with_replacements(served, document);
+        restored = kept.clone().with_replacements(served, document);
+        if let Some(backends) = listed(restored.changed_paths(&kept)) {
+            tracing::warn!(
+                "keeping {backends}, which the file does not list: the other backends of the group \
+                 get no traffic"
+            );
+        }
     }
     let Err(errors) = validate(process, &restored) else {
         return Ok(restored);

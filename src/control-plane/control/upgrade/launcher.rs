@@ -1,7 +1,7 @@
 //! Starts the new process of an upgrade.
 //!
 //! A process inherits the priority of the thread that starts it, and needs a privilege to raise it.
-//! The control thread has a lower one than workers should have, so it leaves this to another thread.
+//! The priority of the control thread is too low for workers, so another thread does this.
 
 use std::ffi::OsString;
 use std::io;

@@ -191,6 +191,19 @@ fn backend_added_to_a_group_that_the_trial_removes_goes_with_it() {
 }
 
 #[test]
+fn reload_keeps_the_replacement_of_backends_whose_drain_is_on_trial() {
+    let b3 = "groups/blue/backends/b3";
+    let added = change(&current(), b3, json!({"address": "127.0.0.1:9"})).unwrap();
+    let drained = ["b1", "b2"].iter().fold(added.clone(), |document, id| {
+        let path = format!("groups/blue/backends/{id}");
+        change(&document, &path, json!({"state": "drain"})).unwrap()
+    });
+    let running = added.with_trial(&drained, TERMS, NOW).unwrap();
+    let reloaded = running.reloaded(&current(), &split(FILE).unwrap());
+    assert!(ended(&reloaded, TrialResult::Accepted).contains(&b3.parse().unwrap()));
+}
+
+#[test]
 fn changes_of_objects_on_trial_are_rejected_with_its_end() {
     let running = tried("sites/shop/routes/api", json!({"group": "blue"}));
     for path in ["sites/shop/routes/api", "sites/shop/routes/new"] {

@@ -36,7 +36,7 @@ pub fn unpinned<T>(start: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     sched_setaffinity(None, all)?;
     let started = start();
     if let Err(error) = sched_setaffinity(None, &pinned) {
-        tracing::warn!(%error, "the control thread cannot return to control_cpu");
+        tracing::warn!(%error, "a thread cannot return to control_cpu");
     }
     started
 }

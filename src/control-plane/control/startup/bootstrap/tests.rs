@@ -382,6 +382,24 @@ async fn upgrade_from_0_9_takes_pinned_keys_from_its_export_or_else_from_its_sta
 }
 
 #[tokio::test]
+async fn upgrade_from_0_9_keeps_the_backend_that_replaces_a_drained_one() {
+    let text = FILE.replace("backends = [\"127.0.0.1:9\"]", "[[group.backend]]");
+    let text = format!("{text}address = '127.0.0.1:9'\n");
+    let export = format!("{text}state = 'drain'\n[[group.backend]]\naddress = '127.0.0.1:10'\n");
+    let file = split(&text).unwrap().document;
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("admin.sock");
+    serve_once(&path, &export, export.len());
+    let mut handed = InheritedState::default();
+    handed.state.pid = 1;
+    handed.state.states = split(&export).unwrap().document.states_since(&file);
+    handed.admin_unix = Some((path, tempfile::tempfile().unwrap().into()));
+    handed.recover_missing(&file, &weir_config::load(&text, "weir.toml").unwrap());
+    let next = initial_after(&text, &handed.state).await.unwrap();
+    assert_eq!(next.config.groups[0].backends.len(), 2);
+}
+
+#[tokio::test]
 async fn upgrade_to_a_filled_store_is_rejected_unless_it_equals_the_previous_one() {
     let folder = tempfile::tempdir().unwrap();
     let text = |name: &str, retries: u8| {
