@@ -122,7 +122,7 @@ impl fmt::Display for Growth {
         };
         writeln!(
             out,
-            "second half, medians of its first and last third{remark}:"
+            "second half, tenth percentiles of its first and last third{remark}:"
         )?;
         for (node, readings) in self.nodes.iter().enumerate() {
             let memory = early_and_late(&readings.memory);
@@ -141,18 +141,17 @@ impl fmt::Display for Growth {
     }
 }
 
-/// Returns the medians of the first and of the last third.
+/// Returns the tenth percentiles of the first and of the last third. A leak raises the lowest
+/// readings too. The median depends on where a third begins: whenever all backends hang, some 50
+/// connections are opened, and then stay in the pool for a minute.
 fn early_and_late(values: &[u64]) -> (u64, u64) {
     let third = values.len().div_ceil(3);
-    let median = |part: &[u64]| {
+    let low = |part: &[u64]| {
         let mut sorted = part.to_vec();
         sorted.sort_unstable();
-        sorted[third / 2]
+        sorted[third / 10]
     };
-    (
-        median(&values[..third]),
-        median(&values[values.len() - third..]),
-    )
+    (low(&values[..third]), low(&values[values.len() - third..]))
 }
 
 #[test]
@@ -171,6 +170,8 @@ fn steady_growth_is_a_leak_and_a_spike_is_not() {
     };
     let spike = |round| if round == 299 { 1 << 30 } else { 20 << 20 };
     assert_eq!(leaks(spike, |round| 80 + round % 9), 0);
+    let bursts = |round| if round % 60 < 30 { 95 } else { 150 };
+    assert_eq!(leaks(|_| 20 << 20, bursts), 0);
     assert_eq!(leaks(|round| (20 << 20) + round * 16_384, |_| 80), 1);
     assert_eq!(leaks(|_| 20 << 20, |round| 80 + round / 10), 2);
 }
