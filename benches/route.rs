@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use weir_balance::backends::availability::{AvailabilityBoard, GroupStanding};
+use weir_balance::backends::availability::{AvailabilityBoard, GroupStanding, LeavingMark};
 use weir_balance::backends::breaker::CircuitBreaker;
 use weir_balance::backends::judgement::{GroupHistory, Norms};
 use weir_balance::backends::limit::QueueLimit;
@@ -98,6 +98,7 @@ fn group(policy: PolicySettings, backends: u32) -> Group {
             weight: 1 + (mixed % 4) as u16,
             tier: Tier::REGULAR,
             state: BackendState::Ready,
+            leaving: LeavingMark::default(),
             drain: DrainTerms::default(),
             labels: Vec::new(),
             agent_port: None,

@@ -38,7 +38,7 @@ use crate::admission::client_limits::ClientLimits;
 use crate::admission::network_set::NetworkSet;
 use crate::backends::auto_limit::AutoLimit;
 use crate::backends::availability::{
-    Availability, AvailabilityBits, BackendAvailability, GroupStanding,
+    Availability, AvailabilityBits, BackendAvailability, GroupStanding, LeavingMark,
 };
 use crate::backends::breaker::CircuitBreaker;
 use crate::backends::connection_settings::ConnectionSettings;
@@ -600,9 +600,10 @@ pub struct Backend {
     /// The configured weight; a backend with 0 gets no new traffic.
     pub weight: u16,
     pub tier: Tier,
-    /// The configured state when the table was made, for the health tracker. It may change without
-    /// a new table, so requests follow `standing` only.
+    /// The configured state when the table was made. It may change without a new table, so requests
+    /// follow it only while `leaving` is set, and otherwise `standing`.
     pub state: BackendState,
+    pub leaving: LeavingMark,
     /// When the backend's drain began, and when sticky clients are moved, if configured.
     pub drain: DrainTerms,
     /// The labels of the backend, which rules can require.
@@ -645,6 +646,9 @@ impl Backend {
     /// must all allow it.
     #[must_use]
     pub fn is_in_rotation(&self) -> bool {
+        if self.leaving.is_set() {
+            return false;
+        }
         let word = self.standing.latest_word();
         word.state() == BackendState::Ready && self.weight > 0 && word.is_up()
     }

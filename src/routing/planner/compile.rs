@@ -295,6 +295,14 @@ pub(super) struct Compiled {
     rerouted_at: Epoch,
 }
 
+impl Registry {
+    /// Records that states in this group were set without a table, so the next plan compiles it
+    /// even if its configuration is the same as in the last one.
+    pub fn restate_group(&mut self, name: &Arc<str>) {
+        self.compiled.groups.restated.insert(Arc::clone(name));
+    }
+}
+
 /// Whether groups of the last table now have other positions.
 #[derive(Clone, Copy)]
 struct MovedGroups {

@@ -353,7 +353,9 @@ impl Changes {
         yield_to_workers();
         match prepared {
             PreparedChange::States(backends) => {
-                self.tables.borrow().set_states(&self.current, &backends);
+                self.tables
+                    .borrow_mut()
+                    .set_states(&self.current, &backends);
                 self.discovery.follow_states(self.current.served());
                 self.tables.borrow_mut().extend_to(epoch);
                 self.announce(epoch);
@@ -380,7 +382,8 @@ impl Changes {
     }
 
     /// Takes out the backends that were just drained or put into maintenance. A state applies to
-    /// all tables at once, so it waits for workers whose table may lack the replacement.
+    /// all tables at once, so it waits for workers whose table may lack the replacement. Until
+    /// then, only a table that came with the state does without the backend.
     async fn withdraw_backends(&self) {
         let health = self.handle.health();
         if health.has_withdrawals() {

@@ -83,6 +83,12 @@ impl World {
         self.publish_behind("", group);
     }
 
+    /// Same as `publish`, but stops before the workers have the table.
+    fn adopt(&mut self, group: &str) {
+        let text = format!("{LISTENER}[[group]]\nname = \"app\"\n{group}");
+        self.adopt_text(&text, |_, _| ());
+    }
+
     /// Same as `publish`, with configuration for routes to the group.
     fn publish_behind(&mut self, routes: &str, group: &str) {
         let text = format!("{LISTENER}{routes}[[group]]\nname = \"app\"\n{group}");
@@ -92,6 +98,11 @@ impl World {
     /// Publishes a configuration. `share` may replace objects of the new table by those of the
     /// table before.
     fn publish_text(&mut self, text: &str, share: impl Fn(&mut Arc<Table>, &Table)) {
+        self.adopt_text(text, share);
+        self.tracker.withdraw(self.now);
+    }
+
+    fn adopt_text(&mut self, text: &str, share: impl Fn(&mut Arc<Table>, &Table)) {
         let config =
             weir_config::load(text, "weir.toml").unwrap_or_else(|errors| panic!("{errors}"));
         let document = split(text).unwrap().document;
@@ -105,7 +116,6 @@ impl World {
             |group: &Group, backend: &Backend| declared::in_document(&document, group, backend);
         self.tracker
             .adopt(&planned.table, &said, self.now, &mut || ());
-        self.tracker.withdraw(self.now);
         self.table = Some(planned.table);
     }
 

@@ -143,7 +143,12 @@ impl NodeTables {
     }
 
     /// Sets backends to their states in this configuration, without a new table.
-    pub(crate) fn set_states(&self, valid: &ValidConfig, backends: &[ObjectPath]) {
+    pub(crate) fn set_states(&mut self, valid: &ValidConfig, backends: &[ObjectPath]) {
+        for path in backends {
+            if let ObjectPath::Backend { group, .. } = path {
+                self.planner.restate_group(group);
+            }
+        }
         self.health
             .set_states(&valid.document, &valid.config, backends);
     }

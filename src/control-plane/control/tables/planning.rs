@@ -200,6 +200,11 @@ impl TablePlanner {
         self.registry.issuers = issuers;
     }
 
+    /// Records that states in this group were set without a table.
+    pub(crate) fn restate_group(&mut self, name: &Arc<str>) {
+        self.registry.restate_group(name);
+    }
+
     /// Opens no sockets for further tables, because another process accepts new connections.
     pub(crate) fn stop_listening(&mut self) {
         self.listens = false;

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::Moment;
+use weir_balance::backends::availability::LeavingMark;
 use weir_balance::table::{Backend, BackendState, Group, Table};
 use weir_balance::table_changes::ChangedGroup;
 use weir_base::id::BackendSlot;
 
+use crate::panic::HealthCounts;
 use crate::tracker::backend::{DeclaredState, StepContext, TrackedBackend};
 use crate::tracker::group::TrackedGroup;
 use crate::tracker::table::TrackedTable;
@@ -131,22 +133,51 @@ impl TrackedTable {
         for backend in left.into_iter().flatten() {
             self.remove(backend.slot);
         }
+        for group in changes.iter().filter_map(|change| change.after) {
+            self.keep_last_healthy(group);
+        }
         self.restated.clear();
         has_new_intervals
     }
 
-    /// Returns the state that a known backend has for now, if `next` is declared for it.
+    /// Returns the state that a known backend has for now, if `next` is declared for it. `mark`
+    /// is that of the table that declares it, or an empty one.
     pub(crate) fn defer_withdrawal(
         &mut self,
         slot: BackendSlot,
         next: DeclaredState,
+        mark: &LeavingMark,
     ) -> DeclaredState {
-        let current = &self.backends[&slot].configured;
-        if next.withdraws(current) {
-            self.withdrawals.insert(slot, next);
-            return current.clone();
+        let backend = &self.backends[&slot];
+        if next.withdraws(&backend.configured) {
+            mark.set(true);
+            self.withdrawals.insert(slot, (next, mark.clone()));
+            self.agenda.unjudged.insert(backend.entry.group);
+            return backend.configured.clone();
         }
         next
+    }
+
+    /// Lets the new table use leaving backends after all, if only panic mode or `fail_open` can
+    /// replace them. Those apply to all tables at once, so they begin with the withdrawal.
+    fn keep_last_healthy(&self, group: &Group) {
+        if self.withdrawals.is_empty() {
+            return;
+        }
+        let mut counts = HealthCounts::default();
+        let staying = group
+            .backends
+            .iter()
+            .filter(|backend| !backend.leaving.is_set());
+        for backend in staying.filter_map(|backend| self.backends.get(&backend.slot)) {
+            counts = counts.and(backend.health_counts());
+        }
+        let fails_open = group.config.check.fail_open && counts.total > 0;
+        if counts.healthy == 0 && (fails_open || counts.is_panic(group.outlier.panic_threshold)) {
+            for backend in &group.backends {
+                backend.leaving.set(false);
+            }
+        }
     }
 
     /// Reports whether a backend is in use only until the workers have the newest table.
@@ -170,7 +201,7 @@ impl TrackedTable {
         if let Some(old) = old
             && is_known
         {
-            let configured = self.defer_withdrawal(backend.slot, configured);
+            let configured = self.defer_withdrawal(backend.slot, configured, &backend.leaving);
             self.update(backend.slot, now, |known, context| {
                 known.carry_over(backend, configured, old, context);
             });

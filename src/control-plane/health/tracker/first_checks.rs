@@ -86,7 +86,7 @@ struct GroupSurvey<'g> {
     pending: usize,
     /// When the last of the backends without a result was added.
     newest: Option<Moment>,
-    /// The labels of each backend that has passed and is up.
+    /// The labels of each backend that has passed, is up and is not leaving.
     serving: BTreeSet<&'g [Arc<str>]>,
 }
 
@@ -166,6 +166,7 @@ impl<'g> GroupSurvey<'g> {
                         survey.newest = survey.newest.max(Some(since));
                     }
                 }
+                FirstCheck::Passed if backend.leaving.is_set() => {}
                 FirstCheck::Passed if tracked.health_counts().healthy > 0 => {
                     survey.serving.insert(&backend.labels);
                 }
@@ -195,7 +196,9 @@ impl<'g> GroupSurvey<'g> {
         after: FirstChecks,
     ) -> TrafficGate {
         let FirstCheck::Pending { since } = tracked.first_check() else {
-            return if after.holds_group() && tracked.status() == HealthStatus::Up {
+            // Only workers with an older table use a leaving backend, and they have no other.
+            let is_up = tracked.status() == HealthStatus::Up && !backend.leaving.is_set();
+            return if after.holds_group() && is_up {
                 TrafficGate::Held
             } else {
                 TrafficGate::Open

@@ -37,6 +37,7 @@ use crate::Moment;
 use crate::load_report::LoadReport;
 use crate::status::{HealthReason, HealthSource, NO_LOCAL_RESOURCES, OperatorState, Opinion};
 use weir_balance::backends::attempt::HealthReport;
+use weir_balance::backends::availability::LeavingMark;
 use weir_balance::failure::FailurePlace;
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::address::Address;
@@ -432,7 +433,9 @@ impl HealthTracker {
             .collect();
         for (group, slot) in slots {
             self.table.restated.insert(group);
-            let configured = self.table.defer_withdrawal(slot, configured.clone());
+            let configured =
+                self.table
+                    .defer_withdrawal(slot, configured.clone(), &LeavingMark::default());
             self.table.update(slot, now, |backend, context| {
                 backend.drains.terms = terms;
                 backend.configure(configured, context);
@@ -449,10 +452,11 @@ impl HealthTracker {
     /// Applies the declared states that take backends out. Such a state affects all tables at
     /// once, so call this when no worker has a table that lacks the replacements.
     pub fn withdraw(&mut self, now: Moment) {
-        for (slot, configured) in std::mem::take(&mut self.table.withdrawals) {
+        for (slot, (configured, mark)) in std::mem::take(&mut self.table.withdrawals) {
             self.table.update(slot, now, |backend, context| {
                 backend.configure(configured, context);
             });
+            mark.set(false);
         }
         self.table.judge_groups();
         self.failovers

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::Moment;
 use crate::panic::HealthCounts;
-use weir_balance::backends::availability::Return;
+use weir_balance::backends::availability::{LeavingMark, Return};
 use weir_balance::table::{Group, Table};
 use weir_base::address::Address;
 use weir_base::id::{BackendSlot, GroupSlot};
@@ -60,8 +60,9 @@ pub struct TrackedTable {
     /// Groups to look into even if the next table has them unchanged: the state of a backend was
     /// set, or HTTP requests begin or cease to reach them.
     pub(crate) restated: BTreeSet<GroupSlot>,
-    /// Declared states that take backends out, until workers can use the replacements.
-    pub(crate) withdrawals: BTreeMap<BackendSlot, DeclaredState>,
+    /// Declared states that take backends out, until workers can use the replacements, each with
+    /// the mark that keeps the newest table from using its backend meanwhile.
+    pub(crate) withdrawals: BTreeMap<BackendSlot, (DeclaredState, LeavingMark)>,
     pub(crate) http_uses: HttpUses,
     /// Backends at which a check or a connection has failed, until discovery takes them.
     pub(crate) failing: BTreeSet<BackendSlot>,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 use weir_balance::admission::client_limits::ClientLimits;
+use weir_balance::backends::availability::LeavingMark;
 use weir_balance::backends::breaker::CircuitBreaker;
 use weir_balance::backends::connection_settings::ConnectionSettings;
 use weir_balance::backends::limit::QueueLimit;
@@ -18,6 +19,7 @@ use weir_base::id::GroupSlot;
 use weir_config::{
     BACKENDS_MAX, BackendAddress, BackendConfig, Capacity, Config, GroupConfig, GroupRef,
     HostAddress, ObjectList, OwnInterfaces, RequestsMax, Switch, TableSpace, is_trial_name,
+    original_name,
 };
 use weir_hashing::hash_key;
 
@@ -46,6 +48,8 @@ pub(super) struct CompiledGroups {
     pub(super) hash_seed: u64,
     own: OwnInterfaces,
     resolved: Resolved,
+    /// The names of the groups in which states were set since the last table.
+    pub(super) restated: OrdSet<Arc<str>>,
     /// The groups of the table: those of the configuration, then all subsets.
     pub(super) table: ObjectList<Group>,
     /// The position in `table` at which the subsets begin.
@@ -192,6 +196,14 @@ impl CompiledGroups {
                             .backends
                             .iter()
                             .all(|backend| previous.agrees_on(backend, resolved))
+            });
+        }
+        let restated = std::mem::take(&mut self.restated);
+        if !restated.is_empty() {
+            // A backend that was made ready may be taken out again, and the old table must not
+            // share its `LeavingMark` then.
+            self.list.outdate(outdated, |_, group, _| {
+                restated.contains(original_name(&group.name))
             });
         }
         self.hash_seed = config.hash_seed;
@@ -561,6 +573,7 @@ fn compile_backends(
             weight: member.weight,
             tier: Tier::new(backend.tier, member.rank),
             state: backend.state,
+            leaving: LeavingMark::new(backend.state),
             drain: backend.drain(),
             labels: backend.labels.clone(),
             tls: tls.as_ref().map(|tls| tls.with(backend, &member.address)),

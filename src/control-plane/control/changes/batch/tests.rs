@@ -247,6 +247,44 @@ async fn state_of_a_backend_makes_an_epoch_but_no_table() {
 }
 
 #[tokio::test]
+async fn table_that_takes_a_backend_out_never_uses_it() {
+    for state_in_old_table in ["ready", "maint"] {
+        let patient = |changes: &mut Changes| changes.adoption_max = Duration::from_secs(3600);
+        let mut node = start_with(|initial| initial, patient).await;
+        let control = &mut node.control;
+        let path = "groups/app/backends/b";
+        let state = |state: &str| patch(path, json!({"state": state}));
+        let value = json!({"address": "127.0.0.1:10", "state": state_in_old_table});
+        for op in [put(path, value), state("ready")] {
+            let responses = together(control, vec![(op, ChangeConditions::default())]).await;
+            assert!(responses[0].is_ok(), "{responses:?}");
+        }
+        let handle = control.handle.clone();
+        let in_table = || {
+            let view = handle.view.load_full().unwrap();
+            view.table.groups[0].backends.last().unwrap().clone()
+        };
+        let (old, before) = (in_table(), handle.snapshot().epoch);
+
+        let other_change = patch("listeners/web", json!({"decision_headers": true}));
+        let operations = vec![state("maint"), other_change];
+        let mut change = Box::pin(handle.change(operations, ChangeConditions::default()));
+        while handle.snapshot().epoch == before {
+            let waiting = tokio::time::timeout(Duration::from_millis(10), &mut change);
+            assert!(beside(control, waiting).await.is_err(), "the reply waits");
+        }
+        let new = in_table();
+        assert!(old.is_in_rotation() && !new.is_in_rotation());
+
+        let _threads = fake_worker::start(node.workers, WorkerBehaviour::Good);
+        beside(control, change).await.unwrap();
+        assert!(!old.is_in_rotation() && !new.is_in_rotation());
+        together(control, vec![(state("ready"), ChangeConditions::default())]).await;
+        assert!(new.is_in_rotation(), "the mark was cleared");
+    }
+}
+
+#[tokio::test]
 async fn backend_stays_in_use_until_workers_have_its_replacement() {
     for is_one_change in [true, false] {
         let patient = |changes: &mut Changes| changes.adoption_max = Duration::from_secs(3600);

@@ -128,6 +128,26 @@ fn added_backend_holds_up_no_other_after_a_reload_or_an_upgrade() {
 }
 
 #[test]
+fn replacements_of_a_leaving_backend_are_held_together_while_it_serves_older_tables() {
+    for (policy, check, later) in [
+        ("maglev", "", "ohh"),
+        ("adaptive", "selects_primary = true", "oo-"),
+    ] {
+        let backend = |port| format!("[[group.backend]]\naddress = '127.0.0.1:{port}'\n");
+        let (old, new) = (backend(9001), backend(9002) + &backend(9003));
+        let mut world = World::new(&format!("policy = '{policy}'\n{old}{CHECK}{check}"));
+        world.end_check(0, Ok(()));
+        world.adopt(&format!(
+            "policy = '{policy}'\n{old}state = 'drain'\n{new}{CHECK}{check}"
+        ));
+        assert_eq!(world.gates(), "ohh", "{policy}");
+        world.end_check(1, Ok(()));
+        world.hang(TICK);
+        assert_eq!(world.gates(), later, "{policy}");
+    }
+}
+
+#[test]
 fn another_check_gives_no_traffic_to_a_backend_that_was_down() {
     let mut world = World::new(&format!("{THREE}{CHECK}"));
     world.pass(SECOND, is_second);

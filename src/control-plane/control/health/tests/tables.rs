@@ -17,6 +17,28 @@ fn half_must_be_up(percent: u8) -> String {
 }
 
 #[test]
+fn last_healthy_backend_stays_until_panic_mode_or_fail_open_replaces_it() {
+    let fail_open = format!("{TCP}fail_open = true\n");
+    for (rules, stays) in [
+        (half_must_be_up(50), true),
+        (fail_open, true),
+        (half_must_be_up(0), false),
+    ] {
+        let two = |state| group(&[(9001, state), (9002, "")], &rules);
+        let mut world = World::new(&two(""));
+        if world.group().config.check.fail_open {
+            world.pass(60 * SECOND, |address| address.port() == 9001);
+        } else {
+            world.eject(1, EjectionCause::ServerFailures);
+        }
+        world.adopt(&two("state = 'drain'"));
+        let backends = &world.group().backends;
+        assert_eq!(backends[0].is_in_rotation(), stays, "{rules}");
+        assert!(!world.group().is_usable(backends[1].standing.word()));
+    }
+}
+
+#[test]
 fn panic_mode_is_evaluated_when_membership_changes() {
     let half = half_must_be_up(50);
     let four = [(9001, ""), (9002, ""), (9003, ""), (9004, "")];

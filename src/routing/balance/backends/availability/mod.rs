@@ -17,6 +17,7 @@ mod account;
 mod clients;
 mod group;
 mod half_open;
+mod leaving;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -27,6 +28,7 @@ use account::{Account, settle};
 pub use clients::ClientMark;
 pub use group::{BreakerState, GroupStanding, Results, Return};
 pub use half_open::HalfOpenProbe;
+pub use leaving::LeavingMark;
 use strum::{EnumString, IntoStaticStr};
 use weir_base::fault::Fault;
 use weir_telemetry::outcome::{FailureKind, Outcome};

@@ -142,8 +142,8 @@ pub struct Policy {
 struct Candidate {
     slot: u32,
     weight: u16,
-    /// True if the backend has a hard limit.
-    limited: bool,
+    /// True if the backend has no hard limit and cannot be leaving, so its word says everything.
+    is_plain: bool,
     /// True if the backend gets new traffic.
     ready: bool,
 }
@@ -223,7 +223,9 @@ impl Policy {
         let candidates = backends.iter().map(|backend| Candidate {
             slot: backend.slot.0,
             weight: backend.weight,
-            limited: backend.requests_max.is_some() || backend.connections_max.is_some(),
+            is_plain: backend.requests_max.is_none()
+                && backend.connections_max.is_none()
+                && backend.state == BackendState::Ready,
             ready: is_ready(backend),
         });
         let ready: Box<[u32]> = (0_u32..)
@@ -492,6 +494,7 @@ fn pick_refused(
         let backend = &backends[index.index()];
         backend.weight > 0
             && !group.is_failover()
+            && !backend.leaving.is_set()
             && backend.standing.word().may_have_returned()
             && !ask.tried.contains(*index)
     })
@@ -618,21 +621,22 @@ impl<'c> Choice<'c> {
         if self.ask.rules_out(BackendIndex(index)) {
             return false;
         }
-        let word = self.policy.word(index);
-        if word.is_plain() && !self.policy.candidates[index as usize].limited {
+        if self.policy.word(index).is_plain() && self.policy.candidates[index as usize].is_plain {
             return true;
         }
-        self.is_eligible_still(index, word)
+        self.is_eligible_still(index)
     }
 
     /// Does the slower checks of [`is_eligible`](Self::is_eligible), for a backend that has a limit
     /// or is not simply healthy.
     #[inline(never)]
-    fn is_eligible_still(&self, index: u32, word: AvailabilityBits) -> bool {
-        if word.state() != BackendState::Ready {
+    fn is_eligible_still(&self, index: u32) -> bool {
+        let backend = &self.group.backends[index as usize];
+        let is_leaving = backend.leaving.is_set();
+        let word = self.policy.word(index);
+        if is_leaving || word.state() != BackendState::Ready {
             return false;
         }
-        let backend = &self.group.backends[index as usize];
         let is_usable = self.group.is_usable(word)
             || (word.standing().available && backend.standing.has_half_open_permits());
         if !is_usable {

@@ -58,8 +58,9 @@ impl Group {
     /// Returns why all sessions must leave a backend, if they must.
     #[inline]
     pub(crate) fn reason_to_leave(&self, backend: &Backend) -> Option<SessionMove> {
+        let is_leaving = backend.state == BackendState::Maint && backend.leaving.is_set();
         let word = backend.standing.word();
-        if word.state() == BackendState::Maint || word.is_drain_over() {
+        if is_leaving || word.state() == BackendState::Maint || word.is_drain_over() {
             Some(SessionMove::Operator)
         } else if !self.is_usable(word) {
             Some(SessionMove::Down)

@@ -9,7 +9,7 @@ use weir_hashing::{PlacementCache, hash_key};
 use weir_telemetry::stats::PerWorker;
 
 use super::*;
-use crate::backends::availability::{Availability, GroupStanding};
+use crate::backends::availability::{Availability, GroupStanding, LeavingMark};
 use crate::backends::breaker::CircuitBreaker;
 use crate::backends::judgement::{GroupHistory, Norms};
 use crate::backends::limit::{Limited, QueueLimit};
@@ -79,6 +79,7 @@ pub(in super::super) fn changed(
             weight: *weight,
             tier: Tier::REGULAR,
             state: BackendState::Ready,
+            leaving: LeavingMark::default(),
             drain: DrainTerms::default(),
             labels: Vec::new(),
             check_tls: None,

@@ -134,6 +134,25 @@ fn the_only_backend_is_picked_even_in_slow_start() {
 }
 
 #[test]
+fn state_in_the_table_applies_only_while_the_backend_is_leaving() {
+    let ask = PickRequest::new(&AttemptedBackends::NONE, 0);
+    for policy in policies() {
+        for state in [BackendState::Drain, BackendState::Maint] {
+            let group = changed(policy, &[1], |_, backend| {
+                (backend.state, backend.leaving) = (state, LeavingMark::new(state));
+            });
+            for is_leaving in [false, true, false] {
+                group.backends[0].leaving.set(is_leaving);
+                let picked = pick(&group, &mut seeded(1), &ask);
+                assert_eq!(picked.is_err(), is_leaving, "{policy:?}");
+                let stays = sticky_allowed(&group, BackendIndex(0), &ask);
+                assert_eq!(stays, !is_leaving || state == BackendState::Drain);
+            }
+        }
+    }
+}
+
+#[test]
 fn sticky_client_leaves_an_ejected_backend_but_not_a_draining_one() {
     let group = changed(PolicyKind::RoundRobin, &[1, 1], |_, backend| {
         backend.standing.set(Availability {
