@@ -57,6 +57,8 @@ pub(crate) struct FirstChecks {
     pending: usize,
     /// Set while all backends are held.
     held_since: Option<Moment>,
+    /// True if some backend was held. Its result may have opened it since.
+    holds_any: bool,
     /// Until then, requests in the queue may be those that were held.
     emptying_until: Moment,
 }
@@ -103,27 +105,27 @@ pub(crate) fn judge(table: &mut TrackedTable, group: &Group) {
     let mut after = FirstChecks {
         pending: survey.pending,
         held_since: survey.group_hold(before),
+        holds_any: false,
         ..before
     };
     let mut changes = Vec::new();
-    let mut holds_any = false;
     for backend in &group.backends {
         if let Some(tracked) = table.backends.get(&backend.slot)
             && let Some(check) = &tracked.check
         {
             let gate = survey.gate(backend, tracked, before, after);
-            holds_any |= gate == TrafficGate::Held;
+            after.holds_any |= gate == TrafficGate::Held;
             if gate != check.gate() {
                 changes.push((backend.slot, gate));
             }
         }
     }
     let has_changes = !changes.is_empty();
-    if has_changes || before.holds_group() {
+    if has_changes || before.holds_any {
         after.emptying_until = survey.now + EMPTYING_MAX;
     }
     // A request must not find the backends held and the queue off.
-    if holds_any {
+    if after.holds_any {
         group.standing.set_awaits_checks(true);
     }
     if let Some(tracked) = table.groups.get_mut(&group.slot) {
@@ -138,8 +140,12 @@ pub(crate) fn judge(table: &mut TrackedTable, group: &Group) {
         });
     }
     // Requests that were held need a moment to leave the queue, and new ones wait behind them.
-    let is_emptying = survey.now < after.emptying_until && !group.queue.waiting.is_empty();
-    group.standing.set_awaits_checks(holds_any || is_emptying);
+    // One that has just found its backend held may not even be in the queue yet.
+    let is_emptying =
+        before.holds_any || survey.now < after.emptying_until && !group.queue.waiting.is_empty();
+    group
+        .standing
+        .set_awaits_checks(after.holds_any || is_emptying);
     if has_changes {
         // Only now, so that every request finds its own backend open.
         group.queue.waiting.open();

@@ -55,14 +55,24 @@ fn group_opens_as_soon_as_all_backends_have_a_result() {
     assert!(world.group().standing.awaits_checks());
     world.end_check(2, Ok(()));
     assert_eq!(world.gates(), "o-o");
+    assert!(world.group().standing.awaits_checks(), "one may be late");
+    world.hang(TICK);
     assert!(!world.group().standing.awaits_checks());
 }
 
 /// With the queue off, a request behind one that was held would otherwise be rejected.
 #[test]
 fn requests_may_wait_until_those_that_were_held_have_left_the_queue_but_not_for_ever() {
-    for leaves in [true, false] {
+    for (leaves, is_added) in [(true, false), (false, false), (true, true)] {
         let mut world = World::new(&format!("{ONE}{CHECK}"));
+        if is_added {
+            // The other backend may be full, or a backup.
+            world.end_check(0, Ok(()));
+            world.hang(2 * SECOND);
+            world.publish(&format!(
+                "backends = ['127.0.0.1:9002', '127.0.0.1:9001']\n{CHECK}"
+            ));
+        }
         let request = TicketRequest {
             subqueue: SubqueueId::new(world.group().slot),
             waiter: Waiter::Client(Key::new(1, 0)),
@@ -75,7 +85,7 @@ fn requests_may_wait_until_those_that_were_held_have_left_the_queue_but_not_for_
         let ticket = world.group().queue.waiting.enter(request, &wakeups, 1);
         world.end_check(0, Ok(()));
         world.hang(2 * TICK);
-        assert_eq!(world.gates(), "o");
+        assert_eq!(world.gates(), if is_added { "oo" } else { "o" });
         assert!(world.group().standing.awaits_checks());
         if leaves {
             drop(ticket);
