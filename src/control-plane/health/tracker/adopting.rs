@@ -9,7 +9,6 @@ use weir_balance::table::{Backend, BackendState, Group, Table};
 use weir_balance::table_changes::ChangedGroup;
 use weir_base::id::BackendSlot;
 
-use crate::panic::HealthCounts;
 use crate::tracker::backend::{DeclaredState, StepContext, TrackedBackend};
 use crate::tracker::group::TrackedGroup;
 use crate::tracker::table::TrackedTable;
@@ -133,9 +132,6 @@ impl TrackedTable {
         for backend in left.into_iter().flatten() {
             self.remove(backend.slot);
         }
-        for group in changes.iter().filter_map(|change| change.after) {
-            self.keep_last_healthy(group);
-        }
         self.restated.clear();
         has_new_intervals
     }
@@ -156,28 +152,6 @@ impl TrackedTable {
             return backend.configured.clone();
         }
         next
-    }
-
-    /// Lets the new table use leaving backends after all, if only panic mode or `fail_open` can
-    /// replace them. Those apply to all tables at once, so they begin with the withdrawal.
-    fn keep_last_healthy(&self, group: &Group) {
-        if self.withdrawals.is_empty() {
-            return;
-        }
-        let mut counts = HealthCounts::default();
-        let staying = group
-            .backends
-            .iter()
-            .filter(|backend| !backend.leaving.is_set());
-        for backend in staying.filter_map(|backend| self.backends.get(&backend.slot)) {
-            counts = counts.and(backend.health_counts());
-        }
-        let fails_open = group.config.check.fail_open && counts.total > 0;
-        if counts.healthy == 0 && (fails_open || counts.is_panic(group.outlier.panic_threshold)) {
-            for backend in &group.backends {
-                backend.leaving.set(false);
-            }
-        }
     }
 
     /// Reports whether a backend is in use only until the workers have the newest table.

@@ -452,6 +452,7 @@ impl HealthTracker {
     /// Applies the declared states that take backends out. Such a state affects all tables at
     /// once, so call this when no worker has a table that lacks the replacements.
     pub fn withdraw(&mut self, now: Moment) {
+        self.table.prepare_withdrawals();
         for (slot, (configured, mark)) in std::mem::take(&mut self.table.withdrawals) {
             self.table.update(slot, now, |backend, context| {
                 backend.configure(configured, context);

@@ -317,6 +317,22 @@ impl TrackedTable {
     /// its unavailable backends returns. That takes time in a large group, so for checks it is left
     /// to the next tick.
     pub(crate) fn judge_groups(&mut self) {
+        self.judge_groups_without(|_| false);
+    }
+
+    /// Begins panic mode or `fail_open` where the pending withdrawals call for it, so that no
+    /// request finds its group empty in between.
+    pub(crate) fn prepare_withdrawals(&mut self) {
+        let slots: BTreeSet<BackendSlot> = self.withdrawals.keys().copied().collect();
+        let backends = slots.iter().filter_map(|slot| self.backends.get(slot));
+        let groups = backends
+            .map(|backend| backend.entry.group)
+            .filter(|group| self.groups[group].compiled.may_use_failing_backends());
+        self.agenda.unjudged.extend(groups);
+        self.judge_groups_without(|slot| slots.contains(&slot));
+    }
+
+    fn judge_groups_without(&mut self, is_out: impl Fn(BackendSlot) -> bool) {
         for slot in std::mem::take(&mut self.agenda.unjudged) {
             if let Some(group) = self.groups.get(&slot)
                 && group.awaits_first_checks()
@@ -333,6 +349,7 @@ impl TrackedTable {
             for backend in compiled
                 .backends
                 .iter()
+                .filter(|backend| !is_out(backend.slot))
                 .filter_map(|backend| self.backends.get(&backend.slot))
             {
                 counts = counts.and(backend.health_counts());

@@ -3,7 +3,7 @@
 use std::task::Waker;
 
 use weir_balance::backends::queue::claim::{Claim, UrlName};
-use weir_balance::backends::queue::{SubqueueId, TicketRequest, Waiter, Wakeups};
+use weir_balance::backends::queue::{SubqueueId, Ticket, TicketRequest, Waiter, Wakeups};
 use weir_base::slab::Key;
 use weir_config::{Priority, QueueOrder};
 use weir_health::status::{BackendRole, NO_LOCAL_RESOURCES};
@@ -36,6 +36,20 @@ impl World {
             self.now += TICK;
             self.tracker.turn(self.now);
         }
+    }
+
+    /// Puts a request into the queue.
+    pub(super) fn enqueue(&self, wakeups: &Wakeups) -> Ticket {
+        let request = TicketRequest {
+            subqueue: SubqueueId::new(self.group().slot),
+            waiter: Waiter::Client(Key::new(1, 0)),
+            claim: Claim::anonymous(Priority::Normal),
+            url: UrlName::default(),
+            order: QueueOrder::Auto,
+            now_micros: 0,
+        };
+        let ticket = self.group().queue.waiting.enter(request, wakeups, 1);
+        ticket.unwrap()
     }
 
     fn end_check(&mut self, at: usize, result: Result<(), &'static str>) {
@@ -73,16 +87,7 @@ fn requests_may_wait_until_those_that_were_held_have_left_the_queue_but_not_for_
                 "backends = ['127.0.0.1:9002', '127.0.0.1:9001']\n{CHECK}"
             ));
         }
-        let request = TicketRequest {
-            subqueue: SubqueueId::new(world.group().slot),
-            waiter: Waiter::Client(Key::new(1, 0)),
-            claim: Claim::anonymous(Priority::Normal),
-            url: UrlName::default(),
-            order: QueueOrder::Auto,
-            now_micros: 0,
-        };
-        let wakeups = Wakeups::new(Waker::noop().clone());
-        let ticket = world.group().queue.waiting.enter(request, &wakeups, 1);
+        let ticket = world.enqueue(&Wakeups::new(Waker::noop().clone()));
         world.end_check(0, Ok(()));
         world.hang(2 * TICK);
         assert_eq!(world.gates(), if is_added { "oo" } else { "o" });

@@ -1,6 +1,11 @@
 //! Tests what a new table leaves unchanged, and what it changes.
 
+use std::sync::OnceLock;
+use std::task::Wake;
+
 use super::*;
+use weir_balance::backends::availability::GroupStanding;
+use weir_balance::backends::queue::Wakeups;
 use weir_health::panic::HealthCounts;
 
 /// Returns the configuration of a group: backends at these ports, each with its own lines, and
@@ -17,25 +22,27 @@ fn half_must_be_up(percent: u8) -> String {
 }
 
 #[test]
-fn last_healthy_backend_stays_until_panic_mode_or_fail_open_replaces_it() {
-    let fail_open = format!("{TCP}fail_open = true\n");
-    for (rules, stays) in [
-        (half_must_be_up(50), true),
-        (fail_open, true),
-        (half_must_be_up(0), false),
-    ] {
-        let two = |state| group(&[(9001, state), (9002, "")], &rules);
-        let mut world = World::new(&two(""));
-        if world.group().config.check.fail_open {
-            world.pass(60 * SECOND, |address| address.port() == 9001);
-        } else {
-            world.eject(1, EjectionCause::ServerFailures);
+fn panic_mode_begins_before_a_request_finds_the_last_healthy_backend_drained() {
+    struct Request(GroupStanding, OnceLock<bool>);
+    impl Wake for Request {
+        fn wake(self: Arc<Self>) {
+            self.1.get_or_init(|| self.0.is_panicking());
         }
-        world.adopt(&two("state = 'drain'"));
-        let backends = &world.group().backends;
-        assert_eq!(backends[0].is_in_rotation(), stays, "{rules}");
-        assert!(!world.group().is_usable(backends[1].standing.word()));
     }
+    let two = |state| group(&[(9001, state), (9002, "")], &half_must_be_up(50));
+    let mut world = World::new(&two(""));
+    world.eject(1, EjectionCause::ServerFailures);
+    world.adopt(&two("state = 'drain'"));
+    let standing = world.group().standing.clone();
+    assert!(!standing.is_panicking(), "older tables do not need it");
+
+    let request = Arc::new(Request(standing, OnceLock::new()));
+    let wakeups = Wakeups::new(Arc::clone(&request).into());
+    let ticket = world.enqueue(&wakeups);
+    ticket.wait_again(&wakeups.pop().unwrap());
+    assert!(wakeups.may_sleep());
+    world.tracker.withdraw(world.now);
+    assert_eq!(request.1.get(), Some(&true));
 }
 
 #[test]

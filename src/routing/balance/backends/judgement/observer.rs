@@ -420,6 +420,12 @@ impl Group {
         word.is_up() || self.standing.is_panicking() && word.is_usable_in_panic()
     }
 
+    /// Returns whether the group has panic mode or `fail_open`.
+    #[must_use]
+    pub fn may_use_failing_backends(&self) -> bool {
+        self.outlier.panic_threshold > 0 || self.config.check.fail_open
+    }
+
     /// Returns whether the policy places by a key.
     #[inline]
     #[must_use]

@@ -470,11 +470,29 @@ fn pick_returning(
     state: &mut PickState,
     ask: &PickRequest<'_>,
 ) -> Result<BackendIndex, NoPick> {
-    match pick_refused(group, state, ask) {
+    match pick_leaving(group, state, ask).or_else(|| pick_refused(group, state, ask)) {
         Some(index) => Ok(index),
         // Another thread may have put a backend back into rotation since the policy looked.
         None => pick_by(group, &group.policy, state, ask),
     }
+}
+
+/// Chooses a leaving backend, if panic mode or `fail_open` may replace it. Those apply to all
+/// tables at once, so they begin only when the backend has left.
+#[cold]
+fn pick_leaving(
+    group: &Group,
+    state: &mut PickState,
+    ask: &PickRequest<'_>,
+) -> Option<BackendIndex> {
+    if !group.may_use_failing_backends() || group.is_failover() {
+        return None;
+    }
+    find_untried(group, state, ask, |backend| {
+        let word = backend.standing.word();
+        let is_ready = word.state() == BackendState::Ready && backend.weight > 0;
+        backend.leaving.is_set() && is_ready && group.is_usable(word)
+    })
 }
 
 /// Chooses a backend that may accept connections again, if none of the group is in rotation.
@@ -484,20 +502,28 @@ fn pick_refused(
     state: &mut PickState,
     ask: &PickRequest<'_>,
 ) -> Option<BackendIndex> {
-    let backends = &group.backends;
-    if backends.iter().any(Backend::is_in_rotation) {
+    if group.backends.iter().any(Backend::is_in_rotation) {
         return None;
     }
-    let start = below(state.random(), backends.len()) as u32;
-    let mut order = around(start, backends.len() as u32).map(BackendIndex);
-    order.find(|index| {
-        let backend = &backends[index.index()];
+    find_untried(group, state, ask, |backend| {
         backend.weight > 0
             && !group.is_failover()
             && !backend.leaving.is_set()
             && backend.standing.word().may_have_returned()
-            && !ask.tried.contains(*index)
     })
+}
+
+/// Searches the backends that a request has not tried, from a random one on.
+fn find_untried(
+    group: &Group,
+    state: &mut PickState,
+    ask: &PickRequest<'_>,
+    is_wanted: impl Fn(&Backend) -> bool,
+) -> Option<BackendIndex> {
+    let backends = &group.backends;
+    let start = below(state.random(), backends.len()) as u32;
+    let mut order = around(start, backends.len() as u32).map(BackendIndex);
+    order.find(|index| is_wanted(&backends[index.index()]) && !ask.tried.contains(*index))
 }
 
 /// Chooses a backend by `policy`, which must be built from the backends of the group.

@@ -153,6 +153,26 @@ fn state_in_the_table_applies_only_while_the_backend_is_leaving() {
 }
 
 #[test]
+fn leaving_backend_is_the_last_resort_until_panic_mode_or_fail_open_can_begin() {
+    let ask = PickRequest::new(&AttemptedBackends::NONE, 0);
+    for fails_open in [false, true] {
+        let mut group = changed(PolicyKind::RoundRobin, &[1, 1], |index, backend| {
+            backend.state = [BackendState::Drain, BackendState::Ready][index as usize];
+            backend.leaving = LeavingMark::new(backend.state);
+            backend.leaving.set(true);
+        });
+        if fails_open {
+            Arc::make_mut(&mut Arc::make_mut(&mut group.config).check).fail_open = true;
+        } else {
+            Arc::make_mut(&mut group.outlier).panic_threshold = 50;
+        }
+        assert_eq!(pick(&group, &mut seeded(1), &ask), Ok(BackendIndex(1)));
+        group.backends[1].standing.eject();
+        assert_eq!(pick(&group, &mut seeded(1), &ask), Ok(BackendIndex(0)));
+    }
+}
+
+#[test]
 fn sticky_client_leaves_an_ejected_backend_but_not_a_draining_one() {
     let group = changed(PolicyKind::RoundRobin, &[1, 1], |_, backend| {
         backend.standing.set(Availability {
