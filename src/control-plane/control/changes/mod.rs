@@ -383,7 +383,7 @@ impl Changes {
 
     /// Takes out the backends that were just drained or put into maintenance. A state applies to
     /// all tables at once, so it waits for workers whose table may lack the replacement. Until
-    /// then, only a table that came with the state does without the backend.
+    /// then, a table that came with the state has the backend marked as leaving.
     async fn withdraw_backends(&self) {
         let health = self.handle.health();
         if health.has_withdrawals() {

@@ -202,7 +202,7 @@ impl<'g> GroupSurvey<'g> {
         after: FirstChecks,
     ) -> TrafficGate {
         let FirstCheck::Pending { since } = tracked.first_check() else {
-            // Only workers with an older table use a leaving backend, and they have no other.
+            // Workers with an older table may have nothing but a leaving backend.
             let is_up = tracked.status() == HealthStatus::Up && !backend.leaving.is_set();
             return if after.holds_group() && is_up {
                 TrafficGate::Held

@@ -442,7 +442,7 @@ pub(super) fn sticky_allowed(group: &Group, backend: BackendIndex, ask: &PickReq
 
 /// Chooses a backend. An ejected backend can be chosen in panic mode or while it has half-open
 /// permits; in the second case the caller takes a permit before it sends the exchange. If the group
-/// has no other backend, one that has refused its last check can be chosen.
+/// has no other backend, one that is leaving or has refused its last check can be chosen.
 ///
 /// # Errors
 /// If no backend is eligible, and whether limits are the reason.
@@ -470,60 +470,44 @@ fn pick_returning(
     state: &mut PickState,
     ask: &PickRequest<'_>,
 ) -> Result<BackendIndex, NoPick> {
-    match pick_leaving(group, state, ask).or_else(|| pick_refused(group, state, ask)) {
+    match pick_last_resort(group, state, ask) {
         Some(index) => Ok(index),
         // Another thread may have put a backend back into rotation since the policy looked.
         None => pick_by(group, &group.policy, state, ask),
     }
 }
 
-/// Chooses a leaving backend, if panic mode or `fail_open` may replace it. Those apply to all
-/// tables at once, so they begin only when the backend has left.
+/// Chooses a last resort, if no backend of the group is in rotation: a leaving one, or else one
+/// that may accept connections again.
 #[cold]
-fn pick_leaving(
+fn pick_last_resort(
     group: &Group,
     state: &mut PickState,
     ask: &PickRequest<'_>,
-) -> Option<BackendIndex> {
-    if !group.may_use_failing_backends() || group.is_failover() {
-        return None;
-    }
-    find_untried(group, state, ask, |backend| {
-        let word = backend.standing.word();
-        let is_ready = word.state() == BackendState::Ready && backend.weight > 0;
-        backend.leaving.is_set() && is_ready && group.is_usable(word)
-    })
-}
-
-/// Chooses a backend that may accept connections again, if none of the group is in rotation.
-#[cold]
-fn pick_refused(
-    group: &Group,
-    state: &mut PickState,
-    ask: &PickRequest<'_>,
-) -> Option<BackendIndex> {
-    if group.backends.iter().any(Backend::is_in_rotation) {
-        return None;
-    }
-    find_untried(group, state, ask, |backend| {
-        backend.weight > 0
-            && !group.is_failover()
-            && !backend.leaving.is_set()
-            && backend.standing.word().may_have_returned()
-    })
-}
-
-/// Searches the backends that a request has not tried, from a random one on.
-fn find_untried(
-    group: &Group,
-    state: &mut PickState,
-    ask: &PickRequest<'_>,
-    is_wanted: impl Fn(&Backend) -> bool,
 ) -> Option<BackendIndex> {
     let backends = &group.backends;
+    if ask.tried.is_full() || backends.iter().any(Backend::is_in_rotation) {
+        return None;
+    }
     let start = below(state.random(), backends.len()) as u32;
-    let mut order = around(start, backends.len() as u32).map(BackendIndex);
-    order.find(|index| is_wanted(&backends[index.index()]) && !ask.tried.contains(*index))
+    let mut order = around(start, backends.len() as u32)
+        .map(|index| (BackendIndex(index), &backends[index as usize]))
+        .filter(|(_, backend)| backend.weight > 0 && !group.is_failover());
+    // Panic mode and `fail_open` apply to all tables at once, so they begin only when it has left.
+    let leaving = order.clone().find(|(index, backend)| {
+        let may_stay = backend.leaving.is_set() && group.may_use_failing_backends();
+        let word = backend.standing.word();
+        let is_ready = word.state() == BackendState::Ready && group.is_usable(word);
+        may_stay && is_ready && !ask.rules_out(*index)
+    });
+    let found = leaving.or_else(|| {
+        order.find(|(index, backend)| {
+            !backend.leaving.is_set()
+                && backend.standing.word().may_have_returned()
+                && !ask.tried.contains(*index)
+        })
+    });
+    found.map(|(index, _)| index)
 }
 
 /// Chooses a backend by `policy`, which must be built from the backends of the group.

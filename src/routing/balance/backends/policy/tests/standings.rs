@@ -167,8 +167,31 @@ fn leaving_backend_is_the_last_resort_until_panic_mode_or_fail_open_can_begin() 
             Arc::make_mut(&mut group.outlier).panic_threshold = 50;
         }
         assert_eq!(pick(&group, &mut seeded(1), &ask), Ok(BackendIndex(1)));
+        let mut tried = AttemptedBackends::NONE;
+        tried.insert(BackendIndex(1));
+        let retry = PickRequest::new(&tried, 0);
+        assert_eq!(pick(&group, &mut seeded(1), &retry), Err(NoPick::Nobody));
         group.backends[1].standing.eject();
         assert_eq!(pick(&group, &mut seeded(1), &ask), Ok(BackendIndex(0)));
+    }
+}
+
+/// Callers pick until there is no further backend.
+#[test]
+fn last_resorts_end_when_the_list_of_tried_backends_is_full() {
+    let group = changed(PolicyKind::RoundRobin, &[1; 40], |_, backend| {
+        backend.standing.set(Availability {
+            available: false,
+            refused: true,
+            ..Availability::default()
+        });
+    });
+    let mut tried = AttemptedBackends::NONE;
+    loop {
+        let picked = pick(&group, &mut seeded(1), &PickRequest::new(&tried, 0));
+        assert_eq!(picked.is_err(), tried.is_full());
+        let Ok(backend) = picked else { break };
+        tried.insert(backend);
     }
 }
 
