@@ -1,11 +1,13 @@
 //! The defaults do no harm: generated traffic without failures or overload is served as well as by
-//! `round_robin` without protections, and weir reports nothing.
+//! `round_robin` without protections, and weir reports nothing. The same share is served from 30
+//! seconds after a pause of the backends.
 //!
 //! Scenarios that are written by hand share the blind spots of the rules that they test. So each
 //! seed draws its own URLs, durations, polls, uploads, weights, concurrency and patience. After
 //! tuning a rule, run seeds that you have not looked at.
 
 use std::cell::RefCell;
+use std::ops::Range;
 
 use weir_fixtures::simulated::{SeededRng, for_seeds};
 
@@ -16,6 +18,9 @@ use crate::tests::site::site;
 use crate::tests::world::load;
 
 const DURATION: u64 = 40 * SECOND;
+
+/// Round robin without protections.
+const PLAIN: &str = "policy = 'round_robin'\noutlier.max_ejection_percent = 0";
 
 /// Each kind of request draws one of these, so some kinds cannot be told apart.
 const PATHS: [&str; 8] = [
@@ -69,14 +74,11 @@ fn simulated_defaults_do_no_harm() {
     let report = RefCell::new(String::new());
     for_seeds("simulated_defaults", 30, |seed| {
         let mix = Mix::draw(&mut SeededRng::new(!seed));
-        let node = mix.run(seed, "policy = \"adaptive\"");
+        let node = mix.run(seed, "", None, DURATION);
         let served = node.percent(0..DURATION, Visit::is_served);
         let mut loss = 0.0;
         if served < 99.5 {
-            let plain = mix.run(
-                seed,
-                "policy = \"round_robin\"\noutlier.max_ejection_percent = 0\nrequests_max = 'none'",
-            );
+            let plain = mix.run(seed, PLAIN, None, DURATION);
             loss = plain.percent(0..DURATION, Visit::is_served) - served;
         }
         let moves = node.clients().moves.len();
@@ -90,6 +92,63 @@ fn simulated_defaults_do_no_harm() {
     });
     let report = report.take();
     assert!(report.is_empty(), "{report}");
+}
+
+#[test]
+#[ignore = "takes a while"]
+fn simulated_pause_leaves_no_harm() {
+    let report = RefCell::new(String::new());
+    for_seeds("simulated_pause", 40, |seed| {
+        let mut rng = SeededRng::new(!seed);
+        let mix = Mix::draw(&mut rng);
+        let pause = 15 * SECOND..(15 + one_of(&mut rng, &[3, 5, 10])) * SECOND;
+        let judged = pause.end + 30 * SECOND..pause.end + 50 * SECOND;
+        let served = |keys| {
+            mix.run(seed, keys, Some(pause.clone()), judged.end)
+                .percent(judged.clone(), Visit::is_served)
+        };
+        let with_defaults = served("");
+        if with_defaults < 99.5 {
+            let loss = served(PLAIN) - with_defaults;
+            if loss > 0.5 {
+                *report.borrow_mut() +=
+                    &format!("\nWEIR_SEED={seed}: {loss:.1} points lost, {pause:?}, {mix:?}");
+            }
+        }
+    });
+    let report = report.take();
+    assert!(report.is_empty(), "{report}");
+}
+
+/// Each of these starts the adaptive limit, although the backends are never full.
+#[test]
+fn clients_that_leave_make_no_request_wait() {
+    type Calls = fn(&mut SeededRng) -> Call;
+    let renewed_polls: Calls = |rng| Call {
+        wait: 100 * SECOND,
+        ..Call::page(1 + rng.below(200) as u8)
+    };
+    let cancelled_burst: Calls = |_| Call {
+        work: 3 * SECOND,
+        patience: 600 * MILLI,
+        ..Call::page(250)
+    };
+    let slow_database: Calls = |rng| Call {
+        wait: 4 * SECOND,
+        ..Call::page(1 + rng.below(200) as u8)
+    };
+    for calls in [renewed_polls, cancelled_burst, slow_database] {
+        let config = load(&site(0, "", &backends([String::new(), String::new()])));
+        let mut node = Node::new(1, &config, &[200, 200]);
+        node.plan(10, 0..2 * SECOND, |rng| {
+            Call::page(1 + rng.below(200) as u8)
+        });
+        node.plan(30, 2 * SECOND..9 * SECOND, calls);
+        node.run_until(9 * SECOND + 100 * MILLI);
+        let servers = node.servers.iter();
+        let arrived: usize = servers.map(|server| server.borrow().requests).sum();
+        assert!(arrived >= node.clients().visits.len(), "{arrived}");
+    }
 }
 
 fn one_of<T: Copy>(rng: &mut SeededRng, values: &[T]) -> T {
@@ -115,7 +174,7 @@ impl Mix {
         }
     }
 
-    fn run(&self, seed: u64, keys: &str) -> Node {
+    fn run(&self, seed: u64, keys: &str, pause: Option<Range<u64>>, end: u64) -> Node {
         let sticky = if self.is_sticky { STICKY } else { "" };
         let backends = backends(
             self.weights
@@ -142,8 +201,12 @@ impl Mix {
                 node.plan_call(user * 5 * MILLI, call);
             }
         }
-        node.plan(self.rate, SECOND..DURATION, |rng| self.call(rng));
-        node.run_until(DURATION + 40 * SECOND);
+        node.plan(self.rate, SECOND..end, |rng| self.call(rng));
+        if let Some(pause) = pause {
+            node.run_until(pause.start);
+            node.pause_until(pause.end);
+        }
+        node.run_until(end + 40 * SECOND);
         node
     }
 

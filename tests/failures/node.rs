@@ -42,8 +42,6 @@ pub(super) struct Node {
     pub(super) servers: Vec<Rc<RefCell<Server>>>,
     /// The reasons for which backends were reported as avoided.
     pub(super) avoided: BTreeSet<String>,
-    /// True once the adaptive limit has been in force.
-    pub(super) was_limited: bool,
     /// When the node first reported that clients are not served.
     pub(super) alarm: Option<u64>,
 }
@@ -105,7 +103,6 @@ impl Node {
             servers,
             avoided: BTreeSet::new(),
             alarm: None,
-            was_limited: false,
         }
     }
 
@@ -141,6 +138,13 @@ impl Node {
         self.servers[backend]
             .borrow_mut()
             .fail(&mut self.world.network(), failure, path);
+    }
+
+    /// Makes all backends stand still from now until `end`. They then work off what has arrived.
+    pub(super) fn pause_until(&self, end: u64) {
+        for server in &self.servers {
+            server.borrow_mut().pause_until(end);
+        }
     }
 
     pub(super) fn run_until(&mut self, end: u64) {
@@ -196,8 +200,6 @@ impl Node {
         if self.next_tick.is_multiple_of(SECOND) {
             let avoided = self.tracker.table.avoided.iter();
             self.avoided.extend(avoided.map(|(_, why)| why.to_string()));
-            let limit = self.world.tables[0].1.groups[0].auto_limit.as_ref();
-            self.was_limited |= limit.is_some_and(|limit| limit.active().is_some());
             let reading = self.reading();
             if Incident::find(|window| self.history.rates(&reading, window)).is_some() {
                 self.alarm.get_or_insert(self.next_tick);

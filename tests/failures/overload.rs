@@ -8,8 +8,11 @@ use super::{MILLI, SECOND};
 use crate::tests::site::site;
 use crate::tests::world::load;
 
-const FIXED: &str = "requests_max = 4,";
-const ADAPTIVE: &str = "";
+#[derive(Clone, Copy, Debug)]
+enum Limit {
+    Fixed,
+    Adaptive,
+}
 
 const ATTACK: u64 = 4 * SECOND;
 const HOSTILE_USER: u8 = 250;
@@ -25,8 +28,12 @@ fn page(rng: &mut SeededRng) -> Call {
 /// Sends hostile calls to a backend with four threads, through two workers. Asserts that the other
 /// clients are served from this many `seconds` into the attack.
 #[track_caller]
-fn assert_withstands(limit: &str, seconds: u64, rate: u64, hostile: impl Fn(Call) -> Call) {
-    let config = load(&site(0, "", &backends([limit.to_owned()])));
+fn assert_withstands(limit: Limit, seconds: u64, rate: u64, hostile: impl Fn(Call) -> Call) {
+    let group = match limit {
+        Limit::Fixed => backends(["requests_max = 4,".to_owned()]),
+        Limit::Adaptive => format!("requests_max = 'auto'\n{}", backends([String::new()])),
+    };
+    let config = load(&site(0, "", &group));
     let mut node = Node::new(1, &config, &[4]);
     node.servers[0].borrow_mut().is_blocking = true;
     let from = ATTACK + seconds * SECOND;
@@ -44,8 +51,8 @@ fn assert_withstands(limit: &str, seconds: u64, rate: u64, hostile: impl Fn(Call
 }
 
 #[test]
-fn flood_from_one_address_needs_no_key() {
-    assert_withstands(ADAPTIVE, 12, 40, |call| Call {
+fn flood_from_one_address_starts_the_adaptive_limit() {
+    assert_withstands(Limit::Adaptive, 12, 40, |call| Call {
         address: HOSTILE_USER,
         ..call
     });
@@ -58,14 +65,14 @@ fn flood_of_a_costly_url_from_many_addresses_leaves_room() {
         work: SECOND,
         ..call
     };
-    assert_withstands(FIXED, 0, 8, costly);
-    assert_withstands(ADAPTIVE, 20, 8, costly);
+    assert_withstands(Limit::Fixed, 0, 8, costly);
+    assert_withstands(Limit::Adaptive, 20, 8, costly);
 }
 
 #[test]
 fn client_that_leaves_keeps_its_places_until_the_backend_is_done() {
     // The requests look like the others, so only the backend's response shows their cost.
-    assert_withstands(FIXED, 0, 10, |call| Call {
+    assert_withstands(Limit::Fixed, 0, 10, |call| Call {
         address: HOSTILE_USER,
         work: 2 * SECOND,
         patience: 50 * MILLI,
@@ -76,7 +83,7 @@ fn client_that_leaves_keeps_its_places_until_the_backend_is_done() {
 #[test]
 fn url_that_hangs_loses_some_of_its_places() {
     for patience in [2 * SECOND, 60 * SECOND] {
-        assert_withstands(FIXED, 20, 2, |call| Call {
+        assert_withstands(Limit::Fixed, 20, 2, |call| Call {
             path: "/cart",
             wait: 100 * SECOND,
             patience,
@@ -87,7 +94,7 @@ fn url_that_hangs_loses_some_of_its_places() {
 
 #[test]
 fn polls_that_many_clients_cancel_do_not_fill_a_fixed_limit() {
-    assert_withstands(FIXED, 4, 5, |call| Call {
+    assert_withstands(Limit::Fixed, 4, 5, |call| Call {
         work: MILLI,
         wait: 100 * SECOND,
         patience: 300 * MILLI,

@@ -93,6 +93,13 @@ impl Server {
         self.apply_fate(network);
     }
 
+    /// Begins no further work before `end`.
+    pub(super) fn pause_until(&mut self, end: u64) {
+        for thread in &mut self.threads {
+            *thread = end.max(*thread);
+        }
+    }
+
     /// Returns what happens to a new connection.
     pub(super) fn fate(&self) -> Fate {
         match (self.failure, self.restarts_at) {

@@ -416,9 +416,7 @@ impl Row {
         // These requests may first wait for a place in the group, or for connections.
         let may_wait =
             self.has_limit() || self.is_unreachable() || self.failure == Failure::AcceptsAndCloses;
-        // The wait for the adaptive limit has the same timeout as the response.
-        let queued = if node.was_limited { TIMEOUT } else { 0 };
-        let longest = queued + TIMEOUT + if may_wait { 16 * SECOND } else { SECOND };
+        let longest = TIMEOUT + if may_wait { 16 * SECOND } else { SECOND };
         let is_late = |visit: &&Visit| visit.ended.is_none_or(|ended| ended > visit.sent + longest);
         if let Some(visit) = node.clients().visits.iter().find(is_late) {
             violations.push(format!("a timeout is late: {visit:?}"));

@@ -119,7 +119,7 @@ async def run(stage, setups, incident, arrivals, calm):
                 serve = backends[-1].serve
                 server = await asyncio.start_server(serve, "127.0.0.1", port, backlog=4096)
                 running.callback(server.close)
-            settings = simple.Settings()
+            settings = simple.Settings(finds_limit=True)
             if is_tuned:
                 settings = simple.Settings(incident.workers, client_max=5, handles_failures=True)
             # The backends have to respond to checks meanwhile.

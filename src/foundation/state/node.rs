@@ -315,7 +315,7 @@ pub struct Group {
     /// Present if requests have been waiting for capacity for half a second or more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overload: Option<GroupOverload>,
-    /// Present while the adaptive limit is in force, and always with `requests_max = "auto"`.
+    /// Present with `requests_max = "auto"`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auto_limit: Option<GroupAutoLimit>,
 }

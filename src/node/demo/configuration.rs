@@ -129,6 +129,9 @@ fn groups(stage: &Stage) -> String {
     for backends in stage.backends().chunk_by(|a, b| a.group == b.group) {
         let group = backends[0].group;
         text += &format!("\n[[group]]\nname = \"{group}\"\n");
+        if group == "search" {
+            text += "requests_max = \"auto\"\n";
+        }
         text += "backend = [\n";
         for backend in backends {
             let name = backend.name;

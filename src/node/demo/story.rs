@@ -170,9 +170,9 @@ impl<'s> Story<'s> {
         let flood = during.only(is_of_flood);
         let others = during.only(is_of_others);
         let text = format!(
-            "No limit is configured, so weir found one when clients began to give up. After that, \
-             the other tenants got {} of {} requests served; the median took {} ms ({} ms before). \
-             {FLOODING_TENANT} got the capacity that was left: {} of {}.",
+            "The group has requests_max = \"auto\", so weir found a limit when clients began to \
+             give up. After that, the other tenants got {} of {} requests served; the median took \
+             {} ms ({} ms before). {FLOODING_TENANT} got the capacity that was left: {} of {}.",
             others.len() - others.failed(),
             others.len(),
             others.median_millis(),

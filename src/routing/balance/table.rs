@@ -458,7 +458,7 @@ pub struct Group {
     pub hedge: Option<Duration>,
     /// The limits and circuit breaker of the group as a whole.
     pub breaker: CircuitBreaker,
-    /// The adaptive limit, unless `requests_max` is a number or "none".
+    /// The adaptive limit, if `requests_max` is "auto".
     pub auto_limit: Option<Arc<AutoLimit>>,
     /// The current state of the group.
     pub standing: GroupStanding,

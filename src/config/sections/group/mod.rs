@@ -125,10 +125,10 @@ section! {
         /// Further requests wait in [group.queue], or get 503 at once if that is turned off. A
         /// number also counts the connections of tcp listeners.
         ///
-        /// By default, weir finds a limit by itself when responses are late and clients give up. It
-        /// applies only to the URLs that are late, and ends when the backends keep up again. With
-        /// "auto", that limit starts as soon as responses take three times as long as usual. "none"
-        /// turns it off.
+        /// With "auto", weir finds a concurrency limit by itself when responses are late and
+        /// clients give up. It applies only to the URLs that are late, and ends when the backends
+        /// keep up again. It can also hold back requests that the backends could serve, so read the
+        /// page on overload first. By default, and with "none", there is no limit.
         requests_max: Option<RequestsMax>, like "auto";
         /// Maximum idle connections to keep, per worker and backend; 0 keeps none.
         idle_connections_max: u32 = 1024, in 0..=1_000_000;

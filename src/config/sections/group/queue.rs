@@ -21,8 +21,8 @@ section! {
     /// happens to a request of the client with the most waiting ones. A client that ends its
     /// connection while it waits, or only its sending half, leaves the queue.
     ///
-    /// If you have set no limit and changed neither length_max nor timeout, any number of requests
-    /// may wait for the adaptive limit, for as long as timeouts.response.
+    /// If requests_max = "auto" is the only limit, and you have changed neither length_max nor
+    /// timeout, any number of requests may wait for it, for as long as timeouts.response.
     ///
     /// Requests also wait while all backends refuse connections or close them at once, so that a
     /// restart of the application is a pause for its clients. One of them tries a backend every

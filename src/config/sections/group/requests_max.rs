@@ -13,9 +13,9 @@ const RANGE: RangeInclusive<u32> = 1..=100_000_000;
 /// The limit on requests in flight in a whole group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestsMax {
-    /// The adaptive limit starts even before clients give up.
+    /// The adaptive limit, which starts when clients give up.
     Auto,
-    /// There is no limit, not even the adaptive one.
+    /// No limit, as without the key. A node of 0.10 needs this to turn its adaptive limit off.
     Off,
     Fixed(u32),
 }

@@ -31,20 +31,20 @@ pub(super) fn group_overload(group: &Group) -> Option<GroupOverload> {
     })
 }
 
-/// Returns the state of the adaptive limit, if it is in force or was asked for.
+/// Returns the state of the adaptive limit, if the group has one.
 pub(super) fn auto_limit(group: &Group) -> Option<GroupAutoLimit> {
     let limit = group.auto_limit.as_ref()?;
     // No worker does this for a group whose traffic has stopped.
     limit.advance(unix_time().as_micros() as u64);
-    match limit.active() {
-        Some(active) => Some(GroupAutoLimit {
+    Some(match limit.active() {
+        Some(active) => GroupAutoLimit {
             limit: Some(active.size),
             base_micros: Some(active.base.as_micros() as u64),
             waited_micros: active.patience.map(|time| time.as_micros() as u64),
-        }),
-        None => group.limits_early().then(|| GroupAutoLimit {
+        },
+        None => GroupAutoLimit {
             base_micros: group.norm.usual_micros().map(|micros| micros as u64),
             ..GroupAutoLimit::default()
-        }),
-    }
+        },
+    })
 }

@@ -10,7 +10,7 @@ use crate::tests::world::{World, load};
 
 /// Creates a site whose clients have given up on `/slow`, so that a limit applies to it.
 fn limited(group: &str) -> (World, Arc<AutoLimit>) {
-    let mut world = World::site(1, "", group);
+    let mut world = World::site(1, "", &format!("requests_max = 'auto'\n{group}"));
     let limit = world.tables[0].1.groups[0].auto_limit.clone().unwrap();
     world.backend(1, |request, _| match request.target() {
         "/slow" => Vec::new(),
@@ -39,7 +39,7 @@ fn waiting(world: &World) -> u32 {
 }
 
 #[test]
-fn only_the_late_url_waits_and_only_until_the_key_turns_the_limit_off() {
+fn only_the_late_url_waits_and_only_until_the_key_is_removed() {
     let (mut world, limit) = limited("");
     let _clients = [(); 60].map(|()| begin(&mut world, "/slow"));
     assert_eq!(waiting(&world), 60 - limit.active().unwrap().size);
@@ -51,7 +51,7 @@ fn only_the_late_url_waits_and_only_until_the_key_turns_the_limit_off() {
         waiting(&world) > 0,
         "the default timeout of the queue does not apply"
     );
-    world.publish(&load(&site(1, "", "requests_max = 'none'")));
+    world.publish(&load(&site(1, "", "")));
     world.run_for(millis(500));
     assert_eq!(waiting(&world), 0);
 }

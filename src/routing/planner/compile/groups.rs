@@ -463,7 +463,7 @@ fn plan_group(
             group: Arc::clone(&group.name),
         });
     }
-    let is_adaptive = matches!(group.requests_max, None | Some(RequestsMax::Auto));
+    let is_adaptive = group.requests_max == Some(RequestsMax::Auto);
     let auto_limit = is_adaptive.then_some(state.auto_limit);
     let whole = Group {
         slot,

@@ -1,5 +1,5 @@
-//! The adaptive limit: the scenarios in `benches/scenarios/incidents`, generated traffic without an
-//! overload, and `requests_max = "auto"`.
+//! The adaptive limit: the scenarios in `benches/scenarios/incidents`, and generated traffic
+//! without an overload.
 
 use super::*;
 use crate::rng::{Purpose, Rng};
@@ -21,9 +21,9 @@ fn tenant(rate: u32, at: u32) -> String {
 }
 
 #[test]
-fn flood_after_a_calm_start_does_not_displace_other_clients() {
-    let outcome = served(10, 4, &tenant(140, 10), "");
-    assert!(outcome.availability() > 0.85, "{}", outcome.availability());
+fn other_clients_are_served_from_five_seconds_into_a_flood() {
+    let outcome = served(15, 4, &tenant(140, 10), "");
+    assert!(outcome.availability() > 0.95, "{}", outcome.availability());
     assert!(outcome.utilisation_mean() > 0.85);
 }
 
@@ -117,7 +117,7 @@ const INCIDENTS: [(&str, f64, f64); 29] = [
 
 #[test]
 #[ignore = "takes a while"]
-fn incidents_are_survived_without_a_key() {
+fn incidents_are_survived() {
     let mut report = String::new();
     for (name, overall, at_end) in INCIDENTS {
         let scenario = read(&format!("incidents/{name}"));
@@ -133,15 +133,15 @@ fn incidents_are_survived_without_a_key() {
 #[test]
 #[ignore = "takes a while"]
 fn no_run_stays_overloaded() {
-    for (name, entrant, seeds) in [
-        ("incidents/slow-urls", "default", 1..13),
-        ("incidents/slow-urls-one-page", "default", 108..109),
-        ("incidents/slow-urls-one-page", "default", 145..146),
-        ("incidents/slow-urls-sharing", "default", 5..6),
-        ("overload/holdout-sharing", "auto", 2..3),
+    for (name, seeds) in [
+        ("incidents/slow-urls", 1..13),
+        ("incidents/slow-urls-one-page", 108..109),
+        ("incidents/slow-urls-one-page", 145..146),
+        ("incidents/slow-urls-sharing", 5..6),
+        ("overload/holdout-sharing", 2..3),
     ] {
         let scenario = read(name);
-        let entrant = scenario.entrants.iter().find(|other| other.name == entrant);
+        let entrant = scenario.entrants.iter().find(|other| other.name == "auto");
         for seed in seeds {
             let [_, at_end] = shares(&scenario, entrant.unwrap(), seed..seed + 1);
             assert!(at_end > 90.0, "{name} with seed {seed}: {at_end:.1}");
@@ -162,7 +162,8 @@ fn recovery_lasts() {
     ] {
         let text = read_text(&format!("incidents/{name}"));
         let own = text.lines().find(|line| line.starts_with("duration"));
-        let scenario = load(&text.replace(own.unwrap(), &format!("duration = '{duration}s'")));
+        let keys = format!("duration = '{duration}s'\ngroup.requests_max = 'auto'");
+        let scenario = load(&text.replace(own.unwrap(), &keys));
         let (_, mut requests) = seen(&scenario, &weir(&scenario, policy), seed);
         requests.retain(|it| scenario.traffic.kinds[it.kind].measured && it.arrived >= recovered);
         let lost = requests.iter().filter(|it| it.failed.is_some()).count();
@@ -187,9 +188,9 @@ fn limit_does_no_harm_to_generated_traffic() {
             let scenario = load(&format!("{text}\n[group]\n{keys}"));
             100.0 * run(&scenario, &weir(&scenario, "adaptive"), seed).availability()
         };
-        let with_limit = served("");
+        let with_limit = served("requests_max = 'auto'");
         let loss = if with_limit < 99.5 {
-            served("requests_max = 'none'") - with_limit
+            served("") - with_limit
         } else {
             0.0
         };

@@ -38,8 +38,6 @@ pub(super) enum WaitResult {
     /// The response was neither prompt nor late.
     Slow,
     Late,
-    /// The response was late, and that counts as a loss (`requests_max = "auto"`).
-    TooLate,
     /// The client left before the response was late.
     Cancelled,
     /// The client gave up, although a later request was served. That is normal for long polls, and
@@ -90,7 +88,6 @@ struct ClassTally {
     prompt: u32,
     slow: u32,
     late: u32,
-    too_late: u32,
     cancelled: u32,
     unanswered: u32,
     sent: RequestTally,
@@ -111,7 +108,7 @@ impl ResponseWait {
     pub(super) fn is_loss(&self) -> bool {
         matches!(
             self.result,
-            WaitResult::Lost | WaitResult::Unanswered | WaitResult::Overtaken | WaitResult::TooLate
+            WaitResult::Lost | WaitResult::Unanswered | WaitResult::Overtaken
         )
     }
 }
@@ -154,11 +151,6 @@ impl Survey {
             WaitResult::Prompt => tally.prompt += 1,
             WaitResult::Slow => tally.slow += 1,
             WaitResult::Late => tally.late += 1,
-            WaitResult::TooLate => {
-                tally.too_late += 1;
-                tally.late += 1;
-                tally.lost.add(client);
-            }
             WaitResult::Cancelled => tally.cancelled += 1,
             WaitResult::Overtaken => {}
             WaitResult::Unanswered => tally.unanswered += 1,
@@ -171,7 +163,7 @@ impl Survey {
         }
         let is_response = matches!(
             wait.result,
-            WaitResult::Prompt | WaitResult::Slow | WaitResult::Late | WaitResult::TooLate
+            WaitResult::Prompt | WaitResult::Slow | WaitResult::Late
         );
         if is_response && wait.usual >= Some(WORK_MIN) {
             self.answered.add(client);
@@ -223,7 +215,6 @@ impl Survey {
             all.given_up += tally.given_up;
             all.prompt += tally.prompt;
             all.late += tally.late;
-            all.too_late += tally.too_late;
             responses += tally.prompt + tally.slow + tally.late;
             all.lost.merge(tally.lost);
             all.waited += tally.waited;
@@ -251,8 +242,7 @@ impl Survey {
                 && (loses_quarter(|tally| tally.requests)
                     || loses_quarter(RequestTally::client_count));
         // Late responses alone are no overload while they come as often as the requests.
-        let keeps_up =
-            all.given_up - all.too_late < LOSSES_MIN && 3 * responses >= 2 * all.sent.requests;
+        let keeps_up = all.given_up < LOSSES_MIN && 3 * responses >= 2 * all.sent.requests;
         if !is_overloaded || keeps_up || all.sent.requests < LOSSES_MIN {
             return None;
         }

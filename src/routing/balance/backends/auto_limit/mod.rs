@@ -1,4 +1,4 @@
-//! The adaptive limit on the requests in flight of a group.
+//! The adaptive limit on the requests in flight of a group with `requests_max = "auto"`.
 //!
 //! It starts when clients give up on late responses ([`detector`]), and applies only to the URL
 //! classes that are late. Their requests then wait in the fair queue instead of in the backends,
@@ -22,7 +22,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use weir_base::cold::unlikely;
 use weir_base::id::BackendSlot;
-use weir_config::RequestsMax;
 
 pub(crate) use self::classes::ClassVerdicts;
 use self::controller::{LimitController, PlaceId};
@@ -168,7 +167,7 @@ impl AutoLimit {
                 url = congestion.url.shown(),
                 client = congestion.longest.shown_key(),
                 "group {name} is overloaded ({cause}): requests for late URLs now wait in weir; \
-                 requests_max = \"none\" turns this off"
+                 to turn this off, remove requests_max = \"auto\""
             );
             state.logged_as = Some(Arc::clone(name));
         }
@@ -265,17 +264,14 @@ impl AutoLimit {
         micros: u64,
         now_micros: u64,
     ) {
-        let may_be_loss = u128::from(micros) > LATE_MIN.as_micros() && group.limits_early();
-        if !unlikely(may_be_loss || self.watches(profile.class)) {
+        if !unlikely(self.watches(profile.class)) {
             return;
         }
         let took = Duration::from_micros(micros);
         let usual = group.history.usual_time(profile.class);
         let exceeds =
             |factor: u32| took > usual.map_or(PATIENCE_MIN, |usual| LATE_MIN.max(usual * factor));
-        let result = if may_be_loss && exceeds(3) && group.history.is_prompt(profile.class) {
-            WaitResult::TooLate
-        } else if exceeds(4) {
+        let result = if exceeds(4) {
             WaitResult::Late
         } else if exceeds(2) {
             WaitResult::Slow
@@ -293,13 +289,11 @@ impl AutoLimit {
             usual,
             result,
         };
-        if wait.is_loss() || self.watches(profile.class) {
-            self.change(|state| {
-                state.advance(now_micros);
-                state.excuse_slowness(&mut wait);
-                state.count(&wait);
-            });
-        }
+        self.change(|state| {
+            state.advance(now_micros);
+            state.excuse_slowness(&mut wait);
+            state.count(&wait);
+        });
     }
 
     /// Records that the client or a timeout has ended the wait for a response after `micros`.
@@ -523,12 +517,6 @@ impl Drop for LimitPlace {
 }
 
 impl Group {
-    /// Reports whether late responses start the adaptive limit even if their clients wait.
-    #[must_use]
-    pub fn limits_early(&self) -> bool {
-        self.config.requests_max == Some(RequestsMax::Auto)
-    }
-
     /// Reports whether requests may pass over a backend with a long queue, because no session, key
     /// or order of preference ties them to it.
     pub(super) fn avoids_backlogs(&self) -> bool {
@@ -556,11 +544,10 @@ impl Group {
     }
 
     /// Reports whether a request may wait in the queue as it could in a backend: beside any number
-    /// of others, and until its response timeout. A limit that was not asked for rejects nobody.
+    /// of others, and until its response timeout. So the adaptive limit alone rejects no request.
     #[must_use]
     pub fn waits_patiently(&self, profile: Option<RequestProfile>) -> bool {
         self.throttles(profile)
-            && !self.limits_early()
             && !self.queue.fairness.is_limited()
             && self.queue.limits.has_default_bounds()
     }
