@@ -111,6 +111,34 @@ fn simulated_hung_backend_loses_its_traffic() {
 }
 
 #[test]
+fn request_crashes_one_backend_without_retries_after_a_reset() {
+    // The second call finds a pooled connection.
+    for poisoned_at in [0, 2 * SECOND] {
+        let backends = backends(vec![String::new(); 3]);
+        let config = load(&site(
+            0,
+            "",
+            &format!("retry.after_reset_max = 0\n{backends}"),
+        ));
+        let mut node = Node::new(0, &config, &[16; 3]);
+        for number in 0..3 {
+            node.fail(number, Failure::Crashes, "");
+        }
+        node.plan(30, 0..poisoned_at, |_| Call::page(1));
+        let poison = Call {
+            path: POISON,
+            ..Call::page(2)
+        };
+        node.plan_call(poisoned_at + MILLI, poison);
+        node.plan(30, 3 * SECOND..4 * SECOND, |_| Call::page(1));
+        node.run_until(9 * SECOND);
+        let crashes = node.servers.iter().map(|server| server.borrow().crashes);
+        assert_eq!(crashes.sum::<usize>(), 1);
+        assert_eq!(node.percent(3 * SECOND..u64::MAX, Visit::is_served), 100.0);
+    }
+}
+
+#[test]
 #[ignore = "takes minutes"]
 fn simulated_failures_keep_the_guarantees() {
     check_rows("simulated_failures", ROWS.len(), |seed| {

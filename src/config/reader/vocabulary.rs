@@ -17,6 +17,8 @@ use crate::Config;
 const FIXED_REQUESTS_MAX: &str = "group.requests_max = NUMBER";
 const ADAPTIVE_CHOICES: &str = "group.choices with the adaptive policy";
 const LOGIN_OVER_TLS: &str = "forward_auth.url with https";
+/// A value that 0.10 rejects.
+const NO_RETRY_AFTER_RESET: &str = "group.retry.after_reset_max = 0";
 /// The term of a configuration for which [`Config::needs_raised_maxima`] is true.
 pub const RAISED_MAXIMA: &str = "a table with more than 16384 groups or 65536 backends";
 
@@ -25,6 +27,7 @@ pub const RAISED_MAXIMA: &str = "a table with more than 16384 groups or 65536 ba
 pub fn vocabulary() -> BTreeSet<String> {
     let mut terms = BTreeSet::from([FIXED_REQUESTS_MAX.to_owned(), ADAPTIVE_CHOICES.to_owned()]);
     terms.extend([LOGIN_OVER_TLS.to_owned(), RAISED_MAXIMA.to_owned()]);
+    terms.insert(NO_RETRY_AFTER_RESET.to_owned());
     visit_keys(Config::KEYS, "", &mut |path, key| {
         terms.insert(path.to_owned());
         terms.extend(key_words(key).map(|word| word_term(path, word)));
@@ -130,6 +133,9 @@ fn add_table(
     if section == "group" {
         add_widened_group_keys(table, terms);
     }
+    if section == "group.retry" && table.get("after_reset_max").is_some_and(|max| max == 0) {
+        terms.insert(NO_RETRY_AFTER_RESET.to_owned());
+    }
     if section.ends_with(".forward_auth")
         && let Some(Value::String(url)) = table.get("url")
         && url.starts_with("https:")
@@ -221,6 +227,12 @@ mod tests {
         assert!(terms.contains("site.compression.algorithms = \"gzip\""));
         let route = json!({"forward_auth": {"url": "https://a/"}});
         assert!(used_terms("site.route", route.as_object().unwrap()).contains(LOGIN_OVER_TLS));
+        for max in [0, 1] {
+            let group = json!({"retry": {"after_reset_max": max}});
+            let terms = used_terms("group", group.as_object().unwrap());
+            assert_eq!(terms.contains(NO_RETRY_AFTER_RESET), max == 0);
+            assert!(terms.is_subset(&vocabulary()));
+        }
         let backend = json!({"weight": 2});
         let terms = used_terms("group.backend", backend.as_object().unwrap());
         assert_eq!(Vec::from_iter(terms), ["group.backend.weight"]);

@@ -30,7 +30,8 @@ section! {
             like ["connect-failure", "reset"];
         /// Maximum number of retries that follow a connection that was closed after the request had
         /// been sent. The request may have crashed its backend, and would crash each further one.
-        after_reset_max: u32 = 1, in 1..=RETRIES_MAX;
+        /// Set 0 if the group cannot afford to lose a second backend to one request.
+        after_reset_max: u32 = 1, in 0..=RETRIES_MAX;
         /// If no other backend of the group can be used, retry on the one that has failed. This
         /// does not apply to "connect-failure"; for refused connections see [group.queue].
         same_backend: bool = true;

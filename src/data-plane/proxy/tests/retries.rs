@@ -256,6 +256,7 @@ fn only_backend_gets_the_retry_itself() {
 fn only_backend_gets_no_more_than_the_permitted_retries() {
     for (group, attempts) in [
         ("", 2),
+        ("retry.after_reset_max = 0", 1),
         ("retry.after_reset_max = 2", 3),
         ("retries = 0", 1),
         ("retry = { same_backend = false }", 1),
@@ -285,6 +286,20 @@ fn post_is_repeated_only_if_its_group_permits_that_and_its_route_has_retries() {
             "{route} {on}"
         );
     }
+}
+
+#[test]
+fn hedges_and_other_retries_remain_without_retries_after_a_reset() {
+    let keys = "retry = { after_reset_max = 0, on = ['503'] }";
+    let mut world = failing_once("", keys, vec![respond(503, "")]);
+    assert_eq!(world.get("/").0, 200);
+
+    let mut world = World::site(2, "", "hedge = '1ms'\nretry.after_reset_max = 0");
+    for number in 1..=2 {
+        world.backend(number, |_, _| vec![Act::Wait(50_000), reply("")]);
+    }
+    assert_eq!(world.get("/").0, 200);
+    assert_eq!(world.seen_by(1).len() + world.seen_by(2).len(), 2);
 }
 
 #[test]

@@ -405,7 +405,8 @@ impl Attempts {
         request: &AttemptRequest<'_>,
         local: &mut LocalGroup,
     ) -> Option<Attempt> {
-        if self.resets() >= request.group.retry.after_reset_max {
+        // A request that no backend has reset is not suspected of causing a crash.
+        if self.resets() >= request.group.retry.after_reset_max.max(1) {
             return None;
         }
         // Another response may have cleared the backend of this session since the probe was sent.
