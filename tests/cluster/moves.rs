@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use crate::support::{
@@ -203,6 +204,48 @@ fn hold_expires_and_its_late_release_moves_nothing() {
     );
     assert!(node.ctl().rejected(&late).contains("409"));
     assert_eq!(ledgers.backends[0].request_count(), 1);
+}
+
+#[test]
+fn program_and_hold_end_with_their_move() {
+    enum Ending {
+        Signal(Signal),
+        Release,
+        Expiry,
+    }
+    let ledgers = Ledgers::new();
+    let node = ledgers.settings(RULE).start();
+    let ctl = node.ctl();
+    let begun = ledgers.folder.path().join("begun");
+    // One of its processes has left the session, and ignores SIGTERM.
+    let program = format!("setsid sh -c 'trap \"\" TERM; touch {begun:?}; sleep 100' & sleep 100");
+    for (ending, limit, reason) in [
+        (Ending::Signal(Signal::TERM), "1m", "interrupted"),
+        (Ending::Signal(Signal::KILL), "1m", "interrupted"),
+        (Ending::Release, "1m", "was released"),
+        (Ending::Expiry, "3s", "--for"),
+    ] {
+        let mut command = ctl.command(&["ctl", "shard", "move", "t", "acme", "b"]);
+        command.args(["--for", limit, "--run", &program]);
+        let mover = command.stderr(Stdio::piped()).spawn().unwrap();
+        eventually("the program runs", || fs::remove_file(&begun).is_ok());
+        match ending {
+            Ending::Signal(signal) => kill_process(Pid::from_child(&mover), signal).unwrap(),
+            Ending::Release => drop(ctl.run("shard release t acme")),
+            Ending::Expiry => {}
+        }
+        // The pipe stays open for as long as any of the processes runs.
+        let output = std::thread::spawn(|| mover.wait_with_output().unwrap());
+        eventually("all processes have ended", || output.is_finished());
+        let output = output.join().unwrap();
+        let errors = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            !output.status.success() && errors.contains(reason),
+            "{errors}"
+        );
+        assert_eq!(ctl.json("shard holds t")["items"], json!([]));
+    }
+    assert_eq!(ctl.json("shard map show t acme")["value"]["group"], "a");
 }
 
 #[test]

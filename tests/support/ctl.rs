@@ -56,6 +56,18 @@ impl Ctl {
     /// Runs `weir` with these arguments.
     #[track_caller]
     pub fn weir(&self, words: &[&str]) -> Said {
+        let output = self.command(words).output().unwrap();
+        let said = Said {
+            code: output.status.code().expect("not killed by a signal"),
+            out: String::from_utf8(output.stdout).unwrap(),
+            err: String::from_utf8(output.stderr).unwrap(),
+        };
+        assert!(!said.err.contains("panicked"), "{said:?}");
+        said
+    }
+
+    /// Prepares `weir` with these arguments, for a test that starts it itself.
+    pub fn command(&self, words: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_weir"));
         command.args(words).stdin(Stdio::null());
         command
@@ -64,14 +76,7 @@ impl Ctl {
         if let Some(token) = &self.token {
             command.env("WEIR_TOKEN", token);
         }
-        let output = command.output().unwrap();
-        let said = Said {
-            code: output.status.code().expect("not killed by a signal"),
-            out: String::from_utf8(output.stdout).unwrap(),
-            err: String::from_utf8(output.stderr).unwrap(),
-        };
-        assert!(!said.err.contains("panicked"), "{said:?}");
-        said
+        command
     }
 
     /// Runs `weir ctl` with the arguments in `line`, which must succeed, and returns its output.

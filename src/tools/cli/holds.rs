@@ -28,7 +28,8 @@ pub struct MoveArgs {
     /// The new group of the key
     pub group: String,
     /// Shell command that copies the data while the key is held. It runs on this machine, with
-    /// WEIR_RULE, WEIR_KEY, WEIR_FROM and WEIR_TO set. If it fails, the key stays
+    /// WEIR_RULE, WEIR_KEY, WEIR_FROM and WEIR_TO set. If it fails, the key stays. It is ended if
+    /// the hold ends or this command is interrupted
     #[arg(long, value_name = "COMMAND")]
     pub run: Option<String>,
     /// The group that has the data now. --run needs it if the rule has redirect_to

@@ -346,6 +346,7 @@ endpoints! {
             remove(), force();
         /// List the held keys of a stateful shard rule
         get "/v1/shards/{shard}/holds" => holds::list as list_holds for Viewer,
+            query::<holds::HoldFilter>(),
             returns::<state::ListedHolds>("The holds, ordered by key.");
         /// Make the requests of a key wait, and respond when no node has one at a backend
         ///

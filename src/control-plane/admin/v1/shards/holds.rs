@@ -24,7 +24,7 @@ use weir_state::{ConfirmedHold, ListedHold, ListedHolds};
 use crate::ApiContext;
 use crate::access::ApiUser;
 use crate::problem::{problem, rejected};
-use crate::v1::extract::{ChangeParams, ObjectPathParam, OptionalJsonObject};
+use crate::v1::extract::{ChangeParams, ObjectPathParam, OptionalJsonObject, QueryParams};
 use crate::v1::objects::PathBody;
 use crate::v1::pages;
 use crate::v1::waiting::Made;
@@ -50,6 +50,12 @@ pub(crate) struct ReleaseTerms {
     id: Option<u64>,
     /// The new group of the key. Default: it stays where it was.
     to: Option<String>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct HoldFilter {
+    /// Only the hold with this id.
+    id: Option<u64>,
 }
 
 pub(crate) fn hold(path: ObjectPath, key: String, body: Section) -> serde_json::Result<Operation> {
@@ -78,6 +84,7 @@ pub(crate) async fn list(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
     ObjectPathParam(path): ObjectPathParam,
+    QueryParams(filter): QueryParams<HoldFilter>,
 ) -> Response {
     let table = sources.table();
     let Some(rule) = find_rule(&table, &path) else {
@@ -85,7 +92,10 @@ pub(crate) async fn list(
     };
     let status = sources.node.handle.holds().status();
     let is_hidden = rule.source.may_be_secret() && user.role != AdminRole::Admin;
-    let items = rule.holds().map(|(key, hold)| ListedHold {
+    let holds = rule
+        .holds()
+        .filter(|(_, hold)| filter.id.is_none_or(|id| id == hold.id));
+    let items = holds.map(|(key, hold)| ListedHold {
         key: if is_hidden {
             HIDDEN.to_owned()
         } else {

@@ -1,18 +1,24 @@
 //! `weir ctl shard move`: holds a key, runs the operator's command, and releases the key.
 //!
-//! Nothing depends on this process. If it dies, the hold expires and the key stays where it was.
+//! The key moves only if the program has succeeded while the hold lasted. Whatever ends the hold or
+//! this command ends the program too. If the machine dies, the hold expires.
+
+mod runner;
 
 use std::io;
 use std::process::Command;
+use std::thread;
 use std::time::Duration;
 
 use axum::http::Method;
 use serde_json::{Value, json};
 use tokio::runtime::Builder;
-use tokio::time::sleep;
+use tokio::sync::oneshot;
+use tokio::time::{Sleep, sleep};
 use weir_cli::{MoveArgs, NodeOptions, stderr};
-use weir_state::ConfirmedHold;
+use weir_state::{ConfirmedHold, ListedHolds};
 
+use self::runner::{ProgramError, ProgramRunner};
 use super::client::{ApiReply, ApiRequest, ask};
 use super::request::{hold_path, map_path, path};
 use super::show::ResponseFormat;
@@ -23,9 +29,19 @@ const HOLD_RETRIES: u32 = 2;
 /// A release is repeated this often while the node or its store is unavailable.
 const RELEASES_MAX: u32 = 20;
 const ASK_AGAIN: Duration = Duration::from_millis(250);
+/// Interval at which a move asks whether its hold still exists.
+const WATCH_EVERY: Duration = Duration::from_millis(100);
 
 /// Moves a key. `hold` is the request that holds it.
 pub(super) fn run(node: &NodeOptions, args: &MoveArgs, hold: &ApiRequest) -> io::Result<CtlExit> {
+    let mut runner = ProgramRunner::new()?;
+    if let Some(status) = runner.delegate()? {
+        let exits = [CtlExit::Done, CtlExit::Rejected, CtlExit::NotEverywhere];
+        return exits
+            .into_iter()
+            .find(|exit| status.code() == Some(*exit as i32))
+            .ok_or_else(|| io::Error::other(format!("the move has ended abruptly ({status})")));
+    }
     let key = &args.hold.entry.key;
     let to = &args.group;
     // A mistyped group must not pause the key.
@@ -39,10 +55,13 @@ pub(super) fn run(node: &NodeOptions, args: &MoveArgs, hold: &ApiRequest) -> io:
     progress(&format!(
         "holding {key:?}, and waiting for its requests in flight"
     ));
+    // It starts before the hold, so it never ends later.
+    let mut expiry = runner.timer(args.hold.limit);
     let mut reply = ask(node, hold)?;
     for _ in 0..HOLD_RETRIES {
         if reply.status == 503 {
             progress("the node or its store is unavailable, trying again");
+            expiry = runner.timer(args.hold.limit);
             reply = ask(node, hold)?;
         }
     }
@@ -59,20 +78,21 @@ pub(super) fn run(node: &NodeOptions, args: &MoveArgs, hold: &ApiRequest) -> io:
         }
     };
     progress(&format!("no node has a request of {key:?} at a backend"));
+    let mut copied = runner.check_signals();
     // A copy from a group to itself could destroy the data.
     if from == to {
         progress(&format!(
             "{key:?} is in group {to} already, so nothing is copied"
         ));
-    } else if let Some(command) = &args.run {
+    } else if let (Some(command), Ok(())) = (&args.run, &copied) {
         progress(&format!("running {command}"));
-        if let Err(error) = copy(command, args, from) {
-            release(node, args, held.id, None)?;
-            complain(&format!(
-                "the command has failed ({error}); {key:?} stays where it was"
-            ));
-            return Ok(CtlExit::Rejected);
-        }
+        let hold_end = hold_end(node, args, held.id, expiry);
+        copied = runner.run(&mut program(command, args, from), hold_end);
+    }
+    if let Err(error) = copied {
+        complain(&format!("{error}; {key:?} stays where it was"));
+        release(node, args, held.id, None)?;
+        return Ok(CtlExit::Rejected);
     }
     let (request, reply) = release(node, args, held.id, Some(to))?;
     if reply.done {
@@ -100,22 +120,53 @@ fn source<'a>(args: &'a MoveArgs, held: &'a ConfirmedHold) -> Result<&'a str, St
     }
 }
 
-fn copy(command: &str, args: &MoveArgs, from: &str) -> io::Result<()> {
+fn program(command: &str, args: &MoveArgs, from: &str) -> Command {
     let entry = &args.hold.entry;
-    let status = Command::new("/bin/sh")
+    let mut program = Command::new("/bin/sh");
+    program
         .args(["-c", command])
         .env("WEIR_RULE", &entry.rule)
         .env("WEIR_KEY", &entry.key)
         .env("WEIR_FROM", from)
         .env("WEIR_TO", &args.group)
         // Standard output has only the response.
-        .stdout(io::stderr())
-        .status()?;
-    if status.success() {
-        Ok(())
-    } else {
-        Err(io::Error::other(status.to_string()))
+        .stdout(io::stderr());
+    program
+}
+
+/// Waits until the hold has expired, or the node reports that it is gone.
+async fn hold_end(node: &NodeOptions, args: &MoveArgs, id: u64, expiry: Sleep) -> ProgramError {
+    let entry = &args.hold.entry;
+    let target = format!("{}?id={id}", path(&["shards", &entry.rule, "holds"]));
+    let lookup = request(Method::GET, target, None);
+    let released = async {
+        loop {
+            sleep(WATCH_EVERY).await;
+            if let Some(reply) = ask_in_background(node, &lookup).await
+                && let Ok(holds) = serde_json::from_value::<ListedHolds>(reply.body)
+                // A node of 0.10 ignores the id.
+                && holds.items.iter().all(|hold| hold.key != entry.key)
+            {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = expiry => ProgramError::Expired,
+        () = released => ProgramError::Released,
     }
+}
+
+/// Unlike a blocking task, the thread does not delay the exit if the node hangs.
+async fn ask_in_background(node: &NodeOptions, request: &ApiRequest) -> Option<ApiReply> {
+    let node = node.clone();
+    let request = request.clone();
+    let (sender, receiver) = oneshot::channel();
+    thread::Builder::new()
+        .spawn(move || sender.send(ask(&node, &request)).is_ok())
+        .ok()?;
+    receiver.await.ok()?.ok().filter(|reply| reply.done)
 }
 
 /// Ends the hold, and returns the request with its final response.
