@@ -184,6 +184,44 @@ fn moves_on_one_node_lose_no_write_across_an_upgrade() {
 }
 
 #[test]
+fn hash_grows_as_a_map_and_loses_no_write() {
+    let ledgers = Ledgers::new();
+    let rule = "name = 't'\nkey = { json = '/tenant' }\nstateful = true\ndefault = 'a'\n\
+                missing = 'default'\nhash.groups = [{ group = 'a' }]\n\
+                hash.moved = [{ key = 'pinned', group = 'b' }]";
+    let mut settings = ledgers.settings(rule).with_store();
+    settings.hash_seed = Some(7);
+    let node = settings.start();
+    let ctl = node.ctl();
+    let file = ledgers.folder.path().join("keys");
+    let convert = format!("shard convert t --keys {}", file.display());
+    fs::write(&file, "").unwrap();
+    assert!(ctl.rejected(&convert).contains("empty"));
+    fs::write(&file, "acme\r\n\nglobex\nacme\n").unwrap();
+    ctl.run("shard hold t globex");
+    assert!(ctl.rejected(&convert).contains("release the held keys"));
+    ctl.run("shard release t globex");
+    let damage = ledgers.check(node.address(), || {
+        let grow = r#"shard set t hash.groups=[{group="a"},{group="b"}]"#;
+        assert!(ctl.rejected(grow).contains("shard convert"));
+        ctl.run(&convert);
+        ledgers.move_to(&node, "b", "5s").unwrap();
+    });
+    assert_eq!(damage, Damage::default());
+    let rule = &ctl.json("shard show t")["value"];
+    assert_eq!(
+        (&rule["default"], &rule["missing"]),
+        (&json!(null), &json!({"group": "a"}))
+    );
+    for (key, group) in [("globex", "a"), ("pinned", "b")] {
+        let entry = ctl.json(&format!("shard map show t {key}"));
+        assert_eq!(entry["value"]["group"], group);
+    }
+    ctl.run("shard map set t new b");
+    assert!(ctl.rejected(&convert).contains("with a hash"));
+}
+
+#[test]
 fn hold_expires_and_its_late_release_moves_nothing() {
     let ledgers = Ledgers::new();
     let node = ledgers.settings(RULE).start();

@@ -606,3 +606,16 @@ fn only_a_plain_hash_is_rebalanced_and_a_key_is_moved_once() {
     let rule = format!("key = {{ header = \"Authorization\" }}\n{hash}rebalance = \"auto\"");
     assert!(errors(&file(&rule))[0].contains("credentials cannot be rebalanced"));
 }
+
+#[test]
+fn stateful_hash_gets_a_warning_that_it_cannot_grow() {
+    let hash = "hash.groups = [{ group = 'a' }, { group = 'b' }]";
+    for (function, warns) in [(hash, true), (MAP, false)] {
+        let config = sound(&file(&format!("{KEY}stateful = true\n{function}")));
+        let mut warnings = config.warnings.iter();
+        assert_eq!(
+            warnings.any(|found| found.what.contains("another group")),
+            warns
+        );
+    }
+}

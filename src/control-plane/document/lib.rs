@@ -67,7 +67,7 @@ pub use render::{to_movable_toml, to_toml};
 pub use secrets::conditions::has_secret_parameter;
 pub use secrets::{NotOpened, Vault, without_secrets};
 pub use shards::handover::HANDOVER_KEY;
-pub use shards::moves::{CheckedDocument, check_moves};
+pub use shards::moves::{CheckedDocument, OUTCOME_KEYS, check_moves};
 pub use split::{PROCESS_KEYS, Split, split, split_exactly, split_json, split_source};
 pub use trial::{Trial, TrialEnd, TrialResult, TrialTerms, require_effect, validate_trial};
 pub use validate::{ObjectError, require_open_routes, validate, validate_change};

@@ -603,6 +603,15 @@ pub enum ShardCommand {
         #[arg(value_name = "KEY=VALUE", required = true)]
         keys: Vec<KeyAssignment>,
     },
+    /// Replace the hash of a stateful rule by a map, to which groups can be added; no key moves
+    Convert {
+        /// Name of the rule
+        name: String,
+        /// File with all keys that have data, one on each line, or - for standard input. Requests
+        /// with any other key get 404 until it is added by `shard map set`
+        #[arg(long, value_name = "FILE")]
+        keys: PathBuf,
+    },
     /// Show the progress of a handover
     Handover(Name),
     /// Make the requests of a key wait; print the id of the hold when no node has one at a backend

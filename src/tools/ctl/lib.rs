@@ -101,6 +101,13 @@ pub fn run(ctl: &Ctl) -> CtlExit {
             Ok(value) => Some(value),
             Err(error) => return failed(&error),
         },
+        CtlCommand::Shard(ShardCommand::Convert { keys, .. }) => match read_text(keys) {
+            Ok(text) => {
+                let keys: Vec<&str> = text.lines().filter(|key| !key.is_empty()).collect();
+                Some(json!({"keys": keys}))
+            }
+            Err(error) => return failed(&error),
+        },
         _ => None,
     };
     let built = request::build_request(ctl, operations);

@@ -18,8 +18,8 @@ use super::show::ResponseFormat;
 use super::trial;
 
 /// Returns the request of a command and the format of its response; `None` for a command that sends
-/// none. `operations` is the content of the files that the command names: a transaction, or a
-/// certificate with its private key.
+/// none. `operations` is the content of the files that the command names: a transaction, a
+/// certificate with its private key, or the keys of a shard rule.
 pub(super) fn build_request(
     ctl: &Ctl,
     operations: Option<Value>,
@@ -66,7 +66,7 @@ pub(super) fn build_request(
         }
         CtlCommand::Settings(SettingsCommand::Set(changes)) => set("/v1/settings", changes)?,
         CtlCommand::Settings(SettingsCommand::Show) => read("/v1/settings", ResponseFormat::Object),
-        CtlCommand::Shard(verb) => shard(verb)?,
+        CtlCommand::Shard(verb) => shard(verb, operations)?,
         CtlCommand::Status => read("/v1/status?backends", ResponseFormat::Status),
         CtlCommand::Store(StoreCommand::Restore) => post("/v1/store/restore", "restored"),
         CtlCommand::Trial(verb) => for_trial(verb),
@@ -313,7 +313,7 @@ fn listener(verb: &ListenerCommand) -> Result<RequestParts, String> {
     })
 }
 
-fn shard(verb: &ShardCommand) -> Result<RequestParts, String> {
+fn shard(verb: &ShardCommand, file: Option<Value>) -> Result<RequestParts, String> {
     Ok(match verb {
         ShardCommand::Abort(named) => {
             let target = path(&["shards", &named.name, "handover"]);
@@ -326,6 +326,15 @@ fn shard(verb: &ShardCommand) -> Result<RequestParts, String> {
         }
         ShardCommand::Add { name, keys, .. } => {
             write(&path(&["shards", name]), section(keys)?, "added")
+        }
+        ShardCommand::Convert { name, .. } => {
+            let target = path(&["shards", name, "convert"]);
+            (
+                Method::POST,
+                target,
+                file,
+                ResponseFormat::Change("converted"),
+            )
         }
         ShardCommand::Handover(named) => {
             let target = path(&["shards", &named.name, "handover"]);

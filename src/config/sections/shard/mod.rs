@@ -77,7 +77,8 @@ section! {
         on_move: OnMove = OnMove::Keep;
         /// Whether each group owns the data of its keys. A key then moves by `weir ctl shard move`,
         /// which never lets two groups work on it; other changes that move keys need --force. Needs
-        /// a map or a hash over groups, and implies on_move = "close".
+        /// a map or a hash over groups, of which only a map can get further groups. It implies
+        /// on_move = "close".
         stateful: bool = false;
         /// With stateful: the time for which a request waits while its key is held; then 503.
         hold_timeout: Duration = 10 * SECOND, in SECOND..=600 * SECOND;

@@ -38,8 +38,16 @@ pub(super) fn check(shard: &ShardConfig, keys: &Value<'_>, reader: &mut Reader<'
             reader,
         );
     }
-    if let (Some(written), Some(what)) = (keys.get("stateful"), conflict(shard)) {
-        reader.error(written.place, what, "remove it, or change the rule");
+    if let Some(written) = keys.get("stateful") {
+        if let Some(what) = conflict(shard) {
+            reader.error(written.place, what, "remove it, or change the rule");
+        } else if matches!(shard.function, ShardFunction::Hash(_)) {
+            let what = "a stateful hash cannot get another group, because keys would move without \
+                        their data";
+            let fix = "write a map if the rule may have to grow; `weir ctl shard convert` turns \
+                       a hash that is in use into one";
+            reader.warning(written.place, what, fix);
+        }
     }
     let holds = keys.get("holds").map_or(&[][..], Value::items);
     if let Some(excess) = holds.get(HOLDS_MAX) {

@@ -31,10 +31,11 @@ pub(crate) async fn admit(
     next: Next,
 ) -> Response {
     let is_large = request.body().size_hint().lower() > ADMIN_BODY_BYTES_MAX as u64;
+    let path = request.uri().path();
     let can_hold_map = matches!(
-        request.uri().path().rsplit_once('/'),
+        path.rsplit_once('/'),
         Some(("/v1", "plan" | "transaction") | ("/v1/shards", _))
-    );
+    ) || path.starts_with("/v1/shards/") && path.ends_with("/convert");
     if !is_large || !can_hold_map {
         return next.run(request).await;
     }

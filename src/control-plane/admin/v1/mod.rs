@@ -42,7 +42,7 @@ use weir_state as state;
 
 use self::monitoring::{connections, monitor, requests, top, traffic};
 use self::openapi::{ApiDescription, bodies};
-use self::shards::{handover, holds, map_entries, shard_load};
+use self::shards::{conversion, handover, holds, map_entries, shard_load};
 use super::ApiContext;
 use crate::access::for_role;
 use crate::traffic::ListQuery;
@@ -333,6 +333,12 @@ endpoints! {
         post "/v1/shards/{shard}/rebalance" => shard_load::apply as rebalance for Admin,
             change(), force(), body::<shard_load::RebalanceOrder>(),
             returns::<state::RebalanceProposal>("The moves that were made, if any.");
+        /// Replace the hash of a stateful shard rule by a map of the given keys, which can grow
+        ///
+        /// Each key keeps its group. Requests with any other key get 404 until it has an entry.
+        post "/v1/shards/{shard}/convert" => conversion::convert as convert_shard for Admin,
+            change(), body::<conversion::ExistingKeys>(),
+            tagged::<objects::PathBody>("The rule has a map.");
         /// Get the group to which the map of a shard rule routes a key
         get "/v1/shards/{shard}/map/{key}" => map_entries::show as read_map_entry for Viewer,
             errors(&[400]), object("The entry.");

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The destinations of requests without a usable key. They can still belong to a tenant.
-const OUTCOME_KEYS: [&str; 4] = ["compressed", "malformed", "missing", "oversized"];
+pub const OUTCOME_KEYS: [&str; 4] = ["compressed", "malformed", "missing", "oversized"];
 
 /// A document with the configuration that it describes.
 #[derive(Clone, Copy)]
@@ -34,6 +34,8 @@ struct UnheldMove {
     description: String,
     /// True if it may apply to a key that is held for another move.
     crosses_hold: bool,
+    /// True if the hash of a stateful rule is changed or replaced.
+    changes_hash: bool,
 }
 
 struct MoveSearch<'d> {
@@ -62,6 +64,9 @@ pub fn check_moves(
             "use `weir ctl shard move`, or make the change itself with --force"
         } else if force {
             continue;
+        } else if found.changes_hash {
+            "only a map can get other groups, so use `weir ctl shard convert` first, or \
+             `weir ctl --force` if there is no data to lose"
         } else {
             "use `weir ctl shard move`, or `weir ctl --force` if there is no data to lose"
         };
@@ -145,6 +150,7 @@ impl<'d> MoveSearch<'d> {
                 "this change could route {requests} into or out of a stateful shard rule"
             ),
             crosses_hold: self.has_holds(),
+            changes_hash: false,
         })
     }
 
@@ -161,6 +167,7 @@ impl<'d> MoveSearch<'d> {
                     "this change could route keys of {path} into or out of a stateful shard rule"
                 ),
                 crosses_hold: self.has_holds(),
+                changes_hash: false,
             });
         }
         let held = holds(entries.get(path).map_or(old, Arc::as_ref));
@@ -169,6 +176,11 @@ impl<'d> MoveSearch<'d> {
             .get(if held.is_empty() { renamed } else { path })
             .filter(|new| is_stateful(new))
             .and_then(|new| self.moved_keys(old, new));
+        let changes_hash = keys.is_none()
+            && is_hash(&old.value)
+            && entries
+                .get(renamed)
+                .is_some_and(|new| new.value.get("hash") != old.value.get("hash"));
         let (what, crosses_hold) = match keys {
             None => ("could move any of its keys".to_owned(), !held.is_empty()),
             Some(mut keys) => {
@@ -185,6 +197,7 @@ impl<'d> MoveSearch<'d> {
         Some(UnheldMove {
             description: format!("{path} is stateful, and this change {what}"),
             crosses_hold,
+            changes_hash,
         })
     }
 

@@ -12,7 +12,6 @@ use axum::response::Response;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
-use weir_balance::route::shard::ShardRule;
 use weir_balance::table::Table;
 use weir_config::{AdminRole, HIDDEN};
 use weir_control::changes::request::{ChangeConditions, ChangeError};
@@ -21,6 +20,7 @@ use weir_control::holds::confirm;
 use weir_document::{ObjectPath, Operation, Section};
 use weir_state::{ConfirmedHold, ListedHold, ListedHolds};
 
+use super::{find_rule, impossible_key};
 use crate::ApiContext;
 use crate::access::ApiUser;
 use crate::problem::{problem, rejected};
@@ -154,15 +154,13 @@ pub(in crate::v1) async fn change(
         let why = "several nodes can hold a key only with both [cluster] and a [store] in etcd";
         return Err(problem(StatusCode::CONFLICT, why));
     }
-    if let Some(hold) = holds
-        .iter()
-        .find(|hold| hold.never_matches(&sources.table()))
-    {
-        let why = format!(
-            "no request can have the key {:?} in {}; `weir explain` shows the key of a request",
-            hold.key, hold.path
-        );
-        return Err(problem(StatusCode::UNPROCESSABLE_ENTITY, &why));
+    for hold in &holds {
+        if let Some(rule) = find_rule(&sources.table(), &hold.path)
+            && let Some(why) = impossible_key(rule, &hold.key)
+        {
+            let detail = format!("{}: {why}", hold.path);
+            return Err(problem(StatusCode::UNPROCESSABLE_ENTITY, &detail));
+        }
     }
     let author = conditions.author.clone().unwrap_or_default().name;
     let done = match node.handle.change(ops, conditions).await {
@@ -234,12 +232,6 @@ impl NewHold {
         })
     }
 
-    fn never_matches(&self, table: &Table) -> bool {
-        find_rule(table, &self.path).is_some_and(|rule| {
-            self.key.len() > rule.key_bytes_max || !rule.source.can_yield(&self.key)
-        })
-    }
-
     /// Returns `None` if the hold has ended.
     fn shown(&self, table: &Table) -> Option<ConfirmedHold> {
         let rule = find_rule(table, &self.path)?;
@@ -265,13 +257,6 @@ impl NewHold {
             to: None,
         }
     }
-}
-
-fn find_rule<'t>(table: &'t Table, path: &ObjectPath) -> Option<&'t Arc<ShardRule>> {
-    table
-        .shards
-        .iter()
-        .find(|rule| Some(&rule.name) == path.name())
 }
 
 fn invalid_body(error: serde_json::Error) -> Response {

@@ -24,6 +24,7 @@ use weir_state::{
     LoadFigure, LoadScope, RebalanceProposal, ShardGroupLoad, ShardKeyLoad, ShardLoad, ShardTop,
 };
 
+use super::find_rule;
 use crate::ApiContext;
 use crate::access::ApiUser;
 use crate::problem::{bad_request, problem, rejected};
@@ -157,7 +158,7 @@ async fn planned(
     path: ObjectPath,
 ) -> Result<(Vec<KeyMove>, RebalanceProposal), Response> {
     let impossible = |reason| problem(StatusCode::CONFLICT, &format!("{path}: {reason}"));
-    if let Some(rule) = rule_at(&sources.table(), &path) {
+    if let Some(rule) = find_rule(&sources.table(), &path) {
         LoadModel::movable_hash(rule).map_err(impossible)?;
     }
     let Some(measured) = MeasuredRule::measure(sources, &path).await else {
@@ -173,15 +174,10 @@ async fn planned(
     Ok((moves, proposal))
 }
 
-fn rule_at<'t>(table: &'t Table, path: &ObjectPath) -> Option<&'t Arc<ShardRule>> {
-    let mut rules = table.shards.iter();
-    rules.find(|rule| Some(&rule.name) == path.name())
-}
-
 impl MeasuredRule {
     /// Returns `None` if there is no such rule.
     async fn measure(sources: &ApiContext, path: &ObjectPath) -> Option<MeasuredRule> {
-        let name = Arc::clone(&rule_at(&sources.table(), path)?.name);
+        let name = Arc::clone(&find_rule(&sources.table(), path)?.name);
         let keys = sources.node.monitor.shard_keys();
         let (load, scope) = keys.watch(&name, sources.node.cluster.as_ref()).await;
         // The rule may have changed during the wait.
@@ -189,7 +185,7 @@ impl MeasuredRule {
         let table = sources.table();
         Some(MeasuredRule {
             epoch,
-            rule: Arc::clone(rule_at(&table, path)?),
+            rule: Arc::clone(find_rule(&table, path)?),
             table,
             load,
             scope,

@@ -1,0 +1,115 @@
+//! `/v1/shards/NAME/convert`: replaces the hash of a stateful rule by a map.
+//!
+//! Another group in a hash would take over keys that weir has never seen, without their data. Only
+//! the operator can list the keys that exist. The map has no default, so a key that is missing from
+//! that list is rejected, and never reaches a group that lacks its data.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
+use weir_balance::route::shard::ShardRule;
+use weir_balance::route::shard::function::KeyFunction;
+use weir_balance::table::Table;
+use weir_control::changes::request::ChangeError;
+use weir_document::{OUTCOME_KEYS, Operation, Section};
+
+use super::{find_rule, impossible_key};
+use crate::ApiContext;
+use crate::problem::{bad_request, problem, rejected};
+use crate::v1::extract::{ChangeParams, JsonObject, ObjectPathParam};
+use crate::v1::objects::PathBody;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ExistingKeys {
+    /// All keys that have data. Those in hash.moved need not be listed.
+    #[schemars(length(min = 1))]
+    keys: Vec<String>,
+}
+
+pub(crate) async fn convert(
+    State(sources): State<Arc<ApiContext>>,
+    ObjectPathParam(path): ObjectPathParam,
+    params: ChangeParams,
+    JsonObject(body): JsonObject,
+) -> Result<Response, Response> {
+    let ExistingKeys { keys } = serde_json::from_value(body.into())
+        .map_err(|error| bad_request(&format!("body: {error}")))?;
+    let snapshot = sources.node.handle.snapshot();
+    let table = sources.table();
+    let (Some(rule), Some(value)) = (find_rule(&table, &path), snapshot.document.value(&path))
+    else {
+        return Err(rejected(&ChangeError::Absent(path), &[]));
+    };
+    if table.epoch != snapshot.epoch {
+        let why = "the configuration is being changed; try again";
+        return Err(problem(StatusCode::CONFLICT, why));
+    }
+    let rule = Arc::clone(rule);
+    let map = spawn_blocking(move || map_entries(&table, &rule, keys))
+        .await
+        .map_err(|_| problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"))?
+        .map_err(|why| problem(StatusCode::UNPROCESSABLE_ENTITY, &format!("{path}: {why}")))?;
+    let mut conditions = params.conditions(std::slice::from_ref(&path));
+    // No listed key moves, unless another change comes in between. A hold still rejects this one.
+    conditions.force = true;
+    conditions.epochs.get_or_insert(vec![snapshot.epoch]);
+    let shown = PathBody {
+        path: path.to_string(),
+    };
+    let op = Operation::Put {
+        path,
+        value: with_map(value.clone(), map),
+        place: None,
+    };
+    let made = params.change(&sources, vec![op], conditions).await?;
+    Ok(made.respond(StatusCode::OK, &shown))
+}
+
+/// Returns an entry for each of `keys` and each pinned key, with the group that has it now.
+fn map_entries(table: &Table, rule: &ShardRule, keys: Vec<String>) -> Result<Vec<Value>, String> {
+    let (KeyFunction::Hash(hash), Some(_)) = (&rule.function, &rule.stateful) else {
+        return Err("only a stateful rule with a hash can be converted".to_owned());
+    };
+    if keys.is_empty() {
+        return Err("the list of keys is empty".to_owned());
+    }
+    if let Some(why) = keys.iter().find_map(|key| impossible_key(rule, key)) {
+        return Err(why);
+    }
+    let mut keys = BTreeSet::from_iter(keys);
+    for pinned in hash.moved() {
+        keys.insert(String::from_utf8_lossy(&pinned.key).into_owned());
+    }
+    let entries = keys.into_iter().filter_map(|key| {
+        let group = table.group(rule.owner(key.as_bytes())?);
+        Some(json!({"key": [key], "group": &*group.name}))
+    });
+    Ok(entries.collect())
+}
+
+/// Replaces the hash of a rule. Its default remains only for requests without a usable key.
+fn with_map(mut rule: Section, map: Vec<Value>) -> Section {
+    rule.remove("hash");
+    rule.insert("map".to_owned(), map.into());
+    if let Some(mut default) = rule.remove("default") {
+        if default.is_string() {
+            default = json!({"group": default});
+        }
+        for key in OUTCOME_KEYS {
+            if let Some(outcome) = rule.get_mut(key)
+                && outcome == "default"
+            {
+                *outcome = default.clone();
+            }
+        }
+    }
+    rule
+}
