@@ -144,10 +144,21 @@ fn example_is_served_whatever_happens_to_the_api_server() {
     });
     check_tenant_resources(&server, gateway);
 
+    // The next writes of the cache fail, as on a full disk.
+    let draft = server.file("cache.json.new");
+    wait_for("no write is in progress", || {
+        std::fs::create_dir(&draft).is_ok()
+    });
     server.apply(&(slice("old", &old, true) + &slice("new", &new, false)));
     wait_for("the pod that ends gets no requests", || {
         (0..20).all(|_| response(gateway) == "new")
     });
+    wait_for("a write fails", || {
+        proxy
+            .stderr()
+            .contains("cannot write kubernetes.cache_file")
+    });
+    std::fs::remove_dir(draft).unwrap();
     wait_for("the cache file has the new pod", || {
         std::fs::read_to_string(&cache).is_ok_and(|text| text.contains("\"name\":\"new\""))
     });

@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use weir_base::time::throttle::Throttle;
 use weir_config::{KubernetesConfig, duration_text};
 use weir_control::changes::request::{ChangeConditions, ChangeError};
 use weir_control::handle::Handle;
@@ -82,7 +83,8 @@ pub(crate) struct Controller {
     interrupted: BTreeSet<WatchScope>,
     is_cache_outdated: bool,
     /// The last write of the cache file.
-    saving: Option<JoinHandle<()>>,
+    saving: Option<JoinHandle<io::Result<()>>>,
+    cache_warnings: Throttle<Instant>,
     ports_tried_at: Instant,
     /// The moment from which all kinds were known.
     complete_at: Option<Instant>,
@@ -167,6 +169,7 @@ impl Controller {
             interrupted: BTreeSet::new(),
             is_cache_outdated: false,
             saving: None,
+            cache_warnings: Throttle::default(),
             ports_tried_at: now,
             complete_at: None,
             settings,
@@ -531,21 +534,29 @@ impl Controller {
         if let Some(plan) = self.postponed.take() {
             self.apply(plan).await;
         }
+        self.save_cache().await;
+    }
+
+    /// Begins to write the cache if it has changed, or if the last write has failed.
+    async fn save_cache(&mut self) {
+        if let Some(saving) = self.saving.take_if(|saving| saving.is_finished()) {
+            let error = saving.await.map_err(io::Error::other).flatten().err();
+            if let (Some(error), Some(path)) = (&error, &self.settings.cache_file)
+                && self.cache_warnings.admit(Instant::now())
+            {
+                let path = path.display();
+                tracing::warn!("cannot write kubernetes.cache_file {path}: {error}");
+            }
+            self.is_cache_outdated |= error.is_some();
+        }
         if let Some(path) = self.settings.cache_file.clone()
             && self.is_cache_outdated
             && !self.handle.awaits_kubernetes()
-            && self.saving.as_ref().is_none_or(JoinHandle::is_finished)
+            && self.saving.is_none()
         {
             self.is_cache_outdated = false;
             let text = self.known.to_cache();
-            self.saving = Some(spawn_blocking(move || {
-                if let Err(error) = replace_secret(&path, text) {
-                    tracing::warn!(
-                        "cannot write kubernetes.cache_file {}: {error}",
-                        path.display()
-                    );
-                }
-            }));
+            self.saving = Some(spawn_blocking(move || replace_secret(&path, text)));
         }
     }
 

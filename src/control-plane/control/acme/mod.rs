@@ -22,6 +22,7 @@ mod state;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use imbl::{OrdMap, OrdSet};
@@ -85,6 +86,7 @@ impl CertificateOrders {
             handle: handle.clone(),
             cluster,
             orders: self.orders.subscribe(),
+            is_unsaved: AtomicBool::new(false),
         };
         tokio::spawn(run(self.orders.subscribe(), records))
     }
@@ -350,7 +352,7 @@ async fn run(mut orders: watch::Receiver<OrderSettings>, records: Records) {
         let pause = match &current.next(now) {
             None => SLEEP_MAX,
             Some(next) => match next.due(now).checked_sub(now) {
-                Some(pause) if !pause.is_zero() => pause.min(SLEEP_MAX),
+                Some(pause) if !pause.is_zero() => pause,
                 _ if !records.is_next_node(next.state.failures) => PAUSE,
                 _ => {
                     let outcome = attempt(&current, next, &records).await;
@@ -367,11 +369,16 @@ async fn run(mut orders: watch::Receiver<OrderSettings>, records: Records) {
                 }
             },
         };
+        let pause_max = if records.catch_up().await {
+            SLEEP_MAX
+        } else {
+            PAUSE
+        };
         tokio::select! {
             changed = orders.changed() => if changed.is_err() {
                 return;
             },
-            () = sleep(pause) => {}
+            () = sleep(pause.min(pause_max)) => {}
         }
     }
 }

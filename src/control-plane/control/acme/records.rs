@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -38,6 +39,8 @@ pub(super) struct Records {
     pub(super) handle: Handle,
     pub(super) cluster: Option<ClusterHandle>,
     pub(super) orders: watch::Receiver<OrderSettings>,
+    /// True if the last write of `acme.storage` has failed.
+    pub(super) is_unsaved: AtomicBool,
 }
 
 impl Records {
@@ -177,6 +180,11 @@ impl Records {
         ))
     }
 
+    /// Repeats a write of `acme.storage` that has failed. Returns true if the file is up to date.
+    pub(super) async fn catch_up(&self) -> bool {
+        !self.is_unsaved.load(Ordering::Relaxed) || self.save(&self.handle.snapshot()).await.is_ok()
+    }
+
     /// Writes the state of all orders to a file, unless the configuration is in a store.
     async fn save(&self, made: &Snapshot) -> Result<(), OrderError> {
         if made.store_path.is_some() {
@@ -187,6 +195,7 @@ impl Records {
         let file = path.clone();
         let writing = tokio::task::spawn_blocking(move || replace_secret(&file, text));
         let written = writing.await.map_err(io::Error::other).flatten();
+        self.is_unsaved.store(written.is_err(), Ordering::Relaxed);
         written.map_err(|error| {
             let path = path.display();
             OrderError::Failed(format!("cannot write acme.storage {path}: {error}"))
@@ -250,6 +259,27 @@ pub(crate) fn recall(document: Document, storage: &Path) -> Document {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn storage_that_could_not_be_written_is_written_later() {
+        let node = crate::changes::tests::start(|initial| initial).await;
+        let folder = tempfile::tempdir().unwrap();
+        let storage = folder.path().join("acme.json");
+        let mut orders = OrderSettings::default();
+        orders.settings.storage.clone_from(&storage);
+        let records = Records {
+            handle: node.control.handle.clone(),
+            cluster: None,
+            orders: watch::channel(orders).1,
+            is_unsaved: AtomicBool::new(false),
+        };
+        std::fs::create_dir(&storage).unwrap();
+        assert!(records.save(&records.handle.snapshot()).await.is_err());
+        assert!(!records.catch_up().await);
+        std::fs::remove_dir(&storage).unwrap();
+        assert!(records.catch_up().await);
+        assert!(storage.is_file());
+    }
 
     #[test]
     fn after_two_failures_another_node_orders() {

@@ -27,16 +27,16 @@ use crate::supervisor::tests::{free_address, setup, text};
 use crate::upgrade::HandedState;
 
 /// A control side whose workers do not run.
-pub(super) struct Asleep {
-    pub(super) control: Control,
+pub(crate) struct Asleep {
+    pub(crate) control: Control,
     pub(super) state: crate::interfaces::admin_interface::ControlState,
     dir: tempfile::TempDir,
     pub(super) workers: Vec<WorkerEnd>,
 }
 
 /// Both halves of the control side, which run only while a test waits `beside` them.
-pub(super) struct Control {
-    pub(super) handle: Handle,
+pub(crate) struct Control {
+    pub(crate) handle: Handle,
     pub(super) stats: Arc<ControlStats>,
     pub(super) store: Arc<dyn Store>,
     signals: mpsc::Sender<ControlSignal>,
@@ -50,7 +50,7 @@ impl Control {
     }
 }
 
-pub(super) async fn start(change: impl FnOnce(InitialConfig) -> InitialConfig) -> Asleep {
+pub(crate) async fn start(change: impl FnOnce(InitialConfig) -> InitialConfig) -> Asleep {
     start_with(change, |_| {}).await
 }
 
