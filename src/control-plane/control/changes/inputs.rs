@@ -67,7 +67,7 @@ impl Changes {
                 self.begin(ChangeOrigin::Api(batch)).await;
                 set_backlog(false);
             }
-            () = self.store.changed(), if is_current && mode == ChangeMode::Open => {
+            () = self.store.changed(), if is_current && mode.follows_store() => {
                 if let Some(content) = self.store.newer_than(self.revision, &self.handle) {
                     self.tables.borrow_mut().marker.begin(content.revision);
                     self.begin(ChangeOrigin::Store(content)).await;

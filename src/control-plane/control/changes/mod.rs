@@ -59,7 +59,7 @@ use discovery::Discovery;
 use file::ReloadedFile;
 use lookups::{EarlierLookup, Lookups};
 use store_sync::StoreSync;
-use supervision::SupervisorLink;
+use supervision::{ChangeMode, SupervisorLink};
 
 /// Time after which further requests are left to the next batch, because signals wait meanwhile.
 pub(crate) const EVALUATION_MAX: Duration = Duration::from_millis(100);
@@ -221,7 +221,8 @@ impl Changes {
 
     /// Returns the epoch of the next configuration, unless this process makes no more tables.
     fn next_epoch(&self, origin: &ChangeOrigin) -> Result<Epoch, ChangeError> {
-        if self.supervisor.mode().is_closed() {
+        let mode = self.supervisor.mode();
+        if mode.is_closed() || (mode == ChangeMode::Draining && !origin.is_stored()) {
             return Err(ChangeError::Ending);
         }
         Ok(match origin {

@@ -25,6 +25,8 @@ pub(crate) enum ChangeMode {
     HandingOver,
     /// Those of the process that has taken over.
     Following,
+    /// Those of other nodes: the process finishes its connections, and holds still apply to them.
+    Draining,
     /// None: the process ends.
     Closed {
         /// True if another process has taken over.
@@ -42,17 +44,24 @@ impl ChangeMode {
         self == ChangeMode::Following || self == ChangeMode::Closed { is_replaced: true }
     }
 
+    /// Reports whether revisions of other nodes are served.
+    pub(super) fn follows_store(self) -> bool {
+        matches!(self, ChangeMode::Open | ChangeMode::Draining)
+    }
+
     /// Reports whether discovered addresses make new tables. During an upgrade they do not,
     /// because the other process would not know of their epoch.
     pub(super) fn discovers(self) -> bool {
-        matches!(self, ChangeMode::Open | ChangeMode::Following)
+        self.follows_store() || self == ChangeMode::Following
     }
 
     /// Returns the response to requests of the API, unless they are made.
     pub(crate) fn rejection(self) -> Option<ChangeError> {
         match self {
             ChangeMode::Open => None,
-            ChangeMode::Closed { is_replaced: false } => Some(ChangeError::Ending),
+            ChangeMode::Draining | ChangeMode::Closed { is_replaced: false } => {
+                Some(ChangeError::Ending)
+            }
             _ => Some(ChangeError::HandingOver),
         }
     }

@@ -39,7 +39,7 @@ pub(crate) struct Control {
     pub(crate) handle: Handle,
     pub(super) stats: Arc<ControlStats>,
     pub(super) store: Arc<dyn Store>,
-    signals: mpsc::Sender<ControlSignal>,
+    pub(super) signals: mpsc::Sender<ControlSignal>,
     status: watch::Receiver<ChangeStatus>,
     running: Pin<Box<dyn Future<Output = ()>>>,
 }
@@ -288,10 +288,12 @@ async fn signal_to_drain_does_not_wait_for_the_store() {
     let draining = crate::tables::publisher::LifecyclePhase::Draining;
     run_until(control, |it| it.handle.progress.borrow().phase == draining).await;
     drop(disk);
-    let rejected = beside(control, waiting).await.unwrap().unwrap_err();
+    // The change is stored, so the remaining connections get it too.
+    beside(control, waiting).await.unwrap().unwrap();
+    let rejected = retries(control, 8).await.unwrap_err();
     assert_eq!(
         (rejected, published(control)),
-        (ChangeError::Ending, Epoch::from_revision(1))
+        (ChangeError::Ending, Epoch::from_revision(2))
     );
 }
 

@@ -87,6 +87,8 @@ pub(crate) struct ShutdownProgress {
     limit: Option<&'static str>,
     /// True if the connections finish while another process serves.
     is_replaced: bool,
+    /// True while changes from elsewhere still apply to the remaining connections.
+    follows_changes: bool,
     stopped: bool,
     /// The workers that died.
     died: Vec<WorkerId>,
@@ -141,15 +143,20 @@ impl Supervisor {
 
     /// Returns which changes may be made.
     fn mode(&self) -> ChangeMode {
-        if self.is_closing() {
-            let is_replaced = self.upgrade.is_over();
-            return ChangeMode::Closed { is_replaced };
+        let mode = self.upgrade.mode();
+        let Some(ending) = self.ending.as_ref().filter(|ending| !ending.is_replaced) else {
+            return mode;
+        };
+        match mode {
+            ChangeMode::Open if ending.follows_changes => ChangeMode::Draining,
+            ChangeMode::Following if ending.follows_changes => mode,
+            _ => ChangeMode::Closed {
+                is_replaced: self.upgrade.is_over(),
+            },
         }
-        self.upgrade.mode()
     }
 
-    /// Reports whether this process gets no more tables. One that was replaced still gets them, as
-    /// long as it has connections.
+    /// Reports whether this process is shutting down, and not only leaving its work to another.
     fn is_closing(&self) -> bool {
         let ending = self.ending.as_ref();
         ending.is_some_and(|ending| !ending.is_replaced)
@@ -306,6 +313,7 @@ impl Supervisor {
         if self.ending.is_none() {
             self.notifier.stopping();
         }
+        self.tables.borrow_mut().planner.stop_listening();
         self.tables.borrow_mut().publisher.drain(DrainLimits {
             within: Some(within),
             drain_idle_timeout: self.shutdown().drain_idle_timeout,
@@ -314,6 +322,7 @@ impl Supervisor {
             deadline: Some(Instant::now() + within + GRACE),
             limit: Some("[shutdown] drain_timeout"),
             is_replaced: false,
+            follows_changes: died.is_empty(),
             stopped: false,
             died,
         });
@@ -329,6 +338,7 @@ impl Supervisor {
             deadline: Some(Instant::now() + GRACE),
             limit,
             is_replaced: false,
+            follows_changes: false,
             stopped: true,
             died,
         });

@@ -396,15 +396,17 @@ impl Supervisor {
 
     /// Drains as at a shutdown, because the connections of this process would miss changes.
     fn cannot_follow(&mut self, why: &str) {
-        if self.is_closing() {
-            return;
+        if !self.is_closing() {
+            tracing::warn!(
+                why,
+                "the old process cannot follow changes: its connections end within [shutdown] \
+                 drain_timeout"
+            );
+            self.handle_signal(ControlSignal::Drain);
         }
-        tracing::warn!(
-            why,
-            "the old process cannot follow changes: its connections end within [shutdown] \
-             drain_timeout"
-        );
-        self.handle_signal(ControlSignal::Drain);
+        if let Some(ending) = &mut self.ending {
+            ending.follows_changes = false;
+        }
     }
 
     fn handoff(&self) -> io::Result<Handoff> {
@@ -575,6 +577,7 @@ impl Supervisor {
             deadline: within.map(|within| now + within + GRACE),
             limit: Some("[upgrade] drain_timeout"),
             is_replaced: true,
+            follows_changes: true,
             stopped: false,
             died: Vec::new(),
         });

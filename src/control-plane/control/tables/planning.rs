@@ -158,7 +158,7 @@ pub(crate) struct TablePlanner {
     /// Sockets that the workers accept on; those of one address are in the order of workers.
     sockets: Vec<(Address, Weak<OwnedFd>)>,
     pub(crate) quic: QuicPorts,
-    /// False once another process accepts new connections.
+    /// False once this process accepts no new connections.
     listens: bool,
 }
 
@@ -205,7 +205,7 @@ impl TablePlanner {
         self.registry.restate_group(name);
     }
 
-    /// Opens no sockets for further tables, because another process accepts new connections.
+    /// Opens no sockets for further tables, because this process accepts no new connections.
     pub(crate) fn stop_listening(&mut self) {
         self.listens = false;
     }
@@ -390,13 +390,17 @@ impl TablePlanner {
     ) -> Result<Epoch, PlanError> {
         let PreparedTable {
             table,
-            sockets,
+            mut sockets,
             files,
             registry,
             rejected,
             guarded,
             quic,
         } = prepared;
+        if !self.listens {
+            // The process has begun to drain since the table was prepared.
+            sockets.iter_mut().for_each(Vec::clear);
+        }
         publisher.check_room().map_err(PlanError::Publish)?;
         let epoch = table.epoch;
         let published = Arc::downgrade(&table);
@@ -488,7 +492,7 @@ pub(crate) struct PreparedTable {
     registry: Registry,
     rejected: Vec<RejectedBackend>,
     guarded: Vec<IpAddr>,
-    /// `None` if another process accepts new connections.
+    /// `None` if this process accepts no new connections.
     quic: Option<QuicPorts>,
 }
 

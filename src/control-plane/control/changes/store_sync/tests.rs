@@ -16,7 +16,9 @@ use weir_store::{
 use super::super::tests::{Asleep, Control, beside, published, retries, run_until, start};
 use super::*;
 use crate::changes::request::{AppliedChange, ChangeConditions};
+use crate::process::signals::ControlSignal;
 use crate::startup::bootstrap::InitialConfig;
+use crate::tables::publisher::LifecyclePhase;
 use crate::tests::etcd_settings;
 
 /// A store in memory that several loops follow, and that can be made unavailable.
@@ -163,6 +165,21 @@ async fn change_of_another_node_is_served_under_its_revision() {
     until(&mut node.control, Epoch::from_revision(7)).await;
     assert_eq!(node.control.config().groups[0].retries, 7);
     assert_eq!(node.control.stats.published.read(), 4);
+}
+
+#[tokio::test]
+async fn stopping_node_serves_changes_of_other_nodes_but_makes_none() {
+    let store = filled().await;
+    let mut node = node(&store).await;
+    let control = &mut node.control;
+    control.signals.try_send(ControlSignal::Drain).unwrap();
+    run_until(control, |control| {
+        control.handle.progress.borrow().phase == LifecyclePhase::Draining
+    })
+    .await;
+    let made = store.elsewhere(group_with(&store, 9).await).await;
+    until(control, made.epoch()).await;
+    assert_eq!(retries(control, 3).await.unwrap_err(), ChangeError::Ending);
 }
 
 #[tokio::test]
