@@ -3,11 +3,12 @@
 //! The copy is an embedded store, so it can be exported like one. It is open only while it is read
 //! or written, so that the next process of the node can open it.
 
+use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use super::embedded::CopyOrigin;
-use super::{Content, Embedded, StoreError};
+use super::file::{CopyOrigin, StoreFile, Verify, catch_damage};
+use super::{Content, StoreError};
 
 /// Maximum time for which a starting process waits for the copy. In an upgrade, the old process may
 /// be writing it, which takes as long as the disk needs. A write that fails is tried again later,
@@ -32,17 +33,19 @@ pub(super) fn read(path: &Path) -> Result<Option<Copied>, StoreError> {
     if !path.exists() {
         return Ok(None);
     }
-    read_existing(path)
-        .map_err(|error| StoreError::Failed(format!("the copy {}: {error}", path.display())))
+    read_existing(path).map_err(|error| match error {
+        StoreError::Damaged(_) => error,
+        other => StoreError::Failed(format!("the copy {}: {other}", path.display())),
+    })
 }
 
 fn read_existing(path: &Path) -> Result<Option<Copied>, StoreError> {
-    let embedded = Embedded::open_within(path, READ_WITHIN)?;
-    let content = embedded.read_all()?;
-    match embedded.origin()? {
+    let file = StoreFile::open_within(path, Verify::AllPages, READ_WITHIN)?;
+    let content = file.read_all()?;
+    match file.origin()? {
         Some(origin) => Ok(Some(Copied {
             origin,
-            served: embedded.served(&content)?,
+            served: file.served(&content)?,
             content,
         })),
         None if content.records.is_empty() => Ok(None),
@@ -60,15 +63,20 @@ pub(super) fn read_local_store(path: &Path) -> Result<Option<Content>, StoreErro
     if !path.exists() {
         return Ok(None);
     }
-    let embedded = Embedded::open_within(path, READ_WITHIN)?;
-    if embedded.origin()?.is_some() {
+    let file = match StoreFile::open_within(path, Verify::AllPages, READ_WITHIN) {
+        // The caller goes on to read it as a copy, and handles the damage then.
+        Err(StoreError::Damaged(_)) => return Ok(None),
+        opened => opened?,
+    };
+    if file.origin()?.is_some() {
         return Ok(None);
     }
-    let content = embedded.read_all()?;
+    let content = file.read_all()?;
     Ok((!content.records.is_empty()).then_some(content))
 }
 
-/// Writes the copy. `written` is the state that this process has copied last. Blocks.
+/// Writes the copy, and replaces one that is damaged. `written` is the state that this process has
+/// copied last. Blocks.
 ///
 /// # Errors
 /// If the file cannot be opened or written.
@@ -79,13 +87,39 @@ pub(super) fn write(
     served: Option<&Content>,
     written: Option<&Content>,
 ) -> Result<(), StoreError> {
-    Embedded::open(path)?.replace_all(origin, content, served, written)
+    // Verifying all pages would take too long for each revision.
+    let replace =
+        || StoreFile::open(path, Verify::Header)?.replace_all(origin, content, served, written);
+    match catch_damage(replace) {
+        Err(StoreError::Damaged(why)) => {
+            set_aside(path, &why)?;
+            replace()
+        }
+        result => result,
+    }
+}
+
+/// Renames a damaged copy, so that a new one is made. Blocks.
+///
+/// # Errors
+/// If it cannot be renamed.
+pub(super) fn set_aside(path: &Path, why: &str) -> Result<(), StoreError> {
+    let aside = path.with_added_extension("damaged");
+    fs::rename(path, &aside).map_err(|error| {
+        StoreError::Failed(format!("cannot rename the damaged copy ({why}): {error}"))
+    })?;
+    tracing::warn!(
+        why,
+        "this node's copy of etcd is damaged: it was renamed to {}, and is made again from etcd",
+        aside.display()
+    );
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Revision, Store as _};
+    use crate::{Embedded, Revision, Store as _};
 
     #[tokio::test]
     async fn a_copy_is_replaced_whole_but_not_by_an_older_state_of_its_store() {
@@ -156,6 +190,32 @@ mod tests {
             keep_open(50);
             write(&path, origin, &content, None, None).unwrap();
         });
+    }
+
+    #[test]
+    fn copy_that_is_damaged_while_the_node_runs_is_replaced_by_the_next_write() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("copy.redb");
+        let content = Content {
+            revision: Revision(1),
+            records: [("a".to_owned(), vec![1])].into_iter().collect(),
+        };
+        let origin = CopyOrigin {
+            store: 7,
+            verified_unix_millis: 1,
+        };
+        write(&path, origin, &content, None, None).unwrap();
+        let whole = fs::read(&path).unwrap();
+        let mut head = whole.clone();
+        head[8192..].fill(0);
+        for bytes in [&[][..], &whole[..whole.len() / 2], &vec![0; 8192], &head] {
+            fs::write(&path, bytes).unwrap();
+            assert!(matches!(read(&path), Err(StoreError::Damaged(_))));
+            fs::write(&path, bytes).unwrap();
+            write(&path, origin, &content, None, Some(&content)).unwrap();
+            assert_eq!(read(&path).unwrap().unwrap().content, content);
+            fs::remove_file(folder.path().join("copy.redb.damaged")).unwrap();
+        }
     }
 
     #[tokio::test]

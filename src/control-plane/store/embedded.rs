@@ -1,264 +1,57 @@
-//! The store of a single node: one file, in the format of redb.
+//! The store of a single node: one file, which stays open.
 //!
-//! redb keeps two copies of the root and switches between them by one checksummed write after
-//! everything else is on the disk, so a kill leaves the old state or the new one. Commits wait for
-//! the disk (`Durability::Immediate`), on a blocking thread. Only one process can have the file
-//! open, and only its owner can read it, because a configuration may contain secrets.
+//! After an I/O error the file is opened again, so that the store works as soon as the disk does. A
+//! commit that has failed may still have reached the file. It is undone then, because the node has
+//! rejected the change and serves the revision before it.
 
-use std::fs::{self, File};
-use std::io::ErrorKind;
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
-use redb::backends::FileBackend;
-use redb::{
-    Database, DatabaseError, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase,
-    ReadableTable, TableDefinition,
-};
-use rustix::fs::{FlockOperation, OFlags, flock};
-use rustix::io::Errno;
-use weir_cluster::Formats;
-use weir_runtime::fs::files::open_own;
+use parking_lot::Mutex;
 
+use super::file::{StoreFile, Verify, catch_damage};
 use super::{Content, Revision, Store, StoreError, StoreFuture, Write};
 
-/// The store that an embedded store is a copy of.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct CopyOrigin {
-    /// The id of the remote store.
-    pub(super) store: u64,
-    /// Time when the copy was last verified to be up to date, in milliseconds since 1970.
-    pub(super) verified_unix_millis: u64,
-}
-
-/// The format of the file.
-const FORMAT: u8 = 2;
-
-/// Records by key.
-const OBJECTS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("objects");
-
-/// In a copy of a remote store: the writes that turn the copied records into the last state that
-/// this node served. `None` removes a record.
-const SERVED: TableDefinition<'_, &str, Option<&[u8]>> = TableDefinition::new("served");
-
-/// Numbers about the store itself.
-const NUMBERS: TableDefinition<'_, &str, u64> = TableDefinition::new("numbers");
-
-/// Key of the revision.
-const REVISION: &str = "revision";
-
-/// Key of the version of this layout.
-const LAYOUT: &str = "layout";
-
-/// Key of the id of the store that this is a copy of.
-const ORIGIN: &str = "origin";
-
-/// Key of the time when the copy was last verified to be up to date, in ms since 1970.
-const VERIFIED: &str = "verified";
-/// Key of the revision of the last served state.
-const SERVED_REVISION: &str = "served";
-
-/// Maximum time to wait for a file that another process has open. A process opens the copy of a
-/// remote store only to read or write it.
-const FREE_WITHIN: Duration = Duration::from_millis(800);
-
-/// Interval between two attempts to open the file.
-const TRY_EVERY: Duration = Duration::from_millis(2);
-
-/// A store in a file.
+/// A store in a file; clones share it.
 #[derive(Clone)]
 pub struct Embedded {
-    database: Arc<Database>,
+    inner: Arc<Mutex<EmbeddedFile>>,
+}
+
+struct EmbeddedFile {
+    path: PathBuf,
+    /// `None` from an error until the file can be opened again.
+    file: Option<StoreFile>,
+    failed: Option<FailedCommit>,
+}
+
+/// A commit that may be in the file, although it was not acknowledged.
+struct FailedCommit {
+    before: Revision,
+    after: Revision,
+    undo: Vec<Write>,
 }
 
 impl Embedded {
-    /// Opens the store in a file, which is created if it does not exist. Blocks.
+    /// Opens and verifies the store in a file, which is created if it does not exist. Blocks.
     ///
     /// # Errors
-    /// If the file cannot be opened or created, is not a store, or another process keeps it open.
+    /// If the file cannot be opened or created, is damaged, or another process keeps it open.
     pub fn open(path: &Path) -> Result<Embedded, StoreError> {
-        Embedded::open_within(path, FREE_WITHIN)
-    }
-
-    /// Like [`Embedded::open`], but waits up to `limit` for another process to close the file.
-    pub(super) fn open_within(path: &Path, limit: Duration) -> Result<Embedded, StoreError> {
-        let deadline = Instant::now() + limit;
-        loop {
-            match Embedded::try_open(path) {
-                Err(StoreError::Busy) if Instant::now() < deadline => sleep(TRY_EVERY),
-                opened => return opened,
-            }
-        }
-    }
-
-    fn try_open(path: &Path) -> Result<Embedded, StoreError> {
-        if is_missing(path) {
-            create(path)?;
-        }
-        let file = open_own(path, OFlags::RDWR | OFlags::CREATE).map_err(failed)?;
-        let store = Embedded {
-            database: Arc::new(database_in(file)?),
+        let inner = EmbeddedFile {
+            path: path.to_owned(),
+            file: Some(StoreFile::open(path, Verify::AllPages)?),
+            failed: None,
         };
-        store.revision()?;
-        Ok(store)
-    }
-
-    /// Returns the revision; `None` if nothing was ever written.
-    fn revision(&self) -> Result<Option<Revision>, StoreError> {
-        revision(&self.database.begin_read().map_err(failed)?)
+        Ok(Embedded {
+            inner: Arc::new(Mutex::new(inner)),
+        })
     }
 
     /// Reads the whole content, on this thread.
     pub fn read_all(&self) -> Result<Content, StoreError> {
-        let reading = self.database.begin_read().map_err(failed)?;
-        let Some(revision) = revision(&reading)? else {
-            return Ok(Content::default());
-        };
-        let mut content = Content {
-            revision,
-            ..Content::default()
-        };
-        let objects = reading.open_table(OBJECTS).map_err(failed)?;
-        for record in objects.iter().map_err(failed)? {
-            let (key, record) = record.map_err(failed)?;
-            content
-                .records
-                .insert(key.value().to_owned(), record.value().to_owned());
-        }
-        Ok(content)
-    }
-
-    fn write_all(&self, expected: Revision, writes: &[Write]) -> Result<Revision, StoreError> {
-        let mut writing = self.database.begin_write().map_err(failed)?;
-        writing
-            .set_durability(Durability::Immediate)
-            .map_err(failed)?;
-        let next = {
-            let mut numbers = writing.open_table(NUMBERS).map_err(failed)?;
-            let now = Revision(
-                numbers
-                    .get(REVISION)
-                    .map_err(failed)?
-                    .map_or(0, |number| number.value()),
-            );
-            if now != expected {
-                // Dropping the transaction rolls it back.
-                return Err(StoreError::Conflict { now });
-            }
-            let next = Revision::read(now.0 + 1)?;
-            numbers.insert(LAYOUT, u64::from(FORMAT)).map_err(failed)?;
-            numbers.insert(REVISION, next.0).map_err(failed)?;
-            let mut objects = writing.open_table(OBJECTS).map_err(failed)?;
-            for (key, record) in writes {
-                match record {
-                    Some(record) => objects.insert(&**key, &**record).map_err(failed)?,
-                    None => objects.remove(&**key).map_err(failed)?,
-                };
-            }
-            Revision(now.0 + 1)
-        };
-        writing.commit().map_err(failed)?;
-        Ok(next)
-    }
-
-    /// Makes this store a copy of another, and records the last served state. A newer copy of the
-    /// same store is not overwritten, because in an upgrade both processes write the copy, and one
-    /// of them may be behind. `written` is the state that this process has copied last; if the file
-    /// still has it, the file is not read.
-    pub(super) fn replace_all(
-        &self,
-        origin: CopyOrigin,
-        content: &Content,
-        served: Option<&Content>,
-        written: Option<&Content>,
-    ) -> Result<(), StoreError> {
-        let is_same_store = self.origin()?.is_some_and(|own| own.store == origin.store);
-        let own_revision = self.revision()?;
-        let copied = if is_same_store { own_revision } else { None };
-        if copied > Some(content.revision) {
-            return Ok(());
-        }
-        let before = match written.filter(|written| Some(written.revision) == copied) {
-            Some(written) => written.clone(),
-            None => self.read_all()?,
-        };
-        let mut writing = self.database.begin_write().map_err(failed)?;
-        writing
-            .set_durability(Durability::Immediate)
-            .map_err(failed)?;
-        {
-            let mut numbers = writing.open_table(NUMBERS).map_err(failed)?;
-            for (key, number) in [
-                (LAYOUT, FORMAT.into()),
-                (REVISION, content.revision.0),
-                (ORIGIN, origin.store),
-                (VERIFIED, origin.verified_unix_millis),
-                (
-                    SERVED_REVISION,
-                    served.map_or(0, |served| served.revision.0),
-                ),
-            ] {
-                numbers.insert(key, number).map_err(failed)?;
-            }
-            let mut objects = writing.open_table(OBJECTS).map_err(failed)?;
-            for (key, record) in content.writes_since(&before) {
-                match record {
-                    Some(record) => objects.insert(&*key, &*record).map_err(failed)?,
-                    None => objects.remove(&*key).map_err(failed)?,
-                };
-            }
-            let mut back = writing.open_table(SERVED).map_err(failed)?;
-            back.retain(|_, _| false).map_err(failed)?;
-            let writes = served.map(|served| served.writes_since(content));
-            for (key, record) in writes.unwrap_or_default() {
-                back.insert(&*key, record.as_deref()).map_err(failed)?;
-            }
-        }
-        writing.commit().map_err(failed)
-    }
-
-    /// Returns the last served state from a copy that holds `content`.
-    pub(super) fn served(&self, content: &Content) -> Result<Option<Content>, StoreError> {
-        let reading = self.database.begin_read().map_err(failed)?;
-        let Some(numbers) = StoreNumbers::read(&reading)? else {
-            return Ok(None);
-        };
-        let Some(revision) = numbers
-            .get(SERVED_REVISION)?
-            .filter(|revision| *revision > 0)
-        else {
-            return Ok(None);
-        };
-        let mut served = Content {
-            revision: Revision::read(revision)?,
-            records: content.records.clone(),
-        };
-        let back = reading.open_table(SERVED).map_err(failed)?;
-        for write in back.iter().map_err(failed)? {
-            let (key, record) = write.map_err(failed)?;
-            match record.value() {
-                Some(record) => served
-                    .records
-                    .insert(key.value().to_owned(), record.to_owned()),
-                None => served.records.remove(key.value()),
-            };
-        }
-        Ok(Some(served))
-    }
-
-    /// Returns the origin if this store is a copy.
-    pub(super) fn origin(&self) -> Result<Option<CopyOrigin>, StoreError> {
-        let reading = self.database.begin_read().map_err(failed)?;
-        let Some(numbers) = StoreNumbers::read(&reading)? else {
-            return Ok(None);
-        };
-        let verified_unix_millis = numbers.get(VERIFIED)?.unwrap_or_default();
-        Ok(numbers.get(ORIGIN)?.map(|store| CopyOrigin {
-            store,
-            verified_unix_millis,
-        }))
+        self.inner.lock().with_file(StoreFile::read_all)
     }
 
     fn on_a_thread<T: Send + 'static>(
@@ -267,8 +60,9 @@ impl Embedded {
     ) -> StoreFuture<T> {
         let store = self.clone();
         Box::pin(async move {
-            let done = tokio::task::spawn_blocking(move || work(&store)).await;
-            done.map_err(failed).and_then(|result| result)
+            tokio::task::spawn_blocking(move || work(&store))
+                .await
+                .map_err(|error| StoreError::Failed(error.to_string()))?
         })
     }
 }
@@ -279,87 +73,192 @@ impl Store for Embedded {
     }
 
     fn commit(&self, expected: Revision, writes: Vec<Write>) -> StoreFuture<Revision> {
-        self.on_a_thread(move |store| store.write_all(expected, &writes))
+        self.on_a_thread(
+            move |store| match store.inner.lock().commit(expected, &writes) {
+                Err(StoreError::Failed(why)) => {
+                    Err(StoreError::Failed(format!("cannot write the store: {why}")))
+                }
+                result => result,
+            },
+        )
     }
 }
 
-/// The numbers about a store, as of one transaction.
-struct StoreNumbers(ReadOnlyTable<&'static str, u64>);
+impl EmbeddedFile {
+    fn commit(&mut self, expected: Revision, writes: &[Write]) -> Result<Revision, StoreError> {
+        let next = Revision::read(expected.0 + 1)?;
+        self.reopen()?;
+        let mut undo = BTreeMap::new();
+        let written = self.with_file(|file| file.write_all(expected, next, writes, &mut undo));
+        if self.file.is_none() {
+            self.failed = Some(FailedCommit {
+                before: expected,
+                after: next,
+                undo: undo.into_iter().collect(),
+            });
+            // An open file keeps other processes out. The next operation tries again if needed.
+            let _ = self.reopen();
+        }
+        written.map(|()| next)
+    }
 
-impl StoreNumbers {
-    /// Returns `None` if the store was never written.
-    fn read(reading: &ReadTransaction) -> Result<Option<StoreNumbers>, StoreError> {
-        match reading.open_table(NUMBERS) {
-            Ok(table) => Ok(Some(StoreNumbers(table))),
-            Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
-            Err(error) => Err(failed(error)),
+    /// Runs `work`, and closes the file if that fails.
+    fn with_file<T>(
+        &mut self,
+        work: impl FnOnce(&StoreFile) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let file = self.reopen()?;
+        let result = catch_damage(|| work(file));
+        if !matches!(result, Ok(_) | Err(StoreError::Conflict { .. })) {
+            self.file = None;
+        }
+        result
+    }
+
+    /// Returns the file, which is opened again if an error has closed it.
+    fn reopen(&mut self) -> Result<&StoreFile, StoreError> {
+        let file = match self.file.take() {
+            Some(file) => file,
+            None => StoreFile::open(&self.path, Verify::AllPages)?,
+        };
+        if let Some(commit) = &self.failed
+            && file.revision()? == Some(commit.after)
+        {
+            file.write_all(
+                commit.after,
+                commit.before,
+                &commit.undo,
+                &mut BTreeMap::new(),
+            )?;
+        }
+        self.failed = None;
+        Ok(self.file.insert(file))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+    use std::io;
+    use std::sync::atomic::{AtomicIsize, Ordering};
+
+    use redb::StorageBackend;
+    use redb::backends::FileBackend;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn store_works_again_without_the_commit_whichever_write_has_failed() {
+        for successes in 0.. {
+            let folder = tempfile::tempdir().unwrap();
+            let path = folder.path().join("store.redb");
+            let store = Embedded::open(&path).unwrap();
+            let first = vec![write("a", b"1"), write("b", b"1")];
+            store.commit(Revision(0), first).await.unwrap();
+            let mut expected = store.read_all().unwrap();
+
+            store.inner.lock().file = None;
+            let file = File::options().read(true).write(true).open(&path).unwrap();
+            let left = Arc::new(AtomicIsize::new(isize::MAX));
+            store.inner.lock().file = Some(StoreFile::with_backend(FailingDisk {
+                file: FileBackend::new(file).unwrap(),
+                left: Arc::clone(&left),
+            }));
+            left.store(successes, Ordering::Relaxed);
+            let rejected = vec![write("a", b"2"), ("b".to_owned(), None), write("c", b"2")];
+            if store.commit(Revision(1), rejected).await.is_ok() {
+                assert!(successes > 2);
+                break;
+            }
+
+            let next = store.commit(Revision(1), vec![write("d", b"3")]).await;
+            assert_eq!(next, Ok(Revision(2)), "{successes}");
+            drop(store);
+            expected.revision = Revision(2);
+            expected.records.insert("d".to_owned(), b"3".to_vec());
+            assert_eq!(Embedded::open(&path).unwrap().read_all(), Ok(expected));
         }
     }
 
-    fn get(&self, key: &str) -> Result<Option<u64>, StoreError> {
-        let number = self.0.get(key).map_err(failed)?;
-        Ok(number.map(|number| number.value()))
-    }
-}
-
-/// Returns the revision of a store, or none if it was never written.
-fn revision(reading: &ReadTransaction) -> Result<Option<Revision>, StoreError> {
-    let Some(numbers) = StoreNumbers::read(reading)? else {
-        return Ok(None);
-    };
-    match numbers.get(LAYOUT)? {
-        Some(format) if format == u64::from(FORMAT) => {
-            numbers.get(REVISION)?.map(Revision::read).transpose()
+    /// The file is taken while it is open, as a kill would leave it.
+    #[tokio::test]
+    async fn damage_is_reported_and_never_yields_other_content() {
+        const PAGE: usize = 4096;
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("store.redb");
+        let store = Embedded::open(&path).unwrap();
+        for revision in 0..2 {
+            let writes = vec![write("a", revision.to_string().as_bytes())];
+            store.commit(Revision(revision), writes).await.unwrap();
         }
-        other => Err(StoreError::Format {
-            found: other.unwrap_or_default(),
-            reads: Formats::new(FORMAT, FORMAT),
-            is_forged: false,
-        }),
+        let content = store.read_all().unwrap();
+        let whole = fs::read(&path).unwrap();
+        drop(store);
+        let read = |bytes: &[u8]| {
+            fs::write(&path, bytes).unwrap();
+            Embedded::open(&path)?.read_all()
+        };
+
+        assert!(matches!(read(&[]), Err(StoreError::Damaged(_))));
+        let mut noticed = 0;
+        for (number, page) in whole.chunks(PAGE).enumerate() {
+            if page.iter().all(|byte| *byte == 0) {
+                continue;
+            }
+            let mut zeroed = whole.clone();
+            zeroed[number * PAGE..][..PAGE].fill(0);
+            for bytes in [&zeroed[..], &whole[..number * PAGE]] {
+                match read(bytes) {
+                    Err(StoreError::Damaged(_)) => noticed += 1,
+                    other => assert_eq!(other, Ok(content.clone()), "page {number}"),
+                }
+            }
+        }
+        assert!(noticed > 4, "{noticed}");
     }
-}
 
-fn is_missing(path: &Path) -> bool {
-    fs::symlink_metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
-}
-
-/// Creates an empty store. redb cannot open a file whose creation was interrupted, so the file gets
-/// its name only when it is complete. It is renamed, because a kill could leave a second hard link,
-/// which `open_own` rejects.
-fn create(path: &Path) -> Result<(), StoreError> {
-    let draft = path.with_added_extension("creating");
-    let file = open_own(&draft, OFlags::RDWR | OFlags::CREATE).map_err(failed)?;
-    flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
-        Errno::WOULDBLOCK => StoreError::Busy,
-        other => failed(other),
-    })?;
-    if !is_missing(path) {
-        // Another process had the lock first.
-        let _ = fs::remove_file(&draft);
-        return Ok(());
+    fn write(key: &str, record: &[u8]) -> Write {
+        (key.to_owned(), Some(record.to_vec()))
     }
-    file.set_len(0).map_err(failed)?;
-    let _locked = database_in(file)?;
-    fs::rename(&draft, path).map_err(failed)?;
-    // A new file is durable only once its directory is synced.
-    let folder = File::open(path.with_file_name(".")).map_err(failed)?;
-    folder.sync_all().map_err(failed)
-}
 
-fn database_in(file: File) -> Result<Database, StoreError> {
-    let backend = FileBackend::new(file).map_err(not_opened)?;
-    Database::builder()
-        .create_with_backend(backend)
-        .map_err(not_opened)
-}
-
-fn not_opened(error: DatabaseError) -> StoreError {
-    match error {
-        DatabaseError::DatabaseAlreadyOpen => StoreError::Busy,
-        other => failed(other),
+    /// A disk that is full after `left` operations.
+    #[derive(Debug)]
+    struct FailingDisk {
+        file: FileBackend,
+        left: Arc<AtomicIsize>,
     }
-}
 
-fn failed(error: impl std::fmt::Display) -> StoreError {
-    StoreError::Failed(error.to_string())
+    impl FailingDisk {
+        fn check(&self) -> io::Result<()> {
+            if self.left.fetch_sub(1, Ordering::Relaxed) > 0 {
+                Ok(())
+            } else {
+                Err(io::ErrorKind::StorageFull.into())
+            }
+        }
+    }
+
+    impl StorageBackend for FailingDisk {
+        fn len(&self) -> io::Result<u64> {
+            self.file.len()
+        }
+
+        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+            self.file.read(offset, out)
+        }
+
+        fn set_len(&self, len: u64) -> io::Result<()> {
+            self.check()?;
+            self.file.set_len(len)
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            self.check()
+        }
+
+        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+            self.check()?;
+            self.file.write(offset, data)
+        }
+    }
 }

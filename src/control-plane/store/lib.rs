@@ -13,6 +13,7 @@
 mod copy;
 mod embedded;
 mod etcd;
+mod file;
 mod hold_report;
 mod memory;
 mod shared;
@@ -107,6 +108,13 @@ pub enum StoreError {
         /// The current revision.
         now: Revision,
     },
+    /// The file of the store is damaged in this way.
+    #[error(
+        "the file is damaged ({0}). Replace it with a backup. Without one, write the current \
+         configuration into weir's file, delete the store and the .holds file beside it, if there \
+         is one, and restart weir"
+    )]
+    Damaged(String),
     /// The store cannot be read or written.
     #[error("{0}")]
     Failed(String),

@@ -104,7 +104,7 @@ fn a_file_that_is_no_store_is_rejected_and_left_alone() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("weir.toml");
     std::fs::write(&path, "workers = 2\n").unwrap();
-    assert!(matches!(Embedded::open(&path), Err(StoreError::Failed(_))));
+    assert!(matches!(Embedded::open(&path), Err(StoreError::Damaged(_))));
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "workers = 2\n");
     let nowhere = folder.path().join("none").join("store.redb");
     assert!(matches!(

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use weir_base::time::throttle::Throttle;
 
-use super::super::embedded::CopyOrigin;
+use super::super::file::CopyOrigin;
 use super::super::{Content, Revision, copy};
 use super::Shared;
 

@@ -143,16 +143,8 @@ impl Etcd {
     /// If etcd cannot be read and there is no local copy, if the copy cannot be read, or if
     /// etcd has another format: this binary would never see another change.
     pub async fn begin(&self) -> Result<Vec<Content>, StoreError> {
-        let path = self.shared.members.settings().path.clone();
-        let copied = tokio::task::spawn_blocking(move || copy::read(&path))
-            .await
-            .map_err(|error| StoreError::Failed(error.to_string()))??;
         let mut earlier = Vec::new();
-        // Without a copy, this node would follow any state.
-        if copied.is_none() {
-            self.shared.look_until_settled().await?;
-        }
-        if let Some(copied) = copied {
+        if let Some(copied) = self.read_copy().await? {
             let Copied {
                 origin,
                 content,
@@ -211,6 +203,43 @@ impl Etcd {
         earlier.insert(0, Content::clone(&content));
         earlier.dedup_by_key(|content| content.revision);
         Ok(earlier)
+    }
+
+    /// Reads the local copy. Without a usable one, this node would follow any state, so it waits
+    /// until it may rely on etcd.
+    async fn read_copy(&self) -> Result<Option<Copied>, StoreError> {
+        let path = &self.shared.members.settings().path;
+        let owned = path.clone();
+        let copied = tokio::task::spawn_blocking(move || copy::read(&owned))
+            .await
+            .map_err(|error| StoreError::Failed(error.to_string()))?;
+        let why = match copied {
+            Ok(None) => return self.shared.look_until_settled().await.map(|()| None),
+            Err(StoreError::Damaged(why)) => why,
+            other => return other,
+        };
+        let damage = format!("{} is damaged ({why})", path.display());
+        let unreachable = |error| {
+            StoreError::Failed(format!(
+                "{damage}, so this node needs etcd to start: {error}"
+            ))
+        };
+        self.shared
+            .look_until_settled()
+            .await
+            .map_err(unreachable)?;
+        let head = self.shared.read_head().await.map_err(unreachable)?;
+        // The file may have been the last copy, or a local store that was about to move to etcd.
+        if head.kvs.is_empty() {
+            return Err(StoreError::Failed(format!(
+                "{damage}, and etcd is empty. Run \"weir ctl store restore\" at another node, or \
+                 replace the file with a backup. To fill etcd from weir's configuration file \
+                 instead, delete the damaged file"
+            )));
+        }
+        self.with_file(move |path| copy::set_aside(path, &why))
+            .await?;
+        Ok(None)
     }
 
     /// Returns the result of the last read.

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::super::embedded::CopyOrigin;
+use super::super::file::CopyOrigin;
 use super::reading::{ReadError, SeenState};
 use super::{Content, Etcd, Revision, StoreError, Write, copy};
 
@@ -66,7 +66,7 @@ impl Etcd {
         Ok(())
     }
 
-    async fn with_file<T: Send + 'static>(
+    pub(super) async fn with_file<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Path) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
