@@ -111,7 +111,8 @@ pub fn check(file: &Path, print: bool) -> Exit {
     for warning in expired.chain(others).chain(directory_warnings(&config)) {
         stderr::print_line(format_args!("warning: {warning}"));
     }
-    if let Some(warning) = buffer_warning(&config) {
+    let stateful = first_document::stateful_warning(&config);
+    for warning in buffer_warning(&config).into_iter().chain(stateful) {
         stderr::print_line(format_args!("warning: {warning}"));
     }
     let seed_hint = first_document::seed_hint(&split.document, &config);
@@ -249,6 +250,9 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
         return Exit::Config;
     }
     warn_of_exposed_secrets(&config, has_no_dumps);
+    if let Some(warning) = first_document::stateful_warning(&config) {
+        tracing::warn!("{warning}");
+    }
     surroundings::warn(&config);
     let bind_privilege = match user::switch(&config, file, &certificates) {
         Ok(privilege) => privilege,
@@ -385,7 +389,8 @@ fn not_established(file: &Path, error: &InitialConfigError, claim: Option<Takeov
 
 fn exit_for_error(error: &InitialConfigError) -> Exit {
     match error {
-        InitialConfigError::Keys(_)
+        InitialConfigError::Emptied(_)
+        | InitialConfigError::Keys(_)
         | InitialConfigError::Sealed(..)
         | InitialConfigError::Unusable(..) => Exit::Start,
         InitialConfigError::Certificates(_)

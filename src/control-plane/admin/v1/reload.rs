@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use weir_config::{Config, ConfigErrors};
 use weir_control::certificates::{CertificateReader, directory_warnings};
 use weir_control::reload::ReloadError;
+use weir_control::startup::first_document::stateful_warning;
 use weir_control::startup::named_files;
 use weir_runtime::fs::files::{READ_WITHIN, within};
 use weir_state::{FieldError, Reload};
@@ -81,6 +82,7 @@ fn config_problems(errors: &ConfigErrors) -> Response {
 /// Returns the warnings of a configuration, and everything that is wrong with the files it names.
 fn file_warnings(config: Config, certificates: CertificateReader) -> Vec<String> {
     let mut warnings: Vec<String> = config.warnings.iter().map(ToString::to_string).collect();
+    warnings.extend(stateful_warning(&config));
     // A file that was damaged after weir read it does not prevent a reload, but would prevent the
     // next start.
     let mut config_problems = certificates.current_errors(&config);

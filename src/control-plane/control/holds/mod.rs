@@ -14,12 +14,14 @@ mod service;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
+use weir_config::StoreConfig;
 use weir_store::HoldReport;
 
 pub use confirmation::confirm;
@@ -119,4 +121,9 @@ impl Holds {
             .send_modify(|process| process.has_stopped = true);
         let _ = timeout(STOP_WITHIN, self.process.closed()).await;
     }
+}
+
+/// Returns the file beside a store that a node writes from its first stateful rule on.
+pub(crate) fn note_path(store: &StoreConfig) -> PathBuf {
+    store.path.with_added_extension("holds")
 }

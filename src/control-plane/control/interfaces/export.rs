@@ -19,6 +19,7 @@ use weir_runtime::clock::unix_time;
 use weir_store::{Embedded, StoreError};
 
 use crate::cluster;
+use crate::startup::first_document::check_store_is_new;
 
 /// Timeout for connecting to a node, and for each read from it.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -36,9 +37,13 @@ pub fn from_file(file: Split, config: &Config, with_secrets: bool) -> io::Result
         Some(store) if store.path.exists() => Some(stored(&store.path)?),
         _ => None,
     };
-    let document = stored
-        .filter(|stored| !stored.is_empty())
-        .unwrap_or(document);
+    let document = match stored {
+        Some(stored) if !stored.is_empty() => stored,
+        _ => {
+            check_store_is_new(config).map_err(io::Error::other)?;
+            document
+        }
+    };
     if !with_secrets {
         return Ok(from_document(&process, &document, false));
     }

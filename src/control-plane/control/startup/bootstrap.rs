@@ -65,6 +65,15 @@ pub enum InitialConfigError {
          [[group]] to the file of the first node, which fills the store"
     )]
     Empty(String),
+    /// The store is empty, but this file beside it shows that it had stateful shard rules.
+    #[error(
+        "the store is empty, but {} shows that it had stateful shard rules, and the configuration \
+         file may send moved tenants back to their old groups. Restore the store from a backup, \
+         or with \"weir ctl store restore\" at a running node. To fill it from the configuration \
+         file instead, check the group of each tenant there, and delete the .holds file",
+        .0.display()
+    )]
+    Emptied(PathBuf),
     /// The cluster's key file cannot be read.
     #[error("{0}")]
     Keys(String),
@@ -230,6 +239,7 @@ async fn settle(
         } else if lacks_listeners(&file.document, config) {
             return Err(InitialConfigError::Empty(place));
         } else if lasting {
+            first_document::check_store_is_new(config)?;
             first_document::for_store(&file, config, before)?
         } else {
             first_document::for_memory(&file, config, before)?

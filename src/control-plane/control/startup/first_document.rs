@@ -22,6 +22,7 @@ use super::bootstrap::InitialConfigError;
 use crate::acme;
 use crate::certificates::CertificateReader;
 use crate::changes::{listed, stamp};
+use crate::holds;
 use crate::upgrade::HandedState;
 
 /// Returns a hint for `weir check` if this file would not fill its store without an upgrade.
@@ -31,6 +32,28 @@ pub fn seed_hint(file: &Document, config: &Config) -> Option<String> {
         return None;
     }
     hashed_rule(config).map(seed_request)
+}
+
+/// Returns a warning if a restart would undo the moves of a stateful shard rule.
+#[must_use]
+pub fn stateful_warning(config: &Config) -> Option<String> {
+    if config.store.is_some() {
+        return None;
+    }
+    let stateful = config.shards.iter().filter(|rule| rule.stateful);
+    let rules = listed(stateful.map(|rule| &rule.name))?;
+    Some(format!(
+        "shard rule {rules}: stateful needs a store, or a restart sends moved tenants back to \
+         their old groups; add [store] with a path"
+    ))
+}
+
+/// Fails if the file must not stand in for an empty store, because keys may have moved in it.
+pub(crate) fn check_store_is_new(config: &Config) -> Result<(), InitialConfigError> {
+    match config.store.as_ref().map(holds::note_path) {
+        Some(note) if note.exists() => Err(InitialConfigError::Emptied(note)),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the objects that fill an empty store.
