@@ -20,6 +20,7 @@ mod shared;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::net::SocketAddr;
@@ -182,7 +183,13 @@ pub trait Store: Send + Sync {
     /// Replaces the whole content of a shared store by these records, even if the store has lost
     /// its data or has content that nodes reject; returns the new revision. `judged` is the newest
     /// revision that the caller serves or knows that it cannot serve: a newer one is a conflict.
-    fn restore(&self, _judged: Revision, _records: Vec<Write>) -> StoreFuture<Revision> {
+    /// If the store has lost or changed its data, holds wait for these `nodes` again.
+    fn restore(
+        &self,
+        _judged: Revision,
+        _records: Vec<Write>,
+        _nodes: BTreeSet<String>,
+    ) -> StoreFuture<Revision> {
         let why = "only a store in etcd can be restored from a node";
         Box::pin(async { Err(StoreError::Failed(why.to_owned())) })
     }

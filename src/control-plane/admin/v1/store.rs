@@ -22,8 +22,7 @@ pub(super) struct RestoredStore {
 }
 
 pub(super) async fn restore(State(sources): State<Arc<ApiContext>>, _: NoTrial) -> Response {
-    let served = sources.node.handle.snapshot();
-    let Some(restoring) = sources.node.store.restore(&served) else {
+    let Some(restoring) = sources.node.restore_store() else {
         return problem(StatusCode::CONFLICT, "this node has no store in etcd");
     };
     match restoring.await {

@@ -9,6 +9,7 @@
 //! store; a time at which a hold expires, because a wrong clock would end every hold at once.
 
 mod confirmation;
+mod known_nodes;
 mod member;
 mod service;
 #[cfg(test)]
@@ -25,6 +26,7 @@ use weir_config::StoreConfig;
 use weir_store::HoldReport;
 
 pub use confirmation::confirm;
+pub(crate) use known_nodes::known_nodes;
 pub(crate) use service::HoldService;
 
 /// Time for which a process that ends waits for its last report to be stored.
@@ -35,6 +37,8 @@ const STOP_WITHIN: Duration = Duration::from_secs(2);
 pub struct Holds {
     process: watch::Sender<ReportingProcess>,
     status: watch::Sender<HoldStatus>,
+    /// The nodes that holds waited for when etcd was last read.
+    nodes: watch::Sender<BTreeSet<String>>,
 }
 
 /// What the supervisor knows.

@@ -18,7 +18,7 @@ use weir_store::{Following, HoldObstacle, HoldReport, Reachability, Store};
 use weir_telemetry::stats::WorkerStats;
 
 use super::member::{HoldMember, MemberStep};
-use super::{ReportingProcess, ReportingRole};
+use super::{ReportingProcess, ReportingRole, known_nodes, note_path};
 use crate::changes::request::ChangeConditions;
 use crate::cluster::local_node_name;
 use crate::handle::Handle;
@@ -62,10 +62,7 @@ struct HoldNote {
 impl HoldService {
     /// Starts the task. Must be called before the workers get their first table.
     pub(crate) fn start(node: &ControlState, config: &Config, before: &HandedState) {
-        let note_path = config
-            .store
-            .as_ref()
-            .map(|store| store.path.with_added_extension("holds"));
+        let note_path = config.store.as_ref().map(note_path);
         let note = note_path.as_ref().and_then(|path| {
             serde_json::from_str::<HoldNote>(&read_text(path, SECRET_BYTES_MAX).ok()?).ok()
         });
@@ -102,6 +99,10 @@ impl HoldService {
         service.update_fence(ReportingRole::Main);
         tokio::spawn(service.run(holds.process.subscribe()));
         tokio::spawn(end_expired(node.handle.clone()));
+        if let (Some(store), Some(settings)) = (&node.store.shared, &config.store) {
+            let path = settings.path.with_added_extension("nodes");
+            known_nodes::start(node.handle.clone(), Weak::clone(store), path);
+        }
     }
 
     async fn run(mut self, mut process: watch::Receiver<ReportingProcess>) {

@@ -20,10 +20,10 @@ use weir_store::{Following, Reachability, Revision, Store, StoreFuture};
 use weir_telemetry::stats::{ControlStats, LogStats, WorkerStats};
 
 use crate::certificates::CertificateReader;
-use crate::changes::request::Snapshot;
 use crate::changes::store_sync::unknown_to_others;
 use crate::cluster::{ClusterHandle, random_bytes};
 use crate::handle::Handle;
+use crate::holds::known_nodes;
 use crate::inquiries::WorkerInquiries;
 use crate::monitor::Monitor;
 use crate::reload::ReloadRequests;
@@ -105,12 +105,13 @@ pub struct StoreState {
     pub ready_age_max: Option<Duration>,
 }
 
-impl StoreState {
-    /// Replaces the content of a shared store by the `served` configuration; `None` without one.
+impl ControlState {
+    /// Replaces the content of a shared store by the served configuration; `None` without one.
     #[must_use]
-    pub fn restore(&self, served: &Snapshot) -> Option<StoreFuture<Revision>> {
-        let store = self.shared.as_ref()?.upgrade()?;
-        let following = self.following.as_ref()?;
+    pub fn restore_store(&self) -> Option<StoreFuture<Revision>> {
+        let store = self.store.shared.as_ref()?.upgrade()?;
+        let following = self.store.following.as_ref()?;
+        let served = self.handle.snapshot();
         let unserved = following
             .unserved
             .load()
@@ -120,10 +121,12 @@ impl StoreState {
         // All secrets are re-encrypted with the first key of the cluster.
         let document = &served.document;
         let nothing = Document::default();
-        let records = document.sealed_records_since(&nothing, &self.vault, random_bytes);
-        Some(store.restore(judged, records))
+        let records = document.sealed_records_since(&nothing, &self.store.vault, random_bytes);
+        Some(store.restore(judged, records, known_nodes(self)))
     }
+}
 
+impl StoreState {
     /// Returns the errors with which a change would be rejected because other nodes could not read
     /// it. While the store cannot be reached, none are known.
     pub async fn unknown_to_others(&self, before: &Document, after: &Document) -> Vec<ObjectError> {

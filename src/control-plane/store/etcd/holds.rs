@@ -104,6 +104,17 @@ pub(super) async fn read(etcd: Arc<Shared>) -> Result<HoldReports, StoreError> {
     Ok(reports)
 }
 
+/// Makes holds wait for a node until it reports again. A report from a backup of etcd is replaced,
+/// because it may say that a node has stopped which runs by now.
+pub(super) async fn expect(etcd: &Shared, name: &str) -> Result<(), StoreError> {
+    let report = encode(etcd, HOLDS, name, &HoldReport::default());
+    let txn = Txn {
+        and_then: vec![TxnOp::put(etcd_key(etcd, HOLDS, name), report)],
+        ..Txn::default()
+    };
+    send(etcd, txn).await.map(drop)
+}
+
 pub(super) async fn forget(etcd: Arc<Shared>, name: Arc<str>) -> Result<(), StoreError> {
     let kinds = [REGISTRATION, VERSION, VOCABULARY, HOLDS, UNANSWERED];
     let deletes = kinds.map(|kind| TxnOp::delete(etcd_key(&etcd, kind, &name), None));

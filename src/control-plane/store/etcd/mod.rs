@@ -36,6 +36,7 @@ mod transaction;
 mod turns;
 mod versions;
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -277,9 +278,14 @@ impl Store for Etcd {
         })
     }
 
-    fn restore(&self, judged: Revision, records: Vec<Write>) -> StoreFuture<Revision> {
+    fn restore(
+        &self,
+        judged: Revision,
+        records: Vec<Write>,
+        nodes: BTreeSet<String>,
+    ) -> StoreFuture<Revision> {
         let shared = Arc::clone(&self.shared);
-        Box::pin(async move { shared.restore(judged, &records).await })
+        Box::pin(async move { shared.restore(judged, &records, &nodes).await })
     }
 
     fn follow(&self) -> Option<Following> {

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `known/STORE/REVISION` | empty, under a lease: a running node knows this revision |
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,7 @@ use weir_runtime::clock::unix_time;
 use super::layout::{Head, Mark};
 use super::members::EtcdError;
 use super::reading::{ReadError, SeenState, reachable};
-use super::{Revision, Shared, StoreError, Write, layout};
+use super::{Revision, Shared, StoreError, Write, holds, layout};
 
 /// Lifetime of a mark after its node has ended. It is longer than 10 s, the interval at which a
 /// node reads a rejected store and renews its mark.
@@ -102,14 +103,16 @@ impl Shared {
         &self,
         judged: Revision,
         records: &[Write],
+        nodes: &BTreeSet<String>,
     ) -> Result<Revision, StoreError> {
         // This is read first, so that the transaction fails if anything is written after the check
         // below.
         let head = self.read_head().await?;
         let head_at = head.kvs.first().map_or(0, |head| head.mod_revision);
-        if let Err(unread @ ReadError::Failed(_)) = self.refresh().await {
-            return Err(unread.into_error());
-        }
+        let is_intact = match self.refresh().await {
+            Err(unread @ ReadError::Failed(_)) => return Err(unread.into_error()),
+            read => read.is_ok(),
+        };
         let marked = self
             .newest_mark()
             .await
@@ -143,6 +146,12 @@ impl Shared {
             head_at: Some(head_at),
             ..known
         };
+        // The nodes come first, because a key can be held as soon as the head is back.
+        if !is_intact {
+            for name in nodes {
+                holds::expect(self, name).await?;
+            }
+        }
         let made = self.send(&replaced, &[], true).await?;
         tracing::warn!(revision = %made, "etcd has the configuration of this node now");
         Ok(made)

@@ -448,7 +448,7 @@ async fn restore_replaces_a_revision_that_cannot_be_served_by_the_served_one() {
     );
     etcd.commit(Revision(1), vec![write]).await.unwrap();
     run_until(&mut node.control, |it| it.stats.unserved.read() > 0).await;
-    let restoring = node.state.store.restore(&node.control.handle.snapshot());
+    let restoring = node.state.restore_store();
     let restored = beside(&mut node.control, restoring.unwrap()).await.unwrap();
     let epoch = restored.0;
     assert!(epoch > 2, "{restored}");

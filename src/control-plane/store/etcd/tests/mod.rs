@@ -274,7 +274,7 @@ async fn emptied_store_is_not_filled_by_a_new_node_but_restored_by_one_that_know
     assert!(told.contains("weir ctl store restore"), "{told}");
     // A node that knows less would undo acknowledged changes.
     let (old, now) = (vec![write("key", "1")], Revision(2));
-    let rejected = behind.restore(Revision(1), old).await;
+    let rejected = behind.restore(Revision(1), old, BTreeSet::new()).await;
     let told = rejected.unwrap_err().to_string();
     assert!(told.contains("another node knows revision 2"), "{told}");
     assert!(told.contains("etcdctl del /test/known/"), "{told}");
@@ -285,9 +285,9 @@ async fn emptied_store_is_not_filled_by_a_new_node_but_restored_by_one_that_know
     let lease = client.grant_lease(60).await.unwrap();
     client.put(invented, Vec::new(), Some(lease)).await.unwrap();
     let served = || vec![write("key", "2")];
-    let restored = one.restore(now, served()).await.unwrap();
+    let restored = one.restore(now, served(), BTreeSet::new()).await.unwrap();
     let now = restored;
-    let late = one.restore(Revision(2), served()).await;
+    let late = one.restore(Revision(2), served(), BTreeSet::new()).await;
     assert_eq!(late, Err(StoreError::Conflict { now }));
     for node in [&behind, &new] {
         assert_eq!(node.load().await.unwrap().records["key"], b"2");
@@ -296,6 +296,58 @@ async fn emptied_store_is_not_filled_by_a_new_node_but_restored_by_one_that_know
     assert_eq!(made, Revision(restored.0 + 1));
     assert_eq!(one.load().await.unwrap().records["key"], b"3");
     assert_eq!(heard.feed.borrow().sight, Reachability::Current);
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn restore_replaces_reports_on_holds_only_if_the_store_has_lost_data() {
+    let mut server = EtcdServer::start();
+    let one = store(&server, "one").await;
+    let all = || vec![write("key", "1")];
+    let nodes = || BTreeSet::from(["restarted".to_owned(), "new".to_owned()]);
+    let made = commit(&one, all()).await;
+    let stopped = HoldReport {
+        stopped: Some(0),
+        ..HoldReport::default()
+    };
+    one.report_holds("restarted".into(), stopped).await.unwrap();
+    let before = one.hold_reports().await.unwrap();
+    server.back_up(false);
+    store(&server, "ready").await;
+    let made = one.restore(made, all(), nodes()).await.unwrap();
+    assert_eq!(one.hold_reports().await.unwrap(), before);
+
+    let mut heard = one.follow().unwrap();
+    server.back_up(true);
+    until(&mut heard, |feed| {
+        matches!(feed.sight, Reachability::Untrusted(_))
+    })
+    .await;
+    one.restore(made, all(), nodes()).await.unwrap();
+    let running = nodes()
+        .into_iter()
+        .map(|name| (name, Some(HoldReport::default())));
+    assert_eq!(one.hold_reports().await.unwrap(), running.collect());
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn damaged_copy_is_set_aside_only_if_etcd_has_a_configuration() {
+    let server = EtcdServer::start();
+    let other = store(&server, "other").await;
+    let settings = settings(&server, "one");
+    std::fs::write(&settings.path, [0; 8192]).unwrap();
+    let one = Etcd::new(&settings, signing(&[]));
+    assert_eq!(one.local_store().await, Ok(None));
+    let error = one.begin().await.unwrap_err().to_string();
+    assert!(error.contains("is damaged"), "{error}");
+    assert!(error.contains("etcd is empty"), "{error}");
+
+    let made = commit(&other, vec![write("key", "1")]).await;
+    assert_eq!(one.begin().await.unwrap()[0].revision, made);
+    until_copied(&settings.path, made.0).await;
+    let aside = settings.path.with_added_extension("damaged");
+    assert_eq!(std::fs::read(aside).unwrap(), [0; 8192]);
 }
 
 async fn until_marked(store: &Etcd) {
@@ -355,7 +407,9 @@ async fn store_restored_from_an_old_backup_is_followed_by_no_node_until_an_opera
     assert_eq!(old.begin().await.unwrap()[0].revision, Revision(1));
     let rejected = old.commit(Revision(1), vec![write("key", "4")]).await;
     assert!(rejected.is_err(), "{rejected:?}");
-    let restored = one.restore(Revision(3), vec![write("key", "3")]).await;
+    let restored = one
+        .restore(Revision(3), vec![write("key", "3")], BTreeSet::new())
+        .await;
     let restored = restored.unwrap();
     for node in [&new, &old] {
         let content = node.load().await.unwrap();

@@ -34,7 +34,9 @@ async fn a_revision_that_the_cluster_has_not_signed_is_ignored_until_the_store_i
     assert!(new.begin().await.is_err());
     let again = Etcd::new(&settings(&server, "one"), signing(&[1]));
     assert_eq!(again.begin().await.unwrap()[0].records["key"], b"1");
-    let restored = one.restore(made, vec![write("key", "1")]).await;
+    let restored = one
+        .restore(made, vec![write("key", "1")], BTreeSet::new())
+        .await;
     assert!(restored.is_ok_and(|revision| revision > Revision(2)));
     until(&mut heard, |feed| feed.sight == Reachability::Current).await;
     for value in ["3", "4", "5", "6"] {
@@ -58,7 +60,10 @@ async fn a_key_is_added_and_replaced_while_nodes_follow_each_other() {
     let one = Etcd::new(&settings(&server, "one"), signing(&[1]));
     assert_eq!(one.begin().await.unwrap()[0].revision, Revision(1));
     let all = || vec![write("key", "1")];
-    let restored = one.restore(Revision(1), all()).await.unwrap();
+    let restored = one
+        .restore(Revision(1), all(), BTreeSet::new())
+        .await
+        .unwrap();
     // The other node follows, but an unsigned change would stop all nodes that have the key.
     assert_eq!(two.load().await.unwrap().revision, restored);
     let rejected = two.commit(restored, all()).await.unwrap_err().to_string();
@@ -68,7 +73,7 @@ async fn a_key_is_added_and_replaced_while_nodes_follow_each_other() {
     one.load().await.unwrap();
     let one = store_with(&server, "one", &[2, 1]).await;
     let now = one.load().await.unwrap().revision;
-    let restored = one.restore(now, all()).await.unwrap();
+    let restored = one.restore(now, all(), BTreeSet::new()).await.unwrap();
     assert_eq!(two.load().await.unwrap().revision, restored);
     store_with(&server, "new", &[2]).await;
 }
