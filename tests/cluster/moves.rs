@@ -140,7 +140,10 @@ impl Ledgers {
 }
 
 fn write(address: SocketAddr, number: u64) -> Option<u16> {
-    let mut wire = Wire::try_connect(address).ok()?;
+    write_on(&mut Wire::try_connect(address).ok()?, number)
+}
+
+fn write_on(wire: &mut Wire, number: u64) -> Option<u16> {
     wire.try_send(format!(
         "POST /{number} HTTP/1.1\r\nHost: h\r\nContent-Length: 17\r\n\r\n{{\"tenant\":\"acme\"}}"
     ));
@@ -305,6 +308,63 @@ fn move_needs_a_possible_key_and_a_known_source() {
 }
 
 #[test]
+fn stateful_rule_without_a_store_gets_a_warning() {
+    const WARNING: &str = "shard rule t: stateful needs a store";
+    let ledgers = Ledgers::new();
+    let settings = ledgers.settings(RULE);
+    for (node, warns) in [
+        (settings.start(), true),
+        (settings.with_store().start(), false),
+    ] {
+        let file = node.directory().join("weir.toml");
+        let checked = node.ctl().weir(&["check", "-c", file.to_str().unwrap()]);
+        assert_eq!((checked.code, checked.err.contains(WARNING)), (0, warns));
+        assert_eq!(node.stderr().contains(WARNING), warns);
+    }
+}
+
+#[test]
+fn lost_store_is_filled_from_the_file_only_on_request() {
+    let ledgers = Ledgers::new();
+    let mut node = ledgers.settings(RULE).with_store().start();
+    ledgers.move_to(&node, "b", "9s").unwrap();
+    let store = node.directory().join("store.redb");
+    node.kill();
+    let backup = fs::read(&store).unwrap();
+    let fails_with = |node: &mut Proxy, reason: &str| {
+        node.kill_and_launch(|| {});
+        assert_eq!(node.wait_for_exit(PATIENCE).code(), Some(4));
+        let log = node.stderr();
+        assert!(log.lines().last().unwrap().contains(reason), "{log}");
+        assert!(!log.contains("panicked"), "{log}");
+    };
+
+    let mut zeroed = backup.clone();
+    zeroed[8192..].fill(0);
+    for damaged in [Vec::new(), zeroed] {
+        fs::write(&store, damaged).unwrap();
+        fails_with(&mut node, "Replace it with a backup");
+        fails_with(&mut node, "Replace it with a backup");
+    }
+    fs::remove_file(&store).unwrap();
+    fails_with(&mut node, "store.redb.holds shows");
+    fails_with(&mut node, "store.redb.holds shows");
+
+    fs::write(&store, backup).unwrap();
+    node.kill_and_start();
+    assert_eq!(write(node.address(), 1), Some(200));
+    assert_eq!(ledgers.backends[1].request_count(), 1);
+
+    node.kill_and_launch(|| {
+        fs::remove_file(&store).unwrap();
+        fs::remove_file(store.with_added_extension("holds")).unwrap();
+    });
+    node.wait_until_ready();
+    assert_eq!(write(node.address(), 2), Some(200));
+    assert_eq!(ledgers.backends[0].request_count(), 1);
+}
+
+#[test]
 fn cluster_without_etcd_holds_no_key() {
     let ledgers = Ledgers::new();
     let nodes = Nodes::new(1);
@@ -389,4 +449,63 @@ fn stopped_node_serves_no_stateful_rule_until_it_reaches_etcd() {
     etcd.kill(0);
     node.kill_and_start();
     eventually("it serves alone", || write(node.address(), 4) == Some(200));
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn stopping_node_and_its_old_process_take_part_in_a_move() {
+    let etcd = Etcd::start(1);
+    let ledgers = Ledgers::new();
+    let nodes = Nodes::new(2);
+    let settings = ledgers
+        .settings(RULE)
+        .section(&etcd.section())
+        .workers("2")
+        .drain_timeout("10m")
+        .drain_idle_timeout("10m");
+    let first = nodes.start(0, &settings);
+    let mut second = nodes.start(1, &settings);
+    let connect = |node: &Proxy, number| {
+        let mut wire = node.connect();
+        assert_eq!(write_on(&mut wire, number), Some(200));
+        wire
+    };
+    let old = connect(&second, 1);
+    second.upgrade();
+    let new = connect(&second, 2);
+    second.signal(Signal::TERM);
+    eventually("it drains", || second.admin("/ready").status() == 503);
+
+    ledgers.move_to(&first, "b", "9s").unwrap();
+    for (mut wire, number) in [(old, 3), (new, 4)] {
+        assert_eq!(write_on(&mut wire, number), Some(200));
+    }
+    let ledger = fs::read_to_string(ledgers.folder.path().join("b")).unwrap();
+    assert_eq!(ledger, "1\n2\n3\n4\n");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn hold_waits_for_an_unreachable_node_after_a_restore() {
+    let etcd = Etcd::start(1);
+    let ledgers = Ledgers::new();
+    let nodes = Nodes::new(2);
+    let settings = ledgers.settings(RULE).section(&etcd.section());
+    let mut first = nodes.start(0, &settings);
+    let mut second = nodes.start(1, &settings);
+    let list = first.directory().join("copy.redb.nodes");
+    eventually("the other node is remembered", || {
+        fs::read_to_string(&list).is_ok_and(|names| names.contains("n1"))
+    });
+    second.kill();
+    // After this restart, the node has never heard of the other one.
+    first.kill_and_launch(|| drop(etcd.ctl(0, &["del", "--prefix", "/"])));
+    first.wait_until_ready();
+    first.ctl().run("store restore");
+    eventually("the hold waits for the other node", || {
+        let error = ledgers.move_to(&first, "b", "1s").unwrap_err();
+        error.contains("node n1")
+    });
+    first.ctl().run("node forget n1");
+    ledgers.move_to(&first, "b", "9s").unwrap();
 }
