@@ -117,6 +117,11 @@ impl Monitor {
         &self.0.shard_keys
     }
 
+    /// Records that this node is part of a cluster, and so learns of the requests of all others.
+    pub(crate) fn join_cluster(&self) {
+        self.state().zones.is_in_cluster = true;
+    }
+
     /// Applies a new table.
     pub fn adopt(&self, table: &Arc<Table>) {
         let now = self.now();
@@ -186,7 +191,7 @@ impl Monitor {
         let nodes = book.active_nodes(now);
         let is_alone = nodes <= 1;
         let report = traffic.measure(me, &readings.last_minute(now), now);
-        let of_zones = zones.measure(self.zone(), is_alone, now).into_iter();
+        let of_zones = zones.measure(self.zone(), now).into_iter();
         telling.unsent = of_zones
             .map(|zone| Measurement::Backend(zone.into()))
             .collect();

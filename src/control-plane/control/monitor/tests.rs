@@ -192,31 +192,49 @@ async fn measurements_of_a_thousand_backends_stay_within_one_budget_in_any_clust
     }
 }
 
+/// Returns the monitor and the table of a node in one of two zones, which has had these requests.
+fn node_in_zone(zone: &str, requests: u32) -> (Monitor, Arc<Table>) {
+    let monitor = new_monitor();
+    let table = table_with(
+        "locality = 'zone'\nbackend = [{ address = '10.0.0.1:80', labels = 'zone=a' }, \
+         { address = '10.0.0.2:80', labels = 'zone=b' }]",
+    );
+    monitor.0.health.set_zone(zone);
+    monitor.adopt(&table);
+    bytes_per_second(&monitor, 1);
+    for _ in 0..requests {
+        table.groups[0]
+            .standing
+            .count(WorkerId(0), ExchangeResult::Responded);
+    }
+    (monitor, table)
+}
+
+fn zone_percents(table: &Table) -> Vec<f64> {
+    let shares = table.groups[0].zone_shares();
+    shares.map(|(_, share)| (100.0 * share).round()).collect()
+}
+
 #[tokio::test]
 async fn node_gives_requests_away_if_the_other_zone_reports_fewer() {
-    let group = "locality = 'zone'\nbackend = [{ address = '10.0.0.1:80', labels = 'zone=a' }, \
-                 { address = '10.0.0.2:80', labels = 'zone=b' }]";
-    let nodes = [("a", 210_000), ("b", 70_000)].map(|(zone, requests)| {
-        let monitor = new_monitor();
-        let table = table_with(group);
-        monitor.0.health.set_zone(zone);
-        monitor.adopt(&table);
-        bytes_per_second(&monitor, 1);
-        for _ in 0..requests {
-            table.groups[0]
-                .standing
-                .count(WorkerId(0), ExchangeResult::Responded);
-        }
-        (monitor, table)
-    });
-    let [(busy, table), (quiet, _)] = &nodes;
+    let (busy, table) = node_in_zone("a", 210_000);
+    let (quiet, _) = node_in_zone("b", 70_000);
+    busy.join_cluster();
+    quiet.join_cluster();
     quiet.measure();
     busy.record(&peer(0), quiet.measurements(1).into_iter());
     busy.measure();
-    let percents = table.groups[0]
-        .zone_shares()
-        .map(|(_, share)| (100.0 * share).round());
-    assert_eq!(Vec::from_iter(percents), [72.0, 26.0]);
+    assert_eq!(zone_percents(&table), [72.0, 26.0]);
+}
+
+#[tokio::test]
+async fn only_node_uses_all_zones_if_it_is_part_of_a_cluster() {
+    let (last, table) = node_in_zone("a", 10_000);
+    last.measure();
+    assert_eq!(zone_percents(&table), [98.0]);
+    last.join_cluster();
+    last.measure();
+    assert_eq!(zone_percents(&table), [54.0, 44.0]);
 }
 
 #[tokio::test]

@@ -21,6 +21,9 @@ pub(super) struct ZoneTraffic {
     groups: BTreeMap<u64, ZonedGroup>,
     /// The groups that have had requests at this node.
     busy: SendingOrder,
+    /// True in a cluster, where a zone from which no node reports has no requests. Any other node
+    /// may have neighbours that it does not know of.
+    pub(super) is_in_cluster: bool,
 }
 
 struct ZonedGroup {
@@ -69,12 +72,7 @@ impl ZoneTraffic {
     }
 
     /// Counts the requests of the last second and sets the shares. Returns the reports to send.
-    pub(super) fn measure(
-        &mut self,
-        zone: Option<ZoneId>,
-        is_alone: bool,
-        now: Moment,
-    ) -> Vec<ZoneReport> {
+    pub(super) fn measure(&mut self, zone: Option<ZoneId>, now: Moment) -> Vec<ZoneReport> {
         let valid_for = BELIEVED_FOR + MEASURE_EVERY * (self.groups.len() / REPORTS_MAX) as u32;
         for group in self.groups.values_mut() {
             group.elsewhere.retain(|_, (_, at)| now <= *at + valid_for);
@@ -84,11 +82,9 @@ impl ZoneTraffic {
         };
         self.busy.keys.clear();
         for (key, group) in &mut self.groups {
-            if is_alone {
-                // There may be nodes that it does not know of.
-                group.own = GroupRequestCount::new(&group.compiled[0]);
+            if self.is_in_cluster {
+                group.own.update(&group.compiled[0], MEASURE_EVERY);
             }
-            group.own.update(&group.compiled[0], MEASURE_EVERY);
             let requests = group.requests(zone);
             for compiled in &group.compiled {
                 compiled.divide_among_zones(zone, &requests);

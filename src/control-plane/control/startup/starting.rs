@@ -266,6 +266,7 @@ impl StartingParts {
             view: self.tables.planner.view(),
             store: self.following.clone(),
         };
+        self.tables.monitor.join_cluster();
         let socket = ClusterSocket::open(
             cluster,
             handed.gossip.take(),
