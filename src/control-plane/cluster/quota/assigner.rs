@@ -9,6 +9,10 @@
 //! While nodes are missing, no round can end. After a second the others therefore use at least
 //! their part of each limit. If the missing nodes are alive and use more than their part, the limit
 //! is exceeded. That is better than requests that wait for a node that may never return.
+//!
+//! The key of a limit changes with the name of its group, at each node at another moment. Meanwhile
+//! a node that does not know one of the two keys holds its slots under the other, so they are not
+//! free.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,6 +46,9 @@ const RAISE_AFTER: Duration = Duration::from_secs(1);
 /// of a dead node expires sooner, so a node that is missing for longer is alive.
 const LOWER_AFTER: Duration = Duration::from_secs(40);
 
+/// Time within which all nodes follow a rename. One that takes longer is no longer ready.
+const RENAMED_WITHIN: Duration = Duration::from_secs(5);
+
 /// The state of the assigning node.
 pub(super) struct SlotAssigner {
     begun: Moment,
@@ -68,6 +75,8 @@ pub(super) struct SlotAssigner {
     /// The first round after the last suspension of this node. Until a follower has confirmed it,
     /// it may hold slots that another node has assigned.
     resumed_in: u64,
+    /// The time until which nodes may hold slots of one limit under different keys.
+    renaming_until: Moment,
 }
 
 /// The limits that need work, which few of thousands do.
@@ -120,6 +129,7 @@ impl SlotAssigner {
             agenda: LimitAgenda::default(),
             supply: Supply::Known,
             resumed_in: 0,
+            renaming_until: Moment::ZERO,
         }
     }
 
@@ -209,6 +219,9 @@ impl SlotAssigner {
         follower.confirmed = follower.confirmed.max(round.number);
         let mut is_new = false;
         for report in limits {
+            if report.is_renamed() {
+                self.renaming_until = now + RENAMED_WITHIN;
+            }
             let is_full = self.limits.len() >= LIMITS_SHARED_MAX;
             if !self.limits.contains_key(&report.key) && (is_full || report.max == UNKNOWN) {
                 continue;
@@ -229,6 +242,9 @@ impl SlotAssigner {
                 self.agenda.unsettled.remove(&report.key);
                 self.agenda.changed.remove(&report.key);
                 continue;
+            }
+            if report.max == UNKNOWN && now < self.renaming_until {
+                limit.discard_free();
             }
             is_new |= !limit.is_counted;
             self.agenda.due.insert(report.key);
@@ -272,7 +288,9 @@ impl SlotAssigner {
         let are_others = followers != self.agenda.counted_among;
         self.limits.retain(|key, limit| {
             let has_turn = key % RECOUNT_EVERY == self.round % RECOUNT_EVERY;
-            if are_others || has_turn || changed.contains(key) {
+            if now < self.renaming_until && limit.is_partly_unknown() {
+                self.agenda.changed.insert(*key);
+            } else if are_others || has_turn || changed.contains(key) {
                 limit.recount(&followers);
                 if limit.is_gone() {
                     return false;

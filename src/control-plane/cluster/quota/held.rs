@@ -108,6 +108,20 @@ impl HeldSlots {
         }
     }
 
+    /// Moves the slots of a limit to another key.
+    pub(super) fn rename(&mut self, from: u64, to: u64) {
+        let Some(limit) = self.limits.remove(&from) else {
+            return;
+        };
+        self.unknown.push(SlotReport::renamed(from, limit.number));
+        let renamed = HeldLimit {
+            number: 0,
+            last_report: None,
+            ..limit
+        };
+        self.limits.insert(to, renamed);
+    }
+
     /// Numbers the sessions from this node's generation on, so that an assignment for its previous
     /// process is not mistaken for a current one.
     pub(super) fn begin_sessions(&mut self, generation: u64) {

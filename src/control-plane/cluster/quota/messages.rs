@@ -41,6 +41,19 @@ impl SlotReport {
             is_busy: false,
         }
     }
+
+    /// Returns the report of a node that now holds its slots of the limit under another key.
+    /// Release 0.10 reads it as that of an unknown limit.
+    pub(super) fn renamed(key: u64, number: u32) -> SlotReport {
+        SlotReport {
+            is_busy: true,
+            ..SlotReport::unknown(key, number)
+        }
+    }
+
+    pub(super) fn is_renamed(self) -> bool {
+        self.max == UNKNOWN && self.is_busy
+    }
 }
 
 /// The slots of one limit that a node may use.

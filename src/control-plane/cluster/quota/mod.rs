@@ -149,6 +149,11 @@ impl Quotas {
         self.held.adopt(limits, nodes as u32, slots);
     }
 
+    /// Gives a limit the key that it has in the next call of [`Quotas::adopt`]. It keeps its slots.
+    pub fn rename(&mut self, from: u64, to: u64) {
+        self.held.rename(from, to);
+    }
+
     /// Sets the nodes of the cluster, and determines which one assigns the slots.
     pub fn look_around(&mut self, me: &NodeIdentity, others: OtherNodes<'_>, now: Moment) {
         self.follow_suspension(now);

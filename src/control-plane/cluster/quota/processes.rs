@@ -47,6 +47,8 @@ struct ProcessLimit {
     slots: u32,
     /// The previous process's usage of these slots.
     before: SlotUse,
+    /// The key that the limit had before it was renamed, which the previous process may still use.
+    first_key: Option<u64>,
     /// True if newer processes and other nodes use all the other slots of the limit.
     is_rest_used: bool,
     needed: RecentNeed,
@@ -82,6 +84,14 @@ impl ProcessSlots {
         self.limits.retain(|key, _| exists(*key));
     }
 
+    /// Moves the slots of a limit to another key.
+    pub fn rename(&mut self, from: u64, to: u64) {
+        if let Some(mut limit) = self.limits.remove(&from) {
+            limit.first_key.get_or_insert(from);
+            self.limits.insert(to, limit);
+        }
+    }
+
     /// Records what the previous process uses when this one takes over.
     pub fn take_over(&mut self, uses: &BTreeMap<u64, SlotUse>) {
         for (key, before) in uses {
@@ -100,7 +110,9 @@ impl ProcessSlots {
         let mut granted = BTreeMap::new();
         for (key, limit) in &mut self.limits {
             let was_lent = limit.before != SlotUse::default();
-            limit.before = uses.get(key).copied().unwrap_or_default();
+            let first_key = limit.first_key.filter(|first| uses.contains_key(first));
+            let reported_key = first_key.unwrap_or(*key);
+            limit.before = uses.get(&reported_key).copied().unwrap_or_default();
             if limit.before == SlotUse::default() {
                 if was_lent {
                     own.set(*key, limit.slots);
@@ -120,7 +132,7 @@ impl ProcessSlots {
                 slots: part,
                 is_rest_used: limit.is_rest_used && needs[0] >= limit.own(),
             };
-            granted.insert(*key, grant);
+            granted.insert(reported_key, grant);
         }
         granted
     }

@@ -180,6 +180,18 @@ impl SharedLimit {
         }
     }
 
+    /// Forgets the free slots until the next recount.
+    pub(super) fn discard_free(&mut self) {
+        self.free = 0;
+    }
+
+    /// Reports whether a node has said that it does not know this limit.
+    pub(super) fn is_partly_unknown(&self) -> bool {
+        self.quotas
+            .values()
+            .any(|quota| quota.report.max == UNKNOWN)
+    }
+
     /// True if no node knows this limit any more.
     pub(super) fn is_gone(&self) -> bool {
         lowest_max(self.quotas.values()) == UNKNOWN

@@ -93,6 +93,11 @@ struct NodeLimit {
 }
 
 impl NodeLimit {
+    /// Returns what identifies the limit in this process. Unlike its key, this survives a rename.
+    fn identity(&self) -> (GroupSlot, Option<BackendSlot>, Limited) {
+        (self.group, self.backend, self.what)
+    }
+
     fn is_exhausted(&self) -> bool {
         self.shortage
             .as_ref()
@@ -322,10 +327,14 @@ impl Shared {
                 known.counter.set_part(known.what, u32::MAX);
             }
         }
+        let mut removed = BTreeMap::new();
         for key in previous.iter().filter(|key| !new.contains_key(key)) {
-            self.limits.0.remove(key);
+            removed.extend(self.limits.0.remove(key).map(|old| (old.identity(), *key)));
         }
         for (key, after) in new {
+            if let Some(old_key) = removed.remove(&after.identity()) {
+                self.rename(old_key, key);
+            }
             if let Some(known) = self.limits.0.get_mut(&key) {
                 *known = NodeLimit {
                     shortage: known.shortage.take(),
@@ -346,6 +355,16 @@ impl Shared {
                 "{left_out} limits apply to each node separately: only {LIMITS_SHARED_MAX} can \
                  apply to all nodes together"
             );
+        }
+    }
+
+    /// Lets a limit keep its slots under the key that it has after a rename of its group.
+    fn rename(&mut self, from: u64, to: u64) {
+        if let Some(quotas) = &mut self.quotas {
+            quotas.rename(from, to);
+        }
+        if let Some(processes) = &mut self.processes {
+            processes.slots.rename(from, to);
         }
     }
 

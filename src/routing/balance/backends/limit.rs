@@ -22,7 +22,7 @@ use crate::backends::queue::claim::Fairness;
 use crate::table::{Backend, Group};
 
 /// The kind of use that is limited.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limited {
     /// Open connections, idle ones included.
     Connections,

@@ -92,3 +92,50 @@ fn processes_of_an_upgrade_are_told_that_the_rest_is_in_use_only_while_it_is() {
         assert_eq!(told, [is_full; 2], "{wanted:?}");
     }
 }
+
+/// Gives the limit another key at one node, as a rename of its group does.
+fn rename(world: &mut World, node: usize) {
+    let node = world.nodes[node].as_mut().unwrap();
+    node.quotas.rename(KEY, KEY + 1);
+    node.processes.rename(KEY, KEY + 1);
+}
+
+#[test]
+fn renamed_limit_is_kept_in_whatever_order_the_nodes_follow() {
+    for order in [[0, 1, 2], [1, 0, 2], [2, 0, 1], [2, 1, 0]] {
+        let mut world = cluster();
+        run_holding(&mut world, [0, 30, 0], SOON);
+        for node in order {
+            rename(&mut world, node);
+            run_holding(&mut world, [5, 30, 5], SOON);
+        }
+        run_holding(&mut world, [10, 0, 20], SOON);
+        assert_eq!(world.under_way(), MAX, "{order:?}");
+    }
+}
+
+#[test]
+fn node_that_never_follows_a_rename_gets_slots_again() {
+    let mut world = cluster();
+    run_holding(&mut world, [0, 30, 0], SOON);
+    rename(&mut world, 1);
+    world.excess_until = Moment::MAX;
+    run_holding(&mut world, [0, 0, 20], 4 * SOON);
+    assert_eq!(world.under_way(), 20);
+}
+
+#[test]
+fn renamed_limit_counts_the_requests_of_an_old_process() {
+    let mut world = World::new(1, MAX, 1);
+    run_holding(&mut world, [20, 0, 0], SOON);
+    let node = world.nodes[0].as_mut().unwrap();
+    let uses = node.processes.report(&mut node.backend, world.now);
+
+    let mut processes = ProcessSlots::default();
+    let mut backend = SimulatedSlots::default();
+    processes.take_over(&uses);
+    processes.rename(KEY, KEY + 1);
+    processes.with(&mut backend).set(KEY + 1, MAX);
+    let granted = processes.lend(&uses, &mut backend);
+    assert!(granted.contains_key(&KEY) && backend.limit <= MAX - 20);
+}
