@@ -117,7 +117,8 @@ pub(super) struct Clients {
     pub(super) retries: Vec<Call>,
     /// How often each user's cookie was replaced.
     pub(super) moves: BTreeMap<u8, usize>,
-    cookies: BTreeMap<u8, String>,
+    /// The cookies of each user, by name.
+    cookies: BTreeMap<u8, BTreeMap<String, String>>,
     open: BTreeMap<LinkId, OpenVisit>,
 }
 
@@ -135,8 +136,11 @@ impl Clients {
         network.links[link]
             .address
             .set_ip([198, 51, 100, call.address].into());
-        let cookie = self.cookies.get(&call.user).map_or("a=b", String::as_str);
-        let mut bytes = call.text(cookie).into_bytes();
+        let cookies = match self.cookies.get(&call.user) {
+            Some(jar) => Vec::from_iter(jar.values().map(String::as_str)).join("; "),
+            None => "a=b".to_owned(),
+        };
+        let mut bytes = call.text(&cookies).into_bytes();
         let withheld = match call.shape {
             Shape::Expecting => bytes.split_off(head_end(&bytes).unwrap()),
             _ => Vec::new(),
@@ -178,14 +182,18 @@ impl Clients {
         visit.status = open.status();
         visit.backend = header(&open.response, "x-backend").map(|number| number.parse().unwrap());
         let call = visit.call;
-        if let Some(cookie) = header(
-            &open.response.replace("Set-Cookie", "set-cookie"),
-            "set-cookie",
-        ) && self
-            .cookies
-            .insert(call.user, cookie.to_owned())
-            .is_some_and(|old| old != cookie)
+        let response = open.response.replace("Set-Cookie", "set-cookie");
+        let mut has_moved = false;
+        for cookie in response
+            .lines()
+            .filter_map(|line| header(line, "set-cookie"))
         {
+            let (name, _) = cookie.split_once('=').unwrap();
+            let jar = self.cookies.entry(call.user).or_default();
+            let old = jar.insert(name.to_owned(), cookie.to_owned());
+            has_moved |= old.is_some_and(|old| old != cookie);
+        }
+        if has_moved {
             *self.moves.entry(call.user).or_default() += 1;
         }
         if !visit.is_served()

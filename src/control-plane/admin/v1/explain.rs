@@ -397,7 +397,7 @@ fn why(policy: &PolicySettings, choice: &BackendChoice) -> String {
         }
         Ok(_) if choice.sticks => {
             let why = "the client's sticky backend cannot take the request; this is the next one \
-                       for its address";
+                       for its address or session id";
             return why.to_owned();
         }
         Ok(_) => {}

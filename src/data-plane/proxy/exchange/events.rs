@@ -610,7 +610,9 @@ impl Exchange {
         let attempt = self.attempts.placement.attempt()?;
         let is_plain = !self.info.wants_upgrade && !self.info.wants_continue;
         let is_probe = attempt.guard.is_probe();
-        let sticks = self.attempts.placement.affinity().preferred == Some(attempt.backend());
+        let affinity = self.attempts.placement.affinity();
+        let sticks =
+            affinity.preferred == Some(attempt.backend()) || group.has_substitutes(&affinity);
         let may_be_hedged = self.info.method.is_idempotent() && is_plain && !is_probe && !sticks;
         may_be_hedged.then_some(delay)
     }

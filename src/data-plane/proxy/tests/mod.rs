@@ -75,6 +75,7 @@ mod rule;
 mod rules;
 mod schedules;
 mod secure;
+mod sessions;
 mod shard_keys;
 mod sharing;
 mod site;

@@ -47,7 +47,6 @@ use super::prefix::text::MarkedText;
 use super::restart::may_accept;
 use super::retry_budget::RetryBudget;
 use super::shared_limits::{awaited_by_key, key_waits_for};
-use super::sticky::Sticky;
 use crate::failure::FailedRequests;
 use crate::table::{Backend, Group};
 
@@ -80,7 +79,7 @@ pub struct Affinity {
     /// The backend that the client sticks to.
     pub preferred: Option<BackendIndex>,
     /// The hash by which a backend is chosen: that of the client's address if clients stick by
-    /// address, else that of the request's key if the policy needs one.
+    /// address, else that of the request's key if the policy needs one, else that of its marked id.
     pub place: Option<u64>,
 }
 
@@ -100,9 +99,9 @@ pub struct AttemptRequest<'a> {
 impl AttemptRequest<'_> {
     /// Reports whether the request has a session at `backend`, given that this was chosen for it.
     pub(super) fn is_bound_to(&self, backend: BackendIndex) -> bool {
-        let is_by_source = matches!(self.group.sticky, Some(Sticky::Source(_)));
-        let own = self.affinity.preferred;
-        self.group.keeps_sessions() && own.is_some_and(|own| own == backend || is_by_source)
+        self.group.keeps_sessions()
+            && (self.affinity.preferred == Some(backend)
+                || self.group.has_substitutes(&self.affinity))
     }
 
     /// Reports whether the request is tied to the chosen `backend`, and the adaptive limit leaves
@@ -600,7 +599,7 @@ impl Attempts {
             .more
             .as_ref()
             .map_or(&AttemptedBackends::NONE, |more| &more.tried);
-        if !group.keeps_sessions() || affinity.preferred.is_none() {
+        if !group.keeps_sessions() || !group.follows_session(affinity) {
             return awaited_by_key(group, affinity.place, tried, self.profile);
         }
         let ask = PickRequest {
@@ -780,7 +779,7 @@ fn admit(request: &AttemptRequest<'_>, index: BackendIndex, kind: Kind) -> Resul
         SelectionReason::Sticky
     } else if kind == Kind::Retry {
         SelectionReason::Retry
-    } else if matches!(group.sticky, Some(Sticky::Source(_))) {
+    } else if group.has_substitutes(&request.affinity) {
         SelectionReason::Sticky
     } else if group.needs_key() {
         SelectionReason::Key

@@ -161,8 +161,10 @@ impl Sticky {
         backend: BackendIndex,
         sent: impl Iterator<Item = &'r [u8]>,
     ) -> Option<Vec<u8>> {
-        let Sticky::Cookie(cookie) = self else {
-            return None;
+        let cookie = match self {
+            Sticky::Cookie(cookie) => cookie,
+            Sticky::Session(marks) => return marks.record_move(backend, sent),
+            Sticky::Source(_) => return None,
         };
         let sent = cookie.read(sent);
         let name = if sent.suffixed.is_some() || sent.is_taken && sent.plain.is_none() {
@@ -225,18 +227,22 @@ const NAME_LETTERS: usize = KEY_BYTES * 4 / 3;
 /// Returns the backend that a request prefers, and the hash that places it.
 #[must_use]
 pub fn affinity<R: RequestView>(group: &Group, request: &R) -> Affinity {
-    let preferred = match &group.sticky {
+    let session = match &group.sticky {
         Some(Sticky::Source(_)) => return affinity_of_client(group, request.client()),
-        Some(Sticky::Cookie(cookie)) => cookie.preferred(request),
-        Some(Sticky::Session(marks)) => marks.preferred(request),
-        None => None,
+        Some(Sticky::Cookie(cookie)) => Affinity {
+            preferred: cookie.preferred(request),
+            place: None,
+        },
+        Some(Sticky::Session(marks)) => marks.affinity(request),
+        None => Affinity::default(),
     };
+    let key = group
+        .needs_key()
+        .then(|| group.place_of_request(request))
+        .flatten();
     Affinity {
-        preferred,
-        place: group
-            .needs_key()
-            .then(|| group.place_of_request(request))
-            .flatten(),
+        place: key.or(session.place),
+        ..session
     }
 }
 

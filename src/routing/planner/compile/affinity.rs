@@ -1,6 +1,7 @@
 //! Compiles the settings of sticky sessions.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use weir_balance::backends::sticky::{SessionMarks, Sticky};
 use weir_balance::table::Backend;
@@ -12,13 +13,15 @@ use crate::registry::Registry;
 
 pub(super) fn sticky(
     group: &GroupConfig,
+    required: &[Arc<str>],
     backends: &[Backend],
     resolved: &Resolved,
     registry: &mut Registry,
 ) -> Option<Sticky> {
     let sticky = group.sticky.as_ref()?;
     if let (Some(field), Some(secret)) = (&sticky.session, &sticky.secret) {
-        let marks = SessionMarks::new(field, &secret.0, &identities(backends))
+        let scope = format!("{} {}", group.hash_name, required.join(" "));
+        let marks = SessionMarks::new(field, &secret.0, &scope, &identities(backends))
             .with_aliases(&aliases(group, backends, resolved));
         return Some(Sticky::Session(Box::new(marks)));
     }

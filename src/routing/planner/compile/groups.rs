@@ -473,7 +473,7 @@ fn plan_group(
         policy,
         hash_on: group.hash_on.as_ref().map(routes::compile_key_source),
         prefixes,
-        sticky: affinity::sticky(group, &backends, context.resolved, registry),
+        sticky: affinity::sticky(group, &[], &backends, context.resolved, registry),
         queue: QueueLimit {
             limits: group.queue.clone(),
             fairness: compile_fairness(group, &backends, &registry.client_limits),

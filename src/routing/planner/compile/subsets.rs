@@ -166,7 +166,7 @@ fn compile_subset(
         policy: policies::compile(config, &backends, registry),
         hash_on: whole.hash_on.clone(),
         prefixes,
-        sticky: affinity::sticky(config, &backends, resolved, registry),
+        sticky: affinity::sticky(config, required, &backends, resolved, registry),
         queue: whole.queue.clone(),
         outlier: Arc::clone(&whole.outlier),
         retry: Arc::clone(&whole.retry),

@@ -424,7 +424,7 @@ impl Causes {
         now: LoopTime,
     ) -> Option<u64> {
         let placement = session.placement;
-        let is_sticky = placement.affinity().preferred.is_some();
+        let is_sticky = placement.group()?.follows_session(&placement.affinity());
         if is_sticky || !session.is_long {
             return None;
         }

@@ -74,7 +74,7 @@ impl Forecaster {
             .get(&group.name)
             .zip(placement.affinity().place)
             && group.required.is_empty()
-            && placement.affinity().preferred.is_none()
+            && !group.follows_session(&placement.affinity())
             && let Some(home) = pick_by_key(planned, key, now.unix_micros())
         {
             counts.misplaced +=

@@ -29,7 +29,7 @@ pub(super) fn by_policy(
             Kind::First | Kind::Hedge | Kind::Retry => request.has_idle,
         },
     };
-    if request.affinity.preferred.is_some()
+    if group.follows_session(&request.affinity)
         && kind != Kind::Hedge
         && let Some(index) = sticky_pick(group, &request.affinity, &ask)
     {
@@ -88,7 +88,7 @@ pub(super) fn by_long_connections(
         excluded,
         ..PickRequest::new(tried, request.now_micros)
     };
-    if request.affinity.preferred.is_none()
+    if !request.group.follows_session(&request.affinity)
         && !request.group.needs_key()
         && let Some(index) = pick_fewest(request.group, &mut local.picks, &ask)
     {

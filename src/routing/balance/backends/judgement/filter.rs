@@ -126,7 +126,7 @@ impl<'s> SuspensionFilter<'s> {
             group, affinity, ..
         } = self.request;
         let history = group.backends[index.index()].load.reputation().history()?;
-        let is_hashed = group.needs_key() || matches!(group.sticky, Some(Sticky::Source(_)));
+        let is_hashed = group.needs_key() || group.sticky.is_some();
         let is_tied = affinity.preferred == Some(index) || is_hashed && affinity.place.is_some();
         let measure = if is_tied {
             Measure::Move

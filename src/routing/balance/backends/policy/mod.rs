@@ -405,18 +405,19 @@ impl BackendSampler {
 }
 
 /// Returns the backend that a client sticks to. With cookies it is the backend that the cookie
-/// names. With source addresses it is the first usable candidate for the address, so a client
-/// always gets the same substitute while its own backend is away. During slow start a backend gets
-/// its clients back one after the other. The backend may be full, if clients wait for their own.
+/// names. With session ids and source addresses, a client always gets the same substitute while its
+/// own backend is away. During slow start a backend gets its addresses back one after the other.
+/// The backend may be full, if clients wait for their own.
 #[must_use]
 pub fn sticky_pick(
     group: &Group,
     affinity: &Affinity,
     ask: &PickRequest<'_>,
 ) -> Option<BackendIndex> {
-    let preferred = affinity.preferred?;
     let (Some(Sticky::Source(placement)), Some(address)) = (&group.sticky, affinity.place) else {
-        return sticky_allowed(group, preferred, ask).then_some(preferred);
+        let is_allowed = |index| sticky_allowed(group, index, ask);
+        let own = affinity.preferred.filter(|own| is_allowed(*own));
+        return own.or_else(|| group.session_substitute(affinity, is_allowed));
     };
     let mut slow = None;
     let order = placement.candidates(address).map(BackendIndex);

@@ -4,6 +4,11 @@
 //! first half of a mark is a keyed hash of the backend's id, and the second signs the first. So a
 //! mark is recognized and removed even after its backend has gone, which replicated sessions need.
 //! It does not depend on the group, so groups with the same secret and backends share sessions.
+//!
+//! When a session moves, its mark is out of date until the application issues the id again. weir
+//! cannot do that: it does not know the attributes of the cookie, and a cache could pass a header on
+//! to other clients. So it records the move in a cookie of its own, with a hash of the marked id
+//! and the new mark. Without that cookie, the hash selects a substitute, the same on all nodes.
 
 use std::sync::Arc;
 
@@ -14,10 +19,12 @@ use sha2::Sha256;
 use subtle::ConstantTimeEq;
 use weir_base::id::BackendIndex;
 use weir_config::SessionField;
+use weir_hashing::hash_key;
 
-use super::Sticky;
+use super::{SEED, Sticky};
+use crate::backends::attempt::Affinity;
 use crate::route::matcher::Destination;
-use crate::route::shard::key::RequestView;
+use crate::route::shard::key::{RequestView, split_at_equals};
 use crate::rules::head::{FieldEdit, HeadText};
 use crate::table::{Group, Table};
 
@@ -27,11 +34,16 @@ const SEPARATOR: u8 = b'~';
 /// Maximum number of ids in a request that are looked at. Each may cost an HMAC.
 const IDS_MAX: usize = 8;
 
+/// The beginning of the name of a cookie that records a move. A hash of the group follows.
+const MOVE_COOKIE: &str = "weir-moved-";
+
 type SessionMark = [u8; 2 * HALF_LETTERS + 1];
 
 /// The marks of one group's backends.
 pub struct SessionMarks {
     carrier: IdCarrier,
+    /// The name of the cookie that records a move, if the id is in a cookie too.
+    move_cookie: Option<Box<str>>,
     key: Hmac<Sha256>,
     by_backend: Box<[SessionMark]>,
     /// All accepted marks with their backends, sorted.
@@ -81,9 +93,10 @@ impl Table {
 }
 
 impl SessionMarks {
-    /// Creates marks for the backends with these ids, in the order of the table.
+    /// Creates marks for the backends with these ids, in the order of the table. Groups with
+    /// different `scope`s record their moves separately.
     #[must_use]
-    pub fn new(field: &SessionField, secret: &str, ids: &[String]) -> SessionMarks {
+    pub fn new(field: &SessionField, secret: &str, scope: &str, ids: &[String]) -> SessionMarks {
         let key = signing_key(secret);
         let by_backend: Box<[SessionMark]> = ids.iter().map(|id| backend_mark(&key, id)).collect();
         let mut sorted: Vec<_> = by_backend
@@ -92,7 +105,12 @@ impl SessionMarks {
             .zip((0..).map(BackendIndex))
             .collect();
         sorted.sort_unstable();
+        let scope = hash_key(SEED, scope.as_bytes()) as u32;
         SessionMarks {
+            move_cookie: field
+                .cookie
+                .is_some()
+                .then(|| format!("{MOVE_COOKIE}{scope:08x}").into()),
             carrier: match &field.cookie {
                 Some(name) => IdCarrier::Cookie(Arc::clone(name)),
                 None => IdCarrier::Header(
@@ -135,7 +153,8 @@ impl SessionMarks {
         })
     }
 
-    /// Returns the head of a request, with its ids as the application has issued them.
+    /// Returns the head of a request, with its ids as the application has issued them, and without
+    /// the cookies that record moves.
     #[must_use]
     pub fn unmark_request(&self, head: &[u8]) -> Vec<u8> {
         let mut allowance = 0..IDS_MAX;
@@ -144,8 +163,13 @@ impl SessionMarks {
                 return FieldEdit::Keep;
             }
             let mut unmarked = Vec::with_capacity(value.len());
+            let mut is_shortened = false;
             for part in self.carrier.parts(value) {
-                if let Some(start) = self.carrier.id_start(part)
+                if self.records_moves()
+                    && part.trim_ascii_start().starts_with(MOVE_COOKIE.as_bytes())
+                {
+                    is_shortened = true;
+                } else if let Some(start) = self.carrier.id_start(part)
                     && let Some((mark, id)) = part[start..].split_first_chunk()
                     && allowance.next().is_some()
                     && self.is_valid(mark)
@@ -156,31 +180,105 @@ impl SessionMarks {
                     unmarked.extend_from_slice(part);
                 }
             }
-            FieldEdit::Replace(unmarked)
+            if !is_shortened {
+                return FieldEdit::Replace(unmarked);
+            }
+            match without_separator(&unmarked) {
+                [] => FieldEdit::Remove,
+                cookies => FieldEdit::Replace(cookies.to_vec()),
+            }
         })
     }
 
-    pub(super) fn preferred(&self, request: &impl RequestView) -> Option<BackendIndex> {
-        let find = |mark| self.find(mark);
-        match &self.carrier {
-            IdCarrier::Header(name) => self.sent(request.fields_named(name)).find_map(find),
-            IdCarrier::Cookie(_) => self.sent(request.sent_cookies()).find_map(find),
+    /// Returns the backend of a request's session, and the hash of its id.
+    pub(super) fn affinity(&self, request: &impl RequestView) -> Affinity {
+        if let IdCarrier::Header(name) = &self.carrier {
+            return self.session(request.fields_named(name));
         }
+        let session = self.session(request.sent_cookies());
+        let moved_to = session
+            .place
+            .and_then(|place| self.recorded_move(place, request.sent_cookies()));
+        Affinity {
+            preferred: moved_to.or(session.preferred),
+            ..session
+        }
+    }
+
+    pub(super) fn records_moves(&self) -> bool {
+        self.move_cookie.is_some()
+    }
+
+    /// Returns the value of `Set-Cookie` that moves the session in these `Cookie` headers to
+    /// `backend`, if they have one.
+    pub(super) fn record_move<'r>(
+        &self,
+        backend: BackendIndex,
+        cookies: impl Iterator<Item = &'r [u8]>,
+    ) -> Option<Vec<u8>> {
+        let name = self.move_cookie.as_ref()?;
+        let session = self.session(cookies).place? as u32;
+        let mut field = format!("{name}={session:08x}").into_bytes();
+        field.extend_from_slice(self.by_backend.get(backend.index())?);
+        field.extend_from_slice(b"; Path=/; HttpOnly");
+        Some(field)
+    }
+
+    /// Returns the backend to which the session with the hash `place` has moved.
+    fn recorded_move<'r>(
+        &self,
+        place: u64,
+        cookies: impl Iterator<Item = &'r [u8]>,
+    ) -> Option<BackendIndex> {
+        let own_name = self.move_cookie.as_ref()?.as_bytes();
+        let (_, value) = cookies
+            .flat_map(|line| line.split(|byte| *byte == b';'))
+            .map(|pair| split_at_equals(pair.trim_ascii()))
+            .find(|(name, _)| *name == own_name)?;
+        let (session, mark) = value.split_last_chunk()?;
+        let session = u32::from_str_radix(str::from_utf8(session).ok()?, 16).ok()?;
+        if session == place as u32 {
+            self.find(mark)
+        } else {
+            None
+        }
+    }
+
+    /// Returns the session in these values of a request's header: the first whose backend is in the
+    /// group, or else the first with a valid mark.
+    fn session<'r>(&self, values: impl Iterator<Item = &'r [u8]>) -> Affinity {
+        let mut orphan = Affinity::default();
+        for (mark, marked_id) in self.sent(values) {
+            let session = Affinity {
+                preferred: self.find(mark),
+                place: Some(hash_key(SEED, without_separator(marked_id))),
+            };
+            if session.preferred.is_some() {
+                return session;
+            }
+            if orphan.place.is_none() && self.is_valid(mark) {
+                orphan = session;
+            }
+        }
+        orphan
     }
 
     pub(super) fn is_marked(&self, request: HeadText<'_>) -> bool {
         self.sent(request.values(self.carrier.request_header()))
-            .any(|mark| self.is_valid(mark))
+            .any(|(mark, _)| self.is_valid(mark))
     }
 
-    /// Returns the beginnings of the ids in these values of a request's header.
+    /// Returns the ids in these values of a request's header, each after its beginning.
     fn sent<'r>(
         &self,
         values: impl Iterator<Item = &'r [u8]>,
-    ) -> impl Iterator<Item = &'r SessionMark> {
+    ) -> impl Iterator<Item = (&'r SessionMark, &'r [u8])> {
         values
             .flat_map(|value| self.carrier.parts(value))
-            .filter_map(|part| part[self.carrier.id_start(part)?..].first_chunk())
+            .filter_map(|part| {
+                let id = &part[self.carrier.id_start(part)?..];
+                Some((id.first_chunk()?, id))
+            })
             .take(IDS_MAX)
     }
 
@@ -238,6 +336,11 @@ impl IdCarrier {
     }
 }
 
+/// Returns cookies without the space around them and the semicolon after them.
+fn without_separator(cookies: &[u8]) -> &[u8] {
+    cookies.strip_suffix(b";").unwrap_or(cookies).trim_ascii()
+}
+
 pub(super) fn signing_key(secret: &str) -> Hmac<Sha256> {
     KeyInit::new_from_slice(secret.as_bytes()).expect("HMAC takes a key of any length")
 }
@@ -275,7 +378,7 @@ mod tests {
             header: None,
             cookie: Some("id".into()),
         };
-        SessionMarks::new(&field, secret, &[backend.to_owned()])
+        SessionMarks::new(&field, secret, "app", &[backend.to_owned()])
     }
 
     fn head(field: &str) -> Vec<u8> {
@@ -308,6 +411,33 @@ mod tests {
             assert_eq!(unmarked, head(&field.replace('*', "")));
         }
         assert_eq!(marks("another secret", "a").unmark_request(&sent), sent);
+    }
+
+    #[test]
+    fn recorded_move_applies_to_its_id_and_is_hidden_from_the_application() {
+        let marks = marks("s", "b");
+        let id = format!("id={MARK}7");
+        let field = marks.record_move(BackendIndex(0), [id.as_bytes()].into_iter());
+        let field = String::from_utf8(field.unwrap()).unwrap();
+        let (moved, _) = field.split_once(';').unwrap();
+        for (cookies, backend, forwarded) in [
+            (format!("{id}; {moved}"), Some(0), "id=7"),
+            (format!("{moved}; {id}; x=1"), Some(0), "id=7; x=1"),
+            (format!("{moved}\r\nCookie: {id}"), Some(0), "id=7"),
+            (format!("{id}8; {moved}"), None, "id=78"),
+        ] {
+            let sent = head(&format!("Cookie: {cookies}"));
+            let values = || HeadText(&sent).values("cookie");
+            let place = marks.session(values()).place.unwrap();
+            assert_eq!(
+                marks.recorded_move(place, values()),
+                backend.map(BackendIndex)
+            );
+            assert_eq!(
+                marks.unmark_request(&sent),
+                head(&format!("Cookie: {forwarded}"))
+            );
+        }
     }
 
     #[test]

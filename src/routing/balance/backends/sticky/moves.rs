@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use strum::{IntoStaticStr, VariantArray};
 use weir_base::id::BackendIndex;
+use weir_hashing::hash_key;
 
 use super::Sticky;
+use crate::backends::attempt::Affinity;
 use crate::backends::judgement::RequestProfile;
 use crate::table::{Backend, BackendState, Group};
 
@@ -53,6 +55,56 @@ impl Group {
                 .sticky
                 .as_ref()
                 .is_some_and(|sticky| sticky.spill_over)
+    }
+
+    /// Reports whether a request has a session with a fixed order of substitutes for its backend.
+    /// A hashing policy has such an order itself.
+    #[inline]
+    #[must_use]
+    pub fn has_substitutes(&self, affinity: &Affinity) -> bool {
+        match &self.sticky {
+            Some(Sticky::Source(_)) => affinity.preferred.is_some(),
+            Some(Sticky::Session(_)) => affinity.place.is_some() && !self.needs_key(),
+            Some(Sticky::Cookie(_)) | None => false,
+        }
+    }
+
+    /// Reports whether the session of a request chooses its backend, instead of the policy.
+    #[inline]
+    #[must_use]
+    pub fn follows_session(&self, affinity: &Affinity) -> bool {
+        affinity.preferred.is_some() || self.has_substitutes(affinity)
+    }
+
+    /// Returns the first allowed substitute for a marked session, by weighted rendezvous hashing.
+    /// Few requests need one, so there is no table.
+    #[cold]
+    pub(crate) fn session_substitute(
+        &self,
+        affinity: &Affinity,
+        is_allowed: impl Fn(BackendIndex) -> bool,
+    ) -> Option<BackendIndex> {
+        let marks = self.session_marks()?;
+        if !self.has_substitutes(affinity) {
+            return None;
+        }
+        let place = affinity.place?;
+        // Without a record of its move, a session may be on a draining substitute already.
+        let accepts = |backend: &Backend| {
+            backend.is_in_rotation() || backend.weight > 0 && !marks.records_moves()
+        };
+        (0..)
+            .map(BackendIndex)
+            .zip(&self.backends)
+            .filter(|(index, backend)| accepts(backend) && is_allowed(*index))
+            .min_by_key(|(_, backend)| {
+                let draw =
+                    hash_key(place, &backend.identity.to_le_bytes()) as f64 / u64::MAX as f64;
+                let bid = draw.ln().abs() / f64::from(backend.weight);
+                // Positive numbers have the order of their bits.
+                (backend.tier, bid.to_bits())
+            })
+            .map(|(index, _)| index)
     }
 
     /// Returns why all sessions must leave a backend, if they must.

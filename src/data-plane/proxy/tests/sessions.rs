@@ -1,0 +1,137 @@
+//! Sessions through changes of their group.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::tests::rule::Rule;
+use crate::tests::site::{millis, send, site, text};
+use crate::tests::world::{World, load};
+
+const SECRET: &str = "sticky.secret = 'sixteen characters'";
+const ID_IN_COOKIE: &str = "sticky.session.cookie = 'id'";
+const ID_IN_HEADER: &str = "sticky.session.header = 'x-id'";
+
+/// A client that returns the cookies and the session id that it was given.
+#[derive(Default)]
+struct Visitor {
+    cookies: BTreeMap<String, String>,
+    id: Option<String>,
+}
+
+impl Visitor {
+    /// Sends a request, and returns the number of the backend that has responded.
+    fn visit(&mut self, world: &mut World) -> u8 {
+        let mut head = "GET / HTTP/1.1\r\nHost: h\r\n".to_owned();
+        head.extend(
+            self.cookies
+                .values()
+                .map(|cookie| format!("Cookie: {cookie}\r\n")),
+        );
+        head.extend(self.id.iter().map(|id| format!("X-Id: {id}\r\n")));
+        let client = world.connect();
+        let response = world.ask(&client, &format!("{head}\r\n")).unwrap();
+        if let Some(field) = response.field("set-cookie") {
+            let cookie = field.split(';').next().unwrap();
+            let (name, _) = cookie.split_once('=').unwrap();
+            self.cookies.insert(name.to_owned(), cookie.to_owned());
+        }
+        if let Some(id) = response.field("x-id") {
+            self.id = Some(id.to_owned());
+        }
+        text(&response).parse().unwrap()
+    }
+
+    /// Returns the backend that responds to each of several requests.
+    fn backend(&mut self, world: &mut World) -> u8 {
+        let backends: BTreeSet<u8> = (0..6).map(|_| self.visit(world)).collect();
+        assert_eq!(backends.len(), 1, "{backends:?}");
+        backends.into_iter().next().unwrap()
+    }
+}
+
+/// Returns a node with two workers, whose backends issue a session id only to clients without one.
+fn node(sticky: &str) -> World {
+    let mut world = World::with_workers(2, 0, Rule::FAIR);
+    let issued = if sticky.contains(ID_IN_COOKIE) {
+        "Set-Cookie: id=7"
+    } else {
+        "X-Id: 7"
+    };
+    for number in 1..=4 {
+        world.backend(number, move |request, _| {
+            let is_known = request.field("cookie").or(request.field("x-id")).is_some();
+            let field = if is_known { "X-Known: 1" } else { issued };
+            vec![send(&format!(
+                "HTTP/1.1 200 OK\r\n{field}\r\nContent-Length: 1\r\n\r\n{number}"
+            ))]
+        });
+    }
+    configure(&mut world, sticky, |_| Some("ready"));
+    world
+}
+
+/// Publishes a group with these keys, and with the backends that have a `state`.
+fn configure(world: &mut World, keys: &str, state: impl Fn(u8) -> Option<&'static str>) {
+    let backends: String = (1..=4)
+        .filter_map(|number| {
+            let state = state(number)?;
+            Some(format!(
+                "{{ address = '10.0.0.{number}:80', state = '{state}' }},"
+            ))
+        })
+        .collect();
+    let group = format!("policy = 'round_robin'\n{keys}\nbackend = [{backends}]");
+    world.publish(&load(&site(0, "", &group)));
+    world.run_for(millis(1));
+}
+
+#[test]
+fn session_whose_id_is_not_issued_again_moves_once() {
+    for carrier in [ID_IN_COOKIE, ID_IN_HEADER] {
+        for absence in [Some("maint"), None] {
+            let sticky = format!("{carrier}\n{SECRET}");
+            let mut world = node(&sticky);
+            let mut visitor = Visitor::default();
+            let first = visitor.backend(&mut world);
+            let state = |number| {
+                if number == first {
+                    absence
+                } else {
+                    Some("ready")
+                }
+            };
+            configure(&mut world, &sticky, state);
+            let second = visitor.backend(&mut world);
+            assert_ne!(second, first);
+
+            // Another node agrees, also without the cookie that records the move.
+            let mut other = node(&sticky);
+            configure(&mut other, &sticky, state);
+            let mut forgetful = Visitor {
+                cookies: visitor.cookies.clone(),
+                id: visitor.id.clone(),
+            };
+            forgetful.cookies.retain(|name, _| name == "id");
+            assert_eq!(forgetful.backend(&mut other), second);
+
+            if carrier == ID_IN_COOKIE {
+                configure(&mut world, &sticky, |_| Some("ready"));
+                assert_eq!(visitor.backend(&mut world), second);
+            }
+        }
+    }
+}
+
+#[test]
+fn session_with_its_id_in_a_cookie_does_not_move_to_a_draining_backend() {
+    let sticky = format!("{ID_IN_COOKIE}\n{SECRET}");
+    for step in 1..4 {
+        let mut world = node(&sticky);
+        let mut visitor = Visitor::default();
+        let first = visitor.backend(&mut world);
+        let ready = (first - 1 + step) % 4 + 1;
+        configure(&mut world, &sticky, |number| {
+            (number != first).then_some(if number == ready { "ready" } else { "drain" })
+        });
+        assert_eq!(visitor.backend(&mut world), ready);
+    }
+}
