@@ -76,8 +76,8 @@ section! {
         /// tcp listeners: the client's address.
         hash_on: Option<ShardKey>, like { header = "x-user" };
         /// The name that the hashing policies hash together with the key. If you rename a group,
-        /// write its previous name here, so that its clients keep their backends. Default: the name
-        /// of the group.
+        /// write its previous name here, so that its clients keep their backends and its sticky
+        /// cookies stay valid. Default: the name of the group.
         hash_name: Arc<str> = name.clone(), as text::name, like "app";
         /// Hash a host name or SRV target that has one address by its id alone, so that it keeps
         /// its keys and the clients of sticky.source when the address changes. Changing this key

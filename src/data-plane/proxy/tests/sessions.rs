@@ -135,3 +135,21 @@ fn session_with_its_id_in_a_cookie_does_not_move_to_a_draining_backend() {
         assert_eq!(visitor.backend(&mut world), ready);
     }
 }
+
+#[test]
+fn cookie_survives_renames_of_its_group() {
+    let sticky = format!("sticky.cookie = 'weir'\n{SECRET}");
+    let mut world = node(&sticky);
+    let mut visitor = Visitor::default();
+    let first = visitor.backend(&mut world);
+    for (name, previous) in [("shop", "app"), ("store", "shop")] {
+        let backends = "backends = ['10.0.0.1:80', '10.0.0.2:80', '10.0.0.3:80', '10.0.0.4:80']";
+        let group = format!("policy = 'round_robin'\n{sticky}\n{backends}");
+        let text = site(0, "", &format!("hash_name = '{previous}'\n{group}"));
+        world.publish(&load(&text.replace("\"app\"", &format!("'{name}'"))));
+        world.run_for(millis(1));
+        let cookies = visitor.cookies.len();
+        assert_eq!(visitor.backend(&mut world), first);
+        assert_eq!(visitor.cookies.len(), cookies + 1);
+    }
+}

@@ -13,6 +13,10 @@
 //! rename the cookies of others. The price is that the first responses of two groups overwrite each
 //! other's cookie once if their requests were sent at the same time.
 //!
+//! After a rename, a group also accepts the cookies of its `hash_name`. It issues them under its
+//! current name, which is all that release 0.10 accepts. It does not overwrite the previous cookie,
+//! because another group may still have that name.
+//!
 //! By source address: a rendezvous placement over the group, so there is no state and every node
 //! makes the same choice; adding or removing a backend moves only the clients that it gains or
 //! loses. While a backend cannot be used (down, or tried already), each of its clients goes to the
@@ -72,16 +76,23 @@ pub enum Sticky {
 
 /// The cookies of one group's backends.
 pub struct CookieTable {
+    label: CookieLabel,
+    /// The label from before a rename of the group, with which cookies are still accepted.
+    previous_label: Option<CookieLabel>,
+    /// All accepted values with their backends, sorted.
+    values: Box<[([u8; VALUE_LETTERS], BackendIndex)]>,
+    /// The `Set-Cookie` value of each backend, from the end of the name on.
+    fields: Box<[Box<[u8]>]>,
+}
+
+/// The parts of a cookie that identify its group.
+struct CookieLabel {
     /// The configured name, followed by the suffix that is used if another group has that name.
     long_name: Box<str>,
     /// The length of the configured name.
     name_bytes: usize,
     /// The beginning of every value.
     tag: Box<str>,
-    /// Value and backend, sorted by value.
-    values: Box<[([u8; VALUE_LETTERS], BackendIndex)]>,
-    /// The `Set-Cookie` value of each backend, from the end of the name on.
-    fields: Box<[Box<[u8]>]>,
 }
 
 /// The cookies in a request that concern a group.
@@ -97,37 +108,38 @@ struct SentCookies<'r> {
 
 impl Sticky {
     /// Creates cookies for the backends of `group`, given by their ids in the order of the table.
-    /// Cookies for `aliases` of these ids are accepted too.
+    /// Cookies for `aliases` of these ids and for the `previous_group` are accepted too.
     #[must_use]
     pub fn by_cookie<'i>(
         group: &str,
+        previous_group: Option<&str>,
         name: &str,
         options: &StickyConfig,
         ids: impl Iterator<Item = &'i str>,
-        aliases: &[(BackendIndex, String)],
+        aliases: &'i [(BackendIndex, String)],
     ) -> Sticky {
         let secret = options.secret.as_ref().map_or("", |secret| &*secret.0);
-        let domain = options.domain.as_deref().unwrap_or_default();
-        let path = hash_key(SEED, options.path().as_bytes()) as u16;
-        let owner = hash_key(SEED, format!("{group} {domain} {path}").as_bytes()) as u32;
-        let tag = format!("{path:0PATH_LETTERS$x}{owner:0OWNER_LETTERS$x}");
+        let label = CookieLabel::new(group, name, options);
+        let mut names: Vec<_> = (0..).map(BackendIndex).zip(ids).collect();
+        let fields = names
+            .iter()
+            .map(|(_, id)| field(&label.tag, options, &value(group, id, secret)))
+            .collect();
+        names.extend(aliases.iter().map(|(index, alias)| (*index, &**alias)));
         let mut values = Vec::new();
-        let mut fields = Vec::new();
-        for (index, id) in (0..).map(BackendIndex).zip(ids) {
-            let value = value(group, id, secret);
-            fields.push(field(&tag, options, &value));
-            values.push((value, index));
+        for group in [group].into_iter().chain(previous_group) {
+            values.extend(
+                names
+                    .iter()
+                    .map(|(index, id)| (value(group, id, secret), *index)),
+            );
         }
-        for (index, alias) in aliases {
-            values.push((value(group, alias, secret), *index));
-        }
-        values.sort_unstable_by_key(|(value, index)| (*value, index.0));
+        values.sort_unstable();
         Sticky::Cookie(CookieTable {
-            long_name: format!("{name}-{}", &tag[PATH_LETTERS..]).into(),
-            name_bytes: name.len(),
-            tag: tag.into(),
+            label,
+            previous_label: previous_group.map(|group| CookieLabel::new(group, name, options)),
             values: values.into(),
-            fields: fields.into(),
+            fields,
         })
     }
 
@@ -144,13 +156,25 @@ impl Sticky {
     #[must_use]
     pub fn is_session(&self, request: HeadText<'_>) -> bool {
         match self {
-            Sticky::Cookie(cookie) => {
-                let sent = cookie.read(request.values("cookie"));
-                sent.plain.or(sent.suffixed).is_some()
-            }
+            Sticky::Cookie(cookie) => cookie.label.value(request.values("cookie")).is_some(),
             Sticky::Session(marks) => marks.is_marked(request),
             Sticky::Source(_) => false,
         }
+    }
+
+    /// Reports whether a request has reached its `backend` by a cookie that is no longer issued.
+    #[must_use]
+    pub fn is_outdated(&self, backend: BackendIndex, request: HeadText<'_>) -> bool {
+        let Sticky::Cookie(cookie) = self else {
+            return false;
+        };
+        // Most groups accept only the values that they issue.
+        if cookie.values.len() == cookie.fields.len() {
+            return false;
+        }
+        let issued = &cookie.fields[backend.index()][1 + cookie.label.tag.len()..];
+        let sent = cookie.label.value(request.values("cookie"));
+        sent.is_none_or(|sent| !issued.starts_with(sent))
     }
 
     /// Returns the value of `Set-Cookie` that makes a client stay with `backend`. `sent` are the
@@ -166,11 +190,11 @@ impl Sticky {
             Sticky::Session(marks) => return marks.record_move(backend, sent),
             Sticky::Source(_) => return None,
         };
-        let sent = cookie.read(sent);
+        let sent = cookie.label.read(sent);
         let name = if sent.suffixed.is_some() || sent.is_taken && sent.plain.is_none() {
-            cookie.long_name.as_bytes()
+            cookie.label.long_name.as_bytes()
         } else {
-            cookie.name()
+            cookie.label.name()
         };
         Some([name, cookie.fields.get(backend.index())?].concat())
     }
@@ -178,8 +202,42 @@ impl Sticky {
 
 impl CookieTable {
     fn preferred<R: RequestView>(&self, request: &R) -> Option<BackendIndex> {
-        let sent = self.read(request.sent_cookies());
-        self.find(sent.suffixed.or(sent.plain)?)
+        let mut labels = [&self.label].into_iter().chain(&self.previous_label);
+        self.find(labels.find_map(|label| label.value(request.sent_cookies()))?)
+    }
+
+    /// Returns the backend of a cookie's value. The first part of the value names the backend and
+    /// is not secret, so it is found by binary search; the signature is compared in constant time.
+    fn find(&self, value: &[u8]) -> Option<BackendIndex> {
+        let value: &[u8; VALUE_LETTERS] = value.try_into().ok()?;
+        let name = &value[..NAME_LETTERS];
+        let first = self
+            .values
+            .partition_point(|(known, _)| known[..NAME_LETTERS] < *name);
+        self.values[first..]
+            .iter()
+            .take_while(|(known, _)| known.starts_with(name))
+            .find(|(known, _)| known[..].ct_eq(&value[..]).into())
+            .map(|(_, backend)| *backend)
+    }
+}
+
+impl CookieLabel {
+    fn new(group: &str, name: &str, options: &StickyConfig) -> CookieLabel {
+        let domain = options.domain.as_deref().unwrap_or_default();
+        let path = hash_key(SEED, options.path().as_bytes()) as u16;
+        let owner = hash_key(SEED, format!("{group} {domain} {path}").as_bytes()) as u32;
+        CookieLabel {
+            long_name: format!("{name}-{owner:0OWNER_LETTERS$x}").into(),
+            name_bytes: name.len(),
+            tag: format!("{path:0PATH_LETTERS$x}{owner:0OWNER_LETTERS$x}").into(),
+        }
+    }
+
+    /// Returns the value of the group's cookie in the `Cookie` headers of a request, without its tag.
+    fn value<'r>(&self, lines: impl Iterator<Item = &'r [u8]>) -> Option<&'r [u8]> {
+        let sent = self.read(lines);
+        sent.suffixed.or(sent.plain)
     }
 
     fn name(&self) -> &[u8] {
@@ -205,19 +263,6 @@ impl CookieTable {
             }
         }
         sent
-    }
-
-    /// Returns the backend of a cookie's value. The first part of the value names the backend and
-    /// is not secret, so it is found by binary search; the signature is compared in constant time.
-    fn find(&self, value: &[u8]) -> Option<BackendIndex> {
-        let value: &[u8; VALUE_LETTERS] = value.try_into().ok()?;
-        let name = value.first_chunk::<NAME_LETTERS>();
-        let found = self
-            .values
-            .binary_search_by(|(known, _)| known.first_chunk().cmp(&name))
-            .ok()?;
-        let (known, backend) = &self.values[found];
-        bool::from(known[..].ct_eq(&value[..])).then_some(*backend)
     }
 }
 
@@ -350,7 +395,14 @@ mod tests {
     }
 
     fn sticky(secret: &str, ids: &[&str]) -> Sticky {
-        Sticky::by_cookie("app", "weir", &options(secret), ids.iter().copied(), &[])
+        Sticky::by_cookie(
+            "app",
+            None,
+            "weir",
+            &options(secret),
+            ids.iter().copied(),
+            &[],
+        )
     }
 
     fn with_cookie(cookies: String) -> Request {
@@ -380,7 +432,7 @@ mod tests {
     }
 
     fn chat(options: &StickyConfig) -> Sticky {
-        Sticky::by_cookie("chat", "weir", options, ["a", "b"].into_iter(), &[])
+        Sticky::by_cookie("chat", None, "weir", options, ["a", "b"].into_iter(), &[])
     }
 
     #[test]
@@ -442,6 +494,7 @@ mod tests {
             given(
                 &Sticky::by_cookie(
                     "api",
+                    None,
                     "weir",
                     &options("secret"),
                     ["a", "b"].into_iter(),
@@ -474,6 +527,25 @@ mod tests {
     }
 
     #[test]
+    fn renamed_group_accepts_its_previous_cookies_and_issues_those_of_its_name() {
+        let ids = ["a", "b"].into_iter();
+        let renamed = Sticky::by_cookie("chat", Some("app"), "weir", &options("secret"), ids, &[]);
+        assert_eq!(given(&renamed, 1), given(&chat(&options("secret")), 1));
+
+        let previous = given(&sticky("secret", &["a", "b"]), 1);
+        let both = format!("{previous}; {}", given_beside(&renamed, 0, &previous));
+        for (cookies, backend, is_outdated) in [(previous, 1, true), (both, 0, false)] {
+            let backend = BackendIndex(backend);
+            let head = format!("GET / HTTP/1.1\r\nCookie: {cookies}\r\n\r\n");
+            assert_eq!(preferred(&renamed, &with_cookie(cookies)), Some(backend));
+            assert_eq!(
+                renamed.is_outdated(backend, HeadText(head.as_bytes())),
+                is_outdated
+            );
+        }
+    }
+
+    #[test]
     fn the_attributes_are_written() {
         let all = StickyConfig {
             ttl: Some(Duration::from_secs(3600)),
@@ -483,7 +555,7 @@ mod tests {
             same_site: SameSite::None,
             ..options("secret")
         };
-        let sticky = Sticky::by_cookie("app", "weir", &all, ["a"].into_iter(), &[]);
+        let sticky = Sticky::by_cookie("app", None, "weir", &all, ["a"].into_iter(), &[]);
         let field = sticky.set_cookie(BackendIndex(0), std::iter::empty());
         let text = String::from_utf8(field.expect("a cookie")).expect("ASCII");
         let attributes =

@@ -30,8 +30,10 @@ pub(super) fn sticky(
             let identities = identities(backends);
             let ids = identities.iter().map(String::as_str);
             // A session stays with its backend when a trial begins and ends.
+            let name = original_name(&group.name);
             Sticky::by_cookie(
-                original_name(&group.name),
+                name,
+                (*group.hash_name != *name).then_some(&*group.hash_name),
                 cookie,
                 sticky,
                 ids,

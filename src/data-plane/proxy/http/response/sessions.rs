@@ -15,16 +15,21 @@ enum SessionChange {
     Moves(SessionMove),
 }
 
-/// Returns the cookie to set, if the client gets a new backend.
+/// Returns the cookie to set, if the client gets a new backend or has an outdated cookie.
 #[inline]
 pub(crate) fn sticky_cookie(exchange: &Exchange) -> Option<Vec<u8>> {
     let placement = exchange.placement();
     let sticky = placement.group()?.sticky.as_ref()?;
-    session_change(placement)?;
-    sticky.set_cookie(
-        placement.attempt()?.backend(),
-        request(exchange).values("cookie"),
-    )
+    let backend = placement.attempt()?.backend();
+    let is_due = if placement.affinity().preferred == Some(backend) {
+        sticky.is_outdated(backend, request(exchange))
+    } else {
+        session_change(placement).is_some()
+    };
+    if !is_due {
+        return None;
+    }
+    sticky.set_cookie(backend, request(exchange).values("cookie"))
 }
 
 /// Adds the mark of the backend to the session id in a head, if the application names sessions.
