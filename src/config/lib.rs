@@ -59,7 +59,9 @@ pub use sections::group::queue::{Priority, Queue, QueueOrder};
 pub use sections::group::requests_max::RequestsMax;
 pub use sections::group::retry::{Retry, RetryOn};
 pub use sections::group::scrape::{Metric, Scrape};
-pub use sections::group::sticky::{COOKIE_TTL_MAX, SameSite, SessionField, StickyConfig};
+pub use sections::group::sticky::{
+    COOKIE_TTL_MAX, SameSite, SessionField, StickyConfig, StickySecrets,
+};
 pub use sections::group::tls::GroupTls;
 pub use sections::group::{
     BackupWhen, GroupConfig, GroupLimits, GroupTimeouts, Locality, OnDown, ProxyProtocol,

@@ -88,6 +88,22 @@ fn new_forms_of_group_keys_are_unknown_to_release_0_9() {
 }
 
 #[test]
+fn list_of_sticky_secrets_is_unknown_to_release_0_10() {
+    let known = include_str!("0.10.0/vocabulary.txt");
+    for (keys, is_known) in [
+        ("sticky.secret = 'a'", true),
+        ("sticky.secret = ['a']", false),
+    ] {
+        let terms = weir_config::used_terms("group", &toml::from_str(keys).unwrap());
+        assert!(terms.is_subset(&weir_config::vocabulary()), "{keys}");
+        let found = terms
+            .iter()
+            .all(|term| known.lines().any(|line| line == term));
+        assert_eq!(found, is_known, "{keys}");
+    }
+}
+
+#[test]
 fn recorded_configurations_keep_their_keys_and_meaning() {
     if let Some(recording) = Recording::requested() {
         record(&recording);

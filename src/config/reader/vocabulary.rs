@@ -19,6 +19,8 @@ const ADAPTIVE_CHOICES: &str = "group.choices with the adaptive policy";
 const LOGIN_OVER_TLS: &str = "forward_auth.url with https";
 /// A value that 0.10 rejects.
 const NO_RETRY_AFTER_RESET: &str = "group.retry.after_reset_max = 0";
+/// Release 0.10 accepts only one secret.
+const STICKY_SECRETS: &str = "group.sticky.secret with a list";
 /// The term of a configuration for which [`Config::needs_raised_maxima`] is true.
 pub const RAISED_MAXIMA: &str = "a table with more than 16384 groups or 65536 backends";
 
@@ -28,6 +30,7 @@ pub fn vocabulary() -> BTreeSet<String> {
     let mut terms = BTreeSet::from([FIXED_REQUESTS_MAX.to_owned(), ADAPTIVE_CHOICES.to_owned()]);
     terms.extend([LOGIN_OVER_TLS.to_owned(), RAISED_MAXIMA.to_owned()]);
     terms.insert(NO_RETRY_AFTER_RESET.to_owned());
+    terms.insert(STICKY_SECRETS.to_owned());
     visit_keys(Config::KEYS, "", &mut |path, key| {
         terms.insert(path.to_owned());
         terms.extend(key_words(key).map(|word| word_term(path, word)));
@@ -141,6 +144,9 @@ fn add_table(
         && url.starts_with("https:")
     {
         terms.insert(LOGIN_OVER_TLS.to_owned());
+    }
+    if section == "group.sticky" && table.get("secret").is_some_and(Value::is_array) {
+        terms.insert(STICKY_SECRETS.to_owned());
     }
     for (name, value) in table {
         if let Some(key) = find_key(keys, name) {

@@ -43,7 +43,7 @@ impl PatchedObject<'_> {
             let value = if name != written {
                 // The result would show whether the item is the secret.
                 if is_secret(name) {
-                    return self.reject(&key, "is not a list", "set the whole value");
+                    return self.reject(&key, "is a secret", "set the whole value");
                 }
                 if patch.contains_key(name) {
                     return self.reject(&key, "is both set and edited", "use only one of the two");
@@ -187,7 +187,7 @@ mod tests {
             (
                 "groups/s",
                 json!({"sticky": {"secret-": "guess"}}),
-                "not a list",
+                "is a secret",
             ),
             ("groups/s", json!({"backends+": "b:1"}), "one by one"),
         ] {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::reader::declare::Section as _;
+use crate::reader::declare::{Field, Names, Section as _, Shown};
 use crate::reader::fields::{DAY, MINUTE, SECOND, Secret};
+use crate::reader::form::ValueForm;
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
 use crate::reader::text::{checked, field_name, host, reject};
@@ -14,6 +15,9 @@ use crate::sections::rules::changeable;
 
 /// The longest time for which browsers keep a cookie.
 pub const COOKIE_TTL_MAX: Duration = DAY.saturating_mul(400);
+
+/// Maximum number of secrets. Each may cost a signature for each session id in a request.
+const SECRETS_MAX: usize = 4;
 
 section! {
     /// Sticky sessions, by a cookie of weir, the application's session id, or the client's address.
@@ -25,8 +29,11 @@ section! {
         /// already has a cookie with this name and path from another group, this group adds a
         /// suffix to the name, so that the browser keeps both.
         cookie: Option<Arc<str>>, as cookie_name, like "weir";
-        /// Key for the signature: at least 16 characters, the same on all nodes.
-        secret: Option<Secret>, as secret, like "at least 16 characters, the same on all nodes";
+        /// Key for the signature: at least 16 characters, the same on all nodes. To replace it
+        /// without ending sessions, write a list of up to four: the first signs, and all are
+        /// accepted.
+        secret: Option<StickySecrets>, as secret,
+            like "at least 16 characters, the same on all nodes";
         /// The lifetime of the cookie. Default: until the browser is closed.
         ttl: Option<Duration>, in SECOND..=COOKIE_TTL_MAX, like "30d";
         /// Browsers send the cookie only for this path and those below it. It is the path that
@@ -77,6 +84,52 @@ choices! {
         Strict = "strict",
         /// All; browsers require `secure` with it.
         None = "none",
+    }
+}
+
+/// The secrets that are accepted, beginning with the one that signs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StickySecrets(pub Vec<Secret>);
+
+impl Field for StickySecrets {
+    type Rule = <Secret as Field>::Rule;
+
+    const IS_SECRET: bool = true;
+
+    fn read(value: &Value<'_>, rule: Option<&Self::Rule>, reader: &mut Reader<'_>) -> Option<Self> {
+        let items = value.as_list();
+        if !(1..=SECRETS_MAX).contains(&items.len()) {
+            let what = format!("has {} secrets", items.len());
+            reader.error(value.place, what, format!("write 1 to {SECRETS_MAX}"));
+            return None;
+        }
+        let mut secrets = Vec::new();
+        for item in items {
+            let secret = Secret::read(item, rule, reader)?;
+            if secrets.contains(&secret) {
+                reader.error(item.place, "has a secret twice", "remove one");
+                return None;
+            }
+            secrets.push(secret);
+        }
+        Some(StickySecrets(secrets))
+    }
+
+    fn show(&self, names: &Names<'_>) -> Option<Shown> {
+        match &self.0[..] {
+            [only] => only.show(names),
+            _ => self.0.show(names),
+        }
+    }
+
+    fn placeholder() -> Self {
+        StickySecrets(Vec::new())
+    }
+
+    fn forms(rule: Option<&Self::Rule>) -> Vec<ValueForm> {
+        let mut forms = Secret::forms(rule);
+        forms.push(ValueForm::List(Secret::forms(rule)));
+        forms
     }
 }
 
@@ -146,6 +199,12 @@ fn check_session(_: &mut SessionField, keys: &Value<'_>, reader: &mut Reader<'_>
 }
 
 impl StickyConfig {
+    /// Returns the secrets that are accepted, beginning with the one that signs.
+    #[must_use]
+    pub fn secrets(&self) -> &[Secret] {
+        self.secret.as_ref().map_or(&[], |secrets| &secrets.0)
+    }
+
     /// Returns the path of the cookie.
     #[must_use]
     pub fn path(&self) -> &str {

@@ -14,7 +14,7 @@ fn stickiness_is_by_cookie_or_by_source() {
     let config = sound(&format!("{LISTENER}{GROUP}{cookie}"));
     let sticky = config.groups[0].sticky.as_ref().unwrap();
     assert_eq!(sticky.drain_timeout, Some(Duration::from_secs(1800)));
-    let secret = sticky.secret.as_ref().map(|secret| &*secret.0);
+    let secret = sticky.secrets().first().map(|secret| &*secret.0);
     assert_eq!(
         (sticky.cookie.as_deref(), secret),
         (Some("weir"), Some("0123456789abcdef"))
@@ -28,6 +28,22 @@ fn stickiness_is_by_cookie_or_by_source() {
         !format!("{config:?}").contains("0123456789"),
         "a secret is not shown"
     );
+}
+
+#[test]
+fn errors_in_a_list_of_secrets_show_none_of_them() {
+    let secret = "'0123456789abcdef'";
+    for (list, error) in [
+        (String::new(), "has 0 secrets"),
+        ([secret; 5].join(","), "has 5 secrets"),
+        ([secret; 2].join(","), "has a secret twice"),
+        (format!("{secret}, '01234'"), "is too short"),
+    ] {
+        let sticky = format!("sticky = {{ cookie = 'weir', secret = [{list}] }}");
+        let errors = group_errors(&format!("backends = ['127.0.0.1:1']\n{sticky}\n"));
+        assert!(errors.len() == 1 && errors[0].contains(error), "{errors:?}");
+        assert!(!errors[0].contains("01234"), "{errors:?}");
+    }
 }
 
 #[test]

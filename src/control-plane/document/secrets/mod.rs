@@ -87,6 +87,9 @@ impl Vault {
     }
 }
 
+/// The key whose value may be a list of secrets.
+const SECRET_LIST_KEY: &str = "secret";
+
 /// Keys whose values are headers, which may hold credentials.
 const HEADER_KEYS: [&str; 4] = ["add_header", "header", "send_header", "set_header"];
 
@@ -259,6 +262,10 @@ fn changed(
             && is_secret(key)
         {
             change(&format!("{place}/{key}"), text).map(Value::String)
+        } else if let Value::Array(secrets) = value
+            && key == SECRET_LIST_KEY
+        {
+            changed_secrets(secrets, &format!("{place}/{key}"), change)
         } else if let Value::Object(inner) = value {
             changed(inner, &format!("{place}/{key}"), find, change).map(Value::Object)
         } else if HEADER_KEYS.contains(&key.trim_end_matches(['+', '-'])) {
@@ -274,6 +281,22 @@ fn changed(
         }
     }
     result
+}
+
+/// Does the same as `changed` for a list of secrets. The first has the place of a single one, and
+/// the places of the others end with their positions.
+fn changed_secrets(secrets: &[Value], place: &str, change: &mut SecretChange<'_>) -> Option<Value> {
+    let mut result = None;
+    for (number, secret) in secrets.iter().enumerate() {
+        let place = match number {
+            0 => place.to_owned(),
+            _ => format!("{place}/{number}"),
+        };
+        if let Some(new) = secret.as_str().and_then(|text| change(&place, text)) {
+            result.get_or_insert_with(|| secrets.to_vec())[number] = Value::String(new);
+        }
+    }
+    result.map(Value::Array)
 }
 
 /// Does the same as `changed` for a list of sections. The place of a section ends with its
@@ -386,6 +409,28 @@ mod tests {
             .apply(&[Operation::Put { path, value, place }])
             .unwrap();
         assert!(to_toml(&Section::new(), &back).contains(SECRET));
+    }
+
+    #[test]
+    fn secrets_in_a_list_are_hidden_restored_and_sealed() {
+        let with_list = |first: &str| {
+            let list = format!("[{first:?}, 'the-next-secret-of-the-group']");
+            split(&FILE.replace(&format!("{SECRET:?}"), &list))
+                .unwrap()
+                .document
+        };
+        let listed = with_list(SECRET);
+        let shown = listed.without_secrets();
+        assert!(!to_toml(&Section::new(), &shown).contains("secret-of"));
+        assert_eq!(restore_secrets(shown, &listed), listed);
+        assert_eq!(restore_secrets(with_list(HIDDEN), &document()), listed);
+        for change in listed.changes_since(&document()) {
+            assert!(!change.to_string().contains("secret-of"), "{change}");
+        }
+        let vault = Vault::new(&[[7; 32]]);
+        let records = listed.sealed_records_since(&Document::default(), &vault, || [1; 24]);
+        assert!(!to_toml(&Section::new(), &stored(&records)).contains("secret-of"));
+        assert_eq!(stored(&records).opened(&vault), Ok(listed));
     }
 
     #[test]

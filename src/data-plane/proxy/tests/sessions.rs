@@ -153,3 +153,28 @@ fn cookie_survives_renames_of_its_group() {
         assert_eq!(visitor.cookies.len(), cookies + 1);
     }
 }
+
+#[test]
+fn session_survives_the_replacement_of_the_secret() {
+    let secrets = "sticky.secret = ['the next sixteen ones', 'sixteen characters']";
+    for method in ["sticky.cookie = 'weir'", ID_IN_COOKIE, ID_IN_HEADER] {
+        let mut world = node(&format!("{method}\n{SECRET}"));
+        let mut early = Visitor::default();
+        let first = early.backend(&mut world);
+        configure(&mut world, &format!("{method}\n{secrets}"), |_| {
+            Some("ready")
+        });
+        assert_eq!(early.backend(&mut world), first, "{method}");
+
+        let mut late = Visitor::default();
+        let second = late.backend(&mut world);
+        let replaced = format!("{method}\nsticky.secret = 'the next sixteen ones'");
+        configure(&mut world, &replaced, |_| Some("ready"));
+        assert_eq!(late.backend(&mut world), second, "{method}");
+        if !method.contains("session") {
+            let cookies = early.cookies.clone();
+            assert_eq!(early.backend(&mut world), first);
+            assert_eq!(early.cookies, cookies);
+        }
+    }
+}

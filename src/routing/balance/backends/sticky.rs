@@ -38,7 +38,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::Mac;
 use subtle::ConstantTimeEq;
 use weir_base::id::BackendIndex;
-use weir_config::{SameSite, StickyConfig};
+use weir_config::{SameSite, Secret, StickyConfig};
 use weir_hashing::{HashAlgorithm, MemberPlacement, PlacementCache, hash_key};
 
 pub use self::marks::SessionMarks;
@@ -79,6 +79,8 @@ pub struct CookieTable {
     label: CookieLabel,
     /// The label from before a rename of the group, with which cookies are still accepted.
     previous_label: Option<CookieLabel>,
+    /// True if further secrets are accepted beside the one that signs.
+    has_other_secrets: bool,
     /// All accepted values with their backends, sorted.
     values: Box<[([u8; VALUE_LETTERS], BackendIndex)]>,
     /// The `Set-Cookie` value of each backend, from the end of the name on.
@@ -118,26 +120,30 @@ impl Sticky {
         ids: impl Iterator<Item = &'i str>,
         aliases: &'i [(BackendIndex, String)],
     ) -> Sticky {
-        let secret = options.secret.as_ref().map_or("", |secret| &*secret.0);
+        let secrets = options.secrets();
+        let signing = secrets.first().map_or("", |secret| &*secret.0);
         let label = CookieLabel::new(group, name, options);
         let mut names: Vec<_> = (0..).map(BackendIndex).zip(ids).collect();
         let fields = names
             .iter()
-            .map(|(_, id)| field(&label.tag, options, &value(group, id, secret)))
+            .map(|(_, id)| field(&label.tag, options, &value(group, id, signing)))
             .collect();
         names.extend(aliases.iter().map(|(index, alias)| (*index, &**alias)));
         let mut values = Vec::new();
         for group in [group].into_iter().chain(previous_group) {
-            values.extend(
-                names
-                    .iter()
-                    .map(|(index, id)| (value(group, id, secret), *index)),
-            );
+            for Secret(secret) in secrets {
+                values.extend(
+                    names
+                        .iter()
+                        .map(|(index, id)| (value(group, id, secret), *index)),
+                );
+            }
         }
         values.sort_unstable();
         Sticky::Cookie(CookieTable {
             label,
             previous_label: previous_group.map(|group| CookieLabel::new(group, name, options)),
+            has_other_secrets: secrets.len() > 1,
             values: values.into(),
             fields,
         })
@@ -168,8 +174,7 @@ impl Sticky {
         let Sticky::Cookie(cookie) = self else {
             return false;
         };
-        // Most groups accept only the values that they issue.
-        if cookie.values.len() == cookie.fields.len() {
+        if cookie.previous_label.is_none() && !cookie.has_other_secrets {
             return false;
         }
         let issued = &cookie.fields[backend.index()][1 + cookie.label.tag.len()..];
@@ -234,7 +239,7 @@ impl CookieLabel {
         }
     }
 
-    /// Returns the value of the group's cookie in the `Cookie` headers of a request, without its tag.
+    /// Returns the value of the group's cookie in these `Cookie` headers, without its tag.
     fn value<'r>(&self, lines: impl Iterator<Item = &'r [u8]>) -> Option<&'r [u8]> {
         let sent = self.read(lines);
         sent.suffixed.or(sent.plain)
@@ -358,7 +363,7 @@ mod tests {
 
     use super::*;
     use crate::backends::policy::tests::even;
-    use weir_config::PolicyKind;
+    use weir_config::{PolicyKind, StickySecrets};
 
     struct Request {
         cookies: String,
@@ -389,7 +394,7 @@ mod tests {
 
     fn options(secret: &str) -> StickyConfig {
         StickyConfig {
-            secret: Some(weir_config::Secret(secret.into())),
+            secret: Some(StickySecrets(vec![Secret(secret.into())])),
             ..StickyConfig::default()
         }
     }

@@ -19,9 +19,9 @@ pub(super) fn sticky(
     registry: &mut Registry,
 ) -> Option<Sticky> {
     let sticky = group.sticky.as_ref()?;
-    if let (Some(field), Some(secret)) = (&sticky.session, &sticky.secret) {
+    if let Some(field) = &sticky.session {
         let scope = format!("{} {}", group.hash_name, required.join(" "));
-        let marks = SessionMarks::new(field, &secret.0, &scope, &identities(backends))
+        let marks = SessionMarks::new(field, sticky.secrets(), &scope, &identities(backends))
             .with_aliases(&aliases(group, backends, resolved));
         return Some(Sticky::Session(Box::new(marks)));
     }

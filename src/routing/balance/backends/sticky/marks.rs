@@ -6,7 +6,7 @@
 //! It does not depend on the group, so groups with the same secret and backends share sessions.
 //!
 //! When a session moves, its mark is out of date until the application issues the id again. weir
-//! cannot do that: it does not know the attributes of the cookie, and a cache could pass a header on
+//! cannot do that: it does not know the attributes of the cookie, and a cache could pass a header
 //! to other clients. So it records the move in a cookie of its own, with a hash of the marked id
 //! and the new mark. Without that cookie, the hash selects a substitute, the same on all nodes.
 
@@ -18,7 +18,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use subtle::ConstantTimeEq;
 use weir_base::id::BackendIndex;
-use weir_config::SessionField;
+use weir_config::{Secret, SessionField};
 use weir_hashing::hash_key;
 
 use super::{SEED, Sticky};
@@ -31,7 +31,7 @@ use crate::table::{Group, Table};
 const HALF_LETTERS: usize = 8;
 const SEPARATOR: u8 = b'~';
 
-/// Maximum number of ids in a request that are looked at. Each may cost an HMAC.
+/// Maximum number of ids in a request that are looked at. Each may cost an HMAC for each secret.
 const IDS_MAX: usize = 8;
 
 /// The beginning of the name of a cookie that records a move. A hash of the group follows.
@@ -44,7 +44,8 @@ pub struct SessionMarks {
     carrier: IdCarrier,
     /// The name of the cookie that records a move, if the id is in a cookie too.
     move_cookie: Option<Box<str>>,
-    key: Hmac<Sha256>,
+    /// The keys that are accepted, beginning with the one that signs.
+    keys: Box<[Hmac<Sha256>]>,
     by_backend: Box<[SessionMark]>,
     /// All accepted marks with their backends, sorted.
     sorted: Vec<(SessionMark, BackendIndex)>,
@@ -96,13 +97,25 @@ impl SessionMarks {
     /// Creates marks for the backends with these ids, in the order of the table. Groups with
     /// different `scope`s record their moves separately.
     #[must_use]
-    pub fn new(field: &SessionField, secret: &str, scope: &str, ids: &[String]) -> SessionMarks {
-        let key = signing_key(secret);
-        let by_backend: Box<[SessionMark]> = ids.iter().map(|id| backend_mark(&key, id)).collect();
-        let mut sorted: Vec<_> = by_backend
+    pub fn new(
+        field: &SessionField,
+        secrets: &[Secret],
+        scope: &str,
+        ids: &[String],
+    ) -> SessionMarks {
+        let keys: Box<[_]> = secrets
             .iter()
-            .copied()
-            .zip((0..).map(BackendIndex))
+            .map(|secret| signing_key(&secret.0))
+            .collect();
+        let mut sorted = Vec::new();
+        for key in &keys {
+            let marks = ids.iter().map(|id| backend_mark(key, id));
+            sorted.extend(marks.zip((0..).map(BackendIndex)));
+        }
+        let by_backend = sorted
+            .iter()
+            .take(ids.len())
+            .map(|(mark, _)| *mark)
             .collect();
         sorted.sort_unstable();
         let scope = hash_key(SEED, scope.as_bytes()) as u32;
@@ -122,7 +135,7 @@ impl SessionMarks {
                         .into(),
                 ),
             },
-            key,
+            keys,
             by_backend,
             sorted,
         }
@@ -132,7 +145,11 @@ impl SessionMarks {
     #[must_use]
     pub fn with_aliases(mut self, aliases: &[(BackendIndex, String)]) -> SessionMarks {
         for (backend, alias) in aliases {
-            self.sorted.push((backend_mark(&self.key, alias), *backend));
+            let marks = self
+                .keys
+                .iter()
+                .map(|key| (backend_mark(key, alias), *backend));
+            self.sorted.extend(marks);
         }
         self.sorted.sort_unstable();
         self
@@ -294,7 +311,10 @@ impl SessionMarks {
     fn is_valid(&self, mark: &SessionMark) -> bool {
         mark.ends_with(&[SEPARATOR])
             && (self.find(mark).is_some()
-                || signed(&self.key, &mark[..HALF_LETTERS]).ct_eq(mark).into())
+                || self
+                    .keys
+                    .iter()
+                    .any(|key| signed(key, &mark[..HALF_LETTERS]).ct_eq(mark).into()))
     }
 }
 
@@ -378,7 +398,12 @@ mod tests {
             header: None,
             cookie: Some("id".into()),
         };
-        SessionMarks::new(&field, secret, "app", &[backend.to_owned()])
+        SessionMarks::new(
+            &field,
+            &[Secret(secret.into())],
+            "app",
+            &[backend.to_owned()],
+        )
     }
 
     fn head(field: &str) -> Vec<u8> {
