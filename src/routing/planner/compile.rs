@@ -107,6 +107,10 @@ pub enum PlanWarning {
     WeightsScaled { group: Arc<str> },
     /// A group has the policy `prefix`, but the replicas in Kubernetes form no cluster.
     PrefixesUnshared { group: Arc<str> },
+    /// A group no longer accepts the secret of its sessions. Only a dry run finds this.
+    SecretDropped { group: Arc<str> },
+    /// A renamed group does not accept the cookies of its previous name. Only a dry run finds this.
+    CookiesRenamed { group: Arc<str>, previous: Arc<str> },
 }
 
 /// A backend that is left out because clients must not reach its address.
@@ -147,6 +151,16 @@ impl fmt::Display for PlanWarning {
                 f,
                 "listener {listener}: unix_socket does not apply to a socket that is already \
                  open; change the file with chmod and chown, or use another path"
+            ),
+            PlanWarning::SecretDropped { group } => write!(
+                f,
+                "group {group}: its sessions end, because sticky.secret changes; to keep them, \
+                 write a list of the new secret and the current one"
+            ),
+            PlanWarning::CookiesRenamed { group, previous } => write!(
+                f,
+                "group {group}: its sessions end, because their cookies have the name of the \
+                 group; to keep them, write hash_name = \"{previous}\""
             ),
             PlanWarning::NameCut { group, backend } => write!(
                 f,

@@ -4,17 +4,18 @@
 //! Nothing is looked up: for names and files in use the current results apply, and unknown ones are
 //! reported.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weir_balance::table::Table;
 use weir_base::epoch::Epoch;
-use weir_config::Config;
+use weir_config::{Config, GroupConfig};
 
 use super::compare::{Comparison, compare};
 use super::compile::{Plan, PlanWarning, plan};
 use super::discovered::Discovered;
 use super::registry::Registry;
+use super::renames;
 
 /// The effect of a change.
 pub struct DryRun {
@@ -28,7 +29,7 @@ pub struct DryRun {
     pub closes: Vec<String>,
     /// Names, services and backends files without results yet; they count as empty.
     pub unknown_names: Vec<String>,
-    /// Warnings from compiling the new table.
+    /// Warnings from compiling the new table, and about sessions that end.
     pub warnings: Vec<PlanWarning>,
 }
 
@@ -50,6 +51,7 @@ pub fn run(before: &Config, after: &Config, facts: &Discovered, keys: u32) -> Dr
         warnings: warnings
             .into_iter()
             .filter(|warning| !matches!(warning, PlanWarning::NameUnresolved { .. }))
+            .chain(ended_sessions(&old, &new))
             .collect(),
         table: new,
     }
@@ -60,6 +62,50 @@ fn planned(config: &Config, facts: &Discovered) -> Plan {
     let planned = plan(&merged, &facts.resolved, Epoch(1), &mut Registry::new(1));
     planned.table.apply_configured_states();
     planned
+}
+
+/// Returns a warning for each group that would no longer accept its current cookies or marks.
+fn ended_sessions(before: &Table, after: &Table) -> Vec<PlanWarning> {
+    let mut added: BTreeMap<_, _> = after
+        .whole_groups()
+        .map(|group| (&group.name, &*group.config))
+        .collect();
+    let mut pairs = Vec::new();
+    let mut removed = Vec::new();
+    for group in before.whole_groups() {
+        match added.remove(&group.name) {
+            Some(new) => pairs.push((&*group.config, new)),
+            None => removed.push(&*group.config),
+        }
+    }
+    let added = Vec::from_iter(added.into_values());
+    let renamed = renames::find(&removed, &added, |group| {
+        let backends = group.backends.iter();
+        backends.map(|backend| &backend.address).collect()
+    });
+    pairs.extend(
+        renamed
+            .into_iter()
+            .map(|(old, new)| (removed[old], added[new])),
+    );
+    pairs
+        .into_iter()
+        .filter_map(|(old, new)| session_warning(old, new))
+        .collect()
+}
+
+fn session_warning(old: &GroupConfig, new: &GroupConfig) -> Option<PlanWarning> {
+    let before = old.sticky.as_ref()?;
+    let after = new.sticky.as_ref().filter(|sticky| !sticky.source)?;
+    let group = Arc::clone(&new.name);
+    if !after.secrets().contains(before.secrets().first()?) {
+        return Some(PlanWarning::SecretDropped { group });
+    }
+    let keeps_name = old.name == new.name || old.name == new.hash_name;
+    (before.cookie.is_some() && !keeps_name).then(|| PlanWarning::CookiesRenamed {
+        group,
+        previous: Arc::clone(&old.name),
+    })
 }
 
 /// Returns the names, services and backends files of the configuration that have no results yet.
@@ -94,4 +140,42 @@ fn listeners_only_in(table: &Table, other: &Table) -> Vec<String> {
         .collect();
     found.sort_unstable();
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OLD: &str = "'the current secret'";
+    const NEW: &str = "'the following secret'";
+
+    fn config(name: &str, secret: &str, keys: &str) -> Config {
+        let text = format!(
+            "[[listener]]\nname = 'web'\naddress = '127.0.0.1:80'\n[[site]]\ngroup = '{name}'\n\
+             [[group]]\nname = '{name}'\nbackends = '10.0.0.1:80'\n{keys}\n\
+             sticky = {{ cookie = 'weir', secret = {secret} }}"
+        );
+        weir_config::load(&text, "weir.toml").unwrap()
+    }
+
+    #[test]
+    fn change_that_ends_sessions_gets_a_warning() {
+        let before = config("app", OLD, "");
+        for (after, advice) in [
+            (config("app", NEW, ""), Some("write a list")),
+            (config("app", &format!("[{NEW}, {OLD}]"), ""), None),
+            (config("shop", OLD, ""), Some("hash_name = \"app\"")),
+            (config("shop", OLD, "hash_name = 'app'"), None),
+        ] {
+            let warnings = run(&before, &after, &Discovered::default(), 1).warnings;
+            assert_eq!(
+                warnings.len(),
+                usize::from(advice.is_some()),
+                "{warnings:?}"
+            );
+            for (warning, advice) in warnings.iter().zip(advice) {
+                assert!(warning.to_string().contains(advice), "{warning}");
+            }
+        }
+    }
 }
