@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use toml::de::{DeTable, Error};
 use toml_parser::parser::{Event, EventKind, RecursionGuard, parse_document};
+use weir_base::text::without_byte_order_marks;
 
 use super::declare::{Key, Section as _};
 use super::hints::find_key;
@@ -211,7 +212,7 @@ impl Source {
         }
         Config::expand_shorthand(&mut root, self.is_part);
         root.number(&mut 0);
-        self.replace_variables(&mut root, reader);
+        self.replace_variables(&mut root, ByteOrderMarks::Skip, reader);
         self.complete_paths(&mut root, Config::KEYS);
         sound.then_some(root)
     }
@@ -248,19 +249,30 @@ impl Source {
     }
 
     /// Replaces `${NAME}` in all strings; `$${` stands for `${`.
-    fn replace_variables(&self, value: &mut Value<'_>, reader: &mut Reader<'_>) {
+    fn replace_variables(
+        &self,
+        value: &mut Value<'_>,
+        marks: ByteOrderMarks,
+        reader: &mut Reader<'_>,
+    ) {
         let place = value.place;
         match &mut value.data {
             Data::List(items) => {
                 items
                     .iter_mut()
-                    .for_each(|item| self.replace_variables(item, reader));
+                    .for_each(|item| self.replace_variables(item, marks, reader));
             }
             Data::Table(entries) => {
-                let entries = entries.iter_mut();
-                entries.for_each(|entry| self.replace_variables(&mut entry.value, reader));
+                for TableEntry { key, value, .. } in entries {
+                    let marks = if key == "sticky" {
+                        ByteOrderMarks::Keep
+                    } else {
+                        marks
+                    };
+                    self.replace_variables(value, marks, reader);
+                }
             }
-            Data::String(text) if text.contains("${") => match self.replaced(text, place) {
+            Data::String(text) if text.contains("${") => match self.replaced(text, place, marks) {
                 Ok(replaced) => *text = replaced.into(),
                 Err(name) => {
                     let (what, fix) = match name.strip_prefix("file:") {
@@ -281,7 +293,7 @@ impl Source {
     }
 
     /// Returns a string with its variables replaced, or the name of one that is not set.
-    fn replaced(&self, text: &str, place: Place) -> Result<String, String> {
+    fn replaced(&self, text: &str, place: Place, marks: ByteOrderMarks) -> Result<String, String> {
         let mut result = String::new();
         let mut rest = text;
         while let Some(at) = rest.find("${") {
@@ -299,12 +311,24 @@ impl Source {
             } else {
                 (self.variable)(name)
             };
-            result.push_str(&value.ok_or(name)?);
+            let value = value.ok_or(name)?;
+            result.push_str(&match marks {
+                ByteOrderMarks::Keep => value,
+                ByteOrderMarks::Skip => without_byte_order_marks(value),
+            });
             rest = after;
         }
         result.push_str(rest);
         Ok(result)
     }
+}
+
+/// What happens to the byte order marks in the value of a variable.
+#[derive(Clone, Copy)]
+enum ByteOrderMarks {
+    /// A mark is a part of `sticky.secret`, and a different secret would end all sessions.
+    Keep,
+    Skip,
 }
 
 /// Returns a path that starts at a file, unless it is absolute.
@@ -451,6 +475,16 @@ mod tests {
     }
 
     #[test]
+    fn byte_order_mark_of_a_file_is_skipped_except_in_a_sticky_secret() {
+        let text = "[[group]]\nname = '${file:a}'\nsticky.secret = '${file:a}'";
+        let mut source = Source::new("a.toml", text).as_part();
+        source.variable = |_| Some("\u{feff}app".to_owned());
+        let group = &crate::to_json(&source).unwrap()["group"][0];
+        assert_eq!(group["name"], "app");
+        assert_eq!(group["sticky"]["secret"], "\u{feff}app");
+    }
+
+    #[test]
     fn variables_are_replaced_and_doubled_dollars_are_not() {
         let mut source = Source::new("/etc/weir/a.toml", "");
         source.variable = |name| match name {
@@ -458,7 +492,7 @@ mod tests {
             "file:/etc/weir/b" => Some("beside".to_owned()),
             _ => None,
         };
-        let replaced = |text| source.replaced(text, Place::at(0));
+        let replaced = |text| source.replaced(text, Place::at(0), ByteOrderMarks::Skip);
         assert_eq!(replaced("${file:b}"), Ok("beside".to_owned()));
         assert_eq!(replaced("a${A}b$${A}$c$"), Ok("ax${B}b${A}$c$".to_owned()));
         assert_eq!(replaced("${B}"), Err("B".to_owned()));

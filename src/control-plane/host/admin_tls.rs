@@ -6,6 +6,7 @@ use std::{fs, io};
 
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
+use weir_base::text::without_byte_order_marks;
 use weir_config::GroupTls;
 use weir_tls::{CaBundle, ClientTls, VerifiedName};
 
@@ -40,8 +41,9 @@ impl AdminConnector {
             })
             .ok_or_else(|| io::Error::other("the system has no CA certificates; use --ca-file"))?;
         let roots = fs::read(path)
+            .map(|bytes| without_byte_order_marks(String::from_utf8_lossy(&bytes).into()))
             .map_err(|error| error.to_string())
-            .and_then(|text| CaBundle::from_pem(&text))
+            .and_then(|text| CaBundle::from_pem(text.as_bytes()))
             .map_err(|why| io::Error::other(format!("CA file {}: {why}", path.display())))?;
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = VerifiedName::try_from(host.trim_matches(['[', ']']).to_owned());

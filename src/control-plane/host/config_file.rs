@@ -10,7 +10,7 @@ use weir_config::{Config, ConfigErrors, Opened, Problem, ProblemKind, Source};
 use weir_document::{
     CheckedDocument, Document, FileVersion, Split, split_exactly, split_source, validate_change,
 };
-use weir_runtime::fs::files::{READ_WITHIN, read_text, within};
+use weir_runtime::fs::files::{READ_WITHIN, read_text, read_verbatim, within};
 use weir_runtime::process::user::Permission;
 
 /// Maximum size of a configuration file.
@@ -197,7 +197,11 @@ fn variable(name: &str) -> Option<String> {
     let Some(path) = name.strip_prefix("file:") else {
         return std::env::var(name).ok();
     };
-    let text = read_text(Path::new(path), TEXT_FILE_BYTES_MAX).ok()?;
+    let path = PathBuf::from(path);
+    let read = within(READ_WITHIN, move || {
+        read_verbatim(&path, TEXT_FILE_BYTES_MAX)
+    });
+    let text = read.ok()?.ok()?;
     Some(text.strip_suffix('\n').unwrap_or(&text).to_owned())
 }
 

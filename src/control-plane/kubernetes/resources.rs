@@ -6,6 +6,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
+use weir_base::text::without_byte_order_marks;
 use weir_document::ObjectPath;
 use weir_tls::{CaBundle, Certificate};
 
@@ -241,7 +242,8 @@ impl SecretSpec {
             .data
             .get(key)
             .and_then(|text| STANDARD.decode(text).ok());
-        String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
+        let text = String::from_utf8(bytes.unwrap_or_default());
+        without_byte_order_marks(text.unwrap_or_default())
     }
 
     /// Returns the CA certificates in `ca.crt`, as PEM.

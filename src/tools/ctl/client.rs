@@ -13,6 +13,7 @@ use axum::http::{Method, Request, header};
 use serde_json::Value;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
+use weir_base::text::without_byte_order_marks;
 use weir_cli::{AdminAddress, NodeOptions};
 use weir_host::admin_paths;
 use weir_host::admin_tls::AdminConnector;
@@ -102,7 +103,8 @@ fn token(asking: &NodeOptions) -> io::Result<Option<String>> {
 }
 
 fn first_line(path: &Path) -> io::Result<String> {
-    let text = fs::read_to_string(path).map_err(|error| {
+    let read = fs::read_to_string(path).map(without_byte_order_marks);
+    let text = read.map_err(|error| {
         let text = format!("token file {}: {error}", path.display());
         io::Error::new(error.kind(), text)
     })?;

@@ -25,6 +25,7 @@ use axum::http::Method;
 pub use man::man;
 use serde_json::{Map, Value, json};
 pub use top::run as top;
+use weir_base::text::without_byte_order_marks;
 use weir_cli::output::print;
 use weir_cli::{
     BackendCommand, CertificateCommand, Ctl, CtlCommand, Exit, Explain, NodeOptions, PlanArgs,
@@ -461,7 +462,7 @@ fn read_text(path: &Path) -> io::Result<String> {
             "larger than {} MiB",
             FILE_BYTES_MAX >> 20
         ))),
-        Ok(_) => Ok(text),
+        Ok(_) => Ok(without_byte_order_marks(text)),
         Err(error) => Err(error),
     };
     result.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))

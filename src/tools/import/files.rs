@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use weir_base::text::without_byte_order_marks;
 use weir_tls::{CaBundle, Certificate};
 
 const FILE_BYTES_MAX: u64 = 32 << 20;
@@ -25,7 +26,7 @@ pub(crate) fn read(path: &Path) -> io::Result<String> {
         return Err(io::Error::other("larger than 32 MiB"));
     }
     let text = String::from_utf8_lossy(&bytes);
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    Ok(without_byte_order_marks(text.into()))
 }
 
 /// Finds the files that a configuration names.

@@ -12,6 +12,7 @@ use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use weir_balance::admission::token::{IssuerKeys, Issuers, KeyLocation, KeySet};
+use weir_base::text::without_byte_order_marks;
 use weir_config::HttpUrl;
 use weir_host::http_client::read_body;
 use weir_runtime::clock::unix_time;
@@ -106,7 +107,7 @@ async fn get(connector: &mut UrlConnector, url: &HttpUrl) -> Result<String, Requ
         return Err(format!("status {}", response.status().as_u16()).into());
     }
     let body = read_body(response.into_body(), RESPONSE_BYTES_MAX).await?;
-    Ok(String::from_utf8(body)?)
+    Ok(without_byte_order_marks(String::from_utf8(body)?))
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use std::time::Duration;
 use rustix::fs::{Mode, OFlags, fcntl_getfl, fcntl_setfl, openat};
 use rustix::io::Errno;
 use tokio::sync::Semaphore;
+use weir_base::text::without_byte_order_marks;
 
 use crate::fs::links;
 use crate::process::user::Permission;
@@ -151,7 +152,13 @@ pub fn is_exposed(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|found| found.mode() & 0o004 != 0)
 }
 
+/// Reads a regular file, without its byte order marks. May block.
 pub fn read_now(path: &Path, bytes_max: usize) -> io::Result<String> {
+    read_verbatim(path, bytes_max).map(without_byte_order_marks)
+}
+
+/// Reads a regular file as it is. May block.
+pub fn read_verbatim(path: &Path, bytes_max: usize) -> io::Result<String> {
     let (file, _) = open_regular(path, OFlags::RDONLY)?;
     let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
     // With this capacity, one call reads the whole file and a second one detects its end.
@@ -250,6 +257,14 @@ mod tests {
         let path = folder.join("fifo");
         mknodat(CWD, &path, FileType::Fifo, Mode::from_raw_mode(0o600), 0).unwrap();
         path
+    }
+
+    #[test]
+    fn byte_order_marks_of_concatenated_files_are_skipped() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("chain.pem");
+        fs::write(&path, "\u{feff}one\n\u{feff}two\n").unwrap();
+        assert_eq!(read_text(&path, 100).unwrap(), "one\ntwo\n");
     }
 
     #[test]
