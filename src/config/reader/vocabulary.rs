@@ -17,10 +17,10 @@ use crate::Config;
 const FIXED_REQUESTS_MAX: &str = "group.requests_max = NUMBER";
 const ADAPTIVE_CHOICES: &str = "group.choices with the adaptive policy";
 const LOGIN_OVER_TLS: &str = "forward_auth.url with https";
-/// A value that 0.10 rejects.
+/// Values that 0.10 rejects.
 const NO_RETRY_AFTER_RESET: &str = "group.retry.after_reset_max = 0";
-/// Release 0.10 accepts only one secret.
 const STICKY_SECRETS: &str = "group.sticky.secret with a list";
+const NO_IDLE_TIMEOUT: &str = "listener.timeouts.idle = \"none\"";
 /// The term of a configuration for which [`Config::needs_raised_maxima`] is true.
 pub const RAISED_MAXIMA: &str = "a table with more than 16384 groups or 65536 backends";
 
@@ -29,8 +29,7 @@ pub const RAISED_MAXIMA: &str = "a table with more than 16384 groups or 65536 ba
 pub fn vocabulary() -> BTreeSet<String> {
     let mut terms = BTreeSet::from([FIXED_REQUESTS_MAX.to_owned(), ADAPTIVE_CHOICES.to_owned()]);
     terms.extend([LOGIN_OVER_TLS.to_owned(), RAISED_MAXIMA.to_owned()]);
-    terms.insert(NO_RETRY_AFTER_RESET.to_owned());
-    terms.insert(STICKY_SECRETS.to_owned());
+    terms.extend([NO_RETRY_AFTER_RESET, STICKY_SECRETS, NO_IDLE_TIMEOUT].map(str::to_owned));
     visit_keys(Config::KEYS, "", &mut |path, key| {
         terms.insert(path.to_owned());
         terms.extend(key_words(key).map(|word| word_term(path, word)));
@@ -148,6 +147,11 @@ fn add_table(
     if section == "group.sticky" && table.get("secret").is_some_and(Value::is_array) {
         terms.insert(STICKY_SECRETS.to_owned());
     }
+    if section == "listener.timeouts"
+        && let Some("none" | "never") = table.get("idle").and_then(Value::as_str)
+    {
+        terms.insert(NO_IDLE_TIMEOUT.to_owned());
+    }
     for (name, value) in table {
         if let Some(key) = find_key(keys, name) {
             let path = key_path(section, key);
@@ -238,6 +242,11 @@ mod tests {
             let terms = used_terms("group", group.as_object().unwrap());
             assert_eq!(terms.contains(NO_RETRY_AFTER_RESET), max == 0);
             assert!(terms.is_subset(&vocabulary()));
+        }
+        for (idle, is_new) in [("none", true), ("never", true), ("1h", false)] {
+            let listener = json!({"timeouts": {"idle": idle}});
+            let terms = used_terms("listener", listener.as_object().unwrap());
+            assert_eq!(terms.contains(NO_IDLE_TIMEOUT), is_new);
         }
         let backend = json!({"weight": 2});
         let terms = used_terms("group.backend", backend.as_object().unwrap());

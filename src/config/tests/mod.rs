@@ -365,6 +365,29 @@ fn listeners_are_checked() {
 }
 
 #[test]
+fn only_a_tcp_listener_can_be_without_an_idle_timeout() {
+    listener_error(
+        "timeouts.idle = 'none'\n",
+        "weir.toml:6:17: listener[web].timeouts.idle: can be \"none\" only on a tcp listener; \
+         fix: write a duration, such as \"75s\"",
+    );
+    for (keepalive, warnings) in [("1m", 0), ("none", 1)] {
+        let config = sound(&format!(
+            "[[listener]]\nname = 'db'\naddress = '127.0.0.1:5432'\nprotocol = 'tcp'\n\
+             group = 'app'\n\
+             timeouts = {{ idle = 'none', tcp_keepalive.idle = '{keepalive}' }}\n{GROUP}"
+        ));
+        assert_eq!(config.listeners[0].timeouts.idle, None);
+        assert_eq!(sound(&config.to_toml()).listeners, config.listeners);
+        let found = config
+            .warnings
+            .iter()
+            .filter(|warning| warning.key.ends_with("idle"));
+        assert_eq!(found.count(), warnings);
+    }
+}
+
+#[test]
 fn http_keys_have_no_place_on_a_tcp_listener() {
     let text = format!(
         "{LISTENER}protocol = \"tcp\"\ngroup = \"app\"\nvia = \"w\"\n[listener.timeouts]\n\

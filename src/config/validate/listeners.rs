@@ -78,7 +78,7 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
             let mut plain = ListenerConfig::clone(listener);
             // Sets the timeouts that do apply to a tcp listener to their defaults, so that they are
             // not reported.
-            plain.timeouts.idle = IDLE.into();
+            plain.timeouts.idle = Some(IDLE.into());
             plain.timeouts.tcp_keepalive = TcpKeepalive::default();
             let has_sites = named.contains(&ListenerRef(at));
             if has_sites || rule.is_some_and(|rule| chains.need_hello(rule)) {

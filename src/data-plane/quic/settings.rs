@@ -41,7 +41,7 @@ pub(crate) fn transport_config(listener: &ListenerConfig) -> TransportConfig {
     let http3 = listener.http3.unwrap_or_default();
     let idle = listener
         .timeouts
-        .idle
+        .idle()
         .duration()
         .saturating_add(IDLE_MARGIN);
     let mut config = TransportConfig::default();

@@ -319,6 +319,26 @@ pub(crate) fn replace_path(pattern: &str, with: &str, from: DirectiveId) -> Toml
     TomlKeys::one(Key::RequestReplacePath, table, from)
 }
 
+/// The longest timeout of weir, in milliseconds.
+const DAY: u64 = 86_400_000;
+
+/// Sets the idle timeout of a tcp listener in milliseconds, where 0 means none.
+pub(crate) fn relay_timeout(
+    keys: &mut TomlKeys,
+    milliseconds: Option<u64>,
+    from: DirectiveId,
+    report: &ImportReport,
+) {
+    match milliseconds {
+        None | Some(1..=DAY) => {
+            return timeout(keys, Key::TimeoutsIdle, milliseconds, from, report);
+        }
+        Some(0) => {}
+        Some(_) => report.different(from, "a timeout above 24h becomes \"none\""),
+    }
+    keys.set_text(Key::TimeoutsIdle, "none", from);
+}
+
 /// Sets a timeout in milliseconds, where 0 means none.
 pub(crate) fn timeout(
     keys: &mut TomlKeys,
@@ -327,7 +347,6 @@ pub(crate) fn timeout(
     from: DirectiveId,
     report: &ImportReport,
 ) {
-    const DAY: u64 = 86_400_000;
     match report.read(from, milliseconds) {
         Some(time @ 1..=DAY) => keys.set(name, duration(time), from),
         Some(_) => {

@@ -202,8 +202,8 @@ section! {
         /// Longest pause between two requests. It should be longer than the idle timeout of a load
         /// balancer in front, which is often 60 s: otherwise weir may close a connection just when
         /// the next request arrives. On a tcp listener: longest silence in both directions; the
-        /// default there is "1h".
-        idle: Timeout = IDLE.into();
+        /// default there is "1h", and with "none" only tcp_keepalive ends a silent connection.
+        idle: Option<Timeout> = Some(IDLE.into());
         tcp_keepalive: TcpKeepalive;
     }
 }
@@ -251,6 +251,15 @@ impl ListenerConfig {
     pub fn public_port_for(&self, address: &Address) -> Option<u16> {
         self.public_port
             .or_else(|| Some(address.socket_addr()?.port()))
+    }
+}
+
+impl ListenerTimeouts {
+    /// Returns `idle`, which never expires if it is "none".
+    #[inline]
+    #[must_use]
+    pub fn idle(&self) -> Timeout {
+        self.idle.unwrap_or(Timeout::NEVER)
     }
 }
 
@@ -310,11 +319,26 @@ fn check(listener: &mut ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_
     tls::complete(listener);
     http3::check(listener, keys, reader);
     warn_of_port(listener, keys, reader);
-    let idle = keys
-        .get("timeouts")
-        .and_then(|timeouts| timeouts.get("idle"));
-    if is_tcp && idle.is_none() {
-        listener.timeouts.idle = HOUR.into();
+    check_idle(listener, keys, reader);
+}
+
+/// Gives a tcp listener its default of `timeouts.idle`, and checks the use of "none".
+fn check_idle(listener: &mut ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
+    let is_tcp = listener.protocol == Protocol::Tcp;
+    let timeouts = &mut listener.timeouts;
+    let written = keys.get("timeouts").and_then(|keys| keys.get("idle"));
+    match (written, timeouts.idle) {
+        (None, _) if is_tcp => timeouts.idle = Some(HOUR.into()),
+        (Some(written), None) if !is_tcp => {
+            let what = "can be \"none\" only on a tcp listener";
+            reader.error(written.place, what, "write a duration, such as \"75s\"");
+        }
+        (Some(written), None) if timeouts.tcp_keepalive.idle.is_none() => {
+            let what = "keeps the connections of clients that are gone open for ever";
+            let fix = "write a duration here or in tcp_keepalive.idle";
+            reader.warning(written.place, what, fix);
+        }
+        _ => {}
     }
 }
 

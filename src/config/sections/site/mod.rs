@@ -149,7 +149,8 @@ section! {
         /// the client does not read the response.
         body: Timeout = (60 * SECOND).into();
         /// Longest silence in both directions, if the connections of the site are relayed: on a tcp
-        /// listener, or with tls = "passthrough". Default: that of the tcp listener, or "1h".
+        /// listener, or with tls = "passthrough". Default, also with "none": that of the tcp
+        /// listener, or "1h".
         idle: Option<Timeout>, like "8h";
     }
 }

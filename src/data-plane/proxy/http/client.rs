@@ -104,9 +104,9 @@ impl Client {
         if !self.stash.is_empty() {
             timeouts.head
         } else if self.requests == 0 {
-            timeouts.head.min(timeouts.idle)
+            timeouts.head.min(timeouts.idle())
         } else {
-            timeouts.idle
+            timeouts.idle()
         }
     }
 
@@ -187,7 +187,7 @@ pub(crate) fn await_request<D: Driver>(cx: &mut WorkerContext<D>, key: Key) {
         client.began_micros = None;
         let slot = client.listener;
         let timeouts = cx.listeners.timeouts(slot);
-        let wait = timeouts.map_or(0, |timeouts| timeouts.head.min(timeouts.idle).ticks());
+        let wait = timeouts.map_or(0, |timeouts| timeouts.head.min(timeouts.idle()).ticks());
         cx.conns.set_deadline(key, wait);
     }
 }
@@ -389,7 +389,7 @@ pub(super) fn begin_http2<D: Driver>(cx: &mut WorkerContext<D>, key: Key, bytes:
             requests_max: config.limits.requests_max(),
         }),
         head: config.timeouts.head,
-        idle: config.timeouts.idle,
+        idle: config.timeouts.idle(),
     };
     let settings = Http2Settings {
         concurrent_streams: http2.concurrent_streams_max,
@@ -426,7 +426,7 @@ pub(crate) fn accept_client<D: Driver>(
     // Every request is counted for its client.
     cx.conns.remember_address(key);
     let timeouts = listener.config.timeouts;
-    let mut timeout = timeouts.head.min(timeouts.idle);
+    let mut timeout = timeouts.head.min(timeouts.idle());
     if let Some(tls) = tls {
         timeout = tls.handshake_timeout;
     } else if rejected {

@@ -183,7 +183,7 @@ impl Http {
         let slot = client.listener;
         let stash = client.stash.take();
         let timeouts = cx.listeners.timeouts(slot);
-        let idle = timeouts.map_or(0, |timeouts| timeouts.idle.ticks());
+        let idle = timeouts.map_or(0, |timeouts| timeouts.idle().ticks());
         cx.conns.set_deadline(key, idle);
         if !stash.is_empty() {
             self.read_head(cx, key, Input::Gathered(stash));

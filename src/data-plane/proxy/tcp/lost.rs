@@ -12,6 +12,9 @@ use crate::context::WorkerContext;
 /// Interval at which it is checked whether the remaining side has got all bytes.
 const CHECK_DELIVERY_EVERY: Duration = Duration::from_millis(200);
 
+/// Longest time for which the remaining side may take no bytes, if there is no idle timeout.
+pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3600);
+
 /// The side of a relay whose connection has failed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LostSide {

@@ -31,6 +31,7 @@ use weir_base::fault::Fault;
 use weir_base::id::ListenerSlot;
 use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::{Key, Slab};
+use weir_base::time::ticks::Timeout;
 use weir_http::websocket::Frames;
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
@@ -46,10 +47,14 @@ use crate::transport::read_buffer::ReadBuffer;
 use crate::transport::{Next, Role, Roles, is_worth_splicing};
 use crate::upstreams::placement::{PinnedTable, Placement};
 use crate::upstreams::sent_attempt::SentAttempt;
-use lost::LostSide;
+use lost::{DELIVERY_TIMEOUT, LostSide};
 pub(super) use side::RelaySide;
 use tunnel::UpgradedRequest;
 pub(super) use tunnel::open_tunnel;
+
+/// The value of [`Relay::idle`] for "none". The relay still has a deadline, which shows since when
+/// it has been idle.
+const NO_IDLE_TIMEOUT: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RelayId(Key);
@@ -64,7 +69,7 @@ pub(super) struct Relay {
     pub(super) placement: Placement,
     pub(super) origin: Origin,
     pub(super) started_micros: u64,
-    /// Idle timeout in ticks.
+    /// Idle timeout in ticks, or [`NO_IDLE_TIMEOUT`].
     pub(super) idle: u32,
     /// The side whose connection has failed, if one has.
     pub(super) lost: Option<LostSide>,
@@ -212,7 +217,7 @@ impl Relays {
         arrival: Arrival,
     ) -> Option<RelayId> {
         let started_micros = cx.conns.clock.now.micros;
-        let idle = listener.config.timeouts.idle;
+        let idle = listener.config.timeouts.idle();
         let mut id = None;
         let tls = listener.tls.as_ref();
         let client = cx.conns.admit(arrival, tls.is_some(), |client| {
@@ -403,6 +408,10 @@ impl Relays {
             let failures = &mut cx.upstreams.failures;
             failures.add_error(&relay.placement, fault, error);
         }
+        if relay.idle == NO_IDLE_TIMEOUT {
+            relay.idle = Timeout::from(DELIVERY_TIMEOUT).few_ticks();
+            cx.conns.set_deadline(relay.client, relay.idle());
+        }
         let lost = *relay.lost.get_or_insert(LostSide { is_client, fault });
         match relay.target(is_client) {
             Some(target) if lost.is_client == is_client => {
@@ -501,6 +510,7 @@ impl Relays {
         let left = sides.filter_map(|side| cx.conns.time_to_take_bytes(side, relay.idle()));
         match left.max() {
             Some(left) => cx.conns.set_deadline(key, left),
+            None if relay.idle == NO_IDLE_TIMEOUT => cx.conns.set_deadline(key, relay.idle()),
             None => self.close(cx, id, Fault::ClientTimeout),
         }
     }

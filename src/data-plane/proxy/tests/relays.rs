@@ -279,6 +279,22 @@ fn silent_relay_is_closed_after_its_idle_timeout() {
 }
 
 #[test]
+fn relay_without_an_idle_timeout_stays_open_until_a_side_is_lost() {
+    let mut world = World::site(1, "protocol = \"tcp\"\ntimeouts.idle = 'none'", "");
+    let respond = Box::new(|_: &mut _, _: &_, _| vec![Act::Read(false)]);
+    world.serve("10.0.0.1:80", Service::Plain, respond);
+    let acts = vec![Act::Wait(4_000_000_000), Act::Send(vec![0; 100_000])];
+    let client = connect(
+        &mut world,
+        [acts, vec![Act::Wait(50_000), Act::Reset]].concat(),
+    );
+    world.run_for(millis(3_900_000));
+    assert_eq!((ending(&client), world.open_links()), (None, 2));
+    world.run_for(millis(3_800_000));
+    assert_eq!(world.open_links(), 0);
+}
+
+#[test]
 fn relay_to_a_removed_backend_ends_after_the_configured_time() {
     let lines = "timeouts = { removed = \"5s\" }";
     let mut world = World::site(2, "protocol = \"tcp\"", lines);

@@ -225,7 +225,7 @@ impl<D: Driver> Connections<D> {
             streams: Vec::new(),
             requests_max: config.limits.requests_max(),
             head: config.timeouts.head,
-            idle: config.timeouts.idle,
+            idle: config.timeouts.idle(),
             phase: QuicPhase::Open,
             idle_since: self.clock.now.tick,
         };
@@ -236,7 +236,7 @@ impl<D: Driver> Connections<D> {
         });
         self.quic.find_mut(socket)?.add_session(connection, key);
         self.stats.http3.connections.up();
-        self.set_deadline(key, config.timeouts.idle.ticks());
+        self.set_deadline(key, config.timeouts.idle().ticks());
         Some(key)
     }
 

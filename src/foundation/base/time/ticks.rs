@@ -42,6 +42,12 @@ impl From<Duration> for Timeout {
 }
 
 impl Timeout {
+    /// A timeout that never expires.
+    pub const NEVER: Timeout = Timeout {
+        duration: Duration::MAX,
+        ticks: u64::MAX,
+    };
+
     /// Returns the timeout as configured.
     #[must_use]
     pub fn duration(self) -> Duration {

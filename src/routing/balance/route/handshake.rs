@@ -214,7 +214,7 @@ impl Listener {
         let for_site = at.and_then(|at| self.site(at).config.timeouts.idle);
         for_site.unwrap_or_else(|| match self.config.protocol {
             Protocol::Http => IDLE.into(),
-            Protocol::Tcp => self.config.timeouts.idle,
+            Protocol::Tcp => self.config.timeouts.idle(),
         })
     }
 }

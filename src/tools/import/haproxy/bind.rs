@@ -395,7 +395,11 @@ fn connection_keys(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKeys) 
     };
     for (keywords, key) in timeouts {
         if let Some((time, line)) = proxy.timeout(keywords) {
-            keys::timeout(keys, key, time, line.id, report);
+            if is_tcp {
+                keys::relay_timeout(keys, time, line.id, report);
+            } else {
+                keys::timeout(keys, key, time, line.id, report);
+            }
         }
     }
     for (keyword, key) in [("maxconn", Key::ConnectionsMax), ("backlog", Key::Backlog)] {

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
-use weir_nginx::bytes;
+use weir_nginx::{bytes, milliseconds};
 
 use super::condition::ValueTest;
 use super::scope::NginxScope;
@@ -334,18 +334,18 @@ fn listen_address(text: &str) -> Option<(String, u16)> {
 
 fn listener_keys(listen: &OldDirective, scope: &NginxScope<'_>, trust: &TomlKeys) -> TomlKeys {
     let mut keys = TomlKeys::default();
-    let timeouts: &[(&str, Key)] = if scope.is_stream() {
-        &[("proxy_timeout", Key::TimeoutsIdle)]
-    } else {
-        &[
+    if !scope.is_stream() {
+        for (name, key) in [
             ("keepalive_timeout", Key::TimeoutsIdle),
             ("client_header_timeout", Key::TimeoutsHead),
-        ]
-    };
-    for (name, key) in timeouts {
-        if let Some(directive) = scope.setting(name) {
-            upstream::timeout(directive, *key, &mut keys, scope.report);
+        ] {
+            if let Some(directive) = scope.setting(name) {
+                upstream::timeout(directive, key, &mut keys, scope.report);
+            }
         }
+    } else if let Some(directive) = scope.setting("proxy_timeout") {
+        let time = milliseconds(directive.word(1), 1000);
+        keys::relay_timeout(&mut keys, time, directive.id, scope.report);
     }
     let has_http2 = scope.enabled("http2").is_some() || listen.has("http2");
     if listen.has("ssl") || scope.enabled("ssl").is_some() {

@@ -586,3 +586,12 @@ fn learned_sessions_are_translated_if_the_same_id_is_looked_up() {
         [5, 6]
     );
 }
+
+#[test]
+fn tcp_timeout_above_a_day_becomes_none() {
+    for (time, idle) in [("0", "none"), ("7d", "none"), ("2h", "2h")] {
+        let text =
+            format!("listen db\n bind :5432\n timeout client {time}\n server s 10.0.0.1:1\n");
+        Case::of(&text).has(&format!("timeouts.idle = \"{idle}\""));
+    }
+}

@@ -635,3 +635,9 @@ fn sticky_learn_becomes_a_named_session() {
     );
     case.has(r#"sticky.session.header = "x-id""#);
 }
+
+#[test]
+fn stream_timeout_above_a_day_becomes_none() {
+    let text = "stream { server { listen 5432; proxy_timeout 7d; proxy_pass 10.0.0.1:1; } }";
+    Case::of(text).has("timeouts.idle = \"none\"");
+}
