@@ -283,7 +283,8 @@ section! {
 section! {
     /// Size limits of responses.
     pub struct GroupLimits {
-        /// Maximum size of a response head; a longer one results in 502.
+        /// Maximum size of a response head; a longer one results in 502. Trailers have the same
+        /// limit.
         head_bytes: Bytes = Bytes(16 * KIB), in HEAD_BYTES;
     }
 }

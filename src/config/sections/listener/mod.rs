@@ -226,7 +226,7 @@ section! {
 section! {
     /// Limits of requests and of the connections that carry them.
     pub struct ListenerLimits {
-        /// Maximum size of a request head; a longer one gets 431.
+        /// Maximum size of a request head; a longer one gets 431. Trailers have the same limit.
         head_bytes: Bytes = Bytes(16 * KIB), in HEAD_BYTES;
         /// Maximum number of fields in a request head.
         fields: usize = 100, in 1..=128;

@@ -90,7 +90,7 @@ impl BodyKeyScan {
             continued: false,
             head_len: head.head_len(),
             framing: head.framing(),
-            limits: request_limits(listener.body_bytes_max(route)),
+            limits: request_limits(listener, route),
             body_timeout: listener.body_timeout(route),
             memory,
             searches: RefCell::default(),

@@ -681,7 +681,10 @@ pub(crate) fn describe_failure(
 /// Returns what an operator can do about responses of a group that are rejected for this reason.
 fn fix_of_response(reason: RejectionReason, group: Option<&Group>) -> &'static str {
     let accepts_legacy = group.is_some_and(|group| group.legacy_responses);
-    if reason == RejectionReason::HeadTooLarge {
+    if matches!(
+        reason,
+        RejectionReason::HeadTooLarge | RejectionReason::TrailersTooLarge
+    ) {
         "raise limits.head_bytes of its group"
     } else if reason.is_accepted_as_legacy() && !accepts_legacy {
         "legacy_responses = true in its group accepts what old servers send"

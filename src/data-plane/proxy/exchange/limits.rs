@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
+use weir_balance::route::site::RoutePosition;
+use weir_balance::table::Listener;
 use weir_base::limits::{BUFFER_BYTES, BUFFERED_RATE_GRACE, BUFFERED_RATE_MIN};
 use weir_base::time::ticks::ticks;
 use weir_config::ListenerLimits;
 use weir_http::{Body, BodyFraming, BodyLimits, FIELDS_MAX, Framing, HeadLimits};
 
 use super::Exchange;
-
-/// Maximum length of a trailer section in bytes; a longer one is rejected.
-const TRAILER_BYTES_MAX: usize = 8 * 1024;
 
 /// Number of bytes of pipelined requests that are buffered before reading from the client pauses.
 pub(super) const PIPELINED_BYTES_MAX: usize = BUFFER_BYTES;
@@ -27,10 +26,12 @@ pub(crate) fn head_limits(limits: &ListenerLimits) -> HeadLimits {
     }
 }
 
-pub(crate) fn request_limits(body_bytes: u64) -> BodyLimits {
+/// Returns the limits of a request body. Its trailers have the limit of its head.
+#[inline]
+pub(crate) fn request_limits(listener: &Listener, route: Option<RoutePosition>) -> BodyLimits {
     BodyLimits {
-        body_bytes,
-        trailer_bytes: TRAILER_BYTES_MAX,
+        body_bytes: listener.body_bytes_max(route),
+        trailer_bytes: listener.config.limits.head_bytes.size(),
     }
 }
 
@@ -43,15 +44,16 @@ pub(crate) fn is_trickling(bytes: u64, micros: u64, body_ticks: u64) -> bool {
 }
 
 /// Limits of a response body; its length is unlimited, because it is streamed.
-pub(super) fn response_limits() -> BodyLimits {
+#[inline(always)]
+pub(super) fn response_limits(exchange: &Exchange) -> BodyLimits {
     BodyLimits {
         body_bytes: u64::MAX,
-        trailer_bytes: TRAILER_BYTES_MAX,
+        trailer_bytes: response_head_limits(exchange).head_bytes,
     }
 }
 
 pub(crate) fn empty_body() -> Body {
-    Body::new(Framing::Empty, BodyFraming::Raw, response_limits())
+    Body::new(Framing::Empty, BodyFraming::Raw, BodyLimits::NONE)
 }
 
 /// Returns the limits for the head of the response.

@@ -54,7 +54,8 @@ use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::slab::Key;
 use weir_config::Priority;
 use weir_http::{
-    Body, BodyFraming, Framing, MessageStream, Method, Rejection, RequestHead, ResponseHead,
+    Body, BodyFraming, BodyLimits, Framing, MessageStream, Method, Rejection, RequestHead,
+    ResponseHead,
 };
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
@@ -412,13 +413,12 @@ impl Exchange {
 
     /// Stores what the exchange needs to know of its request head.
     #[inline(always)]
-    pub(super) fn describe(&mut self, head: &RequestHead<'_, '_>, body_bytes_max: u64) {
+    pub(super) fn describe(&mut self, head: &RequestHead<'_, '_>, limits: BodyLimits) {
         let framing = match head.framing() {
             Framing::Chunked => BodyFraming::Chunked,
             _ => BodyFraming::Raw,
         };
         self.info.describe(head, self.summary.times.started);
-        let limits = request_limits(body_bytes_max);
         self.request
             .begin(Body::new(head.framing(), framing, limits));
         self.summary.bytes_received = head.head_len() as u64;
@@ -537,8 +537,9 @@ impl Exchange {
     pub(super) fn response_began(&mut self, head: &ResponseHead<'_, '_>, now_micros: u64) {
         let delivery = head.delivery(self.info.method, self.info.version);
         let framing = head.framing(self.info.method);
+        let limits = response_limits(self);
         self.response
-            .begin(Body::new(framing, delivery.output, response_limits()));
+            .begin(Body::new(framing, delivery.output, limits));
         if unlikely(matches!(framing, Framing::Chunked | Framing::UntilClose)) {
             self.response.follow(match self.info.grpc {
                 Some(_) => Some(MessageStream::GRPC),

@@ -6,12 +6,12 @@
 use weir_balance::route::shard::json::guard::KeyGuard;
 use weir_base::cold::unlikely;
 use weir_base::slab::Key;
-use weir_http::{Body, BodyFraming, Framing, Rejection, RejectionReason};
+use weir_http::{Body, BodyFraming, BodyLimits, Framing, Rejection, RejectionReason};
 use weir_runtime::driver::Driver;
 
 use super::buffered_request::BufferedRequest;
 use super::detached::ExchangePermit;
-use super::limits::{empty_body, request_limits};
+use super::limits::empty_body;
 use super::replay::Replay;
 use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{Connections, SendQueue, is_worth_splicing};
@@ -104,7 +104,7 @@ impl RequestBody {
             Some(_) => Framing::UntilClose,
             None => Framing::Chunked,
         };
-        let mut decoder = Body::new(framing, BodyFraming::Content, request_limits(u64::MAX));
+        let mut decoder = Body::new(framing, BodyFraming::Content, BodyLimits::NONE);
         let mut content = Vec::new();
         let is_admitted = decoder.transcode(waiting, &mut content).is_ok()
             && decoder.bytes() == self.body.bytes()

@@ -93,7 +93,7 @@ fn copied_in_parts(mut exchange: Exchange) -> Exchange {
 
 /// Leaves the body of the request incomplete.
 fn uploading(mut exchange: Exchange) -> Exchange {
-    let limits = request_limits(u64::MAX);
+    let limits = BodyLimits::NONE;
     exchange
         .request
         .begin(Body::new(Framing::Length(10), BodyFraming::Raw, limits));

@@ -69,6 +69,7 @@ pub(crate) fn reply_status(reply: &Reply) -> GrpcStatus {
         Fault::ClientTimeout | Fault::DeadlineExceeded | Fault::UpstreamTimeout => {
             GrpcStatus::DeadlineExceeded
         }
+        Fault::UpstreamBadResponse => GrpcStatus::Internal,
         // A gRPC client cannot follow a redirect to a login page.
         Fault::Unauthorized if reply.status < 400 => GrpcStatus::Unauthenticated,
         _ => GrpcStatus::from_http(reply.status),

@@ -38,7 +38,7 @@ use super::rules::{collect_facts, edit_request, keeps_facts, resolve_request_id}
 use super::step::Step;
 use crate::context::WorkerContext;
 use crate::exchange::flow::Progress;
-use crate::exchange::{DispatchReason, Exchange, Exchanges, head_limits};
+use crate::exchange::{DispatchReason, Exchange, Exchanges, head_limits, request_limits};
 use crate::journal::trace::Trace;
 use crate::transport::Roles;
 use crate::transport::read_buffer::Input;
@@ -84,7 +84,7 @@ pub(super) fn begin_exchange<'e, D: Driver>(
     let id = exchanges.begin(request.client, table, listener.slot, began, now);
     client.exchange = Some(id);
     let exchange = exchanges.at(id)?;
-    exchange.describe(head, listener.body_bytes_max(route));
+    exchange.describe(head, request_limits(listener, route));
     let closes = announce_end_if_due(cx, accepted_by, request.client, head.keeps_alive());
     let is_old = unlikely(limits.age_max)
         .is_some_and(|age_max| retire_if_old(&mut cx.conns, request.client, age_max));

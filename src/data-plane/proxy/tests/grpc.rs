@@ -53,6 +53,34 @@ fn result_in_the_trailers_reaches_the_client() {
 }
 
 #[test]
+fn trailers_have_the_limit_of_a_head_and_fail_only_their_own_call() {
+    for (length, status) in [(12_000, 3), (17_000, 13), (100_000, 13)] {
+        let mut world = world(1);
+        world.backend(1, move |request, _| {
+            if request.field("x-slow").is_some() {
+                return vec![Act::Wait(30_000), result(0)];
+            }
+            vec![send(&format!(
+                "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n\
+                 0\r\ngrpc-status: 3\r\ngrpc-message: {}\r\n\r\n",
+                "x".repeat(length)
+            ))]
+        });
+        let mut browser = Browser::connect(&mut world, Http2Settings::default());
+        let other = browser.ask(&world, &call("X-Slow: 1\r\n"));
+        let own = browser.ask(&world, &call(""));
+        browser.run(&mut world, 60, true);
+        assert!(
+            browser
+                .text(own)
+                .contains(&format!("grpc-status: {status}\r\n"))
+        );
+        assert!(browser.text(other).contains("grpc-status: 0\r\n"));
+        assert_eq!(world.attempts_at(1), 1);
+    }
+}
+
+#[test]
 fn errors_of_weir_are_results_of_the_call() {
     let mut world = world(1);
     world.refuse(1);

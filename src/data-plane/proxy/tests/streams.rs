@@ -232,6 +232,27 @@ fn cancelled_requests_end_no_other_one() {
 }
 
 #[test]
+fn head_and_trailers_of_a_request_have_one_limit() {
+    let mut world = World::site(1, HTTP2, "");
+    let mut browser = Browser::connect(&mut world, Http2Settings::default());
+    let start = "POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n";
+    for (length, status) in [(50_000, 431), (17_000, 431), (12_000, 200)] {
+        let field = format!("X: {}\r\n", "x".repeat(length));
+        for request in [
+            format!("{start}{field}\r\n0\r\n\r\n"),
+            format!("{start}\r\n0\r\n{field}\r\n"),
+        ] {
+            assert_eq!(world.fetch(&request).0, status);
+            let id = browser.ask(&world, "");
+            browser.send_body(&world, id, request.as_bytes());
+            browser.run(&mut world, 20, true);
+            assert_eq!(browser.response(id).0, status);
+        }
+    }
+    assert!(!browser.has_go_away);
+}
+
+#[test]
 fn malformed_request_gets_400() {
     let mut world = World::site(1, HTTP2, "");
     let mut browser = Browser::connect(&mut world, Http2Settings::default());

@@ -28,7 +28,7 @@ use super::conn::{NEVER, Transport};
 use super::deadlines::ConnDeadline;
 use super::pooling::{HeldPermits, PoolGeneration};
 use super::role::Role;
-use super::streams::{NOT_HTTP2, StreamNumber};
+use super::streams::{NOT_HTTP2, StreamNumber, VIOLATION};
 use super::{Connections, HELD_MAX, LINGER};
 
 /// Silence after which a backend may be gone. The next request is then sent with a frame that the
@@ -330,6 +330,14 @@ impl Http2Session {
         taken > 0
     }
 
+    /// Returns the error that streams report if they end with this code.
+    fn stream_errno(&self, code: ErrorCode) -> Errno {
+        match (&self.options.peer, code) {
+            (Http2Peer::Backend(_), ErrorCode::Protocol | ErrorCode::Compression) => VIOLATION,
+            _ => Errno::CONNRESET,
+        }
+    }
+
     /// Parks a stream until a window opens.
     fn block(&mut self, stream: Key) {
         if self.blocked.len() > 2 * self.streams.len() {
@@ -600,11 +608,12 @@ impl<D: Driver> Connections<D> {
                     let Some(stream) = session.find(stream) else {
                         continue;
                     };
+                    let error = session.stream_errno(code);
                     if code == ErrorCode::RefusedStream {
                         let is_serving = session.refused();
                         self.stream_refused(stream, is_serving);
                     } else if let Some(mut stream) = self.stream_conn(stream) {
-                        stream.reset();
+                        stream.reset(error);
                     }
                 }
                 Ok(Some(StreamEvent::WindowOpened { .. })) => has_window_opened = true,
@@ -612,7 +621,7 @@ impl<D: Driver> Connections<D> {
                 Err(code) => {
                     tracing::debug!(?code, "HTTP/2 connection failed");
                     let error = if session.is_ready() {
-                        Errno::CONNRESET
+                        session.stream_errno(code)
                     } else {
                         NOT_HTTP2
                     };

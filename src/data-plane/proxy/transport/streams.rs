@@ -37,6 +37,9 @@ pub(crate) const REFUSED: Errno = Errno::NOSR;
 /// The error of a stream to a backend that does not speak HTTP/2.
 pub(crate) const NOT_HTTP2: Errno = Errno::PROTONOSUPPORT;
 
+/// The error of a stream that has ended because one side has violated HTTP/2.
+pub(crate) const VIOLATION: Errno = Errno::ILSEQ;
+
 /// Maximum number of remaining bytes of a response that are copied when its window is closed, so
 /// that its block becomes free. The copies for all streams of a client fit into the memory that
 /// these streams share.
@@ -253,13 +256,13 @@ impl<D: Driver> StreamConn<'_, D> {
         }
     }
 
-    /// Reports that the other end has reset the stream. For a backend this counts as a failure,
+    /// Reports that either end has reset the stream. For a backend this counts as a failure,
     /// unlike the end of an idle connection, because the HTTP/2 connection is still alive.
-    pub(super) fn reset(&mut self) {
+    pub(super) fn reset(&mut self, error: Errno) {
         if let Role::Upstream(upstream) = self.role {
             upstream.reused = false;
         }
-        self.fail(Errno::CONNRESET);
+        self.fail(error);
     }
 
     /// Reports that a backend has refused the request unprocessed (RFC 9113 section 8.7). If it

@@ -15,7 +15,7 @@ use weir_base::id::{BackendIndex, ListenerSlot};
 use weir_tls::PeerError;
 
 use super::placement::Placement;
-use crate::transport::streams::{NOT_HTTP2, REFUSED};
+use crate::transport::streams::{NOT_HTTP2, REFUSED, VIOLATION};
 use crate::transport::tls;
 
 /// Maximum number of entries between two reports. Further kinds of failures are only in the
@@ -166,6 +166,7 @@ pub(crate) fn is_of_backend(fault: Fault) -> bool {
 pub(crate) fn classify_error(error: Errno, is_established: bool) -> FailureReason {
     let specific = match error {
         NOT_HTTP2 => "it does not speak HTTP/2, which protocol = \"h2\" of its group requires",
+        VIOLATION => "the request or its response violates HTTP/2",
         Errno::PROTO => "the TLS handshake failed",
         _ => tls::peer_error(error).map_or("", PeerError::backend_problem),
     };

@@ -31,6 +31,14 @@ pub struct BodyLimits {
     pub trailer_bytes: usize,
 }
 
+impl BodyLimits {
+    /// For a body that was checked before.
+    pub const NONE: Self = Self {
+        body_bytes: u64::MAX,
+        trailer_bytes: usize::MAX,
+    };
+}
+
 /// Bytes allowed in the chunk-size lines of every body, however little data it contains.
 const OVERHEAD_MAX: u32 = 4096;
 /// Further bytes allowed in chunk-size lines for each byte of data, so that even chunks of one byte

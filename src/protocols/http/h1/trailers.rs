@@ -6,11 +6,8 @@
 
 use super::encode::write_field;
 use crate::fields::{FieldKind, classify, folds_to_any};
-use crate::head::offset;
+use crate::head::{FIELDS_MAX, offset};
 use crate::rejection::{Rejection, RejectionReason};
-
-/// Maximum number of trailer fields per body.
-const TRAILERS_MAX: usize = 32;
 
 /// Ordinary field names that a trailer must not contain.
 const RESERVED: &[&[u8]] = &[
@@ -47,7 +44,7 @@ const RESERVED: &[&[u8]] = &[
 /// line at its end.
 pub(crate) fn write_allowed(out: &mut Vec<u8>, section: &[u8]) -> Result<(), Rejection> {
     let terminated = [section, b"\r\n"].concat();
-    let mut fields = [httparse::EMPTY_HEADER; TRAILERS_MAX];
+    let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
     let fields = match httparse::parse_headers(&terminated, &mut fields) {
         Ok(httparse::Status::Complete((len, fields))) if len == terminated.len() => fields,
         Err(httparse::Error::TooManyHeaders) => {

@@ -27,6 +27,12 @@ pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// not end their stream. An empty message of gRPC has this length.
 const TINY_BYTES: usize = 5;
 
+/// Length of a client's header block beyond which it is charged to the `AbuseBudget`.
+const REQUEST_BLOCK_FREE: usize = 1 << 20;
+
+/// The same for a server. Its error may quote a gRPC message of 4 MiB, percent-encoded.
+const RESPONSE_BLOCK_FREE: usize = 16 << 20;
+
 /// Payload of the PING whose acknowledgement shows that the peer has seen our first GOAWAY.
 pub(super) const LEAVING: &[u8; 8] = b"leaving.";
 
@@ -306,17 +312,7 @@ impl Connection {
                     Ok(Step::Continue)
                 }
             },
-            FrameKind::Continuation => {
-                let Some(mut block) = self.block.take() else {
-                    return Err(ErrorCode::Protocol);
-                };
-                block.add(payload, 2 * self.settings.head_bytes)?;
-                if header.has(END_HEADERS) {
-                    return self.headers(&block.complete(), now_micros, room, out);
-                }
-                self.block = Some(block);
-                Ok(Step::Continue)
-            }
+            FrameKind::Continuation => self.continuation(header, payload, now_micros, room, out),
             FrameKind::Settings => self.settings(header, payload, now_micros, out),
             FrameKind::Ping => self.ping(header, payload, now_micros, out),
             FrameKind::WindowUpdate => {
@@ -337,6 +333,37 @@ impl Connection {
             }
             FrameKind::Priority | FrameKind::Unknown => self.ignore(now_micros),
         }
+    }
+
+    fn continuation(
+        &mut self,
+        header: FrameHeader,
+        payload: &[u8],
+        now_micros: u64,
+        room: &mut Room,
+        out: &mut Vec<u8>,
+    ) -> Stepped<'static> {
+        let mut block = self.block.take().ok_or(ErrorCode::Protocol)?;
+        let bytes_max = 2 * self.settings.head_bytes;
+        let added = block.add(payload, bytes_max, &self.decoder, &mut room.strings);
+        added.map_err(|_| ErrorCode::Compression)?;
+        let bytes_free = match self.side {
+            Side::Server => REQUEST_BLOCK_FREE,
+            Side::Client(_) => RESPONSE_BLOCK_FREE,
+        };
+        for _ in 0..block.take_points(payload, bytes_free) {
+            self.budget.charge(Cost::Frame, now_micros)?;
+        }
+        if !header.has(END_HEADERS) {
+            self.block = Some(block);
+            return Ok(Step::Continue);
+        }
+        let (block, decoder) = block.complete().map_err(|_| ErrorCode::Compression)?;
+        let step = self.headers(&block, now_micros, room, out);
+        if let Some(decoder) = decoder {
+            self.decoder = decoder;
+        }
+        step
     }
 
     fn settings(
@@ -628,7 +655,12 @@ impl Connection {
         out: &mut Vec<u8>,
     ) -> Stepped<'static> {
         let id = block.stream;
-        let head = self.decode(Section::Request, block, room)?;
+        let section = if id <= self.last {
+            Section::Trailers { is_chunked: false }
+        } else {
+            Section::Request
+        };
+        let head = self.decode(section, block, room)?;
         if id.is_multiple_of(2) {
             return Err(ErrorCode::Protocol);
         }
@@ -641,6 +673,9 @@ impl Connection {
                 Closed::ByUs => Ok(Step::Continue),
                 Closed::ByPeer => Err(ErrorCode::StreamClosed),
                 Closed::ByReset => self.stream_error(id, ErrorCode::StreamClosed, now_micros, out),
+                // On a busy connection, the trailers of a request that was rejected early may
+                // arrive when its stream is forgotten.
+                Closed::Unknown if head.is_ok() => Ok(Step::Continue),
                 Closed::Unknown => Err(ErrorCode::Protocol),
             };
         }
@@ -680,7 +715,11 @@ impl Connection {
         let decoded = self.decoder.decode(&block.bytes, strings, |name, value| {
             writer.field(name, value)
         });
-        decoded.map_err(|_| ErrorCode::Compression)?;
+        if block.is_cut {
+            writer.cut_off();
+        } else if decoded.is_err() {
+            return Err(ErrorCode::Compression);
+        }
         Ok(writer.finish(block.is_end))
     }
 

@@ -3,14 +3,14 @@
 use std::collections::VecDeque;
 
 /// Bytes that count for each entry in addition to its name and value (RFC 7541 section 4.1).
-const ENTRY_BYTES: usize = 32;
+pub(super) const ENTRY_BYTES: usize = 32;
 
 /// Largest size in bytes, which is the initial SETTINGS_HEADER_TABLE_SIZE.
 pub(super) const SIZE_MAX: usize = 4096;
 
 /// The dynamic table of a connection. Its text takes at most `2 * SIZE_MAX` bytes, and much less if
 /// the peer has sent few fields.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct DynamicTable {
     /// Oldest first.
     entries: VecDeque<Entry>,
@@ -83,6 +83,11 @@ impl DynamicTable {
         self.size_max = size_max;
         self.shrink_to(size_max);
         true
+    }
+
+    /// Removes all entries, as adding a field that is larger than the table does.
+    pub(super) fn clear(&mut self) {
+        self.shrink_to(0);
     }
 
     fn shrink_to(&mut self, size: usize) {

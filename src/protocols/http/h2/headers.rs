@@ -1,13 +1,23 @@
 //! A header block in several frames: HEADERS, then CONTINUATION until the block ends.
+//!
+//! Of a block that is too long only the beginning is kept. It fails its own message, and the
+//! connection goes on.
 
 use std::borrow::Cow;
+use std::mem;
 
-use super::frame::{END_HEADERS, END_STREAM, ErrorCode, FrameHeader, PADDED, PRIORITY, number};
+use super::frame::{
+    END_HEADERS, END_STREAM, ErrorCode, FrameHeader, PADDED, PAYLOAD_MAX, PRIORITY, number,
+};
+use super::hpack_decode::{Decoded, Decoder};
+use super::hpack_skip::Skipper;
 use super::settings::NUMBER_MAX;
 
-/// Maximum number of CONTINUATION frames in a header block. A limit on their bytes is not enough,
-/// because they may be empty.
-pub(super) const CONTINUATIONS_MAX: u8 = 8;
+/// Number of CONTINUATION frames in a header block that cost no points even if they are short.
+pub(super) const CONTINUATIONS_FREE: usize = 8;
+
+/// Length below which a CONTINUATION frame counts as short.
+const SHORT_BYTES: usize = 1024;
 
 /// A header block that is not complete.
 #[derive(Debug)]
@@ -16,7 +26,13 @@ pub(super) struct PartialBlock {
     /// True if nothing follows the headers on their stream.
     pub(super) is_end: bool,
     bytes: Vec<u8>,
-    continuations: u8,
+    /// The length so far, with what was not kept.
+    length: usize,
+    continuations: usize,
+    /// The part of the length for which points were taken.
+    charged_kib: usize,
+    /// Set once the block is too long.
+    skipper: Option<Skipper>,
 }
 
 /// A complete header block.
@@ -25,6 +41,8 @@ pub(super) struct HeaderBlock<'i> {
     pub(super) stream: u32,
     pub(super) is_end: bool,
     pub(super) bytes: Cow<'i, [u8]>,
+    /// True if `bytes` is only the beginning.
+    pub(super) is_cut: bool,
 }
 
 /// The header block that begins with a HEADERS frame.
@@ -53,13 +71,17 @@ pub(super) fn begin(header: FrameHeader, payload: &[u8]) -> Result<Begun<'_>, Er
             stream,
             is_end,
             bytes: Cow::Borrowed(bytes),
+            is_cut: false,
         })
     } else {
         Begun::Partial(Box::new(PartialBlock {
             stream,
             is_end,
             bytes: bytes.to_vec(),
+            length: bytes.len(),
             continuations: 0,
+            charged_kib: 0,
+            skipper: None,
         }))
     })
 }
@@ -75,28 +97,57 @@ fn unpadded(header: FrameHeader, payload: &[u8]) -> Result<&[u8], ErrorCode> {
 }
 
 impl PartialBlock {
-    /// Adds the payload of a CONTINUATION frame; the block may have at most `bytes_max` bytes.
-    ///
-    /// # Errors
-    /// If the block is too long. It cannot be skipped, because the table of HPACK depends on it.
-    pub(super) fn add(&mut self, payload: &[u8], bytes_max: usize) -> Result<(), ErrorCode> {
+    /// Adds the payload of a CONTINUATION frame. At most `bytes_max` bytes of the block are kept.
+    /// `room` is memory for decoded strings.
+    pub(super) fn add(
+        &mut self,
+        payload: &[u8],
+        bytes_max: usize,
+        decoder: &Decoder,
+        room: &mut Vec<u8>,
+    ) -> Decoded<()> {
         self.continuations += 1;
-        if self.continuations > CONTINUATIONS_MAX || self.bytes.len() + payload.len() > bytes_max {
-            return Err(ErrorCode::EnhanceYourCalm);
+        self.length += payload.len();
+        let left = bytes_max.saturating_sub(self.bytes.len());
+        let (kept, rest) = payload.split_at(left.min(payload.len()));
+        self.bytes.extend_from_slice(kept);
+        if rest.is_empty() {
+            return Ok(());
         }
-        self.bytes.extend_from_slice(payload);
-        Ok(())
+        if self.skipper.is_none() {
+            let skipper = self.skipper.insert(Skipper::new(decoder.clone()));
+            for piece in self.bytes.chunks(PAYLOAD_MAX) {
+                skipper.skip(piece, room)?;
+            }
+        }
+        self.skipper
+            .as_mut()
+            .map_or(Ok(()), |skipper| skipper.skip(rest, room))
     }
 
-    pub(super) fn complete(self) -> HeaderBlock<'static> {
-        HeaderBlock {
+    /// Returns the points for the frame with this payload, which was just added: one if it is among
+    /// many short frames, and one for each KiB beyond `bytes_free`, encoded or decoded.
+    pub(super) fn take_points(&mut self, payload: &[u8], bytes_free: usize) -> usize {
+        let decoded = self.skipper.as_ref().map_or(0, Skipper::decoded_bytes);
+        let excess = self.length.max(decoded).saturating_sub(bytes_free) / 1024;
+        let charged = mem::replace(&mut self.charged_kib, excess);
+        let is_short = self.continuations > CONTINUATIONS_FREE && payload.len() < SHORT_BYTES;
+        excess - charged + usize::from(is_short)
+    }
+
+    /// Ends the block. If it was cut, also returns the decoder as the whole block leaves it.
+    pub(super) fn complete(self) -> Decoded<(HeaderBlock<'static>, Option<Decoder>)> {
+        let decoder = self.skipper.map(Skipper::finish).transpose()?;
+        let block = HeaderBlock {
             stream: self.stream,
             is_end: self.is_end,
             bytes: Cow::Owned(self.bytes),
-        }
+            is_cut: decoder.is_some(),
+        };
+        Ok((block, decoder))
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.bytes.capacity()
+        self.bytes.capacity() + self.skipper.as_ref().map_or(0, Skipper::held_bytes)
     }
 }

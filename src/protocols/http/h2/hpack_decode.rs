@@ -7,17 +7,17 @@ use super::static_table::FIELDS;
 
 /// Maximum number of bytes of an integer after its prefix. Four are enough for 2^28, more than any
 /// string or index that we accept.
-const INTEGER_BYTES_MAX: u32 = 4;
+pub(super) const INTEGER_BYTES_MAX: u32 = 4;
 
 /// A header block that is not valid HPACK.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CompressionError;
 
-type Decoded<T> = Result<T, CompressionError>;
+pub(super) type Decoded<T> = Result<T, CompressionError>;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Decoder {
-    table: DynamicTable,
+    pub(super) table: DynamicTable,
 }
 
 impl Decoder {

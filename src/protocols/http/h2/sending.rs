@@ -15,12 +15,6 @@ use super::to_http1::{Incoming, TranslatedHead};
 use crate::h1::body::{Body, BodyFraming, BodyLimits};
 use crate::h1::framing::Framing;
 
-/// No message that we send reaches these limits, because it was checked before.
-pub(crate) const NO_LIMITS: BodyLimits = BodyLimits {
-    body_bytes: u64::MAX,
-    trailer_bytes: 64 * 1024,
-};
-
 /// Sets the size of the dynamic table to 0 (RFC 7541 section 6.3): we do not use it, even if the
 /// peer allows it.
 const NO_TABLE: u8 = 0x20;
@@ -378,7 +372,11 @@ impl Connection {
             stream.outgoing = if is_end {
                 Outgoing::Ended
             } else {
-                Outgoing::Body(Body::new(encoded.framing, BodyFraming::Raw, NO_LIMITS))
+                Outgoing::Body(Body::new(
+                    encoded.framing,
+                    BodyFraming::Raw,
+                    BodyLimits::NONE,
+                ))
             };
         }
         end_headers(out, at, is_end && !encoded.is_interim);

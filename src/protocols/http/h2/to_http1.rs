@@ -328,11 +328,8 @@ impl<'r> HeadWriter<'r> {
 
     fn complete(&mut self, is_end: bool) -> Checked<TranslatedHead> {
         self.result?;
-        if self.is_full {
-            return match self.section {
-                Section::Trailers { .. } => Err(Malformed::Value),
-                _ => Ok(self.fill(is_end)),
-            };
+        if self.is_full && !matches!(self.section, Section::Trailers { .. }) {
+            return Ok(self.fill(is_end));
         }
         if self.start.is_none() {
             self.write_start()?;
@@ -350,6 +347,9 @@ impl<'r> HeadWriter<'r> {
                 if !is_chunked {
                     self.text.truncate(start);
                     return Ok(TranslatedHead::new(start, Incoming::Ended, is_head));
+                }
+                if self.is_full {
+                    self.fill_trailers(start);
                 }
                 Incoming::Ended
             }
@@ -447,6 +447,15 @@ impl<'r> HeadWriter<'r> {
         let start = self.start.unwrap_or(0);
         self.text.resize(start + self.bytes_max, b'x');
         self.rejected(is_end)
+    }
+
+    /// Pads the trailers that begin at `start` beyond their maximum length, so that the parser
+    /// rejects them as too large. If its limit has been raised since, it rejects the bare LF.
+    #[cold]
+    fn fill_trailers(&mut self, start: usize) {
+        self.text
+            .resize(start + b"0\r\n".len() + self.bytes_max, b'x');
+        self.text.extend_from_slice(b"x\n");
     }
 
     fn rejected(&self, is_end: bool) -> TranslatedHead {

@@ -155,7 +155,7 @@ impl RequestReader {
         if !is_defined(kind) {
             self.unknown_bytes += length;
             if self.unknown_bytes > UNKNOWN_BYTES_MAX {
-                return Err(Http3Code::ExcessiveLoad.into());
+                return Err(Http3Error::Stream(Http3Code::ExcessiveLoad));
             }
             return Ok(context.session.ignored(context.now_micros)?);
         }

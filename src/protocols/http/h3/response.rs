@@ -5,11 +5,10 @@
 
 use super::frame::{DATA, HEADERS, write_frame, write_varint};
 use super::qpack;
-use crate::h1::body::{Body, BodyFraming};
+use crate::h1::body::{Body, BodyFraming, BodyLimits};
 use crate::h1::framing::Framing;
 use crate::h2::from_http1::{describe_response, permitted_fields, split_line};
 use crate::h2::head_end;
-use crate::h2::sending::NO_LIMITS;
 
 /// Writes the response of one stream.
 #[derive(Debug)]
@@ -128,7 +127,11 @@ fn write_head(head: &[u8], to_head: bool, out: &mut Vec<u8>) -> ResponsePart {
             write_varint(out, length);
             ResponsePart::Verbatim(length)
         }
-        framing => ResponsePart::Chunks(Box::new(Body::new(framing, BodyFraming::Raw, NO_LIMITS))),
+        framing => ResponsePart::Chunks(Box::new(Body::new(
+            framing,
+            BodyFraming::Raw,
+            BodyLimits::NONE,
+        ))),
     }
 }
 

@@ -94,11 +94,21 @@ fn large_heads_are_cut_at_the_limit() {
 }
 
 #[test]
+fn long_trailers_and_unknown_frames_fail_only_their_request() {
+    let head = request_frame("POST", "h", "/", &[]);
+    let endless = [0x21, 0xd0, 0, 0, 0, 0, 0, 0, 0];
+    let (_, result) = read_request(&[&head[..], &endless].concat(), 100);
+    assert_eq!(result, Err(Http3Error::Stream(Http3Code::ExcessiveLoad)));
+    let trailers = headers_frame(&[("x", &"y".repeat(3 * HEAD_BYTES))]);
+    let text = request_text(&[head, data_frame(b"hello"), trailers].concat(), 1000);
+    assert!(carry(text.as_bytes(), usize::MAX).rejected.is_some());
+}
+
+#[test]
 fn floods_of_useless_frames_end_the_connection() {
     let excessive = Err(Http3Error::Connection(Http3Code::ExcessiveLoad));
     let head = request_frame("POST", "h", "/", &[]);
-    let endless = vec![0x21, 0xd0, 0, 0, 0, 0, 0, 0, 0];
-    for flood in [[0x21, 0].repeat(1300), [0, 1, 0].repeat(1400), endless] {
+    for flood in [[0x21, 0].repeat(1300), [0, 1, 0].repeat(1400)] {
         assert_eq!(
             read_request(&[&head[..], &flood].concat(), 100).1,
             excessive

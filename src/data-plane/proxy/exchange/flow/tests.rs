@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use weir_balance::backends::availability::ClientMark;
-use weir_http::{Body, BodyFraming, Framing};
+use weir_http::{Body, BodyFraming, BodyLimits, Framing};
 
 use super::*;
 use crate::exchange::buffered_request::BufferedRequest;
 use crate::exchange::compressed_body::CompressedBody;
 use crate::exchange::detached::{DetachedCounts, DetachedKind};
-use crate::exchange::limits::response_limits;
 use crate::exchange::response_body::BodyFilter;
 use crate::exchange::tests::{queued, relaying, sent};
 use crate::transport::link::ReadMode::{Pause, Receive, Splice};
@@ -211,7 +210,7 @@ fn links(exchange: &Exchange, client: LinkState, upstream: LinkState) -> Links {
 }
 
 fn sized_body(length: u64) -> Body {
-    Body::new(Framing::Length(length), BodyFraming::Raw, response_limits())
+    Body::new(Framing::Length(length), BodyFraming::Raw, BodyLimits::NONE)
 }
 
 /// Returns an exchange of whose request `left` bytes are missing.

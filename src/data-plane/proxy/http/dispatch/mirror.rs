@@ -12,7 +12,7 @@ use weir_balance::route::shard::key::chance;
 use weir_balance::route::site::Mirror;
 use weir_balance::rules::RuleError;
 use weir_base::id::ListenerSlot;
-use weir_http::{Body, BodyFraming, Framing};
+use weir_http::{Body, BodyFraming, BodyLimits, Framing};
 use weir_runtime::driver::Driver;
 
 use super::Dispatcher;
@@ -57,7 +57,11 @@ pub(crate) fn begin<D: Driver>(
         Framing::Chunked => BodyFraming::Chunked,
         _ => BodyFraming::Raw,
     };
-    let mut copied = Body::new(framing, output, request_limits(mirror.config.body_bytes.0));
+    let limits = BodyLimits {
+        body_bytes: mirror.config.body_bytes.0,
+        ..request_limits(request.listener, None)
+    };
+    let mut copied = Body::new(framing, output, limits);
     copied.drop_trailers();
     if copied.is_oversized() {
         cx.conns.stats.mirror.too_large.inc();

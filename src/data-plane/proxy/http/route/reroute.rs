@@ -29,7 +29,7 @@ use weir_balance::route::shard::key::RequestView;
 use weir_balance::rules::RuleError;
 use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
-use weir_http::{Body, BodyFraming, FieldStorage, Framing, NoHead};
+use weir_http::{Body, BodyFraming, BodyLimits, FieldStorage, Framing, NoHead};
 use weir_runtime::driver::Driver;
 
 use super::authentication::{self, Authentications, PendingAuthentication};
@@ -39,7 +39,7 @@ use super::{RouteDecision, Routed, route_request};
 use crate::context::WorkerContext;
 use crate::exchange::detached::is_given_up;
 use crate::exchange::flow::Progress;
-use crate::exchange::{Exchange, Phase, request_limits};
+use crate::exchange::{Exchange, Phase};
 use crate::http::buffering;
 use crate::http::dispatch::mirror::NO_LISTENER;
 use crate::http::dispatch::{Dispatcher, held};
@@ -358,11 +358,7 @@ fn replace_head(exchange: &mut Exchange, mut head: Vec<u8>) {
     };
     let body = waiting.bytes.get(replaced..).unwrap_or_default();
     if drops_trailers {
-        let mut chunks = Body::new(
-            Framing::Chunked,
-            BodyFraming::Chunked,
-            request_limits(u64::MAX),
-        );
+        let mut chunks = Body::new(Framing::Chunked, BodyFraming::Chunked, BodyLimits::NONE);
         chunks.drop_trailers();
         let result = chunks.transcode(body, &mut head);
         debug_assert!(result.is_ok(), "weir has written these chunks");

@@ -2,7 +2,8 @@
 
 use super::super::abuse_budget::{LAST_POINTS, POINTS_MAX};
 use super::super::flow_control::WindowPool;
-use super::super::headers::CONTINUATIONS_MAX;
+use super::super::from_http1::write_string;
+use super::super::headers::CONTINUATIONS_FREE;
 use super::*;
 
 fn get(stream: u32) -> Vec<u8> {
@@ -89,18 +90,99 @@ fn too_large_a_head_is_cut_so_that_it_gets_431() {
     assert_eq!(status(&target), 414);
 }
 
+/// Returns the frames of a block that ends its stream: `start`, a value of this length, and a field
+/// that is added to the table.
+fn long_block(stream: u32, start: &[u8], length: usize) -> Vec<u8> {
+    let mut block = [start, b"\x40\x01x"].concat();
+    write_string(&mut block, &vec![b'y'; length]);
+    block.extend_from_slice(b"\x40\x04last\x011");
+    let mut frames = frame(FrameKind::Headers, END_STREAM, stream, b"");
+    for piece in block.chunks(4096) {
+        frames.extend(frame(FrameKind::Continuation, 0, stream, piece));
+    }
+    frames.extend(frame(FrameKind::Continuation, END_HEADERS, stream, b""));
+    frames
+}
+
 #[test]
-fn head_in_too_many_frames_ends_the_connection() {
-    for (count, bytes) in [(usize::from(CONTINUATIONS_MAX), 0), (2, 16_000)] {
+fn request_that_is_far_too_large_gets_431_and_its_connection_goes_on() {
+    let mut server = server();
+    for bytes in long_block(1, REQUEST, 900_000).chunks(1000) {
+        assert!(server.receive(bytes));
+        assert!(server.connection.held_bytes() < 100_000);
+    }
+    let text = &server.seen.messages[&1].0;
+    let mut storage = FieldStorage::new();
+    let parsed = parse_request(text, &HeadLimits::default(), &mut storage);
+    assert!(matches!(parsed, Err(NoHead::Rejected(why)) if why.status == 431));
+    let next = b"\x82\x86\x84\xbe";
+    assert!(server.receive(&frame(
+        FrameKind::Headers,
+        END_HEADERS | END_STREAM,
+        3,
+        next
+    )));
+    assert_eq!(
+        server.seen.messages[&3].0,
+        b"GET / HTTP/1.1\r\nlast: 1\r\n\r\n"
+    );
+    assert!(server.out.is_empty());
+}
+
+#[test]
+fn large_heads_and_trailers_of_a_server_do_not_end_its_connection() {
+    let mut client = Driven::client();
+    client.receive(&frame(FrameKind::Settings, 0, 0, b""));
+    for number in 0..12 {
+        let id = client.connection.open().expect("a stream");
+        let get = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
+        client.connection.send(id, get, &mut client.out);
+        let start: &[u8] = match number % 3 {
+            0 => b"\x88",
+            1 => b"\x08\x03103",
+            _ => {
+                client.receive(&frame(FrameKind::Headers, END_HEADERS, id.0, b"\x88"));
+                b""
+            }
+        };
+        assert!(client.receive(&long_block(id.0, start, 2_000_000)));
+        assert!(client.seen.messages[&id.0].0.len() < 17_000);
+    }
+    assert!(client.connection.streams_left() > 0);
+}
+
+#[test]
+fn flood_of_continuation_frames_ends_the_connection() {
+    let points = (POINTS_MAX + 1 + LAST_POINTS) as usize;
+    let endless_value = b"\x04\x7f\xff\xff\xff\x01";
+    for (start, bytes, expected) in [
+        (&b""[..], 0, CONTINUATIONS_FREE + points),
+        (endless_value, 100, CONTINUATIONS_FREE + points),
+        (endless_value, 1024, 1024 + points),
+        // Each byte is a field.
+        (b"", 16_000, 3),
+    ] {
         let mut server = server();
-        assert!(server.receive(&frame(FrameKind::Headers, 0, 1, REQUEST)));
+        assert!(server.receive(&frame(FrameKind::Headers, 0, 1, start)));
         let next = frame(FrameKind::Continuation, 0, 1, &vec![0x82; bytes]);
-        for _ in 0..count {
-            assert!(server.receive(&next));
-        }
-        assert!(!server.receive(&next));
+        let count = (0..10_000).take_while(|_| server.receive(&next)).count();
+        assert_eq!(count, expected, "frames of {bytes} bytes");
         assert_eq!(server.seen.error, Some(ErrorCode::EnhanceYourCalm));
     }
+}
+
+#[test]
+fn trailers_of_a_request_that_was_rejected_long_ago_are_ignored() {
+    let mut server = server();
+    for stream in (1..100).step_by(2) {
+        server.receive(&frame(FrameKind::Headers, END_HEADERS, stream, POST));
+        server
+            .connection
+            .close(StreamId(stream), true, &mut server.out);
+    }
+    let flags = END_HEADERS | END_STREAM;
+    assert!(server.receive(&frame(FrameKind::Headers, flags, 1, &field("sum", "7"))));
+    assert!(!server.receive(&get(1)));
 }
 
 #[test]
