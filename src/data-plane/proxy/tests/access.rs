@@ -109,7 +109,7 @@ fn ambiguous_paths_are_rejected_where_the_path_decides() {
         &*route("deny = \"0.0.0.0/0\""),
         &route("redirect = { host = \"login.test\" }"),
         &route("request.remove_header = \"cookie\""),
-        "[[site.route]]\nnot = { path_prefix = \"/public/\" }\nrate_limit = { requests = 99 }",
+        "[[site.route]]\nnot = { path_prefix = \"/x/\" }\nrate_limit = { requests = 99 }",
         "[[site.route]]\nrate_limit = { requests = 99, key = { path_segment = 1 } }",
         "[[site.route]]\nredirect.replace_path = { prefix = \"/admin/\", with = \"/login/\" }",
         &format!("[[site.route]]\nshard = \"s\"\n{by_path}"),
@@ -164,6 +164,36 @@ fn request_whose_new_path_would_have_a_parent_segment_is_rejected() {
         assert_eq!(world.get("/a.html"), (200, "1 /jail/a".to_owned()));
         assert_eq!(world.get("/admin/...html").0, 400);
     }
+}
+
+#[test]
+fn two_slashes_pass_if_both_readings_get_the_same_rules() {
+    let routes = "route = [{ path_prefix = '/admin/', deny = '10.9.0.0/16' }, \
+                  { target = { part = 'path', prefix = '/raw' }, return.status = 403 }, \
+                  { path_regex = '[.]a$', forward_auth.url = 'http://10.0.0.9:80/' }, \
+                  { path_regex = '[.]b$', rate_limit = { requests = 9, key.path_segment = 1 } }, \
+                  { path_regex = '[.]c$', request.replace_path = { prefix = '/a', with = '/' } }]\n\
+                  [[site]]\nhosts = 'other.test'\nreturn.status = 403";
+    let mut world = World::site(1, routes, "");
+    for path in [
+        "//",
+        "//?a",
+        "//api/users?/../b",
+        "///a.css",
+        "//admin/admin/5",
+    ] {
+        assert_eq!(world.get(path), (200, format!("1 {path}")));
+    }
+    let long = format!("//{}admin/5", "x".repeat(63));
+    let ambiguous = "//admin/5 ///x/admin/5 //x/%61dmin/5 //x//y/admin/5 //x/%2Fy/admin/5 //raw \
+                     //x/raw //x%2Fadmin/5 //x;admin/5 //x:admin/5 //x/../y //../y //x/y\\z \
+                     //x/y.a //x/y.b //x/y.c //other.test/";
+    for path in ambiguous.split(' ').chain([&*long]) {
+        assert_eq!(world.get(path).0, 400, "{path}");
+    }
+    let route = "route = [{ path_prefix = '/static/', retries = 1 }]";
+    let replacement = "request.replace_path = { prefix = '/a', with = '/b' }";
+    assert_eq!(World::site(1, route, replacement).get("//x/a").0, 400);
 }
 
 #[test]

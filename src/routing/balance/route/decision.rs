@@ -11,6 +11,7 @@ use weir_base::cold::unlikely;
 use weir_base::id::{GroupIndex, ShardIndex};
 
 use super::matcher::Destination;
+use super::path_guard::readings_agree;
 use super::shard::Reject;
 use super::shard::chain::{PreviousGroup, Unread};
 use super::shard::key::RequestView;
@@ -239,5 +240,7 @@ fn is_ambiguous(
     route: Option<RoutePosition>,
     view: &impl RequestView,
 ) -> bool {
-    route.is_some_and(|at| listener.site(at).rejects_path(view.path()))
+    route.is_some_and(|at| {
+        listener.site(at).rejects_path(view.path()) && !readings_agree(listener, at, view)
+    })
 }

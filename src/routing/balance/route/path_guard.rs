@@ -7,10 +7,23 @@
 //!
 //! Sending the resolved path instead is not an option. Clients sign paths (S3, image proxies), an
 //! encoded slash may belong to a name, and only some backends take `..;` and `\..` for segments.
+//!
+//! Clients that join a base URL and a path often send a leading `//`. It has only two readings, so
+//! it passes if both get the same rules.
+
+use std::net::IpAddr;
 
 use weir_base::cold::unlikely;
+use weir_config::{Authentication, RateLimit, ShardKeySource};
+use weir_tls::ClientCertificate;
 
 use crate::route::matcher::decode_first;
+use crate::route::shard::key::RequestView;
+use crate::route::site::RoutePosition;
+use crate::table::Listener;
+
+/// Length beyond which some URL parsers take the rest of a host name for the path.
+const LABEL_BYTES_MAX: usize = 63;
 
 /// The paths that a site rejects, from the most permissive guard to the strictest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,12 +33,14 @@ pub enum PathGuard {
     Off,
     /// Rules replace the path, and `..` could lead out of the directory that they choose.
     Replacement,
-    /// The path determines access or routing.
+    /// The path chooses the route, and only some routes make further use of it.
+    Routes,
+    /// The path determines access or routing in other ways too.
     Access,
 }
 
 impl PathGuard {
-    /// Reports whether a request with this path is rejected.
+    /// Reports whether a request with this path is rejected, unless [`readings_agree`].
     #[inline(always)]
     #[must_use]
     pub fn rejects(self, path: &[u8]) -> bool {
@@ -34,7 +49,126 @@ impl PathGuard {
         }
         // Browsers never send a backslash in a path.
         has_parent_segment(path)
-            || self == PathGuard::Access && (begins_like_host(path) || path.contains(&b'\\'))
+            || self >= PathGuard::Routes && (begins_like_host(path) || path.contains(&b'\\'))
+    }
+}
+
+/// Reports whether these restrictions can depend on the path. The service of `forward_auth` often
+/// has rules for paths, which weir cannot see.
+#[must_use]
+pub fn decides_by_path(authentication: Option<&Authentication>, limits: &[RateLimit]) -> bool {
+    let mut keys = limits.iter().filter_map(|limit| limit.key.as_ref());
+    matches!(authentication, Some(Authentication::Forward(_)))
+        || keys.any(|key| {
+            matches!(
+                key.source,
+                ShardKeySource::Path(_) | ShardKeySource::PathSegment(_)
+            )
+        })
+}
+
+/// Reports whether a request for `//name/rest` gets the rules of its route `at` both as
+/// `/name/rest` and as `/rest`. Returns false for any other target.
+#[cold]
+#[inline(never)]
+pub(crate) fn readings_agree(
+    listener: &Listener,
+    at: RoutePosition,
+    request: &impl RequestView,
+) -> bool {
+    let site = listener.site(at);
+    let uses_path = site
+        .config
+        .routes
+        .get(at.route as usize)
+        .is_some_and(|route| {
+            route.request.replace_path.is_some()
+                || decides_by_path(route.authentication.as_ref(), &route.rate_limits)
+        });
+    if site.path_guard != PathGuard::Routes
+        || uses_path
+        || decides_by_path(None, &listener.config.rate_limits)
+    {
+        return false;
+    }
+    let Some((name, rest)) = split_host(request.target()) else {
+        return false;
+    };
+    let is_other_site = listener.hosts.find_site(name).is_some_and(|other| {
+        other != at.site && !listener.sites[other as usize].config.hosts.is_empty()
+    });
+    let root: &[u8] = if rest.starts_with(b"/") { b"" } else { b"/" };
+    let targets = [[b"/", name, rest].concat(), [root, rest].concat()];
+    !is_other_site
+        && targets.iter().all(|target| {
+            let reading = PathReading { request, target };
+            !site.rejects_path(reading.path()) && listener.choose_in(at.site, &reading) == Some(at)
+        })
+}
+
+/// Splits a target that begins with `//` into what URL parsers take for its host, and the rest.
+/// Returns `None` if they may disagree about where that host ends.
+fn split_host(target: &[u8]) -> Option<(&[u8], &[u8])> {
+    let slashes = target.iter().take_while(|byte| **byte == b'/').count();
+    let target = &target[slashes..];
+    let end = memchr::memchr2(b'/', b'?', target).unwrap_or(target.len());
+    let (name, rest) = target.split_at(end);
+    let is_plain = name
+        .iter()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(byte));
+    (slashes > 1 && is_plain && name.len() <= LABEL_BYTES_MAX).then_some((name, rest))
+}
+
+/// A request with the target that a backend may read. It has what the conditions of routes test.
+struct PathReading<'r, R> {
+    request: &'r R,
+    target: &'r [u8],
+}
+
+impl<R: RequestView> RequestView for PathReading<'_, R> {
+    fn client(&self) -> Option<IpAddr> {
+        self.request.client()
+    }
+
+    fn client_certificate(&self) -> Option<&ClientCertificate> {
+        self.request.client_certificate()
+    }
+
+    fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
+        self.request.fields_named(name)
+    }
+
+    fn twin_fields<'r>(&'r self, name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {
+        self.request.twin_fields(name)
+    }
+
+    fn host(&self) -> &[u8] {
+        self.request.host()
+    }
+
+    fn authority(&self) -> &[u8] {
+        self.request.authority()
+    }
+
+    fn scheme(&self) -> &'static str {
+        self.request.scheme()
+    }
+
+    fn method(&self) -> &[u8] {
+        self.request.method()
+    }
+
+    fn path(&self) -> &[u8] {
+        let end = memchr::memchr(b'?', self.target);
+        &self.target[..end.unwrap_or(self.target.len())]
+    }
+
+    fn target(&self) -> &[u8] {
+        self.target
+    }
+
+    fn server_name(&self) -> Option<&str> {
+        self.request.server_name()
     }
 }
 

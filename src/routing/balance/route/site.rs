@@ -191,7 +191,7 @@ impl Site {
         }
     }
 
-    /// Reports whether a request is rejected because a backend may read its path differently.
+    /// Reports whether a backend may read this path differently from the rules of the site.
     #[inline(always)]
     #[must_use]
     pub fn rejects_path(&self, path: &[u8]) -> bool {

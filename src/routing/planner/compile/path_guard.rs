@@ -1,10 +1,7 @@
 //! Decides which paths a site rejects, from what the path decides in that site.
 
-use weir_balance::route::path_guard::PathGuard;
-use weir_config::{
-    Authentication, Config, DestinationRef, RateLimit, RouteAction, RouteConfig, ShardKeySource,
-    SiteConfig, TargetPart,
-};
+use weir_balance::route::path_guard::{PathGuard, decides_by_path};
+use weir_config::{Config, DestinationRef, RouteAction, RouteConfig, SiteConfig, TargetPart};
 
 use super::groups::CompiledGroups;
 use super::routes::CompiledShards;
@@ -12,22 +9,13 @@ use super::routes::CompiledShards;
 /// Returns the guard of a site. `for_shards` is the result of [`for_shards`].
 pub(super) fn for_site(site: &SiteConfig, config: &Config, for_shards: PathGuard) -> PathGuard {
     let routes = &site.routes;
-    if decides_by_path(site.authentication.as_ref(), &site.rate_limits)
-        || routes
-            .iter()
-            .any(|route| route_decides_by_path(route) && !is_public_page(route))
-    {
+    if decides_by_path(site.authentication.as_ref(), &site.rate_limits) {
         return PathGuard::Access;
     }
     let for_routes = routes.iter().filter_map(|route| route.action.as_ref());
-    let actions = for_routes.chain(&site.action);
-    let rejects_dots = site.request.replace_path.is_some()
-        || routes
-            .iter()
-            .any(|route| route.request.replace_path.is_some())
-        || routes.iter().any(has_path)
-        || actions.clone().any(redirects_by_path);
-    actions
+    let mut actions = for_routes.chain(&site.action);
+    let beyond_routes = actions
+        .clone()
         .filter_map(RouteAction::destination)
         .chain(site.mirror_groups().map(DestinationRef::Group))
         .map(|destination| match destination {
@@ -36,7 +24,24 @@ pub(super) fn for_site(site: &SiteConfig, config: &Config, for_shards: PathGuard
             }
             DestinationRef::Shard(_) => for_shards,
         })
-        .fold(for_replacement(rejects_dots), PathGuard::max)
+        .fold(
+            for_replacement(site.request.replace_path.is_some()),
+            PathGuard::max,
+        );
+    if routes
+        .iter()
+        .any(|route| route_decides_by_path(route) && !is_public_page(route))
+    {
+        return match beyond_routes {
+            PathGuard::Off => PathGuard::Routes,
+            _ => PathGuard::Access,
+        };
+    }
+    let rejects_dots = routes
+        .iter()
+        .any(|route| route.request.replace_path.is_some() || has_path(route))
+        || actions.any(redirects_by_path);
+    beyond_routes.max(for_replacement(rejects_dots))
 }
 
 /// Returns the guard for sites that use a shard rule. Rules refer to each other, so it is the
@@ -98,17 +103,4 @@ fn has_path(route: &RouteConfig) -> bool {
 
 fn redirects_by_path(action: &RouteAction) -> bool {
     matches!(action, RouteAction::Redirect(redirect) if redirect.replace_path.is_some())
-}
-
-/// Reports whether these restrictions can depend on the path. The service of `forward_auth` often
-/// has rules for paths, which weir cannot see.
-fn decides_by_path(authentication: Option<&Authentication>, limits: &[RateLimit]) -> bool {
-    let mut keys = limits.iter().filter_map(|limit| limit.key.as_ref());
-    matches!(authentication, Some(Authentication::Forward(_)))
-        || keys.any(|key| {
-            matches!(
-                key.source,
-                ShardKeySource::Path(_) | ShardKeySource::PathSegment(_)
-            )
-        })
 }

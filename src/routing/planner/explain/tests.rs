@@ -280,7 +280,8 @@ fn preflight_for_an_ambiguous_path_is_rejected() {
     for (target, outcome) in [
         ("/y", RouteOutcome::Local),
         ("/x/../y", RouteOutcome::Ambiguous),
-        ("//y", RouteOutcome::Ambiguous),
+        ("//y", RouteOutcome::Local),
+        ("//y/admin/", RouteOutcome::Ambiguous),
     ] {
         let preflight = HypotheticalRequest {
             method: "OPTIONS".into(),
