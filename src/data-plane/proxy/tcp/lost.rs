@@ -1,13 +1,22 @@
 //! The end of a relay that has lost one side.
+//!
+//! The other side is reset once it has got everything. But after a reset nothing shows when a
+//! backend has finished its work, so a stateful key could not be moved for `timeouts.response`. A
+//! backend that may be working for such a key gets an end of file instead, and [`END_WAIT`] to
+//! close its side, as when weir ends the relay itself.
 
 use std::time::Duration;
 
 use weir_base::fault::Fault;
+use weir_base::limits::BUFFER_BYTES;
 use weir_base::time::ticks::ticks;
 use weir_runtime::driver::Driver;
 
 use super::Relay;
 use crate::context::WorkerContext;
+use crate::exchange::END_WAIT;
+use crate::transport::link::ReadMode;
+use crate::upstreams::stateful::StatefulKey;
 
 /// Interval at which it is checked whether the remaining side has got all bytes.
 const CHECK_DELIVERY_EVERY: Duration = Duration::from_millis(200);
@@ -20,13 +29,46 @@ pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) struct LostSide {
     pub(super) is_client: bool,
     pub(super) fault: Fault,
+    /// True once the backend has been asked to close its side.
+    pub(super) awaits_close: bool,
+}
+
+/// Reports whether a relay that has lost a side can be reset now. If not, this is checked again
+/// later.
+#[cold]
+pub(super) fn is_over<D: Driver>(relay: &mut Relay, cx: &mut WorkerContext<D>) -> bool {
+    let (Some(mut lost), Some(upstream)) = (relay.lost, relay.placement.upstream()) else {
+        return true;
+    };
+    if lost.awaits_close {
+        return cx.conns.has_ended(upstream);
+    }
+    if !lost.has_delivered(relay, cx) {
+        return false;
+    }
+    if !lost.is_client || cx.conns.has_ended(upstream) || !needs_close(relay) {
+        return true;
+    }
+    lost.awaits_close = true;
+    relay.lost = Some(lost);
+    cx.conns.set_reading(upstream, ReadMode::Receive);
+    cx.conns.finish(upstream);
+    cx.conns.set_deadline(upstream, ticks(END_WAIT));
+    false
+}
+
+/// Reports whether the backend may be working for a stateful key, and can be sent an end of file.
+/// Without frames, that would make a truncated upload look complete.
+fn needs_close(relay: &mut Relay) -> bool {
+    let has_frames = relay.frames(true).is_some_and(|frames| frames.are_valid());
+    let is_short = |key: &StatefulKey| key.unanswered_bytes() < BUFFER_BYTES as u64;
+    relay.may_be_working() && (has_frames || relay.placement.stateful().is_some_and(is_short))
 }
 
 impl LostSide {
     /// Whether the remaining side has got everything that came from this one. If not, this is
     /// checked again later.
-    #[cold]
-    pub(super) fn has_delivered<D: Driver>(self, relay: &Relay, cx: &mut WorkerContext<D>) -> bool {
+    fn has_delivered<D: Driver>(self, relay: &Relay, cx: &mut WorkerContext<D>) -> bool {
         let source = relay.target(!self.is_client);
         let target = relay.target(self.is_client);
         let (Some(source), Some(target)) = (source, target) else {

@@ -3,9 +3,10 @@
 //! Each direction is independent: its end is forwarded as a half-close once everything before it
 //! has been sent, and the pair is closed when both directions have ended. A reset on one side
 //! becomes a reset on the other, so that a truncated stream is never taken for a complete one.
-//! Before that, the other side gets everything that had arrived. The relay does not wait for the
-//! backend's handshake: the client's bytes go to the kernel at once, and while the backend has
-//! taken none of them, a refused connection is retried on another backend.
+//! Before that, the other side gets everything that had arrived; [`lost`] has one exception. The
+//! relay does not wait for the backend's handshake: the client's bytes go to the kernel at once,
+//! and while the backend has taken none of them, a refused connection is retried on another
+//! backend.
 
 mod clean_end;
 mod half_closed;
@@ -125,6 +126,18 @@ impl Relay {
     #[inline]
     pub(super) fn is_ending(&self) -> bool {
         self.end.is_some()
+    }
+
+    /// Whether weir has begun to end it, or waits for the backend of a lost client to close.
+    fn is_closing(&self) -> bool {
+        self.is_ending() || self.lost.is_some_and(|lost| lost.awaits_close)
+    }
+
+    /// Whether it has a stateful key for which the backend may work until it closes its side: weir
+    /// has asked it to, or the client has sent the last bytes.
+    fn may_be_working(&self) -> bool {
+        let key = self.placement.stateful();
+        key.is_some_and(|key| self.is_closing() || key.has_open_attempts())
     }
 
     /// Returns the position in the frames that one side sends, if this is a WebSocket.
@@ -366,7 +379,7 @@ impl Relays {
             return;
         };
         if let Some(lost) = relay.lost {
-            if lost.has_delivered(relay, cx) {
+            if lost::is_over(relay, cx) {
                 self.reset(cx, id, lost.fault);
             }
             return;
@@ -412,7 +425,11 @@ impl Relays {
             relay.idle = Timeout::from(DELIVERY_TIMEOUT).few_ticks();
             cx.conns.set_deadline(relay.client, relay.idle());
         }
-        let lost = *relay.lost.get_or_insert(LostSide { is_client, fault });
+        let lost = *relay.lost.get_or_insert(LostSide {
+            is_client,
+            fault,
+            awaits_close: false,
+        });
         match relay.target(is_client) {
             Some(target) if lost.is_client == is_client => {
                 cx.conns.wind_down(key);
@@ -484,6 +501,11 @@ impl Relays {
         let Some((id, is_client)) = cx.conns.relay_side(key).map(|side| side.position()) else {
             return;
         };
+        if let Some(lost) = self.at(id).and_then(|relay| relay.lost)
+            && lost.awaits_close
+        {
+            return self.reset(cx, id, lost.fault);
+        }
         if !is_client {
             if let Some(mut closer) = self.at_mut(id).and_then(|relay| relay.closer(cx)) {
                 let step = closer.due();
@@ -511,6 +533,7 @@ impl Relays {
         match left.max() {
             Some(left) => cx.conns.set_deadline(key, left),
             None if relay.idle == NO_IDLE_TIMEOUT => cx.conns.set_deadline(key, relay.idle()),
+            None if relay.may_be_working() => self.end_cleanly(cx, id, Fault::ClientTimeout),
             None => self.close(cx, id, Fault::ClientTimeout),
         }
     }
@@ -548,7 +571,7 @@ impl Relays {
         id: RelayId,
         fault: Fault,
     ) {
-        let Some(relay) = self.find_mut(id).filter(|relay| !relay.is_ending()) else {
+        let Some(relay) = self.find_mut(id).filter(|relay| !relay.is_closing()) else {
             return;
         };
         let upstream = relay.placement.upstream();
@@ -770,7 +793,7 @@ impl Relay {
         if self.placement.stateful().is_some() && count > 0 {
             let is_open = from_client && self.placement.upstream().is_some();
             if let Some(key) = self.placement.stateful_mut() {
-                key.set_open(is_open);
+                key.relayed(is_open, count);
             }
         }
         if !matches!(self.origin, Origin::Queued(_)) {
@@ -778,16 +801,15 @@ impl Relay {
         }
     }
 
-    /// Marks a stateful key as unanswered if the backend has not closed its side, although weir has
-    /// asked it to or the client has sent the last bytes.
+    /// Marks a stateful key as unanswered if the backend may still be working for it.
     fn settle_key<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {
-        let is_ending = self.is_ending();
+        let may_be_working = self.may_be_working();
         let upstream = self.placement.upstream();
         let Some(key) = self.placement.stateful_mut() else {
             return;
         };
         let is_connected = upstream.is_some_and(|upstream| !cx.conns.has_ended(upstream));
-        key.set_open(is_connected && (is_ending || key.has_open_attempts()));
+        key.set_open(is_connected && may_be_working);
         cx.stateful
             .settle(&self.placement, cx.conns.clock.now.micros);
     }

@@ -3,7 +3,7 @@
 use weir_link::connection_dump::{BusyKey, Inquiry};
 
 use crate::tests::inspection::inquire;
-use crate::tests::peers::{Act, Service};
+use crate::tests::peers::{Act, Ending, Service};
 use crate::tests::rule::Rule;
 use crate::tests::site::{Caller, WEB, millis, reply, send, text};
 use crate::tests::world::{World, load};
@@ -255,6 +255,67 @@ fn tunnel_of_a_held_key_is_busy_until_its_backend_has_closed() {
         }
         world.run_for(millis(1000));
         assert_eq!(busy(&mut world).is_none(), is_drained);
+    }
+}
+
+#[test]
+fn key_of_a_lost_client_is_busy_until_its_backend_has_closed() {
+    const UPGRADE: &str = "Connection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+    const PONG: &[u8] = b"\x8a\x80\0\0\0\0";
+    // The client is lost before the hold begins, or while weir ends its tunnel.
+    for lost_millis in [5, 50] {
+        for (closing_millis, is_drained) in [(300, true), (2500, false)] {
+            let mut world = start(&config(1, ""));
+            world.backend(1, move |_, _| {
+                let switch = send(&format!("HTTP/1.1 101 X\r\n{UPGRADE}"));
+                let wait = Act::Wait(1000 * closing_millis);
+                vec![switch, Act::Tunnel, Act::Await(9), wait, Act::Close]
+            });
+            let head = format!("GET /0 HTTP/1.1\r\nHost: h\r\nX-Tenant: acme\r\n{UPGRADE}");
+            let client = begin(&mut world, &head);
+            let wait = Act::Wait(1000 * lost_millis);
+            world.go_on(&client, vec![Act::Send(PONG.into()), wait, Act::Reset]);
+            world.run_for(millis(20));
+            change(&mut world, &config(1, HELD));
+            for _ in 0..2 {
+                assert!(busy(&mut world).is_some());
+                world.run_for(millis(200));
+            }
+            world.run_for(millis(1500));
+            assert_eq!(busy(&mut world).is_none(), is_drained, "{lost_millis}");
+        }
+    }
+}
+
+#[test]
+fn tcp_client_that_is_gone_blocks_a_hold_only_after_an_upload() {
+    for (length, last, ending) in [
+        (10, Act::Reset, Ending::Finished),
+        (10, Act::Wait(9_000_000), Ending::Finished),
+        (50_000, Act::Reset, Ending::Reset),
+    ] {
+        let config = |keys| {
+            config(1, keys)
+                .replace("[[site]]", "protocol = 'tcp'\ntimeouts.idle = '1s'")
+                .replace(BY_HEADER, "client_address = true")
+        };
+        let mut world = start(&config(""));
+        let respond = Box::new(|_: &mut _, _: &_, _| vec![Act::Await(9), Act::Close]);
+        let backend = world.serve("10.0.0.1:80", Service::Plain, respond);
+        world.client(
+            WEB,
+            vec![Act::Send(vec![0; length]), Act::Wait(20_000), last],
+        );
+        world.run_for(millis(2500));
+        let endings: Vec<_> = backend
+            .borrow()
+            .talks
+            .values()
+            .map(|talk| talk.ending)
+            .collect();
+        assert_eq!(endings, [Some(ending)]);
+        let is_blocked = world.stats.stateful.has_unanswered.read() != 0;
+        assert_eq!(is_blocked, ending == Ending::Reset);
     }
 }
 
