@@ -109,7 +109,8 @@ pub enum PlanWarning {
     PrefixesUnshared { group: Arc<str> },
     /// A group no longer accepts the secret of its sessions. Only a dry run finds this.
     SecretDropped { group: Arc<str> },
-    /// A renamed group does not accept the cookies of its previous name. Only a dry run finds this.
+    /// Only running processes will know the previous name of a group with sticky cookies. Only a
+    /// dry run finds this.
     CookiesRenamed { group: Arc<str>, previous: Arc<str> },
 }
 
@@ -159,8 +160,8 @@ impl fmt::Display for PlanWarning {
             ),
             PlanWarning::CookiesRenamed { group, previous } => write!(
                 f,
-                "group {group}: its sessions end, because their cookies have the name of the \
-                 group; to keep them, write hash_name = \"{previous}\""
+                "group {group}: its sticky cookies have its previous name, which a node forgets at \
+                 a restart or an upgrade; to keep idle sessions beyond that, write hash_name = \"{previous}\""
             ),
             PlanWarning::NameCut { group, backend } => write!(
                 f,

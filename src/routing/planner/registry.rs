@@ -128,6 +128,8 @@ pub(super) struct GroupState {
     pub(super) gate: Arc<LimitCounter>,
     pub(super) overflows: Arc<Overflows>,
     pub(super) auto_limit: Arc<AutoLimit>,
+    /// The name before its last rename, which the sticky cookies of its clients still have.
+    previous_name: Option<Arc<str>>,
     /// Created when the group first has the policy `prefix`.
     prefixes: Arc<OnceLock<Arc<PrefixState>>>,
 }
@@ -414,6 +416,15 @@ impl Registry {
         let from = (Arc::clone(&group.name), Arc::clone(&group.required));
         let to = (Arc::clone(name), Arc::clone(&group.required));
         self.groups.rename(&from, to);
+        self.groups.change(group.slot.0, |state| {
+            state.previous_name = Some(from.0);
+        });
+    }
+
+    /// Returns the name that a group had before this process has renamed it.
+    pub(super) fn previous_name(&self, name: &str) -> Option<&str> {
+        let identity = (name.into(), Arc::default());
+        self.groups.find(&identity)?.previous_name.as_deref()
     }
 
     /// Retires the counters of a route, unless the next table claims them again.
@@ -532,6 +543,7 @@ impl Registry {
                 waiting,
                 standing: GroupStanding::new(workers),
                 overflows: Arc::default(),
+                previous_name: None,
                 prefixes: Arc::default(),
             }
         });

@@ -142,16 +142,21 @@ fn cookie_survives_renames_of_its_group() {
     let mut world = node(&sticky);
     let mut visitor = Visitor::default();
     let first = visitor.backend(&mut world);
-    for (name, previous) in [("shop", "app"), ("store", "shop")] {
+    let mut idle = Visitor {
+        cookies: visitor.cookies.clone(),
+        id: None,
+    };
+    for (name, keys) in [("shop", ""), ("store", "hash_name = 'app'")] {
         let backends = "backends = ['10.0.0.1:80', '10.0.0.2:80', '10.0.0.3:80', '10.0.0.4:80']";
         let group = format!("policy = 'round_robin'\n{sticky}\n{backends}");
-        let text = site(0, "", &format!("hash_name = '{previous}'\n{group}"));
+        let text = site(0, "", &format!("{keys}\n{group}"));
         world.publish(&load(&text.replace("\"app\"", &format!("'{name}'"))));
         world.run_for(millis(1));
         let cookies = visitor.cookies.len();
         assert_eq!(visitor.backend(&mut world), first);
         assert_eq!(visitor.cookies.len(), cookies + 1);
     }
+    assert_eq!(idle.backend(&mut world), first);
 }
 
 #[test]

@@ -13,9 +13,9 @@
 //! rename the cookies of others. The price is that the first responses of two groups overwrite each
 //! other's cookie once if their requests were sent at the same time.
 //!
-//! After a rename, a group also accepts the cookies of its `hash_name`. It issues them under its
-//! current name, which is all that release 0.10 accepts. It does not overwrite the previous cookie,
-//! because another group may still have that name.
+//! After a rename, a group also accepts the cookies of its previous name and of its `hash_name`. It
+//! issues them under its current name, which is all that release 0.10 accepts. It does not overwrite
+//! the previous cookie, because another group may still have that name.
 //!
 //! By source address: a rendezvous placement over the group, so there is no state and every node
 //! makes the same choice; adding or removing a backend moves only the clients that it gains or
@@ -77,8 +77,8 @@ pub enum Sticky {
 /// The cookies of one group's backends.
 pub struct CookieTable {
     label: CookieLabel,
-    /// The label from before a rename of the group, with which cookies are still accepted.
-    previous_label: Option<CookieLabel>,
+    /// The labels from before renames of the group, newest first. Their cookies are accepted.
+    previous_labels: Box<[CookieLabel]>,
     /// True if further secrets are accepted beside the one that signs.
     has_other_secrets: bool,
     /// All accepted values with their backends, sorted.
@@ -110,11 +110,11 @@ struct SentCookies<'r> {
 
 impl Sticky {
     /// Creates cookies for the backends of `group`, given by their ids in the order of the table.
-    /// Cookies for `aliases` of these ids and for the `previous_group` are accepted too.
+    /// Cookies for `aliases` of these ids and for the group's `previous_names` are accepted too.
     #[must_use]
     pub fn by_cookie<'i>(
         group: &str,
-        previous_group: Option<&str>,
+        previous_names: &[&str],
         name: &str,
         options: &StickyConfig,
         ids: impl Iterator<Item = &'i str>,
@@ -130,7 +130,7 @@ impl Sticky {
             .collect();
         names.extend(aliases.iter().map(|(index, alias)| (*index, &**alias)));
         let mut values = Vec::new();
-        for group in [group].into_iter().chain(previous_group) {
+        for group in [group].iter().chain(previous_names) {
             for Secret(secret) in secrets {
                 values.extend(
                     names
@@ -142,7 +142,10 @@ impl Sticky {
         values.sort_unstable();
         Sticky::Cookie(CookieTable {
             label,
-            previous_label: previous_group.map(|group| CookieLabel::new(group, name, options)),
+            previous_labels: previous_names
+                .iter()
+                .map(|group| CookieLabel::new(group, name, options))
+                .collect(),
             has_other_secrets: secrets.len() > 1,
             values: values.into(),
             fields,
@@ -174,7 +177,7 @@ impl Sticky {
         let Sticky::Cookie(cookie) = self else {
             return false;
         };
-        if cookie.previous_label.is_none() && !cookie.has_other_secrets {
+        if cookie.previous_labels.is_empty() && !cookie.has_other_secrets {
             return false;
         }
         let issued = &cookie.fields[backend.index()][1 + cookie.label.tag.len()..];
@@ -207,7 +210,7 @@ impl Sticky {
 
 impl CookieTable {
     fn preferred<R: RequestView>(&self, request: &R) -> Option<BackendIndex> {
-        let mut labels = [&self.label].into_iter().chain(&self.previous_label);
+        let mut labels = [&self.label].into_iter().chain(&self.previous_labels);
         self.find(labels.find_map(|label| label.value(request.sent_cookies()))?)
     }
 
@@ -402,7 +405,7 @@ mod tests {
     fn sticky(secret: &str, ids: &[&str]) -> Sticky {
         Sticky::by_cookie(
             "app",
-            None,
+            &[],
             "weir",
             &options(secret),
             ids.iter().copied(),
@@ -437,7 +440,7 @@ mod tests {
     }
 
     fn chat(options: &StickyConfig) -> Sticky {
-        Sticky::by_cookie("chat", None, "weir", options, ["a", "b"].into_iter(), &[])
+        Sticky::by_cookie("chat", &[], "weir", options, ["a", "b"].into_iter(), &[])
     }
 
     #[test]
@@ -499,7 +502,7 @@ mod tests {
             given(
                 &Sticky::by_cookie(
                     "api",
-                    None,
+                    &[],
                     "weir",
                     &options("secret"),
                     ["a", "b"].into_iter(),
@@ -534,7 +537,7 @@ mod tests {
     #[test]
     fn renamed_group_accepts_its_previous_cookies_and_issues_those_of_its_name() {
         let ids = ["a", "b"].into_iter();
-        let renamed = Sticky::by_cookie("chat", Some("app"), "weir", &options("secret"), ids, &[]);
+        let renamed = Sticky::by_cookie("chat", &["app"], "weir", &options("secret"), ids, &[]);
         assert_eq!(given(&renamed, 1), given(&chat(&options("secret")), 1));
 
         let previous = given(&sticky("secret", &["a", "b"]), 1);
@@ -560,7 +563,7 @@ mod tests {
             same_site: SameSite::None,
             ..options("secret")
         };
-        let sticky = Sticky::by_cookie("app", None, "weir", &all, ["a"].into_iter(), &[]);
+        let sticky = Sticky::by_cookie("app", &[], "weir", &all, ["a"].into_iter(), &[]);
         let field = sticky.set_cookie(BackendIndex(0), std::iter::empty());
         let text = String::from_utf8(field.expect("a cookie")).expect("ASCII");
         let attributes =

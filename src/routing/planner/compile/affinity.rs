@@ -31,9 +31,13 @@ pub(super) fn sticky(
             let ids = identities.iter().map(String::as_str);
             // A session stays with its backend when a trial begins and ends.
             let name = original_name(&group.name);
+            let mut previous_names = Vec::from_iter(registry.previous_name(name));
+            previous_names.push(&group.hash_name);
+            previous_names.retain(|previous| *previous != name);
+            previous_names.dedup();
             Sticky::by_cookie(
                 name,
-                (*group.hash_name != *name).then_some(&*group.hash_name),
+                &previous_names,
                 cookie,
                 sticky,
                 ids,

@@ -84,6 +84,11 @@ impl<K: Clone + Ord, T: Clone> SlotMap<K, T> {
         }
     }
 
+    /// Returns the state of an identity that has a slot.
+    pub(super) fn find(&self, identity: &K) -> Option<&T> {
+        Some(&self.get(*self.by_identity.get(identity)?)?.state)
+    }
+
     /// Returns the entry in a slot, unless it is free or hidden.
     pub(super) fn get(&self, slot: u32) -> Option<&SlotEntry<K, T>> {
         let entry = self.entries.get(slot as usize)?.as_deref()?;
