@@ -1,14 +1,13 @@
 //! The end of a relay that has lost one side.
 //!
 //! The other side is reset once it has got everything. But after a reset nothing shows when a
-//! backend has finished its work, so a stateful key could not be moved for `timeouts.response`. A
-//! backend that may be working for such a key gets an end of file instead, and [`END_WAIT`] to
-//! close its side, as when weir ends the relay itself.
+//! backend has finished its work, so a stateful key could not be moved for `timeouts.response`. The
+//! backend of a WebSocket with such a key gets an end of file instead, and [`END_WAIT`] to close
+//! its side. Only frames make that safe: without them, a truncated upload would look complete.
 
 use std::time::Duration;
 
 use weir_base::fault::Fault;
-use weir_base::limits::BUFFER_BYTES;
 use weir_base::time::ticks::ticks;
 use weir_runtime::driver::Driver;
 
@@ -16,7 +15,6 @@ use super::Relay;
 use crate::context::WorkerContext;
 use crate::exchange::END_WAIT;
 use crate::transport::link::ReadMode;
-use crate::upstreams::stateful::StatefulKey;
 
 /// Interval at which it is checked whether the remaining side has got all bytes.
 const CHECK_DELIVERY_EVERY: Duration = Duration::from_millis(200);
@@ -58,11 +56,8 @@ pub(super) fn is_over<D: Driver>(relay: &mut Relay, cx: &mut WorkerContext<D>) -
 }
 
 /// Reports whether the backend may be working for a stateful key, and can be sent an end of file.
-/// Without frames, that would make a truncated upload look complete.
 fn needs_close(relay: &mut Relay) -> bool {
-    let has_frames = relay.frames(true).is_some_and(|frames| frames.are_valid());
-    let is_short = |key: &StatefulKey| key.unanswered_bytes() < BUFFER_BYTES as u64;
-    relay.may_be_working() && (has_frames || relay.placement.stateful().is_some_and(is_short))
+    relay.may_be_working() && relay.frames(true).is_some_and(|frames| frames.are_valid())
 }
 
 impl LostSide {

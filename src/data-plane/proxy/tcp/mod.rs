@@ -793,7 +793,7 @@ impl Relay {
         if self.placement.stateful().is_some() && count > 0 {
             let is_open = from_client && self.placement.upstream().is_some();
             if let Some(key) = self.placement.stateful_mut() {
-                key.relayed(is_open, count);
+                key.set_open(is_open);
             }
         }
         if !matches!(self.origin, Origin::Queued(_)) {

@@ -288,9 +288,9 @@ fn key_of_a_lost_client_is_busy_until_its_backend_has_closed() {
 }
 
 #[test]
-fn tcp_client_that_is_gone_blocks_a_hold_only_after_an_upload() {
+fn reset_of_a_tcp_client_is_passed_on_but_an_idle_one_blocks_no_hold() {
     for (length, last, ending) in [
-        (10, Act::Reset, Ending::Finished),
+        (10, Act::Reset, Ending::Reset),
         (10, Act::Wait(9_000_000), Ending::Finished),
         (50_000, Act::Reset, Ending::Reset),
     ] {

@@ -85,8 +85,6 @@ pub(crate) struct StatefulKey {
     wait_end: Option<WaitEnd>,
     /// The number of attempts that a backend may have got, and has not responded to.
     open_attempts: u32,
-    /// Bytes that the client of a relay has sent since its backend last sent any.
-    unanswered_bytes: u64,
     named: Option<NamedOwner>,
     redirects: u8,
 }
@@ -211,7 +209,6 @@ impl StatefulKeys {
             wait: None,
             wait_end: None,
             open_attempts: 0,
-            unanswered_bytes: 0,
             named: None,
             redirects: 0,
         };
@@ -428,20 +425,6 @@ impl StatefulKey {
     /// Records whether the backend of a relay owes a response, as far as weir can tell.
     pub(crate) fn set_open(&mut self, is_open: bool) {
         self.open_attempts = is_open.into();
-    }
-
-    /// Records bytes that a relay has passed to its backend, or received if `is_sent` is false.
-    pub(crate) fn relayed(&mut self, is_sent: bool, count: u64) {
-        self.set_open(is_sent);
-        self.unanswered_bytes = if is_sent {
-            self.unanswered_bytes + count
-        } else {
-            0
-        };
-    }
-
-    pub(crate) fn unanswered_bytes(&self) -> u64 {
-        self.unanswered_bytes
     }
 }
 
