@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::json;
 
 use crate::support::{
@@ -287,6 +288,27 @@ fn program_and_hold_end_with_their_move() {
         assert_eq!(ctl.json("shard holds t")["items"], json!([]));
     }
     assert_eq!(ctl.json("shard map show t acme")["value"]["group"], "a");
+}
+
+#[test]
+fn suspended_program_ends_with_its_hold() {
+    let ledgers = Ledgers::new();
+    let node = ledgers.settings(RULE).start();
+    let ctl = node.ctl();
+    let file = ledgers.folder.path().join("pid");
+    let program = format!("echo $$ > {file:?}; exec sleep 100");
+    let mut command = ctl.command(&["ctl", "shard", "move", "t", "acme", "b"]);
+    command.args(["--for", "3s", "--run", &program]);
+    let mut mover = command.process_group(0).spawn().unwrap();
+    let pid = || fs::read_to_string(&file).unwrap_or_default();
+    eventually("the program runs", || pid().ends_with('\n'));
+    let job = Pid::from_child(&mover);
+    kill_process_group(job, Signal::TSTP).unwrap();
+    eventually("the program has ended", || {
+        !fs::exists(format!("/proc/{}", pid().trim())).unwrap()
+    });
+    kill_process_group(job, Signal::CONT).unwrap();
+    assert_eq!(mover.wait().unwrap().code(), Some(1));
 }
 
 #[test]

@@ -73,6 +73,10 @@ impl ProgramRunner {
             if parent.parse() != Ok(Pid::as_raw(getppid())) {
                 return Err(io::Error::other(ProgramError::Interrupted));
             }
+            // Ctrl-Z must not suspend the copy, or the program could be resumed after its hold. The
+            // handler stays, and unlike an ignored signal it is not passed on to the program.
+            let _context = self.runtime.enter();
+            drop(unix::signal(SignalKind::from_raw(Signal::TSTP.as_raw()))?);
             return Ok(None);
         }
         let mut words = env::args_os();
