@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
 use std::time::Duration;
@@ -309,6 +309,22 @@ fn suspended_program_ends_with_its_hold() {
     });
     kill_process_group(job, Signal::CONT).unwrap();
     assert_eq!(mover.wait().unwrap().code(), Some(1));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn interrupted_move_fails_as_process_1() {
+    let ledgers = Ledgers::new();
+    let node = ledgers.settings(RULE).start();
+    let mut mover = node.ctl().command(&["ctl", "shard", "move", "t", "acme"]);
+    mover.args(["b", "--run", "kill 1; sleep 100"]);
+    let mut container = Command::new("unshare");
+    container.args(["--pid", "--kill-child", "--mount-proc"]);
+    container.arg(mover.get_program()).args(mover.get_args());
+    for (name, value) in mover.get_envs() {
+        container.envs(value.map(|value| (name, value)));
+    }
+    assert_eq!(container.status().unwrap().code(), Some(143));
 }
 
 #[test]

@@ -103,8 +103,9 @@ impl ProgramRunner {
                 _ = self.signals.next() => {}
             }
             // A shell leaves a loop only if the command has died of the signal, and only a new
-            // program gets the default action back.
-            let script = format!("kill -{} $$", signal.as_raw());
+            // program gets the default action back. Process 1 of a container survives it.
+            let number = signal.as_raw();
+            let script = format!("kill -{number} $$; exit {}", 128 + number);
             Err(Command::new("/bin/sh").args(["-c", &script]).exec())
         })
     }
