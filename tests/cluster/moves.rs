@@ -417,6 +417,29 @@ fn cluster_without_etcd_holds_no_key() {
 
 #[test]
 #[ignore = "needs etcd"]
+fn hash_is_not_converted_while_a_node_would_keep_it() {
+    let etcd = Etcd::start(1);
+    let ledgers = Ledgers::new();
+    let nodes = Nodes::new(2);
+    let rule = "name = 't'\nkey = { client_address = true }\nstateful = true\n\
+                hash.groups = [{ group = 'a' }, { group = 'b' }]";
+    let mut settings = ledgers.settings(rule).section(&etcd.section());
+    settings.hash_seed = Some(7);
+    let [first, second] = [0, 1].map(|node| nodes.start(node, &settings));
+    let file = ledgers.folder.path().join("keys");
+    fs::write(&file, "127.0.0.1\n").unwrap();
+    let convert = format!("shard convert t --keys {}", file.display());
+    let ctl = first.ctl();
+    second.signal(Signal::STOP);
+    let error = ctl.rejected(&convert);
+    assert!(error.contains("node n1"), "{error}");
+    second.signal(Signal::CONT);
+    ctl.run(&convert);
+    assert_eq!(ctl.json("shard holds t")["items"], json!([]));
+}
+
+#[test]
+#[ignore = "needs etcd"]
 fn moves_on_three_nodes_lose_no_write_and_wait_for_every_node() {
     let etcd = Etcd::start(1);
     let ledgers = Ledgers::new();

@@ -17,9 +17,10 @@ use tokio::task::spawn_blocking;
 use weir_balance::route::shard::ShardRule;
 use weir_balance::route::shard::function::KeyFunction;
 use weir_balance::table::Table;
-use weir_control::changes::request::ChangeError;
+use weir_control::changes::request::{ChangeConditions, ChangeError};
 use weir_document::{OUTCOME_KEYS, Operation, Section};
 
+use super::holds::require_all_nodes;
 use super::{find_rule, impossible_key};
 use crate::ApiContext;
 use crate::problem::{bad_request, problem, rejected};
@@ -42,6 +43,15 @@ pub(crate) async fn convert(
 ) -> Result<Response, Response> {
     let ExistingKeys { keys } = serde_json::from_value(body.into())
         .map_err(|error| bad_request(&format!("body: {error}")))?;
+    let mut conditions = params.conditions(std::slice::from_ref(&path));
+    if sources.node.cluster.is_some() && sources.node.store.following.is_some() {
+        // A node that is cut off would go on hashing the keys that the map gives to new groups.
+        let first = ChangeConditions {
+            epochs: conditions.epochs.take(),
+            ..ChangeConditions::by("holds")
+        };
+        require_all_nodes(&sources, &params, &path, first).await?;
+    }
     let snapshot = sources.node.handle.snapshot();
     let table = sources.table();
     let (Some(rule), Some(value)) = (find_rule(&table, &path), snapshot.document.value(&path))
@@ -57,7 +67,6 @@ pub(crate) async fn convert(
         .await
         .map_err(|_| problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"))?
         .map_err(|why| problem(StatusCode::UNPROCESSABLE_ENTITY, &format!("{path}: {why}")))?;
-    let mut conditions = params.conditions(std::slice::from_ref(&path));
     // No listed key moves, unless another change comes in between. A hold still rejects this one.
     conditions.force = true;
     conditions.epochs.get_or_insert(vec![snapshot.epoch]);

@@ -201,6 +201,32 @@ pub(in crate::v1) async fn change(
     Err(problem(StatusCode::CONFLICT, &detail))
 }
 
+/// Fails unless every node that may serve a rule follows changes. To find out, it holds a key that
+/// no tenant is likely to have.
+pub(super) async fn require_all_nodes(
+    sources: &ApiContext,
+    params: &ChangeParams,
+    path: &ObjectPath,
+    conditions: ChangeConditions,
+) -> Result<(), Response> {
+    let op = hold(path.clone(), "?".to_owned(), Section::new()).map_err(invalid_body)?;
+    let holds = Vec::from_iter(NewHold::from_operation(&op));
+    let ids: Vec<u64> = holds.iter().map(|hold| hold.id).collect();
+    let node = &sources.node;
+    let held = node.handle.change(vec![op], conditions).await;
+    held.map_err(|why| params.rejected(&why, &[]))?;
+    let confirmed = confirm(node, &ids, params.timeout.unwrap_or(CONFIRM_WITHIN)).await;
+    let withdrawn = withdraw(sources, holds).await;
+    confirmed.map_err(|reasons| {
+        let detail = format!(
+            "{path} is unchanged, because all nodes must be able to hold its keys: {}",
+            reasons.join("; ")
+        );
+        problem(StatusCode::CONFLICT, &detail)
+    })?;
+    withdrawn.map_err(|why| rejected(&why, &[]))
+}
+
 /// Removes holds that have failed. A store that is slow gets several attempts.
 async fn withdraw(sources: &ApiContext, holds: Vec<NewHold>) -> Result<(), ChangeError> {
     let ops: Vec<_> = holds.into_iter().map(NewHold::into_release).collect();
