@@ -170,6 +170,7 @@ fn request_whose_new_path_would_have_a_parent_segment_is_rejected() {
 fn two_slashes_pass_if_both_readings_get_the_same_rules() {
     let routes = "route = [{ path_prefix = '/admin/', deny = '10.9.0.0/16' }, \
                   { target = { part = 'path', prefix = '/raw' }, return.status = 403 }, \
+                  { host = 'admin.test', return.status = 403 }, \
                   { path_regex = '[.]a$', forward_auth.url = 'http://10.0.0.9:80/' }, \
                   { path_regex = '[.]b$', rate_limit = { requests = 9, key.path_segment = 1 } }, \
                   { path_regex = '[.]c$', request.replace_path = { prefix = '/a', with = '/' } }]\n\
@@ -187,7 +188,7 @@ fn two_slashes_pass_if_both_readings_get_the_same_rules() {
     let long = format!("//{}admin/5", "x".repeat(63));
     let ambiguous = "//admin/5 ///x/admin/5 //x/%61dmin/5 //x//y/admin/5 //x/%2Fy/admin/5 //raw \
                      //x/raw //x%2Fadmin/5 //x;admin/5 //x:admin/5 //x/../y //../y //x/y\\z \
-                     //x/y.a //x/y.b //x/y.c //other.test/";
+                     //x/y.a //x/y.b //x/y.c //other.test/ //OTHER.test./ //Admin.test/y";
     for path in ambiguous.split(' ').chain([&*long]) {
         assert_eq!(world.get(path).0, 400, "{path}");
     }

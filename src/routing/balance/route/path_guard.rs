@@ -99,9 +99,23 @@ pub(crate) fn readings_agree(
     });
     let root: &[u8] = if rest.starts_with(b"/") { b"" } else { b"/" };
     let targets = [[b"/", name, rest].concat(), [root, rest].concat()];
+    let at_name = PathReading {
+        request,
+        host: name,
+        target: &targets[1],
+    };
+    let is_other_route = listener.choose_in(at.site, &at_name).is_none_or(|other| {
+        let route = site.config.routes.get(other.route as usize);
+        other != at && route.is_some_and(|route| !route.hosts.is_empty())
+    });
     !is_other_site
+        && !is_other_route
         && targets.iter().all(|target| {
-            let reading = PathReading { request, target };
+            let reading = PathReading {
+                request,
+                host: request.host(),
+                target,
+            };
             !site.rejects_path(reading.path()) && listener.choose_in(at.site, &reading) == Some(at)
         })
 }
@@ -119,9 +133,10 @@ fn split_host(target: &[u8]) -> Option<(&[u8], &[u8])> {
     (slashes > 1 && is_plain && name.len() <= LABEL_BYTES_MAX).then_some((name, rest))
 }
 
-/// A request with the target that a backend may read. It has what the conditions of routes test.
+/// A request as a backend may read it. It has what the conditions of routes test.
 struct PathReading<'r, R> {
     request: &'r R,
+    host: &'r [u8],
     target: &'r [u8],
 }
 
@@ -143,7 +158,7 @@ impl<R: RequestView> RequestView for PathReading<'_, R> {
     }
 
     fn host(&self) -> &[u8] {
-        self.request.host()
+        self.host
     }
 
     fn authority(&self) -> &[u8] {
