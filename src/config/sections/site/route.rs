@@ -60,7 +60,7 @@ section! {
         ///
         /// If a route of a site has a path, weir responds with 400 to paths that a backend could
         /// read differently: those with a ".." segment in any encoding or with a "\", and those
-        /// that begin with "//".
+        /// whose leading "//" could evade a rule.
         path: Vec<String>, as exact_path, distinct 4096, like "/api";
         /// The beginning of the path, or a list. It is compared byte by byte, as in nginx, Envoy
         /// and HAProxy: "/api" also matches /apidocs. To match the segment, write path = "/api" and

@@ -34,7 +34,7 @@ const GENERAL_DIFFERENCES: [&str; 6] = [
     "weir responds with 400 to a request whose lines end in a bare LF",
     "weir responds with 400 to a target with bytes outside ASCII and to a malformed host; on a \
      site with rules for paths, also to a path with a \"..\" segment, a backslash or a leading \
-     \"//\"",
+     \"//\" that could evade a rule",
     "weir sends X-Forwarded-For, X-Forwarded-Proto, X-Request-Id and, behind another proxy, \
      CDN-Loop; it drops the forwarding headers of clients that are not in trusted_proxies",
     "the response headers of a route also apply to the responses of weir itself, such as 401",

@@ -56,7 +56,8 @@ pub(super) const GENERAL_DIFFERENCES: [&str; 5] = [
     "weir passes on some requests that nginx rejects: TRACE, methods in lower case, paths with %00 \
      or an invalid escape, and on a site without path conditions, paths that begin with /../",
     "weir responds with 400 to targets with raw non-ASCII bytes or \"#\", and on a site with path \
-     conditions, to paths with a \"..\" segment, a backslash or a leading \"//\"",
+     conditions, to paths with a \"..\" segment, a backslash or a leading \"//\" that could evade \
+     a rule",
     "weir responds with 400 to a request whose lines end in a bare LF, and with 431 to one with \
      more than 100 headers; it accepts some heads that do not fit into the buffers of nginx",
     "weir keeps connections to backends open; for a backend with one worker for each connection, \
