@@ -41,6 +41,34 @@ fn requests_of_all_clients_share_a_connection() {
 }
 
 #[test]
+fn long_head_has_a_connection_to_itself_unless_connections_are_limited() {
+    let field = format!("X: {}\r\n", "x".repeat(9000));
+    let long = format!("GET / HTTP/1.1\r\nHost: h\r\n{field}\r\n");
+    let short = request("GET", "/");
+    for (limit, connections) in [("", 3), ("connections_max = 5\n", 1)] {
+        let mut world = world(1, "", "");
+        let config = site(1, "", "protocol = \"h2\"");
+        world.publish(&load(
+            &config.replace("0.1:80\"\n", &format!("0.1:80\"\n{limit}")),
+        ));
+        world.backend(1, |_, _| vec![Act::Wait(50_000), reply("x")]);
+        // The second round reuses the connections of the first.
+        for _ in 0..2 {
+            let clients = [&long, &short, &short, &long, &short].map(|request| {
+                let client = world.connect();
+                world.go_on(&client, vec![send(request)]);
+                world.run_for(millis(5));
+                client
+            });
+            for client in &clients {
+                assert_eq!(world.wait_for(client, 0).unwrap().status(), 200);
+            }
+            assert_eq!(world.attempts_at(1), connections);
+        }
+    }
+}
+
+#[test]
 fn further_connection_is_opened_for_requests_beyond_the_limit() {
     let mut world = world(1, "", "http2.concurrent_streams_max = 10");
     world.backend(1, |_, _| vec![Act::Wait(5_000), reply("x")]);

@@ -61,6 +61,8 @@ pub(crate) struct Http2Session {
     suspect_from: u64,
     /// True if its client was asked to send no more requests, or its backend gets no more.
     is_leaving: bool,
+    /// True if it gets no further request until its stream has ended.
+    is_exclusive: bool,
     waits_for: Awaited,
 }
 
@@ -170,6 +172,7 @@ impl Http2Session {
             is_connected: false,
             suspect_from: NEVER,
             is_leaving: false,
+            is_exclusive: false,
             waits_for: Awaited::Streams,
         }
     }
@@ -194,6 +197,10 @@ impl Http2Session {
     /// Whether its client was asked to send no more requests.
     pub(crate) fn is_leaving(&self) -> bool {
         self.is_leaving
+    }
+
+    pub(crate) fn set_exclusive(&mut self) {
+        self.is_exclusive = true;
     }
 
     /// Returns the listener, if it is a connection from a client.
@@ -242,7 +249,7 @@ impl Http2Session {
         let Http2Peer::Backend(backend) = &self.options.peer else {
             return 0;
         };
-        if self.is_leaving || tick >= self.suspect_from {
+        if self.is_leaving || self.is_exclusive || tick >= self.suspect_from {
             return 0;
         }
         let own = backend.streams_max.saturating_sub(self.stream_count());
@@ -411,6 +418,7 @@ impl Http2Conn<'_> {
     /// `is_complete` if the other end had sent all of its message.
     pub(super) fn remove_stream(&mut self, key: Key, id: Option<StreamId>, is_complete: bool) {
         let session = &mut *self.session;
+        session.is_exclusive = false;
         match id {
             Some(id) => {
                 session.streams.retain(|(open, _)| *open != id);

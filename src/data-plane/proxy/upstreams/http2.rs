@@ -3,6 +3,10 @@
 //! The pool of a backend holds the connections that can take another request. Each request gets a
 //! stream, which the rest of the proxy treats as a connection of its own
 //! (`transport/streams.rs`). Connection limits count the shared connections, not the streams.
+//!
+//! Many servers close the whole connection when a head exceeds their limit. So a request with a
+//! long head has a connection to itself, which then returns to the pool. That does not apply if
+//! connections are limited, because other requests would have to wait for it.
 
 use std::os::fd::OwnedFd;
 
@@ -40,13 +44,19 @@ impl Upstreams {
         group: &Group,
         attempt: &mut Attempt,
         host: Option<&VerifiedName>,
+        has_long_head: bool,
     ) -> Result<Option<AttemptConnection>, Fault> {
         let backend = &group.backends[attempt.backend.index()];
         let pool = &mut self.pools[backend.slot.index()];
         let tick = conns.clock.now.tick;
-        while pool.is_http2()
-            && let Some(key) = pool.take(conns, host)
-        {
+        let needs_unused = has_long_head && !group.limits_connections(backend);
+        while pool.is_http2() {
+            let next = if needs_unused {
+                pool.take_unused(conns, host)
+            } else {
+                pool.take(conns, host)
+            };
+            let Some(key) = next else { break };
             let room = match conns.role(key) {
                 Some(Role::Http2(session)) => session.room(tick),
                 _ => 0,
@@ -142,6 +152,26 @@ impl Upstreams {
             ..Upstream::new(slot)
         };
         conns.open_stream(parent, Role::Upstream(upstream))
+    }
+
+    /// Keeps other requests off the connection of `stream`, whose request has a long head.
+    #[cold]
+    pub(crate) fn isolate<D: Driver>(
+        &mut self,
+        conns: &mut Connections<D>,
+        group: &Group,
+        backend: BackendIndex,
+        stream: Key,
+    ) {
+        let backend = &group.backends[backend.index()];
+        if !group.limits_connections(backend)
+            && let Some(parent) = conns.parent(stream)
+            && let Some(session) = conns.http2_session(parent)
+        {
+            session.set_exclusive();
+            let pool = &mut self.pools[backend.slot.index()];
+            pool.idle.retain(|pooled| *pooled != parent);
+        }
     }
 
     /// Closes a stream, whose connection may then take another request.

@@ -171,6 +171,7 @@ impl Upstreams {
             affinity,
             text,
             needs,
+            has_long_head,
             retries_max,
         } = placement.search().ok_or(Fault::NoRoute)?;
         // A connection with a PROXY header serves one client.
@@ -198,7 +199,7 @@ impl Upstreams {
                 None => attempts.next(&request, local)?,
             };
             let idle = if unlikely(group.http2.is_some() && pooled) {
-                self.take_place(conns, group, &mut attempt, host)?
+                self.take_place(conns, group, &mut attempt, host, has_long_head)?
             } else if let Some(owner) = unlikely(owner) {
                 let wanted = group.backends[attempt.backend.index()].slot;
                 let reserved = self.private.reserved.take(owner, |slot, _| slot == wanted);
@@ -247,7 +248,8 @@ impl Upstreams {
         let local = &mut self.groups[group.slot.index()];
         let mut attempt = search.attempts.hedge(&request, local)?;
         let idle = if group.http2.is_some() && pooled {
-            self.take_place(conns, group, &mut attempt, host).ok()?
+            self.take_place(conns, group, &mut attempt, host, search.has_long_head)
+                .ok()?
         } else {
             self.take_idle(conns, group, &mut attempt, host).ok()?
         };

@@ -58,6 +58,8 @@ pub(crate) struct PreviousOwner {
 #[derive(Default)]
 struct RarePlacement {
     needs: Option<Box<ConnectionNeeds>>,
+    /// True if the request head is so long that a backend may close its connection for it.
+    has_long_head: bool,
     /// The previous owner of the shard key, during a handover.
     previous: Option<PreviousOwner>,
     /// `None` if it is not expected to wait.
@@ -96,6 +98,7 @@ pub(super) struct BackendSearch<'p> {
     pub(super) affinity: Affinity,
     pub(super) text: Option<&'p MarkedText>,
     pub(super) needs: Option<&'p ConnectionNeeds>,
+    pub(super) has_long_head: bool,
     pub(super) retries_max: u32,
 }
 
@@ -186,6 +189,16 @@ impl Placement {
         if unlikely(needs.is_some() || self.rare.is_some()) {
             self.rare.get_or_insert_default().needs = needs;
         }
+    }
+
+    #[inline]
+    pub(crate) fn has_long_head(&self) -> bool {
+        unlikely(self.rare.as_ref()).is_some_and(|rare| rare.has_long_head)
+    }
+
+    #[cold]
+    pub(crate) fn set_long_head(&mut self) {
+        self.rare.get_or_insert_default().has_long_head = true;
     }
 
     #[inline]
@@ -425,6 +438,7 @@ impl Placement {
             affinity: self.affinity,
             text: rare.and_then(|rare| Some(rare.text.as_ref()?.text())),
             needs: rare.and_then(|rare| rare.needs.as_deref()),
+            has_long_head: rare.is_some_and(|rare| rare.has_long_head),
         })
     }
 

@@ -14,12 +14,13 @@ use weir_balance::table::{Backend, BackendState, BackendTls, Group};
 use weir_base::cold::unlikely;
 use weir_base::id::WorkerId;
 use weir_base::slab::Key;
+use weir_runtime::driver::Driver;
 use weir_telemetry::stats::{BackendStats, PerWorker};
 use weir_tls::VerifiedName;
 
-use crate::transport::Connections;
 use crate::transport::pooling::PoolGeneration;
 use crate::transport::tls::TlsSocket;
+use crate::transport::{Connections, Role};
 
 /// The connections of a worker to one backend.
 #[derive(Default)]
@@ -167,6 +168,20 @@ impl Pool {
         } else {
             self.idle.pop()
         }
+    }
+
+    /// Removes and returns an HTTP/2 connection for `host` that has no streams.
+    #[cold]
+    pub(super) fn take_unused<D: Driver>(
+        &mut self,
+        conns: &Connections<D>,
+        host: Option<&VerifiedName>,
+    ) -> Option<Key> {
+        let position = self.idle.iter().rposition(|key| {
+            matches!(conns.role(*key), Some(Role::Http2(session)) if session.stream_count() == 0)
+                && conns.tls_socket(*key).and_then(TlsSocket::asked_host) == host
+        })?;
+        Some(self.idle.remove(position))
     }
 
     pub(super) fn is_in_maintenance(&self) -> bool {

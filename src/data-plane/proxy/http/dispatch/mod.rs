@@ -502,6 +502,10 @@ fn assign_connection<D: Driver>(
             (upstream, false)
         }
     };
+    if unlikely(placement.has_long_head()) {
+        cx.upstreams
+            .isolate(&mut cx.conns, group, backend, upstream);
+    }
     let state = cx.conns.upstream(upstream)?;
     state.exchange = Some(id);
     state.untouched = true;

@@ -1,14 +1,29 @@
 //! Finds the requests that cannot use every connection of their group: those whose Host is the name
-//! for TLS, and WebSockets to a group that speaks HTTP/2.
+//! for TLS, and WebSockets and long heads to a group that speaks HTTP/2.
 
 use weir_balance::rules::redirect::without_port;
 use weir_balance::table::Group;
 use weir_base::cold::unlikely;
+use weir_http::{FIELDS_MAX, RequestHead};
 use weir_tls::VerifiedName;
 
 use super::incoming_request::IncomingRequest;
 use crate::exchange::Exchange;
 use crate::transport::pooling::ConnectionNeeds;
+
+/// Size of a head that all common servers accept, as HTTP/2 counts it. The usual limit is 8 KiB,
+/// and weir adds some fields. nginx and HAProxy do not announce theirs.
+const SAFE_HEAD_BYTES: usize = 7 * 1024;
+
+/// Bytes that HTTP/2 counts for a field beyond its line in HTTP/1.1 (RFC 9113 section 6.5.2).
+const FIELD_OVERHEAD: usize = 28;
+
+/// Reports whether a head may exceed the limit of a backend.
+#[inline(always)]
+pub(super) fn is_long(head: &RequestHead<'_, '_>) -> bool {
+    let exceeds = |fields| head.head_len() + fields * FIELD_OVERHEAD > SAFE_HEAD_BYTES;
+    unlikely(exceeds(FIELDS_MAX)) && exceeds(head.fields().count())
+}
 
 /// Returns what a request needs of its connection to a backend of `group`.
 #[inline(always)]

@@ -34,7 +34,7 @@ use weir_telemetry::top::shard_keys::ShardRuleId;
 
 use self::authentication::Authentications;
 use self::body_key::{searched_body, text_for};
-use self::connection_needs::connection_needs;
+use self::connection_needs::{connection_needs, is_long};
 use self::gate::WorkerGate;
 use self::incoming_request::{HeadView, IncomingRequest};
 use super::client::verify_client;
@@ -120,6 +120,9 @@ pub(super) fn assign<D: Driver>(
     placement.set_profile(profile);
     placement.set_affinity(preference);
     placement.set_needs(needs);
+    if unlikely(is_long(request.head)) {
+        placement.set_long_head();
+    }
     if unlikely(serving.prefixes.is_some()) {
         let text = text_for(exchange, serving);
         exchange.placement_mut().set_text(text);
