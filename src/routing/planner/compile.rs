@@ -161,7 +161,8 @@ impl fmt::Display for PlanWarning {
             PlanWarning::CookiesRenamed { group, previous } => write!(
                 f,
                 "group {group}: its sticky cookies have its previous name, which a node forgets at \
-                 a restart or an upgrade; to keep idle sessions beyond that, write hash_name = \"{previous}\""
+                 a restart or an upgrade; to keep idle sessions beyond that, write \
+                 hash_name = \"{previous}\""
             ),
             PlanWarning::NameCut { group, backend } => write!(
                 f,

@@ -24,31 +24,30 @@ pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The side of a relay whose connection has failed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LostSide {
-    pub(super) is_client: bool,
-    pub(super) fault: Fault,
-    /// True once the backend has been asked to close its side.
-    pub(super) awaits_close: bool,
+pub(crate) enum LostSide {
+    Backend(Fault),
+    Client(Fault),
+    /// The client, after the backend has been asked to close its side.
+    ClientAwaitingClose(Fault),
 }
 
 /// Reports whether a relay that has lost a side can be reset now. If not, this is checked again
 /// later.
 #[cold]
 pub(super) fn is_over<D: Driver>(relay: &mut Relay, cx: &mut WorkerContext<D>) -> bool {
-    let (Some(mut lost), Some(upstream)) = (relay.lost, relay.placement.upstream()) else {
+    let (Some(lost), Some(upstream)) = (relay.lost, relay.placement.upstream()) else {
         return true;
     };
-    if lost.awaits_close {
+    if lost.awaits_close() {
         return cx.conns.has_ended(upstream);
     }
     if !lost.has_delivered(relay, cx) {
         return false;
     }
-    if !lost.is_client || cx.conns.has_ended(upstream) || !needs_close(relay) {
+    if !lost.is_client() || cx.conns.has_ended(upstream) || !needs_close(relay) {
         return true;
     }
-    lost.awaits_close = true;
-    relay.lost = Some(lost);
+    relay.lost = Some(LostSide::ClientAwaitingClose(lost.fault()));
     cx.conns.set_reading(upstream, ReadMode::Receive);
     cx.conns.finish(upstream);
     cx.conns.set_deadline(upstream, ticks(END_WAIT));
@@ -61,11 +60,24 @@ fn needs_close(relay: &mut Relay) -> bool {
 }
 
 impl LostSide {
+    pub(super) fn fault(self) -> Fault {
+        let (Self::Backend(fault) | Self::Client(fault) | Self::ClientAwaitingClose(fault)) = self;
+        fault
+    }
+
+    pub(super) fn is_client(self) -> bool {
+        !matches!(self, Self::Backend(_))
+    }
+
+    pub(super) fn awaits_close(self) -> bool {
+        matches!(self, Self::ClientAwaitingClose(_))
+    }
+
     /// Whether the remaining side has got everything that came from this one. If not, this is
     /// checked again later.
     fn has_delivered<D: Driver>(self, relay: &Relay, cx: &mut WorkerContext<D>) -> bool {
-        let source = relay.target(!self.is_client);
-        let target = relay.target(self.is_client);
+        let source = relay.target(!self.is_client());
+        let target = relay.target(self.is_client());
         let (Some(source), Some(target)) = (source, target) else {
             return true;
         };

@@ -130,7 +130,7 @@ impl Relay {
 
     /// Whether weir has begun to end it, or waits for the backend of a lost client to close.
     fn is_closing(&self) -> bool {
-        self.is_ending() || self.lost.is_some_and(|lost| lost.awaits_close)
+        self.is_ending() || self.lost.is_some_and(LostSide::awaits_close)
     }
 
     /// Whether it has a stateful key for which the backend may work until it closes its side: weir
@@ -380,7 +380,7 @@ impl Relays {
         };
         if let Some(lost) = relay.lost {
             if lost::is_over(relay, cx) {
-                self.reset(cx, id, lost.fault);
+                self.reset(cx, id, lost.fault());
             }
             return;
         }
@@ -425,13 +425,13 @@ impl Relays {
             relay.idle = Timeout::from(DELIVERY_TIMEOUT).few_ticks();
             cx.conns.set_deadline(relay.client, relay.idle());
         }
-        let lost = *relay.lost.get_or_insert(LostSide {
-            is_client,
-            fault,
-            awaits_close: false,
+        let lost = *relay.lost.get_or_insert(if is_client {
+            LostSide::Client(fault)
+        } else {
+            LostSide::Backend(fault)
         });
         match relay.target(is_client) {
-            Some(target) if lost.is_client == is_client => {
+            Some(target) if lost.is_client() == is_client => {
                 cx.conns.wind_down(key);
                 cx.conns.cancel_transfer(target);
                 self.end_if_finished(cx, id);
@@ -502,9 +502,9 @@ impl Relays {
             return;
         };
         if let Some(lost) = self.at(id).and_then(|relay| relay.lost)
-            && lost.awaits_close
+            && lost.awaits_close()
         {
-            return self.reset(cx, id, lost.fault);
+            return self.reset(cx, id, lost.fault());
         }
         if !is_client {
             if let Some(mut closer) = self.at_mut(id).and_then(|relay| relay.closer(cx)) {

@@ -14,8 +14,8 @@
 //! other's cookie once if their requests were sent at the same time.
 //!
 //! After a rename, a group also accepts the cookies of its previous name and of its `hash_name`. It
-//! issues them under its current name, which is all that release 0.10 accepts. It does not overwrite
-//! the previous cookie, because another group may still have that name.
+//! issues them under its current name, which is all that release 0.10 accepts. It does not
+//! overwrite the previous cookie, because another group may still have that name.
 //!
 //! By source address: a rendezvous placement over the group, so there is no state and every node
 //! makes the same choice; adding or removing a backend moves only the clients that it gains or
