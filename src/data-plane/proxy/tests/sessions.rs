@@ -122,6 +122,24 @@ fn session_whose_id_is_not_issued_again_moves_once() {
 }
 
 #[test]
+fn session_that_has_returned_to_its_first_backend_stays_there() {
+    let sticky = format!("{ID_IN_COOKIE}\n{SECRET}");
+    let mut world = node(&sticky);
+    let mut visitor = Visitor::default();
+    let first = visitor.backend(&mut world);
+    let mut current = first;
+    for _ in 0..2 {
+        configure(&mut world, &sticky, |number| {
+            (number != current).then_some("ready")
+        });
+        current = visitor.backend(&mut world);
+        configure(&mut world, &sticky, |_| Some("ready"));
+        assert_eq!(visitor.backend(&mut world), current);
+    }
+    assert_eq!(current, first);
+}
+
+#[test]
 fn session_with_its_id_in_a_cookie_does_not_move_to_a_draining_backend() {
     let sticky = format!("{ID_IN_COOKIE}\n{SECRET}");
     for step in 1..4 {

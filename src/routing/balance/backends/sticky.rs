@@ -174,8 +174,10 @@ impl Sticky {
     /// Reports whether a request has reached its `backend` by a cookie that is no longer issued.
     #[must_use]
     pub fn is_outdated(&self, backend: BackendIndex, request: HeadText<'_>) -> bool {
-        let Sticky::Cookie(cookie) = self else {
-            return false;
+        let cookie = match self {
+            Sticky::Cookie(cookie) => cookie,
+            Sticky::Session(marks) => return marks.has_outdated_move(backend, request),
+            Sticky::Source(_) => return false,
         };
         if cookie.previous_labels.is_empty() && !cookie.has_other_secrets {
             return false;

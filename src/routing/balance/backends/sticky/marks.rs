@@ -215,7 +215,7 @@ impl SessionMarks {
         let session = self.session(request.sent_cookies());
         let moved_to = session
             .place
-            .and_then(|place| self.recorded_move(place, request.sent_cookies()));
+            .and_then(|place| self.find(self.recorded_move(place, request.sent_cookies())?));
         Affinity {
             preferred: moved_to.or(session.preferred),
             ..session
@@ -241,12 +241,23 @@ impl SessionMarks {
         Some(field)
     }
 
-    /// Returns the backend to which the session with the hash `place` has moved.
+    /// Reports whether a request that has reached `backend` has another record of its move than
+    /// would be issued now.
+    pub(super) fn has_outdated_move(&self, backend: BackendIndex, request: HeadText<'_>) -> bool {
+        self.records_moves()
+            && self
+                .session(request.values("cookie"))
+                .place
+                .and_then(|place| self.recorded_move(place, request.values("cookie")))
+                .is_some_and(|mark| *mark != self.by_backend[backend.index()])
+    }
+
+    /// Returns the mark of the backend to which the session with the hash `place` has moved.
     fn recorded_move<'r>(
         &self,
         place: u64,
         cookies: impl Iterator<Item = &'r [u8]>,
-    ) -> Option<BackendIndex> {
+    ) -> Option<&'r SessionMark> {
         let own_name = self.move_cookie.as_ref()?.as_bytes();
         let (_, value) = cookies
             .flat_map(|line| line.split(|byte| *byte == b';'))
@@ -254,11 +265,7 @@ impl SessionMarks {
             .find(|(name, _)| *name == own_name)?;
         let (session, mark) = value.split_last_chunk()?;
         let session = u32::from_str_radix(str::from_utf8(session).ok()?, 16).ok()?;
-        if session == place as u32 {
-            self.find(mark)
-        } else {
-            None
-        }
+        (session == place as u32).then_some(mark)
     }
 
     /// Returns the session in these values of a request's header: the first whose backend is in the
@@ -454,8 +461,9 @@ mod tests {
             let sent = head(&format!("Cookie: {cookies}"));
             let values = || HeadText(&sent).values("cookie");
             let place = marks.session(values()).place.unwrap();
+            let mark = marks.recorded_move(place, values());
             assert_eq!(
-                marks.recorded_move(place, values()),
+                mark.and_then(|mark| marks.find(mark)),
                 backend.map(BackendIndex)
             );
             assert_eq!(
