@@ -102,7 +102,9 @@ fn session_warning(old: &GroupConfig, new: &GroupConfig) -> Option<PlanWarning> 
         return Some(PlanWarning::SecretDropped { group });
     }
     let keeps_name = old.name == new.name || old.name == new.hash_name;
-    (before.cookie.is_some() && !keeps_name).then(|| PlanWarning::CookiesRenamed {
+    let session = before.session.as_ref();
+    let sets_cookies = before.cookie.is_some() || session.is_some_and(|id| id.cookie.is_some());
+    (sets_cookies && !keeps_name).then(|| PlanWarning::CookiesRenamed {
         group,
         previous: Arc::clone(&old.name),
     })

@@ -84,6 +84,13 @@ fn configure(world: &mut World, keys: &str, state: impl Fn(u8) -> Option<&'stati
     world.run_for(millis(1));
 }
 
+/// Returns a configuration in which the group has this name and these keys.
+fn renamed(name: &str, keys: &str) -> String {
+    let backends = "backends = ['10.0.0.1:80', '10.0.0.2:80', '10.0.0.3:80', '10.0.0.4:80']";
+    let group = format!("policy = 'round_robin'\n{keys}\n{backends}");
+    site(0, "", &group).replace("\"app\"", &format!("'{name}'"))
+}
+
 #[test]
 fn session_whose_id_is_not_issued_again_moves_once() {
     for carrier in [ID_IN_COOKIE, ID_IN_HEADER] {
@@ -165,16 +172,30 @@ fn cookie_survives_renames_of_its_group() {
         id: None,
     };
     for (name, keys) in [("shop", ""), ("store", "hash_name = 'app'")] {
-        let backends = "backends = ['10.0.0.1:80', '10.0.0.2:80', '10.0.0.3:80', '10.0.0.4:80']";
-        let group = format!("policy = 'round_robin'\n{sticky}\n{backends}");
-        let text = site(0, "", &format!("{keys}\n{group}"));
-        world.publish(&load(&text.replace("\"app\"", &format!("'{name}'"))));
+        world.publish(&load(&renamed(name, &format!("{keys}\n{sticky}"))));
         world.run_for(millis(1));
         let cookies = visitor.cookies.len();
         assert_eq!(visitor.backend(&mut world), first);
         assert_eq!(visitor.cookies.len(), cookies + 1);
     }
     assert_eq!(idle.backend(&mut world), first);
+}
+
+#[test]
+fn moved_session_stays_through_renames_of_its_group() {
+    let sticky = format!("{ID_IN_COOKIE}\n{SECRET}");
+    let mut world = node(&sticky);
+    let mut visitor = Visitor::default();
+    let first = visitor.backend(&mut world);
+    configure(&mut world, &sticky, |number| {
+        (number != first).then_some("ready")
+    });
+    let second = visitor.backend(&mut world);
+    for name in ["shop", "store"] {
+        world.publish(&load(&renamed(name, &sticky)));
+        world.run_for(millis(1));
+        assert_eq!(visitor.backend(&mut world), second);
+    }
 }
 
 #[test]

@@ -19,9 +19,19 @@ pub(super) fn sticky(
     registry: &mut Registry,
 ) -> Option<Sticky> {
     let sticky = group.sticky.as_ref()?;
+    // A session stays with its backend when a trial begins and ends.
+    let name = original_name(&group.name);
+    let mut previous_names = Vec::from_iter(registry.previous_name(name));
+    previous_names.push(&group.hash_name);
+    previous_names.retain(|previous| *previous != name);
+    previous_names.dedup();
     if let Some(field) = &sticky.session {
-        let scope = format!("{} {}", group.hash_name, required.join(" "));
-        let marks = SessionMarks::new(field, sticky.secrets(), &scope, &identities(backends))
+        let scopes: Vec<_> = [name]
+            .iter()
+            .chain(&previous_names)
+            .map(|name| format!("{name} {}", required.join(" ")))
+            .collect();
+        let marks = SessionMarks::new(field, sticky.secrets(), &scopes, &identities(backends))
             .with_aliases(&aliases(group, backends, resolved));
         return Some(Sticky::Session(Box::new(marks)));
     }
@@ -29,12 +39,6 @@ pub(super) fn sticky(
         Some(cookie) => {
             let identities = identities(backends);
             let ids = identities.iter().map(String::as_str);
-            // A session stays with its backend when a trial begins and ends.
-            let name = original_name(&group.name);
-            let mut previous_names = Vec::from_iter(registry.previous_name(name));
-            previous_names.push(&group.hash_name);
-            previous_names.retain(|previous| *previous != name);
-            previous_names.dedup();
             Sticky::by_cookie(
                 name,
                 &previous_names,

@@ -42,8 +42,9 @@ type SessionMark = [u8; 2 * HALF_LETTERS + 1];
 /// The marks of one group's backends.
 pub struct SessionMarks {
     carrier: IdCarrier,
-    /// The name of the cookie that records a move, if the id is in a cookie too.
-    move_cookie: Option<Box<str>>,
+    /// The names of the cookies that record a move, beginning with the one that is issued. Empty
+    /// unless the id is in a cookie too.
+    move_cookies: Box<[Box<str>]>,
     /// The keys that are accepted, beginning with the one that signs.
     keys: Box<[Hmac<Sha256>]>,
     by_backend: Box<[SessionMark]>,
@@ -94,13 +95,13 @@ impl Table {
 }
 
 impl SessionMarks {
-    /// Creates marks for the backends with these ids, in the order of the table. Groups with
-    /// different `scope`s record their moves separately.
+    /// Creates marks for the backends with these ids, in the order of the table. Moves are
+    /// recorded under the first of the `scopes`, and accepted from all of them.
     #[must_use]
     pub fn new(
         field: &SessionField,
         secrets: &[Secret],
-        scope: &str,
+        scopes: &[String],
         ids: &[String],
     ) -> SessionMarks {
         let keys: Box<[_]> = secrets
@@ -118,12 +119,13 @@ impl SessionMarks {
             .map(|(mark, _)| *mark)
             .collect();
         sorted.sort_unstable();
-        let scope = hash_key(SEED, scope.as_bytes()) as u32;
+        let scopes = if field.cookie.is_some() { scopes } else { &[] };
         SessionMarks {
-            move_cookie: field
-                .cookie
-                .is_some()
-                .then(|| format!("{MOVE_COOKIE}{scope:08x}").into()),
+            move_cookies: scopes
+                .iter()
+                .map(|scope| hash_key(SEED, scope.as_bytes()) as u32)
+                .map(|hash| format!("{MOVE_COOKIE}{hash:08x}").into())
+                .collect(),
             carrier: match &field.cookie {
                 Some(name) => IdCarrier::Cookie(Arc::clone(name)),
                 None => IdCarrier::Header(
@@ -215,7 +217,8 @@ impl SessionMarks {
         let session = self.session(request.sent_cookies());
         let moved_to = session
             .place
-            .and_then(|place| self.find(self.recorded_move(place, request.sent_cookies())?));
+            .and_then(|place| self.recorded_move(place, || request.sent_cookies()))
+            .and_then(|(_, mark)| self.find(mark));
         Affinity {
             preferred: moved_to.or(session.preferred),
             ..session
@@ -223,7 +226,7 @@ impl SessionMarks {
     }
 
     pub(super) fn records_moves(&self) -> bool {
-        self.move_cookie.is_some()
+        !self.move_cookies.is_empty()
     }
 
     /// Returns the value of `Set-Cookie` that moves the session in these `Cookie` headers to
@@ -233,7 +236,7 @@ impl SessionMarks {
         backend: BackendIndex,
         cookies: impl Iterator<Item = &'r [u8]>,
     ) -> Option<Vec<u8>> {
-        let name = self.move_cookie.as_ref()?;
+        let name = self.move_cookies.first()?;
         let session = self.session(cookies).place? as u32;
         let mut field = format!("{name}={session:08x}").into_bytes();
         field.extend_from_slice(self.by_backend.get(backend.index())?);
@@ -244,28 +247,32 @@ impl SessionMarks {
     /// Reports whether a request that has reached `backend` has another record of its move than
     /// would be issued now.
     pub(super) fn has_outdated_move(&self, backend: BackendIndex, request: HeadText<'_>) -> bool {
-        self.records_moves()
-            && self
-                .session(request.values("cookie"))
-                .place
-                .and_then(|place| self.recorded_move(place, request.values("cookie")))
-                .is_some_and(|mark| *mark != self.by_backend[backend.index()])
+        if let Some(issued) = self.move_cookies.first()
+            && let Some(place) = self.session(request.values("cookie")).place
+            && let Some((name, mark)) = self.recorded_move(place, || request.values("cookie"))
+        {
+            name != &**issued || *mark != self.by_backend[backend.index()]
+        } else {
+            false
+        }
     }
 
-    /// Returns the mark of the backend to which the session with the hash `place` has moved.
-    fn recorded_move<'r>(
+    /// Returns the name of the cookie that records a move of the session with the hash `place`, and
+    /// the mark of its new backend.
+    fn recorded_move<'r, I: Iterator<Item = &'r [u8]>>(
         &self,
         place: u64,
-        cookies: impl Iterator<Item = &'r [u8]>,
-    ) -> Option<&'r SessionMark> {
-        let own_name = self.move_cookie.as_ref()?.as_bytes();
-        let (_, value) = cookies
-            .flat_map(|line| line.split(|byte| *byte == b';'))
-            .map(|pair| split_at_equals(pair.trim_ascii()))
-            .find(|(name, _)| *name == own_name)?;
-        let (session, mark) = value.split_last_chunk()?;
-        let session = u32::from_str_radix(str::from_utf8(session).ok()?, 16).ok()?;
-        (session == place as u32).then_some(mark)
+        cookies: impl Fn() -> I,
+    ) -> Option<(&str, &'r SessionMark)> {
+        self.move_cookies.iter().find_map(|own_name| {
+            let (_, value) = cookies()
+                .flat_map(|line| line.split(|byte| *byte == b';'))
+                .map(|pair| split_at_equals(pair.trim_ascii()))
+                .find(|(name, _)| *name == own_name.as_bytes())?;
+            let (session, mark) = value.split_last_chunk()?;
+            let session = u32::from_str_radix(str::from_utf8(session).ok()?, 16).ok()?;
+            (session == place as u32).then_some((&**own_name, mark))
+        })
     }
 
     /// Returns the session in these values of a request's header: the first whose backend is in the
@@ -408,7 +415,7 @@ mod tests {
         SessionMarks::new(
             &field,
             &[Secret(secret.into())],
-            "app",
+            &["app".to_owned()],
             &[backend.to_owned()],
         )
     }
@@ -461,9 +468,9 @@ mod tests {
             let sent = head(&format!("Cookie: {cookies}"));
             let values = || HeadText(&sent).values("cookie");
             let place = marks.session(values()).place.unwrap();
-            let mark = marks.recorded_move(place, values());
+            let record = marks.recorded_move(place, values);
             assert_eq!(
-                mark.and_then(|mark| marks.find(mark)),
+                record.and_then(|(_, mark)| marks.find(mark)),
                 backend.map(BackendIndex)
             );
             assert_eq!(
