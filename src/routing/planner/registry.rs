@@ -421,6 +421,16 @@ impl Registry {
         });
     }
 
+    /// Gives a new group a previous name, unless a rename has given it one.
+    pub(super) fn set_previous_name(&mut self, name: &Arc<str>, previous: &Arc<str>) {
+        let (slot, _) = self.claim_group(name, &Arc::default());
+        self.groups.change(slot.0, |state| {
+            state
+                .previous_name
+                .get_or_insert_with(|| Arc::clone(previous));
+        });
+    }
+
     /// Returns the name that a group had before this process has renamed it.
     pub(super) fn previous_name(&self, name: &str) -> Option<&str> {
         let identity = (name.into(), Arc::default());

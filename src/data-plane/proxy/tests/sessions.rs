@@ -182,6 +182,26 @@ fn cookie_survives_renames_of_its_group() {
 }
 
 #[test]
+fn cookie_survives_a_rename_on_trial() {
+    let sticky = format!("sticky.cookie = 'weir'\n{SECRET}");
+    let current = load(&renamed("app", &sticky));
+    let changed = load(&renamed("shop", &sticky));
+    // The client is on trial for some of the ids.
+    for id in 1..8 {
+        let mut world = node(&sticky);
+        let mut visitors = [(); 3].map(|()| Visitor::default());
+        let backends = visitors.each_mut().map(|visitor| visitor.visit(&mut world));
+        for config in [&current.with_trial(&changed, id, 50).unwrap(), &changed] {
+            world.publish(config);
+            world.run_for(millis(1));
+            for (visitor, backend) in visitors.iter_mut().zip(backends).rev() {
+                assert_eq!(visitor.backend(&mut world), backend);
+            }
+        }
+    }
+}
+
+#[test]
 fn moved_session_stays_through_renames_of_its_group() {
     let sticky = format!("{ID_IN_COOKIE}\n{SECRET}");
     let mut world = node(&sticky);

@@ -139,6 +139,9 @@ impl CompiledGroups {
             }
         }
         follow_renames(&outdated, context);
+        if context.config.trial.is_some() {
+            follow_renames_on_trial(&outdated, context);
+        }
         for group in members {
             let position = group.at.0;
             let compiled = plan_group(group, subsets, context);
@@ -427,16 +430,39 @@ fn follow_renames(outdated: &OutdatedGroups, context: &mut PlanContext<'_>) {
     let configs: Vec<_> = removed.iter().map(|previous| &previous.config).collect();
     let mut added = outdated.added(&context.config.groups);
     added.retain(|group| !is_trial_name(&group.name));
-    let pairs = renames::find(&configs, &added, |group| {
-        let backends = group.backends.iter();
-        backends.map(|backend| &backend.address).collect()
-    });
+    let pairs = renames::find(&configs, &added, |group| backend_addresses(group));
     for (old, new) in pairs {
         let compiled = &removed[old].compiled;
         for group in compiled.subsets.iter().chain([&compiled.whole]) {
             context.registry.rename_group(group, &added[new].name);
         }
     }
+}
+
+/// Lets a group that a trial adds accept the cookies of the one that it would replace. Both exist
+/// until the trial ends, so they share nothing else.
+fn follow_renames_on_trial(outdated: &OutdatedGroups, context: &mut PlanContext<'_>) {
+    let groups = &context.config.groups;
+    let is_sticky =
+        |group: &&Arc<GroupConfig>| group.sticky.is_some() && !is_trial_name(&group.name);
+    let mut added = outdated.added(groups);
+    added.retain(is_sticky);
+    if added.is_empty() {
+        return;
+    }
+    let added_names: HashSet<_> = added.iter().map(|group| &group.name).collect();
+    let mut others: Vec<_> = groups.iter().filter(is_sticky).collect();
+    others.retain(|group| !added_names.contains(&group.name));
+    for (old, new) in renames::find(&others, &added, |group| backend_addresses(group)) {
+        context
+            .registry
+            .set_previous_name(&added[new].name, &others[old].name);
+    }
+}
+
+fn backend_addresses(group: &GroupConfig) -> Vec<&BackendAddress> {
+    let backends = group.backends.iter();
+    backends.map(|backend| &backend.address).collect()
 }
 
 fn plan_group(
