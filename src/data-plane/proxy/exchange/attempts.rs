@@ -109,7 +109,8 @@ impl ExchangeAttempts {
     /// again although it may have caused that.
     ///
     /// A closed pooled connection was usually just stale. So if the request `reconnects`, the reset
-    /// counts only when the new connection to that backend fails as well.
+    /// counts only when the new connection to that backend fails as well. That endangers no further
+    /// backend, and is permitted even if a hedge has found its connection closed too.
     pub(super) fn record_failure(&mut self, failed: FailedAttempt, reconnects: bool) -> bool {
         let Some(backend) = self.placement.attempt().map(SentAttempt::backend) else {
             return false;
@@ -127,7 +128,8 @@ impl ExchangeAttempts {
             }
         }
         let group = self.placement.group();
-        group.is_some_and(|group| !self.placement.attempts().has_too_many_resets(group))
+        reconnects
+            || group.is_some_and(|group| !self.placement.attempts().has_too_many_resets(group))
     }
 
     /// Commits to the selected attempt, because its response has begun; returns the connection of

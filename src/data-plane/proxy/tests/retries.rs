@@ -358,6 +358,24 @@ fn stale_pooled_connection_does_not_use_up_the_retry_after_a_reset() {
 }
 
 #[test]
+fn hedged_request_survives_two_stale_connections_without_retries_after_a_reset() {
+    let keys = "policy = 'round_robin'\nhedge = '5ms'\nretry.after_reset_max = 0";
+    let mut world = World::site(2, "", keys);
+    for number in 1..=2 {
+        let is_stale = std::cell::Cell::new(true);
+        world.backend(number, move |request, _| {
+            if request.target() == "/" && is_stale.take() {
+                vec![Act::Wait(20_000), Act::Reset]
+            } else {
+                vec![reply("")]
+            }
+        });
+    }
+    two(&mut world, &request("GET", "/warm"));
+    assert_eq!(world.get("/").0, 200);
+}
+
+#[test]
 fn all_requests_from_one_crash_go_to_the_same_backend() {
     let mut world = World::site(4, "", "policy = 'random'");
     world.backend(1, |_, _| vec![Act::Wait(100_000), Act::Reset]);
