@@ -228,6 +228,22 @@ async fn node_gives_requests_away_if_the_other_zone_reports_fewer() {
 }
 
 #[tokio::test]
+async fn zone_of_a_silent_node_gets_requests_only_after_the_time_of_health_checks() {
+    let (last, table) = node_in_zone("a", 10_000);
+    let (lost, _) = node_in_zone("b", 10_000);
+    last.join_cluster();
+    lost.join_cluster();
+    lost.measure();
+    last.record(&peer(0), lost.measurements(1).into_iter());
+    let heard = last.now();
+    for (seconds, own_percent) in [(10, 98.0), (15, 54.0)] {
+        let now = heard + Duration::from_secs(seconds);
+        last.state().zones.measure(last.zone(), now);
+        assert_eq!(zone_percents(&table)[0], own_percent);
+    }
+}
+
+#[tokio::test]
 async fn only_node_uses_all_zones_if_it_is_part_of_a_cluster() {
     let (last, table) = node_in_zone("a", 10_000);
     last.measure();

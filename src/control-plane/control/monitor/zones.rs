@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use weir_balance::backends::policy::{GroupRequestCount, ZoneId};
 use weir_balance::table::{Group, Table};
@@ -9,10 +10,13 @@ use weir_cluster::{Moment, ZoneReport, hash_strings};
 
 use super::MEASURE_EVERY;
 use super::exchange::SendingOrder;
-use super::history::BELIEVED_FOR;
 
 /// Maximum number of groups that are reported in a second. If there are more, they take turns.
 const REPORTS_MAX: usize = 64;
+
+/// The time for which a report counts. A node may fall silent because its whole zone has failed, so
+/// default health checks must find that out before its backends look idle.
+const BELIEVED_FOR: Duration = Duration::from_secs(12);
 
 #[derive(Default)]
 pub(super) struct ZoneTraffic {
