@@ -16,7 +16,7 @@ use weir_config::original_name;
 use weir_http::RequestHead;
 use weir_runtime::driver::Driver;
 
-use super::response::sessions::sticky_cookie;
+use super::response::sessions::sticky_cookies;
 use super::route::incoming_request::{HeadView, IncomingRequest, RequestSource};
 use crate::context::WorkerContext;
 use crate::exchange::{Exchange, RequestFacts};
@@ -156,10 +156,10 @@ pub(super) fn edit_addresses(exchange: &Exchange, head: Vec<u8>) -> Result<Vec<u
         port: backend.address.socket_addr().map(|address| address.port()),
     });
     let levels: Vec<_> = levels.collect();
-    let own_cookie = sticky_cookie(exchange);
+    let own_cookies = sticky_cookies(exchange).unwrap_or_default();
     with_variables(exchange, |variables| {
         AddressChanges::new(&levels, variables, backend.unwrap_or_default())
-            .apply(&head, own_cookie.as_deref())
+            .apply(&head, &own_cookies)
     })
 }
 

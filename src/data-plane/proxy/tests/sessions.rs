@@ -29,10 +29,18 @@ impl Visitor {
         head.extend(self.id.iter().map(|id| format!("X-Id: {id}\r\n")));
         let client = world.connect();
         let response = world.ask(&client, &format!("{head}\r\n")).unwrap();
-        if let Some(field) = response.field("set-cookie") {
+        for (_, field) in response
+            .fields
+            .iter()
+            .filter(|(name, _)| name == "set-cookie")
+        {
             let cookie = field.split(';').next().unwrap();
             let (name, _) = cookie.split_once('=').unwrap();
-            self.cookies.insert(name.to_owned(), cookie.to_owned());
+            if field.ends_with("Max-Age=0") {
+                self.cookies.remove(name);
+            } else {
+                self.cookies.insert(name.to_owned(), cookie.to_owned());
+            }
         }
         if let Some(id) = response.field("x-id") {
             self.id = Some(id.to_owned());
@@ -71,6 +79,15 @@ fn node(sticky: &str) -> World {
 
 /// Publishes a group with these keys, and with the backends that have a `state`.
 fn configure(world: &mut World, keys: &str, state: impl Fn(u8) -> Option<&'static str>) {
+    configure_as(world, "app", keys, state);
+}
+
+fn configure_as(
+    world: &mut World,
+    name: &str,
+    keys: &str,
+    state: impl Fn(u8) -> Option<&'static str>,
+) {
     let backends: String = (1..=4)
         .filter_map(|number| {
             let state = state(number)?;
@@ -80,7 +97,8 @@ fn configure(world: &mut World, keys: &str, state: impl Fn(u8) -> Option<&'stati
         })
         .collect();
     let group = format!("policy = 'round_robin'\n{keys}\nbackend = [{backends}]");
-    world.publish(&load(&site(0, "", &group)));
+    let text = site(0, "", &group).replace("\"app\"", &format!("'{name}'"));
+    world.publish(&load(&text));
     world.run_for(millis(1));
 }
 
@@ -215,6 +233,26 @@ fn moved_session_stays_through_renames_of_its_group() {
         world.publish(&load(&renamed(name, &sticky)));
         world.run_for(millis(1));
         assert_eq!(visitor.backend(&mut world), second);
+    }
+}
+
+#[test]
+fn session_that_has_moved_since_a_rename_stays_when_that_is_undone() {
+    for method in ["sticky.cookie = 'weir'", ID_IN_COOKIE] {
+        let sticky = format!("{method}\n{SECRET}");
+        let mut world = node(&sticky);
+        let mut visitor = Visitor::default();
+        let mut backend = visitor.backend(&mut world);
+        for name in ["app", "shop"] {
+            configure_as(&mut world, name, &sticky, |number| {
+                Some(if number == backend { "maint" } else { "ready" })
+            });
+            let moved_to = visitor.backend(&mut world);
+            assert_ne!(moved_to, backend);
+            backend = moved_to;
+        }
+        configure(&mut world, &sticky, |_| Some("ready"));
+        assert_eq!(visitor.backend(&mut world), backend, "{method}");
     }
 }
 

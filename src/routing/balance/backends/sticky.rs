@@ -15,7 +15,8 @@
 //!
 //! After a rename, a group also accepts the cookies of its previous name and of its `hash_name`. It
 //! issues them under its current name, which is all that release 0.10 accepts. It does not
-//! overwrite the previous cookie, because another group may still have that name.
+//! overwrite the previous cookie, because another group may still have that name. Only a move
+//! deletes it, or the session would move again if the rename were undone.
 //!
 //! By source address: a rendezvous placement over the group, so there is no state and every node
 //! makes the same choice; adding or removing a backend moves only the clients that it gains or
@@ -187,6 +188,20 @@ impl Sticky {
         sent.is_none_or(|sent| !issued.starts_with(sent))
     }
 
+    /// Returns the value of `Set-Cookie` that deletes a cookie from before a rename, if the request
+    /// has one for another backend than this.
+    #[must_use]
+    pub fn delete_cookie(&self, backend: BackendIndex, request: HeadText<'_>) -> Option<Vec<u8>> {
+        let mut field = match self {
+            Sticky::Cookie(cookie) => cookie.superseded(backend, request)?,
+            Sticky::Session(marks) => marks.superseded(backend, request)?,
+            Sticky::Source(_) => return None,
+        };
+        // The last of these attributes counts (RFC 6265 section 5.3).
+        field.extend_from_slice(b"; Max-Age=0");
+        Some(field)
+    }
+
     /// Returns the value of `Set-Cookie` that makes a client stay with `backend`. `sent` are the
     /// `Cookie` headers of its request.
     #[must_use]
@@ -214,6 +229,19 @@ impl CookieTable {
     fn preferred<R: RequestView>(&self, request: &R) -> Option<BackendIndex> {
         let mut labels = [&self.label].into_iter().chain(&self.previous_labels);
         self.find(labels.find_map(|label| label.value(request.sent_cookies()))?)
+    }
+
+    /// Returns a `Set-Cookie` value for the first cookie with a previous label and another backend.
+    fn superseded(&self, backend: BackendIndex, request: HeadText<'_>) -> Option<Vec<u8>> {
+        let name = self.previous_labels.iter().find_map(|label| {
+            let sent = label.read(request.values("cookie"));
+            let (name, value) = match sent.suffixed {
+                Some(value) => (label.long_name.as_bytes(), value),
+                None => (label.name(), sent.plain?),
+            };
+            (self.find(value)? != backend).then_some(name)
+        })?;
+        Some([name, self.fields.get(backend.index())?].concat())
     }
 
     /// Returns the backend of a cookie's value. The first part of the value names the backend and

@@ -132,17 +132,19 @@ impl<'c> AddressChanges<'c> {
             .any(|name| HeadText(head).value(name).is_some())
     }
 
-    /// Returns the head of a response with the addresses that the client can use. `own_cookie` is
-    /// the sticky cookie that weir has set, whose path and domain are already those of the client.
+    /// Returns the head of a response with the addresses that the client can use. `own_cookies` are
+    /// the sticky cookies that weir has set, whose path and domain are already those of the client.
     ///
     /// # Errors
     /// If a rule cannot be carried out.
-    pub fn apply(&self, head: &[u8], own_cookie: Option<&[u8]>) -> Result<Vec<u8>, RuleError> {
+    pub fn apply(&self, head: &[u8], own_cookies: &[Vec<u8>]) -> Result<Vec<u8>, RuleError> {
         let edited = HeadText(head).edit(|name, value| {
             let changed = match name {
                 b"location" | b"content-location" => self.change(AddressKind::Location, value),
                 b"refresh" => self.change_refresh(value),
-                b"set-cookie" if own_cookie != Some(value) => Some(self.change_cookie(value)),
+                b"set-cookie" if own_cookies.iter().all(|own| own != value) => {
+                    Some(self.change_cookie(value))
+                }
                 _ => None,
             };
             match changed {

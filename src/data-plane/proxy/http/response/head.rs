@@ -14,7 +14,7 @@ use weir_http::{
 };
 use weir_runtime::driver::Driver;
 
-use super::sessions::{count_move, mark_session, sticky_cookie};
+use super::sessions::{count_move, mark_session, sticky_cookies};
 use crate::context::WorkerContext;
 use crate::exchange::grpc::status_in_head;
 use crate::exchange::{BodyFilter, ClientBytes, Exchange};
@@ -227,12 +227,12 @@ pub(crate) struct DecisionHeaders<'a> {
     epoch: [u8; TEXT_BYTES_MAX],
     /// Epoch and backend, if they are shown.
     shown: Option<(Epoch, Option<&'a str>)>,
-    cookie: Option<Vec<u8>>,
+    cookies: Option<Vec<Vec<u8>>>,
     alt_svc: Option<&'a str>,
 }
 
 /// Maximum number of headers in [`DecisionHeaders`].
-const FIELDS: usize = 4;
+const FIELDS: usize = 5;
 
 /// The space in which [`DecisionHeaders::fields`] builds the headers.
 pub(crate) type HeaderSpace<'a> = [OwnField<'a>; FIELDS];
@@ -254,15 +254,15 @@ impl<'a> DecisionHeaders<'a> {
                 backend.map(|backend| &*backend.id),
             )
         });
-        let cookie = is_final.then(|| sticky_cookie(exchange)).flatten();
+        let cookies = is_final.then(|| sticky_cookies(exchange)).flatten();
         let alt_svc = listener.and_then(|listener| listener.alt_svc.as_deref());
-        if !is_wanted && cookie.is_none() && alt_svc.is_none() {
+        if !is_wanted && cookies.is_none() && alt_svc.is_none() {
             return None;
         }
         Some(DecisionHeaders {
             epoch: [0; TEXT_BYTES_MAX],
             shown,
-            cookie,
+            cookies,
             alt_svc,
         })
     }
@@ -278,7 +278,7 @@ impl<'a> DecisionHeaders<'a> {
             room[count] = field;
             count += 1;
         };
-        if let Some(value) = &self.cookie {
+        for value in self.cookies.iter().flatten() {
             put(OwnField {
                 replaces: false,
                 ..own(SET_COOKIE, value)

@@ -15,9 +15,10 @@ enum SessionChange {
     Moves(SessionMove),
 }
 
-/// Returns the cookie to set, if the client gets a new backend or has an outdated cookie.
+/// Returns the values of `Set-Cookie`, at most two, if the client gets a new backend or has an
+/// outdated cookie.
 #[inline]
-pub(crate) fn sticky_cookie(exchange: &Exchange) -> Option<Vec<u8>> {
+pub(crate) fn sticky_cookies(exchange: &Exchange) -> Option<Vec<Vec<u8>>> {
     let placement = exchange.placement();
     let sticky = placement.group()?.sticky.as_ref()?;
     let backend = placement.attempt()?.backend();
@@ -29,7 +30,9 @@ pub(crate) fn sticky_cookie(exchange: &Exchange) -> Option<Vec<u8>> {
     if !is_due {
         return None;
     }
-    sticky.set_cookie(backend, request(exchange).values("cookie"))
+    let mut cookies = vec![sticky.set_cookie(backend, request(exchange).values("cookie"))?];
+    cookies.extend(sticky.delete_cookie(backend, request(exchange)));
+    Some(cookies)
 }
 
 /// Adds the mark of the backend to the session id in a head, if the application names sessions.

@@ -217,7 +217,7 @@ impl SessionMarks {
         let session = self.session(request.sent_cookies());
         let moved_to = session
             .place
-            .and_then(|place| self.recorded_move(place, || request.sent_cookies()))
+            .and_then(|place| recorded_move(&self.move_cookies, place, || request.sent_cookies()))
             .and_then(|(_, mark)| self.find(mark));
         Affinity {
             preferred: moved_to.or(session.preferred),
@@ -237,8 +237,26 @@ impl SessionMarks {
         cookies: impl Iterator<Item = &'r [u8]>,
     ) -> Option<Vec<u8>> {
         let name = self.move_cookies.first()?;
-        let session = self.session(cookies).place? as u32;
-        let mut field = format!("{name}={session:08x}").into_bytes();
+        self.move_field(name, self.session(cookies).place?, backend)
+    }
+
+    /// Returns a `Set-Cookie` value for a record from before a rename that has another backend.
+    pub(super) fn superseded(
+        &self,
+        backend: BackendIndex,
+        request: HeadText<'_>,
+    ) -> Option<Vec<u8>> {
+        let previous_names = self.move_cookies.get(1..)?;
+        let place = self.session(request.values("cookie")).place?;
+        let (name, mark) = recorded_move(previous_names, place, || request.values("cookie"))?;
+        if self.find(mark) == Some(backend) {
+            return None;
+        }
+        self.move_field(name, place, backend)
+    }
+
+    fn move_field(&self, name: &str, place: u64, backend: BackendIndex) -> Option<Vec<u8>> {
+        let mut field = format!("{name}={:08x}", place as u32).into_bytes();
         field.extend_from_slice(self.by_backend.get(backend.index())?);
         field.extend_from_slice(b"; Path=/; HttpOnly");
         Some(field)
@@ -249,30 +267,13 @@ impl SessionMarks {
     pub(super) fn has_outdated_move(&self, backend: BackendIndex, request: HeadText<'_>) -> bool {
         if let Some(issued) = self.move_cookies.first()
             && let Some(place) = self.session(request.values("cookie")).place
-            && let Some((name, mark)) = self.recorded_move(place, || request.values("cookie"))
+            && let Some((name, mark)) =
+                recorded_move(&self.move_cookies, place, || request.values("cookie"))
         {
             name != &**issued || *mark != self.by_backend[backend.index()]
         } else {
             false
         }
-    }
-
-    /// Returns the name of the cookie that records a move of the session with the hash `place`, and
-    /// the mark of its new backend.
-    fn recorded_move<'r, I: Iterator<Item = &'r [u8]>>(
-        &self,
-        place: u64,
-        cookies: impl Fn() -> I,
-    ) -> Option<(&str, &'r SessionMark)> {
-        self.move_cookies.iter().find_map(|own_name| {
-            let (_, value) = cookies()
-                .flat_map(|line| line.split(|byte| *byte == b';'))
-                .map(|pair| split_at_equals(pair.trim_ascii()))
-                .find(|(name, _)| *name == own_name.as_bytes())?;
-            let (session, mark) = value.split_last_chunk()?;
-            let session = u32::from_str_radix(str::from_utf8(session).ok()?, 16).ok()?;
-            (session == place as u32).then_some((&**own_name, mark))
-        })
     }
 
     /// Returns the session in these values of a request's header: the first whose backend is in the
@@ -368,6 +369,24 @@ impl IdCarrier {
         let id = value.strip_prefix(b"\"").unwrap_or(value);
         (!matches!(id, [] | [b'"' | b';', ..])).then_some(part.len() - id.len())
     }
+}
+
+/// Returns the first of the cookies `names` that records a move of the session with the hash
+/// `place`, and the mark of its new backend.
+fn recorded_move<'n, 'r, I: Iterator<Item = &'r [u8]>>(
+    names: &'n [Box<str>],
+    place: u64,
+    cookies: impl Fn() -> I,
+) -> Option<(&'n str, &'r SessionMark)> {
+    names.iter().find_map(|own_name| {
+        let (_, value) = cookies()
+            .flat_map(|line| line.split(|byte| *byte == b';'))
+            .map(|pair| split_at_equals(pair.trim_ascii()))
+            .find(|(name, _)| *name == own_name.as_bytes())?;
+        let (session, mark) = value.split_last_chunk()?;
+        let session = u32::from_str_radix(str::from_utf8(session).ok()?, 16).ok()?;
+        (session == place as u32).then_some((&**own_name, mark))
+    })
 }
 
 /// Returns cookies without the space around them and the semicolon after them.
@@ -468,7 +487,7 @@ mod tests {
             let sent = head(&format!("Cookie: {cookies}"));
             let values = || HeadText(&sent).values("cookie");
             let place = marks.session(values()).place.unwrap();
-            let record = marks.recorded_move(place, values);
+            let record = recorded_move(&marks.move_cookies, place, values);
             assert_eq!(
                 record.and_then(|(_, mark)| marks.find(mark)),
                 backend.map(BackendIndex)
