@@ -891,6 +891,9 @@ impl Placement {
             keys.fall_back();
             self.rare.get_or_insert_default().keys = Some(keys);
         }
+        if rare.has_long_head {
+            self.set_long_head();
+        }
         self.set_needs(previous.needs);
         self.set_text(previous.text);
         self.replace_attempts(Attempts::default());
