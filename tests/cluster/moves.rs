@@ -413,6 +413,11 @@ fn cluster_without_etcd_holds_no_key() {
             .unwrap_err()
             .contains("etcd")
     );
+    assert!(
+        node.ctl()
+            .rejected("shard convert t --keys -")
+            .contains("etcd")
+    );
 }
 
 #[test]

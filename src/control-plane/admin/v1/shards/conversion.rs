@@ -44,7 +44,8 @@ pub(crate) async fn convert(
     let ExistingKeys { keys } = serde_json::from_value(body.into())
         .map_err(|error| bad_request(&format!("body: {error}")))?;
     let mut conditions = params.conditions(std::slice::from_ref(&path));
-    if sources.node.cluster.is_some() && sources.node.store.following.is_some() {
+    let before = sources.node.handle.snapshot();
+    if sources.node.cluster.is_some() || sources.node.store.following.is_some() {
         // A node that is cut off would go on hashing the keys that the map gives to new groups.
         let first = ChangeConditions {
             epochs: conditions.epochs.take(),
@@ -58,7 +59,7 @@ pub(crate) async fn convert(
     else {
         return Err(rejected(&ChangeError::Absent(path), &[]));
     };
-    if table.epoch != snapshot.epoch {
+    if table.epoch != snapshot.epoch || before.document.value(&path) != Some(value) {
         let why = "the configuration is being changed; try again";
         return Err(problem(StatusCode::CONFLICT, why));
     }

@@ -150,9 +150,8 @@ pub(in crate::v1) async fn change(
         let why = "holds need a transaction of their own, because they can fail after the commit";
         return Err(problem(StatusCode::CONFLICT, why));
     }
-    if node.cluster.is_some() != node.store.following.is_some() {
-        let why = "several nodes can hold a key only with both [cluster] and a [store] in etcd";
-        return Err(problem(StatusCode::CONFLICT, why));
+    if let Some(rejection) = reject_unknown_nodes(sources) {
+        return Err(rejection);
     }
     for hold in &holds {
         if let Some(rule) = find_rule(&sources.table(), &hold.path)
@@ -209,6 +208,9 @@ pub(super) async fn require_all_nodes(
     path: &ObjectPath,
     conditions: ChangeConditions,
 ) -> Result<(), Response> {
+    if let Some(rejection) = reject_unknown_nodes(sources) {
+        return Err(rejection);
+    }
     let op = hold(path.clone(), "?".to_owned(), Section::new()).map_err(invalid_body)?;
     let holds = Vec::from_iter(NewHold::from_operation(&op));
     let ids: Vec<u64> = holds.iter().map(|hold| hold.id).collect();
@@ -225,6 +227,13 @@ pub(super) async fn require_all_nodes(
         problem(StatusCode::CONFLICT, &detail)
     })?;
     withdrawn.map_err(|why| rejected(&why, &[]))
+}
+
+/// Returns an error response if there may be nodes that a hold cannot wait for.
+fn reject_unknown_nodes(sources: &ApiContext) -> Option<Response> {
+    let why = "several nodes can hold a key only with both [cluster] and a [store] in etcd";
+    (sources.node.cluster.is_some() != sources.node.store.following.is_some())
+        .then(|| problem(StatusCode::CONFLICT, why))
 }
 
 /// Removes holds that have failed. A store that is slow gets several attempts.
