@@ -36,6 +36,9 @@ pub struct TrialConfig {
     pub sites: Vec<Arc<str>>,
     /// The original names of the groups of which these sites use both versions.
     pub groups: Vec<Arc<str>>,
+    /// The groups that the change adds, and those that it removes. All exist during the trial.
+    pub added_groups: Vec<GroupRef>,
+    pub removed_groups: Vec<GroupRef>,
     /// [`Config::needs_raised_maxima`] for the changed configuration.
     pub(crate) needs_raised_maxima: bool,
 }
@@ -66,6 +69,8 @@ struct JoinedConfig<'c> {
     positions: BTreeMap<GroupRef, GroupRef>,
     /// The groups that have two versions: the current one, and the one on trial.
     changed_groups: Vec<[GroupRef; 2]>,
+    added_groups: Vec<GroupRef>,
+    removed_groups: Vec<GroupRef>,
     /// The sites that have two versions.
     changed_sites: Vec<[Arc<SiteConfig>; 2]>,
     problems: Vec<Problem>,
@@ -88,6 +93,8 @@ impl Config {
             joined: self.clone(),
             positions: BTreeMap::new(),
             changed_groups: Vec::new(),
+            added_groups: Vec::new(),
+            removed_groups: Vec::new(),
             changed_sites: Vec::new(),
             problems: Vec::new(),
         };
@@ -102,6 +109,8 @@ impl Config {
             percent,
             sites: sites.map(|[site, _]| Arc::clone(&site.name)).collect(),
             groups: joining.compared_groups(),
+            added_groups: joining.added_groups,
+            removed_groups: joining.removed_groups,
             needs_raised_maxima: changed.needs_raised_maxima(),
         };
         Ok(Config {
@@ -122,7 +131,7 @@ impl JoinedConfig<'_> {
     fn add_groups(&mut self, changed: &Config) {
         let current = self.current;
         let differences = changed.groups.differences(&current.groups);
-        let known: HashMap<&str, usize> = differences
+        let mut known: HashMap<&str, usize> = differences
             .clone()
             .filter_map(|at| Some((&*current.groups.get(at)?.name, at)))
             .collect();
@@ -130,7 +139,7 @@ impl JoinedConfig<'_> {
             let Some(group) = changed.groups.get(position) else {
                 continue;
             };
-            let joined = match known.get(&*group.name).copied() {
+            let joined = match known.remove(&*group.name) {
                 Some(at) if current.groups[at] == *group => GroupRef(at),
                 Some(at) => {
                     self.check_group(GroupRef(at));
@@ -141,12 +150,18 @@ impl JoinedConfig<'_> {
                     self.changed_groups.push([GroupRef(at), added]);
                     added
                 }
-                None => self.add_group(Arc::clone(group)),
+                None => {
+                    let added = self.add_group(Arc::clone(group));
+                    self.added_groups.push(added);
+                    added
+                }
             };
             if joined.0 != position {
                 self.positions.insert(GroupRef(position), joined);
             }
         }
+        self.removed_groups = known.into_values().map(GroupRef).collect();
+        self.removed_groups.sort_unstable();
     }
 
     fn add_group(&mut self, group: Arc<GroupConfig>) -> GroupRef {

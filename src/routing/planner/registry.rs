@@ -128,13 +128,22 @@ pub(super) struct GroupState {
     pub(super) gate: Arc<LimitCounter>,
     pub(super) overflows: Arc<Overflows>,
     pub(super) auto_limit: Arc<AutoLimit>,
-    /// The name before its last rename, which the sticky cookies of its clients still have.
-    previous_name: Option<Arc<str>>,
+    /// The names before its last renames, newest first, which sticky cookies may still have.
+    previous_names: Vec<Arc<str>>,
     /// Created when the group first has the policy `prefix`.
     prefixes: Arc<OnceLock<Arc<PrefixState>>>,
 }
 
+/// Maximum number of previous names of a group. Each costs a signature for each backend.
+const PREVIOUS_NAMES_MAX: usize = 3;
+
 impl GroupState {
+    fn add_previous_name(&mut self, name: &Arc<str>) {
+        self.previous_names.retain(|known| known != name);
+        self.previous_names.insert(0, Arc::clone(name));
+        self.previous_names.truncate(PREVIOUS_NAMES_MAX);
+    }
+
     pub(super) fn prefixes(&self, workers: usize) -> Arc<PrefixState> {
         Arc::clone(
             self.prefixes
@@ -416,25 +425,22 @@ impl Registry {
         let from = (Arc::clone(&group.name), Arc::clone(&group.required));
         let to = (Arc::clone(name), Arc::clone(&group.required));
         self.groups.rename(&from, to);
-        self.groups.change(group.slot.0, |state| {
-            state.previous_name = Some(from.0);
-        });
+        self.groups
+            .change(group.slot.0, |state| state.add_previous_name(&group.name));
     }
 
-    /// Gives a new group a previous name, unless a rename has given it one.
-    pub(super) fn set_previous_name(&mut self, name: &Arc<str>, previous: &Arc<str>) {
+    /// Lets a group accept the sticky cookies of another name.
+    pub(super) fn add_previous_name(&mut self, name: &Arc<str>, previous: &Arc<str>) {
         let (slot, _) = self.claim_group(name, &Arc::default());
-        self.groups.change(slot.0, |state| {
-            state
-                .previous_name
-                .get_or_insert_with(|| Arc::clone(previous));
-        });
+        self.groups
+            .change(slot.0, |state| state.add_previous_name(previous));
     }
 
-    /// Returns the name that a group had before this process has renamed it.
-    pub(super) fn previous_name(&self, name: &str) -> Option<&str> {
+    /// Returns the names that a group has had in this process, newest first.
+    pub(super) fn previous_names(&self, name: &str) -> &[Arc<str>] {
         let identity = (name.into(), Arc::default());
-        self.groups.find(&identity)?.previous_name.as_deref()
+        let state = self.groups.find(&identity);
+        state.map_or(&[], |state| &state.previous_names)
     }
 
     /// Retires the counters of a route, unless the next table claims them again.
@@ -553,7 +559,7 @@ impl Registry {
                 waiting,
                 standing: GroupStanding::new(workers),
                 overflows: Arc::default(),
-                previous_name: None,
+                previous_names: Vec::new(),
                 prefixes: Arc::default(),
             }
         });

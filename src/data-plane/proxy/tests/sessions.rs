@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weir_config::Config;
+
 use crate::tests::rule::Rule;
 use crate::tests::site::{millis, send, site, text};
 use crate::tests::world::{World, load};
@@ -99,6 +101,16 @@ fn configure_as(
     let group = format!("policy = 'round_robin'\n{keys}\nbackend = [{backends}]");
     let text = site(0, "", &group).replace("\"app\"", &format!("'{name}'"));
     world.publish(&load(&text));
+    world.run_for(millis(1));
+}
+
+/// Publishes a configuration, and lets its trial begin.
+fn publish(world: &mut World, config: &Config) {
+    world.publish(config);
+    let (_, table) = world.tables.last().unwrap();
+    if let Some(trial) = &table.trial {
+        trial.open();
+    }
     world.run_for(millis(1));
 }
 
@@ -210,11 +222,27 @@ fn cookie_survives_a_rename_on_trial() {
         let mut visitors = [(); 3].map(|()| Visitor::default());
         let backends = visitors.each_mut().map(|visitor| visitor.visit(&mut world));
         for config in [&current.with_trial(&changed, id, 50).unwrap(), &changed] {
-            world.publish(config);
-            world.run_for(millis(1));
+            publish(&mut world, config);
             for (visitor, backend) in visitors.iter_mut().zip(backends).rev() {
                 assert_eq!(visitor.backend(&mut world), backend);
             }
+        }
+    }
+}
+
+#[test]
+fn session_that_begins_during_a_rename_on_trial_survives_the_revert() {
+    let sticky = format!("sticky.cookie = 'weir'\n{SECRET}");
+    let current = load(&renamed("app", &sticky));
+    let changed = load(&renamed("shop", &sticky));
+    for id in 1..8 {
+        let mut world = node(&sticky);
+        publish(&mut world, &current.with_trial(&changed, id, 50).unwrap());
+        let mut visitors = [(); 3].map(|()| Visitor::default());
+        let backends = visitors.each_mut().map(|visitor| visitor.visit(&mut world));
+        publish(&mut world, &current);
+        for (visitor, backend) in visitors.iter_mut().zip(backends).rev() {
+            assert_eq!(visitor.backend(&mut world), backend);
         }
     }
 }

@@ -337,7 +337,9 @@ fn share_unchanged(table: &mut Arc<Table>, before: &Table) {
             let each = backends.map(|it| (it.slot, it.tls.clone(), it.shared_by.len()));
             each.collect()
         };
-        if (group.slot, &group.config) == (previous.slot, &previous.config)
+        // Sticky cookies also depend on previous names, which the configuration does not show.
+        if group.sticky.is_none()
+            && (group.slot, &group.config) == (previous.slot, &previous.config)
             && backends(group) == backends(previous)
         {
             *group = Arc::clone(previous);

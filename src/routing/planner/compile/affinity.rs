@@ -21,10 +21,11 @@ pub(super) fn sticky(
     let sticky = group.sticky.as_ref()?;
     // A session stays with its backend when a trial begins and ends.
     let name = original_name(&group.name);
-    let mut previous_names = Vec::from_iter(registry.previous_name(name));
-    previous_names.push(&group.hash_name);
+    let mut previous_names = Vec::from_iter(registry.previous_names(name).iter().map(Arc::as_ref));
+    if !previous_names.contains(&&*group.hash_name) {
+        previous_names.push(&group.hash_name);
+    }
     previous_names.retain(|previous| *previous != name);
-    previous_names.dedup();
     if let Some(field) = &sticky.session {
         let scopes: Vec<_> = [name]
             .iter()

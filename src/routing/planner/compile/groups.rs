@@ -121,6 +121,12 @@ impl CompiledGroups {
         context: &mut PlanContext<'_>,
     ) {
         self.outdate(&mut outdated, has_moved, subsets, context);
+        let on_trial = renames_on_trial(&outdated, context.config);
+        if !on_trial.is_empty() {
+            self.list.outdate(&mut outdated, |_, group, _| {
+                on_trial.iter().any(|[old, _]| group.name == **old)
+            });
+        }
         self.has_other_replacements = false;
         if outdated.is_empty() && outdated.rearranged.is_empty() && !has_moved.subsets {
             return;
@@ -139,8 +145,9 @@ impl CompiledGroups {
             }
         }
         follow_renames(&outdated, context);
-        if context.config.trial.is_some() {
-            follow_renames_on_trial(&outdated, context);
+        for [old, new] in on_trial {
+            context.registry.add_previous_name(new, old);
+            context.registry.add_previous_name(old, new);
         }
         for group in members {
             let position = group.at.0;
@@ -439,25 +446,24 @@ fn follow_renames(outdated: &OutdatedGroups, context: &mut PlanContext<'_>) {
     }
 }
 
-/// Lets a group that a trial adds accept the cookies of the one that it would replace. Both exist
-/// until the trial ends, so they share nothing else.
-fn follow_renames_on_trial(outdated: &OutdatedGroups, context: &mut PlanContext<'_>) {
-    let groups = &context.config.groups;
-    let is_sticky =
-        |group: &&Arc<GroupConfig>| group.sticky.is_some() && !is_trial_name(&group.name);
-    let mut added = outdated.added(groups);
-    added.retain(is_sticky);
-    if added.is_empty() {
-        return;
-    }
-    let added_names: HashSet<_> = added.iter().map(|group| &group.name).collect();
-    let mut others: Vec<_> = groups.iter().filter(is_sticky).collect();
-    others.retain(|group| !added_names.contains(&group.name));
-    for (old, new) in renames::find(&others, &added, |group| backend_addresses(group)) {
-        context
-            .registry
-            .set_previous_name(&added[new].name, &others[old].name);
-    }
+/// Returns the current and the new name of each sticky group that a trial begins to rename. Both
+/// groups exist until it ends, and either may remain, so each accepts the cookies of the other.
+fn renames_on_trial<'c>(outdated: &OutdatedGroups, config: &'c Config) -> Vec<[&'c Arc<str>; 2]> {
+    let Some(trial) = config.trial.as_ref() else {
+        return Vec::new();
+    };
+    let sticky = |positions: &[GroupRef]| -> Vec<&'c GroupConfig> {
+        let groups = positions.iter().map(|at| &*config.groups[at.0]);
+        groups.filter(|group| group.sticky.is_some()).collect()
+    };
+    let removed = sticky(&trial.removed_groups);
+    let added = sticky(&trial.added_groups);
+    let compiled_first = outdated.added(&config.groups);
+    renames::find(&removed, &added, |group| backend_addresses(group))
+        .into_iter()
+        .map(|(old, new)| [&removed[old].name, &added[new].name])
+        .filter(|[_, new]| compiled_first.iter().any(|group| group.name == **new))
+        .collect()
 }
 
 fn backend_addresses(group: &GroupConfig) -> Vec<&BackendAddress> {

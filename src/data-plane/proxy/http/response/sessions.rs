@@ -22,7 +22,8 @@ pub(crate) fn sticky_cookies(exchange: &Exchange) -> Option<Vec<Vec<u8>>> {
     let placement = exchange.placement();
     let sticky = placement.group()?.sticky.as_ref()?;
     let backend = placement.attempt()?.backend();
-    let is_due = if placement.affinity().preferred == Some(backend) {
+    let stays = placement.affinity().preferred == Some(backend);
+    let is_due = if stays {
         sticky.is_outdated(backend, request(exchange))
     } else {
         session_change(placement).is_some()
@@ -31,7 +32,9 @@ pub(crate) fn sticky_cookies(exchange: &Exchange) -> Option<Vec<Vec<u8>>> {
         return None;
     }
     let mut cookies = vec![sticky.set_cookie(backend, request(exchange).values("cookie"))?];
-    cookies.extend(sticky.delete_cookie(backend, request(exchange)));
+    if !stays {
+        cookies.extend(sticky.delete_cookie(backend, request(exchange)));
+    }
     Some(cookies)
 }
 
