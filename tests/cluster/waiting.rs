@@ -144,6 +144,14 @@ fn of_a_listener(listener: &Port) -> Vec<Operation> {
         ("PATCH /v1/shards/{shard}", Some(json!({"stateful": true}))),
         ("PUT /v1/shards/{shard}/holds/{key}", Some(json!({}))),
         ("DELETE /v1/shards/{shard}/holds/{key}", None),
+        (
+            "PATCH /v1/shards/{shard}",
+            Some(json!({"map": null, "hash": {"groups": [{"group": "app"}]}})),
+        ),
+        (
+            "POST /v1/shards/{shard}/convert",
+            Some(json!({"keys": ["x"]})),
+        ),
         ("DELETE /v1/sites/{site}/routes/{route}", None),
         (
             "PATCH /v1/sites/{site}",
