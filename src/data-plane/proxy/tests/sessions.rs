@@ -267,20 +267,66 @@ fn moved_session_stays_through_renames_of_its_group() {
 #[test]
 fn session_that_has_moved_since_a_rename_stays_when_that_is_undone() {
     for method in ["sticky.cookie = 'weir'", ID_IN_COOKIE] {
-        let sticky = format!("{method}\n{SECRET}");
-        let mut world = node(&sticky);
-        let mut visitor = Visitor::default();
-        let mut backend = visitor.backend(&mut world);
-        for name in ["app", "shop"] {
-            configure_as(&mut world, name, &sticky, |number| {
-                Some(if number == backend { "maint" } else { "ready" })
-            });
-            let moved_to = visitor.backend(&mut world);
-            assert_ne!(moved_to, backend);
-            backend = moved_to;
+        for absence in [Some("maint"), None] {
+            let sticky = format!("{method}\n{SECRET}");
+            let mut world = node(&sticky);
+            let mut visitor = Visitor::default();
+            let mut backend = visitor.backend(&mut world);
+            for name in ["app", "shop"] {
+                configure_as(&mut world, name, &sticky, |number| {
+                    if number == backend {
+                        absence
+                    } else {
+                        Some("ready")
+                    }
+                });
+                let moved_to = visitor.backend(&mut world);
+                assert_ne!(moved_to, backend);
+                backend = moved_to;
+            }
+            configure(&mut world, &sticky, |_| Some("ready"));
+            assert_eq!(visitor.backend(&mut world), backend, "{method} {absence:?}");
         }
-        configure(&mut world, &sticky, |_| Some("ready"));
-        assert_eq!(visitor.backend(&mut world), backend, "{method}");
+    }
+}
+
+#[test]
+fn move_keeps_the_cookie_of_a_group_that_has_the_previous_name_now() {
+    let sticky = format!("sticky.cookie = 'weir'\n{SECRET}");
+    let mut world = node(&sticky);
+    let mut visitor = Visitor::default();
+    let first = visitor.backend(&mut world);
+    let cookie = visitor.cookies["weir"].clone();
+    let others = format!("backends = '10.0.0.{}:80'", first % 4 + 1);
+    let green = format!("[[group]]\nname = 'green'\nhash_name = 'app'\n{sticky}\n{others}");
+    let text = renamed("app", &sticky).replace("group = 'app'", "group = 'green'");
+    world.publish(&load(&format!("{text}\n{green}")));
+    world.run_for(millis(1));
+    assert_ne!(visitor.backend(&mut world), first);
+    assert_eq!(visitor.cookies.get("weir"), Some(&cookie));
+}
+
+#[test]
+fn session_that_moves_during_a_rename_on_trial_stays_however_that_ends() {
+    let sticky = format!("sticky.cookie = 'weir'\n{SECRET}");
+    for id in 1..8 {
+        for last_name in ["app", "shop"] {
+            let mut world = node(&sticky);
+            let mut visitor = Visitor::default();
+            let first = visitor.backend(&mut world);
+            let without_first =
+                |name| load(&renamed(name, &sticky).replace(&format!(".{first}:"), ".9:"));
+            world.backend(9, |_, _| {
+                vec![send("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n9")]
+            });
+            let trial = without_first("app").with_trial(&without_first("shop"), id, 50);
+            publish(&mut world, &trial.unwrap());
+            let second = visitor.backend(&mut world);
+            let all =
+                renamed(last_name, &sticky).replace("backends = [", "backends = ['10.0.0.9:80', ");
+            publish(&mut world, &load(&all));
+            assert_eq!(visitor.backend(&mut world), second, "{id} {last_name}");
+        }
     }
 }
 

@@ -13,10 +13,11 @@
 //! rename the cookies of others. The price is that the first responses of two groups overwrite each
 //! other's cookie once if their requests were sent at the same time.
 //!
-//! After a rename, a group also accepts the cookies of its previous name and of its `hash_name`. It
-//! issues them under its current name, which is all that release 0.10 accepts. It does not
-//! overwrite the previous cookie, because another group may still have that name. Only a move
-//! deletes it, or the session would move again if the rename were undone.
+//! After a rename, a group also accepts the cookies of its previous names and of its `hash_name`.
+//! It issues them under its current name, and leaves the previous ones to nodes that are yet to
+//! rename it. A move deletes those, or the session would move again if the rename were undone.
+//! Rejected: a signature without the name, which would make all of this unnecessary. Release 0.10
+//! accepts no such cookie, so an upgrade or a rollback would move every session.
 //!
 //! By source address: a rendezvous placement over the group, so there is no state and every node
 //! makes the same choice; adding or removing a backend moves only the clients that it gains or
@@ -39,7 +40,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::Mac;
 use subtle::ConstantTimeEq;
 use weir_base::id::BackendIndex;
-use weir_config::{SameSite, Secret, StickyConfig};
+use weir_config::{SameSite, Secret, StickyConfig, original_name};
 use weir_hashing::{HashAlgorithm, MemberPlacement, PlacementCache, hash_key};
 
 pub use self::marks::SessionMarks;
@@ -48,7 +49,7 @@ use crate::backends::attempt::Affinity;
 use crate::backends::policy::hashed::placement_members;
 use crate::route::shard::key::{RequestView, split_at_equals};
 use crate::rules::head::HeadText;
-use crate::table::{Backend, Group, Tier};
+use crate::table::{Backend, Group, Table, Tier};
 
 /// Bytes of a cookie's value before it is encoded: the hash of the id, and the signature.
 const KEY_BYTES: usize = 8;
@@ -90,6 +91,7 @@ pub struct CookieTable {
 
 /// The parts of a cookie that identify its group.
 struct CookieLabel {
+    group: Box<str>,
     /// The configured name, followed by the suffix that is used if another group has that name.
     long_name: Box<str>,
     /// The length of the configured name.
@@ -188,18 +190,29 @@ impl Sticky {
         sent.is_none_or(|sent| !issued.starts_with(sent))
     }
 
-    /// Returns the value of `Set-Cookie` that deletes a cookie from before a rename, if the request
-    /// has one for another backend than this.
-    #[must_use]
-    pub fn delete_cookie(&self, backend: BackendIndex, request: HeadText<'_>) -> Option<Vec<u8>> {
-        let mut field = match self {
-            Sticky::Cookie(cookie) => cookie.superseded(backend, request)?,
-            Sticky::Session(marks) => marks.superseded(backend, request)?,
-            Sticky::Source(_) => return None,
-        };
-        // The last of these attributes counts (RFC 6265 section 5.3).
-        field.extend_from_slice(b"; Max-Age=0");
-        Some(field)
+    /// Returns the values of `Set-Cookie` for the cookies in a request that have a previous name of
+    /// the group, each with that name.
+    fn previous_cookies(
+        &self,
+        backend: BackendIndex,
+        request: HeadText<'_>,
+    ) -> Vec<(&str, Vec<u8>)> {
+        match self {
+            Sticky::Cookie(cookie) => cookie.previous_cookies(backend, request),
+            Sticky::Session(marks) => marks.previous_cookies(request),
+            Sticky::Source(_) => Vec::new(),
+        }
+    }
+
+    fn has_previous_name(&self, name: &str) -> bool {
+        match self {
+            Sticky::Cookie(cookie) => {
+                let mut labels = cookie.previous_labels.iter();
+                labels.any(|label| *label.group == *name)
+            }
+            Sticky::Session(marks) => marks.has_previous_name(name),
+            Sticky::Source(_) => false,
+        }
     }
 
     /// Returns the value of `Set-Cookie` that makes a client stay with `backend`. `sent` are the
@@ -225,23 +238,63 @@ impl Sticky {
     }
 }
 
+impl Table {
+    /// Returns the values of `Set-Cookie` that delete the cookies from before a rename of `group`,
+    /// for a session that moves to `backend`. Those that another group needs are left alone.
+    #[cold]
+    #[must_use]
+    pub fn delete_previous_cookies(
+        &self,
+        group: &Group,
+        backend: BackendIndex,
+        request: HeadText<'_>,
+    ) -> Vec<Vec<u8>> {
+        let Some(sticky) = &group.sticky else {
+            return Vec::new();
+        };
+        let mut fields = Vec::new();
+        for (name, mut field) in sticky.previous_cookies(backend, request) {
+            if !self.is_cookie_needed(name, original_name(&group.name)) {
+                // The last of these attributes counts (RFC 6265 section 5.3).
+                field.extend_from_slice(b"; Max-Age=0");
+                fields.push(field);
+            }
+        }
+        fields
+    }
+
+    /// Reports whether a sticky group has `name` now. While a rename is on trial, the groups with
+    /// both names are one, and accept each other's cookies.
+    fn is_cookie_needed(&self, name: &str, renamed_to: &str) -> bool {
+        self.whole_groups()
+            .filter(|other| original_name(&other.name) == name)
+            .filter_map(|other| other.sticky.as_ref())
+            .any(|other| self.trial.is_none() || !other.has_previous_name(renamed_to))
+    }
+}
+
 impl CookieTable {
     fn preferred<R: RequestView>(&self, request: &R) -> Option<BackendIndex> {
         let mut labels = [&self.label].into_iter().chain(&self.previous_labels);
         self.find(labels.find_map(|label| label.value(request.sent_cookies()))?)
     }
 
-    /// Returns a `Set-Cookie` value for the first cookie with a previous label and another backend.
-    fn superseded(&self, backend: BackendIndex, request: HeadText<'_>) -> Option<Vec<u8>> {
-        let name = self.previous_labels.iter().find_map(|label| {
+    fn previous_cookies(
+        &self,
+        backend: BackendIndex,
+        request: HeadText<'_>,
+    ) -> Vec<(&str, Vec<u8>)> {
+        let attributes = &*self.fields[backend.index()];
+        let mut cookies = Vec::new();
+        for label in &self.previous_labels {
             let sent = label.read(request.values("cookie"));
-            let (name, value) = match sent.suffixed {
-                Some(value) => (label.long_name.as_bytes(), value),
-                None => (label.name(), sent.plain?),
-            };
-            (self.find(value)? != backend).then_some(name)
-        })?;
-        Some([name, self.fields.get(backend.index())?].concat())
+            let plain = sent.plain.and(Some(label.name()));
+            let suffixed = sent.suffixed.and(Some(label.long_name.as_bytes()));
+            for name in plain.into_iter().chain(suffixed) {
+                cookies.push((&*label.group, [name, attributes].concat()));
+            }
+        }
+        cookies
     }
 
     /// Returns the backend of a cookie's value. The first part of the value names the backend and
@@ -266,6 +319,7 @@ impl CookieLabel {
         let path = hash_key(SEED, options.path().as_bytes()) as u16;
         let owner = hash_key(SEED, format!("{group} {domain} {path}").as_bytes()) as u32;
         CookieLabel {
+            group: group.into(),
             long_name: format!("{name}-{owner:0OWNER_LETTERS$x}").into(),
             name_bytes: name.len(),
             tag: format!("{path:0PATH_LETTERS$x}{owner:0OWNER_LETTERS$x}").into(),

@@ -27,12 +27,9 @@ pub(super) fn sticky(
     }
     previous_names.retain(|previous| *previous != name);
     if let Some(field) = &sticky.session {
-        let scopes: Vec<_> = [name]
-            .iter()
-            .chain(&previous_names)
-            .map(|name| format!("{name} {}", required.join(" ")))
-            .collect();
-        let marks = SessionMarks::new(field, sticky.secrets(), &scopes, &identities(backends))
+        let names = [&[name][..], &previous_names].concat();
+        let ids = identities(backends);
+        let marks = SessionMarks::new(field, sticky.secrets(), &names, required, &ids)
             .with_aliases(&aliases(group, backends, resolved));
         return Some(Sticky::Session(Box::new(marks)));
     }

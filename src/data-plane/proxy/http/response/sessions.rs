@@ -15,12 +15,12 @@ enum SessionChange {
     Moves(SessionMove),
 }
 
-/// Returns the values of `Set-Cookie`, at most two, if the client gets a new backend or has an
-/// outdated cookie.
+/// Returns the values of `Set-Cookie`, if the client gets a new backend or has an outdated cookie.
 #[inline]
 pub(crate) fn sticky_cookies(exchange: &Exchange) -> Option<Vec<Vec<u8>>> {
     let placement = exchange.placement();
-    let sticky = placement.group()?.sticky.as_ref()?;
+    let group = placement.group()?;
+    let sticky = group.sticky.as_ref()?;
     let backend = placement.attempt()?.backend();
     let stays = placement.affinity().preferred == Some(backend);
     let is_due = if stays {
@@ -32,8 +32,10 @@ pub(crate) fn sticky_cookies(exchange: &Exchange) -> Option<Vec<Vec<u8>>> {
         return None;
     }
     let mut cookies = vec![sticky.set_cookie(backend, request(exchange).values("cookie"))?];
-    if !stays {
-        cookies.extend(sticky.delete_cookie(backend, request(exchange)));
+    let marks = group.session_marks();
+    if !stays || marks.is_some_and(|marks| marks.is_returning(request(exchange))) {
+        let table = placement.table();
+        cookies.extend(table.delete_previous_cookies(group, backend, request(exchange)));
     }
     Some(cookies)
 }

@@ -36,20 +36,27 @@ const IDS_MAX: usize = 8;
 
 /// The beginning of the name of a cookie that records a move. A hash of the group follows.
 const MOVE_COOKIE: &str = "weir-moved-";
+const MOVE_ATTRIBUTES: &str = "; Path=/; HttpOnly";
 
 type SessionMark = [u8; 2 * HALF_LETTERS + 1];
 
 /// The marks of one group's backends.
 pub struct SessionMarks {
     carrier: IdCarrier,
-    /// The names of the cookies that record a move, beginning with the one that is issued. Empty
-    /// unless the id is in a cookie too.
-    move_cookies: Box<[Box<str>]>,
+    /// The cookies that record a move, beginning with the one that is issued. Empty unless the id
+    /// is in a cookie too.
+    move_cookies: Box<[MoveCookie]>,
     /// The keys that are accepted, beginning with the one that signs.
     keys: Box<[Hmac<Sha256>]>,
     by_backend: Box<[SessionMark]>,
     /// All accepted marks with their backends, sorted.
     sorted: Vec<(SessionMark, BackendIndex)>,
+}
+
+struct MoveCookie {
+    name: Box<str>,
+    /// The name of the group, from which that of the cookie is derived.
+    group: Box<str>,
 }
 
 /// The place of the id in a message.
@@ -96,12 +103,14 @@ impl Table {
 
 impl SessionMarks {
     /// Creates marks for the backends with these ids, in the order of the table. Moves are
-    /// recorded under the first of the `scopes`, and accepted from all of them.
+    /// recorded under the first of the group's `names`, and accepted under all of them. Each subset
+    /// with `required` labels has its own record.
     #[must_use]
     pub fn new(
         field: &SessionField,
         secrets: &[Secret],
-        scopes: &[String],
+        names: &[&str],
+        required: &[Arc<str>],
         ids: &[String],
     ) -> SessionMarks {
         let keys: Box<[_]> = secrets
@@ -119,12 +128,11 @@ impl SessionMarks {
             .map(|(mark, _)| *mark)
             .collect();
         sorted.sort_unstable();
-        let scopes = if field.cookie.is_some() { scopes } else { &[] };
+        let names = if field.cookie.is_some() { names } else { &[] };
         SessionMarks {
-            move_cookies: scopes
+            move_cookies: names
                 .iter()
-                .map(|scope| hash_key(SEED, scope.as_bytes()) as u32)
-                .map(|hash| format!("{MOVE_COOKIE}{hash:08x}").into())
+                .map(|group| MoveCookie::new(group, required))
                 .collect(),
             carrier: match &field.cookie {
                 Some(name) => IdCarrier::Cookie(Arc::clone(name)),
@@ -236,30 +244,39 @@ impl SessionMarks {
         backend: BackendIndex,
         cookies: impl Iterator<Item = &'r [u8]>,
     ) -> Option<Vec<u8>> {
-        let name = self.move_cookies.first()?;
-        self.move_field(name, self.session(cookies).place?, backend)
-    }
-
-    /// Returns a `Set-Cookie` value for a record from before a rename that has another backend.
-    pub(super) fn superseded(
-        &self,
-        backend: BackendIndex,
-        request: HeadText<'_>,
-    ) -> Option<Vec<u8>> {
-        let previous_names = self.move_cookies.get(1..)?;
-        let place = self.session(request.values("cookie")).place?;
-        let (name, mark) = recorded_move(previous_names, place, || request.values("cookie"))?;
-        if self.find(mark) == Some(backend) {
-            return None;
-        }
-        self.move_field(name, place, backend)
-    }
-
-    fn move_field(&self, name: &str, place: u64, backend: BackendIndex) -> Option<Vec<u8>> {
+        let name = &self.move_cookies.first()?.name;
+        let place = self.session(cookies).place?;
         let mut field = format!("{name}={:08x}", place as u32).into_bytes();
         field.extend_from_slice(self.by_backend.get(backend.index())?);
-        field.extend_from_slice(b"; Path=/; HttpOnly");
+        field.extend_from_slice(MOVE_ATTRIBUTES.as_bytes());
         Some(field)
+    }
+
+    pub(super) fn previous_cookies(&self, request: HeadText<'_>) -> Vec<(&str, Vec<u8>)> {
+        let mut cookies = Vec::new();
+        for cookie in self.move_cookies.iter().skip(1) {
+            if cookie.value(request.values("cookie")).is_some() {
+                let field = format!("{}={MOVE_ATTRIBUTES}", cookie.name);
+                cookies.push((&*cookie.group, field.into_bytes()));
+            }
+        }
+        cookies
+    }
+
+    pub(super) fn has_previous_name(&self, name: &str) -> bool {
+        let mut previous = self.move_cookies.iter().skip(1);
+        previous.any(|cookie| *cookie.group == *name)
+    }
+
+    /// Reports whether a request has a record of a move to a backend that is gone. The session then
+    /// returns to the backend in its id.
+    #[must_use]
+    pub fn is_returning(&self, request: HeadText<'_>) -> bool {
+        let cookies = || request.values("cookie");
+        self.session(cookies())
+            .place
+            .and_then(|place| recorded_move(&self.move_cookies, place, cookies))
+            .is_some_and(|(_, mark)| self.find(mark).is_none())
     }
 
     /// Reports whether a request that has reached `backend` has another record of its move than
@@ -270,7 +287,7 @@ impl SessionMarks {
             && let Some((name, mark)) =
                 recorded_move(&self.move_cookies, place, || request.values("cookie"))
         {
-            name != &**issued || *mark != self.by_backend[backend.index()]
+            name != &*issued.name || *mark != self.by_backend[backend.index()]
         } else {
             false
         }
@@ -333,6 +350,25 @@ impl SessionMarks {
     }
 }
 
+impl MoveCookie {
+    fn new(group: &str, required: &[Arc<str>]) -> MoveCookie {
+        let scope = format!("{group} {}", required.join(" "));
+        let hash = hash_key(SEED, scope.as_bytes()) as u32;
+        MoveCookie {
+            name: format!("{MOVE_COOKIE}{hash:08x}").into(),
+            group: group.into(),
+        }
+    }
+
+    /// Returns its value in these `Cookie` headers.
+    fn value<'r>(&self, lines: impl Iterator<Item = &'r [u8]>) -> Option<&'r [u8]> {
+        lines
+            .flat_map(|line| line.split(|byte| *byte == b';'))
+            .map(|pair| split_at_equals(pair.trim_ascii()))
+            .find_map(|(name, value)| (name == self.name.as_bytes()).then_some(value))
+    }
+}
+
 impl IdCarrier {
     fn request_header(&self) -> &str {
         match self {
@@ -371,21 +407,17 @@ impl IdCarrier {
     }
 }
 
-/// Returns the first of the cookies `names` that records a move of the session with the hash
+/// Returns the first of the `known` cookies that records a move of the session with the hash
 /// `place`, and the mark of its new backend.
 fn recorded_move<'n, 'r, I: Iterator<Item = &'r [u8]>>(
-    names: &'n [Box<str>],
+    known: &'n [MoveCookie],
     place: u64,
     cookies: impl Fn() -> I,
 ) -> Option<(&'n str, &'r SessionMark)> {
-    names.iter().find_map(|own_name| {
-        let (_, value) = cookies()
-            .flat_map(|line| line.split(|byte| *byte == b';'))
-            .map(|pair| split_at_equals(pair.trim_ascii()))
-            .find(|(name, _)| *name == own_name.as_bytes())?;
-        let (session, mark) = value.split_last_chunk()?;
+    known.iter().find_map(|cookie| {
+        let (session, mark) = cookie.value(cookies())?.split_last_chunk()?;
         let session = u32::from_str_radix(str::from_utf8(session).ok()?, 16).ok()?;
-        (session == place as u32).then_some((&**own_name, mark))
+        (session == place as u32).then_some((&*cookie.name, mark))
     })
 }
 
@@ -434,7 +466,8 @@ mod tests {
         SessionMarks::new(
             &field,
             &[Secret(secret.into())],
-            &["app".to_owned()],
+            &["app"],
+            &[],
             &[backend.to_owned()],
         )
     }
