@@ -106,7 +106,7 @@ pub use sections::rules::{
 pub use sections::shard::map::{MapChanges, ShardMap};
 pub use sections::shard::moved::{MOVED_KEYS_MAX, MovedKey, ShardRebalance, may_name_secret};
 pub use sections::shard::ranges::{Bound, KeyRange};
-pub use sections::shard::stateful::{HOLDS_MAX, HoldConfig};
+pub use sections::shard::stateful::{CONVERSION_KEY, HOLDS_MAX, HoldConfig};
 pub use sections::shard::{
     HandoverConfig, HashAlgorithm, HashGroup, KEY_SEPARATOR, MapEntry, OnMove, PrefixEntry,
     ShardConfig, ShardFunction, ShardHash, ShardKey, ShardKeySource, ShardOutcome, TargetRef,

@@ -441,6 +441,7 @@ fn hash_is_not_converted_while_a_node_would_keep_it() {
     second.signal(Signal::CONT);
     ctl.run(&convert);
     assert_eq!(ctl.json("shard holds t")["items"], json!([]));
+    ctl.run("shard map set t 127.0.0.2 b");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use super::declare::{Key, Section as _, Shape};
 use super::hints::{find_key, plain};
-use crate::Config;
+use crate::{CONVERSION_KEY, Config};
 
 /// Uses of keys that 0.9 has, but for which it rejects these values.
 const FIXED_REQUESTS_MAX: &str = "group.requests_max = NUMBER";
@@ -21,6 +21,8 @@ const LOGIN_OVER_TLS: &str = "forward_auth.url with https";
 const NO_RETRY_AFTER_RESET: &str = "group.retry.after_reset_max = 0";
 const STICKY_SECRETS: &str = "group.sticky.secret with a list";
 const NO_IDLE_TIMEOUT: &str = "listener.timeouts.idle = \"none\"";
+/// 0.10 would let this hold expire, and add keys beside it.
+const CONVERSION: &str = "the conversion of a shard rule";
 /// The term of a configuration for which [`Config::needs_raised_maxima`] is true.
 pub const RAISED_MAXIMA: &str = "a table with more than 16384 groups or 65536 backends";
 
@@ -30,6 +32,7 @@ pub fn vocabulary() -> BTreeSet<String> {
     let mut terms = BTreeSet::from([FIXED_REQUESTS_MAX.to_owned(), ADAPTIVE_CHOICES.to_owned()]);
     terms.extend([LOGIN_OVER_TLS.to_owned(), RAISED_MAXIMA.to_owned()]);
     terms.extend([NO_RETRY_AFTER_RESET, STICKY_SECRETS, NO_IDLE_TIMEOUT].map(str::to_owned));
+    terms.extend([CONVERSION].map(str::to_owned));
     visit_keys(Config::KEYS, "", &mut |path, key| {
         terms.insert(path.to_owned());
         terms.extend(key_words(key).map(|word| word_term(path, word)));
@@ -151,6 +154,9 @@ fn add_table(
         && let Some("none" | "never") = table.get("idle").and_then(Value::as_str)
     {
         terms.insert(NO_IDLE_TIMEOUT.to_owned());
+    }
+    if section == "shard.holds" && table.get("key").is_some_and(|key| key == CONVERSION_KEY) {
+        terms.insert(CONVERSION.to_owned());
     }
     for (name, value) in table {
         if let Some(key) = find_key(keys, name) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use weir_balance::table::Table;
-use weir_config::HIDDEN;
+use weir_config::{CONVERSION_KEY, HIDDEN};
 use weir_state::{AttentionKind, AttentionSubject, Severity};
 
 use super::{AttentionList, quoted};
@@ -34,6 +34,17 @@ pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, table: &Table
             continue;
         };
         for (key, hold) in rule.holds() {
+            let name = &rule.name;
+            if key == CONVERSION_KEY.as_bytes() {
+                let text = format!(
+                    "shard rule {name} takes no new key until every node has confirmed its \
+                     conversion to a map"
+                );
+                list.add(Severity::Warning, AttentionKind::KeyHeld, text)
+                    .about(AttentionSubject::Shard(name.to_string()))
+                    .advise("weir ctl node list");
+                continue;
+            }
             let key = if rule.source.may_be_secret() {
                 HIDDEN.into()
             } else {
@@ -50,7 +61,6 @@ pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, table: &Table
             } else {
                 (Severity::Notice, "its requests wait")
             };
-            let name = &rule.name;
             let seconds = age.as_secs();
             let text =
                 format!("shard rule {name}: key {key:?} has been held for {seconds} s; {effect}");

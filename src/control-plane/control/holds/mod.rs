@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout};
 use weir_config::StoreConfig;
 use weir_store::HoldReport;
 
-pub use confirmation::confirm;
+pub use confirmation::HoldWatcher;
 pub(crate) use known_nodes::known_nodes;
 pub(crate) use service::HoldService;
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
-use weir_config::Config;
+use weir_config::{CONVERSION_KEY, Config};
 use weir_document::{ObjectPath, Operation};
 use weir_link::connection_dump::{BusyKey, HoldFindings, Inquiry};
 use weir_link::control_side::WorkerState;
@@ -18,7 +18,7 @@ use weir_store::{Following, HoldObstacle, HoldReport, Reachability, Store};
 use weir_telemetry::stats::WorkerStats;
 
 use super::member::{HoldMember, MemberStep};
-use super::{ReportingProcess, ReportingRole, known_nodes, note_path};
+use super::{HoldWatcher, ReportingProcess, ReportingRole, known_nodes, note_path};
 use crate::changes::request::ChangeConditions;
 use crate::cluster::local_node_name;
 use crate::handle::Handle;
@@ -29,6 +29,8 @@ use crate::upgrade::HandedState;
 /// Interval at which holds are checked for their age, and a failed report is repeated.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 const PAUSE_MIN: Duration = Duration::from_millis(5);
+/// The time for which a look at a conversion may delay the end of other holds.
+const CONVERSION_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of obstacles in a report, so that the reports of all nodes fit one response.
 const OBSTACLES_MAX: usize = 4;
 
@@ -98,7 +100,7 @@ impl HoldService {
         };
         service.update_fence(ReportingRole::Main);
         tokio::spawn(service.run(holds.process.subscribe()));
-        tokio::spawn(end_expired(node.handle.clone()));
+        tokio::spawn(end_expired(node.handle.clone(), HoldWatcher::new(node)));
         if let (Some(store), Some(settings)) = (&node.store.shared, &config.store) {
             let path = settings.path.with_added_extension("nodes");
             known_nodes::start(node.handle.clone(), Weak::clone(store), path);
@@ -441,8 +443,8 @@ fn whole_seconds(time: Duration) -> u64 {
 }
 
 /// Ends each hold that this process has known for longer than its limit. Only the store decides
-/// whether that or a release comes first.
-async fn end_expired(handle: Handle) {
+/// whether that or a release comes first. That of a conversion lasts until it is confirmed.
+async fn end_expired(handle: Handle, watcher: HoldWatcher) {
     let mut status = handle.holds().status.subscribe();
     while status
         .wait_for(|status| !status.since.is_empty())
@@ -452,15 +454,22 @@ async fn end_expired(handle: Handle) {
         sleep(LOOK_EVERY).await;
         let mut ops = Vec::new();
         for rule in &handle.table().unwrap_or_default().shards {
-            let expired = rule
-                .holds()
-                .filter(|(_, hold)| status.borrow().age(hold.id) >= hold.limit);
-            ops.extend(expired.map(|(key, hold)| Operation::Release {
-                path: ObjectPath::Shard(Arc::clone(&rule.name)),
-                key: String::from_utf8_lossy(key).into_owned(),
-                id: Some(hold.id),
-                to: None,
-            }));
+            for (key, hold) in rule.holds() {
+                if status.borrow().age(hold.id) < hold.limit {
+                    continue;
+                }
+                if key == CONVERSION_KEY.as_bytes()
+                    && watcher.confirm(&[hold.id], CONVERSION_WAIT).await.is_err()
+                {
+                    continue;
+                }
+                ops.push(Operation::Release {
+                    path: ObjectPath::Shard(Arc::clone(&rule.name)),
+                    key: String::from_utf8_lossy(key).into_owned(),
+                    id: Some(hold.id),
+                    to: None,
+                });
+            }
         }
         let count = ops.len();
         if count > 0

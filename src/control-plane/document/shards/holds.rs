@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use weir_config::HOLDS_MAX;
+use weir_config::{CONVERSION_KEY, HOLDS_MAX};
 
 use super::map_entries::set_map_entry;
 use super::moved_keys::as_list;
@@ -23,6 +23,11 @@ pub(crate) fn is_stateful(rule: &Entry) -> bool {
 
 pub(super) fn holds(rule: &Entry) -> &[Value] {
     rule.value.get(HOLDS_KEY).map_or(&[], as_list)
+}
+
+/// Reports whether some nodes may still have the hash that the map of a rule has replaced.
+pub(super) fn is_being_converted(rule: &Entry) -> bool {
+    holds(rule).iter().any(|hold| hold["key"] == CONVERSION_KEY)
 }
 
 fn with_holds(rule: &Entry, holds: Vec<Value>) -> Arc<Entry> {
@@ -91,6 +96,9 @@ pub(crate) fn apply(document: &mut Document, op: &Operation) -> Result<(), Opera
             _,
         ) => {
             return rejection("a release to another group needs the id of the hold");
+        }
+        (Operation::Release { id: None, .. }, Some(_)) if key == CONVERSION_KEY => {
+            return rejection("this hold ends when every node has the map, or has been forgotten");
         }
         (Operation::Release { id, .. }, Some(at)) if id.is_none_or(|id| list[at]["id"] == id) => {
             list.remove(at);

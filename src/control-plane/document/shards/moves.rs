@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::Value;
-use weir_config::{Config, HostCourses};
+use weir_config::{CONVERSION_KEY, Config, HostCourses};
 
-use super::holds::{holds, is_stateful};
+use super::holds::{holds, is_being_converted, is_stateful};
 use super::map_entries::KeyMapping;
 use super::moved_keys::{is_hash, may_be_secret};
 use crate::renames::Renames;
@@ -21,6 +21,11 @@ use crate::{
 
 /// The destinations of requests without a usable key. They can still belong to a tenant.
 pub const OUTCOME_KEYS: [&str; 4] = ["compressed", "malformed", "missing", "oversized"];
+
+const MOVE_ADVICE: &str = "use `weir ctl shard move`";
+const HASH_ADVICE: &str = "only a map can get other groups, so use `weir ctl shard convert` first";
+const CONVERSION_ADVICE: &str = "a node may still have the rule's hash, so wait until every node \
+                                 has the map, forget those that are gone";
 
 /// A document with the configuration that it describes.
 #[derive(Clone, Copy)]
@@ -34,8 +39,8 @@ struct UnheldMove {
     description: String,
     /// True if it may apply to a key that is held for another move.
     crosses_hold: bool,
-    /// True if the hash of a stateful rule is changed or replaced.
-    changes_hash: bool,
+    /// The safe way to make the change.
+    advice: &'static str,
 }
 
 struct MoveSearch<'d> {
@@ -59,18 +64,16 @@ pub fn check_moves(
 ) -> Result<(), OperationError> {
     for found in find_moves(before, after, ops) {
         let advice = if found.crosses_hold {
-            "release the held keys first"
+            "release the held keys first".to_owned()
         } else if matches!(ops, [Operation::Undo { .. }]) {
-            "use `weir ctl shard move`, or make the change itself with --force"
+            "use `weir ctl shard move`, or make the change itself with --force".to_owned()
         } else if force {
             continue;
-        } else if found.changes_hash {
-            "only a map can get other groups, so use `weir ctl shard convert` first, or \
-             `weir ctl --force` if there is no data to lose"
         } else {
-            "use `weir ctl shard move`, or `weir ctl --force` if there is no data to lose"
+            let safe = found.advice;
+            format!("{safe}, or use `weir ctl --force` if there is no data to lose")
         };
-        return Err(found.into_error(advice));
+        return Err(found.into_error(&advice));
     }
     // Any change can make a running trial unsafe, such as one that makes a rule stateful.
     if after.document.has_stateful_rules()
@@ -150,7 +153,7 @@ impl<'d> MoveSearch<'d> {
                 "this change could route {requests} into or out of a stateful shard rule"
             ),
             crosses_hold: self.has_holds(),
-            changes_hash: false,
+            advice: MOVE_ADVICE,
         })
     }
 
@@ -167,7 +170,7 @@ impl<'d> MoveSearch<'d> {
                     "this change could route keys of {path} into or out of a stateful shard rule"
                 ),
                 crosses_hold: self.has_holds(),
-                changes_hash: false,
+                advice: MOVE_ADVICE,
             });
         }
         let held = holds(entries.get(path).map_or(old, Arc::as_ref));
@@ -181,8 +184,18 @@ impl<'d> MoveSearch<'d> {
             && entries
                 .get(renamed)
                 .is_some_and(|new| new.value.get("hash") != old.value.get("hash"));
+        let advice = if changes_hash {
+            HASH_ADVICE
+        } else if is_being_converted(old) {
+            CONVERSION_ADVICE
+        } else {
+            MOVE_ADVICE
+        };
         let (what, crosses_hold) = match keys {
-            None => ("could move any of its keys".to_owned(), !held.is_empty()),
+            None => {
+                let has_held_keys = held.iter().any(|hold| hold["key"] != CONVERSION_KEY);
+                ("could move any of its keys".to_owned(), has_held_keys)
+            }
             Some(mut keys) => {
                 keys.retain(|key| !ops.iter().any(|op| moves(op, path, key)));
                 let what = match &keys[..] {
@@ -197,7 +210,7 @@ impl<'d> MoveSearch<'d> {
         Some(UnheldMove {
             description: format!("{path} is stateful, and this change {what}"),
             crosses_hold,
-            changes_hash,
+            advice,
         })
     }
 
@@ -263,7 +276,7 @@ impl<'d> MoveSearch<'d> {
             let from = before.get(key).map(renamed).or_else(|| default.clone());
             match (from.as_ref(), destination.as_ref().or(default.as_ref())) {
                 (None, _) | (_, None) if is_hash(&old.value) => true,
-                (None, _) => false,
+                (None, _) => is_being_converted(old),
                 (from, to) => is_move(from, to),
             }
         });

@@ -129,6 +129,19 @@ fn renames_and_new_keys_without_a_group_are_no_moves() {
 }
 
 #[test]
+fn key_that_a_node_may_still_hash_cannot_be_added() {
+    let key = weir_config::CONVERSION_KEY;
+    let converted = stateful("map = [{ key = 'k0', group = 'a' }]").document;
+    let before = after(&converted, [hold(key, 1)]);
+    let add = || set("k1", Some("b"));
+    let error = make(&before, add(), false).unwrap_err().to_string();
+    assert!(error.contains("may still have the rule's hash"), "{error}");
+    assert!(make(&before, release(key, None, None), false).is_err());
+    let confirmed = after(&before, [release(key, Some(1), None)]);
+    assert!(make(&confirmed, add(), false).is_ok());
+}
+
+#[test]
 fn hold_outlasts_files_and_patches_and_is_never_shown() {
     let file = stateful(MAP);
     let held = after(&file.document, [hold("credential", 1)]);

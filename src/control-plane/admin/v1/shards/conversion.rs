@@ -3,6 +3,10 @@
 //! Another group in a hash would take over keys that weir has never seen, without their data. Only
 //! the operator can list the keys that exist. The map has no default, so a key that is missing from
 //! that list is rejected, and never reaches a group that lacks its data.
+//!
+//! A node that is cut off goes on hashing, also the keys that the map gives to other groups later.
+//! So the map is stored together with a hold, which keeps keys from being added until every node
+//! has confirmed it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,15 +21,19 @@ use tokio::task::spawn_blocking;
 use weir_balance::route::shard::ShardRule;
 use weir_balance::route::shard::function::KeyFunction;
 use weir_balance::table::Table;
+use weir_config::CONVERSION_KEY;
 use weir_control::changes::request::{ChangeConditions, ChangeError};
 use weir_document::{OUTCOME_KEYS, Operation, Section};
 
-use super::holds::require_all_nodes;
+use super::holds::{finish_conversion, hold, invalid_body, require_all_nodes};
 use super::{find_rule, impossible_key};
 use crate::ApiContext;
 use crate::problem::{bad_request, problem, rejected};
 use crate::v1::extract::{ChangeParams, JsonObject, ObjectPathParam};
 use crate::v1::objects::PathBody;
+
+/// The time after which any node ends the hold of a conversion, once it is confirmed.
+const CONFIRMATION_TIME: &str = "10s";
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -45,14 +53,12 @@ pub(crate) async fn convert(
         .map_err(|error| bad_request(&format!("body: {error}")))?;
     let mut conditions = params.conditions(std::slice::from_ref(&path));
     let before = sources.node.handle.snapshot();
-    if sources.node.cluster.is_some() || sources.node.store.following.is_some() {
-        // A node that is cut off would go on hashing the keys that the map gives to new groups.
-        let first = ChangeConditions {
-            epochs: conditions.epochs.take(),
-            ..ChangeConditions::by("holds")
-        };
-        require_all_nodes(&sources, &params, &path, first).await?;
-    }
+    // Otherwise a node that is known to be missing would keep new tenants waiting.
+    let first = ChangeConditions {
+        epochs: conditions.epochs.take(),
+        ..ChangeConditions::by("holds")
+    };
+    require_all_nodes(&sources, &params, &path, first).await?;
     let snapshot = sources.node.handle.snapshot();
     let table = sources.table();
     let (Some(rule), Some(value)) = (find_rule(&table, &path), snapshot.document.value(&path))
@@ -74,12 +80,16 @@ pub(crate) async fn convert(
     let shown = PathBody {
         path: path.to_string(),
     };
-    let op = Operation::Put {
+    let terms = Section::from_iter([("for".to_owned(), json!(CONFIRMATION_TIME))]);
+    let hold = hold(path.clone(), CONVERSION_KEY.to_owned(), terms).map_err(invalid_body)?;
+    let put = Operation::Put {
         path,
         value: with_map(value.clone(), map),
         place: None,
     };
-    let made = params.change(&sources, vec![op], conditions).await?;
+    let ops = vec![put, hold.clone()];
+    let made = params.change(&sources, ops, conditions).await?;
+    finish_conversion(&sources, &params, &hold).await?;
     Ok(made.respond(StatusCode::OK, &shown))
 }
 

@@ -16,7 +16,7 @@ use weir_balance::table::Table;
 use weir_config::{AdminRole, HIDDEN};
 use weir_control::changes::request::{ChangeConditions, ChangeError};
 use weir_control::cluster::random_bytes;
-use weir_control::holds::confirm;
+use weir_control::holds::HoldWatcher;
 use weir_document::{ObjectPath, Operation, Section};
 use weir_state::{ConfirmedHold, ListedHold, ListedHolds};
 
@@ -178,7 +178,7 @@ pub(in crate::v1) async fn change(
         holds[0].path
     );
     let ids: Vec<u64> = holds.iter().map(|hold| hold.id).collect();
-    let confirmed = confirm(node, &ids, params.timeout.unwrap_or(CONFIRM_WITHIN)).await;
+    let confirmed = confirm(sources, params, &ids).await;
     let table = sources.table();
     let current: Vec<_> = holds.iter().filter_map(|hold| hold.shown(&table)).collect();
     let why = match confirmed {
@@ -214,10 +214,9 @@ pub(super) async fn require_all_nodes(
     let op = hold(path.clone(), "?".to_owned(), Section::new()).map_err(invalid_body)?;
     let holds = Vec::from_iter(NewHold::from_operation(&op));
     let ids: Vec<u64> = holds.iter().map(|hold| hold.id).collect();
-    let node = &sources.node;
-    let held = node.handle.change(vec![op], conditions).await;
+    let held = sources.node.handle.change(vec![op], conditions).await;
     held.map_err(|why| params.rejected(&why, &[]))?;
-    let confirmed = confirm(node, &ids, params.timeout.unwrap_or(CONFIRM_WITHIN)).await;
+    let confirmed = confirm(sources, params, &ids).await;
     let withdrawn = withdraw(sources, holds).await;
     confirmed.map_err(|reasons| {
         let detail = format!(
@@ -227,6 +226,38 @@ pub(super) async fn require_all_nodes(
         problem(StatusCode::CONFLICT, &detail)
     })?;
     withdrawn.map_err(|why| rejected(&why, &[]))
+}
+
+/// Waits until all nodes have confirmed the hold of a conversion, and ends it.
+pub(super) async fn finish_conversion(
+    sources: &ApiContext,
+    params: &ChangeParams,
+    hold: &Operation,
+) -> Result<(), Response> {
+    let holds = Vec::from_iter(NewHold::from_operation(hold));
+    let ids: Vec<u64> = holds.iter().map(|hold| hold.id).collect();
+    let why = match confirm(sources, params, &ids).await {
+        Ok(()) => match withdraw(sources, holds).await {
+            Err(error @ ChangeError::Store(_)) => error.to_string(),
+            // Another node may have ended it.
+            _ => return Ok(()),
+        },
+        Err(reasons) => reasons.join("; "),
+    };
+    let detail = format!(
+        "{} is converted, but no key can be added until every node has confirmed that: {why}",
+        hold.path()
+    );
+    Err(problem(StatusCode::GATEWAY_TIMEOUT, &detail))
+}
+
+async fn confirm(
+    sources: &ApiContext,
+    params: &ChangeParams,
+    ids: &[u64],
+) -> Result<(), Vec<String>> {
+    let within = params.timeout.unwrap_or(CONFIRM_WITHIN);
+    HoldWatcher::new(&sources.node).confirm(ids, within).await
 }
 
 /// Returns an error response if there may be nodes that a hold cannot wait for.
@@ -294,6 +325,6 @@ impl NewHold {
     }
 }
 
-fn invalid_body(error: serde_json::Error) -> Response {
+pub(super) fn invalid_body(error: serde_json::Error) -> Response {
     problem(StatusCode::UNPROCESSABLE_ENTITY, &error.to_string())
 }
