@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::support::bulk::Dice;
-use crate::support::{Message, Proxy, ServerResponse, Settings, Upstream};
+use crate::support::{Message, Proxy, ServerResponse, Settings, Upstream, eventually};
 
 /// Long enough to send and respond to a second attempt, on a busy machine too.
 const SLOW: Duration = Duration::from_millis(1500);
@@ -231,21 +231,17 @@ fn random_failures_leak_no_request_permit_or_connection() {
     });
     assert!(counts(&proxy).0 > 0.0);
     comes_to_rest(&proxy);
-    // If permits leaked at every backend, requests would be rejected forever.
+    // A backend whose permits have leaked never gets another request. Those of clients that have
+    // left are returned only after the usual time of their requests.
     let before = upstreams.each_ref().map(Upstream::request_count);
-    for _ in 0..12 {
+    eventually("each backend gets another request", || {
         let mut wire = proxy.connect();
         wire.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
         let _ = wire.read_response("GET");
-    }
+        let mut counts = upstreams.iter().map(Upstream::request_count).zip(before);
+        counts.all(|(now, before)| now > before)
+    });
     comes_to_rest(&proxy);
-    let after = upstreams.each_ref().map(Upstream::request_count);
-    assert!(
-        before
-            .iter()
-            .zip(&after)
-            .all(|(before, after)| after > before)
-    );
     drop(upstreams);
     proxy.wait_for_metric("weir_backend_connections", &[], 0.0);
 }

@@ -247,6 +247,24 @@ fn restart_behind_a_port_that_accepts_and_closes_is_a_pause() {
 }
 
 #[test]
+fn request_whose_client_leaves_before_it_is_sent_keeps_no_place() {
+    let mut world = World::site(1, "", "requests_max = 1");
+    world.backend(1, |request, _| match request.target() {
+        "/bad" => vec![Act::Close],
+        _ => vec![reply("")],
+    });
+    // The retry waits on a new connection, in case the backend closes that too.
+    let bad = world.client(WEB, vec![send(&request("GET", "/bad"))]);
+    world.run_for(millis(20));
+    assert_eq!(world.seen_by(1).len(), 1);
+    world.go_on(&bad, vec![Act::Reset]);
+    world.run_for(millis(1));
+    assert_eq!(world.get("/").0, 200);
+    assert!(world.micros() < 200_000);
+    assert_eq!(world.seen_by(1).len(), 2);
+}
+
+#[test]
 fn backend_that_closes_only_further_connections_keeps_serving() {
     let mut world = World::site(1, "", "");
     world.backend(1, |_, _| vec![Act::Wait(20_000), reply("")]);

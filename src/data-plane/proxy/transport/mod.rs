@@ -422,6 +422,11 @@ impl<D: Driver> Connections<D> {
         }
     }
 
+    pub(super) fn is_held(&self, key: Key) -> bool {
+        let conn = self.conns.at(key);
+        conn.is_some_and(|conn| conn.sending_half == SendingHalf::Held)
+    }
+
     /// Begins to send over a connection that is held; returns false for any other.
     pub(super) fn end_hold(&mut self, key: Key) -> bool {
         let conn = self.conns.at_mut(key);

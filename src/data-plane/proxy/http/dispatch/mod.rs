@@ -552,7 +552,7 @@ pub(super) fn end_attempts<D: Driver>(
     let may_work_on = has_left
         && exchange
             .upstream()
-            .is_some_and(|upstream| cx.conns.is_connected(upstream));
+            .is_some_and(|upstream| cx.conns.is_connected(upstream) && !cx.conns.is_held(upstream));
     let work = if may_work_on {
         exchange.placement_mut().take_work(times.uploaded, now)
     } else {
