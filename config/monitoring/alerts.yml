@@ -303,6 +303,20 @@ groups:
         annotations:
           summary: "{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           action: "Renew the certificate and replace the file; weir reads it again at once."
+      - alert: WeirJwtKeysMissing
+        expr: weir_jwt_keys == 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has no keys from {{ $labels.url }}, so requests with a token get 503"
+          action: "weir ctl status shows why they cannot be fetched."
+      - alert: WeirJwtKeysStale
+        expr: weir_jwt_keys_age_seconds > 900 and weir_jwt_keys > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} last fetched the keys from {{ $labels.url }} {{ $value | humanizeDuration }} ago"
+          action: "weir ctl status shows why. Until that is repaired, withdrawn keys stay valid and new ones are rejected."
       - alert: WeirDescriptors
         expr: process_open_fds{job=~"weir.*"} / process_max_fds{job=~"weir.*"} > 0.8
         for: 5m

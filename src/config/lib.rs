@@ -120,7 +120,7 @@ pub use sections::site::compression::{Compression, ContentCoding};
 pub use sections::site::cors::{Cors, OriginPattern};
 pub use sections::site::defaults::{SITE_DEFAULTS, SiteDefaults};
 pub use sections::site::identity::{IdentityHeaders, SharedIdentityHeaders, is_same_header};
-pub use sections::site::jwt::{ClaimHeader, JwtAuth};
+pub use sections::site::jwt::{ClaimHeader, JwtAuth, JwtIssuers};
 pub use sections::site::mirror::MirrorConfig;
 pub use sections::site::replies::{ErrorPage, FixedResponse, Redirect, Scheme};
 pub use sections::site::route::{

@@ -75,15 +75,12 @@ fn keys_of_an_issuer_are_discovered_rotated_and_kept_across_an_upgrade() {
     assert_eq!(ask(&proxy, &bearer(1)).text(), "alice");
     key.store(2, Relaxed);
     assert_eq!(ask(&proxy, &bearer(2)).text(), "alice");
-    for unknown in [1, 3, 4] {
-        let response = ask(&proxy, &bearer(unknown));
-        let challenge = response.field("www-authenticate");
-        assert_eq!(
-            (response.status(), challenge),
-            (401, Some("Bearer error=\"invalid_token\""))
-        );
-    }
-    assert_eq!((provider.request_count(), app.request_count()), (4, 2));
+    let withdrawn = ask(&proxy, &bearer(1));
+    assert_eq!(
+        (withdrawn.status(), withdrawn.field("www-authenticate")),
+        (401, Some("Bearer error=\"invalid_token\""))
+    );
+    assert_eq!((provider.request_count(), app.request_count()), (6, 2));
     let explained = proxy
         .ctl()
         .weir(&["explain", "http://h/", "-H", &bearer(3)])
@@ -92,12 +89,17 @@ fn keys_of_an_issuer_are_discovered_rotated_and_kept_across_an_upgrade() {
         explained.contains("signed by an unknown key"),
         "{explained}"
     );
-    let logs = proxy.wait_for_log_lines(5).concat() + &proxy.stderr();
+    let logs = proxy.wait_for_log_lines(3).concat() + &proxy.stderr();
     assert!(!logs.contains("eyJ"), "{logs}");
 
     key.store(0, Relaxed);
     proxy.upgrade();
     assert_eq!(ask(&proxy, &bearer(2)).text(), "alice");
+    eventually("the status has the failure", || {
+        let status = proxy.ctl().run("status");
+        status.contains("status 404; those from") && status.contains("jwt keys fetched")
+    });
+    proxy.wait_for_metric("weir_jwt_keys", &[], 1.0);
 }
 
 fn ask(proxy: &Proxy, field: &str) -> Message {

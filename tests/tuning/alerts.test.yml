@@ -132,3 +132,28 @@ tests:
             exp_annotations:
               summary: "crawled on a: 50% of the requests are not served"
               action: "weir ctl top client --by errors shows which clients are affected."
+
+  - name: alerts for keys of an issuer that are old or missing, none for regular fetches
+    interval: 1m
+    input_series:
+      - {series: 'weir_jwt_keys{instance="a", url="old"}', values: "2x30"}
+      - {series: 'weir_jwt_keys_age_seconds{instance="a", url="old"}', values: "0+60x30"}
+      - {series: 'weir_jwt_keys{instance="a", url="none"}', values: "0x30"}
+      - {series: 'weir_jwt_keys_age_seconds{instance="a", url="none"}', values: "0+60x30"}
+      - {series: 'weir_jwt_keys{instance="a", url="fresh"}', values: "2x30"}
+      - {series: 'weir_jwt_keys_age_seconds{instance="a", url="fresh"}', values: "300x30"}
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: WeirJwtKeysStale
+        exp_alerts:
+          - exp_labels: {instance: a, url: old, severity: ticket}
+            exp_annotations:
+              summary: "a last fetched the keys from old 25m 0s ago"
+              action: "weir ctl status shows why. Until that is repaired, withdrawn keys stay valid and new ones are rejected."
+      - eval_time: 2m
+        alertname: WeirJwtKeysMissing
+        exp_alerts:
+          - exp_labels: {instance: a, url: none, severity: page}
+            exp_annotations:
+              summary: "a has no keys from none, so requests with a token get 503"
+              action: "weir ctl status shows why they cannot be fetched."

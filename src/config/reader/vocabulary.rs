@@ -21,6 +21,9 @@ const LOGIN_OVER_TLS: &str = "forward_auth.url with https";
 const NO_RETRY_AFTER_RESET: &str = "group.retry.after_reset_max = 0";
 const STICKY_SECRETS: &str = "group.sticky.secret with a list";
 const NO_IDLE_TIMEOUT: &str = "listener.timeouts.idle = \"none\"";
+const LOGIN_HOST: &str = "forward_auth.send_header with Host";
+const SEVERAL_ISSUERS: &str = "jwt with a list";
+const NO_AUDIENCE: &str = "jwt.audience = []";
 /// 0.10 would let this hold expire, and add keys beside it.
 const CONVERSION: &str = "the conversion of a shard rule";
 /// The term of a configuration for which [`Config::needs_raised_maxima`] is true.
@@ -32,7 +35,7 @@ pub fn vocabulary() -> BTreeSet<String> {
     let mut terms = BTreeSet::from([FIXED_REQUESTS_MAX.to_owned(), ADAPTIVE_CHOICES.to_owned()]);
     terms.extend([LOGIN_OVER_TLS.to_owned(), RAISED_MAXIMA.to_owned()]);
     terms.extend([NO_RETRY_AFTER_RESET, STICKY_SECRETS, NO_IDLE_TIMEOUT].map(str::to_owned));
-    terms.extend([CONVERSION].map(str::to_owned));
+    terms.extend([CONVERSION, LOGIN_HOST, SEVERAL_ISSUERS, NO_AUDIENCE].map(str::to_owned));
     visit_keys(Config::KEYS, "", &mut |path, key| {
         terms.insert(path.to_owned());
         terms.extend(key_words(key).map(|word| word_term(path, word)));
@@ -141,12 +144,7 @@ fn add_table(
     if section == "group.retry" && table.get("after_reset_max").is_some_and(|max| max == 0) {
         terms.insert(NO_RETRY_AFTER_RESET.to_owned());
     }
-    if section.ends_with(".forward_auth")
-        && let Some(Value::String(url)) = table.get("url")
-        && url.starts_with("https:")
-    {
-        terms.insert(LOGIN_OVER_TLS.to_owned());
-    }
+    add_widened_login_keys(section, table, terms);
     if section == "group.sticky" && table.get("secret").is_some_and(Value::is_array) {
         terms.insert(STICKY_SECRETS.to_owned());
     }
@@ -177,6 +175,32 @@ fn add_widened_group_keys(group: &Map<String, Value>, terms: &mut BTreeSet<Strin
     // 0.9 accepts its default with every policy.
     if is_adaptive && group.get("choices").is_some_and(|choices| choices != 2) {
         terms.insert(ADAPTIVE_CHOICES.to_owned());
+    }
+}
+
+fn add_widened_login_keys(section: &str, table: &Map<String, Value>, terms: &mut BTreeSet<String>) {
+    let values = |key| match table.get(key) {
+        Some(Value::Array(items)) => &items[..],
+        value => value.map_or(&[][..], std::slice::from_ref),
+    };
+    let has_prefix = |key, prefix| {
+        let mut texts = values(key).iter().filter_map(Value::as_str);
+        texts.any(|text| text.to_ascii_lowercase().starts_with(prefix))
+    };
+    let is_service = section.ends_with(".forward_auth");
+    let is_issuer = section.ends_with(".jwt");
+    for (is_used, term) in [
+        (is_service && has_prefix("url", "https:"), LOGIN_OVER_TLS),
+        (is_service && has_prefix("send_header", "host:"), LOGIN_HOST),
+        (
+            table.get("jwt").is_some_and(Value::is_array),
+            SEVERAL_ISSUERS,
+        ),
+        (is_issuer && values("audience").is_empty(), NO_AUDIENCE),
+    ] {
+        if is_used {
+            terms.insert(term.to_owned());
+        }
     }
 }
 

@@ -22,7 +22,7 @@ use weir_telemetry::exposition::{
 };
 use weir_tls::TlsFiles;
 
-use super::status::{backend_counters, group_state, listener_counters};
+use super::status::{backend_counters, group_state, listener_counters, token_keys};
 use super::{ApiContext, VERSION};
 
 /// Writes the page in parts.
@@ -38,6 +38,7 @@ pub(super) fn render(sources: &ApiContext, parts: PageParts) {
     let progress = sources.node.progress.borrow().clone();
     let facts = MetricsSnapshot {
         certificates: expiry_times(&snapshot.facts.resolved.tls.files),
+        token_keys: view.map(token_keys).unwrap_or_default(),
         version: VERSION,
         epoch: progress.published,
         adopted: progress

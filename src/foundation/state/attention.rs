@@ -74,6 +74,7 @@ pub enum AttentionKind {
     BackendRejected,
     Dns,
     Certificate,
+    TokenKeys,
     RouteClosed,
     KeyHeld,
     SiteErrors,

@@ -45,7 +45,7 @@ pub use live::{
 pub use node::{
     AccessLog, Certificate, Certificates, Epoch, EpochOfNode, Group, GroupAutoLimit, GroupOverload,
     HealthEvent, Listener, Member, Node, Overload, OwnedKeys, PartOfTime, Profile, ReadableFormats,
-    RejectedBackend, Shard, Site, SiteLog, Status, Store, Worker,
+    RejectedBackend, Shard, Site, SiteLog, Status, Store, TokenKeys, Worker,
 };
 pub use objects::{
     ActionSummary, GroupSummary, HeaderSummary, ListedObject, ListedObjects, ListenerSummary,

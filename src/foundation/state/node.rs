@@ -45,8 +45,24 @@ pub struct Status {
     /// The change on trial, or the last one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub trial: Option<super::Trial>,
+    /// The keys that `jwt` fetches from issuers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub token_keys: Vec<TokenKeys>,
     /// The policies that a group can have.
     pub policies: Vec<Word>,
+}
+
+/// The keys of an issuer of JSON web tokens.
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
+pub struct TokenKeys {
+    /// The URL at which they are fetched or discovered.
+    pub url: String,
+    /// The number of usable keys.
+    pub count: u64,
+    /// The time since they were fetched, or else since the first attempt.
+    pub age_seconds: u64,
+    /// Why the last fetch has failed.
+    pub failure: Option<String>,
 }
 
 /// The process that responds.

@@ -300,6 +300,24 @@ pub(super) fn request_header(text: &str) -> Result<HeaderLine, Complaint> {
     Ok(line)
 }
 
+/// Reads a header for a login service, which may also be its `Host`.
+pub(super) fn service_header(text: &str) -> Result<HeaderLine, Complaint> {
+    match text.split_once(':') {
+        Some((name, value)) if name.eq_ignore_ascii_case("host") => {
+            let value = value.trim_matches([' ', '\t']);
+            if !matches!(value, "{host}" | "{http_host}") && authority(value).is_err() {
+                return reject("is not a host", "write a name, {host} or {http_host}");
+            }
+            Ok(HeaderLine {
+                name: name.into(),
+                value: template(value)?,
+                text: text.into(),
+            })
+        }
+        _ => request_header(text),
+    }
+}
+
 pub(super) fn reject_response_variables(parts: &[TemplatePart]) -> Result<(), Complaint> {
     let has = |variable| parts.contains(&TemplatePart::Variable(variable));
     if has(Variable::Status) {

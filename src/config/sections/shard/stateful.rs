@@ -14,8 +14,8 @@ use crate::reader::value::Value;
 /// Maximum number of keys that are held at one time.
 pub const HOLDS_MAX: usize = 1000;
 
-/// The key of the hold that is stored with a map that replaces a hash. A node that has not confirmed
-/// it may still have the hash, so it lasts until all have, and no key can be added until then.
+/// The key of the hold that is stored with a map that replaces a hash. A node that has not
+/// confirmed it may still have the hash, so it lasts until all have. No key can be added meanwhile.
 pub const CONVERSION_KEY: &str = "(conversion)";
 
 section! {

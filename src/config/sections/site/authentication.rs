@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::jwt::JwtAuth;
+use super::jwt::JwtIssuers;
 use crate::reader::address::HttpUrl;
 use crate::reader::declare::{Field, Names, Section as _, Shape, Shown};
 use crate::reader::fields::{DAY, MINUTE, SECOND, Secret};
@@ -16,7 +16,7 @@ use crate::reader::text::{checked, field_name, reject};
 use crate::reader::units::Complaint;
 use crate::reader::value::{Place, Value};
 use crate::sections::rules::template::Template;
-use crate::sections::rules::{HeaderLine, changeable, reject_response_variables, request_header};
+use crate::sections::rules::{HeaderLine, changeable, reject_response_variables, service_header};
 
 one_of! {
     /// The authentication of the clients of a route.
@@ -29,8 +29,9 @@ one_of! {
             url = "http://127.0.0.1:9091/verify", set_header = ["remote-user"]
         };
         /// Clients need a JSON web token in "Authorization: Bearer" (RFC 6750), with a valid
-        /// signature and an exp in the future. Others get 401.
-        Jwt(Arc<JwtAuth>) = "jwt", like { issuer = "https://login.example.org", audience = "shop" };
+        /// signature and an exp in the future. Others get 401. For several issuers, write a list of
+        /// up to 8 tables; a token is admitted if one of them admits it.
+        Jwt(JwtIssuers) = "jwt", like { issuer = "https://login.example.org", audience = "shop" };
     }
 }
 
@@ -90,8 +91,9 @@ section! {
         /// retry.per_try_timeout. With the queue and restarts, a request waits for at most 30s.
         timeout: Duration = 2 * SECOND;
         /// Further headers for the service, written like request.set_header. The request has no
-        /// {request_id}, {group} or {shard} yet.
-        send_header: Vec<HeaderLine>, as request_header, distinct 32, like [
+        /// {request_id}, {group} or {shard} yet. With "Host: {http_host}", the service gets the
+        /// client's host, so a client can choose among its virtual hosts.
+        send_header: Vec<HeaderLine>, as service_header, distinct 32, like [
             "X-Original-URL: {scheme}://{http_host}{target}"
         ];
         /// Headers that weir copies from the response of the service to the request for the
@@ -214,8 +216,13 @@ impl Authentication {
                 copied.map(|header| Arc::clone(&header.name)).collect()
             }
             Authentication::Jwt(jwt) => {
-                let claims = jwt.set_header.iter();
-                claims.map(|header| Arc::clone(&header.name)).collect()
+                let mut names: Vec<Arc<str>> = Vec::new();
+                for header in jwt.0.iter().flat_map(|issuer| &issuer.set_header) {
+                    if !names.contains(&header.name) {
+                        names.push(Arc::clone(&header.name));
+                    }
+                }
+                names
             }
         }
     }

@@ -5,27 +5,31 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::reader::address::HttpUrl;
-use crate::reader::declare::{Field, Names, Section as _, Shown, wrong_type};
+use crate::reader::declare::{Field, Names, Section as _, Shape, Shown, Table, wrong_type};
 use crate::reader::fields::Secret;
 use crate::reader::form::ValueForm;
 use crate::reader::macros::{section, strings};
 use crate::reader::problem::Reader;
 use crate::reader::text::reject;
 use crate::reader::units::Complaint;
-use crate::reader::value::{Data, Value};
+use crate::reader::value::{Data, Place, Value};
 use crate::sections::rules::changeable;
 use crate::sections::shard::pointer;
 
+/// Maximum number of tables in `jwt`.
+const ISSUERS_MAX: usize = 8;
+
 section! {
-    /// The tokens that admit a request.
+    /// The tokens of one issuer that admit a request.
     pub struct JwtAuth (inline) {
         /// The exact value of the claim iss. Without keys or keys_url, weir finds the keys at this
-        /// URL by OpenID discovery. It fetches them every 5 minutes, and at most every 30 seconds
+        /// URL by OpenID discovery. It fetches them every 5 minutes, and at most every 2 seconds
         /// for tokens with unknown keys. While the issuer is down, its last keys stay in use.
         /// Without any keys, requests with a token get 503.
         issuer: Arc<str>, like "https://login.example.org";
-        /// The claim aud must contain one of these values.
-        audience: Vec<Arc<str>>, distinct 32, like "shop";
+        /// The claim aud must contain one of these values. An empty list admits only tokens without
+        /// aud; use require to tell yours from those for other applications.
+        audience: Audience, distinct 32, like "shop";
         /// Instead of discovery: the URL of the issuer's JSON Web Key Set.
         keys_url: Option<HttpUrl>, like "https://login.example.org/keys";
         /// Instead of fetching it: the JSON Web Key Set itself. A reload reads a changed file. Only
@@ -47,6 +51,14 @@ section! {
     }
     then check
 }
+
+/// One table or a list of them. A token is admitted if one of them admits it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct JwtIssuers(pub Arc<[JwtAuth]>);
+
+/// A list that is required, but may be empty.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Audience(pub Vec<Arc<str>>);
 
 /// A header whose value is a claim.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,6 +82,66 @@ impl JwtAuth {
     pub fn discovery_url(&self) -> Option<HttpUrl> {
         let issuer = self.issuer.trim_end_matches('/');
         HttpUrl::parse(&format!("{issuer}/.well-known/openid-configuration"))
+    }
+}
+
+impl Field for JwtIssuers {
+    type Rule = ();
+
+    const TABLE: Option<&'static Table> = JwtAuth::TABLE;
+
+    fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
+        let count = value.as_list().len();
+        if !(1..=ISSUERS_MAX).contains(&count) {
+            let what = format!("has {count} issuers");
+            reader.error(value.place, what, format!("write 1 to {ISSUERS_MAX}"));
+            return None;
+        }
+        Vec::read(value, None, reader).map(|issuers| JwtIssuers(issuers.into()))
+    }
+
+    fn show(&self, names: &Names<'_>) -> Option<Shown> {
+        match &*self.0 {
+            [only] => only.show(names),
+            several => several.to_vec().show(names),
+        }
+    }
+
+    fn placeholder() -> Self {
+        JwtIssuers(Arc::new([]))
+    }
+
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
+        let mut forms = JwtAuth::forms(None);
+        forms.push(ValueForm::List(JwtAuth::forms(None)));
+        forms
+    }
+}
+
+impl Field for Audience {
+    type Rule = ();
+
+    const SHAPE: Shape = Shape::List;
+
+    fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
+        Vec::read(value, None, reader).map(Audience)
+    }
+
+    fn show(&self, names: &Names<'_>) -> Option<Shown> {
+        let empty = Shown::Value(toml::Value::Array(Vec::new()));
+        Some(self.0.show(names).unwrap_or(empty))
+    }
+
+    fn placeholder() -> Self {
+        Audience(Vec::new())
+    }
+
+    fn omitted(_: Place, _: &mut Reader<'_>) -> Option<Self> {
+        Some(Audience(Vec::new()))
+    }
+
+    fn forms(_: Option<&()>) -> Vec<ValueForm> {
+        Vec::<Arc<str>>::forms(None)
     }
 }
 
@@ -108,8 +180,9 @@ impl Field for RequiredClaims {
 }
 
 fn check(jwt: &mut JwtAuth, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    if keys.get("audience").is_none_or(Value::is_empty_list) {
-        reader.missing(keys.place, "audience", "add audience = \"shop\"");
+    if keys.get("audience").is_none() {
+        let fix = "add audience = \"shop\", or audience = [] for tokens without aud";
+        reader.missing(keys.place, "audience", fix);
     }
     if keys.get("keys").is_some() {
         let what = "cannot be combined with keys";

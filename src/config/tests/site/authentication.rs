@@ -65,6 +65,11 @@ fn errors_of_authentication_have_a_fix() {
             "only to a url with https",
         ),
         ("jwt.issuer = 'https://a'", "audience: is missing"),
+        ("jwt = []", "has 0 issuers"),
+        (
+            "forward_auth = { url = 'http://a:1/', send_header = 'Host: {http_x}' }",
+            "is not a host",
+        ),
         (
             "jwt = { issuer = 'a', audience = 'b' }",
             "add keys_url or keys",

@@ -11,6 +11,7 @@ mod routes;
 mod sessions;
 #[cfg(test)]
 mod tests;
+mod token_keys;
 mod traffic;
 mod unsaved;
 
@@ -48,6 +49,7 @@ pub(crate) fn list(
     let mut list = AttentionList::default();
     node::find(&mut list, sources, status);
     unsaved::find(&mut list, sources);
+    token_keys::find(&mut list, &status.token_keys);
     if let Some(view) = view {
         groups::find(&mut list, sources, view, status);
         hanging::find(&mut list, sources, view);
@@ -182,6 +184,10 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
         Kind::Certificate => (
             "certificates are unusable or expire soon",
             "weir ctl certificate list",
+        ),
+        Kind::TokenKeys => (
+            "issuers of tokens cannot be reached",
+            "check jwt.issuer or jwt.keys_url from this host; weir follows no redirect",
         ),
         Kind::RouteClosed => (
             "routes are closed",

@@ -43,6 +43,17 @@ pub(super) fn phase_name(phase: LifecyclePhase) -> &'static str {
     }
 }
 
+pub(super) fn token_keys(view: &TableMetadata) -> Vec<state::TokenKeys> {
+    let reports = view.token_keys().into_iter();
+    let shown = reports.map(|report| state::TokenKeys {
+        url: report.url,
+        count: report.count as u64,
+        age_seconds: report.age.as_secs(),
+        failure: report.failure,
+    });
+    shown.collect()
+}
+
 /// Returns the response of `/v1/status`, with the selected backends and sites.
 pub(super) async fn status(
     sources: &Arc<ApiContext>,
@@ -103,6 +114,7 @@ pub(super) async fn status(
             .document
             .last_trial()
             .map(|last| trial(sources, last)),
+        token_keys: view.map(token_keys).unwrap_or_default(),
         policies: PolicyKind::ALL
             .iter()
             .map(|policy| policy.name().into())

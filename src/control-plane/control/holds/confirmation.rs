@@ -31,7 +31,7 @@ impl HoldWatcher {
         }
     }
 
-    /// Waits until no node has a request at a backend for the keys of these holds, which are stored.
+    /// Waits until no node has a request at a backend for the keys of these stored holds.
     ///
     /// # Errors
     /// A sentence about each node that has not confirmed them in time, or is known to need longer.

@@ -11,7 +11,7 @@ use axum::http::{Request, StatusCode, header};
 use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use weir_balance::admission::token::{IssuerKeys, Issuers, KeyLocation, KeySet};
+use weir_balance::admission::token::{FetchedKeys, IssuerKeys, Issuers, KeyLocation, KeySet};
 use weir_base::text::without_byte_order_marks;
 use weir_config::HttpUrl;
 use weir_host::http_client::read_body;
@@ -22,12 +22,12 @@ use super::connector::{RequestError, UrlConnector};
 /// Time limit for a fetch, including discovery. Requests with an unknown key wait for it.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// Returns the issuers for the tables of this node, and starts the task that fetches their keys.
-pub(crate) fn start(inherited: BTreeMap<String, String>) -> Arc<Issuers> {
+pub(crate) fn start(inherited: BTreeMap<String, FetchedKeys>) -> Arc<Issuers> {
     let demand = Arc::new(Notify::new());
     let notifier = Arc::clone(&demand);
     let issuers = Arc::new(Issuers::new(inherited, move || notifier.notify_one()));
@@ -51,26 +51,20 @@ async fn refresh(location: KeyLocation, keys: Arc<IssuerKeys>) {
     let fetched = timeout(FETCH_TIMEOUT, fetch(&location))
         .await
         .unwrap_or_else(|_| Err("no response in time".into()));
-    let error = match &fetched {
-        Ok(set) => set
-            .is_empty()
-            .then(|| "the response has no usable key".to_owned()),
-        Err(error) => Some(error.to_string()),
-    };
-    let had_failed = keys.end_fetch(fetched.ok(), unix_time().as_micros() as u64);
-    let url = &location.url;
-    match error {
-        Some(error) if !had_failed => {
-            let effect = if keys.is_empty() {
-                "requests with a token get 503"
-            } else {
-                "the last keys stay in use"
-            };
-            tracing::warn!("jwt: cannot fetch keys from {url}: {error}; {effect}");
-        }
-        None if had_failed => tracing::info!("jwt: fetched keys from {url}"),
-        _ => {}
+    let fetched = fetched.map_err(|error| error.to_string());
+    if !keys.end_fetch(fetched, unix_time().as_micros() as u64) {
+        return;
     }
+    let url = &location.url;
+    let Some(failure) = keys.failure() else {
+        return tracing::info!("jwt: fetched keys from {url}");
+    };
+    let effect = if keys.is_empty() {
+        "requests with a token get 503"
+    } else {
+        "the last keys stay in use"
+    };
+    tracing::warn!("jwt: cannot fetch keys from {url}: {failure}; {effect}");
 }
 
 async fn fetch(location: &KeyLocation) -> Result<KeySet, RequestError> {

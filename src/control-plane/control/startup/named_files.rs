@@ -226,10 +226,11 @@ impl NamedFiles {
         // Sites share the login of the defaults.
         let mut seen = BTreeSet::new();
         for site in &config.sites {
-            for login in site.logins() {
-                let Authentication::Jwt(jwt) = login else {
-                    continue;
-                };
+            let issuers = site.logins().flat_map(|login| match login {
+                Authentication::Jwt(issuers) => &issuers.0[..],
+                Authentication::Basic(_) | Authentication::Forward(_) => &[],
+            });
+            for jwt in issuers {
                 let text = jwt.key_set.as_ref().map(|text| &*text.0);
                 if !seen.insert((text, &jwt.ca_file)) {
                     continue;

@@ -375,8 +375,7 @@ async fn create_planner(
     });
     let mut planner = TablePlanner::new(publisher.workers(), seed, own, store, listeners);
     planner.quic = QuicPorts::inherit(&handed.state.quic, std::mem::take(&mut handed.quic));
-    planner.set_issuers(token_keys::start(std::mem::take(
-        &mut handed.state.token_keys,
-    )));
+    let inherited = std::mem::take(&mut handed.state.token_keys).into_sets();
+    planner.set_issuers(token_keys::start(inherited));
     Ok(planner)
 }

@@ -28,7 +28,7 @@ use crate::process::container;
 use crate::process::signals::ControlSignal;
 use crate::tables::publisher::PublishProgress;
 use crate::upgrade::{
-    self, HandedState, Handoff, Launcher, NewProcess, TakeoverClaim, UnsavedChanges,
+    self, HandedKeys, HandedState, Handoff, Launcher, NewProcess, TakeoverClaim, UnsavedChanges,
     UpgradeChannel, UpgradeOutbox, UpgradeSocket, UpgradeStep, conclude,
 };
 
@@ -443,7 +443,7 @@ impl Supervisor {
                     .and_then(|path| absolute(path).ok()),
                 has_stateful_rules: snapshot.document.has_stateful_rules(),
                 unsaved: UnsavedChanges::new(&snapshot),
-                token_keys: tables.planner.issuers().fetched_sets(),
+                token_keys: HandedKeys::new(tables.planner.issuers().fetched_sets()),
                 names: Some(self.handle.names.hand_over(&snapshot.facts.resolved)),
                 recovered: None,
             },

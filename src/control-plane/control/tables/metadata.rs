@@ -6,9 +6,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use weir_balance::admission::token::KeysReport;
 use weir_balance::table::{Group, Table};
 use weir_planner::compile::RejectedBackend;
 use weir_planner::registry::{BackendEntry, ListenerEntry, Registry, RouteEntry};
+use weir_runtime::clock::unix_time;
 use weir_runtime::cpu::yield_cpu::yielding;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -52,6 +54,14 @@ impl TableMetadata {
             routes: OnceLock::new(),
             backends: OnceLock::new(),
         }
+    }
+
+    /// Returns the state of the keys that are fetched from the issuers of tokens.
+    #[must_use]
+    pub fn token_keys(&self) -> Vec<KeysReport> {
+        self.registry
+            .issuers
+            .reports(unix_time().as_micros() as u64)
     }
 
     /// Returns the listeners that have counters.

@@ -45,7 +45,7 @@ pub use channel::UpgradeChannel;
 pub use launcher::Launcher;
 pub use outbox::UpgradeOutbox;
 pub use predecessor::{Handoff, NewProcess, UpgradeStep, give};
-pub use protocol::{FollowedConfig, HandedState};
+pub use protocol::{FollowedConfig, HandedKeys, HandedState};
 pub use successor::{TakeoverClaim, TakeoverError, claim, conclude};
 pub use unsaved::UnsavedChanges;
 pub use upgrade_socket::UpgradeSocket;

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use weir_balance::admission::token::FetchedKeys;
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_cluster::quota::{SlotGrant, SlotUse};
@@ -139,15 +140,45 @@ pub struct HandedState {
     /// The changes that the old process has only in memory, because it has no store.
     #[serde(default)]
     pub unsaved: Option<UnsavedChanges>,
-    /// The keys that were fetched from the issuers of tokens, by URL.
-    #[serde(default)]
-    pub token_keys: BTreeMap<String, String>,
+    #[serde(flatten)]
+    pub token_keys: HandedKeys,
     /// The addresses of the names of backends.
     #[serde(default)]
     pub names: Option<Vec<HandedName>>,
     /// The objects of weir 0.9.0, as far as the new process has recovered them; see `legacy`.
     #[serde(skip)]
     pub recovered: Option<Document>,
+}
+
+/// The keys that were fetched from the issuers of tokens, by URL.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+pub struct HandedKeys {
+    #[serde(default)]
+    token_keys: BTreeMap<String, String>,
+    /// When they were fetched, in microseconds since 1970. weir 0.10 does not send this.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    token_key_times: BTreeMap<String, u64>,
+}
+
+impl HandedKeys {
+    pub(crate) fn new(sets: BTreeMap<String, FetchedKeys>) -> HandedKeys {
+        let mut handed = HandedKeys::default();
+        for (url, set) in sets {
+            if let Some(micros) = set.at_micros {
+                handed.token_key_times.insert(url.clone(), micros);
+            }
+            handed.token_keys.insert(url, set.text);
+        }
+        handed
+    }
+
+    pub(crate) fn into_sets(self) -> BTreeMap<String, FetchedKeys> {
+        let sets = self.token_keys.into_iter().map(|(url, text)| {
+            let at_micros = self.token_key_times.get(&url).copied();
+            (url, FetchedKeys { text, at_micros })
+        });
+        sets.collect()
+    }
 }
 
 impl HandedState {

@@ -190,6 +190,28 @@ fn client_without_a_session_is_redirected_to_the_login() {
 }
 
 #[test]
+fn service_gets_the_host_in_send_header() {
+    for (value, expected) in [("{http_host}", "h:81"), ("{host}", "h"), ("login", "login")] {
+        let route = format!(
+            "[[site.route]]\npath = '/a'\n\
+             forward_auth = {{ url = 'http://10.0.0.9:80/v', send_header = 'Host: {value}' }}"
+        );
+        let mut world = World::site(1, &route, "");
+        world.backend(9, move |question, _| {
+            let hosts = question.fields.iter().filter(|(name, _)| name == "host");
+            let is_expected = hosts.map(|(_, host)| host).eq([expected]);
+            let status = if is_expected { 200 } else { 403 };
+            vec![send(&format!(
+                "HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n"
+            ))]
+        });
+        let client = world.connect();
+        let response = world.ask(&client, "GET /a HTTP/1.1\r\nHost: h:81\r\n\r\n");
+        assert_eq!(response.unwrap().status(), 200, "{value}");
+    }
+}
+
+#[test]
 fn renewed_cookie_reaches_only_its_client_whoever_responds() {
     let service = "forward_auth = { url = \"http://10.0.0.9:80/v\" }";
     for (keys, status) in [

@@ -166,6 +166,7 @@ pub struct MetricsSnapshot<'a> {
     /// The files of certificates and revocation lists, and when these expire, in seconds since
     /// 1970.
     pub certificates: Vec<(&'a str, u64)>,
+    pub token_keys: Vec<weir_state::TokenKeys>,
     /// The access log, if there is one.
     pub log: Option<&'a LogStats>,
     pub process: ProcessFacts,

@@ -51,6 +51,20 @@ pub(super) fn node(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
                 };
         }
     }
+    if !facts.token_keys.is_empty() {
+        metrics! { page;
+            /// Usable keys of an issuer of JSON web tokens.
+            Gauge "weir_jwt_keys" =>
+                for keys in &facts.token_keys {
+                    page.sample(&labels(&[("url", &keys.url)]), keys.count);
+                };
+            /// Time since the keys of an issuer were fetched, which happens every five minutes.
+            Gauge "weir_jwt_keys_age_seconds" =>
+                for keys in &facts.token_keys {
+                    page.sample(&labels(&[("url", &keys.url)]), keys.age_seconds);
+                };
+        }
+    }
     let trials = control.trials.iter().map(|count| count.read());
     metrics! { page;
         /// Configuration reloads, by result.

@@ -130,6 +130,12 @@ fn backend<'w>(world: &'w World, name: &str, up: Option<bool>) -> BackendFacts<'
 fn page_of(world: &World, detail: BackendDetail) -> String {
     whole(&MetricsSnapshot {
         certificates: vec![("/etc/a.pem", 1_900_000_000)],
+        token_keys: vec![weir_state::TokenKeys {
+            url: "https://login.test/keys".to_owned(),
+            count: 2,
+            age_seconds: 30,
+            failure: None,
+        }],
         version: "1.2.3",
         detail,
         groups: vec![GroupFacts {

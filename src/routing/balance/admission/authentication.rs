@@ -294,7 +294,8 @@ impl AuthRules {
     }
 }
 
-/// Returns the head of a question to a service with these headers in place of the client's.
+/// Returns the head of a question to a service with these headers in place of the client's. Its
+/// `Host` stays as it is.
 ///
 /// # Errors
 /// If a rule cannot be carried out.
@@ -303,8 +304,10 @@ pub fn with_headers(
     lines: &[HeaderLine],
     variables: &Variables<'_>,
 ) -> Result<Vec<u8>, RuleError> {
+    let mut lines = lines.to_vec();
+    lines.retain(|line| !line.name.eq_ignore_ascii_case("host"));
     let names: Vec<_> = lines.iter().map(|line| Arc::clone(&line.name)).collect();
-    let changes = RequestChanges::from_fields(FieldChanges::new(&names, lines.to_vec()));
+    let changes = RequestChanges::from_fields(FieldChanges::new(&names, lines));
     edit_request(question, &[&changes], variables)
 }
 

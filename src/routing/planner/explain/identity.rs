@@ -67,10 +67,10 @@ pub(super) fn verify_token(
     let verifier = route
         .and_then(|at| listener.route(at).authentication.as_ref()?.verifier())
         .ok_or(TokenError::Missing)?;
-    verifier.verify(
-        bearer_token(sent.fields_named("authorization"))?,
-        now_micros,
-    )
+    let token = bearer_token(sent.fields_named("authorization"))?;
+    verifier
+        .verify(token, now_micros)
+        .map_err(|rejection| rejection.error)
 }
 
 /// Returns a sentence about the token of a request, or about the headers that its login sets.

@@ -1,15 +1,19 @@
 //! Formats the current status of a node.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use weir_state::{
-    AddedLatency, AttentionItem, Backend, Listener, Status, Store, TrafficPercentiles,
+    AddedLatency, AttentionItem, Backend, Listener, Status, Store, TokenKeys, TrafficPercentiles,
 };
 
 use super::table::{Table, in_one_line};
 use super::{backend_status, or_dash};
 use crate::format::micros;
 use crate::system;
+
+/// Maximum number of issuers of tokens that are listed.
+const ISSUERS_MAX: usize = 5;
 
 /// Formats the epoch of a node and of its workers.
 pub(super) fn epoch(status: &Status) -> String {
@@ -55,6 +59,7 @@ pub(super) fn whole(status: &Status) -> String {
     out.extend(system::lines(&status.system).map(|line| line + "\n"));
     out.push_str(&epoch(status));
     out.push_str(&status.store.as_ref().map(store).unwrap_or_default());
+    out.push_str(&token_keys(&status.token_keys));
     out.extend(status.trial.as_ref().map(super::trial::headline));
     if status.system.added_by_node.len() > 1 {
         out.push('\n');
@@ -97,6 +102,17 @@ fn store(store: &Store) -> String {
         "store last read {:.0} s ago, revision {}\n",
         store.age_seconds, store.served
     )
+}
+
+/// Formats the age of the keys of issuers, or of the oldest if there are many.
+fn token_keys(issuers: &[TokenKeys]) -> String {
+    let mut fetched: Vec<_> = issuers.iter().filter(|keys| keys.count > 0).collect();
+    fetched.sort_by_key(|keys| Reverse(keys.age_seconds));
+    let lines = fetched.iter().take(ISSUERS_MAX).map(|keys| {
+        let url = in_one_line(&keys.url);
+        format!("jwt keys fetched {} s ago from {url}\n", keys.age_seconds)
+    });
+    lines.collect()
 }
 
 /// Formats the time that each node itself adds.

@@ -29,7 +29,7 @@ use weir_runtime::driver::Driver;
 use super::RouteRejection;
 use super::incoming_request::{HeadView, IncomingRequest};
 use super::login_service::PreparedQuestion;
-use super::tokens::{TokenChecks, TokenRequest};
+use super::tokens::{TokenChecks, TokenRequest, TokenTurn};
 use crate::context::WorkerContext;
 use crate::exchange::question::{LoginQuestion, QuestionEvent, QuestionEvents, QuestionGuard};
 use crate::exchange::{AUTHENTICATION_WAIT, Exchange};
@@ -83,6 +83,8 @@ enum LoginStage {
     Waiting,
     /// The request has waited, and is checked once more when it is routed.
     Repeated,
+    /// Its token has waited, and is verified when it is routed.
+    HasTurn(TokenTurn),
     Decided(AuthResult),
 }
 
@@ -144,7 +146,8 @@ impl Authentications {
                 self.pending_passwords -= 1;
                 (id, LoginStage::Decided(result))
             } else {
-                (self.tokens.next()?, LoginStage::Repeated)
+                let (id, turn) = self.tokens.next()?;
+                (id, LoginStage::HasTurn(turn))
             };
             let now = conns.clock.now.unix_micros();
             if let Some(request) = waiting_request(conns, id) {
@@ -179,7 +182,10 @@ impl Authentications {
             let waiter = TokenRequest {
                 id,
                 client: HeadView::new(request, conns).client(),
-                has_turn: matches!(login.stage, LoginStage::Repeated),
+                turn: match login.stage {
+                    LoginStage::HasTurn(turn) => Some(turn),
+                    _ => None,
+                },
             };
             self.tokens
                 .check(verifier, token, waiter, conns.clock.now.unix_micros())
@@ -314,7 +320,10 @@ impl PendingAuthentication {
     fn result(&self) -> Option<&AuthResult> {
         match &self.stage {
             LoginStage::Decided(result) => Some(result),
-            LoginStage::New | LoginStage::Waiting | LoginStage::Repeated => None,
+            LoginStage::New
+            | LoginStage::Waiting
+            | LoginStage::Repeated
+            | LoginStage::HasTurn(_) => None,
         }
     }
 
@@ -377,7 +386,10 @@ pub(crate) fn check<D: Driver>(
         // The group of the service may have another position in this table.
         login.rules = Arc::clone(rules);
     }
-    if matches!(login.stage, LoginStage::New | LoginStage::Repeated) {
+    if matches!(
+        login.stage,
+        LoginStage::New | LoginStage::Repeated | LoginStage::HasTurn(_)
+    ) {
         let result = authentications.decide(&cx.conns, request, &mut login, route);
         login.stage = result.map_or(LoginStage::Waiting, LoginStage::Decided);
     }

@@ -16,9 +16,9 @@ use weir_balance::rules::head::{HeadText, add_field};
 use weir_balance::rules::{RuleError, Variables, edit_request, is_same};
 use weir_balance::table::Group;
 use weir_base::fault::Fault;
-use weir_config::{AuthProtocol, ForwardAuth, original_name};
+use weir_config::{AuthProtocol, ForwardAuth, TemplatePart, original_name};
 use weir_http::proxy_protocol::Endpoints;
-use weir_http::{self as http, Forwarding, Method, RequestEdits};
+use weir_http::{self as http, Forwarding, Method, RequestEdits, RequestHead};
 use weir_link::authentication::AuthId;
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::line_buffer::IP_BYTES_MAX;
@@ -261,25 +261,23 @@ fn write_question<D: Driver>(
     let start = lines.next().unwrap_or_default();
     let target = start.split(|byte| *byte == b' ').nth(1).unwrap_or_default();
     let path = forward.asked_path();
-    let group_name = original_name(&group.name);
+    let host = service_host(forward, group, head);
     let mut question = match forward.protocol {
-        AuthProtocol::AuthRequest => {
-            // With the client's Host, a client could choose among the virtual hosts of the service.
-            let host = forward
-                .url
-                .as_ref()
-                .map_or(group_name, |url| &url.authority);
-            ["GET ", path, " HTTP/1.1\r\nHost: ", host, "\r\n"]
-                .concat()
-                .into_bytes()
-        }
+        AuthProtocol::AuthRequest => [
+            b"GET ",
+            path.as_bytes(),
+            b" HTTP/1.1\r\nHost: ",
+            host,
+            b"\r\n",
+        ]
+        .concat(),
         AuthProtocol::ExtAuthz => [
             head.method_text(),
             b" ",
             path.trim_end_matches('/').as_bytes(),
             target,
             b" HTTP/1.1\r\nHost: ",
-            head.authority(),
+            host,
             b"\r\nContent-Length: 0\r\n",
         ]
         .concat(),
@@ -303,6 +301,28 @@ fn write_question<D: Driver>(
         return Ok(question);
     }
     apply_rules(&question, conns, request, route, forward, group, client)
+}
+
+/// Returns the `Host` of a question.
+fn service_host<'h>(
+    forward: &'h ForwardAuth,
+    group: &'h Group,
+    head: &RequestHead<'h, '_>,
+) -> &'h [u8] {
+    let mut lines = forward.send_header.iter();
+    let line = lines.find(|line| line.name.eq_ignore_ascii_case("host"));
+    match line.and_then(|line| line.value.first()) {
+        Some(TemplatePart::Text(name)) => name.as_bytes(),
+        Some(TemplatePart::Variable(_)) => head.host(),
+        Some(_) => head.authority(),
+        None if forward.protocol == AuthProtocol::ExtAuthz => head.authority(),
+        // With the client's Host, a client could choose among the virtual hosts of the service.
+        None => {
+            let url = forward.url.as_ref();
+            url.map_or(original_name(&group.name), |url| &url.authority)
+                .as_bytes()
+        }
+    }
 }
 
 /// Applies `send_header`, and then the rules of the group.

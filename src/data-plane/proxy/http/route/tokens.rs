@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use weir_balance::admission::authentication::AuthResult;
 use weir_balance::admission::client_limits::hash_of_customer;
-use weir_balance::admission::token::{IssuerKeys, TokenCache, TokenError, TokenVerifier};
+use weir_balance::admission::token::{AwaitedFetch, IssuerKeys, TokenCache, TokenVerifier};
 use weir_link::authentication::AuthId;
 
 /// Maximum number of tokens that are verified in one iteration.
@@ -25,10 +25,26 @@ pub(super) struct TokenChecks {
     /// The verifications since the waiting tokens last had their turn.
     verified: u32,
     /// The requests of each client that wait for a verification.
-    queues: HashMap<u64, VecDeque<AuthId>>,
+    queues: HashMap<u64, VecDeque<(AuthId, TokenTurn)>>,
     /// The clients in `queues`; the first one is next.
     turns: VecDeque<u64>,
-    awaiting_keys: Vec<(Arc<IssuerKeys>, Vec<TokenRequest>)>,
+    awaiting_keys: Vec<KeyWaiters>,
+}
+
+/// The requests that wait for one fetch of keys.
+struct KeyWaiters {
+    keys: Arc<IssuerKeys>,
+    fetch: AwaitedFetch,
+    requests: Vec<TokenRequest>,
+}
+
+/// The turn of a request that has waited.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TokenTurn {
+    /// It waits again if its key is unknown.
+    Early,
+    /// The keys have been fetched since it has arrived.
+    Last,
 }
 
 /// A request whose token is checked.
@@ -36,8 +52,8 @@ pub(super) struct TokenChecks {
 pub(super) struct TokenRequest {
     pub(super) id: AuthId,
     pub(super) client: Option<IpAddr>,
-    /// True if it has waited, and it is now its turn.
-    pub(super) has_turn: bool,
+    /// `None` unless it has waited.
+    pub(super) turn: Option<TokenTurn>,
 }
 
 impl TokenChecks {
@@ -62,26 +78,35 @@ impl TokenChecks {
         if let Some(grant) = self.cache.get(verifier, token, unix_micros) {
             return Some(AuthResult::Admitted(grant));
         }
-        if !request.has_turn && (self.verified >= VERIFICATIONS_MAX || !self.turns.is_empty()) {
-            self.enqueue(request);
+        if request.turn.is_none() && (self.verified >= VERIFICATIONS_MAX || !self.turns.is_empty())
+        {
+            self.enqueue(request, TokenTurn::Early);
             return None;
         }
         self.verified += 1;
-        let keys = verifier.keys();
-        let version = keys.version();
-        match verifier.verify(token, unix_micros) {
-            Ok(verified) => Some(AuthResult::Admitted(self.cache.insert(token, verified))),
-            Err(TokenError::UnknownKey | TokenError::NoKeys)
-                if keys.demand_fetch(version, unix_micros) =>
-            {
-                let mut awaiting = self.awaiting_keys.iter_mut();
-                match awaiting.find(|(awaited, _)| Arc::ptr_eq(awaited, keys)) {
-                    Some((_, requests)) => requests.push(request),
-                    None => self.awaiting_keys.push((Arc::clone(keys), vec![request])),
-                }
-                None
-            }
-            Err(error) => Some(error.into()),
+        let rejection = match verifier.verify(token, unix_micros) {
+            Ok(verified) => return Some(AuthResult::Admitted(self.cache.insert(token, verified))),
+            Err(rejection) => rejection,
+        };
+        if request.turn != Some(TokenTurn::Last)
+            && let Some(keys) = rejection.outdated_keys
+            && let Some(fetch) = keys.demand_fetch()
+        {
+            self.wait_for(keys, fetch, request);
+            return None;
+        }
+        Some(rejection.error.into())
+    }
+
+    fn wait_for(&mut self, keys: &Arc<IssuerKeys>, fetch: AwaitedFetch, request: TokenRequest) {
+        let mut awaiting = self.awaiting_keys.iter_mut();
+        match awaiting.find(|others| Arc::ptr_eq(&others.keys, keys) && others.fetch == fetch) {
+            Some(others) => others.requests.push(request),
+            None => self.awaiting_keys.push(KeyWaiters {
+                keys: Arc::clone(keys),
+                fetch,
+                requests: vec![request],
+            }),
         }
     }
 
@@ -104,32 +129,39 @@ impl TokenChecks {
     /// Renews the budget, and queues the requests whose keys have been fetched.
     pub(super) fn begin_turn(&mut self) {
         self.verified = 0;
-        let fetched = self
+        let fetched: Vec<_> = self
             .awaiting_keys
-            .extract_if(.., |(keys, _)| !keys.is_fetching());
-        let requests: Vec<_> = fetched.flat_map(|(_, requests)| requests).collect();
-        for request in requests {
-            self.enqueue(request);
+            .extract_if(.., |waiters| waiters.keys.has_ended(waiters.fetch))
+            .collect();
+        for waiters in fetched {
+            let turn = if waiters.fetch.is_fresh {
+                TokenTurn::Last
+            } else {
+                TokenTurn::Early
+            };
+            for request in waiters.requests {
+                self.enqueue(request, turn);
+            }
         }
     }
 
     /// Returns the request whose turn it is, while the budget lasts.
-    pub(super) fn next(&mut self) -> Option<AuthId> {
+    pub(super) fn next(&mut self) -> Option<(AuthId, TokenTurn)> {
         if self.verified >= VERIFICATIONS_MAX {
             return None;
         }
         let client = self.turns.pop_front()?;
         let queue = self.queues.get_mut(&client)?;
-        let id = queue.pop_front();
+        let next = queue.pop_front();
         if queue.is_empty() {
             self.queues.remove(&client);
         } else {
             self.turns.push_back(client);
         }
-        id
+        next
     }
 
-    fn enqueue(&mut self, request: TokenRequest) {
+    fn enqueue(&mut self, request: TokenRequest, turn: TokenTurn) {
         let client = request
             .client
             .map_or(0, |address| hash_of_customer(0, address));
@@ -137,36 +169,37 @@ impl TokenChecks {
         if queue.is_empty() {
             self.turns.push_back(client);
         }
-        queue.push_back(request.id);
+        queue.push_back((request.id, turn));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use weir_balance::admission::token::Issuers;
+    use weir_balance::admission::token::{Issuers, KeySet};
     use weir_base::slab::Key;
-    use weir_config::JwtAuth;
+    use weir_config::{Authentication, JwtIssuers};
+    use weir_fixtures::tokens::{ISSUER, TokenKey};
 
     use super::*;
 
     #[test]
     fn flood_gets_few_verifications_in_a_turn_and_another_client_passes_it() {
-        let verifier = TokenVerifier::new(&JwtAuth::default(), &Issuers::default());
+        let verifier = TokenVerifier::new(&JwtIssuers(Arc::new([])), &Issuers::default());
         let mut checks = TokenChecks::new(1);
-        let request = |number: u64, has_turn| TokenRequest {
+        let request = |number: u64, turn| TokenRequest {
             id: (Key::new(0, 0), number),
             client: Some([192, 0, 2, u8::from(number == 1000)].into()),
-            has_turn,
+            turn,
         };
-        let results = (0..=1000)
-            .filter_map(|number| checks.check(&verifier, b"x", request(number, false), 0));
+        let results =
+            (0..=1000).filter_map(|number| checks.check(&verifier, b"x", request(number, None), 0));
         assert_eq!(results.count(), VERIFICATIONS_MAX as usize);
         checks.begin_turn();
         let mut served = Vec::new();
-        while let Some((_, number)) = checks.next() {
+        while let Some(((_, number), turn)) = checks.next() {
             assert!(
                 checks
-                    .check(&verifier, b"x", request(number, true), 0)
+                    .check(&verifier, b"x", request(number, Some(turn)), 0)
                     .is_some()
             );
             served.push(number);
@@ -175,5 +208,46 @@ mod tests {
             (served.len(), served[1]),
             (VERIFICATIONS_MAX as usize, 1000)
         );
+    }
+
+    #[test]
+    fn token_is_rejected_only_after_a_fetch_that_began_after_its_arrival() {
+        let text = format!(
+            "[[site]]\nbackends = '10.0.0.1:80'\njwt = {{ issuer = '{ISSUER}', audience = 'shop' }}"
+        );
+        let config = weir_config::load(&text, "weir.toml").unwrap();
+        let Some(Authentication::Jwt(jwt)) = &config.sites[0].authentication else {
+            panic!("no jwt");
+        };
+        let issuers = Issuers::new(Default::default(), || ());
+        let verifier = TokenVerifier::new(jwt, &issuers);
+        let (_, keys) = issuers.fetched().remove(0);
+        let mut checks = TokenChecks::new(1);
+        let check = |checks: &mut TokenChecks, number: u64, turn| {
+            let token = TokenKey(number as u8).token(serde_json::json!({}));
+            let request = TokenRequest {
+                id: (Key::new(0, 0), number),
+                client: None,
+                turn,
+            };
+            let result = checks.check(&verifier, token.as_bytes(), request, 0)?;
+            Some((number, matches!(result, AuthResult::Admitted(_))))
+        };
+
+        // The issuer publishes one key in each fetch. The tokens arrive during the first.
+        let mut results = Vec::new();
+        for fetch in 1..=2 {
+            let now = 2_000_000 * u64::from(fetch);
+            assert!(keys.begin_fetch(now));
+            if fetch == 1 {
+                assert!((1..=3).all(|number| check(&mut checks, number, None).is_none()));
+            }
+            keys.end_fetch(Ok(KeySet::parse(&TokenKey(fetch).key_set()).unwrap()), now);
+            checks.begin_turn();
+            while let Some(((_, number), turn)) = checks.next() {
+                results.extend(check(&mut checks, number, Some(turn)));
+            }
+        }
+        assert_eq!(results, [(1, true), (2, true), (3, false)]);
     }
 }

@@ -56,15 +56,14 @@ impl TokenCache {
             .get(&hash_key(self.seed ^ verifier.id, token))?;
         let is_valid = *entry.token == *token
             && unix_micros < entry.verified.expires_micros
-            && entry.verified.accepted_by == [verifier.id, verifier.keys.version()];
+            && verifier.has_accepted(&entry.verified);
         is_valid.then(|| Arc::clone(&entry.verified.grant))
     }
 
     /// Keeps a token, and returns its grant.
     pub fn insert(&mut self, token: &[u8], verified: VerifiedToken) -> Arc<AuthGrant> {
         let grant = Arc::clone(&verified.grant);
-        let [section, _] = verified.accepted_by;
-        let hash = hash_key(self.seed ^ section, token);
+        let hash = hash_key(self.seed ^ verified.verifier, token);
         let entry = CachedToken {
             token: token.into(),
             verified,

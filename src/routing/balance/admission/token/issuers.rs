@@ -2,6 +2,9 @@
 //!
 //! Keys live beside the routing table, like health: the control thread replaces them, and workers
 //! read them without a lock. Only a token with an unknown key takes one, to ask for a fetch.
+//!
+//! Such a token waits for a fetch that begins after it has arrived, because 401 tells a client to
+//! discard its token. Forged tokens can therefore delay a new key by one pause, but no longer.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,11 +20,11 @@ use super::KeySet;
 /// The time after which keys are fetched again, so that a withdrawn one ceases to count.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The shortest time between two fetches that tokens cause.
-const DEMAND_INTERVAL: Duration = Duration::from_secs(30);
+/// The time after which a fetch that has failed is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The time after which a fetch is repeated while there are no keys at all.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The shortest pause between two fetches. It applies while keys are missing.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// Wakes the task that fetches keys.
 type WakeFetcher = Arc<dyn Fn() + Send + Sync>;
@@ -31,7 +34,7 @@ type WakeFetcher = Arc<dyn Fn() + Send + Sync>;
 pub struct Issuers {
     known: Mutex<BTreeMap<KeySetSource, Weak<IssuerKeys>>>,
     /// The sets that the previous process had fetched.
-    inherited: Mutex<BTreeMap<String, String>>,
+    inherited: Mutex<BTreeMap<String, FetchedKeys>>,
     wake: Option<WakeFetcher>,
 }
 
@@ -58,19 +61,47 @@ pub struct IssuerKeys {
     wake: Option<WakeFetcher>,
 }
 
+/// A set of keys as its issuer has published it.
+pub struct FetchedKeys {
+    pub text: String,
+    /// When it was fetched, in microseconds since 1970; `None` if that is not known.
+    pub at_micros: Option<u64>,
+}
+
+/// The state of the keys from one URL.
+pub struct KeysReport {
+    pub url: String,
+    /// The number of usable keys.
+    pub count: usize,
+    /// The time since they were fetched, or else since the first attempt.
+    pub age: Duration,
+    /// Why the last fetch has failed.
+    pub failure: Option<String>,
+}
+
+/// The fetch that a token waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct AwaitedFetch {
+    number: u64,
+    /// False if it began before the token arrived, so that it may miss the token's key.
+    pub is_fresh: bool,
+}
+
 /// Its times are in microseconds since 1970.
 #[derive(Default)]
 struct FetchSchedule {
     phase: FetchPhase,
+    /// The number of fetches that have ended, and when the last one did.
+    ended: u64,
     ended_micros: u64,
-    demanded_micros: u64,
-    has_failed: bool,
+    fetched_micros: Option<u64>,
+    failure: Option<String>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum FetchPhase {
     #[default]
-    Due,
+    Wanted,
     Running,
     Idle,
 }
@@ -79,7 +110,7 @@ impl Issuers {
     /// Creates issuers whose keys are fetched. `wake` is called when a fetch is needed at once, and
     /// `inherited` is from [`Issuers::fetched_sets`] of the previous process.
     pub fn new(
-        inherited: BTreeMap<String, String>,
+        inherited: BTreeMap<String, FetchedKeys>,
         wake: impl Fn() + Send + Sync + 'static,
     ) -> Issuers {
         Issuers {
@@ -101,11 +132,34 @@ impl Issuers {
     }
 
     /// Returns the keys that were fetched, for the next process.
-    pub fn fetched_sets(&self) -> BTreeMap<String, String> {
-        self.fetched()
-            .iter()
-            .map(|(location, keys)| (location.url.to_string(), keys.current().text().to_owned()))
-            .collect()
+    pub fn fetched_sets(&self) -> BTreeMap<String, FetchedKeys> {
+        let sets = self.fetched().into_iter().map(|(location, keys)| {
+            let set = FetchedKeys {
+                text: keys.current().text().to_owned(),
+                at_micros: keys.schedule.lock().fetched_micros,
+            };
+            (location.url.to_string(), set)
+        });
+        sets.collect()
+    }
+
+    /// Returns the state of the keys that are fetched, ordered by their URLs.
+    pub fn reports(&self, unix_micros: u64) -> Vec<KeysReport> {
+        let mut reports = Vec::new();
+        for (location, keys) in self.fetched() {
+            let schedule = keys.schedule.lock();
+            let since = schedule.fetched_micros.unwrap_or(unix_micros);
+            reports.push(KeysReport {
+                url: location.url.to_string(),
+                count: keys.current().len(),
+                age: Duration::from_micros(unix_micros.saturating_sub(since)),
+                failure: schedule.failure.clone(),
+            });
+        }
+        // Sections may fetch one URL in different ways. The worst result counts.
+        reports.sort_by_key(|report| (report.url.clone(), report.failure.is_none(), report.count));
+        reports.dedup_by(|next, first| next.url == first.url);
+        reports
     }
 
     /// Drops the keys of the previous process, after the first table has taken those that it needs.
@@ -119,20 +173,22 @@ impl Issuers {
         if let Some(keys) = known.get(&source).and_then(Weak::upgrade) {
             return keys;
         }
+        let mut schedule = FetchSchedule::default();
         let (set, wake) = match &source {
             KeySetSource::Configured(text) => (KeySet::parse(text), None),
             KeySetSource::Fetched(location) => {
                 let inherited = self.inherited.lock();
-                let text = inherited.get(&location.url.to_string());
+                let set = inherited.get(&location.url.to_string());
+                schedule.fetched_micros = set.and_then(|set| set.at_micros);
                 (
-                    text.and_then(|text| KeySet::parse_published(text)),
+                    set.and_then(|set| KeySet::parse_published(&set.text)),
                     self.wake.clone(),
                 )
             }
         };
         let keys = Arc::new(IssuerKeys {
             current: ArcSwap::from_pointee(set.unwrap_or_default()),
-            schedule: Mutex::default(),
+            schedule: Mutex::new(schedule),
             wake,
         });
         known.insert(source, Arc::downgrade(&keys));
@@ -167,73 +223,70 @@ impl IssuerKeys {
         self.current().is_empty()
     }
 
-    /// Returns a number that changes with the keys.
-    #[must_use]
-    pub fn version(&self) -> u64 {
-        self.current().id()
-    }
-
-    /// Asks for a fetch because the key of a token is not in this `version`. Returns true if the
-    /// token should be verified again once [`IssuerKeys::is_fetching`] is false.
-    pub fn demand_fetch(&self, version: u64, unix_micros: u64) -> bool {
-        let Some(wake) = &self.wake else {
-            return false;
-        };
+    /// Asks for a fetch because the key of a token is unknown. Returns the fetch after which the
+    /// token should be verified again; `None` if keys are not fetched, or the issuer is failing.
+    pub fn demand_fetch(&self) -> Option<AwaitedFetch> {
+        let wake = self.wake.as_ref()?;
         let mut schedule = self.schedule.lock();
-        if self.version() != version {
-            return true;
-        }
-        if schedule.has_failed && self.is_empty() {
-            return false;
-        }
-        if schedule.phase == FetchPhase::Idle
-            && has_passed(DEMAND_INTERVAL, schedule.demanded_micros, unix_micros)
-        {
-            schedule.phase = FetchPhase::Due;
-            schedule.demanded_micros = unix_micros;
+        if schedule.phase == FetchPhase::Idle {
+            schedule.phase = FetchPhase::Wanted;
             wake();
         }
-        schedule.phase != FetchPhase::Idle
+        schedule.failure.is_none().then(|| AwaitedFetch {
+            number: schedule.ended + 1,
+            is_fresh: schedule.phase == FetchPhase::Wanted,
+        })
     }
 
     #[must_use]
-    pub fn is_fetching(&self) -> bool {
-        self.schedule.lock().phase != FetchPhase::Idle
+    pub fn has_ended(&self, fetch: AwaitedFetch) -> bool {
+        self.schedule.lock().ended >= fetch.number
     }
 
     /// Returns true if a fetch is due. The caller then makes it, and calls
     /// [`IssuerKeys::end_fetch`].
     pub fn begin_fetch(&self, unix_micros: u64) -> bool {
         let mut schedule = self.schedule.lock();
-        let interval = if self.is_empty() {
+        let interval = if schedule.phase == FetchPhase::Wanted || self.is_empty() {
+            PAUSE_MIN
+        } else if schedule.failure.is_some() {
             RETRY_INTERVAL
-        } else if schedule.has_failed {
-            DEMAND_INTERVAL
         } else {
             REFRESH_INTERVAL
         };
-        let is_due = match schedule.phase {
-            FetchPhase::Due => true,
-            FetchPhase::Running => false,
-            FetchPhase::Idle => has_passed(interval, schedule.ended_micros, unix_micros),
-        };
+        let is_due = schedule.phase != FetchPhase::Running
+            && has_passed(interval, schedule.ended_micros, unix_micros);
         if is_due {
             schedule.phase = FetchPhase::Running;
+            schedule.fetched_micros.get_or_insert(unix_micros);
         }
         is_due
     }
 
     /// Stores the result of a fetch; after a failure the last keys stay, but an empty set withdraws
-    /// them. Returns whether the fetch before it had brought no keys.
-    pub fn end_fetch(&self, fetched: Option<KeySet>, unix_micros: u64) -> bool {
-        let has_failed = fetched.as_ref().is_none_or(KeySet::is_empty);
-        if let Some(set) = fetched {
-            self.current.store(Arc::new(set));
-        }
+    /// them. Returns true if fetches have begun or ceased to fail.
+    pub fn end_fetch(&self, fetched: Result<KeySet, String>, unix_micros: u64) -> bool {
         let mut schedule = self.schedule.lock();
+        let had_failed = schedule.failure.is_some();
+        schedule.failure = match fetched {
+            Ok(set) => {
+                self.current.store(Arc::new(set));
+                schedule.fetched_micros = Some(unix_micros);
+                self.is_empty()
+                    .then(|| "the response has no usable key".to_owned())
+            }
+            Err(failure) => Some(failure),
+        };
         schedule.phase = FetchPhase::Idle;
+        schedule.ended += 1;
         schedule.ended_micros = unix_micros;
-        std::mem::replace(&mut schedule.has_failed, has_failed)
+        had_failed != schedule.failure.is_some()
+    }
+
+    /// Returns why the last fetch has failed.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        self.schedule.lock().failure.clone()
     }
 }
 

@@ -65,6 +65,10 @@ impl KeySet {
         self.keys.is_empty()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.keys.len()
+    }
+
     pub(super) fn id(&self) -> u64 {
         self.id
     }

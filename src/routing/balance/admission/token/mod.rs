@@ -15,10 +15,10 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
-use weir_config::{HeaderLine, JwtAuth};
+use weir_config::{HeaderLine, JwtAuth, JwtIssuers};
 
 pub use self::cache::TokenCache;
-pub use self::issuers::{IssuerKeys, Issuers, KeyLocation};
+pub use self::issuers::{AwaitedFetch, FetchedKeys, IssuerKeys, Issuers, KeyLocation, KeysReport};
 pub use self::key_set::KeySet;
 use super::authentication::{AuthGrant, AuthRejection, AuthResult, digest_id};
 use crate::rules::{FieldChanges, RequestChanges};
@@ -31,18 +31,32 @@ const CLOCK_SKEW_SECONDS: f64 = 60.0;
 
 /// Decides about the tokens of one `jwt` section.
 pub struct TokenVerifier {
-    config: JwtAuth,
-    keys: Arc<IssuerKeys>,
+    issuers: Box<[TrustedIssuer]>,
     /// A digest of the section without its keys.
     id: u64,
+}
+
+struct TrustedIssuer {
+    config: JwtAuth,
+    keys: Arc<IssuerKeys>,
 }
 
 /// The result for a valid token.
 pub struct VerifiedToken {
     grant: Arc<AuthGrant>,
     expires_micros: u64,
-    /// The ids of the section and of the keys that have accepted it.
-    accepted_by: [u64; 2],
+    /// The id of the verifier that has accepted it.
+    verifier: u64,
+    /// The position of its issuer in that verifier, and the version of the issuer's keys.
+    issuer: usize,
+    keys_version: u64,
+}
+
+/// The result for any other token.
+pub struct TokenRejection<'v> {
+    pub error: TokenError,
+    /// The keys that a fetch might complete, so that they would accept the token.
+    pub outdated_keys: Option<&'v Arc<IssuerKeys>>,
 }
 
 /// The reason why a request has no valid token. It contains nothing of the token.
@@ -95,39 +109,79 @@ pub fn bearer_token<'h>(
 
 impl TokenVerifier {
     #[must_use]
-    pub fn new(config: &JwtAuth, issuers: &Issuers) -> TokenVerifier {
-        TokenVerifier {
+    pub fn new(config: &JwtIssuers, issuers: &Issuers) -> TokenVerifier {
+        let trusted = config.0.iter().map(|config| TrustedIssuer {
             config: config.clone(),
             keys: issuers.keys_for(config),
+        });
+        TokenVerifier {
+            issuers: trusted.collect(),
             id: digest_id(&format!("{config:?}")),
         }
-    }
-
-    #[must_use]
-    pub fn keys(&self) -> &Arc<IssuerKeys> {
-        &self.keys
     }
 
     /// Verifies a token with the current keys.
     ///
     /// # Errors
     /// If it does not admit a request at this time.
-    pub fn verify(&self, token: &[u8], unix_micros: u64) -> Result<VerifiedToken, TokenError> {
+    pub fn verify(
+        &self,
+        token: &[u8],
+        unix_micros: u64,
+    ) -> Result<VerifiedToken, TokenRejection<'_>> {
         let parts = TokenParts::parse(token).ok_or(TokenError::Malformed)?;
-        let expires_micros = self.check_registered_claims(&parts.claims, unix_micros)?;
-        let keys = self.keys.current();
-        keys.verify(&parts)?;
+        let mut rejection = TokenRejection::from(TokenError::Issuer);
+        for (position, issuer) in self.issuers.iter().enumerate() {
+            let keys = issuer.keys.current();
+            match issuer.verify(&parts, &keys, unix_micros) {
+                Ok((grant, expires_micros)) => {
+                    return Ok(VerifiedToken {
+                        grant: Arc::new(grant),
+                        expires_micros,
+                        verifier: self.id,
+                        issuer: position,
+                        keys_version: keys.id(),
+                    });
+                }
+                Err(TokenError::Issuer) => {}
+                Err(error) => {
+                    if matches!(error, TokenError::UnknownKey | TokenError::NoKeys) {
+                        rejection.outdated_keys.get_or_insert(&issuer.keys);
+                    }
+                    if matches!(rejection.error, TokenError::Issuer | TokenError::Audience) {
+                        rejection.error = error;
+                    }
+                }
+            }
+        }
+        Err(rejection)
+    }
+
+    /// Reports whether it has accepted a token with the keys that it has now.
+    fn has_accepted(&self, token: &VerifiedToken) -> bool {
+        let issuer = self.issuers.get(token.issuer);
+        token.verifier == self.id
+            && issuer.is_some_and(|issuer| issuer.keys.current().id() == token.keys_version)
+    }
+}
+
+impl TrustedIssuer {
+    /// Returns the grant of a token, and when it expires.
+    fn verify(
+        &self,
+        token: &TokenParts<'_>,
+        keys: &KeySet,
+        unix_micros: u64,
+    ) -> Result<(AuthGrant, u64), TokenError> {
+        let expires_micros = self.check_registered_claims(&token.claims, unix_micros)?;
+        keys.verify(token)?;
         let mut required = self.config.require.iter().flat_map(|required| &required.0);
         if let Some((name, _)) =
-            required.find(|(name, value)| !has_claim(&parts.claims, name, value))
+            required.find(|(name, value)| !has_claim(&token.claims, name, value))
         {
             return Err(TokenError::Insufficient(name.clone()));
         }
-        Ok(VerifiedToken {
-            grant: Arc::new(self.grant(&parts.claims)?),
-            expires_micros,
-            accepted_by: [self.id, keys.id()],
-        })
+        Ok((self.grant(&token.claims)?, expires_micros))
     }
 
     /// Returns when the token expires, in microseconds since 1970.
@@ -135,8 +189,14 @@ impl TokenVerifier {
         if claims["iss"] != *self.config.issuer {
             return Err(TokenError::Issuer);
         }
-        let mut audiences = members(&claims["aud"]).iter();
-        if !audiences.any(|audience| self.config.audience.iter().any(|own| *audience == **own)) {
+        // A token that names an audience is for no other (RFC 7519 section 4.1.3).
+        let is_intended = match (&self.config.audience.0[..], members(&claims["aud"])) {
+            ([], named) => matches!(named, [] | [Value::Null]),
+            (own, named) => own
+                .iter()
+                .any(|own| named.iter().any(|name| *name == **own)),
+        };
+        if !is_intended {
             return Err(TokenError::Audience);
         }
         let expires = claims["exp"].as_f64().ok_or(TokenError::NoExpiry)?;
@@ -173,6 +233,15 @@ impl VerifiedToken {
     /// Returns the headers that its claims set.
     pub fn headers(&self) -> impl Iterator<Item = (&str, &[u8])> {
         self.grant.request.fixed_fields()
+    }
+}
+
+impl From<TokenError> for TokenRejection<'_> {
+    fn from(error: TokenError) -> Self {
+        TokenRejection {
+            error,
+            outdated_keys: None,
+        }
     }
 }
 

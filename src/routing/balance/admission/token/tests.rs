@@ -108,46 +108,111 @@ fn cached_token_ends_with_its_expiry_its_section_and_its_key() {
     let verifier = fetched("");
     let token = KEY.token(json!({"exp": 1001})).into_bytes();
     let mut cache = TokenCache::new(1);
-    cache.insert(&token, verifier.verify(&token, NOW).unwrap());
+    cache.insert(&token, verifier.verify(&token, NOW).ok().unwrap());
     assert!(cache.get(&fetched(""), &token, NOW).is_some());
     assert!(cache.get(&verifier, &token, NOW + SECOND).is_none());
     assert!(cache.get(&fetched("require.a = 1"), &token, NOW).is_none());
-    verifier
-        .keys
-        .end_fetch(KeySet::parse(&TokenKey(2).key_set()), NOW);
+    publish(&verifier.issuers[0].keys, TokenKey(2), NOW);
     assert!(cache.get(&verifier, &token, NOW).is_none());
 }
 
 #[test]
-fn invented_keys_cause_one_fetch_in_thirty_seconds() {
-    let keys = fetched("").keys;
+fn each_issuer_has_its_own_keys_audience_and_claims() {
+    let verifier = load(
+        "jwt = [\n\
+         { issuer = 'https://a', audience = 'shop' },\n\
+         { issuer = 'https://b', audience = [], require.client_id = 'web' },\n\
+         { issuer = 'https://b', audience = [], require.client_id = 'app' }]",
+        &Issuers::new(BTreeMap::new(), || ()),
+    );
+    publish(&verifier.issuers[0].keys, TokenKey(1), NOW);
+    publish(&verifier.issuers[1].keys, TokenKey(2), NOW);
+    let foreign = Some(TokenError::Insufficient("client_id".to_owned()));
+    for (key, issuer, audience, client, expected) in [
+        (1, "https://a", Some("shop"), "x", None),
+        (2, "https://b", None, "web", None),
+        (2, "https://b", None, "app", None),
+        (2, "https://b", None, "x", foreign),
+        (
+            2,
+            "https://b",
+            Some("shop"),
+            "web",
+            Some(TokenError::Audience),
+        ),
+        (1, "https://a", None, "web", Some(TokenError::Audience)),
+        (1, "https://b", None, "web", Some(TokenError::UnknownKey)),
+        (
+            2,
+            "https://a",
+            Some("shop"),
+            "x",
+            Some(TokenError::UnknownKey),
+        ),
+        (1, "https://c", Some("shop"), "x", Some(TokenError::Issuer)),
+    ] {
+        let claims = json!({"iss": issuer, "aud": audience, "client_id": client});
+        let token = TokenKey(key).token(claims.clone());
+        assert_eq!(error(&verifier, &token), expected, "{key} {claims}");
+    }
+
+    let token = TokenKey(2).token(json!({"iss": "https://b", "aud": null, "client_id": "app"}));
+    let token = token.as_bytes();
+    let mut cache = TokenCache::new(1);
+    cache.insert(token, verifier.verify(token, NOW).ok().unwrap());
+    publish(&verifier.issuers[0].keys, TokenKey(3), NOW);
+    assert!(cache.get(&verifier, token, NOW).is_some());
+    publish(&verifier.issuers[1].keys, TokenKey(3), NOW);
+    assert!(cache.get(&verifier, token, NOW).is_none());
+}
+
+#[test]
+fn invented_keys_cause_one_fetch_in_two_seconds() {
+    let verifier = fetched("");
+    let keys = &verifier.issuers[0].keys;
     let mut fetches = Vec::new();
-    for millis in 0..40_000 {
+    for millis in 0..7000 {
         let now = NOW + 1000 * millis;
-        let waits = keys.demand_fetch(keys.version(), now);
-        assert_eq!(keys.begin_fetch(now), waits);
-        if waits {
-            keys.end_fetch(KeySet::parse(&KEY.key_set()), now);
+        let awaited = keys.demand_fetch().unwrap();
+        assert!(awaited.is_fresh);
+        if keys.begin_fetch(now) {
+            assert!(!keys.demand_fetch().unwrap().is_fresh);
+            assert!(!keys.has_ended(awaited));
+            publish(keys, KEY, now);
+            assert!(keys.has_ended(awaited));
             fetches.push(millis);
         }
     }
-    assert_eq!(fetches, [0, 30_000]);
-    assert!(keys.begin_fetch(NOW + 330 * SECOND));
+    assert_eq!(fetches, [2000, 4000, 6000]);
 }
 
 #[test]
 fn failed_fetch_keeps_the_last_keys_and_without_any_is_repeated_soon() {
-    let verifier = verifier("", &Issuers::new(BTreeMap::new(), || ()));
-    let keys = verifier.keys();
+    let issuers = Issuers::new(BTreeMap::new(), || ());
+    let verifier = verifier("", &issuers);
+    let keys = &verifier.issuers[0].keys;
     let token = KEY.token(json!({}));
-    assert!(keys.demand_fetch(keys.version(), NOW));
-    keys.end_fetch(None, NOW);
+    assert!(keys.demand_fetch().is_some());
+    keys.end_fetch(Err("down".to_owned()), NOW);
     assert_eq!(error(&verifier, &token), Some(TokenError::NoKeys));
-    assert!(!keys.demand_fetch(keys.version(), NOW));
     assert!(keys.begin_fetch(NOW + 2 * SECOND));
-    keys.end_fetch(KeySet::parse(&KEY.key_set()), NOW);
-    keys.end_fetch(None, NOW);
+    publish(keys, KEY, NOW);
+    assert!(!keys.begin_fetch(NOW + 299 * SECOND));
+    assert!(keys.begin_fetch(NOW + 300 * SECOND));
+    keys.end_fetch(Err("down".to_owned()), NOW + 301 * SECOND);
     assert_eq!(error(&verifier, &token), None);
+
+    // Tokens do not wait for an issuer that fails, but they still cause a fetch.
+    assert!(!keys.begin_fetch(NOW + 303 * SECOND));
+    assert!(keys.demand_fetch().is_none());
+    assert!(keys.begin_fetch(NOW + 303 * SECOND));
+
+    let upgraded = Issuers::new(issuers.fetched_sets(), || ());
+    let _verifier = self::verifier("", &upgraded);
+    for issuers in [issuers, upgraded] {
+        let report = issuers.reports(NOW + 400 * SECOND).remove(0);
+        assert_eq!((report.count, report.age.as_secs()), (1, 400));
+    }
 }
 
 /// The input is read as credentials, as the keys of an issuer, and as the claims of a signed token.
@@ -175,10 +240,12 @@ fn fuzz_target_token() {
 }
 
 fn verifier(keys: &str, issuers: &Issuers) -> TokenVerifier {
-    let text = format!(
-        "[[site]]\nbackends = '10.0.0.1:80'\n\
-         [site.jwt]\nissuer = '{ISSUER}'\naudience = 'shop'\n{keys}"
-    );
+    let jwt = format!("[site.jwt]\nissuer = '{ISSUER}'\naudience = 'shop'\n{keys}");
+    load(&jwt, issuers)
+}
+
+fn load(jwt: &str, issuers: &Issuers) -> TokenVerifier {
+    let text = format!("[[site]]\nbackends = '10.0.0.1:80'\n{jwt}");
     let config = weir_config::load(&text, "weir.toml").unwrap();
     let Some(Authentication::Jwt(jwt)) = &config.sites[0].authentication else {
         panic!("no jwt");
@@ -189,10 +256,15 @@ fn verifier(keys: &str, issuers: &Issuers) -> TokenVerifier {
 /// Returns a verifier for which [`KEY`] has been fetched.
 fn fetched(keys: &str) -> TokenVerifier {
     let verifier = verifier(keys, &Issuers::new(BTreeMap::new(), || ()));
-    verifier.keys.end_fetch(KeySet::parse(&KEY.key_set()), NOW);
+    publish(&verifier.issuers[0].keys, KEY, NOW);
     verifier
 }
 
+fn publish(keys: &IssuerKeys, key: TokenKey, now: u64) {
+    keys.end_fetch(Ok(KeySet::parse(&key.key_set()).unwrap()), now);
+}
+
 fn error(verifier: &TokenVerifier, token: &str) -> Option<TokenError> {
-    verifier.verify(token.as_bytes(), NOW).err()
+    let rejection = verifier.verify(token.as_bytes(), NOW).err()?;
+    Some(rejection.error)
 }
