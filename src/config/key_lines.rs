@@ -8,6 +8,7 @@ use crate::load::reject_dates;
 use crate::reader::declare::{Key, Section as _};
 use crate::reader::hints::find_key;
 use crate::reader::problem::{ConfigErrors, find_file};
+use crate::reader::secrets::SecretSet;
 use crate::reader::source::{File, Source};
 use crate::reader::value::Value;
 
@@ -34,9 +35,10 @@ pub struct WrittenKey {
 /// As for that function.
 pub fn to_json_with_places(
     source: &Source,
-) -> Result<(serde_json::Value, Vec<WrittenObject>), ConfigErrors> {
+) -> Result<(serde_json::Value, SecretSet, Vec<WrittenObject>), ConfigErrors> {
     let (root, mut reader) = source.parse()?;
     reject_dates(&root, &mut reader);
+    let secrets = std::mem::take(&mut reader.secrets);
     reader.finish(&root)?;
     let mut objects = Vec::new();
     for list in ["site", "group"] {
@@ -46,7 +48,7 @@ pub fn to_json_with_places(
             objects.extend(written(list, object, keys, source.files(), objects.last()));
         }
     }
-    Ok((root.to_json(), objects))
+    Ok((root.to_json(), secrets, objects))
 }
 
 /// Returns the place of an object, unless it has no name. `previous` is the object before it, which

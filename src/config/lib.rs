@@ -35,6 +35,10 @@ pub use reader::regex_text::{
     ALL_REGEX_BYTES_MAX, RegexText, byte_regex, compile_regex, compiled_regex_bytes,
     has_outer_alternative, literal_beginning,
 };
+pub use reader::secrets::keys::SensitiveKey;
+pub use reader::secrets::names::{credential, has_secret_parameter, may_name_secret};
+pub use reader::secrets::sensitive::Sensitive;
+pub use reader::secrets::{SecretSet, SensitiveString, sensitive_strings};
 pub use reader::source::{Opened, Source};
 pub use reader::switch::Switch;
 pub use reader::units::duration_text;
@@ -101,10 +105,9 @@ pub use sections::rules::response::{Replacements, ResponseCondition, TextPart, T
 pub use sections::rules::template::Template;
 pub use sections::rules::{
     HeaderLine, PathPart, PathReplacement, RequestRules, ResponseRules, TemplatePart, Variable,
-    credential, possible_credential, without_credential,
 };
 pub use sections::shard::map::{MapChanges, ShardMap};
-pub use sections::shard::moved::{MOVED_KEYS_MAX, MovedKey, ShardRebalance, may_name_secret};
+pub use sections::shard::moved::{MOVED_KEYS_MAX, MovedKey, ShardRebalance};
 pub use sections::shard::ranges::{Bound, KeyRange};
 pub use sections::shard::stateful::{CONVERSION_KEY, HOLDS_MAX, HoldConfig};
 pub use sections::shard::{

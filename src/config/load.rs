@@ -4,6 +4,7 @@ use crate::Config;
 use crate::reader::declare::Field as _;
 use crate::reader::problem::{ConfigErrors, ConfigOrigin, Reader};
 use crate::reader::references::References;
+use crate::reader::secrets::SecretSet;
 use crate::reader::source::Source;
 use crate::reader::value::{Data, Object, Value};
 use crate::sections::Derived;
@@ -53,15 +54,17 @@ pub fn load_backend(object: &Object<'_>) -> Result<BackendConfig, ConfigErrors> 
     Ok(backend.unwrap_or_default())
 }
 
-/// Returns a file as JSON, from which the objects of the configuration are made.
+/// Returns a file as JSON, from which the objects of the configuration are made, and the strings in
+/// it that are secrets by their origin.
 ///
 /// # Errors
 /// Every syntax error, variable that is not set, file that cannot be read, and date.
-pub fn to_json(source: &Source) -> Result<serde_json::Value, ConfigErrors> {
+pub fn to_json(source: &Source) -> Result<(serde_json::Value, SecretSet), ConfigErrors> {
     let (root, mut reader) = source.parse()?;
     reject_dates(&root, &mut reader);
+    let secrets = std::mem::take(&mut reader.secrets);
     reader.finish(&root)?;
-    Ok(root.to_json())
+    Ok((root.to_json(), secrets))
 }
 
 /// Reports dates, which JSON does not have. No key takes one.

@@ -192,6 +192,34 @@ fn header_that_may_be_a_credential_is_hidden_and_can_be_written_back() {
 }
 
 #[test]
+fn value_from_a_file_is_hidden_after_it_is_applied() {
+    let node = NodeWithUsers::start();
+    let file = node.tokens.path().join("site.toml");
+    std::fs::write(node.tokens.path().join("verify"), SECRET).unwrap();
+    let site = "[[site]]\nname = 'web'\ngroup = 'app'\n\
+                request.set_header = 'X-Verify: ${file:verify}'\n\
+                [[site.route]]\nheader = { name = 'x-cdn', value = '${file:verify}' }";
+    std::fs::write(&file, site).unwrap();
+    node.proxy
+        .ctl()
+        .run(&format!("apply --yes {}", file.display()));
+    let viewer = node.user("viewer");
+    let pages = ["export", "changes", "sites"].map(|page| viewer.get(&format!("/v1/{page}")).text);
+    for text in pages
+        .into_iter()
+        .chain([viewer.post("/v1/explain", json!({})).text])
+    {
+        assert!(
+            text.contains("X-Verify: (hidden)") && !text.contains(SECRET),
+            "{text}"
+        );
+    }
+    viewer
+        .post("/v1/explain", json!({"headers": {"x-cdn": "guess"}}))
+        .rejected(403);
+}
+
+#[test]
 fn viewer_can_neither_read_nor_guess_the_keys_of_routes_and_shard_rules() {
     let node = NodeWithUsers::start();
     let admin = node.user("admin");

@@ -9,9 +9,14 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use weir_base::address::{Address, UNIX, UNIX_CLIENT, UNIX_PATH_BYTES_MAX, UnixPath};
 
+use super::declare::{Field, Names, Shown};
+use super::fields::parse;
 use super::macros::{one_of, strings};
+use super::problem::Reader;
+use super::secrets::sensitive::Sensitive;
 use super::text::{host_name, reject};
 use super::units::Complaint;
+use super::value::Value;
 
 one_of! {
     #[derive(Eq, Hash)]
@@ -57,12 +62,11 @@ pub struct HttpUrl {
     pub is_tls: bool,
     /// The host, with the port if one was written.
     pub authority: Arc<str>,
-    pub path: Arc<str>,
+    pub path: Sensitive,
 }
 
 strings! {
     Address: listen_address, Address::to_string, SocketAddr::from(([0; 4], 0)).into();
-    HttpUrl: http_url, HttpUrl::to_string, HttpUrl::default();
     HostAddress: host_address, HostAddress::to_string,
         HostAddress::Socket(SocketAddr::from(([0; 4], 0)).into());
     Network: network, Network::to_string, Network { address: IpAddr::from([0; 4]), bits: 32 };
@@ -105,6 +109,12 @@ impl HttpUrl {
         if self.is_tls { "https" } else { "http" }
     }
 
+    /// Returns the URL with its secret.
+    #[must_use]
+    pub fn expose(&self) -> String {
+        format!("{}://{}{}", self.scheme(), self.authority, &*self.path)
+    }
+
     /// Returns the host, without the brackets of an IPv6 address, and the port.
     #[must_use]
     pub fn host_and_port(&self) -> (&str, u16) {
@@ -116,9 +126,40 @@ impl HttpUrl {
     }
 }
 
+impl Field for HttpUrl {
+    type Rule = ();
+
+    fn read(value: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
+        let mut url = parse(value, http_url, reader)?;
+        let origin = u16::try_from(value.text()?.len() - url.path.len()).unwrap_or(u16::MAX);
+        let start = value.secret_start.map(|start| start.saturating_sub(origin));
+        url.path = Sensitive::new(Arc::clone(url.path.expose()), start);
+        Some(url)
+    }
+
+    fn show(&self, names: &Names<'_>) -> Option<Shown> {
+        Some(Shown::text(if names.hides_secrets {
+            self.to_string()
+        } else {
+            self.expose()
+        }))
+    }
+
+    fn placeholder() -> Self {
+        HttpUrl::default()
+    }
+}
+
+/// Hides the secret in the path or the query.
 impl fmt::Display for HttpUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}{}", self.scheme(), self.authority, self.path)
+        write!(
+            f,
+            "{}://{}{}",
+            self.scheme(),
+            self.authority,
+            self.path.shown()
+        )
     }
 }
 

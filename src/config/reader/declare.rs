@@ -585,7 +585,7 @@ impl<T: Field + PartialEq> Field for Vec<T> {
                 !printed.insert(format!("{:?}", element.show(&Names::default())))
             };
             if is_known {
-                let what = match item.text() {
+                let what = match item.shown_text() {
                     Some(text) => format!("{text:?} is listed twice"),
                     None => "is listed twice".to_owned(),
                 };

@@ -1,5 +1,6 @@
 //! The types of values: numbers, durations, sizes, strings, words.
 
+use std::collections::HashSet;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -14,12 +15,17 @@ use super::form::ValueForm;
 use super::hints;
 use super::macros::strings;
 use super::problem::Reader;
+use super::secrets::sensitive::hide;
 use super::text::reject;
 use super::units::{self, Complaint};
 use super::value::{Data, Place, Value};
 
 /// Replaces secrets where a configuration is shown. No valid secret is this short.
 pub const HIDDEN: &str = "(hidden)";
+
+/// The error for [`HIDDEN`] in place of a secret, and its fix.
+const IS_HIDDEN: &str = "is hidden: this was exported without secrets";
+const WRITE_SECRET: &str = "write it, or use weir export --with-secrets";
 
 pub(crate) const MILLISECOND: Duration = Duration::from_millis(1);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -338,20 +344,42 @@ pub(crate) fn parse<T>(
     let Some(text) = value.text() else {
         return wrong_type(value, "a string", "\"text\"", reader);
     };
-    match read(text) {
-        Ok(read) => Some(read),
-        Err((what, fix)) => {
-            let quoted = if text.len() <= QUOTED_BYTES_MAX {
-                format!("{text:?}")
-            } else if let Some(file) = reader.included_file(value.place) {
-                format!("{file} ({} bytes)", text.len())
-            } else {
-                format!("a string of {} bytes", text.len())
-            };
-            reader.error(value.place, format!("{quoted} {what}"), fix);
-            None
+    if value.is_placeholder {
+        reader.error(value.place, IS_HIDDEN, WRITE_SECRET);
+        return None;
+    }
+    let (mut what, mut fix) = match read(text) {
+        Ok(read) => return Some(read),
+        Err(complaint) => complaint,
+    };
+    if let Some(start) = value.secret_start {
+        let secret = &text[text.floor_char_boundary(start.into())..];
+        if shares_word(&what, secret) {
+            what = "is not valid".to_owned();
+        }
+        if shares_word(&fix, secret) {
+            fix = "correct the hidden part".to_owned();
         }
     }
+    // A private key may be in a file that is meant to have only a certificate.
+    let quoted = if let Some(file) = reader.included_file(value.place) {
+        format!("{file} ({} bytes)", text.len())
+    } else if text.len() > QUOTED_BYTES_MAX || text.contains("-----BEGIN") {
+        format!("a string of {} bytes", text.len())
+    } else {
+        format!("{:?}", hide(text, value.secret_start))
+    };
+    reader.error(value.place, format!("{quoted} {what}"), fix);
+    None
+}
+
+/// Reports whether a message may quote a part of a secret.
+fn shares_word(message: &str, secret: &str) -> bool {
+    let is_separator = |letter: char| !letter.is_alphanumeric();
+    let words: HashSet<&str> = message.split(is_separator).collect();
+    secret
+        .split(is_separator)
+        .any(|word| word.len() > 2 && words.contains(word))
 }
 
 strings! {
@@ -374,10 +402,7 @@ impl Field for Secret {
             return wrong_type(value, "a string", "\"a-long-random-text\"", reader);
         };
         let checked = if text == HIDDEN {
-            reject(
-                "is hidden: this was exported without secrets",
-                "write it, or use weir export --with-secrets",
-            )
+            reject(IS_HIDDEN, WRITE_SECRET)
         } else {
             rule.map_or(Ok(()), |check| check(text))
         };

@@ -13,6 +13,7 @@ pub(crate) mod print;
 pub mod problem;
 pub(crate) mod references;
 pub(crate) mod regex_text;
+pub(crate) mod secrets;
 pub(crate) mod source;
 pub(crate) mod switch;
 pub(crate) mod text;

@@ -6,13 +6,15 @@ use std::path::Path;
 
 use super::declare::{Key, Section as _, Shown, ShownKey, flattened};
 use super::hints::find_key;
+use super::secrets::SecretSet;
+use super::source::SECRET_VARIABLE;
 use crate::Config;
 
-/// Returns these keys and sections as a file.
+/// Returns these keys and sections as a file, in which the `secrets` are marked as such.
 #[must_use]
-pub fn sections_to_toml(keys: Vec<ShownKey>) -> String {
+pub fn sections_to_toml(keys: Vec<ShownKey>, secrets: &SecretSet) -> String {
     let mut text = String::new();
-    write_keys(keys, "", &mut text);
+    write_keys(keys, "", secrets, &mut text);
     text
 }
 
@@ -79,13 +81,13 @@ impl Shown {
 
 /// Writes the keys of a section. Subsections come last, because all keys after a `[header]` belong
 /// to that section.
-fn write_keys(keys: Vec<ShownKey>, section: &str, text: &mut String) {
+fn write_keys(keys: Vec<ShownKey>, section: &str, secrets: &SecretSet, text: &mut String) {
     let mut sections = Vec::new();
     for (key, shown) in flattened(keys) {
         match shown {
             Shown::Value(value) => {
                 // Writing into a String cannot fail.
-                let _ = writeln!(text, "{} = {}", quoted(&key), literal(value));
+                let _ = writeln!(text, "{} = {}", quoted(&key), literal(value, secrets));
             }
             shown => sections.push((key, shown)),
         }
@@ -98,13 +100,13 @@ fn write_keys(keys: Vec<ShownKey>, section: &str, text: &mut String) {
             Shown::Flat(_) | Shown::Value(_) => {}
             Shown::Table(keys) => {
                 let _ = writeln!(text, "{blank}[{name}]");
-                write_keys(keys, &name, text);
+                write_keys(keys, &name, secrets, text);
             }
             Shown::Tables(list) => {
                 for keys in list {
                     let blank = if text.is_empty() { "" } else { "\n" };
                     let _ = writeln!(text, "{blank}[[{name}]]");
-                    write_keys(keys, &name, text);
+                    write_keys(keys, &name, secrets, text);
                 }
             }
         }
@@ -112,12 +114,25 @@ fn write_keys(keys: Vec<ShownKey>, section: &str, text: &mut String) {
 }
 
 /// Returns the value as a configuration file must have it: there, `${` begins a variable.
-fn literal(value: toml::Value) -> toml::Value {
+fn literal(value: toml::Value, secrets: &SecretSet) -> toml::Value {
     match value {
-        toml::Value::Array(items) => items.into_iter().map(literal).collect::<Vec<_>>().into(),
-        toml::Value::String(text) => text.replace("${", "$${").into(),
+        toml::Value::Array(items) => {
+            let items = items.into_iter().map(|item| literal(item, secrets));
+            toml::Value::Array(items.collect())
+        }
+        toml::Value::String(text) => {
+            let mut escaped = text.replace("${", "$${");
+            if secrets.contains(&text) {
+                // After a dollar sign, the variable would be escaped.
+                let end = escaped.trim_end_matches('$').len();
+                escaped.insert_str(end, &format!("${{{SECRET_VARIABLE}}}"));
+            }
+            escaped.into()
+        }
         toml::Value::Table(table) => {
-            let entries = table.into_iter().map(|(key, value)| (key, literal(value)));
+            let entries = table
+                .into_iter()
+                .map(|(key, value)| (key, literal(value, secrets)));
             toml::Value::Table(entries.collect())
         }
         value => value,

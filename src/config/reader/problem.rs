@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::declare::{Key, Section, Shape};
 use super::references::References;
+use super::secrets::SecretSet;
 use super::source::File;
 use super::value::{Place, TableEntry, Value};
 use crate::sections::site::defaults::KnownDefaults;
@@ -202,6 +203,8 @@ pub struct Reader<'v> {
     /// The declarations of the keys on the path to the current key, which is the last.
     pub(crate) keys: Vec<&'static Key>,
     pub(crate) references: References<'v>,
+    /// The strings of the files that are secrets by their origin.
+    pub(crate) secrets: SecretSet,
     /// The defaults of all sites, once they are read.
     pub(crate) site_defaults: Option<KnownDefaults>,
     /// Collected for the first site that needs them.
@@ -227,6 +230,7 @@ impl<'v> Reader<'v> {
             origin,
             keys: Vec::new(),
             references: References::default(),
+            secrets: SecretSet::default(),
             site_defaults: None,
             shared_identity_headers: None,
             stage: ReadingStage::Keys,

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use toml::de::{DeTable, Error};
@@ -11,7 +12,8 @@ use weir_base::text::without_byte_order_marks;
 use super::declare::{Key, Section as _};
 use super::hints::find_key;
 use super::problem::{ConfigErrors, ConfigOrigin, Reader, find_file};
-use super::value::{Data, Place, TableEntry, Value};
+use super::secrets::keys::SensitiveKey;
+use super::value::{Data, Place, TableEntry, Value, mark_secrets};
 use crate::Config;
 
 /// Maximum number of files that one configuration may have: one for each site.
@@ -20,6 +22,9 @@ const FILES_MAX: usize = 100_000;
 /// Maximum depth of nested tables and lists, as for JSON. Functions that walk through values call
 /// themselves once for each level, so the stack limits the depth.
 const NESTING_MAX: u32 = 128;
+
+/// The beginning of a variable that stands for its own text, and makes its string a secret.
+pub(super) const SECRET_VARIABLE: &str = "secret:";
 
 /// Names and contents of files, or why they cannot be read.
 pub type Opened = Result<Vec<(String, String)>, String>;
@@ -212,7 +217,10 @@ impl Source {
         }
         Config::expand_shorthand(&mut root, self.is_part);
         root.number(&mut 0);
-        self.replace_variables(&mut root, ByteOrderMarks::Skip, reader);
+        self.replace_variables(&mut root, "", None, ByteOrderMarks::Skip, reader);
+        if let Data::Table(entries) = &mut root.data {
+            mark_secrets(entries, "", &reader.secrets);
+        }
         self.complete_paths(&mut root, Config::KEYS);
         sound.then_some(root)
     }
@@ -248,52 +256,61 @@ impl Source {
         }
     }
 
-    /// Replaces `${NAME}` in all strings; `$${` stands for `${`.
+    /// Replaces `${NAME}` in all strings of the value of a key; `$${` stands for `${`. Notes the
+    /// strings that become secrets by that.
     fn replace_variables(
         &self,
         value: &mut Value<'_>,
+        key: &str,
+        sensitive: Option<SensitiveKey>,
         marks: ByteOrderMarks,
         reader: &mut Reader<'_>,
     ) {
-        let place = value.place;
         match &mut value.data {
             Data::List(items) => {
-                items
-                    .iter_mut()
-                    .for_each(|item| self.replace_variables(item, marks, reader));
+                for item in items {
+                    self.replace_variables(item, key, sensitive, marks, reader);
+                }
             }
             Data::Table(entries) => {
-                for TableEntry { key, value, .. } in entries {
-                    let marks = if key == "sticky" {
+                for entry in entries {
+                    let marks = if entry.key == "sticky" {
                         ByteOrderMarks::Keep
                     } else {
                         marks
                     };
-                    self.replace_variables(value, marks, reader);
+                    let sensitive = SensitiveKey::new(key, &entry.key);
+                    self.replace_variables(&mut entry.value, &entry.key, sensitive, marks, reader);
                 }
             }
-            Data::String(text) if text.contains("${") => match self.replaced(text, place, marks) {
-                Ok(replaced) => *text = replaced.into(),
-                Err(name) => {
-                    let (what, fix) = match name.strip_prefix("file:") {
-                        Some(path) => (
-                            format!("cannot read the file {path:?}"),
-                            "write the path of a text file; a relative one starts at this file",
-                        ),
-                        None => (
-                            format!("the environment variable {name:?} is not set"),
-                            "set it, or write $${ for a literal ${",
-                        ),
-                    };
-                    reader.error(place, what, fix);
+            Data::String(text) => {
+                let mut inserted = None;
+                if text.contains("${") {
+                    match self.replaced(text, value.place, marks) {
+                        Ok((replaced, last)) => {
+                            *text = replaced.into();
+                            inserted = last;
+                        }
+                        Err(name) => return note_unset(&name, value.place, reader),
+                    }
                 }
-            },
+                if sensitive.is_some_and(|key| key.is_secret_by_origin(text, inserted)) {
+                    reader.secrets.extend([&**text]);
+                }
+            }
             _ => {}
         }
     }
 
-    /// Returns a string with its variables replaced, or the name of one that is not set.
-    fn replaced(&self, text: &str, place: Place, marks: ByteOrderMarks) -> Result<String, String> {
+    /// Returns a string with its variables replaced and the place of the last value in it, or the
+    /// name of a variable that is not set.
+    fn replaced(
+        &self,
+        text: &str,
+        place: Place,
+        marks: ByteOrderMarks,
+    ) -> Result<(String, Option<Range<usize>>), String> {
+        let mut last = None;
         let mut result = String::new();
         let mut rest = text;
         while let Some(at) = rest.find("${") {
@@ -308,19 +325,37 @@ impl Source {
             let value = if let Some(path) = name.strip_prefix("file:") {
                 let path = beside(&find_file(&self.files, place).name, path);
                 (self.variable)(&format!("file:{}", path.display()))
+            } else if let Some(secret) = name.strip_prefix(SECRET_VARIABLE) {
+                Some(secret.to_owned())
             } else {
                 (self.variable)(name)
             };
             let value = value.ok_or(name)?;
+            let start = result.len();
             result.push_str(&match marks {
                 ByteOrderMarks::Keep => value,
                 ByteOrderMarks::Skip => without_byte_order_marks(value),
             });
+            last = Some(start..result.len());
             rest = after;
         }
         result.push_str(rest);
-        Ok(result)
+        Ok((result, last))
     }
+}
+
+fn note_unset(name: &str, place: Place, reader: &mut Reader<'_>) {
+    let (what, fix) = match name.strip_prefix("file:") {
+        Some(path) => (
+            format!("cannot read the file {path:?}"),
+            "write the path of a text file; a relative one starts at this file",
+        ),
+        None => (
+            format!("the environment variable {name:?} is not set"),
+            "set it, or write $${ for a literal ${",
+        ),
+    };
+    reader.error(place, what, fix);
 }
 
 /// What happens to the byte order marks in the value of a variable.
@@ -479,7 +514,7 @@ mod tests {
         let text = "[[group]]\nname = '${file:a}'\nsticky.secret = '${file:a}'";
         let mut source = Source::new("a.toml", text).as_part();
         source.variable = |_| Some("\u{feff}app".to_owned());
-        let group = &crate::to_json(&source).unwrap()["group"][0];
+        let group = &crate::to_json(&source).unwrap().0["group"][0];
         assert_eq!(group["name"], "app");
         assert_eq!(group["sticky"]["secret"], "\u{feff}app");
     }
@@ -492,7 +527,10 @@ mod tests {
             "file:/etc/weir/b" => Some("beside".to_owned()),
             _ => None,
         };
-        let replaced = |text| source.replaced(text, Place::at(0), ByteOrderMarks::Skip);
+        let replaced = |text| {
+            let replaced = source.replaced(text, Place::at(0), ByteOrderMarks::Skip);
+            replaced.map(|(text, _)| text)
+        };
         assert_eq!(replaced("${file:b}"), Ok("beside".to_owned()));
         assert_eq!(replaced("a${A}b$${A}$c$"), Ok("ax${B}b${A}$c$".to_owned()));
         assert_eq!(replaced("${B}"), Err("B".to_owned()));

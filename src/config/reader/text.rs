@@ -185,7 +185,7 @@ pub(crate) fn field_value(text: &str) -> Checked<String> {
     if trimmed.len() < text.len() || text.chars().any(char::is_control) {
         reject(
             "is not a valid header value",
-            format!("write {:?}", trimmed.replace(char::is_control, "")),
+            "remove control characters, and blanks at the beginning",
         )
     } else {
         Ok(text.to_owned())

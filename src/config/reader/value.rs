@@ -8,6 +8,10 @@ use serde_json::Map;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::secrets::SecretSet;
+use super::secrets::keys::SensitiveKey;
+use super::secrets::sensitive::hide;
+
 /// The place of a value: where it begins, and which values are inside it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
@@ -47,6 +51,10 @@ impl Place {
 pub struct Value<'v> {
     pub place: Place,
     pub data: Data<'v>,
+    /// For a string with a secret, the offset at which that begins.
+    pub(crate) secret_start: Option<u16>,
+    /// True for a string that has `(hidden)` in place of its secret.
+    pub(crate) is_placeholder: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -79,6 +87,8 @@ pub struct Object<'o> {
     /// The key for the name of the object, and the name itself; `None` if `value` contains them.
     pub name: Option<(&'static str, &'o str)>,
     pub value: Cow<'o, Map<String, serde_json::Value>>,
+    /// The strings in `value` that are secrets by their origin.
+    pub secrets: Option<&'o SecretSet>,
     /// Lists of the objects inside this one, each with its key.
     pub parts: Vec<(&'static str, Vec<Object<'o>>)>,
 }
@@ -89,6 +99,11 @@ impl<'v> Value<'v> {
             Data::String(text) => Some(text),
             _ => None,
         }
+    }
+
+    /// Returns a string with its secret hidden, for messages.
+    pub(crate) fn shown_text(&self) -> Option<Cow<'_, str>> {
+        Some(hide(self.text()?, self.secret_start))
     }
 
     /// Returns the elements of a list, or none if the value is not a list.
@@ -104,6 +119,13 @@ impl<'v> Value<'v> {
         match &self.data {
             Data::List(items) => items,
             _ => std::slice::from_ref(self),
+        }
+    }
+
+    fn as_list_mut(&mut self) -> &mut [Value<'v>] {
+        match self.data {
+            Data::List(ref mut items) => items,
+            _ => std::slice::from_mut(self),
         }
     }
 
@@ -213,7 +235,12 @@ impl<'v> Value<'v> {
 impl<'v> Value<'v> {
     pub(crate) fn new(start: usize, data: Data<'v>) -> Value<'v> {
         let place = Place::at(start);
-        Value { place, data }
+        Value {
+            place,
+            data,
+            secret_start: None,
+            is_placeholder: false,
+        }
     }
 
     /// Creates a table without keys.
@@ -284,6 +311,11 @@ impl<'v> Value<'v> {
         paths.push(object.path);
         let mut entries = Vec::with_capacity(object.value.len() + 1 + object.parts.len());
         entries.extend(json_entries(number, &object.value));
+        mark_secrets(
+            &mut entries,
+            "",
+            object.secrets.unwrap_or(&SecretSet::default()),
+        );
         entries.extend(object.name.map(|(key, name)| {
             let name = Value::new(number, Data::String(Cow::Borrowed(name)));
             TableEntry::new(Cow::Borrowed(key), number, name)
@@ -368,6 +400,31 @@ impl<'v> TableEntry<'v> {
     pub(crate) fn new(key: Cow<'v, str>, start: usize, value: Value<'v>) -> TableEntry<'v> {
         let start = Place::at(start).start;
         TableEntry { key, start, value }
+    }
+}
+
+/// Marks the secrets in the table that is the value of the key `parent`.
+pub(super) fn mark_secrets(entries: &mut [TableEntry<'_>], parent: &str, secrets: &SecretSet) {
+    let name = entries.iter().find(|entry| entry.key == "name");
+    let name = match name.map(|entry| &entry.value.data) {
+        Some(Data::String(name)) => name.clone(),
+        _ => Cow::Borrowed(""),
+    };
+    for entry in entries {
+        let key = SensitiveKey::new(parent, &entry.key);
+        for item in entry.value.as_list_mut() {
+            match (&mut item.data, key) {
+                (Data::Table(inner), _) => mark_secrets(inner, &entry.key, secrets),
+                (Data::String(text), Some(key)) => {
+                    item.secret_start = key
+                        .sensitivity(&name, text)
+                        .and_then(|sensitivity| sensitivity.secret_start(text, secrets))
+                        .map(|start| u16::try_from(start).unwrap_or(u16::MAX));
+                    item.is_placeholder = item.secret_start.is_some() && key.is_placeholder(text);
+                }
+                _ => {}
+            }
+        }
     }
 }
 

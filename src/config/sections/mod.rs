@@ -24,6 +24,7 @@ use crate::reader::object_list::ObjectList;
 use crate::reader::print::sections_to_toml;
 use crate::reader::problem::{Problem, Reader};
 use crate::reader::references::{GroupRef, ShardRef};
+use crate::reader::secrets::SecretSet;
 use crate::reader::units::Complaint;
 use crate::reader::value::{Place, Value};
 use crate::reader::{hints, text};
@@ -347,6 +348,6 @@ impl Config {
                 self.site_defaults.shorten(site, &names);
             }
         }
-        sections_to_toml(keys)
+        sections_to_toml(keys, &SecretSet::default())
     }
 }

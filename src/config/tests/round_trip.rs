@@ -8,10 +8,13 @@ use weir_fixtures::any_file::any_file;
 #[test]
 fn printed_strings_contain_no_variables() {
     let page = serde_json::json!({"body": ["${file:/x} $${A} $B"]});
-    let text = sections_to_toml(vec![("page".into(), Shown::from_json(&page))]);
+    let text = sections_to_toml(
+        vec![("page".into(), Shown::from_json(&page))],
+        &SecretSet::default(),
+    );
     let source = Source::new("", &text);
     let source = source.complete(|_| Some("secret".to_owned()), &|_, _| Ok(Vec::new()));
-    assert_eq!(to_json(&source).unwrap()["page"], page);
+    assert_eq!(to_json(&source).unwrap().0["page"], page);
 }
 
 #[test]

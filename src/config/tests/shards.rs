@@ -372,7 +372,8 @@ fn conditions_of_routes_are_checked() {
         ),
         (
             "header = [{ name = \"x\", prefix = \" v\" }]",
-            "header[x].prefix: \" v\" is not a valid header value; fix: write \"v\"",
+            "header[x].prefix: \" v\" is not a valid header value; fix: remove control \
+             characters, and blanks at the beginning",
         ),
     ] {
         let found = errors(&format!(

@@ -15,7 +15,8 @@ use super::merge::merged;
 use super::path::{Family, ObjectPath, is_name};
 use super::validate::ObjectError;
 use super::{Document, Entry, LISTS, PROCESS_KEYS, SEED_KEY, Section, Split, TrialEnd, child_list};
-use super::{history, list_edits, secrets, unnamed};
+use super::{history, list_edits, unnamed};
+use crate::secrets::changes::restore_secrets;
 use crate::shards::{handover, holds, kept_entries, map_entries};
 
 /// A change to one object, or to all objects of a merged file.
@@ -191,7 +192,7 @@ pub(super) fn apply(
         let fix = "keep the value, or change it in the file and reload that";
         return misshapen(&ObjectPath::Settings, "acme.storage", problem, fix);
     }
-    Ok(secrets::restore_secrets(next, document))
+    Ok(restore_secrets(next, document))
 }
 
 /// Keeps the value of `acme.storage` from `before`. Like the settings of the process, it comes
@@ -345,7 +346,10 @@ fn set(
 ) -> Result<(), OperationError> {
     check_settings(path, &value)?;
     let old = document.entries.get(path);
-    let entry = Entry::at(path, order, value, old.iter().flat_map(|old| &old.maps));
+    let entry = Entry {
+        secrets: old.map(|old| old.secrets.clone()).unwrap_or_default(),
+        ..Entry::at(path, order, value, old.iter().flat_map(|old| &old.maps))
+    };
     if old.is_none_or(|old| **old != entry) {
         document.insert(path.clone(), Arc::new(entry));
     }

@@ -8,13 +8,15 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use weir_config::{BackendConfig, HIDDEN};
+use weir_config::{BackendConfig, HIDDEN, SecretSet};
 use weir_state::{ObjectChange, ValueChange};
 
+use super::secrets::changes::secrets_beside;
+use super::secrets::hiding::{hidden, shown_value};
 use super::shards::holds::HOLDS_KEY;
 use super::shards::map_entries::KeyMapping;
 use super::shards::{handover, moved_keys};
-use super::{DRAIN_KEYS, Entry, HANDOVER_KEY, MAP_KEY, ObjectPath, Section, without_secrets};
+use super::{DRAIN_KEYS, Entry, HANDOVER_KEY, MAP_KEY, ObjectPath, Section};
 
 /// Maximum number of values of an object that are described.
 const VALUES_MAX: usize = 50;
@@ -84,7 +86,15 @@ impl ChangedObject<'_> {
         let (change, keys) = match (self.before, self.after) {
             (_, None) => ("removed", Vec::new()),
             (None, _) => ("added", Vec::new()),
-            (Some(old), Some(new)) if old.value == new.value => ("moved", Vec::new()),
+            (Some(old), Some(new)) if old.value == new.value && old.secrets == new.secrets => {
+                ("moved", Vec::new())
+            }
+            (Some(old), Some(new)) if old.value == new.value => (
+                "changed",
+                changed_keys(&shown_value(old), &shown_value(new))
+                    .map(str::to_owned)
+                    .collect(),
+            ),
             (Some(old), Some(new)) => (
                 "changed",
                 changed_keys(&old.value, &new.value)
@@ -96,9 +106,18 @@ impl ChangedObject<'_> {
         edits
             .settings
             .extend(self.compare(|entry| Cow::Owned(handover_time(entry))));
+        let old = self
+            .before
+            .and_then(|old| hidden(&old.value, &self.previous_secrets()));
+        let new = self
+            .after
+            .and_then(|new| hidden(&new.value, &secrets_beside(new, self.before)));
         // A drain begins with its change.
         let mut shown = edits.iter().filter(|edit| edit.key != [DRAIN_KEYS[0]]);
-        let values = shown.by_ref().take(VALUES_MAX).map(|edit| self.show(edit));
+        let values = shown
+            .by_ref()
+            .take(VALUES_MAX)
+            .map(|edit| self.show(edit, old.as_ref(), new.as_ref()));
         ObjectChange {
             path: self.path.to_string(),
             change: change.into(),
@@ -111,7 +130,7 @@ impl ChangedObject<'_> {
     pub(super) fn is_only_moved(&self) -> bool {
         self.before
             .zip(self.after)
-            .is_some_and(|(old, new)| old.value == new.value)
+            .is_some_and(|(old, new)| old.value == new.value && old.secrets == new.secrets)
     }
 
     /// Reports whether so many entries of a map differ that only its fingerprints are compared.
@@ -168,9 +187,16 @@ impl ChangedObject<'_> {
         Some(edits.collect())
     }
 
-    fn show(&self, edit: &KeyEdit) -> ValueChange {
-        let before = self.text(edit, self.before, edit.before.as_ref());
-        let after = self.text(edit, self.after, edit.after.as_ref());
+    /// Returns the secrets of the previous version, including those that only the new one shows to
+    /// be secrets.
+    pub(super) fn previous_secrets(&self) -> SecretSet {
+        let secrets = self.before.map(|old| secrets_beside(old, self.after));
+        secrets.unwrap_or_default()
+    }
+
+    fn show(&self, edit: &KeyEdit, old: Option<&Section>, new: Option<&Section>) -> ValueChange {
+        let before = self.text(edit, old, edit.before.as_ref());
+        let after = self.text(edit, new, edit.after.as_ref());
         ValueChange {
             key: edit.label(self.has_secret_keys()),
             before: before
@@ -182,17 +208,15 @@ impl ChangedObject<'_> {
         }
     }
 
-    /// Formats one of the two values of an edit without its secrets.
+    /// Formats one of the two values of an edit. If its object has secrets, the value is taken from
+    /// the `hidden` version of that.
     fn text(
         &self,
         edit: &KeyEdit,
-        object: Option<&Entry>,
+        hidden: Option<&Section>,
         value: Option<&Value>,
     ) -> Option<String> {
-        let route = object.and_then(|entry| entry.with_hidden_conditions(self.path));
-        let value = route
-            .as_ref()
-            .map_or(value, |route| value_at(&route.value, &edit.key));
+        let value = hidden.map_or(value, |hidden| value_at(hidden, &edit.key));
         let name = edit.key.last()?;
         let is_backend = matches!(self.path, ObjectPath::Backend { .. });
         let exists = self.before.is_some() && self.after.is_some();
@@ -201,10 +225,7 @@ impl ChangedObject<'_> {
             (None, "state") if is_backend && exists => json!("ready"),
             (None, _) => return None,
             (Some(_), "moved" | MAP_KEY) if self.has_secret_keys() => json!(HIDDEN),
-            (Some(value), _) => {
-                without_secrets(&Section::from_iter([(name.clone(), value.clone())]))
-                    .remove(name)?
-            }
+            (Some(value), _) => value.clone(),
         };
         Some(shown.to_string())
     }

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde_json::Value;
-use weir_config::{Shown, WrittenKey, WrittenObject, sections_to_toml};
+use weir_config::{SecretSet, Shown, WrittenKey, WrittenObject, sections_to_toml};
 
-use super::secrets::hidden;
+use super::secrets::hiding::shown_value;
 use super::{Document, LISTS, ObjectPath, Operation};
 
 /// Device, inode, size and change time of a file, to notice changes; `None` if there is no file.
@@ -78,9 +78,8 @@ pub(super) fn lines_that_differ(
         }
         let places = document.places.0.get(path)?;
         let line = places.keys.iter().find(|known| known.name == key)?.line;
-        let whole = document.entries.get(path)?.whole_value();
-        let value = whole.get(key)?;
-        let shown = assignment(key, hidden(key, value).as_ref().unwrap_or(value));
+        let whole = shown_value(document.entries.get(path)?);
+        let shown = assignment(key, whole.get(key)?);
         Some(format!("{}:{line} still has {shown}", places.file))
     });
     lines.collect()
@@ -89,7 +88,10 @@ pub(super) fn lines_that_differ(
 /// Returns a key with its value as in a file, if it fits a line.
 fn assignment(key: &str, value: &Value) -> String {
     const LENGTH_MAX: usize = 100;
-    let section = sections_to_toml(vec![(key.to_owned().into(), Shown::from_json(value))]);
+    let section = sections_to_toml(
+        vec![(key.to_owned().into(), Shown::from_json(value))],
+        &SecretSet::default(),
+    );
     let text = section.trim_end();
     if value.is_object() || text.contains('\n') || text.len() > LENGTH_MAX {
         format!("other {key}")

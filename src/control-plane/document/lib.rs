@@ -35,18 +35,20 @@ mod whole;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 use serde_json::{Map, Value};
+use weir_config::SecretSet;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::difference::{ChangedObject, Difference};
 use self::file_places::FilePlaces;
 use self::renames::Renames;
-use self::secrets::NONCE_BYTES;
+use self::secrets::{NONCE_BYTES, hiding};
 use self::shards::map_entries::KeyMapping;
 use self::shards::shared_map::{MAP_KEY, SharedMap, take_map, with_fingerprint};
 use self::shards::stored_maps::ChangedRules;
@@ -61,11 +63,14 @@ pub use file_places::{FileVersion, FileVersions, SetKey, keys_set_by};
 pub use history::{ChangeAuthor, ChangeHistory, ChangeStamp, NodeStateChange};
 pub use merge::BackendStates;
 pub use path::{Family, InvalidPath, ObjectPath, is_name};
-pub use permissions::{has_secret_keys, needs_admin, probes_secrets, without_secret_keys};
+pub use permissions::{
+    has_secret_keys, needs_admin, probes_secrets, tests_secret_condition, without_secret_keys,
+};
 pub use renames::PREVIOUS_NAMES_KEY;
 pub use render::{to_movable_toml, to_toml};
-pub use secrets::conditions::has_secret_parameter;
-pub use secrets::{NotOpened, Vault, without_secrets};
+pub use secrets::changes::{inherit_secrets, mark_secrets};
+pub use secrets::hiding::without_secrets;
+pub use secrets::{NotOpened, Vault};
 pub use shards::handover::HANDOVER_KEY;
 pub use shards::moves::{CheckedDocument, OUTCOME_KEYS, check_moves};
 pub use split::{PROCESS_KEYS, Split, split, split_exactly, split_json, split_source};
@@ -103,12 +108,14 @@ const LISTS: [(&str, Family); 5] = [
 
 /// An object: its position among its siblings, and its value, which contains neither its name nor
 /// the objects in it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Entry {
     order: u32,
     value: Section,
     /// The maps of a shard rule, of which `value` has only fingerprints.
     maps: Vec<SharedMap>,
+    /// The strings in `value` that are secrets by their origin.
+    secrets: SecretSet,
 }
 
 /// All objects of a configuration.
@@ -594,7 +601,8 @@ impl Document {
         let mut merged = self.clone();
         merged.merge(file, false);
         apply::keep_acme_storage(&mut merged, self);
-        holds::restored(merged, self) != *self
+        // The hash leaves out which values are secrets.
+        holds::restored(merged, self).content_hash_since(self, 0) != 0
     }
 
     /// Returns the objects that were changed since `file` was read and whose changes are lost when
@@ -650,7 +658,7 @@ impl Document {
     /// Returns the document with every secret hidden.
     #[must_use]
     pub fn without_secrets(&self) -> Document {
-        let mut document = secrets::with_all_hidden(self);
+        let mut document = hiding::with_all_hidden(self);
         for (path, rule) in self.family_entries(&Family::Shards) {
             let mut rule = rule.clone();
             moved_keys::hide_secrets(&mut rule.value);
@@ -691,8 +699,12 @@ impl Document {
 impl Entry {
     /// Creates an entry without maps: for a shard rule, see [`Entry::at`].
     fn new(order: u32, value: Section) -> Entry {
-        let maps = Vec::new();
-        Entry { order, value, maps }
+        Entry {
+            order,
+            value,
+            maps: Vec::new(),
+            secrets: SecretSet::default(),
+        }
     }
 
     /// Creates the entry of any object. If that is a shard rule, each map in `value` is a list, or
@@ -720,7 +732,10 @@ impl Entry {
             let previous = take_map(handover, &known, maps.first());
             maps.extend(previous);
         }
-        Entry { order, value, maps }
+        Entry {
+            maps,
+            ..Entry::new(order, value)
+        }
     }
 
     /// Returns the map whose fingerprint is in a section: the value of the rule, or its handover.
@@ -775,7 +790,18 @@ impl Entry {
             .is_some_and(|automatic| automatic == true)
     }
 
-    /// Returns the record for a store. Keys are sorted, so equal entries have equal records.
+    /// Returns the record for a store.
+    fn stored_record(&self) -> Vec<u8> {
+        if self.secrets.is_empty() {
+            return self.record();
+        }
+        let secrets = hiding::secret_pointers(self);
+        let record =
+            serde_json::json!({"order": self.order, "secrets": secrets, "value": self.value});
+        record.to_string().into_bytes()
+    }
+
+    /// Returns the record that is hashed. Keys are sorted, so equal entries have equal records.
     fn record(&self) -> Vec<u8> {
         let record = serde_json::json!({"order": self.order, "value": self.value});
         record.to_string().into_bytes()
@@ -788,10 +814,22 @@ impl Entry {
     fn read(record: &[u8]) -> Option<Entry> {
         let mut record: Section = serde_json::from_slice(record).ok()?;
         let order = u32::try_from(record.get("order")?.as_u64()?).ok()?;
-        match record.remove("value")? {
-            Value::Object(value) => Some(Entry::new(order, value)),
+        let value = record.remove("value")?;
+        let pointers = record.get("secrets").and_then(Value::as_array);
+        let secrets = hiding::secrets_at(&value, pointers.map_or(&[], Vec::as_slice));
+        match value {
+            Value::Object(value) => Some(Entry {
+                secrets,
+                ..Entry::new(order, value)
+            }),
             _ => None,
         }
+    }
+}
+
+impl fmt::Debug for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {:?}", self.order, hiding::shown_value(self))
     }
 }
 

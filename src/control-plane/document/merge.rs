@@ -69,7 +69,10 @@ pub(super) fn merge(document: &mut Document, file: &Split, prune: bool) {
         let order = old.map_or(NEW, |old| old.order);
         let merged = match (path, old) {
             (ObjectPath::Shard(_), Some(old)) => kept_entries::merged(entry, old, prune),
-            _ => Entry::at(path, order, value, &entry.maps),
+            _ => Entry {
+                secrets: entry.secrets.clone(),
+                ..Entry::at(path, order, value, &entry.maps)
+            },
         };
         if old.is_none_or(|old| **old != merged) {
             document.entries.insert(path.clone(), Arc::new(merged));

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use weir_config::{HIDDEN, SITE_DEFAULTS, Shown, ShownKey, complete_paths, sections_to_toml};
+use weir_config::{
+    HIDDEN, SITE_DEFAULTS, SecretSet, Shown, ShownKey, complete_paths, sections_to_toml,
+};
 
 use super::path::{Family, ObjectPath};
 use super::{Document, Entry, HANDOVER_KEY, HEALTH_KEY, LISTS, Section, child_list};
@@ -11,7 +13,7 @@ use crate::shards::shared_map::{MAP_KEY, with_fingerprint};
 /// Returns the document as a file, with the sections of the process.
 #[must_use]
 pub fn to_toml(process: &Section, document: &Document) -> String {
-    sections_to_toml(file_keys(process, document))
+    sections_to_toml(file_keys(process, document), &secrets(document))
 }
 
 /// Returns the document as a file that can be started from anywhere. A node opens relative paths
@@ -20,7 +22,12 @@ pub fn to_toml(process: &Section, document: &Document) -> String {
 pub fn to_movable_toml(process: &Section, document: &Document, directory: &Path) -> String {
     let mut keys = file_keys(process, document);
     complete_paths(&mut keys, directory);
-    sections_to_toml(keys)
+    sections_to_toml(keys, &secrets(document))
+}
+
+fn secrets(document: &Document) -> SecretSet {
+    let entries = document.entries.values();
+    entries.flat_map(|entry| entry.secrets.expose()).collect()
 }
 
 fn file_keys(process: &Section, document: &Document) -> Vec<ShownKey> {

@@ -6,11 +6,11 @@
 //! document, and are kept in the store if there is one.
 
 use serde_json::Value;
-use weir_config::{SITE_DEFAULTS, Source, WrittenObject, default_certificate_name};
+use weir_config::{SITE_DEFAULTS, SecretSet, Source, WrittenObject, default_certificate_name};
 
 use super::file_places::FilePlaces;
 use super::path::ObjectPath;
-use super::{Document, Family, HEALTH_KEY, LISTS, Section, apply, unnamed};
+use super::{Document, Family, HEALTH_KEY, LISTS, Section, apply, mark_secrets, unnamed};
 
 /// Top-level keys of a file that belong to the process.
 pub const PROCESS_KEYS: [&str; 17] = [
@@ -56,8 +56,8 @@ pub fn split(text: &str) -> Result<Split, String> {
 /// If the file is not TOML, and as for [`split_json`].
 pub fn split_source(source: &Source) -> Result<Split, String> {
     let read = weir_config::to_json_with_places(source);
-    let (file, objects) = read.map_err(|error| error.to_string())?;
-    split_with_places(file, objects)
+    let (file, secrets, objects) = read.map_err(|error| error.to_string())?;
+    split_with_places(file, &secrets, objects)
 }
 
 /// Splits a configuration that was not checked. Returns `None` unless the file is valid whenever
@@ -65,7 +65,7 @@ pub fn split_source(source: &Source) -> Result<Split, String> {
 /// A number that JSON lacks, such as `nan`, becomes null, which they may take for an empty list.
 #[must_use]
 pub fn split_exactly(source: &Source) -> Option<Split> {
-    let (file, objects) = weir_config::to_json_with_places(source).ok()?;
+    let (file, secrets, objects) = weir_config::to_json_with_places(source).ok()?;
     let has_plain_backends = items(&file["group"])
         .iter()
         .flat_map(|group| items(&group["backend"]))
@@ -80,7 +80,7 @@ pub fn split_exactly(source: &Source) -> Option<Split> {
         return None;
     }
     let lengths = LISTS.map(|(key, family)| (family, items(&file[key]).len()));
-    let split = split_with_places(file, objects).ok()?;
+    let split = split_with_places(file, &secrets, objects).ok()?;
     let has_own_names = lengths.iter().all(|(family, length)| {
         let members = split.document.family_entries(family);
         members.filter(|(path, _)| !path.is_site_defaults()).count() == *length
@@ -100,8 +100,13 @@ fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
-fn split_with_places(file: Value, objects: Vec<WrittenObject>) -> Result<Split, String> {
+fn split_with_places(
+    file: Value,
+    secrets: &SecretSet,
+    objects: Vec<WrittenObject>,
+) -> Result<Split, String> {
     let mut split = split_json(file)?;
+    mark_secrets(&mut split.document, secrets);
     split.document.places = FilePlaces::new(objects);
     Ok(split)
 }

@@ -113,6 +113,7 @@ pub fn validate(process: &Section, document: &Document) -> Result<Config, Vec<Ob
         path: &ObjectPath::Settings,
         name: None,
         value: Cow::Owned(settings),
+        secrets: None,
         parts: LISTS
             .iter()
             .map(|(key, family)| (*key, objects(document, family)))
@@ -180,7 +181,7 @@ impl<'d> Differing<'d> {
             .differences_from(before)
             .filter(|difference| match difference {
                 (ObjectPath::Group(_) | ObjectPath::Site(_), Some(old), Some(new)) => {
-                    old.value != new.value
+                    old.value != new.value || old.secrets != new.secrets
                 }
                 _ => true,
             });
@@ -287,6 +288,7 @@ fn shard_changes<'d>(
             path,
             name: path.name().map(|name| (path.name_key(), &**name)),
             value: Cow::Owned(entry.with_lists(Some(entries), of_handover)),
+            secrets: None,
             parts: Vec::new(),
         },
         map: Some(changes),
@@ -328,6 +330,7 @@ fn backend_changes<'d>(
             path: group,
             name: group.name().map(|name| (group.name_key(), &**name)),
             value: Cow::Owned(Section::new()),
+            secrets: None,
             parts: vec![("backend", backends.collect())],
         },
         removed,
@@ -398,6 +401,7 @@ fn object<'d>(
         name: name.filter(|(key, name)| {
             *key != "id" || address.and_then(|address| address.as_str()) != Some(name)
         }),
+        secrets: Some(&entry.secrets),
         value: health_settings(entry.whole_value()),
         parts,
     }

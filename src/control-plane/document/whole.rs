@@ -6,7 +6,7 @@
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
-use super::secrets::hidden;
+use super::secrets::hiding::shown_value;
 use super::{Document, Entry, Family, ObjectPath, child_list};
 use crate::shards::moved_keys;
 
@@ -22,7 +22,6 @@ pub struct Whole<'d> {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Part<'d> {
-    Hidden(Value),
     Members(Vec<Whole<'d>>),
     Name(&'d str),
     Value(&'d Value),
@@ -49,19 +48,13 @@ fn wholes<'d>(document: &'d Document, family: &Family) -> Vec<Whole<'d>> {
 
 impl Serialize for Whole<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let route = self
-            .entry
-            .and_then(|entry| entry.with_hidden_conditions(self.path));
-        let mut value = route.as_ref().or(self.entry).map(Entry::whole_value);
+        let mut value = self.entry.map(shown_value);
         if let (ObjectPath::Shard(_), Some(rule)) = (self.path, &mut value) {
             moved_keys::remove_secrets(rule.to_mut());
         }
         let values = value.iter().flat_map(|value| value.iter());
         let mut keys: Vec<(&str, Part<'_>)> = values
-            .map(|(key, value)| match hidden(key, value) {
-                Some(hidden) => (&**key, Part::Hidden(hidden)),
-                None => (&**key, Part::Value(value)),
-            })
+            .map(|(key, value)| (&**key, Part::Value(value)))
             .collect();
         if let Some(name) = self.path.name() {
             keys.push((self.path.name_key(), Part::Name(name)));

@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use weir_config::{Config, ConfigErrors, Opened, Problem, ProblemKind, Source};
+use weir_config::{Config, ConfigErrors, Opened, Problem, ProblemKind, SecretSet, Source};
 use weir_document::{
     CheckedDocument, Document, FileVersion, Split, split_exactly, split_source, validate_change,
 };
@@ -119,12 +119,13 @@ pub fn reject_closed_routes(config: &Config) -> Result<(), ConfigErrors> {
     }
 }
 
-/// Returns a configuration as JSON. It may be incomplete: its values are not validated. A part of a
-/// configuration gets no listeners that it does not have.
+/// Returns a configuration as JSON, with the strings that are secrets by their origin. It may be
+/// incomplete: its values are not validated. A part of a configuration gets no listeners that it
+/// does not have.
 ///
 /// # Errors
 /// Every syntax error in its files, or why a file cannot be read.
-pub fn parse(path: &Path, is_part: bool) -> Result<serde_json::Value, ConfigErrors> {
+pub fn parse(path: &Path, is_part: bool) -> Result<(serde_json::Value, SecretSet), ConfigErrors> {
     let source = OpenedFiles::default().source(path)?;
     weir_config::to_json(&if is_part { source.as_part() } else { source })
 }

@@ -342,7 +342,7 @@ fn local_response(route: Option<&Route>, sketch: &HypotheticalRequest) -> (u16, 
         return (cors::PREFLIGHT_STATUS, None);
     }
     let location = route
-        .and_then(|route| route.redirect.as_ref()?.location(sketch))
+        .and_then(|route| route.redirect.as_ref()?.without_secret().location(sketch))
         .map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     let status = match route.and_then(|route| route.action.as_ref()) {
         Some(RouteAction::Redirect(_)) if location.is_none() => 400,
@@ -353,7 +353,7 @@ fn local_response(route: Option<&Route>, sketch: &HypotheticalRequest) -> (u16, 
     (status, location)
 }
 
-/// Returns what the rules of the site, the route and the group change.
+/// Returns what the rules of the site, the route and the group change, without their secrets.
 fn explain_changes(
     table: &Table,
     listener: &Listener,
@@ -367,14 +367,20 @@ fn explain_changes(
     };
     let for_site = explanation.route.and_then(|at| {
         let site = listener.site(at);
-        Some((format!("site {}", site.name()), site.rules.as_deref()?))
+        Some((
+            format!("site {}", site.name()),
+            site.rules.as_ref()?.without_secrets(),
+        ))
     });
     let for_route = explanation.route.and_then(|at| {
         let route = listener.route(at);
-        Some((format!("route {}", route.name), route.rules.as_deref()?))
+        Some((
+            format!("route {}", route.name),
+            route.rules.as_ref()?.without_secrets(),
+        ))
     });
     let for_group = group.and_then(|group| {
-        let rules = group.rules.as_deref()?;
+        let rules = group.rules.as_ref()?.without_secrets();
         Some((format!("group {}", group.name), rules))
     });
     let pick = explanation
@@ -404,12 +410,15 @@ fn explain_changes(
         credentials: Some(HeadText(&sent)),
     };
     let levels = [for_site, for_route, for_group];
-    let rules: Vec<_> = levels.iter().flatten().map(|(_, rules)| *rules).collect();
+    let rules: Vec<_> = levels.iter().flatten().map(|(_, rules)| rules).collect();
     let site = explanation.route.map(|at| listener.site(at));
     let identity_headers = site.and_then(|site| site.identity_removal.as_deref());
     let mut changes = changes::changes(
         identity_headers,
-        levels.into_iter().flatten(),
+        levels
+            .iter()
+            .flatten()
+            .map(|(by, rules)| (by.clone(), rules)),
         &rules,
         sketch,
         &variables,

@@ -52,6 +52,21 @@ pub(super) struct ApiReply {
 /// # Errors
 /// When the node cannot be reached, does not respond in time, or its response is invalid.
 pub(super) fn ask(asking: &NodeOptions, request: &ApiRequest) -> io::Result<ApiReply> {
+    let reply = ask_once(asking, request)?;
+    // weir 0.10 does not know which strings of a file are secrets.
+    if reply.status == 422 && reply.body.to_string().contains("unknown field `secrets`") {
+        let mut request = request.clone();
+        if let Some(body) = &mut request.body
+            && let Some(Value::Object(merge)) = body.pointer_mut("/operations/0")
+            && merge.remove("secrets").is_some()
+        {
+            return ask_once(asking, &request);
+        }
+    }
+    Ok(reply)
+}
+
+fn ask_once(asking: &NodeOptions, request: &ApiRequest) -> io::Result<ApiReply> {
     let token = token(asking)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

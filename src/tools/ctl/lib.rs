@@ -233,11 +233,11 @@ fn merging(path: &Path, prune: bool, is_reload: bool) -> io::Result<Value> {
         let file = config_file::parse(path, is_part);
         file.map_err(|error| io::Error::other(error.to_string()))
     };
-    let mut file = parse(false)?;
+    let (mut file, mut secrets) = parse(false)?;
     let has_store = file.get("store").is_some();
     // Anything missing from the file comes from the configuration that it is merged into.
     if !prune && (!is_reload || has_store) {
-        file = parse(true)?;
+        (file, secrets) = parse(true)?;
     }
     let keys = file
         .as_object()
@@ -251,7 +251,11 @@ fn merging(path: &Path, prune: bool, is_reload: bool) -> io::Result<Value> {
         // The plan warns if the store is new. It does not need the keys, which may be secret.
         file.insert("store".to_owned(), json!({}));
     }
-    Ok(json!({"operations": [{"op": "merge", "value": file, "prune": prune}]}))
+    let mut merge = json!({"op": "merge", "value": file, "prune": prune});
+    if !secrets.is_empty() {
+        merge["secrets"] = secrets.expose().collect();
+    }
+    Ok(json!({"operations": [merge]}))
 }
 
 /// Runs `weir explain`.

@@ -1,11 +1,11 @@
 //! `[group.agent]`: HAProxy's agent protocol.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::health_check::{INTERVAL, sent};
 use crate::reader::fields::SECOND;
 use crate::reader::macros::section;
+use crate::reader::secrets::sensitive::Sensitive;
 
 section! {
     /// Agent checks, as in HAProxy: weir connects to a process on the backend's machine, which
@@ -23,6 +23,6 @@ section! {
         /// Timeout of a query. Default: the interval.
         timeout: Duration = interval;
         /// A string to send before the reply is read.
-        send: Option<Arc<str>>, as sent, like "app\n";
+        send: Option<Sensitive>, as sent, like "app\n";
     }
 }

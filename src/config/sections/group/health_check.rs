@@ -10,6 +10,7 @@ use crate::reader::form::ValueForm;
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
 use crate::reader::regex_text::RegexText;
+use crate::reader::secrets::sensitive::Sensitive;
 use crate::reader::text::{NOT_IN_REQUESTS, checked, reject, request_path};
 use crate::reader::units::Complaint;
 use crate::reader::value::{Data, Value};
@@ -32,7 +33,7 @@ section! {
         /// For http: the method of the request.
         method: Arc<str> = "GET".into(), as method;
         /// For http: the path of the request.
-        path: Arc<str> = "/".into(), as request_path;
+        path: Sensitive = "/".into(), as request_path;
         /// For http and grpc: the Host header. Default: request.host of the group, unless the check
         /// has a port of its own; otherwise the backend's name, or its address if it has none.
         host: Option<Arc<str>>, as host, like "app.internal";
@@ -42,7 +43,7 @@ section! {
         expect: Vec<StatusRange> = vec![StatusRange(200, 399)], like ["200-399"];
         /// For http: a regular expression (or plain text) that must match in the first 64 KiB of
         /// the body.
-        body: Option<RegexText>, like "ok";
+        body: Option<Sensitive<RegexText>>, like "ok";
         /// For grpc: the name of the service. Default: the health of the whole server.
         service: Option<Arc<str>>, as service, like "shop.v1.Orders";
         /// For mysql and postgresql: the user to log in as, without a password. MySQL must accept
@@ -170,13 +171,13 @@ section! {
     /// A step of a dialogue.
     pub struct CheckStep (inline) {
         /// The string to send.
-        send: Option<Arc<str>>, as sent, like "PING\r\n";
+        send: Option<Sensitive>, as sent, like "PING\r\n";
         /// A secret to send after that string, such as a password. To end its line, begin the next
         /// step with send = "\r\n".
         secret: Option<Secret>, as secret, like "a-long-random-text";
         /// A regular expression (or plain text) that must match in the first 64 KiB that the
         /// backend then sends.
-        expect: Option<RegexText>, like "PONG";
+        expect: Option<Sensitive<RegexText>>, like "PONG";
     }
 }
 

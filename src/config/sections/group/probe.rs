@@ -1,10 +1,10 @@
 //! `[group.probe]`: requests that ask backends for their load.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::reader::fields::MILLISECOND;
 use crate::reader::macros::section;
+use crate::reader::secrets::sensitive::Sensitive;
 use crate::reader::text::request_path;
 
 section! {
@@ -17,7 +17,7 @@ section! {
     /// more current.
     pub struct LoadProbe {
         /// The path of the probe request.
-        path: Arc<str> = "/load".into(), as request_path;
+        path: Sensitive = "/load".into(), as request_path;
         /// Port for the probes. Default: the backend's port.
         port: Option<u16>, in 1..=u16::MAX, like 9100;
         /// Number of probes for each request of this node.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::reader::fields::{DAY, MILLISECOND, SECOND};
 use crate::reader::macros::{section, strings};
+use crate::reader::secrets::sensitive::Sensitive;
 use crate::reader::text::{checked, request_path};
 use crate::reader::units::Complaint;
 
@@ -14,7 +15,7 @@ section! {
     /// "none" for a metric that does not exist.
     pub struct Scrape {
         /// The path of the metrics.
-        path: Arc<str> = "/metrics".into(), as request_path;
+        path: Sensitive = "/metrics".into(), as request_path;
         /// Port of the metrics. Default: the backend's port.
         port: Option<u16>, in 1..=u16::MAX, like 9100;
         /// Time between two scrapes of a backend.

@@ -7,6 +7,7 @@ use super::template::Template;
 use super::{check_groups, removed_header};
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
+use crate::reader::secrets::sensitive::Sensitive;
 use crate::reader::value::Value;
 
 section! {
@@ -16,8 +17,7 @@ section! {
         name: Arc<str>, as removed_header, like "destination";
         from: TextPart;
         /// The replacement, which may contain variables. With regex, $1 stands for the first group.
-        /// Unlike the values of set_header, it is never hidden as a secret.
-        with: Template, as replacement, like "http://";
+        with: Sensitive<Template>, as replacement, like "http://";
     }
     then check
 }

@@ -7,6 +7,7 @@ pub(crate) mod header_replacement;
 pub(crate) mod response;
 pub(crate) mod template;
 
+use std::fmt;
 use std::sync::Arc;
 
 use super::site::route::plain_path;
@@ -15,6 +16,7 @@ use crate::reader::fields::{HIDDEN, parse};
 use crate::reader::macros::{choices, one_of, section};
 use crate::reader::problem::{Reader, nearest};
 use crate::reader::regex_text::{RegexText, compile_regex};
+use crate::reader::secrets::sensitive::Sensitive;
 use crate::reader::text::{authority, field_name, field_value, reject};
 use crate::reader::units::Complaint;
 use crate::reader::value::{Place, Value};
@@ -42,11 +44,12 @@ section! {
         /// {request_id}, {group}, {shard} (the shard rule), {client_subject} and
         /// {client_fingerprint} (of the client's certificate), {method}, {target} (path and query
         /// as the client sent them), and {http_NAME} for a header of the client, such as
-        /// {http_user_agent}; {{ stands for {. A header whose value is empty is not sent. The
-        /// values of Authorization, Cookie and headers whose names end with "-key", "-token",
-        /// "-secret" or "-password" are secrets: they are not shown. If a site or route sends the
-        /// client's certificate in a header, weir removes that header of the client from all
-        /// requests to the site.
+        /// {http_user_agent}; {{ stands for {. A header whose value is empty is not sent. A value
+        /// is not shown if it is a secret: if it comes from ${NAME} or ${file:PATH}, or if its
+        /// header has the name of a credential. A cluster encrypts Authorization, Cookie and
+        /// headers whose names end with "-key", "-token", "-secret" or "-password" in its store. If
+        /// a site or route sends the client's certificate in a header, weir removes that header of
+        /// the client from all requests to the site.
         set_header: Vec<HeaderLine>, as request_header, distinct 64, like [
             "X-Client-Address: {client_address}"
         ];
@@ -113,7 +116,7 @@ section! {
         from: PathPart;
         /// The replacement. With regex, $1 stands for the first group of the expression, and a
         /// query may follow.
-        with: String = "/".to_owned(), as new_path, like "/v2/";
+        with: Sensitive<String> = "/".into(), as new_path, like "/v2/";
     }
     then check_replacement
 }
@@ -160,12 +163,12 @@ choices! {
 }
 
 /// A header with a value that may contain variables.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct HeaderLine {
     pub name: Arc<str>,
     pub value: Vec<TemplatePart>,
     /// The whole header as written in the configuration.
-    text: Arc<str>,
+    text: Sensitive,
 }
 
 /// A part of a value.
@@ -186,7 +189,7 @@ impl HeaderLine {
         HeaderLine {
             name: name.into(),
             value: vec![TemplatePart::Text(value.into())],
-            text: Arc::default(),
+            text: Sensitive::default(),
         }
     }
 
@@ -198,8 +201,18 @@ impl HeaderLine {
             Err(_) => HeaderLine {
                 name: name.into(),
                 value: vec![TemplatePart::Bytes(value.into())],
-                text: Arc::default(),
+                text: Sensitive::default(),
             },
+        }
+    }
+
+    /// Returns the header with its value hidden if that is a secret.
+    #[must_use]
+    pub fn without_secret(&self) -> HeaderLine {
+        if self.text.is_secret() {
+            HeaderLine::new(&self.name, HIDDEN)
+        } else {
+            self.clone()
         }
     }
 
@@ -214,65 +227,31 @@ impl HeaderLine {
     }
 }
 
+impl fmt::Debug for HeaderLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {:?}", self.name, self.without_secret().value)
+    }
+}
+
 impl Field for HeaderLine {
     type Rule = fn(&str) -> Result<HeaderLine, Complaint>;
 
     fn read(value: &Value<'_>, rule: Option<&Self::Rule>, reader: &mut Reader<'_>) -> Option<Self> {
-        parse(value, *rule.unwrap_or(&(header_line as Self::Rule)), reader)
+        let mut line = parse(value, *rule.unwrap_or(&(header_line as Self::Rule)), reader)?;
+        line.text = Sensitive::new(Arc::clone(line.text.expose()), value.secret_start);
+        Some(line)
     }
 
     fn show(&self, names: &Names<'_>) -> Option<Shown> {
-        Some(Shown::text(if names.hides_secrets {
-            without_credential(&self.text)
-        } else {
-            self.text.to_string()
-        }))
+        self.text.show(names)
     }
 
     fn placeholder() -> Self {
         HeaderLine {
             name: Arc::default(),
             value: Vec::new(),
-            text: Arc::default(),
+            text: Sensitive::default(),
         }
-    }
-}
-
-/// Returns the name and the value of a header if the value is a credential.
-#[must_use]
-pub fn credential(line: &str) -> Option<(&str, &str)> {
-    const ENDS: [&str; 4] = ["-key", "-password", "-secret", "-token"];
-    let (name, value) = line.split_once(':')?;
-    let plain = name.to_ascii_lowercase().replace('_', "-");
-    let is_secret = ["authorization", "cookie"].contains(&&*plain)
-        || ENDS.iter().any(|end| plain.ends_with(end));
-    let value = value.trim_matches([' ', '\t']);
-    (is_secret && !value.is_empty()).then_some((name, value))
-}
-
-/// Returns the name and the value of a header if the value should be hidden. Only a [`credential`]
-/// is also encrypted in a store, because weir 0.9 would send any other as it is stored.
-#[must_use]
-pub fn possible_credential(line: &str) -> Option<(&str, &str)> {
-    let (name, value) = line.split_once(':')?;
-    let value = value.trim_matches([' ', '\t']);
-    let is_public = ["access-control-allow-credentials", "www-authenticate"]
-        .iter()
-        .any(|public| name.eq_ignore_ascii_case(public));
-    let has_text = value.contains("{{")
-        || value
-            .split_terminator('}')
-            .any(|part| !part.starts_with('{'));
-    let is_doubtful = crate::may_name_secret(name) && has_text && !is_public;
-    credential(line).or(is_doubtful.then_some((name, value)))
-}
-
-/// Returns a header with its value hidden if that may be a credential.
-#[must_use]
-pub fn without_credential(line: &str) -> String {
-    match possible_credential(line) {
-        Some((name, _)) => format!("{name}: {HIDDEN}"),
-        None => line.to_owned(),
     }
 }
 
@@ -280,12 +259,6 @@ pub(super) fn header_line(text: &str) -> Result<HeaderLine, Complaint> {
     let Some((name, value)) = text.split_once(':') else {
         return reject("has no colon", "write it like \"X-Name: value\"");
     };
-    if possible_credential(text).is_some_and(|(_, value)| value == HIDDEN) {
-        return reject(
-            "is hidden: this was exported without secrets",
-            "write the value, or use weir export --with-secrets",
-        );
-    }
     let value = field_value(value.trim_matches([' ', '\t']))?;
     Ok(HeaderLine {
         name: changeable(name)?,
@@ -472,7 +445,8 @@ fn check_request(rules: &mut RequestRules, keys: &Value<'_>, reader: &mut Reader
     }
     for rule in &rules.replace_header {
         if let Some(written) = keys.get("replace_header")
-            && let Err((what, fix)) = reject_response_variables(rule.with.parts().unwrap_or(&[]))
+            && let Err((what, fix)) =
+                reject_response_variables(rule.with.expose().parts().unwrap_or(&[]))
         {
             reader.error(written.place, what, fix);
         }
@@ -490,8 +464,9 @@ fn check_replacement(rule: &mut PathReplacement, keys: &Value<'_>, reader: &mut 
                 let fix = "remove it; the query of the request is kept";
                 reader.error(place, "a prefix cannot be replaced by a query", fix);
             } else if prefix.ends_with('/') && !rule.with.ends_with('/') {
-                let what = format!("{prefix}x would become {}x", rule.with);
-                reader.error(place, what, format!("write with = \"{}/\"", rule.with));
+                let with = rule.with.shown();
+                let what = format!("{prefix}x would become {with}x");
+                reader.error(place, what, format!("write with = \"{with}/\""));
             }
         }
         PathPart::Regex(pattern) => check_groups(pattern, &rule.with, place, reader),

@@ -11,6 +11,7 @@ use crate::reader::form::ValueForm;
 use crate::reader::macros::{one_of, section};
 use crate::reader::problem::Reader;
 use crate::reader::regex_text::RegexText;
+use crate::reader::secrets::sensitive::Sensitive;
 use crate::reader::text::field_value;
 use crate::reader::units::Complaint;
 use crate::reader::value::{Data, Value};
@@ -56,7 +57,7 @@ section! {
     pub struct TextReplacement (inline) {
         from: TextPart;
         /// The replacement, which may contain variables. With regex, $1 stands for the first group.
-        with: Template, as replacement, like "{scheme}://{host}/app/";
+        with: Sensitive<Template>, as replacement, like "{scheme}://{host}/app/";
     }
     then check_replacement
 }
@@ -65,9 +66,9 @@ one_of! {
     /// The part of a string that is replaced.
     pub enum TextPart {
         /// The beginning of the value, compared byte for byte.
-        Prefix(String) = "prefix", as field_value, like "http://localhost:8000/";
+        Prefix(Sensitive<String>) = "prefix", as field_value, like "http://localhost:8000/";
         /// A regular expression. If it matches anywhere, the whole value is replaced.
-        Regex(RegexText) = "regex", like "^http://[^/]+/(.*)$";
+        Regex(Sensitive<RegexText>) = "regex", like "^http://[^/]+/(.*)$";
     }
 }
 
@@ -185,7 +186,8 @@ fn check_replacement(rule: &mut TextReplacement, keys: &Value<'_>, reader: &mut 
             // A path of cookies needs no final slash.
             let is_location = reader.key().name == "replace_location";
             if is_location && prefix.ends_with('/') && !rule.with.ends_with('/') {
-                let with = &*rule.with;
+                let prefix = prefix.shown();
+                let with = rule.with.shown();
                 let what = format!("{prefix}x would become {with}x");
                 reader.error(place, what, format!("write with = \"{with}/\""));
             }

@@ -34,6 +34,12 @@ impl Deref for Template {
     }
 }
 
+impl From<&str> for Template {
+    fn from(text: &str) -> Template {
+        Template::new(text)
+    }
+}
+
 impl Template {
     /// Reads a string in which only the names of variables are special: `{host}` is a variable,
     /// `{{host}` stands for `{host}`, and `{other}` for itself.

@@ -8,6 +8,7 @@ use crate::reader::declare::Section as _;
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
 use crate::reader::references::GroupRef;
+use crate::reader::secrets::names::names_credential;
 use crate::reader::value::Value;
 use crate::sections::group::backend::Time;
 use crate::sections::listener::DestinationRef;
@@ -61,37 +62,6 @@ impl ShardConfig {
             None
         }
     }
-}
-
-/// Parts of the names of headers, cookies and fields that hold credentials, without punctuation.
-const CREDENTIAL_NAMES: [&str; 10] = [
-    "accesskey",
-    "apikey",
-    "authorization",
-    "cookie",
-    "credential",
-    "jwt",
-    "passw",
-    "secret",
-    "sess",
-    "token",
-];
-
-/// Parts of names that harmless values have too, such as `x-cache-key` and `author`.
-const DOUBTFUL_NAMES: [&str; 6] = ["auth", "cred", "key", "pass", "pw", "sig"];
-
-/// Reports whether the values of a header, parameter or field with this name should be hidden.
-#[must_use]
-pub fn may_name_secret(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    names_credential(&name) || DOUBTFUL_NAMES.iter().any(|part| name.contains(part))
-}
-
-fn names_credential(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    let words: Vec<&str> = name.split(['-', '_', '.']).collect();
-    let joined = words.concat();
-    words.contains(&"sid") || CREDENTIAL_NAMES.iter().any(|part| joined.contains(part))
 }
 
 fn is_credential(source: &ShardKeySource) -> bool {

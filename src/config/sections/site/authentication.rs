@@ -12,6 +12,7 @@ use crate::reader::fields::{DAY, MINUTE, SECOND, Secret};
 use crate::reader::macros::{choices, one_of, section, strings};
 use crate::reader::problem::Reader;
 use crate::reader::references::GroupRef;
+use crate::reader::secrets::sensitive::Sensitive;
 use crate::reader::text::{checked, field_name, reject};
 use crate::reader::units::Complaint;
 use crate::reader::value::{Place, Value};
@@ -76,7 +77,7 @@ section! {
         /// request rules apply. The Host is the name of the group, unless it has request.host.
         group: Option<GroupRef>, like "login";
         /// With group: the path and query at which the service is asked.
-        path: Arc<str> = "/".into(), as service_path, like "/verify";
+        path: Sensitive = "/".into(), as service_path, like "/verify";
         /// Let an HTTP/1.1 connection to the service serve all clients. Without this, it serves one
         /// connection of a client, or one request from trusted_proxies. Sharing saves connections,
         /// but if the service ever responds twice to one request, clients are admitted as other
@@ -106,7 +107,8 @@ section! {
         /// Where to redirect the client (302) if the service responds with 401. The address may
         /// contain the variables of request.set_header, which are percent-encoded in its query.
         /// "{location}" is the Location of the service's response.
-        login: Option<Login>, like "https://login.example.org/?rd={scheme}://{http_host}{target}";
+        login: Option<Sensitive<Login>>,
+            like "https://login.example.org/?rd={scheme}://{http_host}{target}";
         /// If the service admits a request and sets cookies, such as a renewed session, add them to
         /// the response for the client, with Cache-Control: private.
         pass_cookies: bool = true;

@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use regex::bytes::Regex;
 
 use super::unreachable_routes::condition_strings;
+use crate::reader::fields::HIDDEN;
 use crate::reader::problem::Reader;
 use crate::reader::regex_text::{compile_regex, literal_beginning};
 use crate::reader::value::Value;
@@ -104,7 +105,11 @@ impl<'s> BypassSearch<'s> {
                 let taker = site.routes.iter().find(|route| self.matches(route, &alias));
                 let is_open = self.opens(taker.unwrap_or(&RouteConfig::default()), restricted);
                 if is_open && alias != *path && self.rewritten(taker, &alias) == target {
-                    return Some(alias);
+                    return Some(if has_secret_path(site) {
+                        HIDDEN.to_owned()
+                    } else {
+                        alias
+                    });
                 }
             }
         }
@@ -212,6 +217,15 @@ impl<'s> BypassSearch<'s> {
         self.comparisons = self.comparisons.saturating_add(comparisons);
         (self.comparisons <= COMPARISONS_MAX).then_some(())
     }
+}
+
+/// Reports whether a replacement puts a secret into paths. An alias could then contain it.
+fn has_secret_path(site: &SiteConfig) -> bool {
+    let routes = site.routes.iter().map(|route| &route.request);
+    routes
+        .chain([&site.request])
+        .filter_map(|rules| rules.replace_path.as_ref())
+        .any(|rule| rule.with.is_secret())
 }
 
 fn is_restricted(route: &RouteConfig) -> bool {

@@ -145,6 +145,7 @@ impl Field for SiteDefaults {
         let known = Value {
             place: value.place,
             data: Data::Table(known),
+            ..Value::empty()
         };
         let mut site = SiteConfig::read(&known, None, reader)?;
         for (number, route) in (1..).zip(&mut site.routes) {

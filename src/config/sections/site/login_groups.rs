@@ -55,7 +55,7 @@ impl GroupConfig {
 
 /// The name has only a hash of the path, which may be long or contain a secret.
 fn group_name(url: &HttpUrl, service: &ForwardAuth) -> Arc<str> {
-    let rest = format!("{} {:?}", url.path, service.ca_file);
+    let rest = format!("{} {:?}", &*url.path, service.ca_file);
     let hash = hash_key(0, rest.as_bytes()) >> 32;
     format!("{}-{}-{hash:08x}{SUFFIX}", url.scheme(), url.authority).into()
 }

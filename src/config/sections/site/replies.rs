@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
+use crate::reader::secrets::sensitive::Sensitive;
 use crate::reader::text::{authority, checked, field_value, reject};
 use crate::reader::units::Complaint;
 use crate::reader::value::Value;
@@ -46,7 +47,8 @@ section! {
         status: u16 = 200, in 200..=599;
         /// The body; "${file:/etc/weir/robots.txt}" is the content of a file. Default: a line with
         /// the status. It may contain variables, as an error page may.
-        body: Template = Template::default(), as page_body, like "User-agent: *\nDisallow: /\n";
+        body: Sensitive<Template> = Sensitive::default(), as page_body,
+            like "User-agent: *\nDisallow: /\n";
         /// Default: text/html if the body begins with "<", else text/plain.
         content_type: Option<Arc<str>>, as media_type, like "application/json";
     }
@@ -76,7 +78,8 @@ impl FixedResponse {
     #[must_use]
     pub fn page(&self) -> Option<(&str, &Template)> {
         let kind = self.content_type.as_deref();
-        (!self.body.is_empty()).then(|| (kind.unwrap_or(usual_type(&self.body)), &self.body))
+        (!self.body.is_empty())
+            .then(|| (kind.unwrap_or(usual_type(&self.body)), self.body.expose()))
     }
 }
 
@@ -111,7 +114,12 @@ fn check_redirect(redirect: &mut Redirect, keys: &Value<'_>, reader: &mut Reader
     if let (Some(rule), Some(written)) = (&redirect.replace_path, keys.get("replace_path"))
         && let Err((what, fix)) = redirect_template(&rule.with)
     {
-        reader.error(written.place, what, fix);
+        if rule.with.is_secret() {
+            let fix = "use only {host} and {http_NAME}";
+            reader.error(written.place, "has an invalid variable", fix);
+        } else {
+            reader.error(written.place, what, fix);
+        }
     }
 }
 
@@ -142,7 +150,9 @@ fn redirect_template(text: &str) -> Result<Template, Complaint> {
 }
 
 fn check_fixed(fixed: &mut FixedResponse, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    template::check_page(&fixed.body, keys, reader);
+    if !fixed.body.is_secret() {
+        template::check_page(fixed.body.expose(), keys, reader);
+    }
 }
 
 fn check_page(page: &mut ErrorPage, keys: &Value<'_>, reader: &mut Reader<'_>) {

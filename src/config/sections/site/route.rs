@@ -22,6 +22,7 @@ use crate::reader::macros::{choices, one_of, section, strings};
 use crate::reader::problem::Reader;
 use crate::reader::references::{GroupRef, ShardRef, unique};
 use crate::reader::regex_text::RegexText;
+use crate::reader::secrets::sensitive::Sensitive;
 use crate::reader::switch::Switch;
 use crate::reader::text::{
     field_value, header_name, host_name, label, method, name, parameter_name, reject,
@@ -198,7 +199,6 @@ section! {
         /// The test that at least one value must pass, or that the header is absent.
         test: HeaderTest;
     }
-    then reject_hidden
 }
 
 section! {
@@ -218,7 +218,6 @@ section! {
         /// The test that at least one value must pass, or that the parameter is absent.
         test: HeaderTest;
     }
-    then reject_hidden
 }
 
 section! {
@@ -228,7 +227,6 @@ section! {
         /// The test, as for a header.
         test: HeaderTest;
     }
-    then reject_hidden
 }
 
 choices! {
@@ -257,11 +255,11 @@ one_of! {
     #[derive(Eq, Hash)]
     pub enum HeaderTest {
         /// A value equals this string.
-        Value(String) = "value", as field_value, like "yes";
+        Value(Sensitive<String>) = "value", as field_value, like "yes";
         /// A value begins with this string.
-        Prefix(String) = "prefix", as field_value, like "v2.";
+        Prefix(Sensitive<String>) = "prefix", as field_value, like "v2.";
         /// This expression matches anywhere in a value, as for path_regex.
-        Regex(RegexText) = "regex", like "^[0-9]+$";
+        Regex(Sensitive<RegexText>) = "regex", like "^[0-9]+$";
         /// With true, there must be a value; with false, there must be none.
         Present(bool) = "present", like true;
     }
@@ -300,6 +298,17 @@ impl HostPattern {
                 let rest = start.and_then(|start| host.get(start..)?.strip_prefix('.'));
                 rest.is_some_and(|rest| rest.eq_ignore_ascii_case(name)) && start > Some(0)
             }
+        }
+    }
+}
+
+impl HeaderTest {
+    /// Returns the text that values are compared with, even if it is a secret.
+    pub(super) fn expose(&self) -> &str {
+        match self {
+            HeaderTest::Value(text) | HeaderTest::Prefix(text) => text,
+            HeaderTest::Regex(text) => text,
+            HeaderTest::Present(_) => "",
         }
     }
 }
@@ -426,17 +435,6 @@ fn check_excluded(excluded: &mut ExcludedRequests, keys: &Value<'_>, reader: &mu
     }
 }
 
-/// Rejects the placeholder for a credential, which any client could send.
-fn reject_hidden<C>(_: &mut C, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    for entry in keys.entries() {
-        if entry.value.text() == Some(crate::HIDDEN) {
-            let what = "is hidden: this was exported without secrets";
-            let fix = "write the value, or use weir export --with-secrets";
-            reader.error(entry.value.place, what, fix);
-        }
-    }
-}
-
 /// Checks a fingerprint, and rewrites it without colons and in lower case.
 fn check_fingerprint(
     condition: &mut CertificateCondition,
@@ -447,7 +445,7 @@ fn check_fingerprint(
         return;
     };
     if condition.field == CertificateField::Fingerprint {
-        *text = text.replace(':', "").to_ascii_lowercase();
+        *text = text.replace(':', "").to_ascii_lowercase().as_str().into();
         if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             let fix = "write the output of openssl x509 -noout -fingerprint -sha256";
             reader.error(keys.place, "has no SHA-256 fingerprint", fix);

@@ -12,7 +12,9 @@ use std::sync::Arc;
 use crate::reader::problem::{ProblemKind, Reader};
 use crate::reader::value::{Place, Value};
 use crate::sections::site::SiteConfig;
-use crate::sections::site::route::{HostPattern, RouteAction, RouteConfig};
+use crate::sections::site::route::{
+    ExcludedRequests, HeaderTest, HostPattern, RouteAction, RouteConfig,
+};
 
 /// Maximum number of lookups to compare the routes of a configuration; further routes are not
 /// compared. Ten thousand routes need a few hundred thousand, but a single one with thousands of
@@ -254,16 +256,36 @@ pub(crate) fn condition_strings(route: &RouteConfig) -> Vec<String> {
         .map(|condition| format!("{condition:?}"));
     let all = headers
         .iter()
-        .map(|header| format!("{header:?}"))
-        .chain(query.iter().map(|parameter| format!("{parameter:?}")))
-        .chain(target.iter().map(|condition| format!("{condition:?}")))
+        .map(|header| format!("{header:?} {}", header.test.expose()))
+        .chain(
+            query
+                .iter()
+                .map(|parameter| format!("{parameter:?} {}", parameter.test.expose())),
+        )
+        .chain(
+            target
+                .iter()
+                .map(|condition| format!("{condition:?} {}", condition.test.expose())),
+        )
         .chain(clients)
         .chain(names)
         .chain(certificate)
-        .chain(not.iter().map(|not| format!("not {not:?}")));
+        .chain(
+            not.iter()
+                .map(|not| format!("not {not:?} {:?}", tested_strings(not))),
+        );
     let mut sorted: Vec<String> = all.collect();
     sorted.sort_unstable();
     sorted
+}
+
+/// Returns the strings that conditions compare with, of which `Debug` hides the secret ones.
+fn tested_strings(excluded: &ExcludedRequests) -> Vec<&str> {
+    let headers = excluded.headers.iter().map(|header| &header.test);
+    let query = excluded.query.iter().map(|parameter| &parameter.test);
+    let target = excluded.target.iter().map(|condition| &condition.test);
+    let tests = headers.chain(query).chain(target);
+    tests.map(HeaderTest::expose).collect()
 }
 
 /// Returns every host pattern that matches all that `host` matches, including `host` itself.

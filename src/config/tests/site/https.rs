@@ -37,7 +37,7 @@ fn site_without_http_listener_is_served_on_ports_80_and_443() {
         1
     );
     let part = Source::new("weir.toml", &site("hosts = \"a.net\"")).as_part();
-    assert!(to_json(&part).unwrap().get("listener").is_none());
+    assert!(to_json(&part).unwrap().0.get("listener").is_none());
 }
 
 #[test]

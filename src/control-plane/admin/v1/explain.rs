@@ -16,9 +16,9 @@ use weir_balance::route::shard::key::chance;
 use weir_balance::route::shard::{Reject, ShardDecision, ShardTarget};
 use weir_balance::table::{Group, Listener, Table};
 use weir_base::epoch::Epoch;
-use weir_config::{AdminRole, PolicyKind, may_name_secret};
+use weir_config::{AdminRole, PolicyKind};
 use weir_control::changes::request::ChangeError;
-use weir_document::{ObjectError, ObjectPath, has_secret_parameter};
+use weir_document::{ObjectError, ObjectPath, tests_secret_condition};
 use weir_planner::explain::{
     BackendChoice, Explanation, HypotheticalRequest, KeyLookup, RouteOutcome, ShardExplanation,
     explain,
@@ -132,20 +132,15 @@ pub(super) async fn run(
         let rule = ObjectPath::Shard(Arc::clone(&ruling.rule));
         matches!(ruling.key, KeyLookup::Key(_)) && !user.may_see_keys(&snapshot.document, &rule)
     });
-    if tests_key || user.role != AdminRole::Admin && has_credentials(&sketch) {
+    if tests_key
+        || user.role != AdminRole::Admin
+            && tests_secret_condition(&snapshot.document, &sketch.target, &sketch.fields)
+    {
         let detail = "explaining a request with cookies or credentials needs the role admin, \
                       because it could confirm a guess";
         return problem(StatusCode::FORBIDDEN, detail);
     }
     pages::json_with_etag(epoch, &shown(table, epoch, listener, &explanation))
-}
-
-fn has_credentials(request: &HypotheticalRequest) -> bool {
-    has_secret_parameter(&request.target)
-        || request
-            .fields
-            .iter()
-            .any(|(name, value)| may_name_secret(name) || has_secret_parameter(value))
 }
 
 /// Returns the listener with this name. Without a name, returns the only listener, or the only one

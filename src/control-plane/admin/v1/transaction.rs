@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weir_document::{
-    Family, ObjectError, ObjectPath, Operation, Section, SiblingPosition, split_json,
+    Family, ObjectError, ObjectPath, Operation, Section, SiblingPosition, mark_secrets, split_json,
 };
 use weir_state::ConfirmedHold;
 
@@ -48,6 +48,9 @@ pub(super) enum OperationBody {
         /// Remove the objects that the file does not have.
         #[serde(default)]
         prune: bool,
+        /// The strings in the file that are secrets although their keys and names do not show it.
+        #[serde(default)]
+        secrets: Vec<String>,
     },
     Patch {
         path: String,
@@ -163,11 +166,16 @@ fn read_operation(operation: OperationBody, number: usize) -> Result<Operation, 
         OperationBody::Delete { path, .. } => Operation::Delete {
             path: read_path(&path, &field)?,
         },
-        OperationBody::Merge { value, prune } => Operation::Merge {
-            file: split_json(value)
-                .map_err(|problem| field_error(&format!("{field}.value"), problem))?,
+        OperationBody::Merge {
+            value,
             prune,
-        },
+            secrets,
+        } => {
+            let mut file = split_json(value)
+                .map_err(|problem| field_error(&format!("{field}.value"), problem))?;
+            mark_secrets(&mut file.document, &secrets.into_iter().collect());
+            Operation::Merge { file, prune }
+        }
         OperationBody::Undo { change } => Operation::Undo { change },
         OperationBody::Patch { path, value } => Operation::Patch {
             path: read_path(&path, &field)?,

@@ -433,7 +433,7 @@ impl ChangeConditions {
     /// # Errors
     /// If that could reveal a secret to a user who is no admin.
     pub fn check_secrets(&self, document: &Document, ops: &[Operation]) -> Result<(), ChangeError> {
-        if self.is_restricted() && ops.iter().any(|op| probes_secrets(document, op)) {
+        if self.is_restricted() && probes_secrets(document, ops) {
             let why = "a change that contains or concerns secrets needs the role admin";
             return Err(ChangeError::Forbidden(why.to_owned()));
         }

@@ -27,7 +27,7 @@ use weir_base::limits::{CHECK_BODY_BYTES_MAX, CHECK_HEAD_BYTES_MAX, REGEX_BYTES_
 use weir_cluster::shared_checks::TIMED_OUT;
 use weir_config::{
     BackendAddress, Check, CheckKind, CheckTls, GroupProtocol, HostAddress, ProxyProtocol,
-    StatusRange,
+    Sensitive, StatusRange,
 };
 use weir_health::status::{
     CONNECTION_REFUSED, HealthReason, NO_HTTP1_RESPONSE, NO_HTTP2_RESPONSE, NO_LOCAL_RESOURCES,
@@ -48,9 +48,7 @@ pub(super) struct HealthCheck {
     /// The expression that the body of a response must match.
     regex: Option<Regex>,
     protocol: GroupProtocol,
-    /// The steps of the dialogue: the text to send, and the expression that the response must
-    /// match.
-    dialogue: Vec<(String, Option<Regex>)>,
+    dialogue: Vec<DialogueStep>,
     /// Whether checks use TLS. `None` means only on the port that gets the traffic.
     uses_tls: Option<bool>,
     /// TLS settings by backend, if there are any.
@@ -59,6 +57,14 @@ pub(super) struct HealthCheck {
     host: Option<Arc<str>>,
     /// The host names of the backends that have one.
     names: BTreeMap<BackendSlot, Arc<str>>,
+}
+
+struct DialogueStep {
+    send: String,
+    /// The expression that the response must match.
+    expect: Option<Regex>,
+    /// That expression without a secret, for messages.
+    shown: String,
 }
 
 /// The destination and the deadline of one check.
@@ -94,7 +100,11 @@ impl HealthCheck {
         let dialogue = check.dialogue.iter().map(|step| {
             let secret = step.secret.as_ref().map(|secret| &*secret.0);
             let sent = [step.send.as_deref(), secret].map(Option::unwrap_or_default);
-            (sent.concat(), step.expect.as_deref().and_then(compile))
+            DialogueStep {
+                send: sent.concat(),
+                expect: step.expect.as_deref().and_then(compile),
+                shown: step.expect.iter().map(Sensitive::shown).collect(),
+            }
         });
         let with_tls = group.backends.iter().filter_map(|backend| {
             let tls = backend.check_tls.as_ref().or(backend.tls.as_ref())?;
@@ -304,12 +314,17 @@ const READS_MAX: usize = 1000;
 /// Performs the steps of a dialogue in turn.
 async fn converse(
     mut stream: impl HttpStream,
-    dialogue: &[(String, Option<Regex>)],
+    dialogue: &[DialogueStep],
     deadline: Instant,
 ) -> Result<(), HealthReason> {
     const CLOSED: HealthReason = HealthReason::Borrowed("connection closed");
     let mut seen = Vec::with_capacity(4096);
-    for (number, (send, expect)) in (1..).zip(dialogue) {
+    for (number, step) in (1..).zip(dialogue) {
+        let DialogueStep {
+            send,
+            expect,
+            shown,
+        } = step;
         if !send.is_empty() {
             seen.clear();
             let sent = stream.write_all(send.as_bytes()).await;
@@ -319,12 +334,8 @@ async fn converse(
         while let Some(expect) = expect
             && !expect.is_match(&seen)
         {
-            let mismatch = || {
-                format!(
-                    "step {number} of the dialogue got other bytes than {:?}",
-                    expect.as_str()
-                )
-            };
+            let mismatch =
+                || format!("step {number} of the dialogue got other bytes than {shown:?}");
             if seen.len() >= CHECK_BODY_BYTES_MAX || reads >= READS_MAX {
                 return Err(mismatch().into());
             }
@@ -370,7 +381,7 @@ fn request(
             .uri(&*check.path)
             .header(header::HOST, host)
             .header(header::CONNECTION, "close"),
-        GroupProtocol::Http2 => builder.uri(format!("{scheme}://{host}{}", check.path)),
+        GroupProtocol::Http2 => builder.uri(format!("{scheme}://{host}{}", &*check.path)),
     };
     if !check
         .headers

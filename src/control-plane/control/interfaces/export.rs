@@ -12,7 +12,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use weir_config::Config;
-use weir_document::{Document, Section, Split, Vault, to_movable_toml, to_toml, without_secrets};
+use weir_document::{
+    Document, Section, Split, Vault, inherit_secrets, to_movable_toml, to_toml, without_secrets,
+};
 use weir_host::admin_paths;
 use weir_host::admin_tls::AdminConnector;
 use weir_runtime::clock::unix_time;
@@ -38,7 +40,7 @@ pub fn from_file(file: Split, config: &Config, with_secrets: bool) -> io::Result
         _ => None,
     };
     let document = match stored {
-        Some(stored) if !stored.is_empty() => stored,
+        Some(stored) if !stored.is_empty() => inherit_secrets(stored, &document),
         _ => {
             check_store_is_new(config).map_err(io::Error::other)?;
             document

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use weir_config::Config;
 use weir_document::{
     CorruptRecord, Document, Family, NotOpened, ObjectError, OperationError, Section, Split, Vault,
-    validate,
+    inherit_secrets, validate,
 };
 use weir_store::{
     Content, Embedded, Etcd, MemoryStore, Reachability, Revision, SharedMemoryStore, Store,
@@ -257,7 +257,8 @@ async fn settle(
         newest
     };
     states.insert(0, newest);
-    let (revision, stored, config) = first_usable(&place, &process, &vault, &mut states, before)?;
+    let (revision, mut stored, mut config) =
+        first_usable(&place, &process, &vault, &mut states, before)?;
     // A node that stays with etcd may put its copy anywhere.
     let stays_with_etcd = before.is_store_current && etcd.is_some();
     if !is_new && !stays_with_etcd {
@@ -266,6 +267,15 @@ async fn settle(
     }
     if let Some(etcd) = etcd {
         etcd.disconnect();
+    } else {
+        // weir 0.10 has not recorded which values came from variables, but the file shows it.
+        let marked = inherit_secrets(stored.clone(), &file.document);
+        if marked != stored
+            && let Ok(valid) = validate(&process, &marked)
+        {
+            stored = marked;
+            config = valid;
+        }
     }
     if before
         .hash_seed

@@ -57,6 +57,9 @@ struct InverseObject {
     handover: Option<InverseHandover>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_secret_keys: bool,
+    /// The previous strings that were secrets by their origin.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    secrets: Vec<String>,
 }
 
 /// Returns the inverse of these changes as text, unless that is larger than `bytes_max`.
@@ -151,7 +154,10 @@ impl InverseChange {
             let current = document.entries.get(&path).map(Arc::as_ref);
             match object.restore(&path, current)? {
                 Some(entry) => {
-                    let restored = object.with_handover(&path, current, entry, now)?;
+                    let mut restored = object.with_handover(&path, current, entry, now)?;
+                    restored
+                        .secrets
+                        .extend(object.secrets.iter().map(String::as_str));
                     next.insert(path.clone(), Arc::new(restored));
                 }
                 None => drop(next.entries.remove(&path)),
@@ -196,6 +202,11 @@ impl InverseObject {
                 .before
                 .and_then(|before| InverseHandover::new(before, change.after)),
             has_secret_keys: change.has_secret_keys(),
+            secrets: change
+                .previous_secrets()
+                .expose()
+                .map(str::to_owned)
+                .collect(),
         }
     }
 

@@ -1,14 +1,16 @@
-//! Secrets of a configuration: hidden in output, sealed (encrypted) in a store.
+//! Secrets of a configuration: hidden in output, sealed (encrypted) in a store. `config` decides
+//! which strings are secrets.
 //!
-//! In output, every secret is replaced by the text [`HIDDEN`], which is not allowed as a secret. An
+//! In output, every secret is replaced by the text `(hidden)`, which is not allowed as a secret. An
 //! object that is written back with this text keeps its secret, so that an export can be edited and
 //! applied; if it has no secret to keep, `config` rejects the text.
 //!
 //! In a store, secrets are sealed with keys that all nodes of a cluster have. A sealed secret can
 //! be opened only at its own place in the document. Without such keys, secrets are stored as plain
-//! text.
+//! text. Which secrets are sealed is a part of the format of the store.
 
-pub(crate) mod conditions;
+pub(crate) mod changes;
+pub(crate) mod hiding;
 
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use base64::engine::general_purpose::STANDARD;
 use chacha20poly1305::aead::{Aead as _, KeyInit as _, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use serde_json::Value;
-use weir_config::{HIDDEN, credential, is_secret, possible_credential};
+use weir_config::{credential, is_secret};
 
 use super::{Document, Entry, ObjectPath, Section};
 use crate::shards::stored_maps;
@@ -29,9 +31,6 @@ pub(super) const NONCE_BYTES: usize = 24;
 
 /// Changes a secret at a place, or returns `None` to leave it as it is.
 pub(super) type SecretChange<'c> = dyn FnMut(&str, &str) -> Option<String> + 'c;
-
-/// Returns the name and the value of a header that counts as a secret.
-type FindCredential = fn(&str) -> Option<(&str, &str)>;
 
 /// The keys that seal secrets for a store and open them; without keys, secrets stay as they are.
 #[derive(Clone, Default)]
@@ -144,106 +143,24 @@ pub(super) fn opened_since(
     }
 }
 
-/// Returns the document with hidden secrets replaced by those of `before`.
-pub(super) fn restore_secrets(mut document: Document, before: &Document) -> Document {
-    let mut found = Vec::new();
-    for (path, old, now) in document.differences_from(before) {
-        let (Some(old), Some(now)) = (old, now) else {
-            continue;
-        };
-        let reveal = &mut |place: &str, text: &str| {
-            let inside = place.strip_prefix(&*path.to_string())?;
-            (text == HIDDEN)
-                .then(|| text_at(&old.value, inside))
-                .flatten()
-        };
-        let mut restored = now.with_changed(path, possible_credential, reveal);
-        if let ObjectPath::Route { .. } = path
-            && let Some(route) =
-                conditions::restored(&restored.as_ref().unwrap_or(now).value, &old.value)
-        {
-            restored = Some(Entry::new(now.order, route));
-        }
-        if let Some(entry) = restored {
-            found.push((path.clone(), Arc::new(entry)));
-        }
-    }
-    document.insert_entries(found);
-    document
-}
-
-/// Returns the objects of a document with their secrets hidden.
-pub(super) fn with_all_hidden(document: &Document) -> Document {
-    let hide = &mut |_: &str, _: &str| Some(HIDDEN.to_owned());
-    let changed = document.entries.iter().filter_map(|(path, entry)| {
-        let shown = entry.with_changed(path, possible_credential, hide);
-        let route = shown.as_ref().unwrap_or(entry).with_hidden_conditions(path);
-        Some((path.clone(), Arc::new(route.or(shown)?)))
-    });
-    let mut hidden = Document {
-        history: Default::default(),
-        trial: Default::default(),
-        ..document.clone()
-    };
-    hidden.insert_entries(changed.collect());
-    hidden
-}
-
 impl Entry {
-    /// Returns a route without the credentials in its conditions, if it has any.
-    pub(super) fn with_hidden_conditions(&self, path: &ObjectPath) -> Option<Entry> {
-        let ObjectPath::Route { .. } = path else {
-            return None;
-        };
-        Some(Entry::new(self.order, conditions::hidden(&self.value)?))
-    }
-
     /// Returns the entry with the secrets that a store seals changed; `None` if nothing changes.
     pub(super) fn with_secrets(
         &self,
         path: &ObjectPath,
         change: &mut dyn FnMut(&str, &str) -> Option<String>,
     ) -> Option<Entry> {
-        self.with_changed(path, credential, change)
-    }
-
-    fn with_changed(
-        &self,
-        path: &ObjectPath,
-        find: FindCredential,
-        change: &mut SecretChange<'_>,
-    ) -> Option<Entry> {
         let has_some = self
             .value
             .iter()
             .any(|(key, value)| value.is_object() || is_secret(key));
-        let changed = has_some.then(|| changed(&self.value, &path.to_string(), find, change));
+        let changed = has_some.then(|| changed(&self.value, &path.to_string(), change));
         Some(Entry {
             order: self.order,
             value: changed.flatten()?,
             maps: self.maps.clone(),
+            secrets: self.secrets.clone(),
         })
-    }
-}
-
-/// Returns a section of a process or an object with every secret hidden.
-#[must_use]
-pub fn without_secrets(section: &Section) -> Section {
-    let hidden = changed(section, "", possible_credential, &mut |_, _| {
-        Some(HIDDEN.to_owned())
-    });
-    hidden.unwrap_or_else(|| section.clone())
-}
-
-/// Returns the value of this key with its secrets hidden, or `None` if it has no secrets.
-pub(super) fn hidden(key: &str, value: &Value) -> Option<Value> {
-    match value {
-        Value::String(_) if is_secret(key) => Some(HIDDEN.into()),
-        Value::Object(section) => changed(section, "", possible_credential, &mut |_, _| {
-            Some(HIDDEN.to_owned())
-        })
-        .map(Value::Object),
-        _ => None,
     }
 }
 
@@ -253,7 +170,6 @@ pub(super) fn hidden(key: &str, value: &Value) -> Option<Value> {
 fn changed(
     section: &Section,
     place: &str,
-    find: FindCredential,
     change: &mut dyn FnMut(&str, &str) -> Option<String>,
 ) -> Option<Section> {
     let mut result = None;
@@ -267,11 +183,11 @@ fn changed(
         {
             changed_secrets(secrets, &format!("{place}/{key}"), change)
         } else if let Value::Object(inner) = value {
-            changed(inner, &format!("{place}/{key}"), find, change).map(Value::Object)
+            changed(inner, &format!("{place}/{key}"), change).map(Value::Object)
         } else if HEADER_KEYS.contains(&key.trim_end_matches(['+', '-'])) {
-            changed_headers(value, &format!("{place}/{key}"), find, change)
+            changed_headers(value, &format!("{place}/{key}"), change)
         } else if let Value::Array(tables) = value {
-            changed_tables(tables, &format!("{place}/{key}"), find, change)
+            changed_tables(tables, &format!("{place}/{key}"), change)
         } else {
             None
         };
@@ -304,13 +220,12 @@ fn changed_secrets(secrets: &[Value], place: &str, change: &mut SecretChange<'_>
 fn changed_tables(
     tables: &[Value],
     place: &str,
-    find: FindCredential,
     change: &mut dyn FnMut(&str, &str) -> Option<String>,
 ) -> Option<Value> {
     let mut result = None;
     for (number, table) in tables.iter().enumerate() {
         if let Some(section) = table.as_object()
-            && let Some(new) = changed(section, &format!("{place}/{number}"), find, change)
+            && let Some(new) = changed(section, &format!("{place}/{number}"), change)
         {
             result.get_or_insert_with(|| tables.to_vec())[number] = Value::Object(new);
         }
@@ -323,16 +238,15 @@ fn changed_tables(
 fn changed_headers(
     headers: &Value,
     place: &str,
-    find: FindCredential,
     change: &mut dyn FnMut(&str, &str) -> Option<String>,
 ) -> Option<Value> {
     let mut names = Vec::new();
     let Value::Array(lines) = headers else {
-        return changed_header(headers, place, &mut names, find, change);
+        return changed_header(headers, place, &mut names, change);
     };
     let changed: Vec<_> = lines
         .iter()
-        .map(|line| changed_header(line, place, &mut names, find, change))
+        .map(|line| changed_header(line, place, &mut names, change))
         .collect();
     let has_changed = changed.iter().any(Option::is_some);
     let lines = changed
@@ -348,32 +262,21 @@ fn changed_header(
     line: &Value,
     place: &str,
     names: &mut Vec<String>,
-    find: FindCredential,
     change: &mut dyn FnMut(&str, &str) -> Option<String>,
 ) -> Option<Value> {
-    let (name, secret) = find(line.as_str()?)?;
+    let (name, secret) = credential(line.as_str()?)?;
     let number = names.iter().filter(|before| *before == name).count();
     names.push(name.to_owned());
     let new = change(&format!("{place}/{name}/{number}"), secret)?;
     Some(Value::String(format!("{name}: {new}")))
 }
 
-/// Returns the secret at a place such as `/sticky/secret` in a section.
-fn text_at(section: &Section, place: &str) -> Option<String> {
-    let mut found = None;
-    changed(section, "", possible_credential, &mut |at, text| {
-        if at == place {
-            found = Some(text.to_owned());
-        }
-        None
-    });
-    found
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::{Operation, split, to_toml, validate};
+    use super::changes::restore_secrets;
     use super::*;
+    use weir_config::HIDDEN;
 
     const SECRET: &str = "a-secret-of-the-group";
 
@@ -487,7 +390,7 @@ mod tests {
         let vault = Vault::new(&[[1; 32]]);
         let nonce = || [7; NONCE_BYTES];
         let records = document.sealed_records_since(&Document::default(), &vault, nonce);
-        assert!(!format!("{:?}", stored(&records)).contains("Bearer"));
+        assert!(!to_toml(&Section::new(), &stored(&records)).contains("Bearer"));
         assert_eq!(stored(&records).opened(&vault), Ok(document));
     }
 
@@ -505,7 +408,7 @@ mod tests {
         let (old, new) = (Vault::new(&[[1; 32]]), Vault::new(&[[2; 32], [1; 32]]));
         let nonce = || [7; NONCE_BYTES];
         let records = document.sealed_records_since(&Document::default(), &old, nonce);
-        let text = format!("{:?}", stored(&records));
+        let text = to_toml(&Section::new(), &stored(&records));
         assert!(!text.contains(SECRET), "{text}");
         for vault in [&old, &new] {
             assert_eq!(stored(&records).opened(vault), Ok(document.clone()));

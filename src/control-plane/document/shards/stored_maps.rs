@@ -64,7 +64,7 @@ fn long_map(entry: &Entry) -> Option<&SharedMap> {
 /// Returns the record of an object, which has all of it but the blocks of a long map.
 fn own_record(entry: &Entry) -> Vec<u8> {
     if entry.maps.is_empty() {
-        entry.record()
+        entry.stored_record()
     } else {
         without_blocks(entry).record()
     }

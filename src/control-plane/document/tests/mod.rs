@@ -10,6 +10,7 @@ mod changes;
 mod holds;
 mod hostile;
 mod identity;
+mod secrets;
 mod shard_entries;
 
 const FILE: &str = r#"

@@ -64,6 +64,17 @@ impl TrialRecords {
         before: &TrialRecords,
         seal: &mut SecretChange<'_>,
     ) -> Vec<(String, Option<Vec<u8>>)> {
+        self.records_since(before, |path, entry| {
+            let sealed = entry.with_secrets(path, seal);
+            sealed.as_ref().unwrap_or(entry).stored_record()
+        })
+    }
+
+    fn records_since(
+        &self,
+        before: &TrialRecords,
+        mut encode: impl FnMut(&ObjectPath, &Entry) -> Vec<u8>,
+    ) -> Vec<(String, Option<Vec<u8>>)> {
         let mut writes = Vec::new();
         if self.last != before.last {
             let record = self
@@ -74,10 +85,7 @@ impl TrialRecords {
         }
         for path in self.changed_since(before) {
             let record = self.objects.get(&path).map(|entry| match entry {
-                Some(entry) => {
-                    let sealed = entry.with_secrets(&path, seal);
-                    sealed.as_ref().unwrap_or(entry).record()
-                }
+                Some(entry) => encode(&path, entry),
                 None => REMOVED.to_vec(),
             });
             writes.push((format!("{OBJECT_PREFIX}{path}"), record));
@@ -105,7 +113,7 @@ impl TrialRecords {
 
     /// Returns the sum of the hashes of the records that `other` lacks or has with another value.
     fn hash_of_writes(&self, other: &TrialRecords) -> u64 {
-        self.writes_since(other, &mut |_, _| None)
+        self.records_since(other, |_, entry| entry.record())
             .into_iter()
             .filter_map(|(key, value)| Some(xxh3_64_with_seed(&value?, xxh3_64(key.as_bytes()))))
             .fold(0, u64::wrapping_add)

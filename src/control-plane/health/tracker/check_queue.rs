@@ -8,6 +8,7 @@ use crate::Moment;
 use weir_base::address::Address;
 use weir_base::id::{BackendSlot, GroupSlot};
 use weir_base::limits::CHECKS_MAX;
+use weir_config::Sensitive;
 
 /// Number of due checks that wait for no further ones.
 const BATCH_MAX: usize = 32;
@@ -29,7 +30,7 @@ pub struct DueCheck {
 /// Type of a check.
 pub enum CheckRequest {
     /// Polls the agent, after sending this text.
-    Agent(Option<Arc<str>>),
+    Agent(Option<Sensitive>),
     /// Checks the backend itself, as configured for this group.
     Check(GroupSlot),
 }

@@ -10,7 +10,7 @@ use crate::probe::CheckInterval;
 use crate::{Moment, outlier};
 use weir_balance::backends::restart::RestartPhase;
 use weir_balance::table::Group;
-use weir_config::{AgentConfig, Check, CheckKind, CheckTls};
+use weir_config::{AgentConfig, Check, CheckKind, CheckTls, Sensitive};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::tracker::first_checks::FirstChecks;
@@ -316,6 +316,8 @@ fn hash_check(check: &Check) -> u64 {
         user,
         ..
     } = check;
+    let path = path.expose();
+    let body = body.as_ref().map(Sensitive::expose);
     let request =
         format!("{kind:?} {method} {path} {host:?} {expect:?} {body:?} {port:?} {user:?}");
     xxh3_64(request.as_bytes())

@@ -16,7 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use weir_base::id::GroupIndex;
-use weir_config::{Authentication, HeaderLine, Login, RateLimit, Template, users_in};
+use weir_config::{Authentication, HeaderLine, Login, RateLimit, Sensitive, Template, users_in};
 use weir_hashing::hash_key;
 
 use super::access::{ClientRate, Denial};
@@ -262,7 +262,9 @@ impl AuthRules {
     ) -> AuthResult {
         let is_location = |line: &HeaderLine| line.name.eq_ignore_ascii_case("location");
         let login = match &self.method {
-            Authentication::Forward(forward) if status == 401 => forward.login.as_ref(),
+            Authentication::Forward(forward) if status == 401 => {
+                forward.login.as_ref().map(Sensitive::expose)
+            }
             _ => None,
         };
         let (status, page, login) = match login {

@@ -232,11 +232,11 @@ fn target_part(target: &[u8], part: TargetPart) -> Option<&[u8]> {
 impl Test {
     fn new(test: &HeaderTest) -> Test {
         match test {
-            HeaderTest::Prefix(text) => Test::Prefix(text.as_str().into()),
+            HeaderTest::Prefix(text) => Test::Prefix(text.expose().as_str().into()),
             HeaderTest::Present(true) => Test::Present,
             HeaderTest::Present(false) => Test::Absent,
             HeaderTest::Regex(text) => Test::Regex(Expression::new(text)),
-            HeaderTest::Value(text) => Test::Value(text.as_str().into()),
+            HeaderTest::Value(text) => Test::Value(text.expose().as_str().into()),
         }
     }
 

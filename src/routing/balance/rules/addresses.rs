@@ -17,10 +17,10 @@ use crate::expression::MatchBudget;
 use crate::rules::redirect::without_port;
 
 /// The replacements of one level, in the order of [`AddressKind`]; `None` where it has no key.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct AddressRules([Option<AddressRule>; 3]);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum AddressRule {
     Automatic,
     Listed(Box<[Substitution]>),

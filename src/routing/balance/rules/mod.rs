@@ -137,6 +137,27 @@ impl MessageRules {
         }))
     }
 
+    /// Returns rules that have `(hidden)` in place of each secret, to explain what they do.
+    #[must_use]
+    pub fn without_secrets(&self) -> MessageRules {
+        let response = self.response.iter().map(|changes| ResponseChanges {
+            when: changes.when.clone(),
+            fields: changes.fields.without_secrets(),
+            of_errors: changes.of_errors.without_secrets(),
+        });
+        MessageRules {
+            request: RequestChanges {
+                path: self.request.path.as_ref().map(PathChange::without_secret),
+                host: self.request.host.clone(),
+                fields: self.request.fields.without_secrets(),
+            },
+            response: response.collect(),
+            // They are only described, which hides their secrets.
+            addresses: self.addresses.clone(),
+            needs_request: self.needs_request,
+        }
+    }
+
     /// Returns the changes to a response with this status, in their order.
     pub fn response_changes(
         &self,
@@ -255,6 +276,18 @@ impl FieldChanges {
                 })
                 .collect(),
             ..FieldChanges::new(&dropped, set.iter().chain(added).cloned().collect())
+        }
+    }
+
+    fn without_secrets(&self) -> FieldChanges {
+        FieldChanges {
+            dropped: self.dropped.clone(),
+            added: self.added.iter().map(HeaderLine::without_secret).collect(),
+            replaced: self
+                .replaced
+                .iter()
+                .map(|(name, rule)| (Arc::clone(name), rule.without_secrets()))
+                .collect(),
         }
     }
 

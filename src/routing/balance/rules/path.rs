@@ -16,7 +16,7 @@
 use std::ops::Range;
 
 use regex::bytes::Captures;
-use weir_config::{PathPart, PathReplacement};
+use weir_config::{PathPart, PathReplacement, Sensitive, Template};
 
 use crate::expression::{Expression, MatchBudget};
 use crate::route::matcher::{Prepared, close_segment, decode_first, prepare};
@@ -26,7 +26,7 @@ use crate::route::path_guard::has_parent_segment;
 #[derive(Debug)]
 pub struct PathChange {
     from: From,
-    with: Box<str>,
+    with: Sensitive<String>,
 }
 
 impl PartialEq for PathChange {
@@ -55,8 +55,27 @@ impl PathChange {
                 PathPart::Prefix(prefix) => From::Prefix(prefix.as_str().into()),
                 PathPart::Regex(pattern) => From::Regex(Expression::new(pattern)),
             },
-            with: rule.with.as_str().into(),
+            with: rule.with.clone(),
         }
+    }
+
+    pub(super) fn without_secret(&self) -> PathChange {
+        PathChange {
+            from: match &self.from {
+                From::Prefix(prefix) => From::Prefix(prefix.clone()),
+                From::Regex(regex) => From::Regex(
+                    regex
+                        .as_ref()
+                        .and_then(|regex| Expression::new(regex.as_str())),
+                ),
+            },
+            with: self.with.without_secret(),
+        }
+    }
+
+    /// Returns the replacement of a redirect, which may have variables.
+    pub(super) fn template(&self) -> Template {
+        Template::new(&self.with)
     }
 
     /// Returns the prefix and its replacement; `None` for an expression.

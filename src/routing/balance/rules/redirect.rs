@@ -66,6 +66,21 @@ impl RedirectTarget {
         }
     }
 
+    /// Returns the redirect with its secret hidden.
+    #[must_use]
+    pub fn without_secret(&self) -> RedirectTarget {
+        let path = self.path.as_ref().map(|(change, _)| {
+            let shown = change.without_secret();
+            let with = shown.template();
+            (shown, with)
+        });
+        RedirectTarget {
+            host: self.host.clone(),
+            path,
+            ..*self
+        }
+    }
+
     /// Creates a redirect to the same URL over https.
     #[must_use]
     pub fn to_https(port: u16) -> RedirectTarget {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use weir_config::{Template, TemplatePart, TextPart};
+use weir_config::{Sensitive, Template, TemplatePart, TextPart};
 
 use super::Variables;
 use super::path::with_single_root;
@@ -12,7 +12,7 @@ use crate::expression::{Expression, MatchBudget};
 #[derive(Clone, Debug)]
 pub(super) struct Substitution {
     from: TextPart,
-    with: Template,
+    with: Sensitive<Template>,
     /// `None` for a prefix, and for an expression that does not compile, which the configuration
     /// rejects.
     regex: Option<Arc<Expression>>,
@@ -25,7 +25,7 @@ impl PartialEq for Substitution {
 }
 
 impl Substitution {
-    pub(super) fn new(from: &TextPart, with: &Template) -> Substitution {
+    pub(super) fn new(from: &TextPart, with: &Sensitive<Template>) -> Substitution {
         Substitution {
             regex: match from {
                 TextPart::Prefix(_) => None,
@@ -36,17 +36,25 @@ impl Substitution {
         }
     }
 
-    pub(super) fn variables(&self) -> impl Iterator<Item = &TemplatePart> {
-        self.with.variables()
+    pub(super) fn without_secrets(&self) -> Substitution {
+        let from = match &self.from {
+            TextPart::Prefix(prefix) => TextPart::Prefix(prefix.without_secret()),
+            TextPart::Regex(pattern) => TextPart::Regex(pattern.without_secret()),
+        };
+        Substitution::new(&from, &self.with.without_secret())
     }
 
-    /// Returns what is replaced and the replacement, as they are configured.
+    pub(super) fn variables(&self) -> impl Iterator<Item = &TemplatePart> {
+        self.with.expose().variables()
+    }
+
+    /// Returns what is replaced and the replacement, without their secrets.
     pub(super) fn strings(&self) -> (String, String) {
         let from = match &self.from {
-            TextPart::Prefix(prefix) => prefix.clone(),
-            TextPart::Regex(pattern) => pattern.to_string(),
+            TextPart::Prefix(prefix) => prefix.shown(),
+            TextPart::Regex(pattern) => pattern.shown(),
         };
-        (from, self.with.to_string())
+        (from.into_owned(), self.with.shown().into_owned())
     }
 
     /// Replaces a URL. The result begins with `//` only if the configured replacement does;
@@ -82,7 +90,7 @@ impl Substitution {
         variables: &Variables<'_>,
         budget: &MatchBudget,
     ) -> Option<Vec<u8>> {
-        let with = &self.with;
+        let with = self.with.expose();
         if let TextPart::Prefix(prefix) = &self.from {
             let rest = text.strip_prefix(prefix.as_bytes())?;
             let mut out = expand(with, variables, |text, out| out.extend(text.bytes()));

@@ -6,7 +6,7 @@ use super::*;
 
 /// Returns the new target after a replacement, if there is one.
 fn replaced(from: PathPart, with: &str, target: &str) -> Option<String> {
-    let with = with.to_owned();
+    let with = with.into();
     let new = PathChange::new(&PathReplacement { from, with }).apply(target.as_bytes());
     new.map(|new| String::from_utf8(new).unwrap())
 }

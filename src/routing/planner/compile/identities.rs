@@ -92,8 +92,8 @@ fn hash_of_conditions(route: &RouteConfig) -> u64 {
 
 fn test_line(key: &str, name: &str, test: &HeaderTest) -> String {
     match test {
-        HeaderTest::Value(value) => format!("{key} {name} value {value}"),
-        HeaderTest::Prefix(prefix) => format!("{key} {name} prefix {prefix}"),
+        HeaderTest::Value(value) => format!("{key} {name} value {}", &**value),
+        HeaderTest::Prefix(prefix) => format!("{key} {name} prefix {}", &**prefix),
         HeaderTest::Regex(regex) => format!("{key} {name} regex {}", &**regex),
         HeaderTest::Present(is_present) => format!("{key} {name} present {is_present}"),
     }

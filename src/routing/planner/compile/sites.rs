@@ -10,8 +10,8 @@ use weir_balance::rules::redirect::RedirectTarget;
 use weir_balance::rules::{FieldChanges, MessageRules, RequestChanges};
 use weir_config::{
     Config, FixedResponse, IdentityHeaders, ListenerConfig, Protocol, Redirect, RouteAction,
-    RouteConfig, RouteTimeouts, Scheme, SharedIdentityHeaders, SiteAccessLog, SiteCertificate,
-    SiteConfig, Switch, Template, is_trial_name,
+    RouteConfig, RouteTimeouts, Scheme, Sensitive, SharedIdentityHeaders, SiteAccessLog,
+    SiteCertificate, SiteConfig, Switch, is_trial_name,
 };
 use weir_telemetry::access_log::SiteLog;
 use weir_tls::TlsFiles;
@@ -371,7 +371,9 @@ fn configured_routes(
         if identity_headers.tested_by(route).is_some() {
             let action = RouteAction::Return(FixedResponse {
                 status: 503,
-                body: Template::new("this route is closed until its configuration is corrected\n"),
+                body: Sensitive::from(
+                    "this route is closed until its configuration is corrected\n",
+                ),
                 ..FixedResponse::default()
             });
             rules.push(compile_rule(&identity_headers.widen(route), None, subsets));
@@ -419,7 +421,7 @@ fn https_redirect(
 fn undecidable(site: &SiteConfig, subsets: &GroupSubsets, registry: &mut Registry) -> Route {
     let action = RouteAction::Return(FixedResponse {
         status: 400,
-        body: Template::new(
+        body: Sensitive::from(
             "the request is too long for the conditions of this site's routes, or has another \
              spelling of a method or header that they test\n",
         ),
@@ -506,7 +508,8 @@ fn compile_responses(
         needs_request: compression.is_some()
             || cors.is_some()
             || pages.any(|page| page.intercept || page.body.parts().is_some())
-            || matches!(action, Some(RouteAction::Return(fixed)) if fixed.body.parts().is_some()),
+            || matches!(action, Some(RouteAction::Return(fixed))
+                if fixed.body.expose().parts().is_some()),
     }
 }
 

@@ -4,7 +4,6 @@ use weir_balance::rules::{
     MessageRules, RequestChanges, ResponseChanges, RuleError, Variables, edit_request,
     edit_response, webdav,
 };
-use weir_config::without_credential;
 
 use super::HypotheticalRequest;
 
@@ -114,7 +113,7 @@ fn describe_changes(changes: &ResponseChanges, variables: &Variables<'_>) -> Vec
         .collect()
 }
 
-/// Returns the lines that are only in one of two heads, without the credentials that rules add.
+/// Returns the lines that are only in one of two heads.
 pub(super) fn difference(before: &[u8], after: &[u8]) -> Vec<String> {
     let before: Vec<_> = String::from_utf8_lossy(before)
         .lines()
@@ -128,6 +127,6 @@ pub(super) fn difference(before: &[u8], after: &[u8]) -> Vec<String> {
     let added = after.iter().filter(|line| !before.contains(line));
     removed
         .map(|line| format!("- {line}"))
-        .chain(added.map(|line| format!("+ {}", without_credential(line))))
+        .chain(added.map(|line| format!("+ {line}")))
         .collect()
 }

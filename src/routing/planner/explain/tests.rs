@@ -184,6 +184,46 @@ fn explanation_shows_what_each_rule_changes_and_the_local_response() {
 }
 
 #[test]
+fn explanation_has_nothing_that_is_built_from_a_secret() {
+    let text = r#"
+        [[site]]
+        group = "app"
+        request.set_header = ["Authorization: sesame", "X-A: ${secret:sesame}", "X-Key: sesame"]
+        response.set_header = "X-B: ${secret:sesame}"
+        response.replace_location = { prefix = "/${secret:sesame}", with = "/" }
+        [[site.route]]
+        path = "/old"
+        redirect.replace_path = { regex = "old", with = "/new?a=${secret:sesame}" }
+        [[site.route]]
+        request.set_header = "Authorization: another"
+        request.replace_header = { name = "x-a", regex = "^(.)(.*)$", with = "$2$1" }
+        request.replace_path = { prefix = "/", with = "/${secret:sesame}/" }
+        [[group]]
+        name = "app"
+        backends = "127.0.0.1:1"
+        request.remove_header = "x-key"
+        request.replace_header = { name = "x-c", prefix = "c", with = "${secret:sesame}" }
+    "#;
+    let config = weir_config::load(text, "t").unwrap();
+    let table = plan(
+        &config,
+        &Resolved::default(),
+        Epoch(1),
+        &mut Registry::new(1),
+    )
+    .table;
+    for (target, shown) in [("/", "- X-Key: (hidden)"), ("/old", "http://a/(hidden)")] {
+        let mut request = to("a", target);
+        request.fields.push(("x-c".to_owned(), "c".to_owned()));
+        let explained = format!("{:?}", on(&table, "http", &request));
+        assert!(
+            explained.contains(shown) && !explained.contains("esame"),
+            "{explained}"
+        );
+    }
+}
+
+#[test]
 fn explanation_shows_the_priority_and_the_key_in_the_queue() {
     let text = r#"
         [[listener]]

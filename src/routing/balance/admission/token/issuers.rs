@@ -138,7 +138,7 @@ impl Issuers {
                 text: keys.current().text().to_owned(),
                 at_micros: keys.schedule.lock().fetched_micros,
             };
-            (location.url.to_string(), set)
+            (location.url.expose(), set)
         });
         sets.collect()
     }
@@ -178,7 +178,7 @@ impl Issuers {
             KeySetSource::Configured(text) => (KeySet::parse(text), None),
             KeySetSource::Fetched(location) => {
                 let inherited = self.inherited.lock();
-                let set = inherited.get(&location.url.to_string());
+                let set = inherited.get(&location.url.expose());
                 schedule.fetched_micros = set.and_then(|set| set.at_micros);
                 (
                     set.and_then(|set| KeySet::parse_published(&set.text)),

@@ -160,7 +160,7 @@ fn query_client_and_tls_choose_the_route() {
         address: [10, 0, 0, 0].into(),
         bits: 8,
     };
-    let value = |text: &str| HeaderTest::Value(text.to_owned());
+    let value = |text: &str| HeaderTest::Value(text.into());
     let set = RouteSet::new(
         None,
         &[
@@ -233,7 +233,7 @@ fn routes_with_equal_host_and_path_are_distinguished_by_header() {
             let mut rule = rule(&["a.org"], &[prefix("/")], number);
             rule.headers.push(HeaderCondition {
                 name: "x-a".into(),
-                test: HeaderTest::Value(number.to_string()),
+                test: HeaderTest::Value(number.to_string().as_str().into()),
             });
             rule
         })
