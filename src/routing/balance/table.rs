@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use imbl::OrdMap;
 use weir_base::address::Address;
 use weir_base::cold::unlikely;
 use weir_base::drain::DrainTerms;
@@ -20,8 +21,8 @@ use weir_base::id::{
 use weir_base::time::ticks::Timeout;
 use weir_config::ObjectList;
 use weir_config::{
-    Authentication, GroupConfig, GroupHttp2, ListenerConfig, Outlier, Overload, Priority, Retry,
-    SiteConfig,
+    Authentication, GroupConfig, GroupHttp2, IdentityHeaders, ListenerConfig, Outlier, Overload,
+    Priority, Retry, SiteConfig,
 };
 pub use weir_config::{
     BackendState, ErrorPage, ForwardedHeaders, GroupTimeouts, ListenerTimeouts, Protocol,
@@ -160,6 +161,11 @@ pub struct Listener {
     pub relay_to: Option<Destination>,
     /// The clients that may use the listener.
     pub access: Option<AccessRules>,
+    /// The identity headers of all its sites. No client's copy counts in a request without a site.
+    pub identity_headers: IdentityHeaders,
+    /// The ids of the rate limits whose key is an identity header in one of its sites, each with
+    /// the number of such uses.
+    pub identity_rates: OrdMap<u64, usize>,
     /// True if the listener or one of its sites has access rules or authentication.
     pub has_access_rules: bool,
     /// The sites that have a version on trial; `None` if none has.
@@ -286,6 +292,12 @@ impl Listener {
         &self.site(at).routes[at.route as usize]
     }
 
+    /// Returns the headers that the client of a request with this route cannot set.
+    #[must_use]
+    pub fn identity_headers_at(&self, at: Option<RoutePosition>) -> &IdentityHeaders {
+        at.map_or(&self.identity_headers, |at| &self.site(at).identity_headers)
+    }
+
     /// Returns the maximum size of the body of a request.
     #[inline]
     #[must_use]
@@ -353,6 +365,9 @@ impl Listener {
     /// Checks whether the client of a request may use the listener, the site and this route, and
     /// counts the request for the rate limits that are due.
     ///
+    /// A request without a site counts by its address. So does one whose client has written a key
+    /// that a login sets in another site with the same limit.
+    ///
     /// # Errors
     /// If the client may not use them.
     pub fn check_access<R: RequestView>(
@@ -362,8 +377,13 @@ impl Listener {
         now_micros: u64,
         is_due: impl Fn(&ClientRate) -> bool,
     ) -> Result<(), DeniedBy> {
-        let mut rules = self.access_rules(at);
-        rules.try_for_each(|rules| rules.check(request, now_micros, &is_due))
+        self.access_rules(at).try_for_each(|rules| {
+            rules.check(request, now_micros, &is_due, |rate| {
+                let is_forged = self.identity_rates.contains_key(&rate.id())
+                    && !rate.header().is_some_and(|name| request.is_identity(name));
+                at.is_some() && !is_forged
+            })
+        })
     }
 
     /// Reports whether a request could evade a rate limit or a login service by the spelling of its

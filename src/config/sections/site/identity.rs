@@ -1,5 +1,6 @@
 //! The headers that backends trust, because weir or a login sets them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::SiteConfig;
@@ -117,6 +118,16 @@ impl IdentityHeaders {
             .not
             .retain(|excluded| excluded.headers.iter().all(can_be_tested));
         wider
+    }
+}
+
+/// Combines [`IdentityHeaders::names`] of several sites.
+impl FromIterator<Arc<str>> for IdentityHeaders {
+    fn from_iter<I: IntoIterator<Item = Arc<str>>>(names: I) -> Self {
+        IdentityHeaders {
+            names: BTreeSet::from_iter(names).into_iter().collect(),
+            lacks_proxies: false,
+        }
     }
 }
 

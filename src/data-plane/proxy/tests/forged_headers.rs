@@ -1,6 +1,7 @@
 //! No rule sees the client's copy of a header that weir or a login vouches for.
 
-use crate::tests::site::{millis, reply, send, site, text};
+use crate::tests::peers::Act;
+use crate::tests::site::{WEB, millis, reply, send, site, text};
 use crate::tests::world::{World, load};
 
 const LOGIN: &str = "forward_auth = { url = 'http://10.0.0.9:80/v', \
@@ -85,6 +86,55 @@ fn rate_limit_counts_the_user_of_the_login_once_for_each_request() {
             );
         }
     }
+}
+
+/// Returns a configuration in which the site `h` has a login, and the site `open` has none.
+fn two_sites(listener: &str, each_site: &str, group: &str) -> String {
+    format!(
+        "[[listener]]\nname = 'web'\naddress = '{WEB}'\n{listener}\n\
+         [[site]]\nhosts = 'h'\ngroup = 'app'\n{LOGIN}\n{each_site}\n\
+         [[site]]\nhosts = 'open'\ngroup = 'app'\n{each_site}\n\
+         [[group]]\nname = 'app'\nbackends = '10.0.0.1:80'\n{group}"
+    )
+}
+
+fn posing_as(user: &str, host: &str) -> String {
+    format!("GET /{host} HTTP/1.1\r\nHost: {host}\r\nRemote-User: {user}\r\n\r\n")
+}
+
+#[test]
+fn forged_user_counts_by_address_for_a_limit_that_is_shared_with_a_login() {
+    let limit = "rate_limit = { requests = 2, per = '1h', key.header = 'remote-user' }";
+    let zone = limit.replace("{ ", "{ zone = 'z', ");
+    for (listener, each_site, host, statuses) in [
+        (limit, "", "unknown", [404, 404, 429]),
+        (limit, "", "open", [200, 200, 429]),
+        ("", &*zone, "open", [200, 200, 429]),
+        // This limit is the site's own.
+        ("", limit, "open", [200, 200, 200]),
+    ] {
+        let mut world = World::site(1, "", "");
+        world.publish(&load(&two_sites(listener, each_site, "")));
+        let forged = ["alice", "alice", "bob"].map(|user| world.fetch(&posing_as(user, host)).0);
+        assert_eq!(forged, statuses, "{host} {each_site}");
+        let honest = [(); 3].map(|()| world.fetch(&get("/", "A: b")).0);
+        assert_eq!(honest, [200, 200, 429], "{host} {each_site}");
+    }
+}
+
+#[test]
+fn forged_user_does_not_take_the_share_of_the_real_one_in_a_queue() {
+    let mut world = World::site(1, "", "");
+    world.backend(1, |_, _| vec![Act::Wait(100_000), reply("")]);
+    let group = "requests_max = 1\nqueue.fair_by.header = 'remote-user'";
+    world.publish(&load(&two_sites("", "", group)));
+    for _ in 0..20 {
+        let stranger = world.connect();
+        world.go_on(&stranger, vec![send(&posing_as("alice", "open"))]);
+    }
+    let began = world.micros();
+    assert_eq!(world.fetch(&get("/", "A: b")).0, 200);
+    assert!(world.micros() - began < 400_000);
 }
 
 #[test]

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use weir_base::fault::Fault;
 use weir_base::limits::SHARD_KEY_BYTES_MAX;
-use weir_config::{Network, RateLimit};
+use weir_config::{IdentityHeaders, Network, RateLimit};
 use weir_hashing::hash_key;
 
 use super::client_limits::{ClientLimits, ClientPermit, hash_of_client};
-use super::identity::HeaderFilter;
+use super::identity::{HeaderFilter, is_credential};
 use super::network_set::NetworkSet;
 use super::own_rates::RateCounter;
 use super::rate_table::{Pace, RateOwner};
@@ -101,8 +101,18 @@ impl AccessRules {
         &self.rates
     }
 
+    /// Returns the ids of the rate limits whose key is one of these headers. Credentials are left
+    /// out, because only their owner knows them.
+    pub fn rates_keyed_by(&self, headers: &IdentityHeaders) -> impl Iterator<Item = u64> {
+        let rates = self.rates.iter().filter(|rate| {
+            rate.header()
+                .is_some_and(|name| headers.contains(name) && !is_credential(name))
+        });
+        rates.map(ClientRate::id)
+    }
+
     /// Checks whether the client of a request may pass, and counts the request for the rate limits
-    /// that are due.
+    /// that are due: by its key if that `is_credible`, and otherwise by its address.
     ///
     /// # Errors
     /// If the client may not pass.
@@ -111,9 +121,11 @@ impl AccessRules {
         request: &R,
         now_micros: u64,
         is_due: impl Fn(&ClientRate) -> bool,
+        is_credible: impl Fn(&ClientRate) -> bool,
     ) -> Result<(), DeniedBy> {
         self.check_with(request.client(), now_micros, is_due, |rate| {
-            rate.hash_request_key(request)
+            let hash = rate.hash_request_key(request)?;
+            is_credible(rate).then_some(hash)
         })
     }
 
@@ -492,7 +504,7 @@ mod tests {
         let check = |last, key| {
             let client = [10, 0, 0, last];
             rules
-                .check(&Sketch { client, key }, 5, |_| true)
+                .check(&Sketch { client, key }, 5, |_| true, |_| true)
                 .map_err(|by| by.denial)
         };
         assert_eq!(check(1, b"a"), Ok(()));

@@ -21,7 +21,7 @@ pub struct HeaderFilter<'r> {
     pub listener: &'r ListenerConfig,
     /// True if the request comes from a trusted proxy.
     pub is_trusted: bool,
-    /// The identity headers of its site.
+    /// The identity headers of its site; without a site, those of all sites of its listener.
     pub identity_headers: Option<&'r IdentityHeaders>,
     /// The result of its login, once it has passed one.
     pub grant: Option<&'r AuthGrant>,

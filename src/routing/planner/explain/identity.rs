@@ -38,7 +38,9 @@ pub(super) fn visible(
         is_trusted: sent
             .client
             .map_or(!proxies.is_empty(), |client| proxies.contains(client)),
-        identity_headers: site.map(|site| &listener.sites[site as usize].identity_headers),
+        identity_headers: Some(site.map_or(&listener.identity_headers, |site| {
+            &listener.sites[site as usize].identity_headers
+        })),
         grant: None,
     };
     let granted = login_headers(listener, login);

@@ -104,7 +104,7 @@ impl<D: Driver> RouteGate for WorkerGate<'_, '_, '_, D> {
         self.is_new = !client.is_some_and(|client| client.has_routed_request());
         self.cx.conns.remember_address(request.client);
         check_rules(self.cx, request, route, |rate| {
-            self.is_new && !rate.follows_login(request.filter())
+            self.is_new && (route.is_none() || !rate.follows_login(request.filter()))
         })
     }
 

@@ -50,7 +50,7 @@ impl<'r> IncomingRequest<'r, '_, '_> {
         grant: Option<&'r AuthGrant>,
     ) -> Self {
         if unlikely(self.listener.has_access_rules) {
-            self.identity_headers = route.map(|at| &self.listener.site(at).identity_headers);
+            self.identity_headers = Some(self.listener.identity_headers_at(route));
             self.grant = grant;
         }
         self
@@ -233,6 +233,10 @@ impl<D: Driver> RequestView for HeadView<'_, '_, '_, D> {
 
     fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
         self.request.values(name)
+    }
+
+    fn is_identity(&self, name: &str) -> bool {
+        self.request.filter().is_identity(name)
     }
 
     fn twin_fields<'r>(&'r self, name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {

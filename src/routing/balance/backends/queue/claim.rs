@@ -225,9 +225,14 @@ impl Fairness {
         let Extracted::Key(key) = source.extract(request, SHARD_KEY_BYTES_MAX, &mut room) else {
             return by_address;
         };
+        // The value of a login gets another counter than the same value from a client of a site
+        // without that login. Their fingerprints stay equal.
+        let is_identity = source
+            .header()
+            .is_some_and(|name| request.is_identity(name));
         Claim {
             // Another seed, so that a key of four bytes cannot pose as an address.
-            hash: hash_key(!self.seed, key),
+            hash: hash_key(!self.seed, key) ^ u64::from(is_identity),
             name: self.key_name(key),
             ..by_address
         }

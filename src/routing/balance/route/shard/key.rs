@@ -59,6 +59,11 @@ pub trait RequestView {
     /// Returns the values of all fields of that name, case-insensitive, in order.
     fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]>;
 
+    /// Reports whether only a login or a client certificate may set this field.
+    fn is_identity(&self, _name: &str) -> bool {
+        false
+    }
+
     /// Returns the twins of a field that may reach the backend: see [`is_twin`].
     fn twin_fields<'r>(&'r self, _name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {
         std::iter::empty()
