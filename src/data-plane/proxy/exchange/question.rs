@@ -117,6 +117,14 @@ impl LoginQuestion {
         }
     }
 
+    /// Reports whether the head of the response lets the request pass.
+    pub(crate) fn is_admitting(&self) -> bool {
+        matches!(
+            self.response,
+            ServiceResponse::Begun(AuthResult::Admitted(_), _)
+        )
+    }
+
     #[inline(never)]
     pub(crate) fn read_body(&mut self, content: &[u8], is_last: bool) {
         let response = mem::replace(&mut self.response, ServiceResponse::Missing);

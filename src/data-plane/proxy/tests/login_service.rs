@@ -10,6 +10,7 @@ use crate::tests::world::{World, load};
 
 const URL: &str = "forward_auth.url = 'http://10.0.0.9:80/'";
 const GOOD: &str = "POST / HTTP/1.1\r\nHost: h\r\nCookie: good\r\nContent-Length: 0\r\n\r\n";
+const NO_POOL: &str = "idle_connections_max = 0";
 
 fn with_group(keys: &str) -> String {
     format!("forward_auth.group = 'login'\n[[group]]\nname = 'login'\n{keys}")
@@ -22,13 +23,10 @@ fn connection_to_the_service_serves_one_client_unless_it_is_shared() {
         ("trusted_proxies = '198.51.100.7'", 6, 0),
         ("forward_auth.share_connections = true", 1, 1),
     ] {
-        let mut world = World::site(1, &format!("{URL}\n{keys}"), "");
+        let mut world = World::site(1, &format!("{URL}\n{keys}"), NO_POOL);
         let clients = [world.connect(), world.connect()];
         for client in clients.iter().cycle().take(6) {
-            assert_eq!(
-                world.ask(client, &request("GET", "/")).unwrap().status(),
-                302
-            );
+            assert_eq!(world.ask(client, GOOD).unwrap().status(), 200);
         }
         for client in &clients {
             world.go_on(client, vec![Act::Close]);
@@ -39,6 +37,21 @@ fn connection_to_the_service_serves_one_client_unless_it_is_shared() {
             (opened, left),
             "{keys}"
         );
+    }
+}
+
+#[test]
+fn few_connections_to_the_service_stay_idle_for_a_second_and_none_after_a_rejection() {
+    for (head, kept) in [(GOOD, 32), (&*request("GET", "/"), 0)] {
+        let mut world = World::site(1, URL, NO_POOL);
+        for _ in 0..50 {
+            let client = world.connect();
+            world.ask(&client, head);
+        }
+        world.run_for(millis(10));
+        assert_eq!(world.open_links(), 50 + kept);
+        world.run_for(millis(1200));
+        assert_eq!(world.open_links(), 50);
     }
 }
 

@@ -19,8 +19,9 @@ use super::reserved::{Reservation, ReservedConnections};
 use super::{AttemptConnection, Upstreams};
 use crate::transport::{Connections, Roles};
 
-/// Longest time for which a connection stays idle, if connections to its backend are limited.
-const IDLE_MAX_IF_LIMITED: Duration = Duration::from_secs(1);
+/// Longest time for which a connection stays idle, if its backend is a login service or has a limit
+/// on its connections.
+const IDLE_MAX_IF_SCARCE: Duration = Duration::from_secs(1);
 
 /// The idle connections, each by the client that it belongs to.
 #[derive(Default)]
@@ -87,7 +88,7 @@ pub(super) fn keep<D: Driver>(
     }
     // No other client can use it, but with a limit it takes the place of another connection.
     let timeout_max = if is_limited {
-        ticks(IDLE_MAX_IF_LIMITED)
+        ticks(IDLE_MAX_IF_SCARCE)
     } else {
         u64::MAX
     };
@@ -106,19 +107,33 @@ pub(super) fn keep_reserved<D: Driver>(
     timeout: u64,
     idle_max: u32,
 ) {
+    let Some(slot) = conns.upstream(key).map(|upstream| upstream.slot) else {
+        return;
+    };
+    let pool = &upstreams.pools[slot.index()];
+    if pool.queue.is_some() {
+        return upstreams.close(conns, key);
+    }
     let reserved = &mut upstreams.private.reserved;
-    if let Reservation::Client(owner) = reservation
+    let surplus = if let Reservation::Client(owner) = reservation
         && conns.find_role(owner).is_some()
+        && reserved.count(slot) < idle_max as usize
+        && let Some(stats) = &pool.stats
         && let Some(upstream) = conns.upstream(key)
-        && upstreams.pools[upstream.slot.index()].queue.is_none()
-        && reserved.count(upstream.slot) < idle_max
     {
         upstream.owner = Some(owner);
-        reserved.insert(owner, upstream.slot, key);
-        conns.set_deadline(key, timeout);
+        conns.set_deadline(key, timeout.min(ticks(IDLE_MAX_IF_SCARCE)));
         conns.resume_reading(key);
+        let address = conns.address(owner).map(|address| address.ip());
+        reserved.insert(owner, address, slot, key, stats.workers())
     } else {
-        upstreams.close(conns, key);
+        Some(key)
+    };
+    if let Some(surplus) = surplus {
+        // After an orderly close its port would be unusable for a minute, so that a flood of
+        // rejected requests could use up all ports.
+        conns.reset_on_close(surplus);
+        upstreams.close(conns, surplus);
     }
 }
 

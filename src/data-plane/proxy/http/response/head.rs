@@ -23,6 +23,7 @@ use crate::http::rules::{edit_response, resolve_request_id};
 use crate::http::step::Step;
 use crate::transport::Roles;
 use crate::upstreams::private;
+use crate::upstreams::reserved::Reservation;
 
 /// Maximum number of interim responses in an exchange: one a second for a day. A backend that sends
 /// more is not going to send a final one.
@@ -178,6 +179,10 @@ pub(super) fn begin_response<D: Driver>(
     }
     if let Some(question) = exchange.question_mut() {
         question.read_head(head);
+        if !question.is_admitting() && exchange.placement().reservation().is_some() {
+            // A stranger keeps no connection to the service.
+            exchange.placement_mut().reserve(Reservation::Request);
+        }
         exchange.response_mut().set_filter(BodyFilter::Unchanged);
         return Vec::new();
     }
