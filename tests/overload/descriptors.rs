@@ -103,21 +103,36 @@ fn new_connections_are_reset_when_descriptors_run_out() {
 }
 
 #[test]
+fn stalled_uploads_give_up_their_descriptors_for_a_new_client() {
+    let upstream = Upstream::named("ok");
+    let proxy = start_with_descriptors(&Settings::http_to(&[&upstream]), 200);
+    let mut stalled = Vec::new();
+    for _ in 0..150 {
+        if let Ok(mut wire) = Wire::try_connect_from([127, 0, 0, 9].into(), proxy.address()) {
+            wire.try_send("POST / HTTP/1.1\r\nHost: test\r\nContent-Length: 99\r\n\r\nx");
+            stalled.push(wire);
+        }
+    }
+    eventually("a new client is served", || is_newcomer_served(&proxy));
+}
+
+/// The reset of a rejected connection can arrive at any step, even while it connects.
+fn is_newcomer_served(proxy: &Proxy) -> bool {
+    Wire::try_connect(proxy.address()).is_ok_and(|mut wire| {
+        wire.try_send("GET / HTTP/1.1\r\nHost: test\r\n\r\n")
+            && wire
+                .read_response("GET")
+                .is_ok_and(|response| response.status() == 200)
+    })
+}
+
+#[test]
 fn idle_clients_are_closed_to_serve_active_ones() {
     let upstream = Upstream::named("ok");
     let settings = Settings::http_to(&[&upstream])
         .timeout("head", "60s")
         .section("[overload]\nidle_min = \"0s\"");
     let proxy = start_with_descriptors(&settings, 200);
-    // The reset of a rejected connection can arrive at any step, even while it connects.
-    let is_newcomer_served = || {
-        Wire::try_connect(proxy.address()).is_ok_and(|mut wire| {
-            wire.try_send("GET / HTTP/1.1\r\nHost: test\r\n\r\n")
-                && wire
-                    .read_response("GET")
-                    .is_ok_and(|response| response.status() == 200)
-        })
-    };
     let mut silent = Vec::new();
     let mut served = 0;
     for round in 0..600 {
@@ -125,7 +140,7 @@ fn idle_clients_are_closed_to_serve_active_ones() {
             silent.push(wire);
         }
         if round % 20 == 0 {
-            served += usize::from(is_newcomer_served());
+            served += usize::from(is_newcomer_served(&proxy));
             std::thread::sleep(Duration::from_millis(110));
         }
     }
@@ -135,7 +150,7 @@ fn idle_clients_are_closed_to_serve_active_ones() {
     );
     assert!(shed(&proxy, "closed_client") > 200.0);
     drop(silent);
-    eventually("requests are served again", is_newcomer_served);
+    eventually("requests are served again", || is_newcomer_served(&proxy));
     proxy.wait_for_metric("weir_listener_connections", &[], 0.0);
     assert!(is_served(&mut proxy.client()));
 }

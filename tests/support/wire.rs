@@ -79,10 +79,14 @@ impl Wire {
 
     /// Connects from a local address.
     pub fn connect_from(source: Ipv4Addr, address: SocketAddr) -> Wire {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        socket.bind(&SocketAddr::from((source, 0)).into()).unwrap();
-        socket.connect_timeout(&address.into(), PATIENCE).unwrap();
-        Wire::new(socket.into())
+        Wire::try_connect_from(source, address).unwrap()
+    }
+
+    pub fn try_connect_from(source: Ipv4Addr, address: SocketAddr) -> std::io::Result<Wire> {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+        socket.bind(&SocketAddr::from((source, 0)).into())?;
+        socket.connect_timeout(&address.into(), PATIENCE)?;
+        Ok(Wire::new(socket.into()))
     }
 
     /// Connects with a receive buffer of about `bytes`, so that a stalled reader soon blocks the

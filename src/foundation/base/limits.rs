@@ -19,13 +19,6 @@ pub const BODY_MEMORY_MAX: usize = 1024 * 1024;
 /// time two threads wake each other.
 pub const FILE_BATCH_BYTES: usize = 256 * 1024;
 
-/// Minimum average rate, in bytes per second, at which a buffered request body must arrive.
-/// `timeouts.body` limits only pauses, so a byte a minute could keep its space for ever.
-pub const BUFFERED_RATE_MIN: u64 = 256;
-
-/// Time by which a body may fall behind [`BUFFERED_RATE_MIN`], unless `timeouts.body` is longer.
-pub const BUFFERED_RATE_GRACE: Duration = Duration::from_secs(60);
-
 /// Maximum number of bytes of a response that are compressed at once. A worker handles other events
 /// after as many bytes of all responses, which take about 200 us with gzip.
 pub const COMPRESSION_TURN_BYTES: usize = 2 * BUFFER_BYTES;
@@ -95,7 +88,7 @@ pub const WALKED_MAX: usize = 512;
 /// costs 10 to 30 us, most of it in the kernel.
 pub const CLOSED_MAX: usize = 16;
 
-/// Maximum number of idle connections that a worker closes at one time because of overload. It has
+/// Maximum number of connections that a worker closes at one time because of overload. It has
 /// to keep up with the new connections of an iteration.
 pub const EVICTED_MAX: usize = 128;
 

@@ -80,7 +80,7 @@ impl OverloadStats {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Shed {
-    /// A request or a connection was aborted, because it held memory that was about to run out.
+    /// A request or a connection was aborted, because it held something that others needed.
     Aborted,
     /// A request was rejected with 503.
     #[strum(serialize = "rejected")]

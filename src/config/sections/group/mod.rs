@@ -160,8 +160,7 @@ section! {
         /// clients then occupy no worker of the application, an idempotent request can be retried
         /// whatever its size, and a chunked body gets a Content-Length. Of a longer body this much
         /// is received first, and the rest passes as it arrives; so does every body without this
-        /// key, or with "none". After its first minute, a body that arrives at less than 256 bytes
-        /// a second gets 408. gRPC calls to backends with HTTP/2 are never buffered. See also
+        /// key, or with "none". gRPC calls to backends with HTTP/2 are never buffered. See also
         /// [buffer].
         request_buffering: Option<BufferLimit>, like "100MiB";
         /// Maximum size of the response data that weir buffers for a slow client, so that the

@@ -20,10 +20,10 @@ const LIMITS: RangeInclusive<u64> = 16 * KIB..=1024 * GIB;
 
 section! {
     /// The space on this node for bodies that are buffered (request_buffering, response_buffering).
-    /// Each body has up to 1MiB in memory and the rest in a file. When the space is used up, bodies
-    /// pass as they arrive; nothing is rejected. Once half of it is in use, a client address gets
-    /// no more than an eighth. Bodies that are searched (body_bytes of a key, [group.prefix]) take
-    /// memory too, but no files.
+    /// Each body has up to 1MiB in memory and the rest in a file. Once half of the space is in use,
+    /// a client address gets no more than an eighth. A body that finds no space takes it from the
+    /// slow transfers of the client that holds the most, or else passes as it arrives. Bodies that
+    /// are searched (body_bytes of a key, [group.prefix]) take memory too, but no files.
     pub struct BufferConfig {
         /// Maximum memory for all bodies. Beyond it, and during overload, a body goes to a file as
         /// soon as it has 64KiB, which is what it may take without buffering, too.

@@ -16,13 +16,12 @@ use weir_balance::route::shard::json::guard::KeyGuard;
 use weir_balance::route::shard::key::{Extracted, KeyRoom};
 use weir_balance::route::site::RoutePosition;
 use weir_balance::table::Listener;
-use weir_base::fault::Fault;
 use weir_base::time::ticks::Timeout;
 use weir_http::{Body, BodyFraming, BodyLimits, Framing, Rejection, RequestHead};
 
-use crate::exchange::{is_trickling, request_limits};
+use crate::exchange::request_limits;
 use crate::transport::HELD_MAX;
-use crate::transport::spool::space::{BufferStore, MemoryLease};
+use crate::transport::spool::space::{BufferStore, MemoryLease, SpaceUsage};
 
 pub(crate) const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
@@ -37,6 +36,8 @@ const GRANTED_BYTES: usize = 2 * HELD_MAX + CHUNK_SIZES_BYTES;
 pub(crate) struct BodyKeyScan {
     /// When the request was first routed, in microseconds since 1970.
     pub(crate) routed_micros: u64,
+    /// When the client last sent a part of the body, by the clock of the worker.
+    pub(crate) arrived_micros: u64,
     /// True if the client was sent 100 (Continue).
     pub(crate) continued: bool,
     head_len: usize,
@@ -87,6 +88,7 @@ impl BodyKeyScan {
     ) -> BodyKeyScan {
         BodyKeyScan {
             routed_micros,
+            arrived_micros: 0,
             continued: false,
             head_len: head.head_len(),
             framing: head.framing(),
@@ -106,21 +108,13 @@ impl BodyKeyScan {
         search.is_some_and(|search| search.advance(body))
     }
 
-    /// Returns why no more of `request` may be collected, if that is so.
-    pub(crate) fn obstacle(
-        &self,
-        request: &[u8],
-        store: &BufferStore,
-        unix_micros: u64,
-    ) -> Option<Fault> {
-        if request.len() <= self.head_len + GRANTED_BYTES {
-            return None;
-        }
-        let micros = unix_micros.saturating_sub(self.routed_micros);
-        if is_trickling(request.len() as u64, micros, self.body_timeout.ticks()) {
-            return Some(Fault::ClientTimeout);
-        }
-        (!store.has_memory(self.memory.client())).then_some(Fault::Overload)
+    /// Reports whether there is space to collect more of `request`.
+    pub(crate) fn may_grow(&mut self, request: &[u8], store: &BufferStore) -> bool {
+        request.len() <= self.head_len + GRANTED_BYTES || self.memory.may_grow(store)
+    }
+
+    pub(crate) fn usage(&self) -> SpaceUsage {
+        self.memory.usage(0)
     }
 
     /// Returns guards against second values of the keys that have chosen the group.

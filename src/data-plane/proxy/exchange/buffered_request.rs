@@ -11,6 +11,7 @@ use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_runtime::fs::buffer_files::FileJob;
 
+use crate::transport::spool::space::SpaceUsage;
 use crate::transport::spool::{BodyBuffer, BodyGrowth};
 use crate::transport::{Connections, Roles};
 use crate::upstreams::Upstreams;
@@ -93,6 +94,14 @@ impl BufferedRequest {
             .make_room(&mut conns.store, conns.driver.buffers());
         self.waits_for_file = growth == BodyGrowth::AfterWrite;
         growth
+    }
+
+    /// Returns the space that its body takes; `None` while that is empty.
+    pub(crate) fn usage(&self) -> Option<SpaceUsage> {
+        if self.body.is_empty() {
+            return None;
+        }
+        self.body.usage()
     }
 
     pub(super) fn waits_for_file(&self) -> bool {

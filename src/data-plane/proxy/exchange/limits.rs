@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use weir_balance::route::site::RoutePosition;
 use weir_balance::table::Listener;
-use weir_base::limits::{BUFFER_BYTES, BUFFERED_RATE_GRACE, BUFFERED_RATE_MIN};
-use weir_base::time::ticks::ticks;
+use weir_base::limits::BUFFER_BYTES;
 use weir_config::ListenerLimits;
 use weir_http::{Body, BodyFraming, BodyLimits, FIELDS_MAX, Framing, HeadLimits};
 
@@ -33,14 +32,6 @@ pub(crate) fn request_limits(listener: &Listener, route: Option<RoutePosition>) 
         body_bytes: listener.body_bytes_max(route),
         trailer_bytes: listener.config.limits.head_bytes.size(),
     }
-}
-
-/// Reports whether a body of which `bytes` have arrived in `micros` is so slow that it only seems
-/// to be meant to occupy space. `body_ticks` is the longest pause that it may have.
-pub(crate) fn is_trickling(bytes: u64, micros: u64, body_ticks: u64) -> bool {
-    let earned = bytes / BUFFERED_RATE_MIN;
-    let late = Duration::from_secs((micros / 1_000_000).saturating_sub(earned));
-    late > BUFFERED_RATE_GRACE && ticks(late) > body_ticks
 }
 
 /// Limits of a response body; its length is unlimited, because it is streamed.

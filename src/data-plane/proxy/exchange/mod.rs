@@ -85,7 +85,7 @@ pub(super) use facts::{HeadCopy, RequestFacts};
 pub(super) use info::RequestInfo;
 pub(super) use limits::{
     AUTHENTICATION_WAIT, END_WAIT, LONG_AFTER, empty_body, has_lasted_long, head_limits,
-    is_trickling, request_limits, response_head_limits,
+    request_limits, response_head_limits,
 };
 pub(super) use log::{RequestLabel, RequestLog};
 pub(super) use original::OriginalRequest;

@@ -5,8 +5,8 @@
 //!
 //! - **The body is complete.** It is kept until the response begins, and every attempt gets it from
 //!   its first byte. A chunked body gets a Content-Length, which WSGI and PHP need.
-//! - **The body reaches its limit, or finds no space.** The client is not read until the backend
-//!   has got what is there. Then the buffer is freed, and the rest passes as it arrives.
+//! - **The body reaches its limit, finds no space, or loses it.** The client is not read until the
+//!   backend has got what is there. Then the buffer is freed, and the rest passes as it arrives.
 
 use weir_balance::backends::availability::ClientMark;
 use weir_balance::rules::RuleError;
@@ -22,8 +22,8 @@ use super::route::incoming_request::IncomingRequest;
 use super::route::reroute;
 use super::step::Step;
 use crate::context::WorkerContext;
-use crate::exchange::flow::{Progress, TimeoutKind};
-use crate::exchange::{BufferedFraming, BufferedRequest, DispatchReason, Exchange, is_trickling};
+use crate::exchange::flow::Progress;
+use crate::exchange::{BufferedFraming, BufferedRequest, DispatchReason, Exchange};
 use crate::journal::trace::Trace;
 use crate::transport::spool::BodyGrowth;
 use crate::upstreams::stateful::StatefulKey;
@@ -87,16 +87,21 @@ pub(super) fn advance<D: Driver>(
     dispatcher: &mut Dispatcher,
     exchange: &mut Exchange,
 ) -> Step {
-    if !exchange.has_request() {
-        if is_too_slow(exchange, cx.conns.clock.now.micros) {
-            return Step::respond(Fault::ClientTimeout);
-        }
-        if let Some(request) = exchange.request_mut().buffered_mut()
-            && request.make_room(&mut cx.conns) != BodyGrowth::Denied
-        {
-            return Step::Continue(Progress::Request);
-        }
+    if !exchange.has_request()
+        && let Some(request) = exchange.request_mut().buffered_mut()
+        && request.make_room(&mut cx.conns) != BodyGrowth::Denied
+    {
+        return Step::Continue(Progress::Request);
     }
+    pass_on(cx, dispatcher, exchange)
+}
+
+/// Gives a request to a backend, with as much of its body as has arrived.
+pub(super) fn pass_on<D: Driver>(
+    cx: &mut WorkerContext<D>,
+    dispatcher: &mut Dispatcher,
+    exchange: &mut Exchange,
+) -> Step {
     end_buffering(cx, exchange);
     cx.journal.forwarded.requests += 1;
     if reroute::is_outdated(cx, exchange) {
@@ -104,12 +109,6 @@ pub(super) fn advance<D: Driver>(
         return Step::Reroute;
     }
     Step::dispatched(dispatcher.dispatch(cx, exchange, DispatchReason::NewRequest))
-}
-
-fn is_too_slow(exchange: &Exchange, now_micros: u64) -> bool {
-    let micros = now_micros.saturating_sub(exchange.summary().times.started);
-    let body_ticks = TimeoutKind::Body.ticks(exchange, now_micros);
-    is_trickling(exchange.request().body().bytes(), micros, body_ticks)
 }
 
 /// Decides the framing of the body, and completes the head.

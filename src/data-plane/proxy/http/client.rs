@@ -151,7 +151,7 @@ impl Client {
     }
 
     /// Reports whether its current request has been routed before, and has waited since.
-    pub(super) fn has_routed_request(&self) -> bool {
+    pub(crate) fn has_routed_request(&self) -> bool {
         self.exchange.is_some() || self.scan.is_some() || self.authentication.is_some()
     }
 
@@ -207,6 +207,9 @@ pub(super) fn keep_partial<D: Driver>(cx: &mut WorkerContext<D>, key: Key, input
     // Any further bytes pause the client, so that they cannot pile up.
     let is_read = is_new && login.is_some_and(|login| login.watches_client());
     let body_timeout = client.scan.as_ref().map(|scan| scan.body_timeout);
+    if let Some(scan) = &mut client.scan {
+        scan.arrived_micros = now;
+    }
     let timeouts = cx.listeners.timeouts(client.listener);
     if let Some(deadline) = deadline {
         if !is_read {

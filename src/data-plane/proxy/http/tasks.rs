@@ -96,6 +96,14 @@ impl Http {
         self.conclude(cx, id, step);
     }
 
+    /// Frees the space of a request whose body is being buffered, by sending it to a backend.
+    pub(crate) fn stop_buffering<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: ExchangeId) {
+        if let Some(exchange) = self.exchanges.at(id) {
+            let step = buffering::pass_on(cx, &mut self.dispatcher, exchange);
+            self.conclude(cx, id, step);
+        }
+    }
+
     /// Aborts exchanges that hold a backend for a client that has left. If its connection is
     /// paused, no event shows that.
     pub(crate) fn notice_departures<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {

@@ -11,13 +11,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 
 use parking_lot::Mutex;
+use weir_balance::admission::shortage::ResourceShortage;
 use weir_balance::backends::limit::Permit;
 use weir_base::epoch::Epoch;
 use weir_base::id::{ListenerSlot, WorkerId};
 
 /// The inboxes of all workers.
 #[derive(Default)]
-pub struct ClientInboxes(Mutex<BTreeMap<u16, InboxState>>);
+pub struct ClientInboxes {
+    states: Mutex<BTreeMap<u16, InboxState>>,
+    /// Lets a new connection displace one on any worker.
+    pub(crate) shortage: Arc<ResourceShortage>,
+}
 
 struct InboxState {
     /// The table of its owner; `None` while it is closed.
@@ -51,7 +56,7 @@ impl ClientInbox {
             has_clients: Arc::clone(&has_clients),
             waker,
         };
-        all.0.lock().insert(worker.0, state);
+        all.states.lock().insert(worker.0, state);
         ClientInbox {
             worker,
             all,
@@ -61,7 +66,7 @@ impl ClientInbox {
 
     /// Takes connections from the workers with this table, or from none.
     pub(crate) fn open_for(&self, epoch: Option<Epoch>) {
-        if let Some(own) = self.all.0.lock().get_mut(&self.worker.0) {
+        if let Some(own) = self.all.states.lock().get_mut(&self.worker.0) {
             own.epoch = epoch;
         }
     }
@@ -73,7 +78,7 @@ impl ClientInbox {
         client: AcceptedClient,
         connections: impl Fn(WorkerId) -> u32,
     ) -> Option<AcceptedClient> {
-        let mut all = self.all.0.lock();
+        let mut all = self.all.states.lock();
         let epoch = all.get(&self.worker.0).and_then(|own| own.epoch);
         let least = all
             .iter_mut()
@@ -97,7 +102,7 @@ impl ClientInbox {
         if !self.has_clients.load(Ordering::SeqCst) {
             return None;
         }
-        let mut all = self.all.0.lock();
+        let mut all = self.all.states.lock();
         let clients = &mut all.get_mut(&self.worker.0)?.clients;
         self.has_clients.store(clients.len() > 1, Ordering::SeqCst);
         clients.pop_front()
@@ -107,6 +112,6 @@ impl ClientInbox {
 impl Drop for ClientInbox {
     fn drop(&mut self) {
         // Permits wake other workers when they are dropped, which must not happen under the lock.
-        let _own = self.all.0.lock().remove(&self.worker.0);
+        let _own = self.all.states.lock().remove(&self.worker.0);
     }
 }

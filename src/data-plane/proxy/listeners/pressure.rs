@@ -19,10 +19,12 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 use strum::VariantArray;
+use weir_balance::admission::holders::holder_number;
 use weir_balance::admission::memory_reserve::{MemoryLevel, ReclaimTrigger};
 use weir_balance::admission::overload::{
     Admission, OverloadAction, OverloadState, ResourceReading,
 };
+use weir_balance::admission::shortage::Reclaimer;
 use weir_balance::table::Table;
 use weir_base::id::WorkerId;
 use weir_base::slab::Key;
@@ -37,7 +39,7 @@ use crate::transport::{ConnectionWalk, Connections};
 use crate::upstreams::placement::PinnedTable;
 
 /// Number of ticks between two checks of a worker with traffic.
-const LOOK_TICKS: u64 = 100 / TICK_MILLIS;
+pub(crate) const LOOK_TICKS: u64 = 100 / TICK_MILLIS;
 
 /// Number of ticks between two rounds of housekeeping.
 pub(crate) const HOUSEKEEPING_TICKS: u64 = 1000 / TICK_MILLIS;
@@ -54,6 +56,9 @@ const FOUND_MAX: usize = 16_384;
 
 /// Number of connections to close at the next check after resources ran out, whatever its result.
 const OWED: usize = 64;
+
+/// Number of descriptors that a new client needs: its own, and that of its backend.
+pub(crate) const CLIENT_SOCKETS: u64 = 2;
 
 pub(crate) struct Pressure {
     worker: WorkerId,
@@ -73,10 +78,19 @@ pub(crate) struct Pressure {
     completions: u64,
     /// Number of connections of this worker at which a check is due at once.
     own_max: usize,
-    /// Number of connections to close in any case, because descriptors ran out.
-    owed: usize,
+    exhaustion: Exhaustion,
     pub(crate) eviction: Eviction,
+    /// Takes connections and descriptors back from the clients that hold them.
+    pub(crate) sockets: Reclaimer,
     pub(crate) reclaim: ReclaimTrigger,
+}
+
+/// The state for the case that descriptors run out completely.
+struct Exhaustion {
+    /// Number of idle connections to close in any case.
+    owed: usize,
+    /// True if no request has given way since they ran out.
+    is_unrelieved: bool,
     /// Closed to free a descriptor for a connection that could not be accepted otherwise.
     spare: Option<OwnedFd>,
 }
@@ -86,6 +100,7 @@ impl Pressure {
         worker: WorkerId,
         stats: Arc<WorkerStats>,
         sampler: Arc<ResourceSampler>,
+        sockets: Reclaimer,
         calls: &impl SystemCalls,
     ) -> Pressure {
         Pressure {
@@ -100,10 +115,14 @@ impl Pressure {
             action_log_ticks: Default::default(),
             completions: 0,
             own_max: usize::MAX,
-            owed: 0,
+            exhaustion: Exhaustion {
+                owed: 0,
+                is_unrelieved: false,
+                spare: calls.spare().ok(),
+            },
             eviction: Eviction::default(),
+            sockets,
             reclaim: ReclaimTrigger::default(),
-            spare: calls.spare().ok(),
         }
     }
 
@@ -139,10 +158,10 @@ impl Pressure {
             LOOK_TICKS
         };
         self.tick = tick + until;
-        let is_in_need = self.overload != OverloadState::default() || self.owed > 0;
+        let is_in_need = self.overload != OverloadState::default() || self.exhaustion.owed > 0;
         let exactly = is_in_need || self.is_room_used(conns) || self.is_near(table);
         self.sample(table, tick, conns, exactly);
-        let owed = std::mem::take(&mut self.owed);
+        let owed = std::mem::take(&mut self.exhaustion.owed);
         let excess = self.reading.excess(&table.overload);
         let count = if self.overload.does(OverloadAction::CloseIdle) {
             excess.share(count_workers(table), conns).max(owed)
@@ -151,6 +170,56 @@ impl Pressure {
         };
         let closes = table.overload.close_idle_at.is_some();
         self.eviction.ask_for(if closes { count } else { 0 });
+        self.exhaustion.is_unrelieved &= self.overload.admission() != Admission::Admitted;
+        if self.exhaustion.is_unrelieved {
+            // Requests fail while there is no descriptor, so room is made before the next one.
+            self.request_sockets(None);
+        }
+    }
+
+    /// Returns whether connections or descriptors are about to run out, if either is.
+    pub(crate) fn scarce_sockets(&self) -> Option<Resource> {
+        self.reading.scarce_sockets(&self.table.as_ref()?.overload)
+    }
+
+    /// Returns the number of workers of the node.
+    pub(crate) fn workers(&self) -> usize {
+        self.table.as_ref().map_or(1, |table| count_workers(table))
+    }
+
+    /// Reports whether there is room for a new client until another one has given way to it.
+    pub(crate) fn can_displace(&self) -> bool {
+        let is_below_limits = self.table.as_ref().is_some_and(|table| {
+            let pressures = self.reading.pressures(&table.overload);
+            pressures.iter().all(|pressure| *pressure < 1000)
+        });
+        is_below_limits && self.sockets.has_offers()
+    }
+
+    /// Asks for the sockets of a client that would be rejected. Returns whether it gets them.
+    pub(crate) fn displace_for(&mut self, client: Option<SocketAddr>) -> bool {
+        // A client that has left has no address, and needs nothing.
+        client.is_some() && self.request_sockets(Some(holder_number(client)))
+    }
+
+    /// Takes back no more than is missing below `reject_at`. So the node goes on rejecting the
+    /// client that has filled it.
+    fn request_sockets(&mut self, client: Option<u64>) -> bool {
+        let Some(table) = &self.table else {
+            return false;
+        };
+        // All workers notice that descriptors have run out, but one request is enough.
+        let (most, debt_max) = if self.exhaustion.is_unrelieved {
+            (OWED as u64, 0)
+        } else {
+            (CLIENT_SOCKETS, OWED as u64)
+        };
+        let missing = self.reading.missing_for(CLIENT_SOCKETS, &table.overload);
+        let is_granted = self.scarce_sockets().is_some()
+            && !self.eviction.has_found_enough()
+            && self.sockets.request(client, missing.min(most), debt_max);
+        self.exhaustion.is_unrelieved &= !is_granted;
+        is_granted
     }
 
     /// Records that `freed` descriptors of idle connections are being closed. They already count as
@@ -179,15 +248,21 @@ impl Pressure {
         level.is_cgroup() && self.usage.counts_sockets()
     }
 
-    /// Counts and logs requests and connections that were aborted to free their memory.
-    pub(crate) fn aborted(&mut self, count: usize, first: Option<SocketAddr>, tick: u64) {
+    /// Counts and logs requests and connections that were aborted to free a `resource`.
+    pub(crate) fn aborted(
+        &mut self,
+        resource: &str,
+        count: usize,
+        first: Option<SocketAddr>,
+        tick: u64,
+    ) {
         self.stats.overload.shed[Shed::Aborted as usize].add(count as u64);
         if tick >= self.log_tick {
             self.log_tick = tick + LOG_TICKS;
             tracing::warn!(
                 worker = self.worker.0,
                 largest_client = first.map(|client| tracing::field::display(client.ip())),
-                "overload: memory is almost full, aborted {count} requests or connections"
+                "overload: {resource} is almost full, aborted {count} requests or connections"
             );
         }
     }
@@ -281,17 +356,18 @@ impl Pressure {
             self.log_tick = tick + LOG_TICKS;
             tracing::warn!(worker = self.worker.0, %error, "out of descriptors, memory or ports");
         }
-        self.owed = OWED;
+        self.exhaustion.owed = OWED;
+        self.exhaustion.is_unrelieved = true;
         self.tick = self.tick.min(tick + 1);
     }
 
     /// Closes the spare descriptor, so that one more connection can be accepted.
     pub(crate) fn give_spare(&mut self) {
-        self.spare = None;
+        self.exhaustion.spare = None;
     }
 
     pub(crate) fn take_spare(&mut self, calls: &impl SystemCalls) {
-        self.spare = calls.spare().ok();
+        self.exhaustion.spare = calls.spare().ok();
     }
 }
 
@@ -322,6 +398,11 @@ impl Eviction {
     #[inline]
     pub(crate) fn is_needed(&self) -> bool {
         self.excess > 0
+    }
+
+    /// Reports whether closing the idle connections that were found will end the shortage.
+    fn has_found_enough(&self) -> bool {
+        self.idle.len() >= self.excess.max(1)
     }
 
     /// Removes and returns the next idle connection to close; `None` if it is yet to be found.

@@ -19,6 +19,7 @@ mod tunnel;
 mod verification;
 mod view;
 
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 
 use rustix::io::Errno;
@@ -104,6 +105,14 @@ impl Relay {
         match &self.origin {
             Origin::Tcp(name) => name.as_ref()?.site,
             Origin::Queued(_) | Origin::Unrouted(_) | Origin::Tunnel(_) => None,
+        }
+    }
+
+    /// Returns the client of a tunnel, if a trusted proxy has named it.
+    pub(super) fn named_client(&self) -> Option<SocketAddr> {
+        match &self.origin {
+            Origin::Tunnel(upgraded) => upgraded.exchange.info().named_client,
+            Origin::Queued(_) | Origin::Tcp(_) | Origin::Unrouted(_) => None,
         }
     }
 

@@ -173,15 +173,15 @@ fn failed_uploads_reach_no_backend() {
 }
 
 #[test]
-fn body_below_the_minimum_rate_gets_408() {
-    for (bytes_in_10_seconds, status) in [(100, 408), (3_000, 200)] {
+fn slow_body_keeps_its_space_while_no_other_needs_it() {
+    for bytes_in_10_seconds in [100, 3_000] {
         let mut world = world(1, "", BUFFERED, "");
         let bytes = upload("POST", 12 * bytes_in_10_seconds);
         let pieces = bytes.chunks(bytes_in_10_seconds);
         let acts = pieces.flat_map(|piece| [Act::Send(piece.to_vec()), Act::Wait(10_000_000)]);
         let client = start(&mut world, acts.collect());
         world.run_for(Duration::from_secs(125));
-        assert_eq!(outcome(&mut world, &client).0, status);
+        assert_eq!(outcome(&mut world, &client).0, 200);
     }
 }
 

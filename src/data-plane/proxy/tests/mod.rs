@@ -65,6 +65,7 @@ mod pooling;
 mod prefixes;
 mod queueing;
 mod rebalancing;
+mod reclaim;
 mod relays;
 mod rerouting;
 mod response_rules;

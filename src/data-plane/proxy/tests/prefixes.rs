@@ -262,16 +262,3 @@ fn without_space_a_shard_rule_rejects_and_a_policy_uses_what_has_arrived() {
         assert_eq!(buffered(&world), 0);
     }
 }
-
-#[test]
-fn long_body_that_trickles_loses_its_space() {
-    let mut world = World::site(1, BY_MODEL, PREFIX);
-    let client = start(&mut world, &turn('a', 100)[..140_000]);
-    let drops = std::iter::repeat_n([Act::Wait(20_000_000), send("a")], 35);
-    world.go_on(&client, drops.flatten().collect());
-    world.run_for(millis(550_000));
-    assert!(buffered(&world) > 140_000);
-    world.run_for(millis(100_000));
-    assert_eq!(world.wait_for(&client, 0).unwrap().status(), 408);
-    assert_eq!(buffered(&world), 0);
-}

@@ -53,6 +53,7 @@ pub(super) struct World {
     pub(super) disk: Disk,
     /// The counters of the first worker.
     pub(super) stats: Arc<WorkerStats>,
+    pub(super) all_stats: Vec<Arc<WorkerStats>>,
     pub(super) has_stopped: bool,
     /// The files for TLS, instead of those of [`SITE`].
     pub(super) tls: Option<SharedTls>,
@@ -116,6 +117,7 @@ impl World {
             backends: BTreeMap::new(),
             disk: Disk::new(requests, seed),
             stats: Arc::clone(&stats[0]),
+            all_stats: stats,
             has_stopped: false,
             tls: None,
         }

@@ -14,6 +14,7 @@ use weir_runtime::fs::buffer_files::FileJob;
 
 use super::Connections;
 use super::conn::{Next, SendingHalf, Transport};
+use super::spool::space::SpaceUsage;
 use super::spool::{BodyBuffer, BodyGrowth};
 use super::transfer::Splice;
 
@@ -24,6 +25,11 @@ impl<D: Driver> Connections<D> {
         self.conns
             .at(key)
             .is_some_and(|conn| conn.out.has_backlog())
+    }
+
+    /// Returns the space that the backlog of a connection takes, if it has one.
+    pub(crate) fn backlog_usage(&self, key: Key) -> Option<SpaceUsage> {
+        self.conns.at(key)?.out.backlog_usage()
     }
 
     /// Reports whether `source` is not read because `target` has not taken what came before.

@@ -7,6 +7,7 @@ use weir_base::limits::BUFFER_BYTES;
 use weir_runtime::buffers::{BufPool, Segment};
 
 use super::spool::BodyBuffer;
+use super::spool::space::SpaceUsage;
 
 /// Segments waiting to be sent, with their total size. Most connections never have waiting segments
 /// and allocate nothing; the others keep the allocation.
@@ -150,6 +151,10 @@ impl SendQueue {
     #[inline]
     pub(super) fn backlog(&mut self) -> Option<&mut BodyBuffer> {
         self.0.as_mut()?.backlog.as_deref_mut()
+    }
+
+    pub(super) fn backlog_usage(&self) -> Option<SpaceUsage> {
+        self.0.as_ref()?.backlog.as_ref()?.usage()
     }
 
     #[inline]

@@ -1,5 +1,6 @@
 //! New clients: from the socket of their listener to the protocol that serves them.
 
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::io::Errno;
@@ -8,6 +9,7 @@ use weir_balance::backends::limit::Permit;
 use weir_balance::backends::queue::Wakeup;
 use weir_balance::table::{Listener, Protocol};
 use weir_base::cold::unlikely;
+use weir_base::fault::Fault;
 use weir_base::id::ListenerSlot;
 use weir_base::slab::Key;
 use weir_config::Steering;
@@ -17,7 +19,8 @@ use weir_telemetry::overload::Shed;
 
 use super::data_plane::DataPlane;
 use super::eviction::relieve_pressure;
-use super::{client_access, proxy_header};
+use super::{client_access, proxy_header, reclaim};
+use crate::context::WorkerContext;
 use crate::http::client::accept_client;
 use crate::listeners::inboxes::AcceptedClient;
 use crate::transport::is_local_resource_error;
@@ -91,35 +94,59 @@ impl<D: Driver> DataPlane<D> {
         let Some(listener) = table.listener(slot) else {
             return self.cx.conns.driver.close(socket);
         };
-        let is_relay = listener.config.protocol == Protocol::Tcp;
         if self.cx.pressure.is_room_used(self.cx.conns.len()) {
             relieve_pressure(&mut self.cx, &mut self.relays);
         }
-        let admission = self.cx.pressure.admission();
-        let is_rejected = match admission {
-            Admission::Admitted => false,
-            Admission::Responded => is_relay || listener.tls.is_some(),
-            Admission::Reset => true,
-        };
         let tls = listener.tls.as_ref();
-        if is_rejected || tls.is_some_and(|tls| self.cx.conns.tls.is_behind(tls.handshake_timeout))
-        {
+        if tls.is_some_and(|tls| self.cx.conns.tls.is_behind(tls.handshake_timeout)) {
             return self.reject(slot, socket);
         }
-        self.cx.listeners.opened(slot, permit);
+        let peer = |cx: &WorkerContext<D>| cx.conns.driver.peer_address(socket.as_fd());
         // The listener may have been replaced while the client waited for its permit.
         let current = self.cx.listeners.current(slot);
         let proxies = &current
             .map_or(&**listener, |(_, current)| current)
             .proxy_protocol_from;
-        if unlikely(!proxies.is_empty()) {
-            let peer = self.cx.conns.driver.peer_address(socket.as_fd());
-            // A connection that has already ended has no address.
-            if peer.is_none_or(|peer| proxies.contains(peer.ip())) {
-                return proxy_header::await_header(&mut self.cx, listener, socket);
+        // A connection that has already ended has no address.
+        let has_header = unlikely(!proxies.is_empty())
+            && peer(&self.cx).is_none_or(|peer| proxies.contains(peer.ip()));
+        let mut admission = self.cx.pressure.admission();
+        if unlikely(admission != Admission::Admitted) {
+            if !has_header {
+                admission = self.admit_by_displacing(peer(&self.cx));
+            } else if self.cx.pressure.can_displace() {
+                // Only the header tells which client this is.
+                admission = Admission::Admitted;
             }
         }
+        if is_reset(listener, admission) {
+            return self.reject(slot, socket);
+        }
+        self.cx.listeners.opened(slot, permit);
+        if has_header {
+            return proxy_header::await_header(&mut self.cx, listener, socket);
+        }
         self.serve_client(&table, listener, socket.into(), admission);
+    }
+
+    /// Returns the treatment of a new client, which during overload may displace another one.
+    #[cold]
+    fn admit_by_displacing(&mut self, client: Option<SocketAddr>) -> Admission {
+        let pressure = &mut self.cx.pressure;
+        let admission = pressure.admission();
+        if admission == Admission::Admitted {
+            return admission;
+        }
+        let has_room = pressure.can_displace();
+        if !pressure.displace_for(client) {
+            return admission;
+        }
+        reclaim::pay_debts(self);
+        if has_room {
+            Admission::Admitted
+        } else {
+            admission
+        }
     }
 
     pub(super) fn serve_client(
@@ -150,15 +177,21 @@ impl<D: Driver> DataPlane<D> {
             return cx.conns.give_back(segment);
         };
         let table = cx.listeners.table(slot).map(PinnedTable::clone);
-        let admission = cx.pressure.admission();
+        let client = cx.conns.address(key);
+        let admission = self.admit_by_displacing(client);
         match table
             .as_ref()
             .and_then(|table| Some((table, table.listener(slot)?)))
         {
+            Some((_, listener)) if is_reset(listener, admission) => {
+                self.cx.pressure.count_shed(Shed::Reset);
+                self.cx.conns.reset_on_close(key);
+                proxy_header::close(&mut self.cx, key, Some(Fault::Overload));
+            }
             Some((table, listener)) => {
                 self.serve_client(table, listener, Arrival::Named(key), admission);
             }
-            None => proxy_header::close(cx, key, None),
+            None => proxy_header::close(&mut self.cx, key, None),
         }
         if segment.is_empty() || self.cx.conns.find_role(key).is_none() {
             self.cx.conns.give_back(segment);
@@ -225,8 +258,23 @@ impl<D: Driver> DataPlane<D> {
             let Some(socket) = self.next_waiting(at) else {
                 break;
             };
+            // This connection has the spare descriptor, so only the next one can be served.
+            let client = self.cx.conns.driver.peer_address(socket.as_fd());
+            let is_room_made = self.cx.pressure.displace_for(client);
             self.reject(slot, socket);
+            if is_room_made {
+                break;
+            }
         }
         self.cx.pressure.take_spare(&self.cx.conns.driver);
+    }
+}
+
+/// Reports whether a new connection is reset, because it cannot get a response.
+fn is_reset(listener: &Listener, admission: Admission) -> bool {
+    match admission {
+        Admission::Admitted => false,
+        Admission::Responded => listener.config.protocol == Protocol::Tcp || listener.tls.is_some(),
+        Admission::Reset => true,
     }
 }

@@ -6,7 +6,6 @@
 
 mod activity;
 mod hanging;
-mod stalls;
 
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -9,15 +9,15 @@
 
 use std::net::SocketAddr;
 
-use weir_balance::admission::client_limits::hash_of_customer;
-use weir_balance::admission::memory_reserve::{MemoryHolder, MemoryLevel};
+use weir_balance::admission::holders::{HeldResource, holder_number};
+use weir_balance::admission::memory_reserve::MemoryLevel;
 use weir_base::cold::unlikely;
-use weir_base::fault::Fault;
 use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
 use super::data_plane::DataPlane;
+use super::reclaim::reset_client;
 use crate::context::WorkerContext;
 use crate::tcp::Origin;
 use crate::transport::{Role, SOCKET_BYTES};
@@ -32,7 +32,7 @@ enum Abortable {
 }
 
 /// An [`Abortable`] with its size and the address of its client.
-type ClientHolding = MemoryHolder<(Abortable, Option<SocketAddr>)>;
+type ClientHolding = HeldResource<(Abortable, Option<SocketAddr>)>;
 
 /// Checks the memory of the node if the worker has used its allowance.
 #[inline(always)]
@@ -96,7 +96,10 @@ pub(crate) fn abort_largest<D: Driver>(plane: &mut DataPlane<D>, level: MemoryLe
         return false;
     };
     let tick = plane.cx.conns.clock.now.tick;
-    plane.cx.pressure.aborted(selected.len(), largest, tick);
+    plane
+        .cx
+        .pressure
+        .aborted("memory", selected.len(), largest, tick);
     for (holding, _) in selected {
         holding.abort(plane);
     }
@@ -158,28 +161,22 @@ fn weigh<D: Driver>(
 
 impl Abortable {
     fn held_by(self, address: Option<SocketAddr>, bytes: usize) -> ClientHolding {
-        MemoryHolder {
+        HeldResource {
             id: (self, address),
-            client: address.map_or(0, |address| hash_of_customer(0, address.ip())),
-            bytes: bytes as u64,
+            client: holder_number(address),
+            amount: bytes as u64,
+            // There is no time to find out.
+            is_stalled: false,
         }
     }
 
     fn abort<D: Driver>(self, plane: &mut DataPlane<D>) {
-        let conns = &mut plane.cx.conns;
         match self {
-            Abortable::Connection { client, upstream } => {
-                // Only a reset makes the kernel drop what it has yet to send.
-                for key in std::iter::once(client).chain(upstream) {
-                    if conns.find_role(key).is_some() {
-                        conns.reset_on_close(key);
-                    }
-                }
-                plane.abort(client, Fault::Overload);
-                plane.cx.conns.discard_input(client);
-            }
+            Abortable::Connection { client, upstream } => reset_client(plane, client, upstream),
             Abortable::Quic { socket, connection } => {
-                conns
+                plane
+                    .cx
+                    .conns
                     .quic
                     .with_endpoint(socket, |endpoint| endpoint.abort(connection));
             }

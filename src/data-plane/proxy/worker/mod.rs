@@ -13,8 +13,10 @@ mod inspection;
 pub(super) mod memory;
 mod old_tables;
 mod proxy_header;
+mod reclaim;
 pub(super) mod recovery;
 mod resources;
+mod stalls;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +36,7 @@ use self::eviction::{evict, relieve_pressure};
 use self::inspection::Inspector;
 use self::old_tables::OldTables;
 pub(super) use self::proxy_header::AwaitedHeader;
+use self::reclaim::HolderSurvey;
 use self::resources::WorkerResources;
 use crate::WorkerSetup;
 use crate::listeners::pressure::HOUSEKEEPING_TICKS;
@@ -51,6 +54,7 @@ pub(super) struct Worker<D> {
     closing: ClosingQueue,
     link: WorkerSide,
     inspector: Inspector,
+    survey: HolderSurvey,
     stats: Arc<WorkerStats>,
     old_tables: OldTables,
     housekeeping_tick: u64,
@@ -70,6 +74,7 @@ impl<D: Driver> Worker<D> {
             closing: ClosingQueue::default(),
             link: WorkerSide::new(setup.link),
             inspector: Inspector::new(setup.dump_responder),
+            survey: HolderSurvey::default(),
             stats: setup.stats,
             old_tables: OldTables::default(),
             housekeeping_tick: 0,
@@ -284,7 +289,8 @@ impl<D: Driver> EventLoop for Worker<D> {
         let is_inspected = unlikely(self.inspector.has_work());
         let cx = &self.data_plane.cx;
         let has_released = unlikely(cx.stateful.has_released());
-        let most = if is_inspected || has_released || unlikely(cx.pressure.eviction.is_needed()) {
+        let is_searching = unlikely(cx.pressure.eviction.is_needed() || self.survey.is_running());
+        let most = if is_inspected || has_released || is_searching {
             Duration::ZERO
         } else {
             self.closing
@@ -309,6 +315,7 @@ impl<D: Driver> EventLoop for Worker<D> {
         self.pass_reports();
         self.take_messages();
         self.check_pressure_when_due();
+        self.survey.run(&mut self.data_plane);
         self.housekeeping();
         self.closing.run(&mut self.data_plane);
         if unlikely(self.data_plane.cx.listeners.is_draining()) {

@@ -16,6 +16,7 @@ use weir_runtime::executor::EventLoop;
 use super::Worker;
 use super::closing::ClosingQueue;
 use super::old_tables::OldTables;
+use super::reclaim::HolderSurvey;
 
 /// With more panics than this in [`BURST`], the cause is probably in state that a new worker
 /// shares. Only a new process gets rid of that.
@@ -96,6 +97,7 @@ impl<D: Driver> Worker<D> {
         self.data_plane = self.resources.data_plane(cx.journal.take_log(), driver);
         self.closing = ClosingQueue::default();
         self.old_tables = OldTables::default();
+        self.survey = HolderSurvey::default();
         self.housekeeping_tick = 0;
         self.inspector.cancel();
         self.clear_gauges();

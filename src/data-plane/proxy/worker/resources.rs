@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
 
+use weir_balance::admission::shortage::{Reclaimer, ResourceShortage};
 use weir_balance::backends::queue::Wakeups;
 use weir_base::id::WorkerId;
 use weir_link::authentication::Authenticator;
@@ -38,6 +39,7 @@ pub(super) struct WorkerResources {
     stats: Arc<WorkerStats>,
     gauges: Arc<ResourceSampler>,
     shared_pool: Arc<SharedPool>,
+    socket_shortage: Arc<ResourceShortage>,
     buffer_space: Arc<BufferSpace>,
     authenticator: Arc<dyn Authenticator>,
 }
@@ -56,6 +58,7 @@ impl WorkerResources {
             stats: Arc::clone(&setup.stats),
             gauges: Arc::clone(&setup.gauges),
             shared_pool: Arc::clone(&setup.shared_pool),
+            socket_shortage: Arc::clone(&setup.inboxes.shortage),
             buffer_space: Arc::clone(&setup.buffer_space),
             authenticator: Arc::clone(&setup.authenticator),
         }
@@ -75,7 +78,8 @@ impl WorkerResources {
         let WorkerResources { worker, seed, .. } = *self;
         let stats = || Arc::clone(&self.stats);
         let waker = || self.waker.clone();
-        let store = BufferStore::new(Arc::clone(&self.buffer_space), stats(), waker());
+        let store = BufferStore::new(Arc::clone(&self.buffer_space), worker, stats(), waker());
+        let sockets = Reclaimer::new(Arc::clone(&self.socket_shortage), worker, waker());
         let authentications = Authentications::new(Arc::clone(&self.authenticator), waker(), seed);
         let shared_pool = Arc::clone(&self.shared_pool);
         DataPlane {
@@ -85,7 +89,13 @@ impl WorkerResources {
                 stateful: StatefulKeys::new(stats()),
                 upstreams: Upstreams::new(worker, seed, Wakeups::new(waker()), shared_pool),
                 journal: Journal::new(worker, seed, log, self.traces, stats()),
-                pressure: Pressure::new(worker, stats(), Arc::clone(&self.gauges), &driver),
+                pressure: Pressure::new(
+                    worker,
+                    stats(),
+                    Arc::clone(&self.gauges),
+                    sockets,
+                    &driver,
+                ),
                 conns: Connections::new(driver, store, stats()),
             },
             http: Http::new(authentications),

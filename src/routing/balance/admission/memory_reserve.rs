@@ -7,10 +7,9 @@
 //! 1998). A crowd of modest clients thus reaches `reject_at` before any of them is aborted. In the
 //! second half any client can be affected, the largest first.
 
-use std::cmp::Reverse;
-
 use weir_config::Overload;
 
+use super::holders::{HeldResource, Holders};
 use super::overload::ResourceReading;
 
 /// The smallest reserve. Workers and the kernel take a few MiB between two measurements.
@@ -26,15 +25,6 @@ pub struct MemoryLevel {
     limit: u64,
     workers: u64,
     is_cgroup: bool,
-}
-
-/// A connection or stream, with an estimate of the memory that aborting it would free.
-#[derive(Clone, Copy, Debug)]
-pub struct MemoryHolder<T> {
-    pub id: T,
-    /// A number that is the same for all connections of a client.
-    pub client: u64,
-    pub bytes: u64,
 }
 
 impl MemoryLevel {
@@ -85,33 +75,19 @@ impl MemoryLevel {
         (self.free_per_worker() / 4).max(ALLOWANCE_MIN)
     }
 
-    /// Returns those of a worker's `holders` that it must abort, in order.
+    /// Returns those of a worker's `holdings` that it must abort, in order.
     #[must_use]
-    pub fn select<T>(self, mut holders: Vec<MemoryHolder<T>>) -> Vec<T> {
-        let mut excess = self.excess(holders.iter().map(|holder| holder.bytes).sum());
+    pub fn select<T>(self, holdings: Vec<HeldResource<T>>) -> Vec<T> {
+        let mut excess = self.excess(holdings.iter().map(|holding| holding.amount).sum());
         let share = self.free().saturating_sub(self.reserve() / 2) / self.workers;
-        // The rank of a holder is what its client holds once its larger holders are gone.
-        holders.sort_unstable_by_key(|holder| (holder.client, holder.bytes));
-        let mut ranked = Vec::new();
-        let mut client = None;
-        let mut rank = 0;
-        for holder in holders {
-            if client.replace(holder.client) != Some(holder.client) {
-                rank = 0;
-            }
-            rank += holder.bytes;
-            if rank > share {
-                ranked.push((rank, holder));
-            }
-        }
-        ranked.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
+        let mut holders = Holders::new(share);
+        holders.extend(holdings);
         let mut selected = Vec::new();
-        for (_, holder) in ranked {
-            if excess == 0 {
-                break;
-            }
-            excess = excess.saturating_sub(holder.bytes);
-            selected.push(holder.id);
+        while excess > 0
+            && let Some(holding) = holders.next()
+        {
+            excess = excess.saturating_sub(holding.amount);
+            selected.push(holding.id);
         }
         selected
     }
@@ -176,11 +152,12 @@ mod tests {
         MemoryLevel::new(&reading, &Overload::default(), 1).unwrap()
     }
 
-    fn holder(client: u64, mebibytes: u64) -> MemoryHolder<u64> {
-        MemoryHolder {
+    fn holder(client: u64, mebibytes: u64) -> HeldResource<u64> {
+        HeldResource {
             id: client,
             client,
-            bytes: mebibytes << 20,
+            amount: mebibytes << 20,
+            is_stalled: false,
         }
     }
 

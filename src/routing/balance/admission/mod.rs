@@ -6,6 +6,7 @@
 pub mod access;
 pub mod authentication;
 pub mod client_limits;
+pub mod holders;
 pub mod identity;
 pub mod memory_reserve;
 pub mod network_set;
@@ -14,4 +15,5 @@ pub mod own_rates;
 pub mod rate_reports;
 mod rate_table;
 pub mod shared_capacity;
+pub mod shortage;
 pub mod token;

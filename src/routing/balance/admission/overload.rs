@@ -86,6 +86,37 @@ impl ResourceReading {
         }
     }
 
+    /// Returns how many connections or descriptors must be freed so that `wanted` further ones fit
+    /// below `reject_at`.
+    #[must_use]
+    pub fn missing_for(&self, wanted: u64, limits: &Overload) -> u64 {
+        let reject = threshold(limits, OverloadAction::Reject).unwrap_or(1000);
+        self.over_counted(limits, |used, most| {
+            (used + wanted).saturating_sub(below(most, reject))
+        })
+        .max()
+        .unwrap_or(0)
+    }
+
+    /// Returns whether connections or descriptors are closer to their limit; `None` if both are
+    /// far from it, if `close_idle_at` is off, or if a lack of memory rejects clients anyway.
+    #[must_use]
+    pub fn scarce_sockets(&self, limits: &Overload) -> Option<Resource> {
+        let close = threshold(limits, OverloadAction::CloseIdle)?;
+        let reject = threshold(limits, OverloadAction::Reject).unwrap_or(1000);
+        let from = close
+            .min(reject)
+            .saturating_sub(thousandths(limits.hysteresis));
+        let [connections, descriptors, memory, stall] = self.pressures(limits);
+        if connections.max(descriptors) <= from || memory.max(stall) >= reject {
+            None
+        } else if connections > descriptors {
+            Some(Resource::Connections)
+        } else {
+            Some(Resource::Descriptors)
+        }
+    }
+
     /// Returns `of(used, most)` for each resource that is counted in connections and has a limit.
     fn over_counted(
         &self,

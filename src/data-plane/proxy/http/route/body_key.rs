@@ -2,9 +2,9 @@
 //! the key or the text that its policy needs chooses the backend. While the body arrives, the
 //! site's `timeouts.body` applies, and a client that waits for 100 (Continue) gets it from weir.
 //!
-//! If the body finds no space or trickles, a shard rule rejects the request, because no other group
-//! may get it. A policy decides based on the bytes received so far, because any of its backends may
-//! handle the request.
+//! If the body finds no space, a shard rule rejects the request, because no other group may get it.
+//! A policy decides based on the bytes received so far, because any of its backends may handle the
+//! request.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ pub(super) fn route_by_body<D: Driver>(
     received: &[u8],
 ) -> Option<Routed> {
     let is_new = cx.conns.client(request.client)?.exchange.is_none();
-    let scan = take_scan(cx, request, route)?;
+    let mut scan = take_scan(cx, request, route)?;
     let view = HeadView::new(request, &cx.conns).with_body(ArrivedBody {
         scan: &scan,
         request: received,
@@ -52,7 +52,9 @@ pub(super) fn route_by_body<D: Driver>(
     }
     let rejection = match scan.rejection() {
         Some(cause) => Some(RouteRejection::Broken(cause)),
-        None if is_new => obstacle(cx, &scan, received).map(RouteRejection::Unread),
+        None if is_new && lacks_space(cx, &mut scan, received) => {
+            Some(RouteRejection::Unread(Fault::Overload))
+        }
         None => None,
     };
     let routed = rejection.map(|rejection| Routed {
@@ -90,11 +92,12 @@ pub(super) fn search_for_policy<D: Driver>(
         return Some(routed);
     }
     let is_new = cx.conns.client(request.client)?.exchange.is_none();
-    let scan = take_scan(cx, request, routed.matched.route)?;
+    let mut scan = take_scan(cx, request, routed.matched.route)?;
+    let is_final = !is_new || lacks_space(cx, &mut scan, received);
     let body = ArrivedBody {
         scan: &scan,
         request: received,
-        is_final: !is_new || obstacle(cx, &scan, received).is_some(),
+        is_final,
         chooses_group: false,
     };
     let view = HeadView::new(request, &cx.conns).with_body(body);
@@ -130,8 +133,7 @@ pub(crate) fn keeps_searching<D: Driver>(
     let Some(mut scan) = cx.conns.client(key).and_then(|client| client.scan.take()) else {
         return false;
     };
-    let now = cx.conns.clock.now.unix_micros();
-    let waits = scan.advance(received) && scan.obstacle(received, &cx.conns.store, now).is_none();
+    let waits = scan.advance(received) && scan.may_grow(received, &cx.conns.store);
     if let Some(client) = cx.conns.client(key) {
         client.scan = Some(scan);
     }
@@ -154,18 +156,17 @@ pub(super) fn text_for(exchange: &Exchange, group: &Group) -> Option<Arc<MarkedT
     searched_body(exchange)?.text(source).map(Arc::new)
 }
 
-/// Returns why no more of a body may be collected, and counts a lack of space.
-fn obstacle<D: Driver>(
+/// Reports whether no more of a body may be collected, and counts that.
+fn lacks_space<D: Driver>(
     cx: &mut WorkerContext<D>,
-    scan: &BodyKeyScan,
+    scan: &mut BodyKeyScan,
     received: &[u8],
-) -> Option<Fault> {
-    let now = cx.conns.clock.now.unix_micros();
-    let fault = scan.obstacle(received, &cx.conns.store, now)?;
-    if fault == Fault::Overload {
+) -> bool {
+    let lacks_space = !scan.may_grow(received, &cx.conns.store);
+    if lacks_space {
         cx.conns.store.count_full();
     }
-    Some(fault)
+    lacks_space
 }
 
 fn take_scan<D: Driver>(

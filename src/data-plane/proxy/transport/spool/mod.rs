@@ -19,7 +19,7 @@ use weir_base::slab::Key;
 use weir_runtime::buffers::{BufPool, Segment};
 use weir_runtime::fs::buffer_files::{FileJob, FileOperation};
 
-use self::space::{BufferStore, FileLease, MemoryLease};
+use self::space::{BufferStore, FileLease, MemoryLease, SpaceUsage};
 use crate::transport::{HELD_MAX, SendQueue};
 
 /// Whether a body may grow.
@@ -124,7 +124,12 @@ impl BodyBuffer {
                 BodyGrowth::AfterWrite
             };
         }
-        if has_memory || held <= HELD_MAX {
+        if held <= HELD_MAX
+            || self
+                .memory
+                .as_mut()
+                .is_some_and(|memory| memory.may_grow(store))
+        {
             return BodyGrowth::Permitted;
         }
         if !std::mem::replace(&mut self.was_denied, true) {
@@ -307,6 +312,12 @@ impl BodyBuffer {
         self.memory
             .get_or_insert_with(|| store.lease(self.client))
             .resize(memory);
+    }
+
+    /// Returns the space that is counted for it; `None` if it has never held a byte.
+    pub(crate) fn usage(&self) -> Option<SpaceUsage> {
+        let file = self.file.as_ref().map_or(0, |file| file.lease.size());
+        Some(self.memory.as_ref()?.usage(file))
     }
 
     /// Frees its blocks and its file.

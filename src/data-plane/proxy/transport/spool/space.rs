@@ -2,7 +2,8 @@
 //!
 //! The limits are shared by the workers, because a part for each would be too small for one body on
 //! a machine with many cores. They are checked before a body grows and without a lock, so each body
-//! may exceed them by one receive or one write.
+//! may exceed them by one receive or one write. A body that is refused may still grow if the space
+//! is taken back from another one (`worker/reclaim.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -10,7 +11,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::task::Waker;
 
+use weir_balance::admission::holders::HeldResource;
+use weir_balance::admission::shortage::{Reclaimer, ResourceShortage};
 use weir_balance::backends::availability::ClientMark;
+use weir_base::id::WorkerId;
+use weir_base::slab::Key;
 use weir_config::BufferConfig;
 use weir_runtime::fs::buffer_files::{FileId, FileJob, FileOperation, FileRequest, JobReply};
 use weir_telemetry::counter::Counter;
@@ -22,6 +27,12 @@ const CLIENT_BUCKETS: usize = 4096;
 /// Once half of the space is in use, a client may have one part in this many. Before that there is
 /// no such limit, because all clients may come from the address of one proxy.
 const CLIENT_SHARE: u64 = 8;
+
+/// A client with no more than one part in this many loses only bodies that have stalled.
+const PROTECTED_SHARE: u64 = 32;
+
+/// Bodies may get one part in this many before it has been taken back from others.
+const DEBT_SHARE: u64 = 4;
 
 /// Number of bytes that a worker may have on their way to the disk, if `memory_max` is less.
 const PENDING_BYTES_MIN: u64 = 16 * 1024 * 1024;
@@ -55,6 +66,12 @@ impl BufferSpace {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SpaceKind {
+    Memory,
+    Files,
+}
+
 /// The bytes in use of one kind of space.
 struct SpaceBudget {
     max: u64,
@@ -62,6 +79,7 @@ struct SpaceBudget {
     /// asking, so one client with very many of them could otherwise leave nothing to the others.
     used: AtomicU64,
     by_client: Box<[AtomicU64]>,
+    shortage: Arc<ResourceShortage>,
 }
 
 impl SpaceBudget {
@@ -70,13 +88,18 @@ impl SpaceBudget {
             max,
             used: AtomicU64::new(0),
             by_client: (0..CLIENT_BUCKETS).map(|_| AtomicU64::new(0)).collect(),
+            shortage: Arc::default(),
         }
+    }
+
+    fn held_by(&self, client: ClientMark) -> u64 {
+        self.by_client[client.bucket(CLIENT_BUCKETS)].load(Relaxed)
     }
 
     /// Reports whether `client` may take `bytes` more.
     fn permits(&self, client: ClientMark, bytes: u64) -> bool {
         let used = self.used.load(Relaxed) + bytes;
-        let own = self.by_client[client.bucket(CLIENT_BUCKETS)].load(Relaxed) + bytes;
+        let own = self.held_by(client) + bytes;
         used <= self.max / 2 || used <= self.max && own <= self.max / CLIENT_SHARE
     }
 
@@ -99,6 +122,8 @@ pub(crate) struct BufferStore {
     stats: Arc<WorkerStats>,
     reply: JobReply,
     results: Receiver<FileJob>,
+    /// Indexed by [`SpaceKind`].
+    reclaimers: [Reclaimer; 2],
     /// Number of bytes in the jobs that have not come back.
     pending_bytes: u64,
     /// The worker's share of the free memory of the node, in bytes.
@@ -116,14 +141,21 @@ enum SpaceTrouble {
 }
 
 impl BufferStore {
-    pub(crate) fn new(space: Arc<BufferSpace>, stats: Arc<WorkerStats>, worker: Waker) -> Self {
+    pub(crate) fn new(
+        space: Arc<BufferSpace>,
+        worker: WorkerId,
+        stats: Arc<WorkerStats>,
+        waker: Waker,
+    ) -> Self {
         let (sender, results) = mpsc::channel();
         BufferStore {
+            reclaimers: [&space.memory, &space.files]
+                .map(|budget| Reclaimer::new(Arc::clone(&budget.shortage), worker, waker.clone())),
             space,
             stats,
             reply: JobReply {
                 results: sender,
-                worker,
+                worker: waker,
             },
             results,
             pending_bytes: 0,
@@ -143,7 +175,62 @@ impl BufferStore {
         // If the disk hangs, its jobs outlive their bodies, whose limits no longer cover them.
         let pending_max = self.space.memory.max.max(PENDING_BYTES_MIN);
         let is_moving = self.pending_bytes < pending_max.min(self.free_memory);
-        is_moving && (growth == 0 || self.space.files.permits(client, growth))
+        is_moving
+            && (growth == 0
+                || self.space.files.permits(client, growth)
+                || self.displace(SpaceKind::Files, client, growth))
+    }
+
+    /// Asks for space that `client` was refused. Returns whether another body will lose it.
+    fn displace(&self, kind: SpaceKind, client: ClientMark, bytes: u64) -> bool {
+        let budget = self.budget(kind);
+        let reclaimer = &self.reclaimers[kind as usize];
+        let debt_max = budget.max / DEBT_SHARE;
+        if reclaimer.is_largest(holder(client)) {
+            // It may be a proxy, whose stalled bodies must not keep out its other ones.
+            return reclaimer.request(None, bytes, debt_max);
+        }
+        budget.held_by(client) <= budget.max / CLIENT_SHARE
+            && reclaimer.request(Some(holder(client)), bytes, debt_max)
+    }
+
+    /// Reports whether so much space is in use that bodies may be refused.
+    pub(crate) fn is_scarce(&self, kind: SpaceKind) -> bool {
+        let budget = self.budget(kind);
+        budget.max > 0 && budget.used.load(Relaxed) >= budget.max / 2
+    }
+
+    /// Returns the holding of a body; `None` if its client may keep it whoever needs the space.
+    pub(crate) fn holding(
+        &self,
+        kind: SpaceKind,
+        id: Key,
+        usage: SpaceUsage,
+        is_stalled: bool,
+    ) -> Option<HeldResource<Key>> {
+        let budget = self.budget(kind);
+        let amount = match kind {
+            SpaceKind::Memory => usage.memory,
+            SpaceKind::Files => usage.file,
+        };
+        let is_large = budget.held_by(usage.client) > budget.max / PROTECTED_SHARE;
+        (amount > 0 && (is_stalled || is_large)).then_some(HeldResource {
+            id,
+            client: holder(usage.client),
+            amount,
+            is_stalled,
+        })
+    }
+
+    pub(crate) fn reclaimer(&mut self, kind: SpaceKind) -> &mut Reclaimer {
+        &mut self.reclaimers[kind as usize]
+    }
+
+    fn budget(&self, kind: SpaceKind) -> &SpaceBudget {
+        match kind {
+            SpaceKind::Memory => &self.space.memory,
+            SpaceKind::Files => &self.space.files,
+        }
     }
 
     /// Keeps the bytes on their way to the disk below the worker's share of the free memory, if
@@ -159,6 +246,7 @@ impl BufferStore {
             stats: Arc::clone(&self.stats),
             client,
             bytes: 0,
+            granted: 0,
         }
     }
 
@@ -228,17 +316,47 @@ impl BufferStore {
     }
 }
 
+fn holder(client: ClientMark) -> u64 {
+    client.bucket(CLIENT_BUCKETS) as u64
+}
+
+/// The bytes that are counted for a body.
+#[derive(Clone, Copy)]
+pub(crate) struct SpaceUsage {
+    client: ClientMark,
+    memory: u64,
+    file: u64,
+}
+
 /// Counts the memory of a body until it is dropped.
 pub(crate) struct MemoryLease {
     space: Arc<BufferSpace>,
     stats: Arc<WorkerStats>,
     client: ClientMark,
     bytes: u64,
+    /// Its size when it was last permitted to grow.
+    granted: u64,
 }
 
 impl MemoryLease {
-    pub(crate) fn client(&self) -> ClientMark {
-        self.client
+    /// Reports whether its body may grow, if need be at the cost of another one.
+    pub(crate) fn may_grow(&mut self, store: &BufferStore) -> bool {
+        let growth = self.bytes.saturating_sub(self.granted);
+        let may_grow = store.has_memory(self.client)
+            || !store.is_overloaded && store.displace(SpaceKind::Memory, self.client, growth);
+        if may_grow {
+            self.granted = self.bytes;
+        }
+        may_grow
+    }
+
+    /// Returns what is counted for its body, whose file has this size.
+    pub(crate) fn usage(&self, file: u64) -> SpaceUsage {
+        SpaceUsage {
+            client: self.client,
+            memory: self.bytes,
+            file,
+        }
     }
 
     pub(crate) fn resize(&mut self, bytes: u64) {
@@ -330,7 +448,12 @@ mod tests {
     #[test]
     fn writes_that_wait_for_the_disk_stay_below_the_free_memory() {
         let space = BufferSpace::new(&BufferConfig::default(), mpsc::channel().0);
-        let mut store = BufferStore::new(Arc::new(space), Arc::default(), Waker::noop().clone());
+        let mut store = BufferStore::new(
+            Arc::new(space),
+            WorkerId(0),
+            Arc::default(),
+            Waker::noop().clone(),
+        );
         store.pending_bytes = 2 << 20;
         assert!(store.may_write(ClientMark::from(1), 1));
         store.set_free_memory(Some(1 << 20));

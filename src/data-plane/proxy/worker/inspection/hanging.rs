@@ -1,10 +1,11 @@
 //! Counts the requests that hang, for their listeners and sites and for a trial. The same walk
-//! finds [stalls](super::stalls).
+//! finds [stalls](crate::worker::stalls).
 //!
 //! Other counters see a request only when it ends, and a patient client waits until a timeout. So
 //! the worker walks through its exchanges once a second, a bounded number in each iteration. That
 //! costs a request that is served in time neither a timer nor a field.
 
+use weir_balance::admission::holders::{HeldResource, Holders, holder_number};
 use weir_base::id::WorkerId;
 use weir_base::limits::{HANGING_AFTER, WALKED_MAX};
 use weir_runtime::driver::Driver;
@@ -13,10 +14,10 @@ use weir_telemetry::outcome::OutcomeKind;
 use weir_telemetry::stats::{ListenerStats, PerWorker, RouteStats};
 use weir_telemetry::traffic::ClientBucket;
 
-use super::stalls::find_stall;
 use crate::context::WorkerContext;
 use crate::exchange::Exchange;
 use crate::worker::data_plane::DataPlane;
+use crate::worker::stalls::find_stall;
 
 #[derive(Default)]
 pub(super) struct HangingWalk {
@@ -58,17 +59,22 @@ impl HangingWalk {
         let Some(first) = self.next else {
             return;
         };
-        let mut stalled = Vec::new();
+        let mut stalled = Holders::new(0);
         let mut exchanges = plane.http.exchanges_from(first);
         for (_, exchange) in exchanges.by_ref().take(WALKED_MAX) {
             self.visit(&plane.cx, exchange);
             if find_stall(&plane.cx.conns, exchange).is_some() {
-                stalled.push(exchange.id());
+                stalled.extend([HeldResource {
+                    id: exchange.id(),
+                    client: holder_number(exchange.log().label.client),
+                    amount: 1,
+                    is_stalled: true,
+                }]);
             }
         }
         self.next = exchanges.next().map(|(position, _)| position);
         drop(exchanges);
-        for id in stalled {
+        for HeldResource { id, .. } in stalled {
             // The ones before it may have freed enough places.
             let exchange = plane.http.exchange(id);
             if let Some(fault) = exchange.and_then(|exchange| find_stall(&plane.cx.conns, exchange))
