@@ -2,9 +2,10 @@
 
 use rustix::process::Signal;
 use serde_json::json;
+use weir_store::{Embedded, Store as _};
 
 use crate::support::ctl::NOT_SAVED;
-use crate::support::{Settings, Upstream, eventually};
+use crate::support::{Proxy, Settings, Upstream, eventually};
 
 #[test]
 fn stored_change_and_its_epoch_survive_a_kill() {
@@ -313,4 +314,55 @@ fn stored_route_that_tests_a_header_of_its_login_is_closed_and_a_new_one_is_reje
     ctl.run("site set shop priority=high");
     ctl.run("route remove shop admin --wait");
     assert!(!needs_attention());
+}
+
+/// Writes records as weir 0.10 or a failing disk could.
+fn write_records(proxy: &Proxy, records: &[(&str, String)]) {
+    let store = Embedded::open(&proxy.directory().join("store.redb")).unwrap();
+    let revision = store.read_all().unwrap().revision;
+    let writes = records
+        .iter()
+        .map(|(key, record)| ((*key).to_owned(), Some(record.clone().into_bytes())));
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
+    runtime
+        .block_on(async { store.commit(revision, writes.collect()).await })
+        .unwrap();
+}
+
+#[test]
+fn node_with_damaged_records_starts_closed_and_can_be_repaired() {
+    let upstream = Upstream::named("x");
+    let settings = Settings::http_to(&[])
+        .member(&upstream, "id = \"b1\"")
+        .route("name = \"private\"\npath_prefix = \"/private/\"\nallow = \"10.0.0.0/8\"");
+    let mut proxy = settings.with_store().start();
+    let site = proxy.api().get("/v1/sites/web").json()["value"].clone();
+    proxy.kill();
+    let state = "[".repeat(126) + &"]".repeat(126);
+    let value = format!(r#"{{"address": "127.0.0.1:1", "health": "failed", "state": {state}}}"#);
+    let backend = format!(r#"{{"order": 1, "value": {value}}}"#);
+    let route = "{".to_owned();
+    write_records(
+        &proxy,
+        &[
+            ("groups/app/backends/b2", backend),
+            ("sites/web/routes/private", route),
+        ],
+    );
+    proxy.kill_and_start();
+    assert_eq!(proxy.client().get("/private/").status(), 403);
+    for said in [proxy.stderr(), proxy.status()["attention"].to_string()] {
+        assert!(said.contains("backends/b2 is in maintenance"), "{said}");
+        assert!(said.contains("sites/web is closed"), "{said}");
+        assert!(said.contains("weir ctl store restore"), "{said}");
+    }
+
+    proxy.api().put("/v1/sites/web", site).expect(200);
+    assert_eq!(proxy.client().get("/").status(), 200);
+    proxy.ctl().run("store restore");
+    proxy.kill_and_start();
+    assert!(!proxy.status()["attention"].to_string().contains("damaged"));
+    assert_eq!(proxy.client().get("/private/").status(), 403);
 }

@@ -417,7 +417,10 @@ fn set_parts(
     Ok(())
 }
 
-fn remove_family(document: &mut Document, family: &Family) -> BTreeMap<ObjectPath, Arc<Entry>> {
+pub(super) fn remove_family(
+    document: &mut Document,
+    family: &Family,
+) -> BTreeMap<ObjectPath, Arc<Entry>> {
     let members: Vec<_> = document
         .family_entries(family)
         .map(|(path, _)| path.clone())

@@ -75,6 +75,7 @@ pub use shards::handover::HANDOVER_KEY;
 pub use shards::moves::{CheckedDocument, OUTCOME_KEYS, check_moves};
 pub use split::{PROCESS_KEYS, Split, split, split_exactly, split_json, split_source};
 pub use trial::{Trial, TrialEnd, TrialResult, TrialTerms, require_effect, validate_trial};
+pub use validate::damage::{Damage, Salvage, records_to_commit};
 pub use validate::{ObjectError, require_open_routes, validate, validate_change};
 pub use whole::Whole;
 
@@ -138,6 +139,8 @@ pub struct Document {
     /// The change on trial, whose objects are not among the entries.
     trial: TrialRecords,
     history: ChangeHistory,
+    /// The objects that stand in for damaged records of the store.
+    pub damage: Damage,
 }
 
 /// Documents are equal if their objects are.

@@ -574,7 +574,8 @@ pub enum NodeCommand {
 #[derive(Clone, Debug, Subcommand)]
 pub enum StoreCommand {
     /// Replace the content of etcd by the configuration that this node serves, if etcd has lost its
-    /// data or nodes cannot use it; run this command on the node with the newest epoch
+    /// data or nodes cannot use it; run this command on the node with the newest epoch. In a local
+    /// store, replace the damaged records
     Restore,
 }
 

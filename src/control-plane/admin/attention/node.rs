@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use strum::VariantArray;
 use weir_control::certificates::expiry_warnings;
+use weir_control::changes::DAMAGE_ADVICE;
 use weir_state::Severity::{Critical, Notice, Warning};
 use weir_state::{AttentionKind as Kind, AttentionSubject, Member, Overload, Status, Store, Trial};
 use weir_telemetry::overload::{OverloadAction, Resource};
@@ -52,6 +53,20 @@ pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, status: &Stat
             .advise("check its network; if the other nodes work, send its clients to them");
     }
     let snapshot = sources.node.handle.snapshot();
+    let damage = &snapshot.document.damage;
+    let severity = if damage.loses_settings() {
+        Critical
+    } else {
+        Warning
+    };
+    for text in damage.descriptions() {
+        list.add(
+            severity,
+            Kind::Store,
+            format!("the store is damaged: {text}"),
+        )
+        .advise(DAMAGE_ADVICE);
+    }
     let now = Duration::from_millis(status.at_ms);
     certificates(list, &snapshot.facts.resolved.tls.files, now);
 }

@@ -203,7 +203,8 @@ endpoints! {
         ///
         /// For an etcd that has lost its data, or has a revision that nodes reject or cannot serve.
         /// It makes a new revision, which all nodes follow, encrypted and signed with the first key
-        /// of the cluster. Rejected if another node knows a newer revision.
+        /// of the cluster. Rejected if another node knows a newer revision. In a local store, it
+        /// replaces the damaged records.
         post "/v1/store/restore" => store::restore as restore_store for Admin,
             errors(&[400, 409, 503]),
             tagged::<store::RestoredStore>("The new revision of the store.");

@@ -1,4 +1,4 @@
-//! Repairs of the shared store: restores its content from this node, and forgets a node.
+//! Repairs of the store: restores its content from this node, and forgets a node.
 
 use std::sync::{Arc, Weak};
 
@@ -8,22 +8,28 @@ use axum::response::Response;
 use schemars::JsonSchema;
 use serde::Serialize;
 use weir_cluster::PeerStatus;
+use weir_control::changes::request::ChangeConditions;
+use weir_document::ChangeAuthor;
 use weir_store::StoreError;
 
 use super::objects::{PathBody, tagged};
 use super::trial::NoTrial;
 use crate::ApiContext;
 use crate::access::ApiUser;
-use crate::problem::problem;
+use crate::problem::{problem, rejected};
 
 #[derive(JsonSchema, Serialize)]
 pub(super) struct RestoredStore {
     path: &'static str,
 }
 
-pub(super) async fn restore(State(sources): State<Arc<ApiContext>>, _: NoTrial) -> Response {
+pub(super) async fn restore(
+    State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
+    _: NoTrial,
+) -> Response {
     let Some(restoring) = sources.node.restore_store() else {
-        return problem(StatusCode::CONFLICT, "this node has no store in etcd");
+        return repair_local_store(&sources, &user).await;
     };
     match restoring.await {
         Ok(revision) => tagged(
@@ -42,6 +48,26 @@ pub(super) async fn restore(State(sources): State<Arc<ApiContext>>, _: NoTrial) 
             problem(StatusCode::CONFLICT, &error.to_string())
         }
         Err(error) => problem(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
+    }
+}
+
+async fn repair_local_store(sources: &ApiContext, user: &ApiUser) -> Response {
+    let handle = &sources.node.handle;
+    if handle.snapshot().document.damage.count() == 0 {
+        let detail = "this node has no store in etcd, and no damaged records";
+        return problem(StatusCode::CONFLICT, detail);
+    }
+    let conditions = ChangeConditions {
+        restores: true,
+        ..ChangeAuthor::user(&*user.name).into()
+    };
+    match handle.change(Vec::new(), conditions).await {
+        Ok(done) => tagged(
+            StatusCode::OK,
+            done.after.epoch,
+            &RestoredStore { path: "store" },
+        ),
+        Err(rejection) => rejected(&rejection, &[]),
     }
 }
 

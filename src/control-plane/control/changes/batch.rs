@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use weir_document::{
-    Document, Operation, check_moves, require_effect, require_open_routes, validate_change,
+    Damage, Document, Operation, check_moves, require_effect, require_open_routes, validate_change,
 };
 use weir_runtime::clock::unix_time;
 use weir_runtime::cpu::yield_cpu::yield_to_workers;
@@ -139,7 +139,13 @@ fn evaluate(
             request.ops[..],
             [Operation::Undo { .. } | Operation::NodeState(_)]
         );
-    let needs_record = is_for_history && request.conditions.trial.is_none();
+    changed.damage = if request.conditions.restores {
+        Damage::default()
+    } else {
+        Damage::left_by(&before.document, &changed)
+    };
+    let needs_record = is_for_history && request.conditions.trial.is_none()
+        || changed.damage.count() < before.document.damage.count();
     if !needs_record && changed.records_since(&before.document).is_empty() {
         return Ok(None);
     }

@@ -12,6 +12,7 @@ use weir_store::{Content, Revision};
 use super::batch::ChangeBatch;
 use super::discovery::DiscoveryEvent;
 use super::lookups::EarlierLookup;
+use super::store_sync::log_damage;
 use super::supervision::{ChangeMode, Directive};
 use super::{ChangeOrigin, Changes};
 use crate::changes::request::{Change, ChangeError, Snapshot};
@@ -23,6 +24,9 @@ impl Changes {
     /// Makes changes until the future is dropped.
     pub(crate) async fn run(&mut self) -> Infallible {
         loop {
+            if let Some(content) = self.store.repaired_content().await {
+                self.begin(ChangeOrigin::Store(content)).await;
+            }
             self.follow_mode().await;
             match self.supervisor.take_directive() {
                 Some(Directive::Follow(next)) => self.begin(ChangeOrigin::Successor(next)).await,
@@ -164,6 +168,7 @@ impl Changes {
             // The revision is retried soon, and then the actual reason replaces this one.
             self.not_served(newest, "it could not be served at startup".to_owned());
         }
+        log_damage(&Document::default(), &self.current.document);
         self.file.warn_if_ignored(&self.current.document);
         Ok(())
     }

@@ -58,7 +58,8 @@ use batch::ChangeBatch;
 use discovery::Discovery;
 use file::ReloadedFile;
 use lookups::{EarlierLookup, Lookups};
-use store_sync::StoreSync;
+pub use store_sync::DAMAGE_ADVICE;
+use store_sync::{StoreSync, log_damage};
 use supervision::{ChangeMode, SupervisorLink};
 
 /// Time after which further requests are left to the next batch, because signals wait meanwhile.
@@ -227,6 +228,9 @@ impl Changes {
         }
         Ok(match origin {
             ChangeOrigin::Api(_) | ChangeOrigin::Reload(_) => Revision(self.revision.0 + 1).epoch(),
+            ChangeOrigin::Store(content) if content.revision == self.revision => {
+                self.handle.snapshot().epoch.next_found()
+            }
             ChangeOrigin::Store(content) => content.revision.epoch(),
             // The new process may have another store, whose revisions are behind.
             ChangeOrigin::Successor(next) => {
@@ -425,6 +429,7 @@ impl Changes {
                         tracing::info!(%epoch, "changed by {author}: {changes}");
                     }
                 }
+                self.store.committed(document);
                 batch.reply(&after, &self.tables.borrow().stats);
             }
             ChangeOrigin::Reload(_) => {
@@ -436,6 +441,7 @@ impl Changes {
             ChangeOrigin::Store(_) => {
                 // At once: a node that dies before this begins with an earlier revision.
                 self.store.all_served(self.revision);
+                log_damage(&before.document, document);
                 if document.history().is_erased() {
                     let handle = self.handle.clone();
                     let conditions = ChangeConditions::by("weir");

@@ -169,6 +169,8 @@ pub struct ChangeConditions {
     pub role: Option<AdminRole>,
     /// Whether keys of stateful shard rules may move without a hold.
     pub force: bool,
+    /// Whether all damaged records of the store are replaced by what the node serves.
+    pub restores: bool,
 }
 
 /// A change that was stored and published.

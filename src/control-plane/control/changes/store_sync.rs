@@ -7,6 +7,8 @@
 //! it could not show their effect. While the store is unavailable, the node rejects changes
 //! immediately and keeps the current table.
 //!
+//! A damaged record is no such reason: the node serves a substitute for its object.
+//!
 //! This node may be behind the store. So before it rejects a change because of the current
 //! configuration, or replies that nothing would differ, it evaluates the change against a revision
 //! that was the newest after the change was received.
@@ -22,7 +24,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 use weir_base::time::throttle::Throttle;
 use weir_config::Config;
-use weir_document::{Document, ObjectError, ObjectPath, Vault};
+use weir_document::{Document, ObjectError, ObjectPath, Vault, records_to_commit};
 use weir_runtime::clock::sleep_until_some;
 use weir_store::{
     Content, Following, Reachability, Revision, Store, StoreError, StoreFeed, UnknownTerm,
@@ -44,6 +46,10 @@ const TRY_AGAIN_MAX: Duration = Duration::from_secs(30);
 /// Delay before the next attempt to open a store that another process still has open.
 const REOPEN_AGAIN: Duration = Duration::from_millis(100);
 
+/// The advice for an object whose record is damaged.
+pub const DAMAGE_ADVICE: &str = "write the object again, for example with weir ctl apply and a \
+    backup, or run weir ctl store restore to store what this node serves";
+
 /// The store, and what this node knows about the revisions of other nodes.
 pub(crate) struct StoreSync {
     access: StoreAccess,
@@ -56,6 +62,8 @@ pub(crate) struct StoreSync {
     /// The last valid revision of another node.
     decoded: DecodedContent,
     unserved: Option<RevisionRetry>,
+    /// True after a change while objects are closed, because it may have removed the reason.
+    may_be_repaired: bool,
     /// The reachability of the store at the last check.
     sight: Reachability,
     stats: Arc<ControlStats>,
@@ -98,6 +106,7 @@ impl StoreSync {
             following,
             decoded: DecodedContent::default(),
             unserved: None,
+            may_be_repaired: false,
             sight: Reachability::Current,
             stats,
         }
@@ -170,8 +179,22 @@ impl StoreSync {
         before: &Document,
         after: &Document,
     ) -> Result<Revision, StoreError> {
-        let writes = after.sealed_records_since(before, &self.vault, random_bytes);
+        let writes = records_to_commit(before, after, &self.vault, random_bytes)
+            .map_err(StoreError::Failed)?;
         self.open()?.commit(revision, writes).await
+    }
+
+    /// Notes that a change of this node has been stored.
+    pub(super) fn committed(&mut self, document: &Document) {
+        self.may_be_repaired = document.damage.loses_settings();
+    }
+
+    /// Returns the content of the store, if it may have fewer damaged objects than the node knows.
+    pub(super) async fn repaired_content(&mut self) -> Option<Arc<Content>> {
+        if !std::mem::take(&mut self.may_be_repaired) {
+            return None;
+        }
+        self.open().ok()?.load().await.ok().map(Arc::new)
     }
 
     /// Returns the newest revision, whichever node made it.
@@ -239,13 +262,22 @@ impl StoreSync {
         let vault = self.vault.clone();
         let current = current.clone();
         let validating = spawn_blocking(move || {
-            let decoded = before.followed_by(content, &vault)?;
-            let document = decoded
-                .document
-                .clone()
-                .with_erased_history(&current.document);
-            let next = current.followed_by(current.process.clone(), document);
-            Ok((decoded, next.map_err(|errors| joined(&errors))?))
+            let validated = |document: Document| {
+                let document = document.with_erased_history(&current.document);
+                let next = current.followed_by(current.process.clone(), document);
+                next.map_err(|errors| joined(&errors))
+            };
+            let exact = before
+                .followed_by(Arc::clone(&content), &vault)
+                .and_then(|decoded| Ok((validated(decoded.document.clone())?, decoded)));
+            let why = match exact {
+                Ok((next, decoded)) => return Ok((decoded, next)),
+                Err(why) => why,
+            };
+            match bootstrap::salvage(&current.process, &vault, &content, &current.document) {
+                Some((document, _)) => Ok((before, validated(document)?)),
+                None => Err(why),
+            }
         });
         let (decoded, next) = validating
             .await
@@ -385,6 +417,15 @@ impl StoreSync {
     pub(super) fn release(&mut self) {
         self.following = None;
         self.access = StoreAccess::Released;
+    }
+}
+
+/// Logs the objects that stand in for damaged records, unless `before` has the same ones.
+pub(super) fn log_damage(before: &Document, after: &Document) {
+    if !after.damage.descriptions().eq(before.damage.descriptions())
+        && let Some(objects) = listed(after.damage.descriptions())
+    {
+        tracing::error!("the store is damaged: {objects}; to repair it, {DAMAGE_ADVICE}");
     }
 }
 

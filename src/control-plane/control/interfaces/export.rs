@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use weir_config::Config;
 use weir_document::{
-    Document, Section, Split, Vault, inherit_secrets, to_movable_toml, to_toml, without_secrets,
+    Document, Salvage, Section, Split, Vault, inherit_secrets, to_movable_toml, to_toml,
+    without_secrets,
 };
 use weir_host::admin_paths;
 use weir_host::admin_tls::AdminConnector;
@@ -21,6 +22,7 @@ use weir_runtime::clock::unix_time;
 use weir_store::{Embedded, StoreError};
 
 use crate::cluster;
+use crate::startup::bootstrap::records;
 use crate::startup::first_document::check_store_is_new;
 
 /// Timeout for connecting to a node, and for each read from it.
@@ -92,11 +94,11 @@ fn stored(path: &Path) -> io::Result<Document> {
         other => error_at(path, &other),
     })?;
     let content = store.read_all().map_err(|error| error_at(path, &error))?;
-    let records = content
-        .records
-        .iter()
-        .map(|(key, record)| (&**key, &**record));
-    Document::from_records(records).map_err(|error| error_at(path, &error))
+    match Salvage::read(records(&content), &Document::default()).map(Salvage::into_document) {
+        // Even a document that can be read may have invalid states of backends.
+        Some(document) if !document.damage.loses_settings() => Ok(document),
+        _ => Document::from_records(records(&content)).map_err(|error| error_at(path, &error)),
+    }
 }
 
 fn error_at(path: &Path, error: &dyn std::fmt::Display) -> io::Error {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use weir_config::Config;
 use weir_document::{
-    CorruptRecord, Document, Family, NotOpened, ObjectError, OperationError, Section, Split, Vault,
-    inherit_secrets, validate,
+    CorruptRecord, Document, Family, NotOpened, ObjectError, OperationError, Salvage, Section,
+    Split, Vault, inherit_secrets, records_to_commit, validate,
 };
 use weir_store::{
     Content, Embedded, Etcd, MemoryStore, Reachability, Revision, SharedMemoryStore, Store,
@@ -246,7 +246,13 @@ async fn settle(
         };
         validate(&process, &filed).map_err(InitialConfigError::Errors)?;
         let nothing = Document::default();
-        let writes = filed.sealed_records_since(&nothing, &vault, cluster::random_bytes);
+        let writes = if lasting {
+            records_to_commit(&nothing, &filed, &vault, cluster::random_bytes).map_err(|why| {
+                InitialConfigError::Unusable(place.clone(), StoreError::Failed(why))
+            })?
+        } else {
+            filed.sealed_records_since(&nothing, &vault, cluster::random_bytes)
+        };
         match store.commit(newest.revision, writes).await {
             // A conflict means that another node has filled the store first.
             Ok(_) | Err(StoreError::Conflict { .. }) => store.load().await,
@@ -336,7 +342,7 @@ fn check_nothing_is_lost(
 }
 
 /// Removes states, newest first, until the first one left is a valid configuration together with
-/// the file. In an upgrade, that must be the newest.
+/// the file. In an upgrade, that must be the newest, and no object of it may be closed.
 fn first_usable(
     place: &str,
     process: &Section,
@@ -351,6 +357,14 @@ fn first_usable(
             Ok((document, config)) => return Ok((revision, document, config)),
             Err(error) if before.is_takeover() => return Err(error),
             Err(error) => {
+                let earlier = states
+                    .get(1)
+                    .and_then(|state| read(place, process, vault, state).ok());
+                let (previous, _) = earlier.unwrap_or_default();
+                if let Some((document, config)) = salvage(process, vault, content, &previous) {
+                    tracing::error!(%revision, %error, "the store has damaged records");
+                    return Ok((revision, document, config));
+                }
                 tracing::error!(%revision, %error, "cannot serve this revision of the store");
                 rejected.get_or_insert(error);
                 states.remove(0);
@@ -362,7 +376,8 @@ fn first_usable(
     }))
 }
 
-/// Decodes a state of the store and validates it together with the process settings.
+/// Decodes a state of the store and validates it together with the process settings. Damaged
+/// records are accepted only if no setting is lost.
 ///
 /// # Errors
 /// If it cannot be decoded, is invalid, or has secrets that cannot be decrypted.
@@ -372,16 +387,44 @@ pub(crate) fn read(
     vault: &Vault,
     content: &Content,
 ) -> Result<(Document, Config), InitialConfigError> {
-    let records = content
-        .records
-        .iter()
-        .map(|(key, record)| (&**key, &**record));
-    let document = Document::from_records(records)
+    read_exactly(place, process, vault, content).or_else(|error| {
+        salvage(process, vault, content, &Document::default())
+            .filter(|(document, _)| !document.damage.loses_settings())
+            .ok_or(error)
+    })
+}
+
+fn read_exactly(
+    place: &str,
+    process: &Section,
+    vault: &Vault,
+    content: &Content,
+) -> Result<(Document, Config), InitialConfigError> {
+    let document = Document::from_records(records(content))
         .map_err(|error| InitialConfigError::Strange(place.to_owned(), error))?
         .opened(vault)
         .map_err(|error| InitialConfigError::Sealed(place.to_owned(), error))?;
     let config = validate(process, &document).map_err(InitialConfigError::Errors)?;
     Ok((document, config))
+}
+
+/// Returns a state of the store with substitutes for its damaged objects, if that makes it valid.
+pub(crate) fn salvage(
+    process: &Section,
+    vault: &Vault,
+    content: &Content,
+    previous: &Document,
+) -> Option<(Document, Config)> {
+    Salvage::read(records(content), previous)?
+        .opened(vault)
+        .ok()?
+        .validate(process)
+}
+
+/// Returns the keys and records of a state of the store.
+pub(crate) fn records(content: &Content) -> impl Iterator<Item = (&str, &[u8])> {
+    let records = content.records.iter();
+    records.map(|(key, record)| (&**key, &**record))
 }
 
 /// Returns the name of the store for error messages.

@@ -249,6 +249,12 @@ impl ChangeHistory {
             .fold(0, u64::wrapping_add)
     }
 
+    /// Reports whether a key of a store belongs to the history.
+    pub(crate) fn has_key(key: &str) -> bool {
+        key.strip_prefix(KEY_PREFIX)
+            .is_some_and(|number| number.parse::<u64>().is_ok())
+    }
+
     /// Applies a write of a store. Returns false if its key does not belong to the history.
     pub(crate) fn write(&mut self, key: &str, record: Option<&[u8]>) -> bool {
         let Some(Ok(number)) = key.strip_prefix(KEY_PREFIX).map(str::parse) else {

@@ -57,6 +57,14 @@ pub(crate) fn writes(
     writes
 }
 
+/// Returns the key of the rule for a block of its map, and any other key as it is.
+pub(crate) fn object_key(key: &str) -> &str {
+    match key.rsplit_once(BLOCK_MARK) {
+        Some((rule, _)) if rule.starts_with(RULES) => rule,
+        _ => key,
+    }
+}
+
 fn long_map(entry: &Entry) -> Option<&SharedMap> {
     entry.map().filter(|map| map.len() > BLOCK_ENTRIES)
 }

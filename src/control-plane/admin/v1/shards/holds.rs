@@ -145,7 +145,6 @@ pub(in crate::v1) async fn change(
     if holds.is_empty() {
         return Ok((params.change(sources, ops, conditions).await?, Vec::new()));
     }
-    let node = &sources.node;
     if holds.len() < ops.len() {
         let why = "holds need a transaction of their own, because they can fail after the commit";
         return Err(problem(StatusCode::CONFLICT, why));

@@ -426,6 +426,43 @@ async fn revision_that_cannot_be_served_is_reported_and_retried() {
     );
 }
 
+#[tokio::test]
+async fn damaged_records_keep_no_change_from_being_followed_or_made() {
+    let store = filled().await;
+    let mut node = node(&store).await;
+    let control = &mut node.control;
+    let damage = |control: &Control| control.handle.snapshot().document.damage.count();
+    let record = |key: &str, text: &str| (key.to_owned(), Some(text.as_bytes().to_vec()));
+    let site = r#"{"order": 9, "value": {"hosts": "a.test", "shard": "tenants"}}"#;
+    let mut writes = group_with(&store, 9).await;
+    writes.extend([record("shards/tenants", "{"), record("sites/a", site)]);
+    let made = store.elsewhere(writes).await;
+    until(control, made.epoch()).await;
+    assert_eq!(
+        (control.config().groups[0].retries, damage(control)),
+        (9, 2)
+    );
+
+    retries(control, 3).await.unwrap();
+    let records = store.inner.load().await.unwrap().records;
+    assert_eq!(records["sites/a"], site.as_bytes());
+
+    // The site is closed only because of the rule.
+    let rule = serde_json::json!({"key": {"host": true}, "map": [{"key": "a", "group": "app"}]});
+    let op = Operation::Put {
+        path: ObjectPath::Shard("tenants".into()),
+        value: serde_json::from_value(rule).unwrap(),
+        place: None,
+    };
+    let handle = control.handle.clone();
+    let change = handle.change(vec![op], ChangeConditions::default());
+    beside(control, change).await.unwrap();
+    run_until(control, |control| damage(control) == 0).await;
+    let document = &control.handle.snapshot().document;
+    let served = document.value(&ObjectPath::Site("a".into())).unwrap();
+    assert_eq!(served["shard"], "tenants");
+}
+
 /// Every node reads the newest revision, and none can serve it.
 #[tokio::test]
 #[ignore = "needs etcd"]

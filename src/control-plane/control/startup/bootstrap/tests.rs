@@ -329,24 +329,26 @@ async fn restart_after_unreadable_revisions_uses_the_last_served_one() {
     let served = following.feed.wait_for(is_first).await.unwrap().clone();
     let served = served.content;
     following.served.store(Some(Arc::clone(&served)));
-    let write = |record: &str| {
-        let record = record.as_bytes().to_vec();
-        vec![("groups/app".to_owned(), Some(record))]
-    };
+    let write = |key: &str, record: &str| vec![(key.to_owned(), Some(record.as_bytes().to_vec()))];
     let records = served.records.keys();
     let nothing = records.map(|key| (key.clone(), None)).collect();
     let invalid = [
-        write("{"),
-        write("{\"order\":0,\"value\":{\"retries\":-1}}"),
-        nothing,
+        (write("groups/app", "{"), true),
+        (
+            write("groups/app", "{\"order\":0,\"value\":{\"retries\":-1}}"),
+            true,
+        ),
+        (write("settings", "{"), false),
+        (nothing, false),
     ];
-    for (number, writes) in (0..).zip(invalid) {
+    for (number, (writes, is_followed)) in (0..).zip(invalid) {
         let now = Revision(first.revision.0 + number);
-        first.store.commit(now, writes).await.unwrap();
+        let made = first.store.commit(now, writes).await.unwrap();
         let again = initial(&text).await.unwrap();
+        let revision = if is_followed { made } else { first.revision };
         assert_eq!(
             (again.revision, &again.document),
-            (first.revision, &first.document)
+            (revision, &first.document)
         );
     }
 }

@@ -1,5 +1,7 @@
 //! Validates a document, and reports errors by object and field.
 
+pub(super) mod damage;
+
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -402,23 +404,47 @@ fn object<'d>(
             *key != "id" || address.and_then(|address| address.as_str()) != Some(name)
         }),
         secrets: Some(&entry.secrets),
-        value: health_settings(entry.whole_value()),
+        value: health_settings(path, entry.whole_value()),
         parts,
     }
 }
 
-/// Returns the settings of a backend as the planner sees them: a failed one is in maintenance.
-fn health_settings(mut settings: Cow<'_, Section>) -> Cow<'_, Section> {
-    if settings
+/// Returns the settings of a backend as the planner sees them: a failed one is in maintenance. An
+/// invalid state stays, so that it is reported, because it is the one that would be stored.
+fn health_settings<'s>(path: &ObjectPath, mut settings: Cow<'s, Section>) -> Cow<'s, Section> {
+    let has_failed = settings
         .get(HEALTH_KEY)
-        .is_some_and(|health| health == "failed")
-    {
+        .is_some_and(|health| health == "failed");
+    if has_failed && matches!(path, ObjectPath::Backend { .. }) {
         let value = settings.to_mut();
         value.remove(HEALTH_KEY);
-        value.insert("state".into(), "maint".into());
-        for key in DRAIN_KEYS {
-            value.remove(key);
+        if has_valid_state(path, value) {
+            value.insert("state".into(), "maint".into());
+            for key in DRAIN_KEYS {
+                value.remove(key);
+            }
         }
     }
     settings
+}
+
+/// Reports whether the state of a backend and the keys of its drain are valid.
+fn has_valid_state(path: &ObjectPath, backend: &Section) -> bool {
+    let mut state: Section = backend
+        .iter()
+        .filter(|(key, _)| *key == "state" || DRAIN_KEYS.contains(&key.as_str()))
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect();
+    if state.is_empty() {
+        return true;
+    }
+    state.insert("address".into(), "192.0.2.1:80".into());
+    let object = Object {
+        secrets: None,
+        path,
+        name: None,
+        value: Cow::Owned(state),
+        parts: Vec::new(),
+    };
+    weir_config::load_backend(&object).is_ok()
 }
