@@ -119,6 +119,7 @@ const FLOORS: [Floors; 4] = [
         floors: &[
             &["interface"],
             &["dashboard", "metrics", "v1"],
+            &["budget"],
             &["connection_limit"],
             &["access", "traffic"],
             &["status"],

@@ -37,6 +37,9 @@ use super::access::AdminCertificate;
 /// Time limit for a complete request head, from the end of the previous response.
 const HEAD_MAX: Duration = Duration::from_secs(10);
 
+/// Maximum size of the buffer of a connection, and so of a request head.
+const BUFFER_BYTES_MAX: usize = 64 * 1024;
+
 /// Longest timeout of `?wait` that can be requested.
 pub(crate) const WAIT_SECONDS_MAX: u64 = 300;
 
@@ -216,6 +219,7 @@ impl ServedConnection {
         let served = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(HEAD_MAX)
+            .max_buf_size(BUFFER_BYTES_MAX)
             .serve_connection(TokioIo::new(connection), service)
             .await;
         if let Err(error) = served {
@@ -271,11 +275,24 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedConnection<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for LimitedConnection<S> {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.stream).poll_write(cx, buf);
+        self.poll_write_vectored(cx, &[io::IoSlice::new(buf)])
+    }
+
+    // Otherwise hyper copies each response into a buffer that it keeps.
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
         if polled.is_ready() {
             self.unread = None;
             return self.within(cx, polled);

@@ -13,11 +13,12 @@
 //! Everything but `/v1` is open to all clients that can reach the address; `access` defines what
 //! `/v1` requires. The dashboard page itself contains no data; its script requests it from `/v1`. A
 //! separate address can serve only `/metrics`, `/live` and `/ready`. The interface runs on the
-//! control thread, so it does not slow down the workers. Limits on connections, body sizes, queued
-//! changes and time bound how long it can delay that thread.
+//! control thread, so it does not slow down the workers. Limits on connections and queued changes,
+//! and the `budget` of each request, bound how long it can delay that thread.
 
 mod access;
 mod attention;
+mod budget;
 mod clients;
 mod connection_limit;
 mod dashboard;
@@ -71,8 +72,7 @@ struct ApiContext {
     detail: BackendDetail,
     /// Limits how many pages of metrics are rendered at one time.
     pages: Arc<PageSlots>,
-    /// Held by the one request with a large body that is being served.
-    large_bodies: Arc<tokio::sync::Mutex<()>>,
+    budgets: budget::Budgets,
     /// Cached result: the share of the keys that each group of a shard rule owns.
     shares: status::Shares,
     recent: RecentTraffic,
@@ -89,7 +89,7 @@ impl ApiContext {
             traffic: traffic::TrafficMeter::default(),
             detail,
             pages: Arc::default(),
-            large_bodies: Arc::default(),
+            budgets: budget::Budgets::default(),
             shares: status::Shares::default(),
             recent: RecentTraffic::new(),
             hanging: HangingScan::default(),
@@ -170,7 +170,7 @@ impl From<tokio::net::unix::SocketAddr> for AdminPeer {
 
 /// Returns all routes.
 fn router(sources: Arc<ApiContext>, access: &Arc<Access>) -> Router {
-    let admission = from_fn_with_state(Arc::clone(&sources.large_bodies), v1::large_body::admit);
+    let admission = from_fn_with_state(Arc::clone(&sources), budget::admit);
     let routes = access::guard(v1::router().route_layer(admission))
         .merge(access::login(access))
         .merge(dashboard::router())

@@ -54,7 +54,12 @@ async fn site() -> Site {
     site_with(|_| {}).await
 }
 
-async fn site_with(change: impl FnOnce(&mut ApiContext)) -> Site {
+/// Returns the state of a node without a table, the sender of its progress, and its changes.
+pub(crate) fn context() -> (
+    ApiContext,
+    watch::Sender<PublishProgress>,
+    tokio::sync::mpsc::Receiver<Change>,
+) {
     let worker = WorkerProgress {
         adopted: Epoch(0),
         held: Vec::new(),
@@ -66,8 +71,6 @@ async fn site_with(change: impl FnOnce(&mut ApiContext)) -> Site {
         workers: vec![worker; 2],
         predecessor: None,
     });
-    let listener = listeners::tcp("127.0.0.1:0".parse().unwrap()).unwrap();
-    let address = listener.local_addr().unwrap();
     let health = HealthHandle::new(&Arc::default());
     let monitor = Monitor::new("one".into(), &vec![Arc::default(); 2], &health);
     let (handle, changes) = {
@@ -95,8 +98,19 @@ async fn site_with(change: impl FnOnce(&mut ApiContext)) -> Site {
         config_path: "weir.toml".into(),
         certificates: CertificateReader::default(),
         reloads: Arc::default(),
+        resources: Arc::default(),
     };
-    let mut sources = ApiContext::new(node, BackendDetail::default());
+    (
+        ApiContext::new(node, BackendDetail::default()),
+        progress,
+        changes,
+    )
+}
+
+async fn site_with(change: impl FnOnce(&mut ApiContext)) -> Site {
+    let listener = listeners::tcp("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = listener.local_addr().unwrap();
+    let (mut sources, progress, changes) = context();
     change(&mut sources);
     let access = Arc::new(Access {
         is_socket: true,

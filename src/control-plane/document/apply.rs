@@ -139,9 +139,18 @@ pub(super) fn apply(
     document: &Document,
     ops: &[Operation],
     now: Duration,
+    has_time: &dyn Fn() -> bool,
 ) -> Result<Document, OperationError> {
     let mut next = document.clone();
+    let check_time = |op: &Operation| {
+        if has_time() {
+            return Ok(());
+        }
+        let problem = "the operations take more CPU time than this role may use";
+        misshapen(op.path(), "", problem, "send fewer of them at a time")
+    };
     for op in ops {
+        check_time(op)?;
         let old = next.entries.get(op.path()).cloned();
         match op {
             Operation::Delete { path } => delete(&mut next, path)?,
@@ -184,6 +193,7 @@ pub(super) fn apply(
     }
     next = holds::restored(next, document);
     for op in ops {
+        check_time(op)?;
         holds::apply(&mut next, op)?;
     }
     // weir writes to the file `acme.storage`, so clients of the API must not choose its path.

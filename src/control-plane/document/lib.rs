@@ -76,7 +76,7 @@ pub use shards::moves::{CheckedDocument, OUTCOME_KEYS, check_moves};
 pub use split::{PROCESS_KEYS, Split, split, split_exactly, split_json, split_source};
 pub use trial::{Trial, TrialEnd, TrialResult, TrialTerms, require_effect, validate_trial};
 pub use validate::damage::{Damage, Salvage, records_to_commit};
-pub use validate::{ObjectError, require_open_routes, validate, validate_change};
+pub use validate::{ObjectError, footprint, require_open_routes, validate, validate_change};
 pub use whole::Whole;
 
 /// The value of one object.
@@ -409,7 +409,7 @@ impl Document {
     /// If a change cannot be applied: the error of the first such change. Then no change is
     /// applied.
     pub fn apply(&self, ops: &[Operation]) -> Result<Document, OperationError> {
-        apply::apply(self, ops, Duration::ZERO)
+        apply::apply(self, ops, Duration::ZERO, &|| true)
     }
 
     /// Returns the document after `ops` at `now` (since 1970), with drains, handovers and renames
@@ -418,8 +418,21 @@ impl Document {
     /// # Errors
     /// If an operation cannot be applied, as in [`Document::apply`].
     pub fn changed(&self, ops: &[Operation], now: Duration) -> Result<Document, OperationError> {
+        self.changed_while(ops, now, &|| true)
+    }
+
+    /// Does the same as [`Document::changed`], and asks before each operation whether to go on.
+    ///
+    /// # Errors
+    /// If an operation cannot be applied, or there is no time for it.
+    pub fn changed_while(
+        &self,
+        ops: &[Operation],
+        now: Duration,
+        has_time: &dyn Fn() -> bool,
+    ) -> Result<Document, OperationError> {
         handover::check_aborts(self, ops, now)?;
-        let changed = renames::inherit_state(apply::apply(self, ops, now)?, self)
+        let changed = renames::inherit_state(apply::apply(self, ops, now, has_time)?, self)
             .with_drains_since(self, now);
         renames::check_new_names(&changed, self)?;
         let changed = moved_keys::without_stale(changed, self);

@@ -13,7 +13,7 @@ use weir_config::KUBERNETES_PREFIX;
 use weir_config::SITE_DEFAULTS;
 
 /// Maximum length of one name in a path, in bytes; host names need more than configured names.
-const NAME_BYTES_MAX: usize = 300;
+pub(super) const NAME_BYTES_MAX: usize = 300;
 
 /// The path of one object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -9,7 +9,7 @@ use serde_json::Value;
 use weir_config::{SITE_DEFAULTS, SecretSet, Source, WrittenObject, default_certificate_name};
 
 use super::file_places::FilePlaces;
-use super::path::ObjectPath;
+use super::path::{NAME_BYTES_MAX, ObjectPath};
 use super::{Document, Family, HEALTH_KEY, LISTS, Section, apply, mark_secrets, unnamed};
 
 /// Top-level keys of a file that belong to the process.
@@ -135,6 +135,12 @@ pub fn split_json(file: Value) -> Result<Split, String> {
         for (order, section) in (0..).zip(sections) {
             let section = into_section(section).ok_or_else(|| not_a_list(&key))?;
             let name = section_name(family, &section, order).ok_or_else(|| not_a_list(&key))?;
+            // Each error in a part of the object would repeat the name.
+            if name.len() > NAME_BYTES_MAX {
+                return Err(format!(
+                    "the name of a {key} has more than {NAME_BYTES_MAX} bytes"
+                ));
+            }
             let path = family.member(&name);
             put(&mut split.document, &path, section, order)?;
         }

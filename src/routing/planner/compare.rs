@@ -36,6 +36,34 @@ pub use rules::{MovedKeys, RuleChange, SamplingMethod, handed_over};
 /// Default number of sampled keys.
 pub const KEYS_DEFAULT: u32 = 65_536;
 
+/// Number of keys between two questions whether the result is still needed.
+const KEYS_AT_A_TIME: u32 = 1024;
+
+/// The keys with which shares are measured.
+#[derive(Clone, Copy)]
+pub struct KeySample<'s> {
+    pub count: u32,
+    /// Once this returns false, no more keys are tried, and the result is of no use.
+    pub is_needed: &'s dyn Fn() -> bool,
+}
+
+impl From<u32> for KeySample<'_> {
+    fn from(count: u32) -> Self {
+        KeySample {
+            count: count.max(1),
+            is_needed: &|| true,
+        }
+    }
+}
+
+impl KeySample<'_> {
+    fn keys(self) -> impl Iterator<Item = String> {
+        (0..self.count)
+            .take_while(move |number| number % KEYS_AT_A_TIME != 0 || (self.is_needed)())
+            .map(|number| number.to_string())
+    }
+}
+
 /// The differences between two tables in where requests go.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Comparison {
@@ -87,8 +115,8 @@ pub struct Unserved {
 
 /// Compares the table before a change with the one after it, with `keys` sampled keys.
 #[must_use]
-pub fn compare(before: &Table, after: &Table, keys: u32) -> Comparison {
-    let keys = keys.max(1);
+pub fn compare<'s>(before: &Table, after: &Table, keys: impl Into<KeySample<'s>>) -> Comparison {
+    let keys = keys.into();
     Comparison {
         routes: routes::compare(before, after),
         shards: rules::compare(before, after, keys),
@@ -101,10 +129,10 @@ pub fn compare(before: &Table, after: &Table, keys: u32) -> Comparison {
 /// itself.
 #[must_use]
 pub fn shares(table: &Table, keys: u32) -> Vec<RuleChange> {
-    rules::compare(table, table, keys.max(1))
+    rules::compare(table, table, keys.into())
 }
 
-fn groups(before: &Table, after: &Table, keys: u32) -> Vec<GroupChange> {
+fn groups(before: &Table, after: &Table, keys: KeySample<'_>) -> Vec<GroupChange> {
     let old: BTreeMap<GroupSelector<'_>, &Group> = by_name(before);
     let new: BTreeMap<GroupSelector<'_>, &Group> = by_name(after);
     let names: BTreeSet<GroupSelector<'_>> = old.keys().chain(new.keys()).copied().collect();
@@ -147,22 +175,18 @@ fn group(
     (name, required): GroupSelector<'_>,
     old: Option<&Group>,
     new: Option<&Group>,
-    keys: u32,
+    keys: KeySample<'_>,
 ) -> GroupChange {
-    let before = picks(old, keys);
-    let after = picks(new, keys);
     let comparable = old.zip(new).is_some_and(|(old, new)| {
         let places = |group: &Group| group.policy.kind().needs_key();
         places(old) && places(new) && old.hash_on == new.hash_on
     });
-    let moved = comparable.then(|| {
-        let moved = before.iter().zip(&after).filter(|(old, new)| old != new);
-        share(moved.count() as u128, u128::from(keys))
-    });
-    let mut counts = BTreeMap::<Option<&Arc<str>>, (u128, u128)>::new();
-    for (old, new) in before.iter().zip(&after) {
-        counts.entry(old.as_ref()).or_default().0 += 1;
-        counts.entry(new.as_ref()).or_default().1 += 1;
+    let mut moved = 0;
+    let mut counts = BTreeMap::<Option<Arc<str>>, (u128, u128)>::new();
+    for (old, new) in picks(old, keys).zip(picks(new, keys)) {
+        moved += u128::from(old != new);
+        counts.entry(old).or_default().0 += 1;
+        counts.entry(new).or_default().1 += 1;
     }
     let policy = |group: Option<&Group>| group.map(|group| group.policy.kind().name());
     GroupChange {
@@ -170,42 +194,40 @@ fn group(
         required: Arc::clone(required),
         policy_before: policy(old),
         policy_after: policy(new),
-        moved,
-        backends: parts(counts, u128::from(keys)),
+        moved: comparable.then(|| share(moved, keys.count.into())),
+        backends: parts(counts, keys.count.into()),
     }
 }
 
 /// Returns the backend of each key.
-fn picks(group: Option<&Group>, keys: u32) -> Vec<Option<Arc<str>>> {
-    let Some(group) = group else {
-        return vec![None; keys as usize];
-    };
-    let names = group.backends.iter().map(|backend| label(group, backend));
-    let names: Vec<Arc<str>> = names.collect();
+fn picks(group: Option<&Group>, keys: KeySample<'_>) -> impl Iterator<Item = Option<Arc<str>>> {
+    let names = group.map(labels).unwrap_or_default();
     let mut state = PickState::new(0, WorkerId(0), GroupSlot(0));
-    let picks = (0..keys).map(|number| {
+    keys.keys().map(move |key| {
+        let group = group?;
         let ask = PickRequest {
-            key: Some(group.key_place(key(number).as_bytes())),
+            key: Some(group.key_place(key.as_bytes())),
             ..PickRequest::new(&AttemptedBackends::NONE, 0)
         };
-        let found: Option<BackendIndex> = pick(group, &mut state, &ask).ok();
-        found.map(|index| Arc::clone(&names[index.index()]))
-    });
-    picks.collect()
+        let index: BackendIndex = pick(group, &mut state, &ask).ok()?;
+        Some(Arc::clone(&names[index.index()]))
+    })
 }
 
-/// Returns a unique label of a backend: its id, with its address if a name resolves to several.
-fn label(group: &Group, backend: &Backend) -> Arc<str> {
-    let namesakes = group.backends.iter().filter(|other| other.id == backend.id);
-    match namesakes.count() {
-        0 | 1 => Arc::clone(&backend.id),
-        _ => format!("{} {}", backend.id, backend.address).into(),
+/// Returns a unique label of each backend: its id, with its address if a name resolves to several.
+fn labels(group: &Group) -> Vec<Arc<str>> {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for backend in &group.backends {
+        *counts.entry(&backend.id).or_default() += 1;
     }
-}
-
-/// Returns the sampled key with this number.
-fn key(number: u32) -> String {
-    number.to_string()
+    let labels = group
+        .backends
+        .iter()
+        .map(|backend| match counts[&*backend.id] {
+            1 => Arc::clone(&backend.id),
+            _ => format!("{} {}", backend.id, backend.address).into(),
+        });
+    labels.collect()
 }
 
 fn parts<N: ToString>(counts: BTreeMap<Option<N>, (u128, u128)>, whole: u128) -> Vec<Share> {

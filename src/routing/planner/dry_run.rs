@@ -9,9 +9,12 @@ use std::sync::Arc;
 
 use weir_balance::table::Table;
 use weir_base::epoch::Epoch;
-use weir_config::{Config, GroupConfig};
+use weir_config::{
+    ALL_BACKENDS_MAX, BACKENDS_MAX, BackendAddress, Capacity, Config, GroupConfig, GroupRef,
+    HostAddress, TableSpace,
+};
 
-use super::compare::{Comparison, compare};
+use super::compare::{Comparison, KeySample, compare};
 use super::compile::{Plan, PlanWarning, plan};
 use super::discovered::Discovered;
 use super::registry::Registry;
@@ -36,7 +39,12 @@ pub struct DryRun {
 /// Compares the configurations `before` and `after` with the current discovery results and `keys`
 /// sampled keys.
 #[must_use]
-pub fn run(before: &Config, after: &Config, facts: &Discovered, keys: u32) -> DryRun {
+pub fn run<'s>(
+    before: &Config,
+    after: &Config,
+    facts: &Discovered,
+    keys: impl Into<KeySample<'s>>,
+) -> DryRun {
     let old = planned(before, facts).table;
     let Plan {
         table: new,
@@ -54,6 +62,62 @@ pub fn run(before: &Config, after: &Config, facts: &Discovered, keys: u32) -> Dr
             .chain(ended_sessions(&old, &new))
             .collect(),
         table: new,
+    }
+}
+
+/// Returns the space that the table of a configuration would take, without compiling it.
+#[must_use]
+pub fn table_space(config: &Config, facts: &Discovered) -> TableSpace {
+    let mut capacity = Capacity::from_config(config);
+    let all = capacity.left();
+    let mut listed = 0;
+    for (position, group) in config.groups.positioned() {
+        let file = group.backends_file.as_ref();
+        let members = file.and_then(|path| facts.members.get(path));
+        let mut backends = Vec::new();
+        let mut tiers = BTreeSet::new();
+        for backend in group
+            .backends
+            .iter()
+            .chain(members.into_iter().flat_map(|all| all.iter()))
+        {
+            let mut add = |weight: u16, priority: u16, count: usize| {
+                let count = count.min(BACKENDS_MAX - backends.len());
+                backends.extend(std::iter::repeat_n((weight, &backend.labels[..]), count));
+                tiers.insert((backend.tier, priority));
+            };
+            match &backend.address {
+                BackendAddress::Host(HostAddress::Name { host, port }) => {
+                    add(
+                        backend.weight,
+                        0,
+                        facts.resolved.addresses(host, *port).len(),
+                    );
+                }
+                BackendAddress::Host(HostAddress::Socket(_)) => add(backend.weight, 0, 1),
+                BackendAddress::Service(name) => {
+                    for target in facts.resolved.service(name) {
+                        add(
+                            target.weight.max(1),
+                            target.priority,
+                            target.addresses.len(),
+                        );
+                    }
+                }
+            }
+        }
+        listed += backends.len();
+        if listed > ALL_BACKENDS_MAX {
+            break;
+        }
+        // The planner leaves out what does not fit, too.
+        let _ = capacity.take(GroupRef(position), &backends, tiers.len().saturating_sub(1));
+    }
+    let left = capacity.left();
+    let rules = config.shards.iter().map(|rule| rule.table_bytes());
+    TableSpace {
+        backends: listed.max(all.backends - left.backends),
+        bytes: all.bytes - left.bytes + rules.sum::<u64>(),
     }
 }
 

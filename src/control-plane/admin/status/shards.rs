@@ -14,7 +14,9 @@ use weir_state::{OwnedKeys, Shard};
 
 /// The shares of one table, cached with its epoch.
 #[derive(Default)]
-pub(crate) struct Shares(Mutex<Option<(Epoch, Vec<Shard>)>>);
+pub(crate) struct Shares(Arc<Mutex<Option<MeasuredShares>>>);
+
+type MeasuredShares = (Epoch, Vec<Shard>);
 
 impl Shares {
     /// Returns the shares of `table`. Concurrent requests wait for the same result.
@@ -22,18 +24,20 @@ impl Shares {
         if table.shards.is_empty() {
             return Vec::new();
         }
-        let mut known = self.0.lock().await;
+        let mut known = Arc::clone(&self.0).lock_owned().await;
         if let Some((epoch, shards)) = &*known
             && *epoch == table.epoch
         {
             return shards.clone();
         }
         let current = Arc::clone(table);
-        let shards = spawn_blocking(move || measured(&current))
-            .await
-            .unwrap_or_default();
-        *known = Some((table.epoch, shards.clone()));
-        shards
+        // The thread owns the lock, so that clients that leave cannot start several measurements.
+        let measuring = spawn_blocking(move || {
+            let shards = measured(&current);
+            *known = Some((current.epoch, shards.clone()));
+            shards
+        });
+        measuring.await.unwrap_or_default()
     }
 }
 

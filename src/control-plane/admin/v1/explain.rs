@@ -18,7 +18,7 @@ use weir_balance::table::{Group, Listener, Table};
 use weir_base::epoch::Epoch;
 use weir_config::{AdminRole, PolicyKind};
 use weir_control::changes::request::ChangeError;
-use weir_document::{ObjectError, ObjectPath, tests_secret_condition};
+use weir_document::{ObjectError, ObjectPath, Section, tests_secret_condition};
 use weir_planner::explain::{
     BackendChoice, Explanation, HypotheticalRequest, KeyLookup, RouteOutcome, ShardExplanation,
     explain,
@@ -31,6 +31,7 @@ use super::pages;
 use super::rpc::read;
 use crate::ApiContext;
 use crate::access::ApiUser;
+use crate::budget::Budget;
 use crate::problem::{invalid, problem, rejected};
 use crate::status::state_name;
 
@@ -102,8 +103,18 @@ enum Strings {
 pub(super) async fn run(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
+    Extension(budget): Extension<Budget>,
     JsonObject(body): JsonObject,
 ) -> Response {
+    // Regular expressions take long with a long path or header.
+    if !budget.is_unlimited() {
+        budget.take_turn().await;
+    }
+    let explaining = budget.run(move |_| explained(&sources, &user, body));
+    explaining.await.unwrap_or_else(Response::from)
+}
+
+fn explained(sources: &ApiContext, user: &ApiUser, body: Section) -> Response {
     let asks: Asks = match read(body) {
         Ok(asks) => asks,
         Err(rejection) => return *rejection,

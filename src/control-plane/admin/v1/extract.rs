@@ -13,10 +13,12 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout_at};
+use tokio_stream::StreamExt as _;
 use weir_base::epoch::Epoch;
 use weir_base::limits::{ADMIN_BODY_BYTES_MAX, HEARTBEAT_BYTES_MAX};
 use weir_control::changes::request::{AppliedChange, ChangeConditions, ChangeError};
+use weir_document::footprint::{parsed_bytes, section_bytes};
 use weir_document::{
     ChangeAuthor, Family, ObjectPath, Operation, Section, SiblingPosition, TrialTerms, is_name,
     keys_set_by,
@@ -24,17 +26,23 @@ use weir_document::{
 use weir_host::config_file::CONFIG_BYTES_MAX;
 use weir_trial::PERCENT_MAX;
 
-use super::large_body::{LargeBodyPermit, UPLOAD_TIMEOUT};
 use super::shortcuts::reject_two_writers;
 use super::trial;
 use super::waiting::{self, Made};
 use crate::ApiContext;
 use crate::access::ApiUser;
+use crate::budget::Budget;
 use crate::connection_limit::{PeerWait, WAIT_SECONDS_MAX};
 use crate::problem::{bad_request, problem, rejected};
 
 /// Default timeout of `?wait=node` and `?wait=cluster`.
 pub(super) const WAIT_DEFAULT: Duration = Duration::from_secs(30);
+
+/// Time limit for receiving a large body, so that a stalled client does not block the next one.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Number of copies that are made of the values in a body while they are applied and validated.
+const BODY_COPIES: u64 = 3;
 
 /// Header field with the signature of a heartbeat.
 const SIGNATURE: HeaderName = HeaderName::from_static("weir-signature");
@@ -48,6 +56,7 @@ pub(super) struct CollectionPathParam(pub(super) Family);
 /// The conditions of a change, and whether to wait for it.
 pub(super) struct ChangeParams {
     user: ApiUser,
+    pub(super) budget: Budget,
     matching: Matching,
     /// The workers to wait for, and the timeout.
     wait: Option<(WaitFor, Duration)>,
@@ -213,10 +222,14 @@ impl FromRequestParts<Arc<ApiContext>> for ChangeParams {
         let trial = trial::terms(duration, parameters.share, if_unsure)
             .map_err(|detail| bad_request(&format!("query: {detail}")))?;
         let matching = matching(&parts.headers).map_err(|detail| bad_request(&detail))?;
-        let user = parts.extensions.get::<ApiUser>().cloned();
+        let extensions = &parts.extensions;
+        let (Some(user), Some(budget)) = (extensions.get::<ApiUser>(), extensions.get::<Budget>())
+        else {
+            return Err(no_user());
+        };
         Ok(ChangeParams {
-            user: user
-                .ok_or_else(|| problem(StatusCode::UNAUTHORIZED, "the request has no user"))?,
+            user: user.clone(),
+            budget: budget.clone(),
             matching,
             wait: whom.map(|whom| (whom, time)),
             place,
@@ -225,6 +238,10 @@ impl FromRequestParts<Arc<ApiContext>> for ChangeParams {
             timeout: seconds.map(Duration::from_secs),
         })
     }
+}
+
+fn no_user() -> Response {
+    problem(StatusCode::UNAUTHORIZED, "the request has no user")
 }
 
 fn matching(headers: &HeaderMap) -> Result<Matching, String> {
@@ -272,6 +289,7 @@ impl ChangeParams {
             author: Some(ChangeAuthor::user(&*self.user.name)),
             role: Some(self.user.role),
             force: self.force,
+            table_bytes_max: self.budget.table_bytes_max(),
             ..ChangeConditions::default()
         };
         match &self.matching {
@@ -295,7 +313,7 @@ impl ChangeParams {
         ops: &[Operation],
     ) -> Result<(), Response> {
         match self.trial {
-            Some(_) => trial::check_file(sources, ops).await,
+            Some(_) => trial::check_file(sources, &self.budget, ops).await,
             None => Ok(()),
         }
     }
@@ -319,9 +337,30 @@ impl ChangeParams {
         self.check_trial(sources, &ops).await?;
         let removed = removed_by(&ops);
         let set_keys = keys_set_by(&ops);
-        let done = sources.node.handle.change(ops, conditions).await;
+        let done = self.submit(sources, ops, conditions).await;
         let made = self.made(sources, done, &removed).await?;
         Ok(Made { set_keys, ..made })
+    }
+
+    /// Sends a change to the control loop. That makes it even if the client leaves, so the turn of
+    /// the request lasts until then.
+    pub(super) async fn submit(
+        &self,
+        sources: &ApiContext,
+        ops: Vec<Operation>,
+        conditions: ChangeConditions,
+    ) -> Result<AppliedChange, ChangeError> {
+        if !self.budget.has_turn() {
+            return sources.node.handle.change(ops, conditions).await;
+        }
+        let handle = sources.node.handle.clone();
+        let budget = self.budget.clone();
+        let changing = tokio::spawn(async move {
+            let done = handle.change(ops, conditions).await;
+            budget.end_turn();
+            done
+        });
+        changing.await.unwrap_or(Err(ChangeError::Ending))
     }
 
     /// Returns the response to a change that was rejected. It would have removed these objects.
@@ -425,7 +464,14 @@ impl<S: Send + Sync> FromRequest<S> for Signed {
             .get(SIGNATURE)
             .and_then(|value| value.to_str().ok())
             .map(str::to_owned);
-        let bytes = read_body(request, HEARTBEAT_BYTES_MAX).await?;
+        if let Some(rejection) = reject_content_type(&request) {
+            return Err(rejection);
+        }
+        let wait: PeerWait = request.extensions().get().cloned().unwrap_or_default();
+        wait.begin();
+        let read = to_bytes(request.into_body(), HEARTBEAT_BYTES_MAX).await;
+        wait.end();
+        let bytes = read.map_err(|_| too_large(HEARTBEAT_BYTES_MAX))?;
         Ok(Signed { bytes, signature })
     }
 }
@@ -434,27 +480,23 @@ impl<S: Send + Sync> FromRequest<S> for JsonObject {
     type Rejection = Response;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, Response> {
-        let Some(permit) = request.extensions().get::<LargeBodyPermit>().cloned() else {
-            let bytes = read_body(request, ADMIN_BODY_BYTES_MAX).await?;
-            return JsonObject::parse(&bytes).map_err(|rejection| *rejection);
-        };
-        let bytes = tokio::time::timeout(UPLOAD_TIMEOUT, read_body(request, CONFIG_BYTES_MAX))
-            .await
-            .map_err(|_| {
-                problem(
-                    StatusCode::REQUEST_TIMEOUT,
-                    "the body did not arrive in time",
-                )
-            })??;
-        let parsing = spawn_blocking(move || {
-            // Parsing continues if the client leaves.
-            let _permit = permit;
+        let budget: Budget = request.extensions().get().cloned().ok_or_else(no_user)?;
+        let bytes = read_body(request, &budget).await?;
+        let parsed = if budget.has_turn() {
+            let parsing = budget.run(move |budget| {
+                budget.charge(parsed_bytes(&bytes), 0)?;
+                JsonObject::parse(&bytes)
+            });
+            parsing.await?
+        } else {
+            budget.reserve(parsed_bytes(&bytes)).await?;
             JsonObject::parse(&bytes)
-        });
-        parsing
-            .await
-            .map_err(|_| problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"))?
-            .map_err(|rejection| *rejection)
+        };
+        let body = parsed.map_err(|rejection| *rejection)?;
+        if !budget.is_unlimited() {
+            budget.reserve(BODY_COPIES * section_bytes(&body.0)).await?;
+        }
+        Ok(body)
     }
 }
 
@@ -471,32 +513,76 @@ impl JsonObject {
 }
 
 /// Reads a JSON body. Until the body is complete, the connection counts as waiting for its peer.
-async fn read_body(request: Request, bytes_max: usize) -> Result<Bytes, Response> {
+async fn read_body(request: Request, budget: &Budget) -> Result<Vec<u8>, Response> {
+    if let Some(rejection) = reject_content_type(&request) {
+        return Err(rejection);
+    }
+    let declared = usize::try_from(request.body().size_hint().lower()).unwrap_or(usize::MAX);
+    let mut bytes_max = ADMIN_BODY_BYTES_MAX;
+    // A body with a map may be as large as a file, so that an export can be restored.
+    if declared > bytes_max && can_hold_map(request.uri().path()) {
+        bytes_max = CONFIG_BYTES_MAX;
+        budget.take_turn().await;
+    }
+    let mut reserved = declared.min(bytes_max);
+    let mut reservation = budget.reserve(reserved as u64).await;
+    let wait: PeerWait = request.extensions().get().cloned().unwrap_or_default();
+    let mut parts = request.into_body().into_data_stream();
+    let mut body = Vec::new();
+    let mut received = 0;
+    let deadline = Instant::now() + UPLOAD_TIMEOUT;
+    loop {
+        wait.begin();
+        let Ok(part) = timeout_at(deadline, parts.next()).await else {
+            let detail = "the body did not arrive in time";
+            return Err(problem(StatusCode::REQUEST_TIMEOUT, detail));
+        };
+        let Some(part) = part else { break };
+        let part = part.map_err(|_| too_large(bytes_max))?;
+        received += part.len();
+        if received > bytes_max {
+            return Err(too_large(bytes_max));
+        }
+        if received > reserved && reservation.is_ok() {
+            reservation = budget.reserve(received as u64).await;
+            reserved += received;
+        }
+        // The rest is read in any case, because many clients read no response before that.
+        if reservation.is_ok() {
+            body.reserve_exact(reserved - body.len());
+            body.extend_from_slice(&part);
+        }
+    }
+    wait.end();
+    reservation?;
+    Ok(body)
+}
+
+fn can_hold_map(path: &str) -> bool {
+    matches!(
+        path.rsplit_once('/'),
+        Some(("/v1", "plan" | "transaction") | ("/v1/shards", _))
+    ) || path.starts_with("/v1/shards/") && path.ends_with("/convert")
+}
+
+fn reject_content_type(request: &Request) -> Option<Response> {
     let content_type = request
         .headers()
         .get(header::CONTENT_TYPE)
         .and_then(|field| field.to_str().ok())
         .unwrap_or("");
     let kind = content_type.split(';').next().unwrap_or("").trim();
-    if !matches!(
+    let is_json = matches!(
         &*kind.to_ascii_lowercase(),
         "application/json" | "application/merge-patch+json"
-    ) {
-        let detail = "send Content-Type: application/json";
-        return Err(problem(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
-    }
-    let waits = request
-        .extensions()
-        .get::<PeerWait>()
-        .cloned()
-        .unwrap_or_default();
-    waits.begin();
-    let read = to_bytes(request.into_body(), bytes_max).await;
-    waits.end();
-    read.map_err(|_| {
-        let detail = format!("the body is incomplete or larger than {bytes_max} bytes");
-        problem(StatusCode::PAYLOAD_TOO_LARGE, &detail)
-    })
+    );
+    let detail = "send Content-Type: application/json";
+    (!is_json).then(|| problem(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail))
+}
+
+fn too_large(bytes_max: usize) -> Response {
+    let detail = format!("the body is incomplete or larger than {bytes_max} bytes");
+    problem(StatusCode::PAYLOAD_TOO_LARGE, &detail)
 }
 
 #[cfg(test)]

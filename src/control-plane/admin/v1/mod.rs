@@ -13,7 +13,6 @@ mod explain;
 mod extract;
 mod forecast;
 mod idle;
-pub(crate) mod large_body;
 mod log_level;
 mod monitoring;
 mod objects;

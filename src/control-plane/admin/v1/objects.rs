@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde_json::Value;
 use weir_base::epoch::Epoch;
 use weir_control::changes::request::{ChangeError, Snapshot};
+use weir_document::footprint::object_bytes;
 use weir_document::{Document, Family, ObjectPath, Operation, PREVIOUS_NAMES_KEY, Whole};
 use weir_health::status::OperatorState;
 use weir_runtime::cpu::yield_cpu::YieldingWriter;
@@ -19,12 +20,14 @@ use super::extract::{ChangeParams, CollectionPathParam, JsonObject, ObjectPathPa
 use super::plan::replacement_warnings;
 use super::waiting::Made;
 use crate::access::ApiUser;
+use crate::budget::Budget;
 use crate::problem::{problem, rejected};
 use crate::{ApiContext, respond};
 
 pub(super) async fn list(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
+    Extension(budget): Extension<Budget>,
     CollectionPathParam(family): CollectionPathParam,
     headers: HeaderMap,
 ) -> Response {
@@ -38,16 +41,21 @@ pub(super) async fn list(
     }
     let document = user.readable(&snapshot.document);
     let members = document.members(&family);
-    let items: Vec<ShownObject<'_>> = members
-        .iter()
-        .map(|path| shown(&snapshot, &document, path))
-        .collect();
-    tagged(StatusCode::OK, snapshot.epoch, &Items { items })
+    let bytes = members.iter().map(|path| object_bytes(&document, path));
+    let rendering = budget.render(bytes.sum(), move || {
+        let items: Vec<ShownObject<'_>> = members
+            .iter()
+            .map(|path| shown(&snapshot, &document, path))
+            .collect();
+        tagged(StatusCode::OK, snapshot.epoch, &Items { items })
+    });
+    rendering.await
 }
 
 pub(super) async fn read(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
+    Extension(budget): Extension<Budget>,
     ObjectPathParam(path): ObjectPathParam,
     headers: HeaderMap,
 ) -> Response {
@@ -59,11 +67,11 @@ pub(super) async fn read(
         return same;
     }
     let document = user.readable(&snapshot.document);
-    tagged(
-        StatusCode::OK,
-        snapshot.epoch,
-        &shown(&snapshot, &document, &path),
-    )
+    let rendering = budget.render(object_bytes(&document, &path), move || {
+        let shown = shown(&snapshot, &document, &path);
+        tagged(StatusCode::OK, snapshot.epoch, &shown)
+    });
+    rendering.await
 }
 
 pub(super) async fn write(

@@ -9,21 +9,18 @@ use axum::http::{StatusCode, header};
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use weir_base::epoch::Epoch;
 use weir_config::AdminRole;
 use weir_control::interfaces::export::from_document;
+use weir_document::footprint::document_bytes;
 
 use super::backends::BackendParams;
 use super::extract::QueryParams;
 use super::objects::tag;
 use crate::access::ApiUser;
+use crate::budget::Budget;
 use crate::problem::problem;
 use crate::{ApiContext, respond, status};
-
-/// Held while an export is rendered.
-static EXPORTING: Mutex<()> = Mutex::const_new(());
 
 pub(super) async fn status(
     State(sources): State<Arc<ApiContext>>,
@@ -75,6 +72,7 @@ pub(super) struct Wanted {
 pub(super) async fn export(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
+    Extension(budget): Extension<Budget>,
     wanted: Result<Query<Wanted>, QueryRejection>,
 ) -> Response {
     let wanted = match wanted {
@@ -92,26 +90,26 @@ pub(super) async fn export(
             "a session cannot export secrets; use the token",
         );
     }
-    let snapshot = sources.node.handle.snapshot();
     // A long shard map takes seconds and much memory.
-    let turn = EXPORTING.lock().await;
-    let rendering = spawn_blocking(move || {
-        let _turn = turn;
-        from_document(
+    budget.take_turn().await;
+    let snapshot = sources.node.handle.snapshot();
+    let rendering = budget.run(move |budget| {
+        budget.charge(0, 2 * document_bytes(&snapshot.document))?;
+        Ok(from_document(
             &snapshot.process,
             &user.readable(&snapshot.document),
             wanted.secrets,
-        )
+        ))
     });
-    match rendering.await {
+    match rendering.await.flatten() {
         Ok(text) => respond(StatusCode::OK, "application/toml", text),
-        Err(_) => problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"),
+        Err(over) => over.into(),
     }
 }
 
 pub(super) async fn openapi() -> Response {
     static TEXT: LazyLock<String> = LazyLock::new(|| super::description().to_string());
-    respond(StatusCode::OK, "application/json", TEXT.clone())
+    respond(StatusCode::OK, "application/json", TEXT.as_str())
 }
 
 /// Returns a response with a body that was made from the configuration of an epoch.

@@ -2,7 +2,7 @@
 //! would have no available backend.
 //!
 //! A transaction that would be rejected gets the same error here. The tables before and after are
-//! compared outside the control loop, for one request at a time; other requests wait.
+//! compared outside the control loop, within the budget of the request.
 
 use std::sync::Arc;
 
@@ -10,16 +10,16 @@ use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::Value;
-use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use weir_balance::table::Table;
+use weir_config::Config;
 use weir_control::changes::request::{ChangeConditions, ChangeError, Snapshot};
+use weir_document::footprint::Footprint;
 use weir_document::{
     CheckedDocument, Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section,
     check_moves, require_effect, require_open_routes, validate, validate_change, validate_trial,
 };
 use weir_planner::compare::{
-    self, Comparison, GroupChange, KEYS_DEFAULT, RouteChange, RouteTarget, RuleChange,
+    self, Comparison, GroupChange, KEYS_DEFAULT, KeySample, RouteChange, RouteTarget, RuleChange,
     SamplingMethod,
 };
 use weir_planner::dry_run;
@@ -32,7 +32,8 @@ use super::extract::{ChangeParams, JsonObject, removed_by};
 use super::{forecast, pages, transaction, trial};
 use crate::ApiContext;
 use crate::access::ApiUser;
-use crate::problem::{invalid, problem, rejected};
+use crate::budget::{Budget, OverBudget};
+use crate::problem::{invalid, rejected};
 use crate::v1::shards::handover::handover_window;
 
 /// Maximum number of keys that can be requested.
@@ -41,23 +42,71 @@ pub(super) const KEYS_MAX: u32 = 1 << 20;
 /// Maximum number of kept keys of a shard rule that are listed one by one.
 const KEPT_KEYS_MAX: usize = 20;
 
-static PLACES: Semaphore = Semaphore::const_new(1);
+/// The memory for a backend in a table, beside its settings.
+const BACKEND_BYTES: u64 = 2048;
+
+/// A change that can be applied, and what its plan says besides the comparison of the tables.
+struct AppliedPlan {
+    ops: Vec<Operation>,
+    conditions: ChangeConditions,
+    /// The document that would be stored.
+    document: Document,
+    keys: u32,
+    warnings: Vec<String>,
+    unsaved: bool,
+}
 
 pub(super) async fn run(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
     params: ChangeParams,
-    JsonObject(mut body): JsonObject,
-) -> Response {
+    JsonObject(body): JsonObject,
+) -> Result<Response, Response> {
+    let budget = params.budget.clone();
+    budget.take_turn().await;
     let snapshot = sources.node.handle.snapshot();
+    let current = Arc::clone(&snapshot);
+    let applying = budget.run(move |_| apply(&current, &params, body));
+    let applied = applying.await?.map_err(|rejection| *rejection)?;
+    let store = &sources.node.store;
+    let unknown = store
+        .unknown_to_others(&snapshot.document, &applied.document)
+        .await;
+    if !unknown.is_empty() {
+        return Err(rejected(
+            &ChangeError::Invalid(unknown),
+            &removed_by(&applied.ops),
+        ));
+    }
+    if applied.conditions.trial.is_some() {
+        trial::check_file(&sources, &budget, &applied.ops).await?;
+    }
+    let current = Arc::clone(&snapshot);
+    let trying = budget.run(move |budget| try_out(&current, applied, budget));
+    let (mut plan, table) = trying.await?.map_err(|rejection| *rejection)?;
+    forecast::add_to(&mut plan, &sources, &table).await;
+    for rule in &mut plan.shards {
+        // Its keys also move by a change of a rule that it routes to.
+        let path = ObjectPath::Shard(rule.name.as_str().into());
+        if !user.may_see_keys(&snapshot.document, &path) {
+            rule.moves.clear();
+        }
+    }
+    Ok(pages::json_with_etag(snapshot.epoch, &plan))
+}
+
+/// Reads the operations in a body, and applies them to the document.
+fn apply(
+    snapshot: &Snapshot,
+    params: &ChangeParams,
+    mut body: Section,
+) -> Result<AppliedPlan, Box<Response>> {
     let read = take_key_count(&mut body).and_then(|keys| {
         let prunes = is_reload(&mut body)? && snapshot.store_path.is_none();
         Ok((keys, prunes, transaction::read(body)?))
     });
-    let (keys, prunes, mut ops) = match read {
-        Ok(read) => read,
-        Err(error) => return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[error]),
-    };
+    let (keys, prunes, mut ops) =
+        read.map_err(|error| Box::new(invalid(StatusCode::UNPROCESSABLE_ENTITY, &[error])))?;
     for op in &mut ops {
         if let Operation::Merge { prune, .. } = op {
             *prune |= prunes;
@@ -71,66 +120,90 @@ pub(super) async fn run(
         _ => None,
     };
     let mut warnings = replacement_warnings(&snapshot.document, &ops);
-    warnings.extend(store_warning(&snapshot, &ops));
+    warnings.extend(store_warning(snapshot, &ops));
     let unsaved = snapshot.store_path.is_none() && reloaded.is_none();
-    let undoes = snapshot.document.history().undone_by(&ops);
-    let node_state = snapshot.document.history().node_state(&ops);
-    let removed = removed_by(&ops);
     let conditions = params.conditions(&transaction::paths(&ops));
-    let Ok(_place) = PLACES.acquire().await else {
-        return problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down");
+    let document = changed(snapshot, &ops, reloaded, &conditions, &params.budget)
+        .map_err(|rejection| Box::new(rejected(&rejection, &removed_by(&ops))))?;
+    Ok(AppliedPlan {
+        ops,
+        conditions,
+        document,
+        keys,
+        warnings,
+        unsaved,
+    })
+}
+
+/// Validates a change, and returns its plan and the table after it.
+fn try_out(
+    snapshot: &Snapshot,
+    applied: AppliedPlan,
+    budget: &Budget,
+) -> Result<(Plan, Arc<Table>), Box<Response>> {
+    let AppliedPlan { ops, document, .. } = &applied;
+    let reject = |rejection: ChangeError| Box::new(rejected(&rejection, &removed_by(ops)));
+    let begins_trial = applied.conditions.trial.is_some();
+    let on_trial = document.on_trial();
+    let planned = match &on_trial {
+        Some(on_trial) if begins_trial => on_trial,
+        _ => document,
     };
-    let document = match changed(&snapshot, &ops, reloaded, &conditions) {
-        Ok(document) => document,
-        Err(rejection) => return rejected(&rejection, &removed),
+    charge_objects(
+        budget,
+        &snapshot.document,
+        on_trial.as_ref().unwrap_or(document),
+    )?;
+    check_trial(&snapshot.process, document, begins_trial)
+        .map_err(ChangeError::Invalid)
+        .and_then(|()| check_stateful(snapshot, document, ops, applied.conditions.force))
+        .map_err(reject)?;
+    budget.check()?;
+    let (before, after) =
+        validated(snapshot, planned).map_err(|errors| reject(ChangeError::Invalid(errors)))?;
+    let table_bytes = |config: &Config| {
+        let space = dry_run::table_space(config, &snapshot.facts);
+        // A hash table is built from a list of the same size.
+        2 * space.bytes + BACKEND_BYTES * space.backends as u64
     };
-    let store = &sources.node.store;
-    let unknown = store.unknown_to_others(&snapshot.document, &document).await;
-    if !unknown.is_empty() {
-        return rejected(&ChangeError::Invalid(unknown), &removed);
-    }
-    let epoch = snapshot.epoch;
-    let begins_trial = conditions.trial.is_some();
-    if begins_trial && let Err(rejection) = trial::check_file(&sources, &ops).await {
-        return rejection;
-    }
-    let on_trial = if begins_trial {
-        document.on_trial()
-    } else {
-        None
+    charge_both(budget, table_bytes(&before), table_bytes(&after))?;
+    let keys = KeySample {
+        count: applied.keys,
+        is_needed: &|| budget.check().is_ok(),
     };
-    let kept = kept(&ops, on_trial.as_ref().unwrap_or(&document));
-    let current = snapshot.document.clone();
-    let tried = spawn_blocking(move || {
-        check_trial(&snapshot.process, &document, begins_trial).map_err(ChangeError::Invalid)?;
-        check_stateful(&snapshot, &document, &ops, conditions.force)?;
-        tried(&snapshot, on_trial.as_ref().unwrap_or(&document), keys).map_err(ChangeError::Invalid)
-    });
-    let tried = tried.await;
-    match tried {
-        Ok(Ok((mut plan, table))) => {
-            forecast::add_to(&mut plan, &sources, &table).await;
-            for rule in &mut plan.shards {
-                // Its keys also move by a change of a rule that it routes to.
-                if !user.may_see_keys(&current, &ObjectPath::Shard(rule.name.as_str().into())) {
-                    rule.moves.clear();
-                }
-            }
-            plan.warnings.extend(warnings);
-            plan.changes
-                .extend(node_state.map(|change| change.describe()));
-            let plan = Plan {
-                epoch: epoch.revision(),
-                kept,
-                unsaved,
-                undoes,
-                ..plan
-            };
-            pages::json_with_etag(epoch, &plan)
-        }
-        Ok(Err(rejection)) => rejected(&rejection, &removed),
-        Err(_) => problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"),
+    let run = dry_run::run(&before, &after, &snapshot.facts, keys);
+    budget.check()?;
+    let history = snapshot.document.history();
+    let mut plan = Plan {
+        epoch: snapshot.epoch.revision(),
+        kept: kept(ops, planned),
+        unsaved: applied.unsaved,
+        undoes: history.undone_by(ops),
+        ..described(&snapshot.document, planned, &run)
+    };
+    plan.changes
+        .extend(history.node_state(ops).map(|change| change.describe()));
+    plan.warnings.extend(applied.warnings);
+    Ok((plan, run.table))
+}
+
+/// Charges the memory for the configurations and tables of two documents.
+fn charge_objects(budget: &Budget, before: &Document, after: &Document) -> Result<(), OverBudget> {
+    if budget.is_unlimited() {
+        return Ok(());
     }
+    let before = Footprint::new(before);
+    let after = Footprint::new(after);
+    charge_both(budget, before.bytes(), after.bytes())?;
+    charge_both(budget, before.expression_bytes(), after.expression_bytes())
+}
+
+/// Charges the memory for both sides of a plan. Only the growth is due to the request.
+fn charge_both(budget: &Budget, before: u64, after: u64) -> Result<(), OverBudget> {
+    budget.charge(
+        after.saturating_sub(before),
+        before.saturating_add(before.min(after)),
+    )
 }
 
 /// Warns of backends that are replaced by another server, which may be meant as an addition.
@@ -184,13 +257,14 @@ fn changed(
     ops: &[Operation],
     reloaded: Option<Document>,
     conditions: &ChangeConditions,
+    budget: &Budget,
 ) -> Result<Document, ChangeError> {
     let current = &snapshot.document;
     conditions.check(snapshot, current)?;
     conditions.check_secrets(current, ops)?;
     let changed = match reloaded {
         Some(document) => document.preserve_trial(current)?,
-        None => current.changed(ops, unix_time())?,
+        None => current.changed_while(ops, unix_time(), &|| budget.check().is_ok())?,
     };
     Ok(match conditions.trial {
         Some(terms) => current.with_trial(&changed, terms, unix_time())?,
@@ -294,24 +368,27 @@ fn kept(ops: &[Operation], after: &Document) -> Vec<String> {
     kept
 }
 
-/// Returns the plan, and the table after the change.
-fn tried(
+/// Returns the configurations before and after a change.
+fn validated(
     snapshot: &Snapshot,
     document: &Document,
-    keys: u32,
-) -> Result<(Plan, Arc<Table>), Vec<ObjectError>> {
+) -> Result<(Config, Config), Vec<ObjectError>> {
     let before = validate(&snapshot.process, &snapshot.document)?;
     let after = validate(&snapshot.process, document)?;
     require_open_routes(&before, &after)?;
-    let trial = dry_run::run(&before, &after, &snapshot.facts, keys);
+    Ok((before, after))
+}
+
+/// Describes the differences between two documents, and between their tables.
+fn described(before: &Document, document: &Document, trial: &dry_run::DryRun) -> Plan {
     let Comparison {
         routes,
         shards,
         groups,
         unserved,
     } = &trial.comparison;
-    let plan = Plan {
-        changes: changes(&snapshot.document, document),
+    Plan {
+        changes: changes(before, document),
         routes: routes.iter().map(route).collect(),
         shards: shards
             .iter()
@@ -319,13 +396,12 @@ fn tried(
             .collect(),
         groups: groups.iter().map(group).collect(),
         unserved: unserved.iter().map(unserved_group).collect(),
-        opens: trial.opens,
-        closes: trial.closes,
-        unknown_names: trial.unknown_names,
+        opens: trial.opens.clone(),
+        closes: trial.closes.clone(),
+        unknown_names: trial.unknown_names.clone(),
         warnings: trial.warnings.iter().map(ToString::to_string).collect(),
         ..Plan::default()
-    };
-    Ok((plan, trial.table))
+    }
 }
 
 fn changes<'d>(before: &'d Document, after: &'d Document) -> Vec<ObjectChange> {

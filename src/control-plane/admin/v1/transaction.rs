@@ -121,6 +121,12 @@ pub(super) fn read(body: Section) -> Result<Vec<Operation>, ObjectError> {
     if transaction.operations.is_empty() {
         return Err(field_error("operations", "is empty".to_owned()));
     }
+    // Each undo is costly, even before it is applied.
+    let mut operations = transaction.operations.iter();
+    if operations.len() > 1 && operations.any(|op| matches!(op, OperationBody::Undo { .. })) {
+        let problem = "an undo must be the only operation of its transaction";
+        return Err(field_error("operations", problem.to_owned()));
+    }
     let operations = transaction.operations.into_iter().zip(1..);
     operations
         .map(|(operation, number)| read_operation(operation, number))

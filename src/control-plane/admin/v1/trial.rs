@@ -6,7 +6,6 @@ use axum::extract::{FromRequestParts, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
-use tokio::task::spawn_blocking;
 use weir_config::{AdminRole, duration_text};
 use weir_document::{Operation, TrialEnd, TrialResult, TrialTerms};
 use weir_host::config_file;
@@ -15,6 +14,7 @@ use weir_trial::PERCENT_MAX;
 
 use super::extract::ChangeParams;
 use super::pages;
+use crate::budget::Budget;
 use crate::problem::{bad_request, problem};
 use crate::{ApiContext, status};
 
@@ -77,26 +77,34 @@ pub(super) fn terms(
 
 /// Refuses to try a change that is in the node's own file already. Without a store the node starts
 /// from that file, so a crash would give the change to all clients.
-pub(super) async fn check_file(sources: &ApiContext, ops: &[Operation]) -> Result<(), Response> {
+pub(super) async fn check_file(
+    sources: &ApiContext,
+    budget: &Budget,
+    ops: &[Operation],
+) -> Result<(), Response> {
     let snapshot = sources.node.handle.snapshot();
     if snapshot.store_path.is_some() {
         return Ok(());
     }
-    // The caller reports any errors in the change.
-    let Ok(changed) = snapshot.document.changed(ops, unix_time()) else {
-        return Ok(());
-    };
+    let ops = ops.to_vec();
     let path = sources.node.config_path.clone();
-    let edited = spawn_blocking(move || {
+    if !budget.is_unlimited() {
+        budget.take_turn().await;
+    }
+    let edited = budget.run(move |budget| {
         if config_file::is_unchanged(&snapshot.file) {
             return None;
         }
         // A node cannot start from an invalid file.
         let (file, _) = config_file::read(&path).ok()?;
         let current = &snapshot.document;
+        // The caller reports any errors in the change.
+        let changed = current
+            .changed_while(&ops, unix_time(), &|| budget.check().is_ok())
+            .ok()?;
         current.also_edited_in(&changed, &snapshot.file, &file)
     });
-    let Ok(Some(object)) = edited.await else {
+    let Some(object) = edited.await? else {
         return Ok(());
     };
     let detail = format!(

@@ -19,6 +19,10 @@ use weir_telemetry::stats::ControlStats;
 
 use super::{ValidConfig, stamp};
 use crate::changes::request::{AppliedChange, Change, ChangeError, ChangeQueue, Snapshot};
+use crate::process::CpuDeadline;
+
+/// The CPU time for the operations of an operator's change, during which signals wait.
+const RESTRICTED_CPU_MAX: Duration = Duration::from_secs(1);
 
 /// Requests of the API that are made together.
 pub(super) struct ChangeBatch {
@@ -122,8 +126,13 @@ fn evaluate(
     request
         .conditions
         .check_secrets(&before.document, &request.ops)?;
-    let mut changed = before.document.changed(&request.ops, unix_time())?;
+    let deadline = CpuDeadline::after(RESTRICTED_CPU_MAX);
+    let has_time = || !request.conditions.is_restricted() || !deadline.has_passed();
+    let mut changed = before
+        .document
+        .changed_while(&request.ops, unix_time(), &has_time)?;
     request.conditions.check_role(&before.document, &changed)?;
+    Damage::check_sites(&before.document, &changed)?;
     if let Some(terms) = request.conditions.trial {
         // Other errors are reported below, as those of the trial.
         if let Ok(accepted) =
@@ -156,6 +165,11 @@ fn evaluate(
     yield_to_workers();
     let after = after.map_err(ChangeError::Invalid)?;
     require_open_routes(&before.config, &after.config).map_err(ChangeError::Invalid)?;
+    if after.document.changed_states(&before.document).is_none() {
+        request
+            .conditions
+            .check_tables(before.served(), after.served(), &snapshot.facts)?;
+    }
     let force = request.conditions.force;
     check_moves(before.checked(), after.checked(), &request.ops, force)?;
     if request.conditions.trial.is_some() {

@@ -9,12 +9,13 @@ use std::time::Instant;
 use tokio::sync::{mpsc, oneshot};
 use weir_base::epoch::Epoch;
 use weir_base::limits::CHANGES_MAX;
-use weir_config::AdminRole;
+use weir_config::{AdminRole, Config};
 use weir_document::{
     ChangeAuthor, Document, ObjectError, ObjectPath, Operation, OperationError, Section,
     TrialTerms, needs_admin, probes_secrets,
 };
 use weir_planner::discovered::Discovered;
+use weir_planner::dry_run::table_space;
 use weir_store::Revision;
 
 use crate::upgrade::HandedState;
@@ -171,6 +172,8 @@ pub struct ChangeConditions {
     pub force: bool,
     /// Whether all damaged records of the store are replaced by what the node serves.
     pub restores: bool,
+    /// The size to which the change may enlarge all hash tables together.
+    pub table_bytes_max: Option<u64>,
 }
 
 /// A change that was stored and published.
@@ -459,7 +462,28 @@ impl ChangeConditions {
         Ok(())
     }
 
-    fn is_restricted(&self) -> bool {
+    /// Checks that a change does not enlarge the hash tables beyond what its author may cause.
+    pub(crate) fn check_tables(
+        &self,
+        before: &Config,
+        after: &Config,
+        facts: &Discovered,
+    ) -> Result<(), ChangeError> {
+        let Some(bytes_max) = self.table_bytes_max else {
+            return Ok(());
+        };
+        let bytes = table_space(after, facts).bytes;
+        if bytes > bytes_max && bytes > table_space(before, facts).bytes {
+            return Err(ChangeError::Forbidden(format!(
+                "with these weights the hash tables would take {} MiB, which needs the role admin \
+                 under this node's memory limit; write smaller weights of the same ratio",
+                bytes >> 20
+            )));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_restricted(&self) -> bool {
         self.role.is_some_and(|role| role != AdminRole::Admin)
     }
 

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use weir_access_log::AccessLogSwitch;
 use weir_config::Config;
 use weir_document::{Document, ObjectError, Vault};
+use weir_runtime::process::resource_usage::ResourceSampler;
 use weir_store::{Following, Reachability, Revision, Store, StoreFuture};
 use weir_telemetry::stats::{ControlStats, LogStats, WorkerStats};
 
@@ -91,6 +92,8 @@ pub struct ControlState {
     pub config_path: PathBuf,
     pub certificates: CertificateReader,
     pub reloads: Arc<ReloadRequests>,
+    /// Measures the memory of the process.
+    pub resources: Arc<ResourceSampler>,
 }
 
 #[derive(Default)]

@@ -7,11 +7,31 @@ pub(crate) mod notify;
 pub mod signals;
 
 use std::fs;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 use weir_telemetry::exposition::ProcessFacts;
+
+/// A limit on the CPU time of the thread that has created it.
+#[derive(Clone, Copy, Debug)]
+pub struct CpuDeadline(Duration);
+
+impl CpuDeadline {
+    #[must_use]
+    pub fn after(time: Duration) -> CpuDeadline {
+        CpuDeadline(own_cpu_time() + time)
+    }
+
+    #[must_use]
+    pub fn has_passed(self) -> bool {
+        own_cpu_time() > self.0
+    }
+}
+
+fn own_cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+}
 
 /// Returns the current metrics; values that cannot be read are zero.
 #[must_use]

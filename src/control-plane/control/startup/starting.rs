@@ -324,6 +324,7 @@ impl StartingParts {
             config_path: setup.config_path.clone(),
             certificates: setup.certificates.clone(),
             reloads: Arc::clone(self.signals.reloads()),
+            resources: Arc::clone(&setup.gauges),
         }
     }
 }

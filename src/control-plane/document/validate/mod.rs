@@ -1,6 +1,7 @@
 //! Validates a document, and reports errors by object and field.
 
 pub(super) mod damage;
+pub mod footprint;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,7 +12,7 @@ use weir_balance::table::Table;
 use weir_base::id::GroupIndex;
 use weir_config::HIDDEN;
 
-use super::{Share, key, parts, share};
+use super::{KeySample, Share, parts, share};
 
 /// Maximum number of moves that are listed; the rest only counts in the share.
 const MOVES_MAX: usize = 100;
@@ -75,7 +75,7 @@ struct SampleKey {
     keys: Option<String>,
 }
 
-pub(super) fn compare(before: &Table, after: &Table, keys: u32) -> Vec<RuleChange> {
+pub(super) fn compare(before: &Table, after: &Table, keys: KeySample<'_>) -> Vec<RuleChange> {
     let old: BTreeMap<&Arc<str>, &ShardRule> = by_name(before);
     let new: BTreeMap<&Arc<str>, &ShardRule> = by_name(after);
     let names: BTreeSet<&Arc<str>> = old.keys().chain(new.keys()).copied().collect();
@@ -96,7 +96,7 @@ pub fn handed_over(table: &Table, rule: &ShardRule, keys: u32) -> Option<RuleCha
         &rule.name,
         Some((table, before)),
         Some((table, rule)),
-        keys,
+        keys.into(),
     ))
 }
 
@@ -110,11 +110,11 @@ fn by_name(table: &Table) -> BTreeMap<&Arc<str>, &ShardRule> {
 
 type Side<'t> = Option<(&'t Table, &'t ShardRule)>;
 
-fn change(name: &Arc<str>, old: Side<'_>, new: Side<'_>, keys: u32) -> RuleChange {
+fn change(name: &Arc<str>, old: Side<'_>, new: Side<'_>, keys: KeySample<'_>) -> RuleChange {
     let (method, probes) = match (old, new) {
-        (Some((_, old)), Some((_, new))) => probes(&old.function, &new.function, keys),
+        (Some((_, old)), Some((_, new))) => probes(&old.function, &new.function, keys.count),
         (Some((_, only)), None) | (None, Some((_, only))) => {
-            probes(&only.function, &only.function, keys)
+            probes(&only.function, &only.function, keys.count)
         }
         (None, None) => (SamplingMethod::Sampled(0), Vec::new()),
     };
@@ -122,7 +122,13 @@ fn change(name: &Arc<str>, old: Side<'_>, new: Side<'_>, keys: u32) -> RuleChang
     let mut moved = 0_u128;
     let mut counts = BTreeMap::<Option<Arc<str>>, (u128, u128)>::new();
     let mut moves = Vec::new();
-    for probe in probes {
+    let sampled = matches!(method, SamplingMethod::Sampled(_)).then(|| keys.keys());
+    let sampled = sampled.into_iter().flatten().map(|key| SampleKey {
+        key: key.into_bytes(),
+        weight: 1,
+        keys: None,
+    });
+    for probe in sampled.chain(probes) {
         let before = place(old, &probe.key);
         let after = place(new, &probe.key);
         whole += probe.weight;
@@ -185,6 +191,7 @@ fn place(side: Side<'_>, key: &[u8]) -> Option<Arc<str>> {
     }
 }
 
+/// Returns the method for two functions, and the keys to try besides a sample.
 fn probes(old: &KeyFunction, new: &KeyFunction, keys: u32) -> (SamplingMethod, Vec<SampleKey>) {
     match (old, new) {
         (KeyFunction::Integers(old), KeyFunction::Integers(new)) => {
@@ -201,17 +208,7 @@ fn probes(old: &KeyFunction, new: &KeyFunction, keys: u32) -> (SamplingMethod, V
             SamplingMethod::Entries,
             entries(&[old.listed(), new.listed()], "*"),
         ),
-        _ => (
-            SamplingMethod::Sampled(keys),
-            (0..keys)
-                .map(|number| SampleKey {
-                    key: key(number).into_bytes(),
-                    weight: 1,
-                    keys: None,
-                })
-                .chain(moved_keys(old, new))
-                .collect(),
-        ),
+        _ => (SamplingMethod::Sampled(keys), moved_keys(old, new)),
     }
 }
 

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, State};
+use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tokio::task::spawn_blocking;
 
 use crate::ApiContext;
+use crate::budget::Budget;
 use crate::problem::{bad_request, problem};
 use crate::traffic::{ListKind, ListQuery, MapFocus, TrafficMeasurement, measure};
 use crate::v1::extract::QueryParams;
@@ -37,6 +37,7 @@ pub(crate) struct HistoryParams {
 
 pub(crate) async fn show(
     State(sources): State<Arc<ApiContext>>,
+    Extension(budget): Extension<Budget>,
     QueryParams(params): QueryParams<FocusParams>,
 ) -> Response {
     let focus = match (params.site, params.group) {
@@ -45,15 +46,18 @@ pub(crate) async fn show(
         (None, Some(group)) => MapFocus::Group(group),
         (None, None) => MapFocus::All,
     };
-    respond(&sources, move |measured| match measured.traffic(&focus) {
-        Some(traffic) => json(&traffic),
-        None => problem(StatusCode::NOT_FOUND, "no such site or group"),
+    respond(&sources, &budget, move |measured| {
+        match measured.traffic(&focus) {
+            Some(traffic) => json(&traffic),
+            None => problem(StatusCode::NOT_FOUND, "no such site or group"),
+        }
     })
     .await
 }
 
 pub(crate) async fn list(
     State(sources): State<Arc<ApiContext>>,
+    Extension(budget): Extension<Budget>,
     kind: Result<Path<ListKind>, PathRejection>,
     QueryParams(query): QueryParams<ListQuery>,
 ) -> Response {
@@ -61,7 +65,10 @@ pub(crate) async fn list(
         let detail = "the lists are sites, routes, groups and backends";
         return problem(StatusCode::NOT_FOUND, detail);
     };
-    respond(&sources, move |measured| json(&measured.list(kind, &query))).await
+    respond(&sources, &budget, move |measured| {
+        json(&measured.list(kind, &query))
+    })
+    .await
 }
 
 pub(crate) async fn history(
@@ -75,10 +82,11 @@ pub(crate) async fn history(
 /// Makes a response from the current measurement, outside the control loop.
 async fn respond(
     sources: &Arc<ApiContext>,
+    budget: &Budget,
     make: impl FnOnce(&TrafficMeasurement) -> Response + Send + 'static,
 ) -> Response {
     let response = match measure(sources).await {
-        Some(measured) => spawn_blocking(move || make(&measured)).await.ok(),
+        Some(measured) => budget.run(move |_| make(&measured)).await.ok(),
         None => None,
     };
     response.unwrap_or_else(|| problem(StatusCode::SERVICE_UNAVAILABLE, "no table published yet"))

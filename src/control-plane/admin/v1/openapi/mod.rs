@@ -52,7 +52,11 @@ const ERRORS: [(u16, &str, &str); 12] = [
         "PreconditionFailed",
         "If-Match or If-None-Match is not satisfied.",
     ),
-    (413, "PayloadTooLarge", "The body exceeds the size limit."),
+    (
+        413,
+        "PayloadTooLarge",
+        "The body exceeds the size limit, or the request the budget of its role.",
+    ),
     (415, "UnsupportedMediaType", "The Content-Type is not JSON."),
     (
         422,
@@ -68,8 +72,8 @@ const ERRORS: [(u16, &str, &str); 12] = [
     (
         503,
         "Unavailable",
-        "Nothing was changed: too many changes are pending, the node is shutting down, or the \
-         store is not writable.",
+        "Nothing was changed: too many changes are pending, the node is shutting down or cannot \
+         spare the memory, or the store is not writable.",
     ),
     (
         504,
@@ -123,10 +127,10 @@ impl ApiDescription {
             .collect();
         let item = &mut self.paths[path];
         let errors: &[u16] = if parameters.is_empty() {
-            &[401, 403, 429]
+            &[401, 403, 429, 503]
         } else {
             item["parameters"] = parameters.into();
-            &[401, 403, 404, 429]
+            &[401, 403, 404, 429, 503]
         };
         let paragraphs = comment.split(|line| line.is_empty()).map(<[_]>::concat);
         let operation = &mut item[method];

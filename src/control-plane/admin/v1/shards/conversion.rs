@@ -17,7 +17,6 @@ use axum::response::Response;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::task::spawn_blocking;
 use weir_balance::route::shard::ShardRule;
 use weir_balance::route::shard::function::KeyFunction;
 use weir_balance::table::Table;
@@ -34,6 +33,9 @@ use crate::v1::objects::PathBody;
 
 /// The time after which any node ends the hold of a conversion, once it is confirmed.
 const CONFIRMATION_TIME: &str = "10s";
+
+/// The memory for a key while its entry is made, applied and validated.
+const KEY_BYTES: u64 = 3 * 1024;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -70,9 +72,11 @@ pub(crate) async fn convert(
         return Err(problem(StatusCode::CONFLICT, why));
     }
     let rule = Arc::clone(rule);
-    let map = spawn_blocking(move || map_entries(&table, &rule, keys))
-        .await
-        .map_err(|_| problem(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down"))?
+    params.budget.reserve(KEY_BYTES * keys.len() as u64).await?;
+    let map = params
+        .budget
+        .run(move |_| map_entries(&table, &rule, keys))
+        .await?
         .map_err(|why| problem(StatusCode::UNPROCESSABLE_ENTITY, &format!("{path}: {why}")))?;
     // No listed key moves, unless another change comes in between. A hold still rejects this one.
     conditions.force = true;

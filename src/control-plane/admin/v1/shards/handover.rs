@@ -12,12 +12,14 @@ use tokio::task::spawn_blocking;
 use weir_balance::table::Table;
 use weir_base::time::date::time_text;
 use weir_control::changes::request::ChangeError;
+use weir_document::footprint::object_bytes;
 use weir_document::{HANDOVER_KEY, Operation, Whole};
 use weir_planner::compare::handed_over;
 use weir_runtime::clock::unix_time;
 use weir_state::{Handover, HandoverWindow, MovedKeys};
 
 use crate::access::ApiUser;
+use crate::budget::Budget;
 use crate::problem::{problem, rejected};
 use crate::v1::ApiContext;
 use crate::v1::extract::{ChangeParams, ObjectPathParam};
@@ -37,6 +39,7 @@ struct AbortedHandover<'d> {
 pub(crate) async fn show(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
+    Extension(budget): Extension<Budget>,
     ObjectPathParam(path): ObjectPathParam,
 ) -> Response {
     let snapshot = sources.node.handle.snapshot();
@@ -50,8 +53,15 @@ pub(crate) async fn show(
     };
     let table = Arc::clone(&view.table);
     let rule = Arc::clone(name);
-    let progress = spawn_blocking(move || progress(&table, &rule, unix_time()));
-    match progress.await {
+    if !budget.is_unlimited() {
+        budget.take_turn().await;
+    }
+    let bytes = object_bytes(&snapshot.document, &path);
+    let progress = budget.run(move |budget| {
+        budget.charge(0, bytes)?;
+        Ok(progress(&table, &rule, unix_time()))
+    });
+    match progress.await.flatten() {
         Ok(Some(mut progress)) => {
             if !user.may_see_keys(&snapshot.document, &path) {
                 progress.moves.clear();
@@ -63,7 +73,8 @@ pub(crate) async fn show(
             };
             pages::json(&body)
         }
-        _ => problem(StatusCode::NOT_FOUND, &format!("{path} has no handover")),
+        Ok(None) => problem(StatusCode::NOT_FOUND, &format!("{path} has no handover")),
+        Err(over) => over.into(),
     }
 }
 

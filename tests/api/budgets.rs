@@ -1,0 +1,152 @@
+//! Requests that are small as text and large in memory cost no client its request.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde_json::{Value, json};
+
+use crate::support::{Api, Ending, Proxy, Settings, TOKEN, Upstream};
+
+fn start(upstream: &Upstream, tokens: &tempfile::TempDir) -> Proxy {
+    let mut settings = Settings::http_to(&[])
+        .member(upstream, "id = \"b1\"")
+        .workers("1")
+        .section("[overload]\nmemory_max = \"128MiB\"")
+        .section(
+            "[[group]]\nname = \"ring\"\npolicy = \"ring_hash\"\n\
+             hash_on = { header = \"x-user\" }\ncheck = false\n\
+             backend = [{ id = \"a\", address = \"127.0.0.1:1\" }, { address = \"127.0.0.1:2\" }]",
+        )
+        .admin_with(&format!("token = {TOKEN:?}"));
+    for role in ["viewer", "operator"] {
+        let file = tokens.path().join(role);
+        std::fs::write(&file, format!("the-token-of-{role}")).unwrap();
+        settings = settings.admin_with(&format!(
+            "[[admin.user]]\nname = {role:?}\nrole = {role:?}\ntoken_file = {file:?}"
+        ));
+    }
+    settings.start()
+}
+
+fn user(proxy: &Proxy, role: &str) -> Api {
+    let token = format!("Bearer the-token-of-{role}");
+    proxy.api_without_token().with("Authorization", token)
+}
+
+fn put(path: &str, value: &Value) -> Value {
+    json!({"op": "put", "path": path, "value": value})
+}
+
+/// Returns operations of one kind, whose memory grows with `size`.
+fn costly(kind: &str, size: usize) -> Vec<Value> {
+    let addresses = || (0..size).map(|n| format!("10.0.{}.{}:80", n / 256, n % 256));
+    let site = |n: usize| json!({"hosts": format!("{n}.test"), "group": "app"});
+    let routes = |key: &str, text: &str| {
+        let routes = (0..size).map(|n| json!({key: format!("/{n}/{text}"), "group": "app"}));
+        json!({"route": Vec::from_iter(routes)})
+    };
+    let patch = |value: Value| vec![json!({"op": "patch", "path": "sites/web", "value": value})];
+    match kind {
+        "objects" => vec![put(
+            "groups/x",
+            &json!({"a": vec![json!({"": 0}); 20 * size]}),
+        )],
+        "backends" => vec![put(
+            "groups/x",
+            &json!({"backends": Vec::from_iter(addresses())}),
+        )],
+        "defaults" => (0..size)
+            .map(|n| put(&format!("sites/s{n}"), &site(n)))
+            .chain([put("sites/site_defaults", &routes("path", ""))])
+            .collect(),
+        "expressions" => patch(routes("path_regex", "[a-z]{2000}")),
+        "syntax" => {
+            let expression = format!("(?u){}", r"\pL".repeat(10 * size));
+            patch(json!({"route": [{"path_regex": expression, "group": "app"}]}))
+        }
+        _ => {
+            let backends =
+                json!([{"address": "10.0.0.1:80", "weight": 999}, {"address": "[::1]:1"}]);
+            let ring =
+                json!({"policy": "ring_hash", "hash_on": {"host": true}, "backend": backends});
+            (0..size)
+                .map(|n| put(&format!("groups/g{n}"), &ring))
+                .collect()
+        }
+    }
+}
+
+fn peak_mib(pid: u32) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let line = status
+        .lines()
+        .find(|line| line.starts_with("VmHWM:"))
+        .unwrap();
+    line.split_whitespace()
+        .nth(1)
+        .unwrap()
+        .parse::<u64>()
+        .unwrap()
+        / 1024
+}
+
+#[test]
+fn largest_plans_of_a_viewer_cost_no_client_its_request() {
+    let upstream = Upstream::named("x");
+    let tokens = tempfile::tempdir().unwrap();
+    let proxy = start(&upstream, &tokens);
+    // How much of the binary is resident depends on the build and on the file system.
+    let limit = peak_mib(proxy.pid()) + 100;
+    let overload = json!({"overload": {"memory_max": format!("{limit}MiB")}});
+    proxy
+        .api()
+        .patch("/v1/settings?wait=node", overload)
+        .expect(200);
+    let viewer = &user(&proxy, "viewer");
+    let has_ended = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let _ending = Ending(&has_ended);
+        scope.spawn(|| {
+            while !has_ended.load(Ordering::SeqCst) {
+                assert_eq!(proxy.client().get("/").status(), 200);
+                std::thread::sleep(std::time::Duration::from_millis(10));
+            }
+        });
+        let kinds = [
+            "objects",
+            "backends",
+            "defaults",
+            "expressions",
+            "syntax",
+            "tables",
+        ];
+        let viewers = kinds.map(|kind| {
+            scope.spawn(move || {
+                let mut sizes = (0..8).map(|power| 1 << (2 * power));
+                let largest = sizes.find(|size| {
+                    let body = json!({"keys": 16, "operations": costly(kind, *size)});
+                    let reply = viewer.post("/v1/plan", body);
+                    reply.text.contains("MiB of memory")
+                });
+                assert!(largest.is_some_and(|size| size > 1), "{kind}: {largest:?}");
+            })
+        });
+        for viewer in viewers {
+            viewer.join().unwrap();
+        }
+    });
+    let peak = peak_mib(proxy.pid());
+    assert!(peak < limit * 85 / 100, "{peak} MiB");
+}
+
+#[test]
+fn only_an_admin_may_set_weights_whose_table_takes_much_of_the_memory() {
+    let upstream = Upstream::named("x");
+    let tokens = tempfile::tempdir().unwrap();
+    let proxy = start(&upstream, &tokens);
+    let operator = user(&proxy, "operator");
+    let target = "/v1/groups/ring/backends/a/weight";
+    operator.put(target, json!({"weight": 3})).expect(200);
+    operator
+        .put(target, json!({"weight": 65_535}))
+        .rejected(403);
+}
