@@ -1,5 +1,6 @@
 //! The admin API from outside: every verb, every error, and what survives a kill.
 
+mod boundaries;
 mod budgets;
 mod conditions;
 mod ctl;
