@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::between::Fault;
 use crate::fleet::{Fleet, Size, now_ms};
-use crate::support::Settings;
+use crate::support::{Settings, eventually};
 use crate::tally::Tally;
 
 /// Returns group settings for passive detection only: one backend may be ejected, and returns after
@@ -100,6 +100,10 @@ impl Case {
         let healed = load.elapsed();
         (self.end)(&fleet);
         fleet.becomes(self.victim, "up");
+        // If it has been suspended too, its next probe may be seconds away.
+        let served = || fleet.thought_of(self.victim)["requests"]["200"].as_u64();
+        let served_before = served();
+        eventually("it serves a request", || served() > served_before);
         load.run_for(size.pause);
         let span = load.elapsed();
         let tally = Tally::of(load.stop());
