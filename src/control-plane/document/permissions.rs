@@ -131,8 +131,13 @@ impl SecretGuesses<'_> {
                 shown.insert(hidden.map_or(Cow::Borrowed(string.text), Cow::Owned));
             }
         }
-        stated.iter().any(|string| !shown.contains(string.text))
-            && (has_named_secret || self.is_near_secret(&owner(path)))
+        // Other text before a placeholder can make a string that is no longer taken for a secret.
+        stated.iter().any(|string| {
+            !shown.contains(string.text)
+                && (string.is_placeholder()
+                    || has_named_secret
+                    || self.is_near_secret(&owner(path)))
+        })
     }
 
     /// Reports whether a site or a group has secrets by origin. The defaults of sites are compared

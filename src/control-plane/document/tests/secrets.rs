@@ -150,6 +150,15 @@ fn right_and_wrong_guesses_need_an_admin() {
     }
 }
 
+#[test]
+fn edited_placeholder_needs_an_admin() {
+    let document = site("[[site]]\nname = 's'\nrequest.set_header = 'X-Auth: sesame'");
+    for (line, is_probe) in [("X-Auth: (hidden)", false), ("X-Auth: {a:(hidden)", true)] {
+        let op = patch("sites/s", json!({"request": {"set_header": line}}));
+        assert_eq!(probes_secrets(&document, &[op]), is_probe, "{line}");
+    }
+}
+
 fn site(text: &str) -> Document {
     split(text).unwrap().document
 }
