@@ -89,6 +89,9 @@ impl Vault {
 /// The key whose value may be a list of secrets.
 const SECRET_LIST_KEY: &str = "secret";
 
+/// The key whose value may be a list of tables with secrets, one for each issuer of tokens.
+const ISSUERS_KEY: &str = "jwt";
+
 /// Keys whose values are headers, which may hold credentials.
 const HEADER_KEYS: [&str; 4] = ["add_header", "header", "send_header", "set_header"];
 
@@ -153,7 +156,7 @@ impl Entry {
         let has_some = self
             .value
             .iter()
-            .any(|(key, value)| value.is_object() || is_secret(key));
+            .any(|(key, value)| value.is_object() || is_secret(key) || key == ISSUERS_KEY);
         let changed = has_some.then(|| changed(&self.value, &path.to_string(), change));
         Some(Entry {
             order: self.order,

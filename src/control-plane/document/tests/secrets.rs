@@ -159,6 +159,27 @@ fn edited_placeholder_needs_an_admin() {
     }
 }
 
+#[test]
+fn keys_of_several_issuers_are_sealed() {
+    let document = with_issuers(&[("a", "sesame-a"), ("b", "sesame-b")]);
+    let vault = Vault::new(&[[7; 32]]);
+    let writes = document.sealed_records_since(&Document::default(), &vault, || [1; NONCE_BYTES]);
+    let records = writes
+        .iter()
+        .map(|(key, record)| (&**key, record.as_deref()));
+    let sealed = Document::default().with_records(records).unwrap();
+    assert!(!to_toml(&Section::new(), &sealed).contains("sesame"));
+    assert_eq!(sealed.opened(&vault), Ok(document));
+}
+
+fn with_issuers(issuers: &[(&str, &str)]) -> Document {
+    let mut text = "[[site]]\nname = 's'\n".to_owned();
+    for (issuer, keys) in issuers {
+        text += &format!("[[site.jwt]]\nissuer = '{issuer}'\nkeys = '{keys}'\n");
+    }
+    site(&text)
+}
+
 fn site(text: &str) -> Document {
     split(text).unwrap().document
 }
