@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use weir_config::{HIDDEN, SecretSet, SensitiveKey, SensitiveString, sensitive_strings};
 
+use super::ISSUERS_KEY;
 use super::hiding::with_replaced;
 use crate::{Document, Entry, ObjectPath, Section};
 
@@ -27,7 +28,7 @@ pub(crate) fn restore_secrets(mut document: Document, before: &Document) -> Docu
         let mut entry = Entry::clone(now);
         entry.secrets.extend(placeholders);
         if let Some(old) = old {
-            let secrets = stored_secrets(&strings, old);
+            let secrets = stored_secrets(&strings, &now.value, old);
             entry.value = with_replaced(&now.value, secrets).unwrap_or(entry.value);
         }
         found.push((path.clone(), Arc::new(entry)));
@@ -36,22 +37,25 @@ pub(crate) fn restore_secrets(mut document: Document, before: &Document) -> Docu
     inherit_secrets(document, before)
 }
 
-/// Returns the text for each placeholder among `strings` whose secret `old` has. If only some of
-/// the secrets in one place are left, nothing shows which, so they get none. Only a list of the
-/// type `Secret` goes by position.
+/// Returns the text for each placeholder among the `strings` of a section whose secret `old` has.
+/// If only some of the secrets in one place are left, nothing shows which, so they get none. Only
+/// those of the type `Secret` outside `jwt` go by position.
 fn stored_secrets<'n, 's>(
     strings: &'n [SensitiveString<'s>],
+    section: &Section,
     old: &Entry,
 ) -> Vec<(&'n SensitiveString<'s>, String)> {
     let old_strings = sensitive_strings(&old.value);
     let mut stored: BTreeMap<_, Vec<(&str, &str)>> = BTreeMap::new();
     for string in &old_strings {
-        let secrets = stored.entry(string.place()).or_default();
+        let place = (string.place(), issuer(&old.value, string));
+        let secrets = stored.entry(place).or_default();
         secrets.extend(string.split(&old.secrets));
     }
     let mut written: BTreeMap<_, Vec<&SensitiveString<'_>>> = BTreeMap::new();
     for string in strings {
-        written.entry(string.place()).or_default().push(string);
+        let place = (string.place(), issuer(section, string));
+        written.entry(place).or_default().push(string);
     }
     let mut found = Vec::new();
     for (place, mut strings) in written {
@@ -59,7 +63,8 @@ fn stored_secrets<'n, 's>(
         let placeholders = strings.iter().filter(|string| string.is_placeholder());
         if placeholders.count() == secrets.len() {
             strings.retain(|string| string.is_placeholder());
-        } else if strings[0].key != SensitiveKey::Declared {
+        } else if strings[0].key != SensitiveKey::Declared || issuer(section, strings[0]).is_some()
+        {
             continue;
         }
         for (string, (public, secret)) in strings.into_iter().zip(secrets) {
@@ -75,6 +80,16 @@ fn stored_secrets<'n, 's>(
         }
     }
     found
+}
+
+/// Returns the issuer of the `jwt` table that has a string. Its keys must not pass to another one.
+fn issuer<'s>(section: &'s Section, string: &SensitiveString<'_>) -> Option<&'s str> {
+    let within = string
+        .pointer
+        .strip_prefix('/')?
+        .strip_prefix(ISSUERS_KEY)?;
+    let (table, _) = within.rsplit_once('/')?;
+    section.get(ISSUERS_KEY)?.pointer(table)?["issuer"].as_str()
 }
 
 /// Returns the document in which the strings are secrets that are secrets in `other`, or that take

@@ -172,6 +172,25 @@ fn keys_of_several_issuers_are_sealed() {
     assert_eq!(sealed.opened(&vault), Ok(document));
 }
 
+#[test]
+fn hidden_keys_stay_with_their_issuer() {
+    let (a, b) = (("a", "sesame-a"), ("b", "sesame-b"));
+    let hidden = |issuer| (issuer, "(hidden)");
+    for (before, written, after) in [
+        (&[a, b][..], &[hidden("b")][..], &[b][..]),
+        (&[a, b], &[hidden("b"), hidden("a")], &[b, a]),
+        (&[b], &[a, hidden("b")], &[a, b]),
+        (&[a], &[hidden("b")], &[hidden("b")]),
+        (&[a, ("a", "sesame-2")], &[hidden("a")], &[hidden("a")]),
+    ] {
+        let file = to_toml(&Section::new(), &with_issuers(written));
+        assert_eq!(
+            changed(&with_issuers(before), merge(&file)).value(&path("sites/s")),
+            with_issuers(after).value(&path("sites/s"))
+        );
+    }
+}
+
 fn with_issuers(issuers: &[(&str, &str)]) -> Document {
     let mut text = "[[site]]\nname = 's'\n".to_owned();
     for (issuer, keys) in issuers {
