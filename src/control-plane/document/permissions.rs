@@ -168,12 +168,13 @@ pub fn tests_secret_condition(
         || fields
             .iter()
             .any(|(name, value)| may_name_secret(name) || has_secret_parameter(value));
-    let query = target.split_once('?').map(|(_, query)| query);
+    let query = target.split_once('?').map_or("", |(_, query)| query);
     let is_tested = |string: &SensitiveString<'_>| match string.key {
         SensitiveKey::HeaderTest => fields
             .iter()
             .any(|(name, _)| is_same_header(name, string.name)),
-        SensitiveKey::QueryTest => query.is_some_and(|query| query.contains(string.name)),
+        // A condition on the target has no name, and may test the path.
+        SensitiveKey::QueryTest => query.contains(string.name),
         _ => false,
     };
     let on_trial = document

@@ -147,8 +147,8 @@ fn explained(sources: &ApiContext, user: &ApiUser, body: Section) -> Response {
         || user.role != AdminRole::Admin
             && tests_secret_condition(&snapshot.document, &sketch.target, &sketch.fields)
     {
-        let detail = "explaining a request with cookies or credentials needs the role admin, \
-                      because it could confirm a guess";
+        let detail = "explaining a request with cookies or credentials, or one that a route \
+                      compares with a secret, needs the role admin, as it could confirm a guess";
         return problem(StatusCode::FORBIDDEN, detail);
     }
     pages::json_with_etag(epoch, &shown(table, epoch, listener, &explanation))

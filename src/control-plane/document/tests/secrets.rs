@@ -142,6 +142,8 @@ fn right_and_wrong_guesses_need_an_admin() {
         assert!(tests_secret_condition(&document, "/", &fields));
     }
     assert!(!tests_secret_condition(&document, "/?a=1", &[]));
+    let with_path = format!("{SITE}\ntarget = {{ part = 'path', value = '/${{secret:sesame}}' }}");
+    assert!(tests_secret_condition(&site(&with_path), "/guess", &[]));
     for op in [
         merge(&to_toml(&Section::new(), &document.without_secrets())),
         put("sites/other", json!({"request": {"set_header": "X-A: 1"}})),
