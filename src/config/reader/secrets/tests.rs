@@ -131,6 +131,17 @@ fn routes_that_differ_only_in_a_secret_can_both_match() {
     }
 }
 
+#[test]
+fn name_of_a_login_group_does_not_depend_on_a_secret() {
+    let names = |secret| {
+        let file = format!("{SITE}forward_auth.url = 'http://a:1/?token={secret}'");
+        let config = loaded(&file).unwrap();
+        let names = config.groups.iter().map(|group| group.name.to_string());
+        names.collect::<Vec<_>>()
+    };
+    assert_eq!(names("one"), names("two"));
+}
+
 fn files() -> impl Iterator<Item = String> {
     let group = "[[group]]\nname = 'g'\nbackends = '10.0.0.2:80'\n";
     let sites = IN_SITE.iter().map(|lines| format!("{SITE}{lines}"));

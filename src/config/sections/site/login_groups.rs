@@ -4,8 +4,8 @@
 //! expanding the short form in the file, like `backends` of a site. Stores and Kubernetes have
 //! such URLs too, and a node of 0.9 must still read them.
 //!
-//! Each URL has its own group. If a host had one, a tenant could get its backends ejected for all
-//! others, by a path that fails.
+//! Each URL has its own group, unless it differs from another only in a secret. If a host had one,
+//! a tenant could get its backends ejected for all others, by a path that fails.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -53,9 +53,10 @@ impl GroupConfig {
     }
 }
 
-/// The name has only a hash of the path, which may be long or contain a secret.
+/// The name has only a hash of the path, which may be long. Metrics show it, so the hash leaves out
+/// a secret: anyone could test guesses against it.
 fn group_name(url: &HttpUrl, service: &ForwardAuth) -> Arc<str> {
-    let rest = format!("{} {:?}", &*url.path, service.ca_file);
+    let rest = format!("{} {:?}", url.path.shown(), service.ca_file);
     let hash = hash_key(0, rest.as_bytes()) >> 32;
     format!("{}-{}-{hash:08x}{SUFFIX}", url.scheme(), url.authority).into()
 }
