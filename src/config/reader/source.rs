@@ -286,6 +286,10 @@ impl Source {
             Data::String(text) => {
                 let mut inserted = None;
                 if text.contains("${") {
+                    if sensitive.is_none() && declares_secret(text) {
+                        let what = "cannot be a secret: weir shows the value of this key";
+                        return reader.error(value.place, what, "write it without ${secret:}");
+                    }
                     match self.replaced(text, value.place, marks) {
                         Ok((replaced, last)) => {
                             *text = replaced.into();
@@ -342,6 +346,15 @@ impl Source {
         result.push_str(rest);
         Ok((result, last))
     }
+}
+
+/// Reports whether a string has `${secret:TEXT}`. The empty mark does not count, because an export
+/// puts it into every string that equals a secret.
+fn declares_secret(text: &str) -> bool {
+    text.split("$${")
+        .flat_map(|unescaped| unescaped.split("${").skip(1))
+        .filter_map(|variable| variable.strip_prefix(SECRET_VARIABLE))
+        .any(|rest| !rest.starts_with('}'))
 }
 
 fn note_unset(name: &str, place: Place, reader: &mut Reader<'_>) {

@@ -142,6 +142,14 @@ fn name_of_a_login_group_does_not_depend_on_a_secret() {
     assert_eq!(names("one"), names("two"));
 }
 
+#[test]
+fn key_that_is_always_shown_rejects_a_secret() {
+    let route = |path| loaded(&format!("{SITE}route = [{{ path = '{path}' }}]"));
+    let errors = route("/${secret:sesame}").unwrap_err().to_string();
+    assert!(errors.contains("cannot be a secret"), "{errors}");
+    assert!(route("/a${secret:}").is_ok());
+}
+
 fn files() -> impl Iterator<Item = String> {
     let group = "[[group]]\nname = 'g'\nbackends = '10.0.0.2:80'\n";
     let sites = IN_SITE.iter().map(|lines| format!("{SITE}{lines}"));
