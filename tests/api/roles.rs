@@ -307,6 +307,16 @@ fn only_an_admin_can_read_or_guess_a_secret() {
 }
 
 #[test]
+fn only_an_admin_gets_the_hash_that_covers_the_secrets() {
+    let node = NodeWithUsers::start();
+    let hash = node.proxy.status()["epoch"]["hash"].to_string();
+    for role in ROLES {
+        let status = node.user(role).get("/v1/status").text;
+        assert_eq!(status.contains(&hash), role == "admin", "{role}");
+    }
+}
+
+#[test]
 fn reload_ends_only_the_sessions_of_a_user_whose_token_is_gone() {
     let node = NodeWithUsers::start();
     let viewer = node.session("viewer");

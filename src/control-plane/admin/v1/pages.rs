@@ -1,6 +1,7 @@
 //! Pages that are read as a whole: the status of the node, the configuration as a file, and the
 //! description of the API.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, LazyLock};
 
 use axum::extract::rejection::QueryRejection;
@@ -13,6 +14,7 @@ use weir_base::epoch::Epoch;
 use weir_config::AdminRole;
 use weir_control::interfaces::export::from_document;
 use weir_document::footprint::document_bytes;
+use weir_state::Status;
 
 use super::backends::BackendParams;
 use super::extract::QueryParams;
@@ -24,6 +26,7 @@ use crate::{ApiContext, respond, status};
 
 pub(super) async fn status(
     State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
     params: BackendParams,
 ) -> Response {
     let backends = params.is_listed.then_some(&params.filter);
@@ -31,7 +34,21 @@ pub(super) async fn status(
     if !params.has_groups {
         status.groups.clear();
     }
+    if user.role != AdminRole::Admin {
+        disguise_hashes(&mut status);
+    }
     json(&status)
+}
+
+/// Hashes the hashes of configurations again, with a key of this process. They cover the secrets,
+/// so they would confirm a guess at one. Equal hashes stay equal.
+fn disguise_hashes(status: &mut Status) {
+    static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    let members = status.cluster.iter_mut();
+    let reported = members.filter_map(|member| Some(&mut member.reported.as_mut()?.hash));
+    for hash in reported.chain([&mut status.epoch.hash]) {
+        *hash = format!("{:016x}", KEY.hash_one(&*hash));
+    }
 }
 
 #[derive(Deserialize, JsonSchema)]
