@@ -194,6 +194,9 @@ fn header_that_may_be_a_credential_is_hidden_and_can_be_written_back() {
 #[test]
 fn value_from_a_file_is_hidden_after_it_is_applied() {
     let node = NodeWithUsers::start();
+    // The history has this change in plain text.
+    let plain = json!({"request": {"set_header": format!("X-Verify: {SECRET}")}});
+    node.proxy.api().patch("/v1/sites/web", plain).expect(200);
     let file = node.tokens.path().join("site.toml");
     std::fs::write(node.tokens.path().join("verify"), SECRET).unwrap();
     let site = "[[site]]\nname = 'web'\ngroup = 'app'\n\
@@ -204,7 +207,8 @@ fn value_from_a_file_is_hidden_after_it_is_applied() {
         .ctl()
         .run(&format!("apply --yes {}", file.display()));
     let viewer = node.user("viewer");
-    let pages = ["export", "changes", "sites"].map(|page| viewer.get(&format!("/v1/{page}")).text);
+    assert!(!viewer.get("/v1/changes").text.contains(SECRET));
+    let pages = ["export", "sites"].map(|page| viewer.get(&format!("/v1/{page}")).text);
     for text in pages
         .into_iter()
         .chain([viewer.post("/v1/explain", json!({})).text])

@@ -69,7 +69,7 @@ pub use permissions::{
 pub use renames::PREVIOUS_NAMES_KEY;
 pub use render::{to_movable_toml, to_toml};
 pub use secrets::changes::{inherit_secrets, mark_secrets};
-pub use secrets::hiding::without_secrets;
+pub use secrets::hiding::{hide_past_values, without_secrets};
 pub use secrets::{NotOpened, Vault};
 pub use shards::handover::HANDOVER_KEY;
 pub use shards::moves::{CheckedDocument, OUTCOME_KEYS, check_moves};

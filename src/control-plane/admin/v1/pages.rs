@@ -14,6 +14,7 @@ use weir_base::epoch::Epoch;
 use weir_config::AdminRole;
 use weir_control::interfaces::export::from_document;
 use weir_document::footprint::document_bytes;
+use weir_document::hide_past_values;
 use weir_state::Status;
 
 use super::backends::BackendParams;
@@ -62,6 +63,7 @@ pub(super) struct ChangeListParams {
 
 pub(super) async fn changes(
     State(sources): State<Arc<ApiContext>>,
+    Extension(user): Extension<ApiUser>,
     QueryParams(params): QueryParams<ChangeListParams>,
 ) -> Response {
     let snapshot = sources.node.handle.snapshot();
@@ -74,6 +76,9 @@ pub(super) async fn changes(
     changes
         .items
         .truncate(params.limit.map_or(usize::MAX, usize::from));
+    if user.role != AdminRole::Admin {
+        hide_past_values(&snapshot.document, &mut changes.items);
+    }
     json(&changes)
 }
 

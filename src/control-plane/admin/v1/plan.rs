@@ -11,12 +11,13 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::Value;
 use weir_balance::table::Table;
-use weir_config::Config;
+use weir_config::{AdminRole, Config};
 use weir_control::changes::request::{ChangeConditions, ChangeError, Snapshot};
 use weir_document::footprint::Footprint;
 use weir_document::{
     CheckedDocument, Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section,
-    check_moves, require_effect, require_open_routes, validate, validate_change, validate_trial,
+    check_moves, hide_past_values, require_effect, require_open_routes, validate, validate_change,
+    validate_trial,
 };
 use weir_planner::compare::{
     self, Comparison, GroupChange, KEYS_DEFAULT, KeySample, RouteChange, RouteTarget, RuleChange,
@@ -91,6 +92,9 @@ pub(super) async fn run(
         if !user.may_see_keys(&snapshot.document, &path) {
             rule.moves.clear();
         }
+    }
+    if user.role != AdminRole::Admin {
+        hide_past_values(&snapshot.document, plan.undoes.as_mut_slice());
     }
     Ok(pages::json_with_etag(snapshot.epoch, &plan))
 }

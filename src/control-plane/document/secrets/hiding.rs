@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::Value;
-use weir_config::{SecretSet, SensitiveString, sensitive_strings};
+use weir_config::{HIDDEN, SecretSet, SensitiveString, sensitive_strings};
+use weir_state::RecentChange;
 
-use crate::{Document, Entry, Section};
+use super::changes::owner;
+use crate::{Document, Entry, ObjectPath, Section};
 
 /// Returns the objects of a document with their secrets hidden.
 pub(crate) fn with_all_hidden(document: &Document) -> Document {
@@ -32,6 +34,38 @@ pub(crate) fn with_all_hidden(document: &Document) -> Document {
 #[must_use]
 pub fn without_secrets(section: &Section) -> Section {
     hidden(section, &SecretSet::default()).unwrap_or_else(|| section.clone())
+}
+
+/// Hides the values of past changes at the keys that now have secrets by origin. A change has them
+/// in plain text if it was recorded before that was known, as all those of weir 0.10 were.
+pub fn hide_past_values(document: &Document, changes: &mut [RecentChange]) {
+    // A route may have had another name, so the keys count for its whole site.
+    let mut keys = BTreeSet::new();
+    for (path, entry) in &document.entries {
+        if entry.secrets.is_empty() {
+            continue;
+        }
+        for string in sensitive_strings(&entry.value) {
+            if entry.secrets.contains(string.text) {
+                // A list is one value, whatever it contains.
+                let (place, _) = string.place();
+                let labels = (2..=place.len()).map(|end| place[1..end].join("."));
+                keys.extend(labels.map(|label| (owner(path), label)));
+            }
+        }
+    }
+    for object in changes.iter_mut().flat_map(|change| &mut change.objects) {
+        let Ok(path) = object.path.parse::<ObjectPath>() else {
+            continue;
+        };
+        for value in &mut object.values {
+            if keys.contains(&(owner(&path), value.key.clone())) {
+                for text in value.before.iter_mut().chain(&mut value.after) {
+                    *text = Value::from(HIDDEN).to_string();
+                }
+            }
+        }
+    }
 }
 
 /// Returns the value of an object as it may be shown, with all entries of its maps.

@@ -54,6 +54,20 @@ fn store_of_an_earlier_version_has_the_same_content_and_learns_from_the_file() {
 }
 
 #[test]
+fn history_hides_what_has_become_a_secret_since() {
+    let plain = SITE.replace("${secret:sesame}", "sesame");
+    let marked = changed(&changed(&Document::default(), merge(&plain)), merge(SITE));
+    let mut changes = marked.history().list(0).items;
+    assert!(json!(changes).to_string().contains("sesame"));
+    hide_past_values(&marked, &mut changes);
+    let shown = json!(changes).to_string();
+    assert!(
+        !shown.contains("sesame") && shown.contains("x-b"),
+        "{shown}"
+    );
+}
+
+#[test]
 fn export_without_secrets_keeps_them_and_is_never_stored_as_it_is() {
     let document = site(SITE);
     let export = to_toml(&Section::new(), &document.without_secrets());
