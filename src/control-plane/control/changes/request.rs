@@ -439,7 +439,8 @@ impl ChangeConditions {
     /// If that could reveal a secret to a user who is no admin.
     pub fn check_secrets(&self, document: &Document, ops: &[Operation]) -> Result<(), ChangeError> {
         if self.is_restricted() && probes_secrets(document, ops) {
-            let why = "a change that contains or concerns secrets needs the role admin";
+            let why = "a change that contains or concerns secrets needs the role admin; text that \
+                       a variable puts into a header, a condition or a path counts as a secret";
             return Err(ChangeError::Forbidden(why.to_owned()));
         }
         Ok(())
