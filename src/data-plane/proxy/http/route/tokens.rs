@@ -31,11 +31,15 @@ pub(super) struct TokenChecks {
     awaiting_keys: Vec<KeyWaiters>,
 }
 
-/// The requests that wait for one fetch of keys.
+/// The requests that wait for the same fetches: one for each source of their issuer's keys.
 struct KeyWaiters {
-    keys: Arc<IssuerKeys>,
-    fetch: AwaitedFetch,
+    fetches: Vec<KeyFetch>,
     requests: Vec<TokenRequest>,
+}
+
+struct KeyFetch {
+    keys: Arc<IssuerKeys>,
+    awaited: AwaitedFetch,
 }
 
 /// The turn of a request that has waited.
@@ -88,23 +92,23 @@ impl TokenChecks {
             Ok(verified) => return Some(AuthResult::Admitted(self.cache.insert(token, verified))),
             Err(rejection) => rejection,
         };
-        if request.turn != Some(TokenTurn::Last)
-            && let Some(keys) = rejection.outdated_keys
-            && let Some(fetch) = keys.demand_fetch()
-        {
-            self.wait_for(keys, fetch, request);
-            return None;
+        if request.turn != Some(TokenTurn::Last) {
+            let outdated = rejection.outdated_keys.into_iter();
+            let fetches: Vec<_> = outdated.filter_map(KeyFetch::demand).collect();
+            if !fetches.is_empty() {
+                self.wait_for(fetches, request);
+                return None;
+            }
         }
         Some(rejection.error.into())
     }
 
-    fn wait_for(&mut self, keys: &Arc<IssuerKeys>, fetch: AwaitedFetch, request: TokenRequest) {
+    fn wait_for(&mut self, fetches: Vec<KeyFetch>, request: TokenRequest) {
         let mut awaiting = self.awaiting_keys.iter_mut();
-        match awaiting.find(|others| Arc::ptr_eq(&others.keys, keys) && others.fetch == fetch) {
+        match awaiting.find(|others| others.fetches == fetches) {
             Some(others) => others.requests.push(request),
             None => self.awaiting_keys.push(KeyWaiters {
-                keys: Arc::clone(keys),
-                fetch,
+                fetches,
                 requests: vec![request],
             }),
         }
@@ -131,10 +135,12 @@ impl TokenChecks {
         self.verified = 0;
         let fetched: Vec<_> = self
             .awaiting_keys
-            .extract_if(.., |waiters| waiters.keys.has_ended(waiters.fetch))
+            .extract_if(.., |waiters| {
+                waiters.fetches.iter().all(KeyFetch::has_ended)
+            })
             .collect();
         for waiters in fetched {
-            let turn = if waiters.fetch.is_fresh {
+            let turn = if waiters.fetches.iter().all(|fetch| fetch.awaited.is_fresh) {
                 TokenTurn::Last
             } else {
                 TokenTurn::Early
@@ -170,6 +176,25 @@ impl TokenChecks {
             self.turns.push_back(client);
         }
         queue.push_back((request.id, turn));
+    }
+}
+
+impl KeyFetch {
+    fn demand(keys: &Arc<IssuerKeys>) -> Option<KeyFetch> {
+        Some(KeyFetch {
+            awaited: keys.demand_fetch()?,
+            keys: Arc::clone(keys),
+        })
+    }
+
+    fn has_ended(&self) -> bool {
+        self.keys.has_ended(self.awaited)
+    }
+}
+
+impl PartialEq for KeyFetch {
+    fn eq(&self, other: &KeyFetch) -> bool {
+        Arc::ptr_eq(&self.keys, &other.keys) && self.awaited == other.awaited
     }
 }
 
@@ -249,5 +274,52 @@ mod tests {
             }
         }
         assert_eq!(results, [(1, true), (2, true), (3, false)]);
+    }
+
+    #[test]
+    fn token_waits_for_every_source_of_its_issuer_even_if_its_key_has_an_old_id() {
+        let table =
+            |source| format!("[[site.jwt]]\nissuer = '{ISSUER}'\naudience = 'shop'\n{source}\n");
+        let old = TokenKey(1).key_set();
+        let sources = [
+            &*format!("keys = '{old}'"),
+            "keys_url = 'https://a/1'",
+            "keys_url = 'https://a/2'",
+        ]
+        .map(str::to_owned);
+        let text = format!(
+            "[[site]]\nbackends = '10.0.0.1:80'\n{}",
+            sources.map(table).concat()
+        );
+        let config = weir_config::load(&text, "weir.toml").unwrap();
+        let Some(Authentication::Jwt(jwt)) = &config.sites[0].authentication else {
+            panic!("no jwt");
+        };
+        let issuers = Issuers::new(Default::default(), || ());
+        let verifier = TokenVerifier::new(jwt, &issuers);
+        let fetched = issuers.fetched();
+        for (_, keys) in &fetched {
+            keys.end_fetch(Ok(KeySet::parse(&old).unwrap()), 0);
+        }
+
+        let mut checks = TokenChecks::new(1);
+        let token = TokenKey(2).token_with(serde_json::json!({"kid": "1"}), serde_json::json!({}));
+        let request = TokenRequest {
+            id: (Key::new(0, 0), 0),
+            client: None,
+            turn: None,
+        };
+        assert!(
+            checks
+                .check(&verifier, token.as_bytes(), request, 0)
+                .is_none()
+        );
+        for (_, keys) in &fetched {
+            checks.begin_turn();
+            assert!(checks.next().is_none() && keys.begin_fetch(2_000_000));
+            keys.end_fetch(Ok(KeySet::parse(&old).unwrap()), 2_000_000);
+        }
+        checks.begin_turn();
+        assert!(checks.next().is_some());
     }
 }

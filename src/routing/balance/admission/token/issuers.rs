@@ -1,7 +1,7 @@
 //! The current keys of each issuer, and when they are fetched.
 //!
 //! Keys live beside the routing table, like health: the control thread replaces them, and workers
-//! read them without a lock. Only a token with an unknown key takes one, to ask for a fetch.
+//! read them without a lock. Only a token that they reject takes one, to ask for a fetch.
 //!
 //! Such a token waits for a fetch that begins after it has arrived, because 401 tells a client to
 //! discard its token. Forged tokens can therefore delay a new key by one pause, but no longer.

@@ -55,8 +55,9 @@ pub struct VerifiedToken {
 /// The result for any other token.
 pub struct TokenRejection<'v> {
     pub error: TokenError,
-    /// The keys that a fetch might complete, so that they would accept the token.
-    pub outdated_keys: Option<&'v Arc<IssuerKeys>>,
+    /// The keys that might accept the token after a fetch. Some issuers give a new key the id of
+    /// the old one, so a wrong signature counts too.
+    pub outdated_keys: Vec<&'v Arc<IssuerKeys>>,
 }
 
 /// The reason why a request has no valid token. It contains nothing of the token.
@@ -145,8 +146,11 @@ impl TokenVerifier {
                 }
                 Err(TokenError::Issuer) => {}
                 Err(error) => {
-                    if matches!(error, TokenError::UnknownKey | TokenError::NoKeys) {
-                        rejection.outdated_keys.get_or_insert(&issuer.keys);
+                    if matches!(
+                        error,
+                        TokenError::NoKeys | TokenError::Signature | TokenError::UnknownKey
+                    ) {
+                        rejection.outdated_keys.push(&issuer.keys);
                     }
                     if matches!(rejection.error, TokenError::Issuer | TokenError::Audience) {
                         rejection.error = error;
@@ -240,7 +244,7 @@ impl From<TokenError> for TokenRejection<'_> {
     fn from(error: TokenError) -> Self {
         TokenRejection {
             error,
-            outdated_keys: None,
+            outdated_keys: Vec::new(),
         }
     }
 }
