@@ -273,15 +273,8 @@ async fn settle(
     }
     if let Some(etcd) = etcd {
         etcd.disconnect();
-    } else {
-        // weir 0.10 has not recorded which values came from variables, but the file shows it.
-        let marked = inherit_secrets(stored.clone(), &file.document);
-        if marked != stored
-            && let Ok(valid) = validate(&process, &marked)
-        {
-            stored = marked;
-            config = valid;
-        }
+    } else if let Some(marked) = with_file_secrets(&file, &stored, &process) {
+        (stored, config) = marked;
     }
     if before
         .hash_seed
@@ -308,6 +301,21 @@ async fn settle(
         states,
         marker,
     })
+}
+
+/// Returns the stored document with the secrets that only the file shows, if there are any. weir
+/// 0.10 has not recorded which values came from variables.
+fn with_file_secrets(
+    file: &Split,
+    stored: &Document,
+    process: &Section,
+) -> Option<(Document, Config)> {
+    let marked = inherit_secrets(stored.clone(), &file.document);
+    if marked == *stored {
+        return None;
+    }
+    let config = validate(process, &marked).ok()?;
+    Some((marked, config))
 }
 
 /// Rejects an upgrade that switches to a filled store, if that would undo drains, moves of shard
