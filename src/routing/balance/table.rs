@@ -10,7 +10,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use imbl::OrdMap;
 use weir_base::address::Address;
 use weir_base::cold::unlikely;
 use weir_base::drain::DrainTerms;
@@ -87,6 +86,8 @@ pub struct Table {
     pub overload: Overload,
     /// The clients' usage of their limits; `None` in an empty table.
     pub client_limits: Option<Arc<ClientLimits>>,
+    /// The identity headers of all sites.
+    pub identity_headers: IdentityHeaders,
     /// One past the highest backend slot in use, so that workers can size their own arrays.
     pub backend_slots: u32,
     /// One past the highest group slot in use.
@@ -163,9 +164,6 @@ pub struct Listener {
     pub access: Option<AccessRules>,
     /// The identity headers of all its sites. No client's copy counts in a request without a site.
     pub identity_headers: IdentityHeaders,
-    /// The ids of the rate limits whose key is an identity header in one of its sites, each with
-    /// the number of such uses.
-    pub identity_rates: OrdMap<u64, usize>,
     /// True if the listener or one of its sites has access rules or authentication.
     pub has_access_rules: bool,
     /// The sites that have a version on trial; `None` if none has.
@@ -365,24 +363,18 @@ impl Listener {
     /// Checks whether the client of a request may use the listener, the site and this route, and
     /// counts the request for the rate limits that are due.
     ///
-    /// A request without a site counts by its address. So does one whose client has written a key
-    /// that a login sets in another site with the same limit.
-    ///
     /// # Errors
     /// If the client may not use them.
     pub fn check_access<R: RequestView>(
         &self,
+        table: &Table,
         request: &R,
         at: Option<RoutePosition>,
         now_micros: u64,
         is_due: impl Fn(&ClientRate) -> bool,
     ) -> Result<(), DeniedBy> {
         self.access_rules(at).try_for_each(|rules| {
-            rules.check(request, now_micros, &is_due, |rate| {
-                let is_forged = self.identity_rates.contains_key(&rate.id())
-                    && !rate.header().is_some_and(|name| request.is_identity(name));
-                at.is_some() && !is_forged
-            })
+            rules.check(request, &table.identity_headers, now_micros, &is_due)
         })
     }
 

@@ -264,9 +264,16 @@ pub fn plan_with_pauses(
     warnings.extend(listeners.warnings().cloned());
     let (listener_slots, group_slots, backend_slots) = registry.lengths();
     let rules = shards.table();
+    let by_slot = listeners.table(listener_slots);
     let table = Table {
         epoch,
-        listeners: listeners.table(listener_slots),
+        identity_headers: by_slot
+            .iter()
+            .flatten()
+            .flat_map(|listener| listener.identity_headers.names())
+            .cloned()
+            .collect(),
+        listeners: by_slot,
         groups: groups.table.clone(),
         session_groups: groups.all.session_groups.clone(),
         moves_connections: rules.iter().any(|rule| rule.on_move == OnMove::Close)

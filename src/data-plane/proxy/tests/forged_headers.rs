@@ -103,22 +103,32 @@ fn posing_as(user: &str, host: &str) -> String {
 }
 
 #[test]
-fn forged_user_counts_by_address_for_a_limit_that_is_shared_with_a_login() {
+fn forged_user_does_not_spend_the_quota_of_the_real_one() {
     let limit = "rate_limit = { requests = 2, per = '1h', key.header = 'remote-user' }";
     let zone = limit.replace("{ ", "{ zone = 'z', ");
-    for (listener, each_site, host, statuses) in [
-        (limit, "", "unknown", [404, 404, 429]),
-        (limit, "", "open", [200, 200, 429]),
-        ("", &*zone, "open", [200, 200, 429]),
-        // This limit is the site's own.
-        ("", limit, "open", [200, 200, 200]),
+    let internal = "[[listener]]\nname = 'internal'\naddress = '10.9.9.9:80'";
+    let on_two_listeners = two_sites(internal, &zone, "")
+        .replace("hosts = 'h'", "hosts = 'h'\nlisteners = 'internal'")
+        .replace("hosts = 'open'", "hosts = 'open'\nlisteners = 'web'");
+    for (config, host, statuses) in [
+        (two_sites(limit, "", ""), "unknown", [404, 404, 429, 404]),
+        (two_sites(limit, "", ""), "open", [200, 200, 429, 200]),
+        (two_sites("", &zone, ""), "open", [200, 200, 429, 200]),
+        (on_two_listeners, "open", [200, 200, 429, 200]),
     ] {
         let mut world = World::site(1, "", "");
-        world.publish(&load(&two_sites(listener, each_site, "")));
-        let forged = ["alice", "alice", "bob"].map(|user| world.fetch(&posing_as(user, host)).0);
-        assert_eq!(forged, statuses, "{host} {each_site}");
-        let honest = [(); 3].map(|()| world.fetch(&get("/", "A: b")).0);
-        assert_eq!(honest, [200, 200, 429], "{host} {each_site}");
+        world.publish(&load(&config));
+        let users = ["alice", "alice", "alice", "bob"];
+        let forged = users.map(|user| world.fetch(&posing_as(user, host)).0);
+        assert_eq!(forged, statuses, "{config}");
+        let address = if config.contains(internal) {
+            "10.9.9.9:80"
+        } else {
+            WEB
+        };
+        let client = world.client(address, Vec::new());
+        let honest = [(); 3].map(|()| world.ask(&client, &get("/", "A: b")).unwrap().status());
+        assert_eq!(honest, [200, 200, 429], "{config}");
     }
 }
 

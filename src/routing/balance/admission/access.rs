@@ -3,6 +3,7 @@
 //! The rules of the listener apply first, then those of the route. On each level `deny` comes
 //! first, then `allow`, then the rate limits. No rule applies to `monitor_path`.
 
+use std::cmp::min_by_key;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use weir_config::{IdentityHeaders, Network, RateLimit};
 use weir_hashing::hash_key;
 
 use super::client_limits::{ClientLimits, ClientPermit, hash_of_client};
-use super::identity::{HeaderFilter, is_credential};
+use super::identity::HeaderFilter;
 use super::network_set::NetworkSet;
 use super::own_rates::RateCounter;
 use super::rate_table::{Pace, RateOwner};
@@ -101,31 +102,32 @@ impl AccessRules {
         &self.rates
     }
 
-    /// Returns the ids of the rate limits whose key is one of these headers. Credentials are left
-    /// out, because only their owner knows them.
-    pub fn rates_keyed_by(&self, headers: &IdentityHeaders) -> impl Iterator<Item = u64> {
-        let rates = self.rates.iter().filter(|rate| {
-            rate.header()
-                .is_some_and(|name| headers.contains(name) && !is_credential(name))
-        });
-        rates.map(ClientRate::id)
-    }
-
     /// Checks whether the client of a request may pass, and counts the request for the rate limits
-    /// that are due: by its key if that `is_credible`, and otherwise by its address.
+    /// that are due. `identity_headers` are those of all sites.
     ///
     /// # Errors
     /// If the client may not pass.
     pub fn check<R: RequestView>(
         &self,
         request: &R,
+        identity_headers: &IdentityHeaders,
         now_micros: u64,
         is_due: impl Fn(&ClientRate) -> bool,
-        is_credible: impl Fn(&ClientRate) -> bool,
     ) -> Result<(), DeniedBy> {
-        self.check_with(request.client(), now_micros, is_due, |rate| {
-            let hash = rate.hash_request_key(request)?;
-            is_credible(rate).then_some(hash)
+        self.check_with(request.client(), is_due, |rate, client| {
+            let Some(hash) = rate.hash_request_key(request) else {
+                return rate.take_for_client(client, now_micros);
+            };
+            let counter = rate.counter(hash);
+            let is_unverified = rate
+                .header()
+                .is_some_and(|name| identity_headers.contains(name) && !request.is_identity(name));
+            let hash = if is_unverified {
+                counter.unverified_hash()
+            } else {
+                counter.hash
+            };
+            rate.take(counter, hash, now_micros)
         })
     }
 
@@ -134,15 +136,18 @@ impl AccessRules {
     /// # Errors
     /// If the client may not pass.
     pub fn check_connection(&self, client: IpAddr, now_micros: u64) -> Result<(), DeniedBy> {
-        self.check_with(Some(client), now_micros, |_| true, |_| None)
+        self.check_with(
+            Some(client),
+            |_| true,
+            |rate, client| rate.take_for_client(client, now_micros),
+        )
     }
 
     fn check_with(
         &self,
         client: Option<IpAddr>,
-        now_micros: u64,
         is_due: impl Fn(&ClientRate) -> bool,
-        hash_of: impl Fn(&ClientRate) -> Option<u64>,
+        take: impl Fn(&ClientRate, IpAddr) -> Result<(), DeniedBy>,
     ) -> Result<(), DeniedBy> {
         // A connection that has already ended has no address.
         let client = client
@@ -155,10 +160,7 @@ impl AccessRules {
             .rates
             .iter()
             .filter(|rate| is_due(rate) && rate.counts(client));
-        rates.try_for_each(|rate| {
-            let hash = hash_of(rate).unwrap_or_else(|| hash_of_client(rate.seed, client));
-            rate.take(rate.counter(hash), now_micros)
-        })
+        rates.try_for_each(|rate| take(rate, client))
     }
 }
 
@@ -288,9 +290,15 @@ impl ClientRate {
         own.unwrap_or(self.pace)
     }
 
-    fn take(&self, counter: RateCounter, now_micros: u64) -> Result<(), DeniedBy> {
+    fn take_for_client(&self, client: IpAddr, now_micros: u64) -> Result<(), DeniedBy> {
+        let counter = self.counter_of_client(client);
+        self.take(counter, counter.hash, now_micros)
+    }
+
+    /// Counts a request under one of the two hashes of a counter.
+    fn take(&self, counter: RateCounter, hash: u64, now_micros: u64) -> Result<(), DeniedBy> {
         let pace = self.counter_pace(counter, now_micros);
-        let taken = self.limits.take(counter.hash, pace, now_micros);
+        let taken = self.limits.take(hash, pace, now_micros);
         taken.map_err(|wait| DeniedBy {
             denial: Denial::Rate(whole_seconds(wait)),
             counter: Some(counter),
@@ -305,14 +313,18 @@ impl ClientRate {
             .limits
             .pace_here(self.counter_pace(counter, now_micros));
         let rates = self.limits.rates();
-        let wait = rates.check(counter.hash, pace, now_micros).err();
-        let remaining = rates.remaining(counter.hash, pace, now_micros);
-        (remaining, wait.unwrap_or_default())
+        let remaining = |hash| rates.remaining(hash, pace, now_micros);
+        let hash = min_by_key(counter.hash, counter.unverified_hash(), |hash| {
+            remaining(*hash)
+        });
+        let wait = rates.check(hash, pace, now_micros).err();
+        (remaining(hash), wait.unwrap_or_default())
     }
 
     /// Forgets the requests of a client, so that it has its whole burst again.
     pub fn clear(&self, counter: RateCounter) {
         self.limits.rates().clear(counter.hash);
+        self.limits.rates().clear(counter.unverified_hash());
     }
 
     /// Counts a wrong password of a client, for the client and for the client with this user name,
@@ -504,7 +516,12 @@ mod tests {
         let check = |last, key| {
             let client = [10, 0, 0, last];
             rules
-                .check(&Sketch { client, key }, 5, |_| true, |_| true)
+                .check(
+                    &Sketch { client, key },
+                    &IdentityHeaders::default(),
+                    5,
+                    |_| true,
+                )
                 .map_err(|by| by.denial)
         };
         assert_eq!(check(1, b"a"), Ok(()));
@@ -513,5 +530,30 @@ mod tests {
         assert_eq!([check(1, b""), check(2, b"")], [Ok(()), Ok(())]);
         assert_eq!(check(1, b""), Err(Denial::Rate(1)));
         assert_eq!(check(3, &[10, 0, 0, 2]), Ok(()));
+    }
+
+    #[test]
+    fn operators_see_and_clear_an_unverified_key_like_any_other() {
+        let limits = Arc::new(ClientLimits::new(1));
+        let key = Some(KeySource::Header("x-key".into()));
+        let limit = RateLimit {
+            requests: 3,
+            burst: 3,
+            ..RateLimit::default()
+        };
+        let rate = ClientRate::new(&limit, key, "web/0", &limits);
+        let counter = rate.counter_of_key(b"a").unwrap();
+        let rules = AccessRules::new(&[], &[], [rate].into_iter()).unwrap();
+        let request = Sketch {
+            client: [10, 0, 0, 1],
+            key: b"a",
+        };
+        let identity_headers = IdentityHeaders::from_iter(["x-key".into()]);
+        let check = || rules.check(&request, &identity_headers, 5, |_| true);
+        let denied = (0..9).find_map(|_| check().err()).unwrap();
+        assert_eq!(denied.counter, Some(counter));
+        assert_eq!(rules.rates()[0].allowance(counter, 5).0, 0);
+        rules.rates()[0].clear(counter);
+        assert_eq!(check(), Ok(()));
     }
 }

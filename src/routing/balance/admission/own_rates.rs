@@ -28,6 +28,13 @@ impl RateCounter {
     pub fn fingerprint(self) -> u32 {
         (self.hash ^ self.hash >> 32) as u32
     }
+
+    /// Returns the hash that counts a key which a client has written into a header that a login
+    /// sets in another site. So that client cannot spend the quota of the login's user.
+    pub(super) fn unverified_hash(self) -> u64 {
+        // The lowest bit tells a client from its meter in the rate table.
+        self.hash ^ 2
+    }
 }
 
 /// The rate of one client, which replaces that of the limit.

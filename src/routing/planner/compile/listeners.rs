@@ -268,15 +268,6 @@ impl ListenerInputs<'_> {
         let serial = rest_account.serial;
         let access = access::for_listener(config, serial, registry);
         let has_access_rules = access.is_some() || served.counts.with_access_rules > 0;
-        let identity_headers = served.counts.with_header.keys().cloned().collect();
-        let mut identity_rates = served.counts.with_identity_rate.clone();
-        if let Some(rules) = &access {
-            identity_rates.extend(
-                rules
-                    .rates_keyed_by(&identity_headers)
-                    .map(|id| (id, 1_usize)),
-            );
-        }
         let redirects_to_https = config.tls.is_none() && served.counts.with_redirect > 0;
         Listener {
             slot,
@@ -295,8 +286,7 @@ impl ListenerInputs<'_> {
             looks_at_clients: has_access_rules || served.trial.is_some(),
             has_rules: served.counts.with_rules > 0,
             access,
-            identity_headers,
-            identity_rates,
+            identity_headers: served.counts.with_header.keys().cloned().collect(),
             client_connections: access::connections(config, serial, &registry.client_limits),
             rest_account,
             gate: registry.claim_listener_gate(&config.name),

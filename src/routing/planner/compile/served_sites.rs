@@ -34,8 +34,6 @@ pub(super) struct SiteCounts {
     pub(super) with_redirect: usize,
     /// For each identity header.
     pub(super) with_header: OrdMap<Arc<str>, usize>,
-    /// For each rate limit whose key is an identity header. Each route that has it counts.
-    pub(super) with_identity_rate: OrdMap<u64, usize>,
 }
 
 /// A site before and after a change, as one listener serves it.
@@ -180,9 +178,6 @@ impl SiteCounts {
         for name in site.identity_headers.names() {
             *self.with_header.entry(Arc::clone(name)).or_default() += 1;
         }
-        for rate in identity_rates(site) {
-            *self.with_identity_rate.entry(rate).or_default() += 1;
-        }
     }
 
     fn remove(&mut self, site: &Site) {
@@ -190,24 +185,9 @@ impl SiteCounts {
         self.with_rules -= usize::from(site.has_rules);
         self.with_redirect -= usize::from(site.to_https.is_some());
         for name in site.identity_headers.names() {
-            decrement(&mut self.with_header, Arc::clone(name));
+            if let Some(count @ 2..) = self.with_header.remove(name) {
+                self.with_header.insert(Arc::clone(name), count - 1);
+            }
         }
-        for rate in identity_rates(site) {
-            decrement(&mut self.with_identity_rate, rate);
-        }
-    }
-}
-
-/// Returns the ids of the rate limits of a site and its routes whose key is an identity header.
-fn identity_rates(site: &Site) -> impl Iterator<Item = u64> {
-    let of_routes = site.routes.iter().filter_map(|route| route.access.as_ref());
-    of_routes
-        .chain(&site.access)
-        .flat_map(|rules| rules.rates_keyed_by(&site.identity_headers))
-}
-
-fn decrement<K: Clone + Ord>(counts: &mut OrdMap<K, usize>, key: K) {
-    if let Some(count @ 2..) = counts.remove(&key) {
-        counts.insert(key, count - 1);
     }
 }

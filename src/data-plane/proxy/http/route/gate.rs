@@ -155,7 +155,9 @@ fn check_rules<D: Driver>(
 ) -> Result<(), RouteRejection> {
     let view = HeadView::new(request, &cx.conns);
     let now = cx.conns.clock.now.unix_micros();
-    let checked = request.listener.check_access(&view, route, now, is_due);
+    let checked = request
+        .listener
+        .check_access(request.table, &view, route, now, is_due);
     checked.map_err(|by| {
         cx.journal.count_denied(view.client(), by);
         RouteRejection::Denied(by.denial)
