@@ -26,9 +26,9 @@ section! {
         /// longest silent first. With "none", a new client does not displace the slow requests of
         /// another one either.
         close_idle_at: Option<u32> = Some(90), in 10..=100;
-        /// From this percentage on, a new connection is rejected, unless it can displace a slow
-        /// request or a long connection of the client that holds the most. "none" turns this action
-        /// off, and likewise the two above.
+        /// From this percentage on, a new connection is rejected, unless it can displace a stalled
+        /// request of the client that has the most of them. "none" turns this action off, and
+        /// likewise the two above.
         reject_at: Option<u32> = Some(95), in 10..=100;
         /// An action ends this many percentage points below its threshold.
         hysteresis: u32 = 5, in 0..=9;

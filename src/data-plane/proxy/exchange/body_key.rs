@@ -21,7 +21,7 @@ use weir_http::{Body, BodyFraming, BodyLimits, Framing, Rejection, RequestHead};
 
 use crate::exchange::request_limits;
 use crate::transport::HELD_MAX;
-use crate::transport::spool::space::{BufferStore, MemoryLease, SpaceUsage};
+use crate::transport::spool::space::{BufferStore, SearchLease, SpaceUsage};
 
 pub(crate) const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
@@ -40,13 +40,15 @@ pub(crate) struct BodyKeyScan {
     pub(crate) arrived_micros: u64,
     /// True if the client was sent 100 (Continue).
     pub(crate) continued: bool,
+    /// True if another body has taken its space.
+    pub(crate) is_displaced: bool,
     head_len: usize,
     framing: Framing,
     limits: BodyLimits,
     /// The longest pause in the body.
     pub(crate) body_timeout: Timeout,
     /// Counts the bytes that were collected.
-    memory: MemoryLease,
+    memory: SearchLease,
     /// Only the last can be incomplete, because routing stops there.
     searches: RefCell<Vec<BodySearch>>,
 }
@@ -84,12 +86,13 @@ impl BodyKeyScan {
         listener: &Listener,
         route: Option<RoutePosition>,
         routed_micros: u64,
-        memory: MemoryLease,
+        memory: SearchLease,
     ) -> BodyKeyScan {
         BodyKeyScan {
             routed_micros,
             arrived_micros: 0,
             continued: false,
+            is_displaced: false,
             head_len: head.head_len(),
             framing: head.framing(),
             limits: request_limits(listener, route),
@@ -110,11 +113,12 @@ impl BodyKeyScan {
 
     /// Reports whether there is space to collect more of `request`.
     pub(crate) fn may_grow(&mut self, request: &[u8], store: &BufferStore) -> bool {
-        request.len() <= self.head_len + GRANTED_BYTES || self.memory.may_grow(store)
+        !self.is_displaced
+            && (request.len() <= self.head_len + GRANTED_BYTES || self.memory.may_grow(store))
     }
 
     pub(crate) fn usage(&self) -> SpaceUsage {
-        self.memory.usage(0)
+        self.memory.usage()
     }
 
     /// Returns guards against second values of the keys that have chosen the group.

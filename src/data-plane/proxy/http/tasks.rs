@@ -104,6 +104,17 @@ impl Http {
         }
     }
 
+    /// Frees the space of a request whose body is being searched, as if it had found no more.
+    pub(crate) fn stop_searching<D: Driver>(&mut self, cx: &mut WorkerContext<D>, key: Key) {
+        if let Some(client) = cx.conns.client(key)
+            && let Some(scan) = &mut client.scan
+        {
+            scan.is_displaced = true;
+            let stash = client.stash.take();
+            self.read_head(cx, key, Input::Gathered(stash));
+        }
+    }
+
     /// Aborts exchanges that hold a backend for a client that has left. If its connection is
     /// paused, no event shows that.
     pub(crate) fn notice_departures<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {

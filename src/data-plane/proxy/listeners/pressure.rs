@@ -182,11 +182,6 @@ impl Pressure {
         self.reading.scarce_sockets(&self.table.as_ref()?.overload)
     }
 
-    /// Returns the number of workers of the node.
-    pub(crate) fn workers(&self) -> usize {
-        self.table.as_ref().map_or(1, |table| count_workers(table))
-    }
-
     /// Reports whether there is room for a new client until another one has given way to it.
     pub(crate) fn can_displace(&self) -> bool {
         let is_below_limits = self.table.as_ref().is_some_and(|table| {

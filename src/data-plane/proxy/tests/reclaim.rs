@@ -16,6 +16,8 @@ const UPLOAD: &str = "POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 9000000\r\n\
 /// New connections are rejected from the 38th on.
 const FEW_CONNECTIONS: &str = "[overload]\nconnections_max = 40";
 
+const LITTLE_MEMORY: &str = "[buffer]\nmemory_max = '4MB'\nfiles_max = 0";
+
 const BY_BODY: &str = "[[site.route]]\npath = '/'\nshard = 's'\n[[shard]]\nname = 's'\n\
     key = { json = '/k', body_bytes = '16MiB' }\nmap = [{ key = 'a', group = 'app' }]";
 
@@ -68,15 +70,11 @@ fn aborted(world: &World) -> u64 {
 
 #[test]
 fn largest_holder_loses_one_connection_for_each_new_client() {
-    let upgrade = "GET /socket HTTP/1.1\r\nHost: h\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n";
     let unread = vec![Act::Read(false), send(&request("GET", "/large"))];
     for (name, addresses, acts) in [
         ("stalled", 1, vec![send(UPLOAD)]),
         ("trickled", 9, dripping(UPLOAD, 1)),
         ("unread", 9, unread),
-        ("moving", 1, dripping(UPLOAD, 1000)),
-        ("poll", 1, vec![send(&request("GET", "/poll"))]),
-        ("tunnel", 1, vec![send(upgrade)]),
     ] {
         for workers in [1, 2] {
             let mut world = world(workers, "", "", FEW_CONNECTIONS);
@@ -93,17 +91,57 @@ fn largest_holder_loses_one_connection_for_each_new_client() {
 }
 
 #[test]
-fn holders_give_way_neither_to_their_like_nor_as_a_crowd_that_works() {
-    let poll = request("GET", "/poll");
-    for (head, addresses, newcomer) in [(UPLOAD, 1, 0), (UPLOAD, 3, 1), (&*poll, 19, 101)] {
+fn stalled_uploads_do_not_give_way_to_their_like() {
+    for (addresses, newcomer) in [(1, 0), (3, 1)] {
         let mut world = world(2, "", "", FEW_CONNECTIONS);
         for number in 0..38 {
-            connect(&mut world, number % addresses, vec![send(head)]);
+            connect(&mut world, number % addresses, vec![send(UPLOAD)]);
         }
         world.run_for(millis(12_000));
         assert_ne!(visit(&mut world, newcomer, &request("GET", "/")), 200);
         assert_eq!(aborted(&world), 0);
     }
+}
+
+#[test]
+fn stranger_cannot_end_the_working_connections_of_one_address() {
+    let upgrade = "GET /socket HTTP/1.1\r\nHost: h\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n";
+    for (name, acts) in [
+        ("upload", dripping(UPLOAD, 1000)),
+        ("poll", vec![send(&request("GET", "/poll"))]),
+        ("tunnel", vec![send(upgrade)]),
+    ] {
+        let mut world = world(2, "", "", FEW_CONNECTIONS);
+        let users: Vec<_> = (0..30)
+            .map(|_| connect(&mut world, 1, acts.clone()))
+            .collect();
+        for _ in 0..600 {
+            connect(&mut world, 9, Vec::new());
+            world.run_for(millis(20));
+        }
+        assert_eq!(users.iter().filter_map(ending).count(), 0, "{name}");
+    }
+}
+
+#[test]
+fn http2_connection_with_a_working_stream_loses_only_its_stalled_one() {
+    let mut world = world(1, HTTP2, "", FEW_CONNECTIONS);
+    let mut browsers = Vec::new();
+    for _ in 0..38 {
+        let mut browser = Browser::connect(&mut world, Http2Settings::default());
+        browser.ask(&world, &request("GET", "/poll"));
+        browser.ask(&world, UPLOAD);
+        browser.run(&mut world, 2, true);
+        browsers.push(browser);
+    }
+    world.run_for(millis(4000));
+    visit(&mut world, 101, &request("GET", "/"));
+    assert!(aborted(&world) > 0);
+    assert!(
+        browsers
+            .iter()
+            .all(|browser| ending(&browser.client).is_none())
+    );
 }
 
 #[test]
@@ -132,11 +170,7 @@ fn client_behind_a_proxy_header_displaces_another_one() {
     };
     let mut world = world(1, "proxy_protocol_from = '192.0.2.7'", "", FEW_CONNECTIONS);
     for _ in 0..38 {
-        connect(
-            &mut world,
-            7,
-            vec![send(&from(1, &request("GET", "/poll")))],
-        );
+        connect(&mut world, 7, vec![send(&from(1, UPLOAD))]);
     }
     world.run_for(millis(4000));
     assert_ne!(visit(&mut world, 7, &from(1, &request("GET", "/"))), 200);
@@ -146,30 +180,46 @@ fn client_behind_a_proxy_header_displaces_another_one() {
 }
 
 #[test]
-fn slow_clients_lose_the_memory_that_a_search_for_a_key_needs() {
+fn slow_searches_lose_the_memory_that_another_one_needs() {
     let padding = " ".repeat(300_000);
     let searched = format!("{UPLOAD}{{{}", &padding[..130_000]);
-    let unread = vec![Act::Read(false), send(&request("GET", "/large"))];
-    for (name, acts) in [
-        ("stalled", vec![send(&searched)]),
-        ("trickled", dripping(&searched, 1)),
-        ("unread", unread),
+    for (acts, is_stalled) in [
+        (vec![send(&searched)], true),
+        (dripping(&searched, 1), false),
     ] {
         for workers in [1, 2] {
-            let buffer = "[buffer]\nmemory_max = '4MB'\nfiles_max = 0";
-            let mut world = world(workers, BY_BODY, "", buffer);
+            let mut world = world(workers, BY_BODY, "", LITTLE_MEMORY);
             for number in 0..32 {
                 connect(&mut world, number % 10, acts.clone());
                 world.run_for(millis(20));
             }
             let honest = request_with("POST", "/", &format!("{{{padding}\"k\":\"a\"}}"));
-            assert_eq!(visit(&mut world, 100, &honest), 503, "{name}");
+            assert_eq!(visit(&mut world, 100, &honest), 503);
             world.run_for(millis(12_000));
-            assert_eq!(aborted(&world), 0, "{name}");
-            assert_eq!(visit(&mut world, 100, &honest), 200, "{name}");
-            assert!((1..=3).contains(&aborted(&world)), "{name}");
+            assert_eq!(aborted(&world), 0);
+            assert_eq!(visit(&mut world, 100, &honest), 200);
+            let resets = if is_stalled { 1..=3 } else { 0..=0 };
+            assert!(resets.contains(&aborted(&world)));
         }
     }
+}
+
+#[test]
+fn downloads_keep_their_memory_and_leave_some_to_searches() {
+    let mut world = world(1, BY_BODY, "", LITTLE_MEMORY);
+    let pausing = vec![Act::Read(false), send(&request("GET", "/large"))];
+    // None has paused for long enough to have stalled.
+    for number in 0..32 {
+        connect(&mut world, number % 10, pausing.clone());
+        world.run_for(millis(200));
+    }
+    assert!(world.stats.buffering.full.read() > 0);
+    let body = format!("{{{}\"k\":\"a\"}}", " ".repeat(300_000));
+    assert_eq!(
+        visit(&mut world, 100, &request_with("POST", "/", &body)),
+        200
+    );
+    assert_eq!(aborted(&world), 0);
 }
 
 #[test]

@@ -47,7 +47,7 @@ impl Role {
     }
 
     /// Returns the number of streams whose parent it is.
-    pub(super) fn stream_count(&self) -> usize {
+    pub(crate) fn stream_count(&self) -> usize {
         match self {
             Role::Http2(session) => session.stream_count(),
             Role::Quic(QuicRole::Session(session)) => session.stream_count(),

@@ -4,6 +4,9 @@
 //! has been held for longer than [`GRACE`]. It ends a request or connection only to pay for what
 //! was granted to another client (`balance/admission/shortage.rs`). So requests keep no accounts,
 //! and lose nothing while no other needs it.
+//!
+//! Only what has stalled is reset. Rejected: also resetting the working connections of the largest
+//! client, which may be a NAT router or a balancer. Any stranger could then end them one by one.
 
 use std::net::SocketAddr;
 
@@ -19,16 +22,9 @@ use weir_telemetry::overload::Resource;
 use super::data_plane::DataPlane;
 use super::stalls::{GRACE, is_search_stalled, is_unread, is_upload_stalled, since};
 use crate::context::WorkerContext;
-use crate::exchange::BufferedRequest;
 use crate::listeners::pressure::{CLIENT_SOCKETS, HOUSEKEEPING_TICKS, LOOK_TICKS};
 use crate::transport::spool::space::{SpaceKind, SpaceUsage};
 use crate::transport::{ConnectionWalk, ExchangeId, Role};
-
-/// Number of long requests and connections that a client keeps on a node unless they stall.
-const SOCKET_SHARE: usize = 16;
-
-/// The same on one worker, however many workers there are.
-const SOCKET_SHARE_MIN: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reclaimable {
@@ -60,7 +56,7 @@ struct LongUse {
     /// The client, if a trusted proxy has named it.
     named: Option<SocketAddr>,
     upstream: Option<Key>,
-    /// The space of a body that waits for this client.
+    /// The space that can be taken from it.
     space: Option<SpaceUsage>,
     /// Its exchange, if that space is for a request body that has yet to get a backend.
     buffering: Option<ExchangeId>,
@@ -113,8 +109,8 @@ impl HolderSurvey {
     /// Begins a walk if anything is scarce, and withdraws the offers for the rest.
     fn begin<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {
         for resource in RECLAIMABLES {
-            if let Some(share) = resource.share_if_scarce(cx) {
-                self.found.push((resource, Holders::new(share)));
+            if resource.is_scarce(cx) {
+                self.found.push((resource, Holders::new(0)));
                 self.walk = ConnectionWalk::start();
             } else if self.has_offered {
                 resource.reclaimer(cx).offer(Holders::new(0));
@@ -125,15 +121,10 @@ impl HolderSurvey {
 }
 
 impl Reclaimable {
-    /// Returns the amount that a client keeps on this worker; `None` while there is enough.
-    fn share_if_scarce<D: Driver>(self, cx: &WorkerContext<D>) -> Option<u64> {
+    fn is_scarce<D: Driver>(self, cx: &WorkerContext<D>) -> bool {
         match self {
-            Reclaimable::Sockets => {
-                cx.pressure.scarce_sockets()?;
-                Some((SOCKET_SHARE / cx.pressure.workers()).max(SOCKET_SHARE_MIN) as u64)
-            }
-            // The store knows what a client has on all workers, and applies the share itself.
-            Reclaimable::Space(kind) => cx.conns.store.is_scarce(kind).then_some(0),
+            Reclaimable::Sockets => cx.pressure.scarce_sockets().is_some(),
+            Reclaimable::Space(kind) => cx.conns.store.is_scarce(kind),
         }
     }
 
@@ -165,21 +156,28 @@ impl LongUse {
                         return None;
                     }
                     let buffering = exchange.is_buffering().then_some(id);
-                    let buffered = buffering.and(exchange.request().buffered());
+                    let is_stalled = is_upload_stalled(conns, exchange) || is_unread(conns, key);
+                    let space = match buffering.and(exchange.request().buffered()) {
+                        Some(request) => request.usage(),
+                        None if is_stalled => conns.backlog_usage(key),
+                        None => None,
+                    };
                     return Some(LongUse {
                         named: exchange.info().named_client,
                         upstream: exchange.upstream(),
-                        space: buffered.map_or(conns.backlog_usage(key), BufferedRequest::usage),
+                        space,
                         buffering,
-                        is_stalled: is_upload_stalled(conns, exchange) || is_unread(conns, key),
+                        is_stalled,
                         ..bare
                     });
                 }
                 if !client.has_routed_request() {
                     return bare.if_unread(plane);
                 }
-                is_long(client.began_micros?.get()).then(|| LongUse {
-                    space: client.scan.as_ref().map(|scan| scan.usage()),
+                let scan = client.scan.as_ref()?;
+                let is_searched = client.waits_for_authentication().is_none();
+                (is_searched && is_long(client.began_micros?.get())).then(|| LongUse {
+                    space: Some(scan.usage()),
                     is_stalled: is_search_stalled(conns, client),
                     ..bare
                 })
@@ -219,11 +217,11 @@ impl LongUse {
         resource: Reclaimable,
     ) -> Option<HeldResource<Key>> {
         match resource {
-            Reclaimable::Sockets => Some(HeldResource {
+            Reclaimable::Sockets => self.is_stalled.then(|| HeldResource {
                 id: self.key,
                 client: holder_number(self.address(cx)),
                 amount: 1,
-                is_stalled: self.is_stalled,
+                is_stalled: true,
             }),
             Reclaimable::Space(kind) => {
                 let store = &cx.conns.store;
@@ -238,33 +236,26 @@ impl LongUse {
         let parent = conns.parent(self.key);
         let frees_descriptor = plane.cx.pressure.scarce_sockets() == Some(Resource::Descriptors)
             && self.upstream.is_some_and(|key| conns.parent(key).is_none());
-        let is_from_proxy = self.is_from_proxy(&plane.cx);
+        let is_last = parent
+            .and_then(|parent| conns.find_role(parent))
+            .is_some_and(|role| role.stream_count() == 1);
         self.abort(plane, "the room for connections");
         match parent {
             None => {}
-            Some(_) if frees_descriptor => return 1,
-            // Its other streams belong to other clients.
-            Some(proxy) if is_from_proxy => plane.cx.conns.go_away(proxy),
-            Some(parent) => reset_client(plane, parent, None),
+            Some(parent) if is_last => reset_client(plane, parent, None),
+            // Its other streams may be in use.
+            Some(_) => return u64::from(frees_descriptor),
         }
         CLIENT_SOCKETS
     }
 
-    /// Reports whether it is a request that a trusted proxy has sent.
-    fn is_from_proxy<D: Driver>(&self, cx: &WorkerContext<D>) -> bool {
-        let Some(Role::Client(client)) = cx.conns.find_role(self.key) else {
-            return false;
-        };
-        cx.listeners
-            .listener(client.listener)
-            .zip(cx.conns.address(self.key))
-            .is_some_and(|(listener, peer)| listener.trusted_proxies.contains(peer.ip()))
-    }
-
     fn free_space<D: Driver>(&self, plane: &mut DataPlane<D>) {
-        match self.buffering {
-            Some(id) if !self.is_stalled => plane.http.stop_buffering(&mut plane.cx, id),
-            _ => self.abort(plane, "[buffer]"),
+        if self.is_stalled {
+            self.abort(plane, "[buffer]");
+        } else if let Some(id) = self.buffering {
+            plane.http.stop_buffering(&mut plane.cx, id);
+        } else {
+            plane.http.stop_searching(&mut plane.cx, self.key);
         }
     }
 

@@ -90,12 +90,11 @@ pub(super) fn is_search_stalled<D: Driver>(conns: &Connections<D>, client: &Clie
     let (Some(scan), Some(began)) = (&client.scan, client.began_micros) else {
         return false;
     };
-    client.waits_for_authentication().is_none()
-        && is_slow(
-            client.stash.len() as u64,
-            since(conns, began.get()),
-            since(conns, scan.arrived_micros),
-        )
+    is_slow(
+        client.stash.len() as u64,
+        since(conns, began.get()),
+        since(conns, scan.arrived_micros),
+    )
 }
 
 /// Reports whether a client has stopped reading what is sent to it.

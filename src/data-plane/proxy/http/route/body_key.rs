@@ -183,7 +183,7 @@ fn take_scan<D: Driver>(
             request.listener,
             route,
             request.routed_micros,
-            cx.conns.store.lease(ClientMark::from(client)),
+            cx.conns.store.lease_for_search(ClientMark::from(client)),
         ))
     }))
 }

@@ -124,12 +124,7 @@ impl BodyBuffer {
                 BodyGrowth::AfterWrite
             };
         }
-        if held <= HELD_MAX
-            || self
-                .memory
-                .as_mut()
-                .is_some_and(|memory| memory.may_grow(store))
-        {
+        if has_memory || held <= HELD_MAX {
             return BodyGrowth::Permitted;
         }
         if !std::mem::replace(&mut self.was_denied, true) {

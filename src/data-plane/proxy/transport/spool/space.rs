@@ -29,7 +29,11 @@ const CLIENT_BUCKETS: usize = 4096;
 const CLIENT_SHARE: u64 = 8;
 
 /// A client with no more than one part in this many loses only bodies that have stalled.
-const PROTECTED_SHARE: u64 = 32;
+const PROTECTED_SHARE: u64 = 128;
+
+/// One part in this many of the memory is left to bodies that are searched. They fail without it,
+/// and a download that moves cannot give its memory back.
+const SEARCH_SHARE: u64 = 4;
 
 /// Bodies may get one part in this many before it has been taken back from others.
 const DEBT_SHARE: u64 = 4;
@@ -44,6 +48,8 @@ const WARNING_SECONDS: u64 = 60;
 pub struct BufferSpace {
     config: BufferConfig,
     memory: SpaceBudget,
+    /// The bytes of `memory` in bodies that are searched.
+    searched: AtomicU64,
     files: SpaceBudget,
     disk: Sender<FileRequest>,
     next_file: AtomicU64,
@@ -58,6 +64,7 @@ impl BufferSpace {
         BufferSpace {
             config: config.clone(),
             memory: SpaceBudget::new(config.memory_max.0),
+            searched: AtomicU64::new(0),
             files: SpaceBudget::new(config.files_max.0),
             disk,
             next_file: AtomicU64::new(0),
@@ -167,7 +174,12 @@ impl BufferStore {
 
     /// Reports whether a body of `client` may grow in memory.
     pub(crate) fn has_memory(&self, client: ClientMark) -> bool {
-        !self.is_overloaded && self.space.memory.permits(client, 1)
+        let memory = &self.space.memory;
+        let searched = self.space.searched.load(Relaxed);
+        let reserved = (memory.max / SEARCH_SHARE).saturating_sub(searched);
+        !self.is_overloaded
+            && memory.permits(client, 1)
+            && memory.used.load(Relaxed) + reserved < memory.max
     }
 
     /// Reports whether `client` may write to a file that grows by `growth` bytes.
@@ -246,6 +258,12 @@ impl BufferStore {
             stats: Arc::clone(&self.stats),
             client,
             bytes: 0,
+        }
+    }
+
+    pub(crate) fn lease_for_search(&self, client: ClientMark) -> SearchLease {
+        SearchLease {
+            memory: self.lease(client),
             granted: 0,
         }
     }
@@ -334,22 +352,9 @@ pub(crate) struct MemoryLease {
     stats: Arc<WorkerStats>,
     client: ClientMark,
     bytes: u64,
-    /// Its size when it was last permitted to grow.
-    granted: u64,
 }
 
 impl MemoryLease {
-    /// Reports whether its body may grow, if need be at the cost of another one.
-    pub(crate) fn may_grow(&mut self, store: &BufferStore) -> bool {
-        let growth = self.bytes.saturating_sub(self.granted);
-        let may_grow = store.has_memory(self.client)
-            || !store.is_overloaded && store.displace(SpaceKind::Memory, self.client, growth);
-        if may_grow {
-            self.granted = self.bytes;
-        }
-        may_grow
-    }
-
     /// Returns what is counted for its body, whose file has this size.
     pub(crate) fn usage(&self, file: u64) -> SpaceUsage {
         SpaceUsage {
@@ -367,6 +372,49 @@ impl MemoryLease {
 }
 
 impl Drop for MemoryLease {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+/// Counts the memory of a body that is searched until it is dropped.
+pub(crate) struct SearchLease {
+    memory: MemoryLease,
+    /// Its size when it was last permitted to grow.
+    granted: u64,
+}
+
+impl SearchLease {
+    /// Reports whether its body may grow, if need be at the cost of another one.
+    pub(crate) fn may_grow(&mut self, store: &BufferStore) -> bool {
+        let MemoryLease { client, bytes, .. } = self.memory;
+        let space = &store.space;
+        let may_grow = !store.is_overloaded
+            && (space.searched.load(Relaxed) < space.memory.max / SEARCH_SHARE
+                || space.memory.permits(client, 1)
+                || store.displace(
+                    SpaceKind::Memory,
+                    client,
+                    bytes.saturating_sub(self.granted),
+                ));
+        if may_grow {
+            self.granted = bytes;
+        }
+        may_grow
+    }
+
+    pub(crate) fn usage(&self) -> SpaceUsage {
+        self.memory.usage(0)
+    }
+
+    pub(crate) fn resize(&mut self, bytes: u64) {
+        let change = bytes.wrapping_sub(self.memory.bytes);
+        self.memory.space.searched.fetch_add(change, Relaxed);
+        self.memory.resize(bytes);
+    }
+}
+
+impl Drop for SearchLease {
     fn drop(&mut self) {
         self.resize(0);
     }
