@@ -139,6 +139,19 @@ fn largest_plans_of_a_viewer_cost_no_client_its_request() {
 }
 
 #[test]
+fn admin_can_plan_while_the_node_has_no_memory_to_spare() {
+    let upstream = Upstream::named("x");
+    let tokens = tempfile::tempdir().unwrap();
+    let proxy = start(&upstream, &tokens);
+    let admin = proxy.api();
+    let body = json!({"keys": 16, "operations": costly("backends", 1500)});
+    let overload = json!({"overload": {"memory_max": "32MiB"}});
+    admin.patch("/v1/settings?wait=node", overload).expect(200);
+    admin.post("/v1/plan", body.clone()).expect(200);
+    user(&proxy, "viewer").post("/v1/plan", body).rejected(503);
+}
+
+#[test]
 fn only_an_admin_may_set_weights_whose_table_takes_much_of_the_memory() {
     let upstream = Upstream::named("x");
     let tokens = tempfile::tempdir().unwrap();

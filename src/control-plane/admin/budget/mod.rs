@@ -38,11 +38,9 @@ use crate::problem::problem;
 
 const MIB: u64 = 1 << 20;
 
-/// The memory that a request may take without a turn.
-const SMALL_BYTES: u64 = 256 << 10;
-
-/// The size up to which a response is not counted while its client reads it.
-const SMALL_RESPONSE_BYTES: u64 = 64 << 10;
+/// The memory that a request may take without a turn, and its response without being counted.
+/// Every connection may hold this much at the same time.
+const SMALL_BYTES: u64 = 64 << 10;
 
 /// The memory that a viewer or operator may cause by what a request contains.
 const RESTRICTED_BYTES_MAX: u64 = 128 * MIB;
@@ -105,7 +103,7 @@ struct RoleTurn {
     room: Option<u64>,
 }
 
-/// The memory limit of the node that has the least room.
+/// The lowest memory limit of the node, and the least room under any of them.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct MemoryRoom {
     limit: u64,
@@ -286,7 +284,12 @@ impl Budget {
             let needed = spending.own;
             return Err(OverBudget::Role { needed });
         }
-        let needed = spending.total;
+        // An admin must be able to see and repair whatever the node is configured with.
+        let needed = if self.is_restricted() {
+            spending.total
+        } else {
+            spending.own
+        };
         match spending.turn.as_ref().and_then(|turn| turn.room) {
             Some(room) if needed > room.max(SMALL_BYTES) => Err(OverBudget::Node { needed, room }),
             _ => Ok(()),
@@ -343,7 +346,7 @@ impl Budget {
     /// many of those.
     async fn count_unread(&self, response: Response, only_reads: bool) -> Response {
         let size = response.body().size_hint().exact().unwrap_or(0);
-        if size <= SMALL_RESPONSE_BYTES || self.is_unlimited() {
+        if size <= SMALL_BYTES || self.is_unlimited() {
             return response;
         }
         let mut room = self
@@ -415,17 +418,19 @@ impl MemoryRoom {
                 limit,
                 free: (limit / 100 * u64::from(limits.first_action_at())).saturating_sub(used),
             })
-            .min_by_key(|room| room.free)
+            .reduce(|own, cgroup| MemoryRoom {
+                limit: own.limit.min(cgroup.limit),
+                free: own.free.min(cgroup.free),
+            })
     }
 
     /// Returns the memory for a request. A little is granted even in an overload, when the API is
-    /// needed most.
+    /// needed most. An admin is kept only from a request that would never fit.
     fn share(self, role: AdminRole) -> u64 {
-        let room = self.free.max(self.limit / 32);
         if role == AdminRole::Admin {
-            room
+            self.limit
         } else {
-            room / RESTRICTED_SHARE
+            self.free.max(self.limit / 32) / RESTRICTED_SHARE
         }
     }
 }
@@ -447,8 +452,7 @@ impl From<OverBudget> for Response {
             OverBudget::Node { needed, room } => {
                 let detail = format!(
                     "the request may need {} MiB of memory or more, but this node can spare only \
-                     {} MiB for this role; send a smaller one, use the role admin, or raise the \
-                     memory limit",
+                     {} MiB for this role; send a smaller one, or raise the memory limit",
                     needed.div_ceil(MIB),
                     room / MIB
                 );

@@ -42,6 +42,9 @@ async fn abandoned_work_is_told_to_stop_and_keeps_its_turn_until_it_has() {
     assert!(has_to_wait(&second));
     assert!(!has_to_wait(&budget(&sources, AdminRole::Operator)));
     assert_eq!(second.reserve(SMALL_BYTES).await, Ok(()));
+    let upload = budget(&sources, AdminRole::Viewer);
+    let mut cx = Context::from_waker(Waker::noop());
+    assert!(pin!(upload.reserve(200_000)).poll(&mut cx).is_pending());
     resume.send(()).unwrap();
     assert_eq!(reported.await.unwrap(), Err(OverBudget::Abandoned));
     second.take_turn().await;
@@ -78,9 +81,10 @@ fn room_ends_where_the_tightest_limit_begins_to_affect_clients() {
         ..Overload::default()
     };
     for (resident, cgroup, admin, viewer) in [
-        (920, (0, 0), 1800, 300),
-        (920, (250, 1000), 600, 100),
-        (3000, (0, 0), 100, 16),
+        (920, (0, 0), 3200, 300),
+        (920, (250, 1000), 1000, 100),
+        (920, (84_000, 100_000), 3200, 166),
+        (3000, (0, 0), 3200, 16),
     ] {
         let usage = MemoryUsage {
             resident,
