@@ -22,10 +22,13 @@ use crate::{
 /// The destinations of requests without a usable key. They can still belong to a tenant.
 pub const OUTCOME_KEYS: [&str; 4] = ["compressed", "malformed", "missing", "oversized"];
 
-const MOVE_ADVICE: &str = "use `weir ctl shard move`";
-const HASH_ADVICE: &str = "only a map can get other groups, so use `weir ctl shard convert` first";
+const MOVE_ADVICE: &str =
+    "use `weir ctl shard move`, or `weir ctl --force` if there is no data to lose";
+const HASH_ADVICE: &str = "only a map can get other groups, so use `weir ctl shard convert` first, \
+                           or `weir ctl --force` if there is no data to lose";
+/// It does not offer `--force`: a new key has no data yet, but would get some in two groups.
 const CONVERSION_ADVICE: &str = "a node may still have the rule's hash, so wait until every node \
-                                 has the map, forget those that are gone";
+                                 has the map, or run `weir ctl node forget` for lost ones";
 
 /// A document with the configuration that it describes.
 #[derive(Clone, Copy)]
@@ -64,16 +67,15 @@ pub fn check_moves(
 ) -> Result<(), OperationError> {
     for found in find_moves(before, after, ops) {
         let advice = if found.crosses_hold {
-            "release the held keys first".to_owned()
+            "release the held keys first"
         } else if matches!(ops, [Operation::Undo { .. }]) {
-            "use `weir ctl shard move`, or make the change itself with --force".to_owned()
+            "use `weir ctl shard move`, or make the change itself with --force"
         } else if force {
             continue;
         } else {
-            let safe = found.advice;
-            format!("{safe}, or use `weir ctl --force` if there is no data to lose")
+            found.advice
         };
-        return Err(found.into_error(&advice));
+        return Err(found.into_error(advice));
     }
     // Any change can make a running trial unsafe, such as one that makes a rule stateful.
     if after.document.has_stateful_rules()

@@ -136,6 +136,7 @@ fn key_that_a_node_may_still_hash_cannot_be_added() {
     let add = || set("k1", Some("b"));
     let error = make(&before, add(), false).unwrap_err().to_string();
     assert!(error.contains("may still have the rule's hash"), "{error}");
+    assert!(!error.contains("--force"), "{error}");
     assert!(make(&before, release(key, None, None), false).is_err());
     let confirmed = after(&before, [release(key, Some(1), None)]);
     assert!(make(&confirmed, add(), false).is_ok());
