@@ -5,7 +5,7 @@ use serde_json::json;
 use weir_store::{Embedded, Store as _};
 
 use crate::support::ctl::NOT_SAVED;
-use crate::support::{Proxy, Settings, Upstream, eventually};
+use crate::support::{Proxy, Settings, Upstream, eventually, port};
 
 #[test]
 fn stored_change_and_its_epoch_survive_a_kill() {
@@ -331,6 +331,15 @@ fn write_records(proxy: &Proxy, records: &[(&str, String)]) {
         .unwrap();
 }
 
+/// Restarts a node that has nothing to serve.
+fn start_closed(proxy: &mut Proxy) {
+    proxy.kill_and_launch(|| {});
+    eventually("the node says why it is not ready", || {
+        port::listens(proxy.admin_address())
+            && proxy.admin("/ready").text().contains("has closed objects")
+    });
+}
+
 #[test]
 fn node_with_damaged_records_starts_closed_and_can_be_repaired() {
     let upstream = Upstream::named("x");
@@ -351,8 +360,15 @@ fn node_with_damaged_records_starts_closed_and_can_be_repaired() {
             ("sites/web/routes/private", route),
         ],
     );
-    proxy.kill_and_start();
+    start_closed(&mut proxy);
     assert_eq!(proxy.client().get("/private/").status(), 403);
+    assert!(
+        proxy
+            .api()
+            .get("/v1/export")
+            .text
+            .starts_with("# Incomplete")
+    );
     for said in [proxy.stderr(), proxy.status()["attention"].to_string()] {
         assert!(said.contains("backends/b2 is in maintenance"), "{said}");
         assert!(said.contains("sites/web is closed"), "{said}");
@@ -365,4 +381,34 @@ fn node_with_damaged_records_starts_closed_and_can_be_repaired() {
     proxy.kill_and_start();
     assert!(!proxy.status()["attention"].to_string().contains("damaged"));
     assert_eq!(proxy.client().get("/private/").status(), 403);
+}
+
+#[test]
+fn node_with_damaged_settings_or_listener_starts_and_is_repaired_from_a_backup() {
+    let upstream = Upstream::named("x");
+    let mut settings = Settings::http_to(&[])
+        .member(&upstream, "id = \"b1\"")
+        .with_store();
+    settings.hash_seed = Some(7);
+    let mut proxy = settings.start();
+    let export = proxy.api().get("/v1/export").text;
+    let backup = proxy.directory().join("backup.toml");
+    std::fs::write(&backup, proxy.api().get("/v1/export?secrets=true").text).unwrap();
+    for key in ["settings", "listeners/web"] {
+        proxy.kill();
+        write_records(&proxy, &[(key, "{".to_owned())]);
+        start_closed(&mut proxy);
+        assert!(
+            proxy
+                .ctl()
+                .rejected("store restore")
+                .contains("serves nothing")
+        );
+        proxy
+            .ctl()
+            .run(&format!("apply --yes --wait {}", backup.display()));
+        assert_eq!(proxy.client().get("/").status(), 200);
+        assert_eq!(proxy.admin("/ready").status(), 200);
+        assert_eq!(proxy.api().get("/v1/export").text, export);
+    }
 }

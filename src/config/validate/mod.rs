@@ -31,9 +31,14 @@ pub const SHARDS_MAX: usize = 16_384;
 pub const GROUPS_MAX: usize = 65_536;
 
 pub(crate) fn check(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'_>) {
-    // The file needs no listeners if a store in etcd may already have them.
-    let etcd = root.get("store").and_then(|store| store.get("etcd"));
-    let is_in_store = reader.reads_files() && etcd.is_some();
+    // The file needs no listeners if a store in etcd may already have them. Objects have an empty
+    // list if the store has listeners that cannot be served.
+    let is_in_store = if reader.reads_files() {
+        root.get("store")
+            .is_some_and(|store| store.get("etcd").is_some())
+    } else {
+        root.get("listener").is_some()
+    };
     let is_empty = root.get("listener").is_none_or(Value::is_empty_list);
     if config.listeners.is_empty() && is_empty && !is_in_store && config.kubernetes.is_none() {
         let fix = if reader.reads_files() {

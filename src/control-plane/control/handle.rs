@@ -16,7 +16,7 @@ use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 use weir_base::limits::CHANGES_MAX;
 use weir_cluster::Behind;
-use weir_document::{ChangeAuthor, NodeStateChange, Operation};
+use weir_document::{ChangeAuthor, Damage, NodeStateChange, Operation};
 use weir_telemetry::stats::KubernetesStats;
 use weir_trial::LiveTrial;
 
@@ -47,8 +47,8 @@ pub struct Handle {
     holds: Holds,
     awaits_kubernetes: Arc<AtomicBool>,
     behind: Arc<ArcSwapOption<Behind>>,
-    /// True while the node is isolated, if that makes it unready.
-    pub(super) is_fenced: Arc<AtomicBool>,
+    /// Set while the node is unready because it is isolated, or closes what other nodes serve.
+    pub(super) handicap: Arc<ArcSwapOption<&'static str>>,
     /// True from the start of `[shutdown] delay`.
     pub(super) is_leaving: Arc<AtomicBool>,
 }
@@ -75,7 +75,7 @@ impl Handle {
             awaits_kubernetes: Arc::new(snapshot.process.contains_key("kubernetes").into()),
             behind: Arc::default(),
             waiting_records: Arc::default(),
-            is_fenced: Arc::default(),
+            handicap: Arc::default(),
             is_leaving: Arc::default(),
             snapshot: Arc::new(ArcSwap::from_pointee(snapshot)),
             view,
@@ -142,8 +142,11 @@ impl Handle {
         if self.is_leaving.load(Ordering::Relaxed) {
             return Some("is about to stop".to_owned());
         }
-        if self.is_fenced.load(Ordering::Relaxed) {
-            return Some("has lost the store and most other nodes".to_owned());
+        if let Some(why) = self.handicap.load().as_deref() {
+            return Some((*why).to_owned());
+        }
+        if Damage::closes_everything(&self.snapshot.load().document) {
+            return Some("has closed objects with damaged records, and serves nothing".to_owned());
         }
         let behind = self.behind.load().as_deref().map(Behind::to_string);
         behind.or_else(|| self.health.not_ready())

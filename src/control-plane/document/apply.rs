@@ -244,6 +244,14 @@ fn inherit_seed(
         | Operation::NodeState(_)
         | Operation::SetMapEntry { .. } => None,
     };
+    if before.damage.is_closed(&ObjectPath::Settings) {
+        if said.is_none() && document.value(&ObjectPath::Settings).is_some() {
+            let problem = "is unknown, because the record of the settings is damaged";
+            let fix = "write the value from an export; with another one, hashed keys move";
+            return misshapen(op.path(), SEED_KEY, problem, fix);
+        }
+        return Ok(document);
+    }
     if said.is_some_and(|said| said != seed.unwrap_or(&Value::from(0))) {
         let problem = "cannot be changed: nearly every key would map elsewhere";
         let fix = "keep the value or omit it; only a new store takes it from the file";

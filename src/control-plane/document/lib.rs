@@ -215,9 +215,9 @@ impl Document {
         }
         rules.finish(&mut document)?;
         // Whoever can write to a shared store must not configure the process of a node.
-        let settings = document.value(&ObjectPath::Settings);
-        let mut keys = settings.into_iter().flat_map(Section::keys);
-        if keys.any(|key| PROCESS_KEYS.contains(&key.as_str())) {
+        if let Some(settings) = document.value(&ObjectPath::Settings)
+            && apply::check_settings(&ObjectPath::Settings, settings).is_err()
+        {
             return Err(CorruptRecord {
                 key: ObjectPath::Settings.to_string(),
             });
@@ -437,7 +437,8 @@ impl Document {
         renames::check_new_names(&changed, self)?;
         let changed = moved_keys::without_stale(changed, self);
         let changed = handover::without_obsolete(changed, self, now);
-        handover::with_handovers_since(changed, self, ops, now).preserve_trial(self)
+        let changed = handover::with_handovers_since(changed, self, ops, now);
+        Damage::carry_over(self, changed.preserve_trial(self)?, ops)
     }
 
     /// Returns the document with the drain keys updated for every backend that differs from
@@ -668,7 +669,11 @@ impl Document {
         if self.family_entries(&Family::Shards).next().is_none() {
             return self.clone();
         }
-        handover::without_ended(holds::without_holds(self), now).or_hash_seed(0.into())
+        let document = handover::without_ended(holds::without_holds(self), now);
+        if self.damage.is_closed(&ObjectPath::Settings) {
+            return document;
+        }
+        document.or_hash_seed(0.into())
     }
 
     /// Returns the document with every secret hidden.

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use weir_cluster::PeerStatus;
 use weir_control::changes::request::ChangeConditions;
-use weir_document::ChangeAuthor;
+use weir_document::{ChangeAuthor, Damage};
 use weir_store::StoreError;
 
 use super::objects::{PathBody, tagged};
@@ -28,6 +28,10 @@ pub(super) async fn restore(
     Extension(user): Extension<ApiUser>,
     _: NoTrial,
 ) -> Response {
+    if Damage::closes_all_listeners(&sources.node.handle.snapshot().document) {
+        let detail = "this node serves nothing; write the damaged settings or listeners first";
+        return problem(StatusCode::CONFLICT, detail);
+    }
     let Some(restoring) = sources.node.restore_store() else {
         return repair_local_store(&sources, &user).await;
     };

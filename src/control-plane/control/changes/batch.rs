@@ -132,7 +132,6 @@ fn evaluate(
         .document
         .changed_while(&request.ops, unix_time(), &has_time)?;
     request.conditions.check_role(&before.document, &changed)?;
-    Damage::check_sites(&before.document, &changed)?;
     if let Some(terms) = request.conditions.trial {
         // Other errors are reported below, as those of the trial.
         if let Ok(accepted) =
@@ -148,11 +147,9 @@ fn evaluate(
             request.ops[..],
             [Operation::Undo { .. } | Operation::NodeState(_)]
         );
-    changed.damage = if request.conditions.restores {
-        Damage::default()
-    } else {
-        Damage::left_by(&before.document, &changed)
-    };
+    if request.conditions.restores {
+        changed.damage = Damage::default();
+    }
     let needs_record = is_for_history && request.conditions.trial.is_none()
         || changed.damage.count() < before.document.damage.count();
     if !needs_record && changed.records_since(&before.document).is_empty() {

@@ -1,9 +1,9 @@
-//! Takes a node out of service if it may be routing by an old configuration.
+//! Takes a node out of service if it may be routing by an old or incomplete configuration.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 
-use weir_cluster::{Moment, NodeState, RevisionLag};
+use weir_cluster::{Moment, NodePhase, NodeState, RevisionLag};
 use weir_health::tracker::readiness_key;
 use weir_health::tracker::shared_checks::CheckExchange as _;
 
@@ -44,13 +44,15 @@ impl ClusterReadiness {
         };
         self.follow_store(&view.state, checks);
         let is_stuck = view.state.is_cut_off || store.unserved.load().is_some();
-        let peers = view.there().filter_map(|peer| peer.state.as_ref());
+        let peers = || view.there().filter_map(|peer| peer.state.as_ref());
         let impaired = || {
             let [_, impaired] = checks.others(readiness_key());
             impaired
         };
-        own.handle
-            .set_behind(self.lag.judge(&view.state, is_stuck, peers, impaired, now));
+        own.handle.set_behind(
+            self.lag
+                .judge(&view.state, is_stuck, peers(), impaired, now),
+        );
         // A node that has started without the store does not know which nodes it misses.
         let is_alone = view.state.is_cut_off
             && now >= MEETS_WITHIN
@@ -58,6 +60,50 @@ impl ClusterReadiness {
             && !checks.has_majority();
         let is_fenced = !self.ready_when_isolated && (view.is_isolated() || is_alone);
         checks.stand_back(is_fenced);
-        own.handle.is_fenced.store(is_fenced, Ordering::Relaxed);
+        let closes_objects = own.handle.snapshot().document.damage.closes_objects();
+        let handicap = if is_fenced {
+            Some("has lost the store and most other nodes")
+        } else if closes_objects && is_outnumbered(&view.state, peers()) {
+            Some("has closed objects that other nodes serve")
+        } else {
+            None
+        };
+        own.handle.handicap.store(handicap.map(Arc::new));
+    }
+}
+
+/// Reports whether half of the nodes that serve have made another configuration of this revision.
+fn is_outnumbered<'a>(own: &NodeState, peers: impl Iterator<Item = &'a NodeState>) -> bool {
+    let (others, alike): (Vec<_>, Vec<_>) = peers
+        .filter(|peer| peer.phase == NodePhase::Serving && peer.store == own.store)
+        .partition(|peer| own.contradicts(peer));
+    others.len() > alike.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_is_outnumbered_if_half_of_the_nodes_have_another_configuration() {
+        let serving = |hash: &u64| NodeState {
+            phase: NodePhase::Serving,
+            hash: *hash,
+            ..NodeState::default()
+        };
+        for (hashes, expected) in [
+            (&[][..], false),
+            (&[1], false),
+            (&[2], true),
+            (&[1, 2], false),
+            (&[1, 2, 2], true),
+        ] {
+            let peers: Vec<NodeState> = hashes.iter().map(serving).collect();
+            assert_eq!(
+                is_outnumbered(&serving(&1), peers.iter()),
+                expected,
+                "{hashes:?}"
+            );
+        }
     }
 }

@@ -60,13 +60,18 @@ pub fn from_file(file: Split, config: &Config, with_secrets: bool) -> io::Result
 #[must_use]
 pub fn from_document(process: &Section, document: &Document, with_secrets: bool) -> String {
     let directory = env::current_dir().unwrap_or_default();
+    let damage = document.damage.descriptions();
+    let warnings: String = damage
+        .map(|text| format!("# Incomplete, because the store is damaged: {text}\n"))
+        .collect();
     let document = document.for_export(unix_time());
-    if with_secrets {
+    let text = if with_secrets {
         to_movable_toml(process, &document, &directory)
     } else {
         let process = without_secrets(process);
         to_movable_toml(&process, &document.without_secrets(), &directory)
-    }
+    };
+    warnings + &text
 }
 
 /// Exports the content of a store.
@@ -94,11 +99,12 @@ fn stored(path: &Path) -> io::Result<Document> {
         other => error_at(path, &other),
     })?;
     let content = store.read_all().map_err(|error| error_at(path, &error))?;
-    match Salvage::read(records(&content), &Document::default()).map(Salvage::into_document) {
-        // Even a document that can be read may have invalid states of backends.
-        Some(document) if !document.damage.loses_settings() => Ok(document),
-        _ => Document::from_records(records(&content)).map_err(|error| error_at(path, &error)),
+    let document = Salvage::read(records(&content), &Document::default()).into_document();
+    if document.damage.loses_settings() {
+        return Document::from_records(records(&content)).map_err(|error| error_at(path, &error));
     }
+    // Even a document that can be read may have invalid states of backends.
+    Ok(document)
 }
 
 fn error_at(path: &Path, error: &dyn std::fmt::Display) -> io::Error {

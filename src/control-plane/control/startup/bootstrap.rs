@@ -423,7 +423,7 @@ pub(crate) fn salvage(
     content: &Content,
     previous: &Document,
 ) -> Option<(Document, Config)> {
-    Salvage::read(records(content), previous)?
+    Salvage::read(records(content), previous)
         .opened(vault)
         .ok()?
         .validate(process)

@@ -243,7 +243,9 @@ impl<'d> MoveSearch<'d> {
     /// key. For an earlier rule, only moves from or to a guarded rule count.
     fn moved_keys(&self, old: &Entry, new: &Entry) -> Option<Vec<String>> {
         let uses_seed = is_hash(&old.value) || old.value.contains_key("modulo");
-        if uses_seed && self.before.config.hash_seed != self.after.config.hash_seed {
+        let is_seed_known = !self.before.document.damage.is_closed(&ObjectPath::Settings);
+        if uses_seed && is_seed_known && self.before.config.hash_seed != self.after.config.hash_seed
+        {
             return None;
         }
         if std::ptr::eq(old, new) {

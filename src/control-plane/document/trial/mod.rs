@@ -200,6 +200,7 @@ impl Document {
                 last: Some(Arc::new(trial)),
                 objects: objects.collect(),
             },
+            damage: self.damage.without_trial(),
             ..self.clone()
         })
     }

@@ -1,10 +1,12 @@
 //! Stores with records that cannot be read or are invalid.
 //!
 //! A node serves a substitute for each such object, and all others as they are. The records stay in
-//! the store until a change touches their object, because another version may be able to read them.
+//! the store until their object is written as a whole, because another version may be able to read
+//! them.
 //!
-//! Objects with access rules are always closed. Rejected: keeping their previous version, which is
-//! open if the same change has moved a rule into it from another object.
+//! Objects that admit or route requests are always closed, so that all nodes agree. Rejected:
+//! keeping their previous version, which is open if the same change has moved a rule into it, and
+//! may have another writer or other servers than the one that other nodes can read.
 
 #[cfg(test)]
 mod tests;
@@ -17,7 +19,7 @@ use imbl::OrdMap;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
-use weir_config::{Config, SITE_DEFAULTS};
+use weir_config::Config;
 
 use super::{has_valid_state, validate};
 use crate::apply::{OperationError, misshapen, remove_family};
@@ -27,13 +29,16 @@ use crate::shards::moved_keys::as_list;
 use crate::shards::stored_maps::object_key;
 use crate::trial::TrialRecords;
 use crate::{
-    ChangeHistory, Document, Entry, Family, NotOpened, ObjectPath, Section, Vault, child_list,
-    validate_trial,
+    ChangeHistory, Document, Entry, Family, HEALTH_KEY, NotOpened, ObjectPath, Operation, Section,
+    Vault, child_list, validate_trial,
 };
 
 /// Maximum number of validations. Each finds up to a hundred errors, and closing an object may make
 /// others invalid that refer to it.
-const ROUNDS_MAX: usize = 32;
+const ROUNDS_MAX: usize = 36;
+
+/// The validation after which all sites are removed, because too many are invalid to find each.
+const SITE_ROUNDS_MAX: usize = 32;
 
 /// Maximum length of a key in a message.
 const KEY_BYTES_MAX: usize = 100;
@@ -63,9 +68,9 @@ enum ObjectSubstitute {
     Closed,
     /// A trial, or a record that belongs to no object.
     Ignored,
-    /// A backend of which only the state is damaged.
+    /// A failed backend of which only the state is damaged. weir 0.10 treats it in the same way.
     Maintenance,
-    /// The version that this node has served before.
+    /// The version of the settings or of a certificate that this node has served before.
     Previous,
 }
 
@@ -109,12 +114,36 @@ impl Damage {
     /// configuration that works, or be copied to another store.
     #[must_use]
     pub fn loses_settings(&self) -> bool {
-        self.0.values().any(|object| {
-            matches!(
-                object.substitute,
-                ObjectSubstitute::Closed | ObjectSubstitute::Previous
-            )
-        })
+        self.0.values().any(|object| object.loses_settings())
+    }
+
+    /// Reports whether any object is closed.
+    #[must_use]
+    pub fn closes_objects(&self) -> bool {
+        let mut objects = self.0.values();
+        objects.any(|object| object.substitute == ObjectSubstitute::Closed)
+    }
+
+    /// Reports whether a document has no listener because of its damage. It must not be stored.
+    #[must_use]
+    pub fn closes_all_listeners(document: &Document) -> bool {
+        let mut closed = document.damage.closed_paths();
+        document.family_entries(&Family::Listeners).next().is_none()
+            && closed.any(|path| matches!(path, ObjectPath::Listener(_) | ObjectPath::Settings))
+    }
+
+    /// Reports whether a document serves no client because of its damage.
+    #[must_use]
+    pub fn closes_everything(document: &Document) -> bool {
+        let mut listeners = document.family_entries(&Family::Listeners);
+        let mut sites = document.family_entries(&Family::Sites);
+        let has_own_destination = |listener: &Entry| {
+            listener.value.contains_key("group") || listener.value.contains_key("shard")
+        };
+        Damage::closes_all_listeners(document)
+            || document.damage.closes_objects()
+                && !listeners.any(|(_, listener)| has_own_destination(listener))
+                && sites.all(|(path, _)| path.is_site_defaults() || document.damage.is_closed(path))
     }
 
     /// Returns a sentence for each object.
@@ -130,52 +159,118 @@ impl Damage {
         })
     }
 
-    /// Returns the damage that is left when `after` replaces `before`: that of the objects that the
-    /// change does not touch.
-    #[must_use]
-    pub fn left_by(before: &Document, after: &Document) -> Damage {
-        let mut left = before.damage.0.clone();
-        if left.is_empty() {
-            return Damage(left);
-        }
-        for path in after.changed_paths(before) {
-            left.remove(&path.to_string());
-            if let Some(parent) = path.parent()
-                && before.damage.is_closed(&parent)
-            {
-                left.remove(&parent.to_string());
-            }
-        }
-        if after.trial != before.trial {
-            left.remove(TRIAL);
-        }
-        Damage(left)
-    }
-
-    /// Checks that no site is written while the defaults are closed, because it would lack their
-    /// rules.
+    /// Returns `after`, which `ops` have made from `before`, with the damage that they leave.
     ///
     /// # Errors
-    /// If the change from `before` to `after` has such a site.
-    pub fn check_sites(before: &Document, after: &Document) -> Result<(), OperationError> {
-        let defaults = Family::Sites.member(SITE_DEFAULTS);
-        if before.damage.is_closed(&defaults)
-            && after.value(&defaults).is_none()
-            && let Some((site, _)) = after
-                .changed_objects(before)
-                .find(|(path, _)| matches!(served_as_one(path), ObjectPath::Site(_)))
-        {
-            let problem = "depends on site_defaults, whose record is damaged";
-            return misshapen(site, "", problem, "write site_defaults first");
+    /// If they would store a substitute in place of settings, or an object that would be open
+    /// without one that is closed.
+    pub(crate) fn carry_over(
+        before: &Document,
+        mut after: Document,
+        ops: &[Operation],
+    ) -> Result<Document, OperationError> {
+        if before.damage.0.is_empty() {
+            return Ok(after);
         }
-        Ok(())
+        let mut left = before.damage.0.clone();
+        let mut only_moved = Vec::new();
+        for (path, old, new) in after.differences_from(before) {
+            let owner = match path.parent() {
+                Some(parent) if before.damage.is_closed(&parent) => parent,
+                _ => path.clone(),
+            };
+            let key = owner.to_string();
+            let Some(object) = before.damage.0.get(&key) else {
+                continue;
+            };
+            if let (Some(old), Some(new)) = (old, new)
+                && old.value == new.value
+            {
+                only_moved.push((path.clone(), Arc::clone(old)));
+                continue;
+            }
+            if object.loses_settings() && !ops.iter().any(|op| writes_whole(op, &owner)) {
+                let problem = "has a damaged record, whose settings this change would delete";
+                let fix = "write the whole object with PUT, or run weir ctl store restore first";
+                return misshapen(&owner, "", problem, fix);
+            }
+            left.remove(&key);
+        }
+        after.insert_entries(only_moved);
+        for op in ops {
+            // The object may be written as this node has it.
+            if let Operation::Put { path, .. } = op {
+                left.remove(&path.to_string());
+            }
+        }
+        after.damage = Damage(left);
+        check_dependents(before, &after)?;
+        Ok(after)
     }
 
-    fn is_closed(&self, path: &ObjectPath) -> bool {
+    /// Returns the damage that is left when a new trial replaces the records of the last one.
+    pub(crate) fn without_trial(&self) -> Damage {
+        Damage(self.0.without(TRIAL))
+    }
+
+    pub(crate) fn is_closed(&self, path: &ObjectPath) -> bool {
         self.0
             .get(&path.to_string())
             .is_some_and(|object| object.substitute == ObjectSubstitute::Closed)
     }
+
+    fn closed_paths(&self) -> impl Iterator<Item = ObjectPath> {
+        self.0
+            .iter()
+            .filter(|(_, object)| object.substitute == ObjectSubstitute::Closed)
+            .filter_map(|(key, _)| key.parse().ok())
+    }
+}
+
+impl DamagedObject {
+    fn loses_settings(&self) -> bool {
+        matches!(
+            self.substitute,
+            ObjectSubstitute::Closed | ObjectSubstitute::Previous
+        )
+    }
+}
+
+/// Reports whether an operation replaces an object without regard to its current value.
+fn writes_whole(op: &Operation, object: &ObjectPath) -> bool {
+    match op {
+        Operation::Delete { path } | Operation::Put { path, .. } => path == object,
+        // The record may have keys that have moved since the file was written.
+        Operation::Merge { .. } if matches!(object, ObjectPath::Shard(_)) => false,
+        Operation::Merge { file, prune } => *prune || file.document.entries.contains_key(object),
+        _ => false,
+    }
+}
+
+/// Checks that a change writes no object that is closed for the sake of one that is still missing.
+fn check_dependents(before: &Document, after: &Document) -> Result<(), OperationError> {
+    let missing = after
+        .damage
+        .closed_paths()
+        .filter(|path| matches!(path, ObjectPath::Site(_)) && after.value(path).is_none())
+        .max_by_key(ObjectPath::is_site_defaults);
+    for (path, value) in after.changed_objects(before) {
+        let cause = match (path, &missing) {
+            (ObjectPath::Listener(_), _) if after.damage.is_closed(&ObjectPath::Settings) => {
+                &ObjectPath::Settings
+            }
+            (ObjectPath::Site(_), Some(site))
+                if site.is_site_defaults()
+                    || !path.is_site_defaults() && takes_other_hosts(value) =>
+            {
+                site
+            }
+            _ => continue,
+        };
+        let problem = format!("depends on {cause}, whose record is damaged");
+        return misshapen(path, "", &problem, format!("write {cause} first"));
+    }
+    Ok(())
 }
 
 /// Returns the writes that turn `before` in a store into `after`, with sealed secrets. They also
@@ -221,12 +316,11 @@ pub fn records_to_commit(
 }
 
 impl<'s> Salvage<'s> {
-    /// Reads all records, and substitutes the objects that cannot be read. Returns `None` if the
-    /// settings are among them, because nothing can stand in for the hash seed.
+    /// Reads all records, and substitutes the objects that cannot be read.
     pub fn read(
         records: impl IntoIterator<Item = (&'s str, &'s [u8])>,
         previous: &'s Document,
-    ) -> Option<Salvage<'s>> {
+    ) -> Salvage<'s> {
         let mut salvage = Salvage {
             records: BTreeMap::new(),
             previous,
@@ -254,9 +348,9 @@ impl<'s> Salvage<'s> {
         }
         salvage.reset_invalid_states();
         for key in unreadable {
-            salvage.substitute_unreadable(key)?;
+            salvage.substitute_unreadable(key);
         }
-        Some(salvage)
+        salvage
     }
 
     /// Returns the document without validating it.
@@ -280,10 +374,14 @@ impl<'s> Salvage<'s> {
     /// enough, or if the errors are due to the `process` settings of this node.
     #[must_use]
     pub fn validate(mut self, process: &Section) -> Option<(Document, Config)> {
-        for _ in 0..ROUNDS_MAX {
+        for round in 1..=ROUNDS_MAX {
             let errors = match validate(process, &self.document) {
                 Ok(config) => {
-                    if validate_trial(process, &self.document, &config).is_err() {
+                    let document = &self.document;
+                    if document.damage.closes_objects() && document.running_trial().is_some() {
+                        // Its version of a site would lack the rules of closed routes and defaults.
+                        self.ignore_trial("other objects are closed");
+                    } else if validate_trial(process, &self.document, &config).is_err() {
                         self.ignore_trial("its change is invalid");
                     }
                     return Some((self.document, config));
@@ -293,8 +391,9 @@ impl<'s> Salvage<'s> {
             let on_any_node = validate(&Section::new(), &self.document).err()?;
             let mut invalid = BTreeMap::new();
             for error in errors.iter().filter(|error| on_any_node.contains(error)) {
+                // A store without listeners has been emptied, which is no fault of a record.
                 if let Some(path) = &error.object
-                    && *path != ObjectPath::Settings
+                    && (*path != ObjectPath::Settings || error.field != "listener")
                 {
                     let field = shortened(&error.field, KEY_BYTES_MAX);
                     let why = format!("{field:?} in {path} is invalid");
@@ -306,6 +405,11 @@ impl<'s> Salvage<'s> {
             }
             for (path, why) in invalid {
                 self.substitute(&path, &why);
+            }
+            if round == SITE_ROUNDS_MAX {
+                for site in self.document.members(&Family::Sites) {
+                    self.close(&site, None, "too many sites are invalid");
+                }
             }
         }
         None
@@ -326,11 +430,14 @@ impl<'s> Salvage<'s> {
         }
     }
 
-    /// Puts a backend into maintenance. Returns `None` unless the rest of its record can be read.
+    /// Puts a failed backend into maintenance. Returns `None` if more than its state is damaged.
     fn reset_state(&mut self, path: &ObjectPath) -> Option<()> {
         let key = path.to_string();
         let record: StatelessRecord = serde_json::from_slice(self.records.get(&key)?).ok()?;
         let mut value = record.value.others;
+        if value.get(HEALTH_KEY)? != "failed" {
+            return None;
+        }
         value.insert("state".to_owned(), "maint".into());
         let entry = Entry::new(record.order, value);
         self.document.insert(path.clone(), Arc::new(entry));
@@ -338,12 +445,11 @@ impl<'s> Salvage<'s> {
         Some(())
     }
 
-    fn substitute_unreadable(&mut self, key: &str) -> Option<()> {
+    fn substitute_unreadable(&mut self, key: &str) {
         let why = format!("the record {key:?} cannot be read");
         match key.parse::<ObjectPath>() {
-            Ok(ObjectPath::Settings) => return None,
-            Ok(path @ ObjectPath::Backend { .. }) => {
-                let group = path.parent()?;
+            Ok(ref path @ ObjectPath::Backend { ref group, .. }) => {
+                let group = Family::Groups.member(group);
                 if !self.document.contains(&group) {
                     self.note(
                         key.to_owned(),
@@ -351,28 +457,24 @@ impl<'s> Salvage<'s> {
                         "its group is missing",
                     );
                 } else if !self.document.damage.is_closed(&group)
-                    && self.reset_state(&path).is_none()
+                    && self.reset_state(path).is_none()
                 {
-                    self.substitute(&path, &why);
+                    self.substitute(path, &why);
                 }
             }
             Ok(path @ ObjectPath::Site(_)) => self.remove_site(&path, &why),
-            Ok(path @ ObjectPath::Route { .. }) => self.close_site(&path.parent()?, &why),
+            Ok(path @ ObjectPath::Route { .. }) => self.close_site(&served_as_one(&path), &why),
             Ok(path) => self.substitute(&path, &why),
             Err(_) if key.split('/').next() == Some(TRIAL) => self.ignore_trial(&why),
             Err(_) => self.note(key.to_owned(), ObjectSubstitute::Ignored, "it is no object"),
         }
-        Some(())
     }
 
     /// Replaces an object by its next substitute, because the current version cannot be used.
     fn substitute(&mut self, path: &ObjectPath, why: &str) {
         let key = path.to_string();
         let is_first = !self.document.damage.0.contains_key(&key);
-        let has_no_rules = matches!(
-            path,
-            ObjectPath::Backend { .. } | ObjectPath::Certificate(_) | ObjectPath::Group(_)
-        );
+        let may_be_outdated = matches!(path, ObjectPath::Certificate(_) | ObjectPath::Settings);
         let parent = path.parent();
         if parent
             .as_ref()
@@ -381,17 +483,28 @@ impl<'s> Salvage<'s> {
             return;
         }
         if is_first
-            && has_no_rules
+            && may_be_outdated
             && !self.previous.damage.is_closed(path)
-            && let Some(entry) = self.previous.entries.get(path)
+            && !self.previous.is_empty()
+            && self.previous.contains(path)
         {
-            self.document.insert(path.clone(), Arc::clone(entry));
+            match self.previous.entries.get(path) {
+                Some(entry) => self.document.insert(path.clone(), Arc::clone(entry)),
+                None => drop(self.document.entries.remove(path)),
+            }
             return self.note(key, ObjectSubstitute::Previous, why);
         }
         match (path, parent) {
             (ObjectPath::Site(_), _) if is_first => self.close_site(path, why),
             (ObjectPath::Site(_), _) => self.remove_site(path, why),
             (ObjectPath::Group(_), _) => self.close_group(path, why),
+            // With another hash seed or resolver, requests would reach other backends.
+            (ObjectPath::Settings, _) => {
+                self.close(path, None, why);
+                for listener in self.document.members(&Family::Listeners) {
+                    self.close(&listener, None, why);
+                }
+            }
             // Another backend would become the writer.
             (_, Some(group)) if self.is_failover(&group) => self.close_group(&group, why),
             _ => self.close(path, None, why),

@@ -15,6 +15,7 @@ use weir_config::{
 };
 use weir_planner::compile::RejectedBackend;
 
+use self::damage::Damage;
 use super::difference::Difference;
 use super::path::{Family, ObjectPath};
 use super::{DRAIN_KEYS, Document, Entry, HEALTH_KEY, LISTS, Section};
@@ -112,6 +113,9 @@ pub fn validate(process: &Section, document: &Document) -> Result<Config, Vec<Ob
     let mut settings = process.clone();
     let own = document.value(&ObjectPath::Settings);
     settings.extend(own.cloned().unwrap_or_default());
+    if Damage::closes_all_listeners(document) {
+        settings.insert("listener".to_owned(), Value::Array(Vec::new()));
+    }
     let root = Object {
         path: &ObjectPath::Settings,
         name: None,

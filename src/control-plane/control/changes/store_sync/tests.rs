@@ -478,12 +478,9 @@ async fn restore_replaces_a_revision_that_cannot_be_served_by_the_served_one() {
     etcd.commit(Revision(0), writes.collect()).await.unwrap();
     let store = Arc::new(etcd.clone());
     let mut node = start(|initial| InitialConfig { store, ..initial }).await;
-    let unknown = serde_json::json!({"order": 0, "value": {"unknown": 1}});
-    let write = (
-        "settings".to_owned(),
-        Some(unknown.to_string().into_bytes()),
-    );
-    etcd.commit(Revision(1), vec![write]).await.unwrap();
+    let served = etcd.load().await.unwrap().records;
+    let nothing = served.keys().map(|key| (key.clone(), None));
+    etcd.commit(Revision(1), nothing.collect()).await.unwrap();
     run_until(&mut node.control, |it| it.stats.unserved.read() > 0).await;
     let restoring = node.state.restore_store();
     let restored = beside(&mut node.control, restoring.unwrap()).await.unwrap();
@@ -491,7 +488,7 @@ async fn restore_replaces_a_revision_that_cannot_be_served_by_the_served_one() {
     assert!(epoch > 2, "{restored}");
     until(&mut node.control, Epoch::from_revision(epoch)).await;
     let records = etcd.load().await.unwrap().records;
-    assert!(!records.contains_key("settings"), "{records:?}");
+    assert!(records.keys().eq(served.keys()), "{records:?}");
     let done = retries(&mut node.control, 9).await.unwrap();
     assert_eq!(done.after.epoch, Epoch::from_revision(epoch + 1));
 }
@@ -508,14 +505,10 @@ async fn other_tasks_run_while_a_revision_is_validated() {
     let turns = std::cell::Cell::new(0);
     run_until(control, |it| {
         turns.set(turns.get() + 1);
-        it.stats.unserved.read() > 0
+        it.handle.snapshot().document.damage.count() > 0
     })
     .await;
     // Validation on this thread would end within the first two turns.
     assert!(turns.get() > 4, "{turns:?}");
-    let rejected = retries(control, 9).await.unwrap_err().to_string();
-    assert!(
-        rejected.contains("there are 99900 more errors"),
-        "{rejected}"
-    );
+    retries(control, 9).await.unwrap();
 }

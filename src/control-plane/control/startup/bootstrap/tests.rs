@@ -333,12 +333,11 @@ async fn restart_after_unreadable_revisions_uses_the_last_served_one() {
     let records = served.records.keys();
     let nothing = records.map(|key| (key.clone(), None)).collect();
     let invalid = [
-        (write("groups/app", "{"), true),
+        (write("settings", "{"), true),
         (
-            write("groups/app", "{\"order\":0,\"value\":{\"retries\":-1}}"),
+            write("settings", "{\"order\":0,\"value\":{\"dns\":-1}}"),
             true,
         ),
-        (write("settings", "{"), false),
         (nothing, false),
     ];
     for (number, (writes, is_followed)) in (0..).zip(invalid) {

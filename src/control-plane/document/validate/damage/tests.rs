@@ -1,7 +1,9 @@
 //! Tests with damaged records: what is served in their place, and how they are repaired.
 
+use std::time::Duration;
+
 use super::*;
-use crate::{Operation, split};
+use crate::{TrialTerms, split};
 
 const FILE: &str = "
     listener = [{ name = 'web', address = '127.0.0.1:80' }]
@@ -62,18 +64,38 @@ fn records(store: &Records) -> impl Iterator<Item = (&str, &[u8])> {
 }
 
 fn served(store: &Records, previous: &Document) -> Document {
-    let salvage = Salvage::read(records(store), previous).unwrap();
+    let salvage = Salvage::read(records(store), previous);
     salvage.validate(&Section::new()).unwrap().0
 }
 
-fn patched(document: &Document, path: &str, value: Value) -> Document {
-    let patch = Operation::Patch {
+fn patch(path: &str, value: Value) -> Operation {
+    Operation::Patch {
         path: path.parse().unwrap(),
         value: serde_json::from_value(value).unwrap(),
-    };
-    let mut changed = document.apply(&[patch]).unwrap();
-    changed.damage = Damage::left_by(document, &changed);
-    changed
+    }
+}
+
+fn put(path: &str, value: Value) -> Operation {
+    Operation::Put {
+        path: path.parse().unwrap(),
+        value: serde_json::from_value(value).unwrap(),
+        place: None,
+    }
+}
+
+fn merge(file: &str) -> Operation {
+    Operation::Merge {
+        file: split(file).unwrap(),
+        prune: false,
+    }
+}
+
+fn changed(document: &Document, op: Operation) -> Result<Document, OperationError> {
+    document.changed(&[op], Duration::ZERO)
+}
+
+fn patched(document: &Document, path: &str, value: Value) -> Document {
+    document.apply(&[patch(path, value)]).unwrap()
 }
 
 fn nested(depth: usize) -> String {
@@ -124,7 +146,7 @@ fn backend_with_an_invalid_state_is_in_maintenance_until_it_is_changed() {
         commit(&mut store, &first, &second);
         assert_eq!(served(&store, &second).damage.count(), 1);
 
-        let third = patched(&second, BACKEND, json!({"state": null}));
+        let third = changed(&second, patch(BACKEND, json!({"state": null}))).unwrap();
         commit(&mut store, &second, &third);
         assert_eq!(Document::from_records(records(&store)).unwrap(), third);
     }
@@ -132,6 +154,7 @@ fn backend_with_an_invalid_state_is_in_maintenance_until_it_is_changed() {
 
 #[test]
 fn damaged_object_is_closed_with_all_that_would_be_open_without_it() {
+    let unknown_state = r#"{"order": 0, "value": {"address": "10.0.0.3:80", "state": "new"}}"#;
     let all_sites = "sites/blog sites/rest sites/shop sites/site_defaults";
     for (key, record, expected) in [
         ("sites/shop", INVALID, "sites/shop"),
@@ -146,6 +169,7 @@ fn damaged_object_is_closed_with_all_that_would_be_open_without_it() {
         ("groups/app", "{", "groups/app"),
         (BACKEND, "{", BACKEND),
         ("groups/db/backends/a", "{", "groups/db"),
+        ("groups/db/backends/a", unknown_state, "groups/db"),
         ("listeners/other", INVALID, "listeners/other"),
         ("groups/gone/backends/a", INVALID, ""),
         ("trial/groups/app/backends/a", "{", ""),
@@ -174,8 +198,13 @@ fn damaged_object_is_closed_with_all_that_would_be_open_without_it() {
 }
 
 #[test]
-fn only_objects_without_access_rules_keep_their_previous_version() {
-    for (key, is_kept) in [("groups/app", true), (BACKEND, true), ("sites/shop", false)] {
+fn only_the_settings_keep_their_previous_version() {
+    for (key, is_kept) in [
+        ("settings", true),
+        ("groups/app", false),
+        ("groups/db/backends/a", false),
+        ("sites/shop", false),
+    ] {
         for record in [INVALID, "{"] {
             let store = store_with(key, record);
             let document = served(&store, &sound());
@@ -188,22 +217,103 @@ fn only_objects_without_access_rules_keep_their_previous_version() {
 }
 
 #[test]
-fn conflict_with_the_file_of_a_node_closes_nothing() {
-    let mut store = store_with("applied", "[]");
+fn conflict_with_the_file_of_a_node_or_an_emptied_store_closes_nothing() {
+    let store = store_with("applied", "[]");
     let process = json!({"admin": {"address": "127.0.0.1:80", "token": "x".repeat(32)}});
     let process: Section = serde_json::from_value(process).unwrap();
-    let nothing = Document::default();
-    let salvage = Salvage::read(records(&store), &nothing).unwrap();
+    let previous = sound();
+    let salvage = Salvage::read(records(&store), &previous);
     assert!(salvage.validate(&process).is_none());
-    store.insert("settings".to_owned(), "{".into());
-    assert!(Salvage::read(records(&store), &nothing).is_none());
+    let emptied = Salvage::read([], &previous);
+    assert!(emptied.validate(&Section::new()).is_none());
 }
 
 #[test]
-fn no_site_is_opened_while_the_defaults_are_closed() {
-    let closed = served(&store_with("sites/site_defaults", "{"), &sound());
-    let opened = patched(&closed, "sites/shop", json!({"deny": null}));
-    assert!(Damage::check_sites(&closed, &opened).is_err());
-    let both = patched(&opened, "sites/site_defaults", json!({"deny": "::1"}));
-    assert_eq!(Damage::check_sites(&closed, &both), Ok(()));
+fn store_without_usable_settings_or_listeners_serves_nothing_until_they_are_written() {
+    let backup = format!("hash_seed = 7\n{FILE}");
+    for (key, record, file) in [
+        ("settings", "{", &*backup),
+        ("settings", INVALID, &backup),
+        ("listeners/web", "{", FILE),
+        ("listeners/web", INVALID, FILE),
+    ] {
+        let mut store = store_with(key, record);
+        let closed = served(&store, &Document::default());
+        assert!(Damage::closes_all_listeners(&closed), "{key} {record}");
+        assert_eq!(
+            closed.for_export(Duration::ZERO).hash_seed().is_none(),
+            key == "settings"
+        );
+        let repaired = changed(&closed, merge(file)).unwrap();
+        commit(&mut store, &closed, &repaired);
+        let stored = Document::from_records(records(&store)).unwrap();
+        assert_eq!(
+            stored.hash_seed(),
+            split(file).unwrap().document.hash_seed()
+        );
+        assert_eq!(
+            validate(&Section::new(), &stored).unwrap().listeners.len(),
+            1
+        );
+    }
+    let closed = served(&store_with("settings", "{"), &Document::default());
+    assert!(changed(&closed, merge(FILE)).is_err());
+    assert!(changed(&closed, put("settings", json!({}))).is_err());
+}
+
+#[test]
+fn substitute_is_not_stored_by_a_change_that_keeps_a_part_of_it() {
+    let backend = json!({"address": "10.0.0.9:80"});
+    let overload = json!({"overload": {"connections_max": 9}});
+    for (key, op) in [
+        ("groups/app", patch("groups/app", json!({"retries": 1}))),
+        ("groups/app", put("groups/app/backends/c", backend)),
+        (
+            "sites/shop/routes/admin",
+            patch("sites/shop", json!({"deny": null})),
+        ),
+        ("settings", patch("settings", overload)),
+        ("shards/tenants", merge(FILE)),
+    ] {
+        let document = served(&store_with(key, "{"), &sound());
+        let error = changed(&document, op).unwrap_err().to_string();
+        assert!(error.contains("has a damaged record"), "{key}: {error}");
+    }
+
+    // The new group moves the closed one back.
+    let mut store = store_with("groups/db", INVALID);
+    let closed = served(&store, &sound());
+    let groups = "group = [{ name = 'new', backends = '10.0.0.9:80' }, { name = 'app' }]";
+    commit(
+        &mut store,
+        &closed,
+        &changed(&closed, merge(groups)).unwrap(),
+    );
+    assert_eq!(store["groups/db"], INVALID.as_bytes());
+}
+
+#[test]
+fn no_site_is_opened_while_one_that_it_depends_on_is_missing() {
+    for key in ["sites/site_defaults", "sites/shop"] {
+        let closed = served(&store_with(key, "{"), &sound());
+        let open = || put("sites/rest", json!({"group": "db"}));
+        assert!(changed(&closed, open()).is_err(), "{key}");
+        let repaired = changed(&closed, put(key, json!({"deny": "::1"}))).unwrap();
+        assert!(changed(&repaired, open()).is_ok(), "{key}");
+    }
+}
+
+#[test]
+fn trial_does_not_open_a_closed_site() {
+    let before = sound();
+    let after = patched(&before, "sites/shop", json!({"group": "db"}));
+    let terms = TrialTerms {
+        duration: Duration::from_secs(60),
+        percent: 10,
+        keeps_if_unsure: false,
+    };
+    let on_trial = before.with_trial(&after, terms, Duration::ZERO).unwrap();
+    let mut store = store_with("sites/shop/routes/admin", "{");
+    commit(&mut store, &before, &on_trial);
+    assert_eq!(served(&store, &on_trial).on_trial(), None);
 }
