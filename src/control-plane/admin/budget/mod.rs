@@ -425,10 +425,10 @@ impl MemoryRoom {
     }
 
     /// Returns the memory for a request. A little is granted even in an overload, when the API is
-    /// needed most. An admin is kept only from a request that would never fit.
+    /// needed most, and an admin gets enough for a repair.
     fn share(self, role: AdminRole) -> u64 {
         if role == AdminRole::Admin {
-            self.limit
+            self.free.max(self.limit / 4)
         } else {
             self.free.max(self.limit / 32) / RESTRICTED_SHARE
         }

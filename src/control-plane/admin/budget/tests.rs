@@ -81,10 +81,10 @@ fn room_ends_where_the_tightest_limit_begins_to_affect_clients() {
         ..Overload::default()
     };
     for (resident, cgroup, admin, viewer) in [
-        (920, (0, 0), 3200, 300),
-        (920, (250, 1000), 1000, 100),
-        (920, (84_000, 100_000), 3200, 166),
-        (3000, (0, 0), 3200, 16),
+        (920, (0, 0), 1800, 300),
+        (920, (250, 1000), 600, 100),
+        (920, (84_000, 100_000), 1000, 166),
+        (3000, (0, 0), 800, 16),
     ] {
         let usage = MemoryUsage {
             resident,
