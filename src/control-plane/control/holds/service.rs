@@ -453,15 +453,17 @@ async fn end_expired(handle: Handle, watcher: HoldWatcher) {
     {
         sleep(LOOK_EVERY).await;
         let mut ops = Vec::new();
+        let mut conversions = 0;
         for rule in &handle.table().unwrap_or_default().shards {
             for (key, hold) in rule.holds() {
                 if status.borrow().age(hold.id) < hold.limit {
                     continue;
                 }
-                if key == CONVERSION_KEY.as_bytes()
-                    && watcher.confirm(&[hold.id], CONVERSION_WAIT).await.is_err()
-                {
-                    continue;
+                if key == CONVERSION_KEY.as_bytes() {
+                    if watcher.confirm(&[hold.id], CONVERSION_WAIT).await.is_err() {
+                        continue;
+                    }
+                    conversions += 1;
                 }
                 ops.push(Operation::Release {
                     path: ObjectPath::Shard(Arc::clone(&rule.name)),
@@ -471,13 +473,12 @@ async fn end_expired(handle: Handle, watcher: HoldWatcher) {
                 });
             }
         }
-        let count = ops.len();
-        if count > 0
-            && handle
-                .change(ops, ChangeConditions::by("holds"))
-                .await
-                .is_ok()
-        {
+        if ops.is_empty() {
+            continue;
+        }
+        let count = ops.len() - conversions;
+        let released = handle.change(ops, ChangeConditions::by("holds")).await;
+        if released.is_ok() && count > 0 {
             tracing::warn!(count, "holds have expired; their keys stay where they were");
         }
     }
