@@ -49,6 +49,9 @@ const TRIAL: &str = "trial";
 /// The keys that decide which requests a site gets.
 const SITE_SELECTORS: [&str; 3] = ["certificate", "hosts", "listeners"];
 
+/// The key of a record with its new content; `None` removes it.
+type RecordWrite = (String, Option<Vec<u8>>);
+
 /// The objects that a document does not have as the store has them, by the keys of their records.
 #[derive(Clone, Debug, Default)]
 pub struct Damage(OrdMap<String, Arc<DamagedObject>>);
@@ -283,7 +286,7 @@ pub fn records_to_commit(
     after: &Document,
     vault: &Vault,
     nonce: impl FnMut() -> [u8; NONCE_BYTES],
-) -> Result<Vec<(String, Option<Vec<u8>>)>, String> {
+) -> Result<Vec<RecordWrite>, String> {
     let mut obsolete: BTreeSet<&String> = before
         .damage
         .0
