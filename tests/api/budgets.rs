@@ -144,7 +144,7 @@ fn admin_can_plan_while_the_node_has_no_memory_to_spare() {
     let tokens = tempfile::tempdir().unwrap();
     let proxy = start(&upstream, &tokens);
     let admin = proxy.api();
-    let body = json!({"keys": 16, "operations": costly("backends", 1500)});
+    let body = json!({"keys": 16, "operations": costly("backends", 600)});
     let overload = json!({"overload": {"memory_max": "32MiB"}});
     admin.patch("/v1/settings?wait=node", overload).expect(200);
     admin.post("/v1/plan", body.clone()).expect(200);

@@ -60,10 +60,12 @@ impl ClusterReadiness {
             && !checks.has_majority();
         let is_fenced = !self.ready_when_isolated && (view.is_isolated() || is_alone);
         checks.stand_back(is_fenced);
-        let closes_objects = own.handle.snapshot().document.damage.closes_objects();
+        let damage = &own.handle.snapshot().document.damage;
+        // Peers that differ from a node with a previous version may lack even that.
+        let may_serve_less = damage.closes_objects() && !damage.keeps_previous();
         let handicap = if is_fenced {
             Some("has lost the store and most other nodes")
-        } else if closes_objects && is_outnumbered(&view.state, peers()) {
+        } else if may_serve_less && is_outnumbered(&view.state, peers()) {
             Some("has closed objects that other nodes serve")
         } else {
             None

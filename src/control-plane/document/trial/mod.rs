@@ -23,6 +23,7 @@ use super::{
     APPLIED_MAX, Document, Entry, ObjectError, ObjectPath, OperationError, Section, Split,
     changed_keys, validate_change,
 };
+use crate::apply::misshapen;
 
 /// Maximum number of objects that the record of a trial, or a rejection, names.
 const NAMED_MAX: usize = 10;
@@ -159,7 +160,8 @@ impl Document {
     /// Without differences there is no trial.
     ///
     /// # Errors
-    /// If another trial is running, or if objects of other kinds than a trial covers differ.
+    /// If another trial is running, if an object is closed, or if objects of other kinds than a
+    /// trial covers differ.
     pub fn with_trial(
         &self,
         changed: &Document,
@@ -168,6 +170,10 @@ impl Document {
     ) -> Result<Document, OperationError> {
         if let Some(running) = self.running_trial() {
             return Err(running.prevents("another change is"));
+        }
+        if let Some(closed) = self.damage.closed_paths().next() {
+            let problem = "has a damaged record, so no change can be on trial";
+            return misshapen(&closed, "", problem, "repair it first");
         }
         let uncovered = changed.changed_paths(self).filter_map(not_for_trial);
         let rejected: Vec<ObjectError> = uncovered.take(NAMED_MAX).collect();

@@ -127,6 +127,13 @@ impl Damage {
         objects.any(|object| object.substitute == ObjectSubstitute::Closed)
     }
 
+    /// Reports whether any object keeps its previous version, which a new process would not have.
+    #[must_use]
+    pub fn keeps_previous(&self) -> bool {
+        let mut objects = self.0.values();
+        objects.any(|object| object.substitute == ObjectSubstitute::Previous)
+    }
+
     /// Reports whether a document has no listener because of its damage. It must not be stored.
     #[must_use]
     pub fn closes_all_listeners(document: &Document) -> bool {
@@ -140,9 +147,6 @@ impl Damage {
     pub fn closes_everything(document: &Document) -> bool {
         let mut listeners = document.family_entries(&Family::Listeners);
         let mut sites = document.family_entries(&Family::Sites);
-        let has_own_destination = |listener: &Entry| {
-            listener.value.contains_key("group") || listener.value.contains_key("shard")
-        };
         Damage::closes_all_listeners(document)
             || document.damage.closes_objects()
                 && !listeners.any(|(_, listener)| has_own_destination(listener))
@@ -222,7 +226,7 @@ impl Damage {
             .is_some_and(|object| object.substitute == ObjectSubstitute::Closed)
     }
 
-    fn closed_paths(&self) -> impl Iterator<Item = ObjectPath> {
+    pub(crate) fn closed_paths(&self) -> impl Iterator<Item = ObjectPath> {
         self.0
             .iter()
             .filter(|(_, object)| object.substitute == ObjectSubstitute::Closed)
@@ -397,6 +401,7 @@ impl<'s> Salvage<'s> {
                 // A store without listeners has been emptied, which is no fault of a record.
                 if let Some(path) = &error.object
                     && (*path != ObjectPath::Settings || error.field != "listener")
+                    && !self.is_address_conflict(path, &error.field)
                 {
                     let field = shortened(&error.field, KEY_BYTES_MAX);
                     let why = format!("{field:?} in {path} is invalid");
@@ -416,6 +421,18 @@ impl<'s> Salvage<'s> {
             }
         }
         None
+    }
+
+    /// Reports whether an address is invalid only beside that of another listener. That is no
+    /// damage, because a node can give them other addresses with `[[listen]]`.
+    fn is_address_conflict(&self, path: &ObjectPath, field: &str) -> bool {
+        let (ObjectPath::Listener(_), Some(entry)) = (path, self.document.entries.get(path)) else {
+            return false;
+        };
+        let mut alone = Document::default();
+        alone.insert(path.clone(), Arc::clone(entry));
+        let errors = validate(&Section::new(), &alone).err().unwrap_or_default();
+        field.starts_with("address") && errors.iter().all(|error| error.field != field)
     }
 
     fn reset_invalid_states(&mut self) {
@@ -542,8 +559,13 @@ impl<'s> Salvage<'s> {
         self.close(path, Some(site), why);
     }
 
-    /// Removes a site, and closes those that would get its requests or depend on its rules.
+    /// Removes a site, and closes whatever would get its clients or depends on its rules.
     fn remove_site(&mut self, path: &ObjectPath, why: &str) {
+        if !path.is_site_defaults() {
+            for listener in self.fallback_listeners(path) {
+                self.close(&listener, None, why);
+            }
+        }
         self.close(path, None, why);
         let affected: Vec<ObjectPath> = self
             .document
@@ -558,6 +580,30 @@ impl<'s> Salvage<'s> {
         for other in affected {
             self.close_site(&other, why);
         }
+    }
+
+    /// Returns the listeners that could relay the connections of a site to their own destination.
+    fn fallback_listeners(&self, site: &ObjectPath) -> Vec<ObjectPath> {
+        let named = self
+            .document
+            .value(site)
+            .and_then(|site| site.get("listeners"));
+        let is_readable = self
+            .document
+            .value(site)
+            .is_some_and(|site| !site.is_empty());
+        let may_serve = |listener: &ObjectPath| match named {
+            Some(names) => as_list(names).iter().any(|name| {
+                name.as_str()
+                    .is_none_or(|name| *listener == Family::Listeners.member(name))
+            }),
+            None => !is_readable,
+        };
+        self.document
+            .family_entries(&Family::Listeners)
+            .filter(|(path, listener)| has_own_destination(listener) && may_serve(path))
+            .map(|(path, _)| path.clone())
+            .collect()
     }
 
     /// Removes an object with its parts, and puts `value` in its place.
@@ -606,6 +652,11 @@ fn served_as_one(path: &ObjectPath) -> ObjectPath {
         ObjectPath::Route { site, .. } => Family::Sites.member(site),
         _ => path.clone(),
     }
+}
+
+/// Reports whether a listener relays the connections that none of its sites takes.
+fn has_own_destination(listener: &Entry) -> bool {
+    listener.value.contains_key("group") || listener.value.contains_key("shard")
 }
 
 /// Reports whether a site gets requests for hosts that it does not name exactly.

@@ -224,6 +224,12 @@ fn conflict_with_the_file_of_a_node_or_an_emptied_store_closes_nothing() {
     let previous = sound();
     let salvage = Salvage::read(records(&store), &previous);
     assert!(salvage.validate(&process).is_none());
+    for (address, is_damage) in [("127.0.0.1:80", false), ("nowhere", true)] {
+        let record = json!({"order": 1, "value": {"address": address}});
+        let store = store_with("listeners/other", &record.to_string());
+        let salvaged = Salvage::read(records(&store), &previous).validate(&Section::new());
+        assert_eq!(salvaged.is_some(), is_damage, "{address}");
+    }
     let emptied = Salvage::read([], &previous);
     assert!(emptied.validate(&Section::new()).is_none());
 }
@@ -315,5 +321,35 @@ fn trial_does_not_open_a_closed_site() {
     let on_trial = before.with_trial(&after, terms, Duration::ZERO).unwrap();
     let mut store = store_with("sites/shop/routes/admin", "{");
     commit(&mut store, &before, &on_trial);
-    assert_eq!(served(&store, &on_trial).on_trial(), None);
+    let damaged = served(&store, &on_trial);
+    assert_eq!(damaged.on_trial(), None);
+    let after = patched(&damaged, "sites/rest", json!({"group": "app"}));
+    assert!(damaged.with_trial(&after, terms, Duration::ZERO).is_err());
+}
+
+#[test]
+fn listener_does_not_relay_the_connections_of_a_removed_site_to_its_own_group() {
+    let file = "
+        listener = [
+            { name = 'tls', address = '127.0.0.1:443', protocol = 'tcp', group = 'other' },
+            { name = 'tls2', address = '127.0.0.1:444', protocol = 'tcp' },
+            { name = 'db', address = '127.0.0.1:5432', protocol = 'tcp', group = 'other' },
+        ]
+        site = [{ name = 'a', hosts = 'a.test', listeners = ['tls', 'tls2'], group = 'a' }]
+        group = [
+            { name = 'a', backends = '10.0.0.1:443' },
+            { name = 'other', backends = '10.0.0.2:443' },
+        ]";
+    for (key, expected) in [("listeners/tls2", &["listeners/db"][..]), ("sites/a", &[])] {
+        let mut store = Records::new();
+        commit(
+            &mut store,
+            &Document::default(),
+            &split(file).unwrap().document,
+        );
+        store.insert(key.to_owned(), "{".into());
+        let listeners = served(&store, &Document::default()).members(&Family::Listeners);
+        let open: Vec<_> = listeners.iter().map(ToString::to_string).collect();
+        assert_eq!(open, expected, "{key}");
+    }
 }
