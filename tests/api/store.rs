@@ -225,7 +225,7 @@ fn reload_without_a_store_restores_the_file() {
         .expect(200);
     let said = proxy
         .ctl()
-        .weir(&["ctl", "backend", "add", "app", "127.0.0.1:9"]);
+        .weir(&["ctl", "--wait", "backend", "add", "app", "127.0.0.1:9"]);
     assert_eq!((said.code, &*said.err), (0, NOT_SAVED));
     let before = proxy.epoch().unwrap();
     proxy.signal(Signal::HUP);
