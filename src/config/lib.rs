@@ -8,6 +8,7 @@ mod describe;
 mod key_lines;
 mod load;
 mod reader;
+mod removed_keys;
 mod sections;
 #[cfg(test)]
 mod tests;
@@ -24,7 +25,6 @@ pub use key_lines::{WrittenKey, WrittenObject, to_json_with_places};
 pub use load::{load, load_backend, load_objects, load_source, to_json};
 pub use reader::address::{BackendAddress, HostAddress, HttpUrl, Network};
 pub use reader::declare::{Shown, ShownKey};
-pub use reader::deprecated::Deprecated;
 pub use reader::fields::{Bytes, HIDDEN, Secret};
 pub use reader::manual::{manual, reference};
 pub use reader::object_list::{ObjectList, Objects};
@@ -43,8 +43,9 @@ pub use reader::source::{Opened, Source};
 pub use reader::switch::Switch;
 pub use reader::units::duration_text;
 pub use reader::value::{self, Object};
-pub use reader::vocabulary::{
-    RAISED_MAXIMA, declares, deprecated_keys, has_default, used_terms, vocabulary,
+pub use reader::vocabulary::{declares, deprecated_keys, has_default, used_terms, vocabulary};
+pub use removed_keys::{
+    REMOVED_KEY, RemovedKey, add_replacements, removed_keys, removed_terms, replace_removed_keys,
 };
 pub use sections::certificate::{CertificateConfig, default_certificate_name};
 pub use sections::group::agent::AgentConfig;

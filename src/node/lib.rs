@@ -281,7 +281,7 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
     if io == IoKind::IoUring {
         check_locked_memory(cpus.len());
     }
-    let claim = match claim(&split, &config, takeover) {
+    let claim = match claim(&config, takeover) {
         Ok(claim) => claim,
         Err(error) => {
             stderr::print_line(format_args!("weir cannot take over: {error}"));
@@ -344,14 +344,9 @@ fn warn_of_exposed_secrets(config: &Config, has_no_dumps: bool) {
 /// Requests the takeover of another process, if `takeover` is set. If no process responds, this one
 /// starts normally, so that a supervisor can always pass `--takeover`. It is an error, however, if
 /// another process that cannot be reached listens on the same addresses.
-fn claim(
-    file: &Split,
-    config: &Config,
-    takeover: bool,
-) -> Result<Option<TakeoverClaim>, TakeoverError> {
+fn claim(config: &Config, takeover: bool) -> Result<Option<TakeoverClaim>, TakeoverError> {
     let upgrade = &config.upgrade;
-    let claimed = upgrade::claim(upgrade.socket.as_deref(), takeover, upgrade.timeout);
-    match claimed {
+    match upgrade::claim(upgrade.socket.as_deref(), takeover, upgrade.timeout) {
         Err(TakeoverError::Nobody(path, error)) => {
             let listeners = config.listeners.iter();
             let mut addresses = listeners
@@ -368,10 +363,6 @@ fn claim(
                     Ok(None)
                 }
             }
-        }
-        Ok(Some(mut claim)) => {
-            claim.handed.recover_missing(&file.document, config);
-            Ok(Some(claim))
         }
         other => other,
     }

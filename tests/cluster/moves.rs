@@ -472,7 +472,7 @@ fn moves_on_three_nodes_lose_no_write_and_wait_for_every_node() {
     });
     assert_eq!((damage.lost, damage.doubled), (0, 0));
 
-    // This is what a node of 0.9.0 leaves in the store.
+    // A node that has reported only its version.
     let version = etcd
         .keys(0, "")
         .into_iter()

@@ -260,7 +260,8 @@ fn requests_above_the_groups_limit_get_503_at_once() {
     });
     let proxy = Settings::http_to(&[&slow])
         .workers("2")
-        .group_with("breaker", "{ requests_max = 3 }")
+        .group_with("requests_max", "3")
+        .group_with("queue", "{ length_max = 0 }")
         .start();
     std::thread::scope(|scope| {
         let clients: Vec<_> = (0..3)
@@ -272,9 +273,8 @@ fn requests_above_the_groups_limit_get_503_at_once() {
         assert_eq!(in_use, Some(3.0));
         let rejected = proxy.client().get("/");
         assert_eq!(rejected.status(), 503);
-        assert!(rejected.text().contains("breaker_overflow"), "{rejected:?}");
+        assert!(rejected.text().contains("group_full"), "{rejected:?}");
         assert_eq!(rejected.field("retry-after"), Some("1"));
-        assert_eq!(overflows(&proxy, "requests"), 1.0);
         hold.store(false, Relaxed);
         for client in clients {
             assert_eq!(client.join().unwrap(), 200);
@@ -338,12 +338,13 @@ fn tcp_connections_above_the_groups_limit_are_refused() {
         let _ = connection.read_to_end();
     });
     let proxy = Settings::tcp_to(&[&upstream])
-        .group_with("breaker", "{ requests_max = 2 }")
+        .group_with("requests_max", "2")
+        .group_with("queue", "{ length_max = 0 }")
         .start();
     let (_one, _two) = (proxy.client(), proxy.client());
     eventually("two connections are open", || upstream.accepted() == 2);
     proxy.expect_refusal();
-    let fault = [("fault", "breaker_overflow")];
+    let fault = [("fault", "group_full")];
     proxy.wait_for_metric("weir_listener_faults_total", &fault, 1.0);
     assert_eq!(upstream.accepted(), 2);
 }

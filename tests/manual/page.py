@@ -13,7 +13,7 @@ NEED_TEXT = {"file", "expect", "warns", "skip", "use"}
 COMMAND_MARKERS = {"expect", "fails", "retry"}
 MARKERS_OF = {"toml": {"merge", "warns"}, "sh": COMMAND_MARKERS, "console": COMMAND_MARKERS | {"output"}}
 
-# The beginning of a command, as opposed to a line of output such as `weir 0.9.0, pid 7`.
+# The beginning of a command, as opposed to a line of output such as `weir 0.10.0, pid 7`.
 COMMAND = r"(sudo )?(weir (bench|check|config|ctl|demo|explain|export|import|plan|run|sim|top)|curl|systemctl)\b"
 
 # The sections that a file repeats. A fragment adds to these, and replaces any other list.

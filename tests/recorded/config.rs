@@ -61,32 +61,6 @@ fn record(recording: &Recording) {
     recording.write_json(EFFECTIVE, &effective(recording));
 }
 
-/// Returns `group.shadow` for the change `.traffic.toml.group[0].shadow is gone`.
-fn missing_key(change: &str) -> Option<String> {
-    let (_, place) = change.strip_suffix(" is gone")?.split_once(".toml.")?;
-    let names = place.split('.').filter_map(|part| part.split('[').next());
-    Some(Vec::from_iter(names).join("."))
-}
-
-#[test]
-fn new_forms_of_group_keys_are_unknown_to_release_0_9() {
-    let known = include_str!("0.9.0/vocabulary.txt");
-    for (keys, is_known) in [
-        ("requests_max = 'auto'\nqueue.requests_max = 1", true),
-        ("policy = 'least_request'\nchoices = 3", true),
-        ("requests_max = 5", false),
-        ("choices = 3", false),
-        ("queue.length_max = 1", false),
-    ] {
-        let terms = weir_config::used_terms("group", &toml::from_str(keys).unwrap());
-        assert!(terms.is_subset(&weir_config::vocabulary()), "{keys}");
-        let found = terms
-            .iter()
-            .all(|term| known.lines().any(|line| line == term));
-        assert_eq!(found, is_known, "{keys}");
-    }
-}
-
 #[test]
 fn list_of_sticky_secrets_is_unknown_to_release_0_10() {
     let known = include_str!("0.10.0/vocabulary.txt");
@@ -111,10 +85,7 @@ fn recorded_configurations_keep_their_keys_and_meaning() {
     for recording in Recording::all() {
         recording.assert_lines_remain(TERMS, &weir_config::vocabulary());
         let recorded = recording.read_json(EFFECTIVE);
-        let mut changed = changed_values("", &recorded, &effective(&recording));
-        // A printed configuration has the keys that replace deprecated ones.
-        let deprecated = weir_config::deprecated_keys();
-        changed.retain(|change| missing_key(change).is_none_or(|key| !deprecated.contains(&key)));
+        let changed = changed_values("", &recorded, &effective(&recording));
         recording.assert_none(EFFECTIVE, changed);
     }
 }

@@ -92,7 +92,7 @@ fn change_after_two_upgrades_holds_for_the_connections_from_before() {
 }
 
 #[test]
-fn breaker_rejects_a_connection_from_before_an_upgrade_only_if_the_group_is_full() {
+fn limit_rejects_a_connection_from_before_an_upgrade_only_if_the_group_is_full() {
     let (release, released) = mpsc::channel::<()>();
     let released = Mutex::new(released);
     let upstream = Upstream::http(move |_| {
@@ -100,7 +100,7 @@ fn breaker_rejects_a_connection_from_before_an_upgrade_only_if_the_group_is_full
         ServerResponse::text("done")
     });
     let mut proxy = settings(&upstream)
-        .group_with("breaker", "{ requests_max = 1 }")
+        .group_with("requests_max", "1")
         .group_with("queue", "{ length_max = 0, timeout = \"1h\" }")
         .drain_timeout("1h")
         .start();
@@ -117,7 +117,7 @@ fn breaker_rejects_a_connection_from_before_an_upgrade_only_if_the_group_is_full
     assert!(new.try_send("GET / HTTP/1.1\r\nHost: test\r\n\r\n"));
     eventually("the group is full", || upstream.request_count() == 4);
     let response = rejected.get("/");
-    assert!(response.text().contains("breaker_overflow"), "{response:?}");
+    assert!(response.text().contains("group_full"), "{response:?}");
     drop(release);
     assert_eq!(new.response().status(), 200);
 }

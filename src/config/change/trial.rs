@@ -39,8 +39,6 @@ pub struct TrialConfig {
     /// The groups that the change adds, and those that it removes. All exist during the trial.
     pub added_groups: Vec<GroupRef>,
     pub removed_groups: Vec<GroupRef>,
-    /// [`Config::needs_raised_maxima`] for the changed configuration.
-    pub(crate) needs_raised_maxima: bool,
 }
 
 /// Returns the name of the version on trial of a site or group.
@@ -111,7 +109,6 @@ impl Config {
             groups: joining.compared_groups(),
             added_groups: joining.added_groups,
             removed_groups: joining.removed_groups,
-            needs_raised_maxima: changed.needs_raised_maxima(),
         };
         Ok(Config {
             trial: Derived(Some(Arc::new(trial))),

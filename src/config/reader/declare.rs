@@ -91,11 +91,6 @@ impl Key {
         }
     }
 
-    pub(crate) const fn deprecate(mut self, instead: &'static str) -> Key {
-        self.deprecated = Some(instead);
-        self
-    }
-
     /// Reports whether the declaration requires the key. The check of its section may require more.
     pub(crate) fn is_required(&self) -> bool {
         let is_value = self.table.is_none() && self.shape == Shape::Single;

@@ -7,6 +7,7 @@ use super::declare::{Key, Section as _, Shape};
 use super::problem::{Reader, UNKNOWN_KEY, nearest};
 use super::value::{Data, Place, TableEntry, Value};
 use crate::Config;
+use crate::removed_keys::{self, REMOVED_KEY};
 
 /// Keys, each with its names in other proxies and common wrong names. If a word maps to several
 /// keys, the one in the current section is chosen, or else the first.
@@ -247,6 +248,14 @@ pub(super) fn note_unknown(
     if reader.is_full() {
         return reader.wrong_key(entry, UNKNOWN_KEY, "");
     }
+    let section = reader.section();
+    if let Some(fix) = removed_keys::fix(&format!("{section}.{}", entry.key)) {
+        return if reader.reads_files() {
+            reader.wrong_key(entry, REMOVED_KEY, fix)
+        } else {
+            reader.warning(entry.value.place, REMOVED_KEY, fix)
+        };
+    }
     let word = entry.key.to_ascii_lowercase();
     if let Some((feature, _, instead)) =
         UNSUPPORTED.iter().find(|(_, words, _)| lists(words, &word))
@@ -254,7 +263,6 @@ pub(super) fn note_unknown(
         let what = format!("weir does not support {feature}");
         return reader.wrong_key(entry, &what, *instead);
     }
-    let section = reader.section();
     let fix = if let Some((_, fix)) = WITHOUT_KEY
         .iter()
         .find(|(known, _)| section.is_empty() && *known == word)

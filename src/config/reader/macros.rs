@@ -62,6 +62,7 @@ macro_rules! section {
                 const KEYS: &'static [Key] = &[$(Key {
                     has_default: first!($({ let _ = stringify!($default); true },)? false),
                     needs_restart: first!($({ let _ = stringify!($need); true },)? false),
+                    $(deprecated: Some($instead),)?
                     ..Key::for_field::<$type>(
                         first!($($key,)? stringify!($field)),
                         &[$($doc),*],
@@ -69,7 +70,7 @@ macro_rules! section {
                         first!($(Some($distinct),)? None),
                         || <$type as Field>::allowed(rule!($type $(, in $range)? $(, as $parse)?)),
                         || <$type as Field>::forms(rule!($type $(, in $range)?)),
-                    )$(.deprecate($instead))?
+                    )
                 }),*];
 
                 const INLINE: bool = first!($({ let _ = stringify!($inline); true },)? false);

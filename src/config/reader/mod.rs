@@ -2,7 +2,6 @@
 
 pub(crate) mod address;
 pub(crate) mod declare;
-pub(crate) mod deprecated;
 pub(crate) mod fields;
 pub(crate) mod form;
 pub(crate) mod hints;

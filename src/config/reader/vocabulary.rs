@@ -13,10 +13,13 @@ use super::declare::{Key, Section as _, Shape};
 use super::hints::{find_key, plain};
 use crate::{CONVERSION_KEY, Config};
 
-/// Uses of keys that 0.9 has, but for which it rejects these values.
-const FIXED_REQUESTS_MAX: &str = "group.requests_max = NUMBER";
-const ADAPTIVE_CHOICES: &str = "group.choices with the adaptive policy";
-const LOGIN_OVER_TLS: &str = "forward_auth.url with https";
+/// Terms that a node of 0.10 requires of all others before it uses them.
+const REQUIRED_BY_0_10: [&str; 4] = [
+    "a table with more than 16384 groups or 65536 backends",
+    "forward_auth.url with https",
+    "group.choices with the adaptive policy",
+    "group.requests_max = NUMBER",
+];
 /// Values that 0.10 rejects.
 const NO_RETRY_AFTER_RESET: &str = "group.retry.after_reset_max = 0";
 const STICKY_SECRETS: &str = "group.sticky.secret with a list";
@@ -26,14 +29,11 @@ const SEVERAL_ISSUERS: &str = "jwt with a list";
 const NO_AUDIENCE: &str = "jwt.audience = []";
 /// 0.10 would let this hold expire, and add keys beside it.
 const CONVERSION: &str = "the conversion of a shard rule";
-/// The term of a configuration for which [`Config::needs_raised_maxima`] is true.
-pub const RAISED_MAXIMA: &str = "a table with more than 16384 groups or 65536 backends";
 
 /// Returns all terms of this version.
 #[must_use]
 pub fn vocabulary() -> BTreeSet<String> {
-    let mut terms = BTreeSet::from([FIXED_REQUESTS_MAX.to_owned(), ADAPTIVE_CHOICES.to_owned()]);
-    terms.extend([LOGIN_OVER_TLS.to_owned(), RAISED_MAXIMA.to_owned()]);
+    let mut terms = BTreeSet::from(REQUIRED_BY_0_10.map(str::to_owned));
     terms.extend([NO_RETRY_AFTER_RESET, STICKY_SECRETS, NO_IDLE_TIMEOUT].map(str::to_owned));
     terms.extend([CONVERSION, LOGIN_HOST, SEVERAL_ISSUERS, NO_AUDIENCE].map(str::to_owned));
     visit_keys(Config::KEYS, "", &mut |path, key| {
@@ -138,9 +138,6 @@ fn add_table(
     table: &Map<String, Value>,
     terms: &mut BTreeSet<String>,
 ) {
-    if section == "group" {
-        add_widened_group_keys(table, terms);
-    }
     if section == "group.retry" && table.get("after_reset_max").is_some_and(|max| max == 0) {
         terms.insert(NO_RETRY_AFTER_RESET.to_owned());
     }
@@ -165,42 +162,22 @@ fn add_table(
     }
 }
 
-fn add_widened_group_keys(group: &Map<String, Value>, terms: &mut BTreeSet<String>) {
-    if group.get("requests_max").is_some_and(Value::is_number) {
-        terms.insert(FIXED_REQUESTS_MAX.to_owned());
-    }
-    let is_adaptive = group
-        .get("policy")
-        .is_none_or(|policy| policy == "adaptive");
-    // 0.9 accepts its default with every policy.
-    if is_adaptive && group.get("choices").is_some_and(|choices| choices != 2) {
-        terms.insert(ADAPTIVE_CHOICES.to_owned());
-    }
-}
-
 fn add_widened_login_keys(section: &str, table: &Map<String, Value>, terms: &mut BTreeSet<String>) {
     let values = |key| match table.get(key) {
         Some(Value::Array(items)) => &items[..],
         value => value.map_or(&[][..], std::slice::from_ref),
     };
-    let has_prefix = |key, prefix| {
-        let mut texts = values(key).iter().filter_map(Value::as_str);
-        texts.any(|text| text.to_ascii_lowercase().starts_with(prefix))
-    };
-    let is_service = section.ends_with(".forward_auth");
-    let is_issuer = section.ends_with(".jwt");
-    for (is_used, term) in [
-        (is_service && has_prefix("url", "https:"), LOGIN_OVER_TLS),
-        (is_service && has_prefix("send_header", "host:"), LOGIN_HOST),
-        (
-            table.get("jwt").is_some_and(Value::is_array),
-            SEVERAL_ISSUERS,
-        ),
-        (is_issuer && values("audience").is_empty(), NO_AUDIENCE),
-    ] {
-        if is_used {
-            terms.insert(term.to_owned());
-        }
+    let mut headers = values("send_header").iter().filter_map(Value::as_str);
+    if section.ends_with(".forward_auth")
+        && headers.any(|header| header.to_ascii_lowercase().starts_with("host:"))
+    {
+        terms.insert(LOGIN_HOST.to_owned());
+    }
+    if table.get("jwt").is_some_and(Value::is_array) {
+        terms.insert(SEVERAL_ISSUERS.to_owned());
+    }
+    if section.ends_with(".jwt") && values("audience").is_empty() {
+        terms.insert(NO_AUDIENCE.to_owned());
     }
 }
 
@@ -265,8 +242,8 @@ mod tests {
         let site = json!({"compression": {"algorithms": ["gzip"]}});
         let terms = used_terms("site", site.as_object().unwrap());
         assert!(terms.contains("site.compression.algorithms = \"gzip\""));
-        let route = json!({"forward_auth": {"url": "https://a/"}});
-        assert!(used_terms("site.route", route.as_object().unwrap()).contains(LOGIN_OVER_TLS));
+        let route = json!({"forward_auth": {"send_header": "Host: a"}});
+        assert!(used_terms("site.route", route.as_object().unwrap()).contains(LOGIN_HOST));
         for max in [0, 1] {
             let group = json!({"retry": {"after_reset_max": max}});
             let terms = used_terms("group", group.as_object().unwrap());

@@ -31,20 +31,6 @@ const TABLES_MIB_MAX: u64 = 256;
 /// required labels that it has, because the group has a subset for each.
 pub const ALL_BACKENDS_MAX: usize = 8 * BACKENDS_MAX;
 
-impl Config {
-    /// Reports whether weir 0.9 would reject the number of groups or backends, also on trial.
-    #[must_use]
-    pub fn needs_raised_maxima(&self) -> bool {
-        let room = match &*self.index {
-            Some(index) => index.room,
-            None => check(self, &Value::empty(), &mut Reader::silent()),
-        };
-        self.groups.len() > 16_384
-            || ALL_BACKENDS_MAX - room.backends > 65_536
-            || self.trial.iter().any(|trial| trial.needs_raised_maxima)
-    }
-}
-
 /// Checks that the tables of a configuration are not too large, and returns the space that is left.
 pub(super) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) -> TableSpace {
     let shards = shard_tables(config).map(|(at, bytes)| (item_place(root, "shard", at), bytes));

@@ -107,12 +107,6 @@ fn routes(view: &TableMetadata) -> Vec<RouteFacts<'_>> {
 
 fn backends(view: &TableMetadata) -> Vec<BackendFacts<'_>> {
     let mut estimates = estimates(&view.table);
-    let shadowed: HashSet<&str> = view
-        .table
-        .whole_groups()
-        .filter(|group| group.config.shadow.get().is_some())
-        .map(|group| &*group.name)
-        .collect();
     // Previous backends without traffic are left out: a DNS name may have had many addresses.
     let entries = view.backends().iter();
     let shown = entries.filter(|entry| entry.live || entry.had_traffic());
@@ -126,7 +120,6 @@ fn backends(view: &TableMetadata) -> Vec<BackendFacts<'_>> {
                 .then(|| word.is_up() && word.state() == BackendState::Ready),
             breaker: word.breaker() as u8,
             estimate,
-            shadowed: shadowed.contains(&*entry.group),
             stats: &entry.stats,
         }
     });

@@ -86,8 +86,6 @@ pub(super) enum DatagramKind {
     Welcome = 5,
     /// Requests that rate limits have admitted.
     Rates = 7,
-    /// A message of release 0.9 about the adaptive limit.
-    AutoLimits = 8,
     /// Reports of groups with the policy `prefix`.
     Prefixes = 9,
     /// The version of the sender, and the formats that it reads.
@@ -314,8 +312,6 @@ impl Membership {
                 let requests = rate_message::read(&mut from)?;
                 self.keep(sender, PeerMessage::CountedRequests(requests));
             }
-            // A node of 0.9 that gets no response finds its limit alone.
-            DatagramKind::AutoLimits => {}
             DatagramKind::Prefixes => self.keep(sender, PeerMessage::Prefixes(from.0.to_vec())),
             DatagramKind::Hello => return Err(DatagramRejection::Malformed),
             DatagramKind::Welcome => {
@@ -593,7 +589,6 @@ impl DatagramKind {
             DatagramKind::Swim,
             DatagramKind::Welcome,
             DatagramKind::Rates,
-            DatagramKind::AutoLimits,
             DatagramKind::Prefixes,
             DatagramKind::Version,
         ];

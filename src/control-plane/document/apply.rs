@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use weir_config::SITE_DEFAULTS;
+use weir_config::{REMOVED_KEY, SITE_DEFAULTS, removed_keys};
 
 use super::merge::merged;
 use super::path::{Family, ObjectPath, is_name};
@@ -364,6 +364,13 @@ fn set(
 ) -> Result<(), OperationError> {
     check_settings(path, &value)?;
     let old = document.entries.get(path);
+    if let ObjectPath::Group(_) = path {
+        // A stored group may keep its removed keys, but no change may write one.
+        let stored = Vec::from_iter(old.iter().flat_map(|old| removed_keys(&old.value)));
+        if let Some(key) = removed_keys(&value).find(|key| !stored.contains(key)) {
+            return misshapen(path, key.path, REMOVED_KEY, key.fix);
+        }
+    }
     let entry = Entry {
         secrets: old.map(|old| old.secrets.clone()).unwrap_or_default(),
         ..Entry::at(path, order, value, old.iter().flat_map(|old| &old.maps))

@@ -496,13 +496,6 @@ impl Document {
         self
     }
 
-    /// Returns the document with the history of `before`, if a node of weir 0.9 has erased it.
-    #[must_use]
-    pub fn with_erased_history(mut self, before: &Document) -> Document {
-        self.history.recover(&before.history);
-        self
-    }
-
     /// Returns the objects that people have changed since `file` was read, apart from the states of
     /// backends.
     #[must_use]
@@ -560,20 +553,6 @@ impl Document {
         let states = merge::states_since(self, before, &Renames::between(self, file));
         let next = merge::with_replacements(file.with_states(&states), self, before, file);
         self.pass_on_handovers(next, file)
-    }
-
-    /// Returns this document with the backends of `served` that replace all those of `file`.
-    #[must_use]
-    pub fn with_replacements(self, served: &Document, file: &Document) -> Document {
-        merge::with_replacements(self, served, file, file)
-    }
-
-    /// Returns this file with the entries and handovers that its shard rules have in `served`.
-    #[must_use]
-    pub fn with_shard_keys(&self, served: &Document) -> Document {
-        let mut states = merge::states_since(served, self, &Renames::between(served, self));
-        states.retain(|path, _| matches!(path.parse(), Ok(ObjectPath::Shard(_))));
-        served.pass_on_handovers(self.with_states(&states), self)
     }
 
     /// Returns `next`, which was made from `file`, with the holds and handovers that still apply.

@@ -1,9 +1,11 @@
 //! Renders objects as a configuration file, for `weir export`.
 
+use std::borrow::Cow;
 use std::path::Path;
 
 use weir_config::{
-    HIDDEN, SITE_DEFAULTS, SecretSet, Shown, ShownKey, complete_paths, sections_to_toml,
+    HIDDEN, SITE_DEFAULTS, SecretSet, Shown, ShownKey, complete_paths, replace_removed_keys,
+    sections_to_toml,
 };
 
 use super::path::{Family, ObjectPath};
@@ -96,7 +98,10 @@ fn sections(document: &Document, family: &Family) -> Vec<Vec<ShownKey>> {
 
 /// Returns the keys of an object. Reported health is left out, as it is not configuration.
 fn section(document: &Document, path: &ObjectPath, entry: &Entry) -> Vec<ShownKey> {
-    let value = &entry.value;
+    let mut value = Cow::Borrowed(&entry.value);
+    if let ObjectPath::Group(_) = path {
+        replace_removed_keys(value.to_mut());
+    }
     let address = value.get("address").or_else(|| value.get("srv"));
     let name = path
         .name()

@@ -53,8 +53,7 @@ pub struct IdleBackend {
 pub struct RecentChanges {
     /// The newest first.
     pub items: Vec<RecentChange>,
-    /// The number of epochs since the newest item that have no record, as when a node of weir 0.9
-    /// has made them.
+    /// The number of epochs since the newest item that have no record.
     pub unrecorded: u64,
 }
 

@@ -94,7 +94,7 @@ impl Default for HealthStats {
 /// Ejections of the backends of one group.
 #[derive(Debug)]
 pub struct EjectionStats {
-    pub by_cause: LabelledCounters<11>,
+    pub by_cause: LabelledCounters<8>,
 }
 
 impl Default for EjectionStats {
@@ -104,12 +104,9 @@ impl Default for EjectionStats {
                 "consecutive_5xx",
                 "consecutive_broken_responses",
                 "consecutive_connect_failures",
-                "consecutive_gateway_failure",
                 "consecutive_no_response",
-                "error_rate",
                 "failure_percentage",
                 "half_open_probe",
-                "latency",
                 "other_node",
                 "success_rate",
             ]),

@@ -324,14 +324,14 @@ fn weights_that_move_keep_slow_backends_from_being_overloaded() {
 /// success rates are not compared, so only the error percentage detects it.
 #[test]
 fn a_share_of_failures_opens_a_breaker() {
-    let errors = |breaker: &str| {
+    let errors = |outlier: &str| {
         let scenario = load(&format!(
             "warmup = \"0s\"\nduration = \"30s\"\n[traffic]\nrate = 200\n\
              [work]\nmean = \"5ms\"\n[[backends]]\ncount = 5\n\
              [[failure]]\nkind = \"errors\"\nat = \"0s\"\nbackend = 2\nportion = 0.5\n\
-             [group]\npolicy = \"round_robin\"\n{breaker}\
+             [group]\npolicy = \"round_robin\"\n\
              [group.outlier]\nconsecutive_5xx = 0\n\
-             success_rate_stdev_factor = 0\n"
+             success_rate_stdev_factor = 0\n{outlier}"
         ));
         let outcome = run(&scenario, &weir(&scenario, "round_robin"), 1);
         outcome.failed[Failed::Error as usize]
@@ -339,7 +339,9 @@ fn a_share_of_failures_opens_a_breaker() {
     let without = errors("");
     // At least twenty attempts are needed; the check runs five times per second, and then there are
     // three half-open requests at a time.
-    let with = errors("[group.breaker]\nerror_percent = 40\n");
+    let with = errors(
+        "failure_percentage = 40\nfailure_percentage_request_volume = 20\nhalf_open_requests = 3",
+    );
     assert!(without > 400, "{without}");
     assert!((5..100).contains(&with), "{with} of {without}");
 }

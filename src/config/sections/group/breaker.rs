@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::reader::deprecated::Deprecated;
+use crate::reader::declare::{Field, Lookup, Names, Shape, Shown};
 use crate::reader::fields::{MINUTE, SECOND};
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
@@ -31,25 +31,50 @@ section! {
         open_time: Duration = 5 * SECOND;
         /// Maximum time that the breaker stays open.
         open_max: Duration = (5 * MINUTE).max(open_time);
-        /// Deprecated: like a number in group.requests_max, but further requests never wait. They
-        /// get 503 with the reason breaker_overflow.
-        requests_max: Deprecated<Option<u32>>, in 1..=100_000_000,
-            deprecated "write requests_max in [[group]]; with queue.length_max = 0, none waits";
-        /// Deprecated: it takes the place of outlier.failure_percentage if that is 0.
-        error_percent: Deprecated<u32>, in 0..=100,
-            deprecated "write failure_percentage in [group.outlier]";
-        /// Deprecated: the number of requests that pass each second after open_time.
-        half_open_requests: Deprecated<u32>, in 1..=100,
-            deprecated "remove it; for backends, write half_open_requests in [group.outlier]";
+        stored: StoredBreakerKeys;
     }
     then check_breaker
+}
+
+/// The removed keys that have no exact replacement. Only a group in a store can have them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StoredBreakerKeys {
+    /// Like a number in `group.requests_max`, but further requests never wait.
+    pub requests_max: Option<u32>,
+    half_open_requests: Option<u32>,
 }
 
 impl BreakerConfig {
     /// Returns how many requests a half-open breaker lets through each second.
     #[must_use]
     pub fn probes(&self) -> u32 {
-        self.half_open_requests.get().unwrap_or(3)
+        self.stored.half_open_requests.unwrap_or(3)
+    }
+}
+
+impl Field for StoredBreakerKeys {
+    type Rule = ();
+
+    const SHAPE: Shape = Shape::Flat;
+
+    fn read(keys: &Value<'_>, _: Option<&()>, reader: &mut Reader<'_>) -> Option<Self> {
+        let mut read = |name, max| Option::<u32>::read(keys.get(name)?, Some(&(1..=max)), reader)?;
+        Some(StoredBreakerKeys {
+            requests_max: read("requests_max", 100_000_000),
+            half_open_requests: read("half_open_requests", 100),
+        })
+    }
+
+    fn take(keys: &Value<'_>, _: &str, _: Option<&()>, reader: &mut Reader<'_>) -> Lookup<Self> {
+        Self::read(keys, None, reader).map_or(Lookup::Invalid, Lookup::Valid)
+    }
+
+    fn show(&self, _: &Names<'_>) -> Option<Shown> {
+        None
+    }
+
+    fn placeholder() -> Self {
+        StoredBreakerKeys::default()
     }
 }
 

@@ -4,7 +4,6 @@ pub(crate) mod agent;
 pub(crate) mod backend;
 pub(crate) mod backends_file;
 pub(crate) mod breaker;
-mod deprecated;
 pub(crate) mod health_check;
 pub(crate) mod http2;
 pub(crate) mod outlier;
@@ -30,7 +29,6 @@ use super::rules::{RequestRules, ResponseRules};
 use super::shard::{ShardKey, ShardKeySource};
 use crate::reader::address::{self, Network};
 use crate::reader::declare::Section as _;
-use crate::reader::deprecated::Deprecated;
 use crate::reader::fields::{Bytes, HOUR, KIB, MIB, MILLISECOND, MINUTE, SECOND};
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
@@ -167,15 +165,6 @@ section! {
         /// backend is free for the next request. Nothing is delayed by this: clients get each byte
         /// as soon as they can take it. The streams of an HTTP/2 client share this size.
         response_buffering: BufferLimit = BufferLimit(Some(Bytes(MIB)));
-        /// Deprecated: the previous name of rebalance_connections.
-        old_rebalance["rebalance"]: Deprecated<Option<Duration>>, in SECOND..=24 * HOUR,
-            deprecated "write rebalance_connections";
-        /// Deprecated, and without effect. Compare policies with a trial or with `weir sim`.
-        shadow: Deprecated<PolicyKind>,
-            deprecated "remove it, since it has no effect; a trial or weir sim compares policies";
-        /// Deprecated, and without effect.
-        shadow_every: Deprecated<u32>, in 1..=1_000_000,
-            deprecated "remove it, since it has no effect";
         adaptive: Adaptive;
         prefix: Arc<PrefixConfig>;
         /// The protocol of HTTP requests to the backends, and of health checks that have no port of
@@ -290,11 +279,15 @@ section! {
 
 fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     check_backends(group, keys, reader);
-    deprecated::convert(group, keys, reader);
+    if let (Some(breaker), Some(written)) = (&group.breaker, keys.get("requests_max"))
+        && breaker.stored.requests_max.is_some()
+        && group.fixed_requests_max().is_some()
+    {
+        let what = "cannot be combined with breaker.requests_max";
+        reader.error(written.place, what, "remove breaker.requests_max");
+    }
     check_failover(group, keys, reader);
     check_locality(group, keys, reader);
-    // A file that has the settings of a shadow policy must still load.
-    let policies = [group.policy, group.shadow.get().unwrap_or(group.policy)];
     if let Some(written) = keys.get("choices")
         && group.choices != group.policy.default_choices()
         && !matches!(
@@ -306,17 +299,17 @@ fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_
         let fix = "remove it, or write policy = \"least_request\"";
         reader.error(written.place, what, fix);
     }
-    if !policies.contains(&PolicyKind::Adaptive) {
+    if group.policy != PolicyKind::Adaptive {
         let what = "applies only to the adaptive policy";
         let fix = "remove it, or write policy = \"adaptive\"";
         group.reject("adaptive probe", keys, what, fix, reader);
     }
-    if !policies.contains(&PolicyKind::Prefix) {
+    if group.policy != PolicyKind::Prefix {
         let what = "applies only to the prefix policy";
         let fix = "remove it, or write policy = \"prefix\"";
         group.reject("prefix", keys, what, fix, reader);
     }
-    if !policies.into_iter().any(PolicyKind::needs_key) {
+    if !group.policy.needs_key() {
         let what = "applies only to maglev, ring_hash and rendezvous";
         let fix = "remove it, or write policy = \"rendezvous\"";
         group.reject(
@@ -383,7 +376,7 @@ fn check_failover(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader
         return group.reject("failback", keys, what, fix, reader);
     }
     let what = "does not apply to failover, in which only checks choose the backend";
-    let rejected = "backup_when hedge outlier rebalance_connections rebalance sticky";
+    let rejected = "backup_when hedge outlier rebalance_connections sticky";
     group.reject(rejected, keys, what, "remove it", reader);
     let place = keys.get("policy").map_or(keys.place, |policy| policy.place);
     // The default check of a tcp listener's group never looks at a standby.

@@ -2,14 +2,10 @@
 
 use std::time::Duration;
 
-use crate::reader::deprecated::Deprecated;
 use crate::reader::fields::{MINUTE, SECOND};
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
 use crate::reader::value::Value;
-
-/// The largest value of `half_open_requests`.
-pub(super) const HALF_OPEN_MAX: u32 = 10;
 
 section! {
     /// Outlier detection: ejects backends whose live traffic fails. Names and defaults are Envoy's,
@@ -69,20 +65,11 @@ section! {
         /// Live requests, over all workers, that must succeed after the ejection time before the
         /// backend is used normally again; 0: the time alone is enough. If clients_min clients see
         /// one fail, the backend is ejected again.
-        half_open_requests: u32 = 0, in 0..=HALF_OPEN_MAX;
+        half_open_requests: u32 = 0, in 0..=10;
         /// Panic mode: if less than this percentage of a group is healthy, backends that were
         /// ejected for their responses are used as well, but not those that fail health checks,
         /// heartbeats or connection attempts (see check.fail_open). 0: off.
         panic_threshold: u32 = 0, in 0..=100;
-        /// Deprecated: it takes the place of consecutive_5xx if that is 0.
-        consecutive_gateway_failure: Deprecated<u32>, in 0..=100_000,
-            deprecated "write consecutive_5xx";
-        /// Deprecated, and without effect: failure_percentage applies to groups of any size.
-        failure_percentage_minimum_hosts: Deprecated<u32>, in 1..=100_000,
-            deprecated "remove it, since it has no effect";
-        /// Deprecated, and without effect: the policy "adaptive" avoids slow backends.
-        latency_stdev_factor: Deprecated<u32>, in 0..=100_000,
-            deprecated "remove it, since it has no effect; \"adaptive\" avoids slow backends";
     }
     then check_outlier
 }

@@ -1,6 +1,5 @@
 //! `group.policy` and `[group.adaptive]`: how a backend is chosen.
 
-use crate::reader::deprecated::Deprecated;
 use crate::reader::macros::{choices, section};
 
 choices! {
@@ -81,7 +80,5 @@ section! {
         /// Number of nodes that send to the same backends. Each node sees only its own requests in
         /// flight, and assumes that the others have as many.
         nodes: u16 = 1, in 1..=1000;
-        /// Deprecated: write choices in the group itself.
-        old_choices["choices"]: Deprecated<u8>, in 2..=16, deprecated "write choices in [[group]]";
     }
 }

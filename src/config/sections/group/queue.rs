@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::reader::deprecated::Deprecated;
 use crate::reader::fields::SECOND;
 use crate::reader::macros::{choices, section};
 use crate::reader::problem::Reader;
@@ -45,9 +44,6 @@ section! {
         /// Which waiting request of a client is served first. Default: "auto", and "oldest" for TCP
         /// connections.
         order: Option<QueueOrder>, like "oldest";
-        /// Deprecated: the previous name of length_max.
-        old_length_max["requests_max"]: Deprecated<u32>, in 0..=1_000_000,
-            deprecated "write length_max";
     }
     then check
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use crate::reader::address::Network;
 use crate::reader::declare::Section as _;
-use crate::reader::deprecated::Deprecated;
 use crate::reader::fields::{DAY, HOUR};
 use crate::reader::macros::{section, strings};
 use crate::reader::problem::Reader;
@@ -70,8 +69,6 @@ section! {
         /// name in namespace. With this key, all Ingresses are also served over TLS. Without it,
         /// those that need TLS and have no certificate get a self-signed one.
         default_certificate: Option<Arc<str>>, as secret_name, like "weir/wildcard";
-        /// Deprecated: the previous place of the top-level key zone.
-        zone: Deprecated<Arc<str>>, deprecated "write zone at the top of the file";
         /// A file with the last known resources, and the private keys that are in use. With it, a
         /// node that restarts serves at once, even if the API server is down.
         cache_file: Option<PathBuf>, like "/var/lib/weir/kubernetes.json";

@@ -2,7 +2,7 @@
 //!
 //! They are added after a configuration has been read, and are never printed or stored. Rejected:
 //! expanding the short form in the file, like `backends` of a site. Stores and Kubernetes have
-//! such URLs too, and a node of 0.9 must still read them.
+//! such URLs too.
 //!
 //! Each URL has its own group, unless it differs from another only in a secret. If a host had one,
 //! a tenant could get its backends ejected for all others, by a path that fails.

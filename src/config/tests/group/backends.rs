@@ -309,8 +309,7 @@ fn number_of_backends_over_all_groups_is_limited() {
         }
         text
     };
-    assert!(!sound(&with_subsets(63)).needs_raised_maxima());
-    assert!(sound(&with_subsets(127)).needs_raised_maxima());
+    sound(&with_subsets(127));
     let found = errors(&with_subsets(128));
     assert_eq!(found.len(), 1, "{found:?}");
     let told = "group[g0]: all groups together have more than 131072 backends; fix: ";

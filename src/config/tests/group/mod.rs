@@ -4,8 +4,8 @@ use super::*;
 
 mod affinity;
 mod backends;
-mod deprecated;
 mod discovery;
 mod health_check;
 mod outlier_and_retry;
 mod probe_and_scrape;
+mod removed;

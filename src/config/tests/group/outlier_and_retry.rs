@@ -81,11 +81,6 @@ fn a_breaker_has_the_limits_of_envoy_once_it_is_there() {
         "weir.toml:11:12: group[app].breaker.open_max: is shorter than open_time; fix: write at \
          least open_time",
     );
-    group_error(
-        "[group.breaker]\nhalf_open_requests = 0\n",
-        "weir.toml:10:22: group[app].breaker.half_open_requests: 0 is out of range; fix: write a \
-         value from 1 to 100",
-    );
 }
 
 #[test]

@@ -73,8 +73,8 @@ pub struct SharedBackendStats {
 
 /// The recent requests of a node to a group with zones.
 ///
-/// It travels in the record of a backend, under a key that no backend has. weir 0.9 skips such a
-/// record, but would reject a whole datagram with a new kind.
+/// It travels in the record of a backend, under a key that no backend has. weir 0.10 would
+/// reject a whole datagram with a new kind of record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ZoneReport {
     /// Identifies the group.

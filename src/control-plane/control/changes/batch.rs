@@ -142,11 +142,10 @@ fn evaluate(
         changed = before.document.with_trial(&changed, terms, unix_time())?;
     }
     yield_to_workers();
-    let is_for_history = before.document.history().is_erased()
-        || matches!(
-            request.ops[..],
-            [Operation::Undo { .. } | Operation::NodeState(_)]
-        );
+    let is_for_history = matches!(
+        request.ops[..],
+        [Operation::Undo { .. } | Operation::NodeState(_)]
+    );
     if request.conditions.restores {
         changed.damage = Damage::default();
     }

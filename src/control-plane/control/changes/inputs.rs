@@ -178,19 +178,12 @@ impl Changes {
         before: &HandedState,
         is_takeover: bool,
     ) -> Result<(), PlanError> {
-        let names = &self.handle.names;
-        let inherited = names.inherit(before.names.as_deref().unwrap_or_default());
+        let inherited = self.handle.names.inherit(&before.names);
         self.discovery
             .start(&self.current.config, inherited, is_takeover)
             .await;
         let epoch = self.handle.snapshot().epoch;
         let (config, resolved) = self.discovery.config();
-        if is_takeover
-            && before.names.is_none()
-            && let Some(name) = names.first_unanswered(config, resolved)
-        {
-            return Err(PlanError::Unresolved(name.to_string()));
-        }
         let prepared = self.tables.borrow_mut().prepare(config, resolved, epoch)?;
         if !is_takeover {
             let limits = self.tables.borrow().limits.clone();

@@ -442,11 +442,6 @@ impl Changes {
                 // At once: a node that dies before this begins with an earlier revision.
                 self.store.all_served(self.revision);
                 log_damage(&before.document, document);
-                if document.history().is_erased() {
-                    let handle = self.handle.clone();
-                    let conditions = ChangeConditions::by("weir");
-                    tokio::spawn(async move { handle.change(Vec::new(), conditions).await });
-                }
                 if let Some(changes) = listed(document.changes_since(&before.document)) {
                     let records = document.history().since(before.document.history());
                     let author = listed(records.map(|record| record.author));
@@ -608,7 +603,7 @@ impl From<PlanError> for ChangeError {
                 listeners: errors.into_iter().map(|error| error.listener).collect(),
                 why,
             },
-            PlanError::Publish(_) | PlanError::Unresolved(_) => ChangeError::Stuck(why),
+            PlanError::Publish(_) => ChangeError::Stuck(why),
         }
     }
 }

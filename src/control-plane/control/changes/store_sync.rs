@@ -161,10 +161,7 @@ impl StoreSync {
             return Ok(());
         }
         let store = self.open().map_err(|_| ChangeError::HandingOver)?;
-        let mut new = after.document.new_terms_since(&before.document);
-        if after.served().needs_raised_maxima() && !before.served().needs_raised_maxima() {
-            new.insert(weir_config::RAISED_MAXIMA.to_owned(), ObjectPath::Settings);
-        }
+        let new = after.document.new_terms_since(&before.document);
         match unknown_to_others(store, new).await {
             Ok(errors) if errors.is_empty() => Ok(()),
             Ok(errors) => Err(ChangeError::Invalid(errors)),
@@ -263,7 +260,6 @@ impl StoreSync {
         let current = current.clone();
         let validating = spawn_blocking(move || {
             let validated = |document: Document| {
-                let document = document.with_erased_history(&current.document);
                 let next = current.followed_by(current.process.clone(), document);
                 next.map_err(|errors| joined(&errors))
             };

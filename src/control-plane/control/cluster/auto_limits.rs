@@ -14,13 +14,11 @@ use weir_runtime::clock::unix_time;
 #[derive(Clone, Default)]
 pub(super) struct AutoLimits(Arc<Mutex<Weak<Table>>>);
 
-/// Release 0.9 also sends limits that are not in force, which lack these values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct HandedAutoLimit {
-    limit: Option<u32>,
-    base: Option<Duration>,
-    /// Absent from 0.9, whose limit applied to all URLs.
-    classes: Option<u64>,
+    limit: u32,
+    base: Duration,
+    classes: u64,
 }
 
 impl AutoLimits {
@@ -36,9 +34,9 @@ impl AutoLimits {
             .filter_map(|group| {
                 let active = group.auto_limit.as_ref()?.active()?;
                 let handed = HandedAutoLimit {
-                    limit: Some(active.size),
-                    base: Some(active.base),
-                    classes: Some(active.classes),
+                    limit: active.size,
+                    base: active.base,
+                    classes: active.classes,
                 };
                 Some((group_key(group), handed))
             })
@@ -49,11 +47,10 @@ impl AutoLimits {
         let table = self.0.lock().upgrade();
         for group in table.iter().flat_map(|table| table.groups.iter()) {
             if let Some(handed) = limits.get(&group_key(group))
-                && let (Some(limit), Some(size), Some(base)) =
-                    (&group.auto_limit, handed.limit, handed.base)
+                && let Some(limit) = &group.auto_limit
             {
-                let classes = handed.classes.unwrap_or(u64::MAX);
-                limit.resume(size, base, classes, unix_time().as_micros() as u64);
+                let now = unix_time().as_micros() as u64;
+                limit.resume(handed.limit, handed.base, handed.classes, now);
             }
         }
     }

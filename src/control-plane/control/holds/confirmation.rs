@@ -85,9 +85,7 @@ pub(super) fn obstacles(reports: &HoldReports, ids: &[u64]) -> Vec<HoldObstacle>
                 .iter()
                 .filter_map(|id| report.obstacle(*id))
                 .max_by_key(|obstacle| obstacle.seconds)?,
-            None => {
-                HoldObstacle::new("it runs weir 0.9, or has not seen that the rule is stateful")
-            }
+            None => HoldObstacle::new("it has not seen that the rule is stateful"),
         };
         obstacle.text = format!("node {name}: {}", obstacle.text);
         Some(obstacle)

@@ -135,13 +135,13 @@ pub fn from_node(
     fetch(admin, token, ca_file, with_secrets)
 }
 
-pub(crate) fn read_token(path: &Path) -> io::Result<String> {
+fn read_token(path: &Path) -> io::Result<String> {
     let text = fs::read_to_string(path).map_err(|error| error_at(path, &error))?;
     Ok(text.lines().next().unwrap_or("").trim().to_owned())
 }
 
 /// Requests the export from the admin interface at an address or a path.
-pub(crate) fn fetch(
+fn fetch(
     admin: &str,
     token: Option<String>,
     ca_file: Option<&Path>,
@@ -228,14 +228,14 @@ fn request(
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use std::io::{BufRead as _, BufReader};
     use std::os::unix::net::UnixListener;
 
     use super::*;
 
     /// Responds to one request at `path` with a body that claims to have this length.
-    pub(crate) fn serve_once(path: &Path, body: &str, length: usize) {
+    fn serve_once(path: &Path, body: &str, length: usize) {
         let listener = UnixListener::bind(path).unwrap();
         let response = format!("HTTP/1.0 200 OK\r\ncontent-length: {length}\r\n\r\n{body}");
         std::thread::spawn(move || {

@@ -16,7 +16,7 @@ use super::Monitor;
 pub struct OldRequests {
     /// By group and id, without the idle backends.
     backends: BTreeMap<String, BTreeMap<String, u32>>,
-    /// True while one of the processes has not reported. weir 0.9 never does.
+    /// True while one of the processes has not reported.
     is_incomplete: bool,
     #[serde(default)]
     pub(crate) holds: HoldReport,

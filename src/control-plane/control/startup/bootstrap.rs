@@ -326,13 +326,10 @@ fn check_nothing_is_lost(
     previous: Option<Document>,
     before: &HandedState,
 ) -> Result<(), InitialConfigError> {
-    let had_no_store = before.hash_seed.is_some() && before.store_path.is_none();
     let restored = if let Some(previous) = previous {
         previous
     } else if before.unsaved.is_some() {
         stored.with_states(&before.states)
-    } else if had_no_store && let Some(served) = &before.recovered {
-        stored.with_states(&before.states).with_shard_keys(served)
     } else {
         return Ok(());
     };

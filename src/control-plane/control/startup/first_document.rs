@@ -69,7 +69,7 @@ pub(super) fn for_store(
         None => from_file(file, config, before)?,
     };
     if document.hash_seed().is_none() {
-        let seed = seed_for_store(&document, config, before)?;
+        let seed = seed_for_store(config, before)?;
         document = document.or_hash_seed(seed.into());
     }
     Ok(document
@@ -160,25 +160,12 @@ fn check_upgrade(
 }
 
 /// Chooses the seed for a document that has none.
-fn seed_for_store(
-    document: &Document,
-    config: &Config,
-    before: &HandedState,
-) -> Result<u64, InitialConfigError> {
+fn seed_for_store(config: &Config, before: &HandedState) -> Result<u64, InitialConfigError> {
     if let Some(seed) = before.hash_seed {
         return Ok(seed);
     }
-    // weir 0.9.0 does not send its seed. If it serves this very document, it uses the default.
-    if before.is_takeover() && before.content_hash == document.content_hash() {
-        return Ok(config.hash_seed);
-    }
     if let Some(rule) = hashed_rule(config) {
         return Err(InitialConfigError::Seed(seed_request(rule)));
-    }
-    if before.is_takeover() {
-        let request = "the old process has not passed on its hash_seed; copy the line from \"weir \
-            export\" to the top of the file, or write hash_seed = 0 if there is none";
-        return Err(InitialConfigError::Seed(request.to_owned()));
     }
     tracing::info!("the new store gets a random hash_seed, because the file has none");
     // The seed must fit into an integer of TOML.
@@ -215,25 +202,9 @@ fn with_states(
     before: &HandedState,
 ) -> Result<Document, InitialConfigError> {
     let unsaved = before.unsaved.as_ref();
-    let mut restored = unsaved
+    let restored = unsaved
         .and_then(|unsaved| unsaved.keep_in(document))
         .unwrap_or_else(|| document.with_states(&before.states));
-    if let Some(served) = &before.recovered {
-        let kept = restored.with_shard_keys(served);
-        if let Some(rules) = listed(kept.changed_paths(&restored)) {
-            tracing::warn!(
-                "the entries of {rules} differ from the file, and stay as the old process served \
-                 them; weir ctl apply --prune replaces them"
-            );
-        }
-        restored = kept.clone().with_replacements(served, document);
-        if let Some(backends) = listed(restored.changed_paths(&kept)) {
-            tracing::warn!(
-                "keeping {backends}, which the file does not list: the other backends of the group \
-                 get no traffic"
-            );
-        }
-    }
     let Err(errors) = validate(process, &restored) else {
         return Ok(restored);
     };

@@ -173,10 +173,8 @@ impl StartingParts {
         let heartbeat = initial.config.heartbeat.as_ref();
         let health =
             HealthHandle::with_origin(&stats, before.origin, checks.clone(), heartbeat, cluster);
-        let kubernetes = initial.config.kubernetes.as_ref();
-        let old_zone = kubernetes.and_then(|settings| settings.zone.clone().get());
-        if let Some(zone) = initial.config.zone.clone().or(old_zone) {
-            health.set_zone(&zone);
+        if let Some(zone) = &initial.config.zone {
+            health.set_zone(zone);
         }
         let (handle, queue) = Handle::new(first, planner.view(), publisher.watch(), health.clone());
         let tables = NodeTables {

@@ -28,13 +28,9 @@ use crate::interfaces::admin_interface::{AdminInterface, AdminSockets, ControlSt
 use crate::startup::bootstrap::InitialConfig;
 use crate::startup::setup::{ControlSetup, run};
 use crate::tests::fake_worker::{self, WorkerBehaviour};
-use crate::upgrade::NewProcess;
 use crate::upgrade::{HandedState, Handoff, UpgradeOutbox, UpgradeStep};
 
-const NEW_PROCESS: NewProcess = NewProcess {
-    pid: 1,
-    reads_requests: false,
-};
+const NEW_PROCESS: u32 = 1;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

@@ -28,7 +28,7 @@ use crate::process::container;
 use crate::process::signals::ControlSignal;
 use crate::tables::publisher::PublishProgress;
 use crate::upgrade::{
-    self, HandedKeys, HandedState, Handoff, Launcher, NewProcess, TakeoverClaim, UnsavedChanges,
+    self, HandedKeys, HandedState, Handoff, Launcher, TakeoverClaim, UnsavedChanges,
     UpgradeChannel, UpgradeOutbox, UpgradeSocket, UpgradeStep, conclude,
 };
 
@@ -88,8 +88,8 @@ struct Successor {
     outbox: UpgradeOutbox,
     /// The last of its epochs that this process has confirmed.
     confirmed: Option<Epoch>,
-    /// The time of the next report of requests; `None` if it reads none.
-    report_at: Option<Instant>,
+    /// The time of the next report of requests.
+    report_at: Instant,
 }
 
 impl Successor {
@@ -263,7 +263,7 @@ impl Supervisor {
             }
             // Dropping the sender rejects the request.
             UpgradeStep::Freeze(_) | UpgradeStep::Yield { .. } => {}
-            UpgradeStep::Given(Ok((process, outbox))) => self.given(process, outbox),
+            UpgradeStep::Given(Ok((pid, outbox))) => self.given(pid, outbox),
             UpgradeStep::Given(Err(why)) => self.not_given(&why),
             UpgradeStep::Concluded(Ok(reload)) => self.taken(reload),
             UpgradeStep::Concluded(Err(why)) => self.not_taken(why),
@@ -347,11 +347,8 @@ impl Supervisor {
         });
         // A report precedes each confirmation, so that a drain never reads one from before it.
         let now = Instant::now();
-        if successor
-            .report_at
-            .is_some_and(|at| at <= now || adopted.is_some())
-        {
-            successor.report_at = Some(now + REPORT_INTERVAL);
+        if successor.report_at <= now || adopted.is_some() {
+            successor.report_at = now + REPORT_INTERVAL;
             successor.report(&self.tables.borrow().monitor, &self.handle);
         }
         if let Some((epoch, _)) = adopted {
@@ -370,7 +367,6 @@ impl Supervisor {
     pub(crate) async fn stop_holds(&self) {
         self.handle.holds().stop().await;
         if let Some(successor) = &self.upgrade.successor
-            && successor.report_at.is_some()
             && self.handle.snapshot().document.has_stateful_rules()
         {
             successor.report(&self.tables.borrow().monitor, &self.handle);
@@ -444,16 +440,15 @@ impl Supervisor {
                 has_stateful_rules: snapshot.document.has_stateful_rules(),
                 unsaved: UnsavedChanges::new(&snapshot),
                 token_keys: HandedKeys::new(tables.planner.issuers().fetched_sets()),
-                names: Some(self.handle.names.hand_over(&snapshot.facts.resolved)),
-                recovered: None,
+                names: self.handle.names.hand_over(&snapshot.facts.resolved),
             },
         })
     }
 
     /// Handles a completed handover: the other process serves in place of this one.
-    fn given(&mut self, process: NewProcess, outbox: UpgradeOutbox) {
+    fn given(&mut self, new_pid: u32, outbox: UpgradeOutbox) {
         tracing::info!(
-            new_pid = process.pid,
+            new_pid,
             old_pid = std::process::id(),
             "the new process serves, the old one finishes open requests"
         );
@@ -472,7 +467,7 @@ impl Supervisor {
             self.upgrade.successor = Some(Successor {
                 outbox,
                 confirmed: None,
-                report_at: process.reads_requests.then(Instant::now),
+                report_at: Instant::now(),
             });
         }
     }

@@ -59,8 +59,6 @@ pub(crate) enum PlanError {
     Listen(Vec<ListenError>),
     /// Workers that cannot take a table.
     Publish(PublishError),
-    /// DNS fails for this name, and the old process of an upgrade is too old to pass on addresses.
-    Unresolved(String),
 }
 
 impl fmt::Display for PlanError {
@@ -76,11 +74,6 @@ impl fmt::Display for PlanError {
                 }
                 Ok(())
             }
-            PlanError::Unresolved(name) => write!(
-                f,
-                "DNS fails for {name}, and weir 0.9 does not hand over its addresses; upgrade \
-                 when DNS works, or remove that backend"
-            ),
             PlanError::Publish(error) => write!(f, "{error}"),
         }
     }

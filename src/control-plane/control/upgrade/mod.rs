@@ -28,7 +28,6 @@
 
 mod channel;
 mod launcher;
-mod legacy;
 mod outbox;
 mod predecessor;
 mod protocol;
@@ -44,7 +43,7 @@ use std::path::PathBuf;
 pub use channel::UpgradeChannel;
 pub use launcher::Launcher;
 pub use outbox::UpgradeOutbox;
-pub use predecessor::{Handoff, NewProcess, UpgradeStep, give};
+pub use predecessor::{Handoff, UpgradeStep, give};
 pub use protocol::{FollowedConfig, HandedKeys, HandedState};
 pub use successor::{TakeoverClaim, TakeoverError, claim, conclude};
 pub use unsaved::UnsavedChanges;

@@ -39,9 +39,9 @@ pub enum UpgradeStep {
         /// Receives whether the new process must read its configuration again, and the limits.
         reply: oneshot::Sender<(bool, HandedLimits)>,
     },
-    /// The handover has ended, with the new process and the channel to it, or the reason why it
-    /// failed.
-    Given(Result<(NewProcess, UpgradeOutbox), String>),
+    /// The handover has ended, with the id of the new process and the channel to it, or the reason
+    /// why it failed.
+    Given(Result<(u32, UpgradeOutbox), String>),
     /// The new process has sent a configuration to serve.
     Config(Box<FollowedConfig>),
     /// The new process has passed on this signal.
@@ -57,14 +57,6 @@ pub enum UpgradeStep {
     PredecessorRequests(OldRequests),
     /// The old process has ended, some time after the takeover.
     PredecessorEnded,
-}
-
-/// The process that has taken over.
-#[derive(Clone, Copy)]
-pub struct NewProcess {
-    pub(crate) pid: u32,
-    /// True if it wants to know the requests that remain in this one.
-    pub(crate) reads_requests: bool,
 }
 
 /// The sockets and state that are handed over.
@@ -110,9 +102,9 @@ pub fn give(
     let outbox = UpgradeOutbox::open(&channel, Some(reports.clone()))?;
     thread.spawn(move || {
         match converse(&channel, deadline, &steps) {
-            Ok(process) => {
+            Ok(pid) => {
                 reports.has_replied.store(true, Ordering::Release);
-                let given = UpgradeStep::Given(Ok((process, outbox)));
+                let given = UpgradeStep::Given(Ok((pid, outbox)));
                 follow(&channel, &reports, given, &steps);
             }
             Err(why) => {
@@ -169,14 +161,14 @@ fn converse(
     channel: &UpgradeChannel,
     deadline: Instant,
     steps: &mpsc::Sender<UpgradeStep>,
-) -> Result<NewProcess, String> {
-    let process = match hear(channel, deadline)? {
+) -> Result<u32, String> {
+    let pid = match hear(channel, deadline)? {
         UpgradeMessage::Ask {
             protocol,
             newest_protocol,
             pid,
             version,
-            reads_requests,
+            ..
         } => {
             let formats = Formats::new(protocol, newest_protocol.unwrap_or(protocol));
             if UPGRADE_FORMATS.newest_for(&[Some(formats)]).is_none() {
@@ -186,10 +178,7 @@ fn converse(
                 ));
             }
             tracing::info!(pid, version, "a new process is taking over");
-            NewProcess {
-                pid,
-                reads_requests,
-            }
+            pid
         }
         other => return Err(format!("the new process sent {other:?} first")),
     };
@@ -202,14 +191,11 @@ fn converse(
         }
         other => return Err(format!("the new process sent {other:?} instead of serving")),
     }
-    let (reload, limits) = ask(steps, |reply| UpgradeStep::Yield {
-        pid: process.pid,
-        reply,
-    })?;
+    let (reload, limits) = ask(steps, |reply| UpgradeStep::Yield { pid, reply })?;
     channel
         .send(&UpgradeMessage::Yours { limits, reload }, &[])
         .map_err(|error| format!("the new process exited at the last moment: {error}"))?;
-    Ok(process)
+    Ok(pid)
 }
 
 fn hear(channel: &UpgradeChannel, deadline: Instant) -> Result<UpgradeMessage, String> {

@@ -12,7 +12,7 @@ use weir_balance::admission::token::FetchedKeys;
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_cluster::quota::{SlotGrant, SlotUse};
-use weir_document::{BackendStates, Document, Section};
+use weir_document::{BackendStates, Section};
 
 use super::UnsavedChanges;
 use crate::cluster::HandedLimits;
@@ -36,7 +36,7 @@ pub(super) enum UpgradeMessage {
         pid: u32,
         /// The version of weir.
         version: String,
-        /// True if it reads [`UpgradeMessage::Requests`].
+        /// Always true. weir 0.10 sends [`UpgradeMessage::Requests`] only if it is.
         #[serde(default)]
         reads_requests: bool,
     },
@@ -120,40 +120,28 @@ pub struct HandedState {
     pub known: Vec<BackendSnapshot>,
     /// The states that operators have given to backends. A new process whose store has a
     /// configuration ignores them.
-    #[serde(default)]
     pub states: BackendStates,
     /// The UDP ports of listeners.
-    #[serde(default)]
     pub quic: Vec<PortLayout>,
     /// True if the old process follows a shared store.
-    #[serde(default)]
     pub is_store_current: bool,
-    /// The seed of hashes. weir 0.9.0 sends neither this nor the following fields.
-    #[serde(default)]
+    /// The seed of hashes; `None` without an old process.
     pub hash_seed: Option<u64>,
     /// The file of the store, or of the copy of etcd.
-    #[serde(default)]
     pub store_path: Option<PathBuf>,
     /// True if the old process serves a stateful shard rule.
-    #[serde(default)]
     pub has_stateful_rules: bool,
     /// The changes that the old process has only in memory, because it has no store.
-    #[serde(default)]
     pub unsaved: Option<UnsavedChanges>,
     #[serde(flatten)]
     pub token_keys: HandedKeys,
     /// The addresses of the names of backends.
-    #[serde(default)]
-    pub names: Option<Vec<HandedName>>,
-    /// The objects of weir 0.9.0, as far as the new process has recovered them; see `legacy`.
-    #[serde(skip)]
-    pub recovered: Option<Document>,
+    pub names: Vec<HandedName>,
 }
 
 /// The keys that were fetched from the issuers of tokens, by URL.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub struct HandedKeys {
-    #[serde(default)]
     token_keys: BTreeMap<String, String>,
     /// When they were fetched, in microseconds since 1970. weir 0.10 does not send this.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -5,11 +5,8 @@
 //! that those of older versions show as a gap. A record that cannot be read or decrypted never
 //! makes a configuration invalid.
 //!
-//! weir 0.9 rejects a store with an unknown kind of record. So a record is stored in the one form
-//! that it accepts and ignores: as a backend on trial, in a group that cannot exist. Rejected:
-//! keeping no history while such a node runs, after which no node could go back to 0.9.
-//! It erases the records when it begins or ends a trial, or restores the store. The other nodes
-//! then write them again.
+//! weir 0.10 rejects a store with an unknown kind of record, and expects these under the key of a
+//! backend on trial, in a group that cannot exist.
 
 mod handovers;
 mod inverse;
@@ -67,8 +64,6 @@ pub struct ChangeStamp {
 #[derive(Clone, Default)]
 pub struct ChangeHistory {
     records: HistoryRecords,
-    /// What the store has instead, from when weir 0.9 has erased the records until the next change.
-    erased: Option<HistoryRecords>,
 }
 
 #[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
@@ -215,33 +210,12 @@ impl ChangeHistory {
             })
     }
 
-    /// Reports whether the store lacks the records. The next change writes them again.
-    #[must_use]
-    pub fn is_erased(&self) -> bool {
-        self.erased.is_some()
-    }
-
-    /// Takes the records of `before` if this history has none, or only empty ones.
-    pub(crate) fn recover(&mut self, before: &ChangeHistory) {
-        if !self.has_records() && before.has_records() {
-            self.erased = Some(std::mem::replace(&mut self.records, before.records.clone()));
-        }
-    }
-
-    fn has_records(&self) -> bool {
-        self.records.values().any(|record| record.epoch > 0)
-    }
-
-    fn stored(&self) -> &HistoryRecords {
-        self.erased.as_ref().unwrap_or(&self.records)
-    }
-
-    /// Returns what the records add to the hash of a configuration in weir 0.9.
+    /// Returns what the records add to the hash of a configuration that nodes share.
     #[must_use]
     pub fn hash(&self) -> u64 {
         let record = Entry::empty().record();
         let seeds = self
-            .stored()
+            .records
             .keys()
             .map(|number| xxh3_64(record_key(*number).as_bytes()));
         seeds
@@ -260,9 +234,6 @@ impl ChangeHistory {
         let Some(Ok(number)) = key.strip_prefix(KEY_PREFIX).map(str::parse) else {
             return false;
         };
-        if let Some(stored) = self.erased.take() {
-            self.records = stored;
-        }
         match record {
             Some(record) => self
                 .records
@@ -280,7 +251,7 @@ impl ChangeHistory {
     ) -> Vec<(String, Option<Vec<u8>>)> {
         let writes = self.changed_since(before).into_iter().map(|number| {
             let key = record_key(number);
-            let record = self.stored().get(&number).and_then(|record| {
+            let record = self.records.get(&number).and_then(|record| {
                 let change = record.with_inverse(&key, seal);
                 serde_json::to_vec(&WrittenRecord {
                     change,
@@ -306,8 +277,8 @@ impl ChangeHistory {
 
     fn changed_since(&self, before: &ChangeHistory) -> Vec<u64> {
         let numbers = before
-            .stored()
-            .diff(self.stored())
+            .records
+            .diff(&self.records)
             .map(|difference| match difference {
                 DiffItem::Add(number, _) | DiffItem::Remove(number, _) => *number,
                 DiffItem::Update { new, .. } => *new.0,
@@ -350,7 +321,6 @@ impl ChangeHistory {
             }
         }
         self.records.insert(self.next_number(), Arc::new(record));
-        self.erased = None;
         for number in excess {
             self.records.remove(&number);
         }
@@ -562,8 +532,8 @@ pub(crate) fn with_record(
         unrecorded: history.unrecorded_until(stamp.epoch.saturating_sub(1)),
         ..HistoryRecord::default()
     };
-    // A change that passes its trial belongs to the person who began that. weir 0.9 records no
-    // trials, so the last start may be that of another one.
+    // A change that passes its trial belongs to the person who began that. Its start may have
+    // left the history, so the last one may be that of another trial.
     if let [Operation::EndTrial { .. }] = ops
         && let Some(start) = history
             .records

@@ -353,30 +353,6 @@ fn undo_aborts_resumes_or_reverses_a_handover() {
     assert_eq!(back["handover"]["window"], "10m");
 }
 
-/// weir 0.9 removes the records at a trial, and empties them when it restores the store.
-#[test]
-fn records_that_the_previous_release_has_erased_are_written_again() {
-    for left in [None, Some(Entry::empty().record())] {
-        let mut stored = Stored::new();
-        stored.make(delete("shards/s0")).unwrap();
-        let in_store = stored
-            .document
-            .with_records([(&*record_key(0), left.as_deref())])
-            .unwrap();
-        stored.document = in_store.clone().with_erased_history(&stored.document);
-        assert!(stored.document.history.is_erased());
-        assert_eq!(stored.document.history.hash(), in_store.history.hash());
-        stored.commit(
-            stored.document.clone(),
-            &[],
-            ChangeAuthor::automatic("weir"),
-        );
-        assert!(!stored.document.history.is_erased());
-        stored.undo(None).unwrap();
-        assert_eq!(stored.document, Stored::new().document);
-    }
-}
-
 #[test]
 fn accepted_trial_belongs_to_its_author_and_can_be_undone() {
     let mut stored = Stored::new();
@@ -411,19 +387,6 @@ fn accepted_trial_belongs_to_its_author_and_can_be_undone() {
     assert_eq!(stored.list().items[0].author, "bob");
     stored.undo(None).unwrap();
     assert_eq!(stored.value("groups/app"), json!({}));
-}
-
-/// weir 0.9 gives these keys to the reader of trials.
-#[test]
-fn previous_release_reads_the_records_and_computes_the_same_hash() {
-    let mut stored = Stored::new();
-    stored.make(delete("shards/s0")).unwrap();
-    let history = &stored.document.history;
-    let mut old = Document::default();
-    for (key, record) in history.writes_since(&ChangeHistory::default(), &mut |_, _| None) {
-        assert_eq!(old.trial.write(&key, record.as_deref()), Ok(true));
-    }
-    assert_eq!(old.content_hash(), history.hash());
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod changes;
 mod holds;
 mod hostile;
 mod identity;
+mod removed_keys;
 mod secrets;
 mod shard_entries;
 

@@ -277,17 +277,13 @@ fn upgrade_keeps_handovers_and_follows_renames_like_a_reload() {
     for (old, new) in [("", ""), ("'c'", "'d'"), ("'b'", "'d'"), ("'s'", "'t'")] {
         let edited = split(&text(MAP).replace(old, new)).unwrap();
         let reloaded = moved.reloaded(&start, &edited);
-        for upgraded in [
-            moved.upgraded(&start, &edited.document),
-            edited.document.with_shard_keys(&moved),
-        ] {
-            validate(&Section::new(), &upgraded).unwrap();
-            assert_eq!(owners(&upgraded), owners(&reloaded), "{old}");
-            assert_eq!(
-                upgraded.apply(&[abort()]).is_ok(),
-                reloaded.apply(&[abort()]).is_ok(),
-                "{old}"
-            );
-        }
+        let upgraded = moved.upgraded(&start, &edited.document);
+        validate(&Section::new(), &upgraded).unwrap();
+        assert_eq!(owners(&upgraded), owners(&reloaded), "{old}");
+        assert_eq!(
+            upgraded.apply(&[abort()]).is_ok(),
+            reloaded.apply(&[abort()]).is_ok(),
+            "{old}"
+        );
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use weir_config::{
     BackendChanges, Config, ConfigErrors, KUBERNETES_PREFIX, MapChanges, Object, ObjectChanges,
-    Problem, ProblemKind, SITE_DEFAULTS, ShardChanges,
+    Problem, ProblemKind, SITE_DEFAULTS, ShardChanges, add_replacements, removed_keys,
 };
 use weir_planner::compile::RejectedBackend;
 
@@ -403,13 +403,17 @@ fn object<'d>(
     // A backend without an `id` is identified by its address.
     let address = value.get("address").or_else(|| value.get("srv"));
     let name = path.name().map(|name| (path.name_key(), &**name));
+    let mut settings = health_settings(path, entry.whole_value());
+    if matches!(path, ObjectPath::Group(_)) && removed_keys(value).next().is_some() {
+        add_replacements(settings.to_mut());
+    }
     Object {
         path,
         name: name.filter(|(key, name)| {
             *key != "id" || address.and_then(|address| address.as_str()) != Some(name)
         }),
         secrets: Some(&entry.secrets),
-        value: health_settings(path, entry.whole_value()),
+        value: settings,
         parts,
     }
 }

@@ -16,8 +16,7 @@ use weir_telemetry::stats::{BackendStats, PerWorker};
 pub enum EjectionReason {
     /// Failed connection attempts.
     Connects,
-    /// Failed requests. Release 0.9 has another name for those that reach an error rate.
-    #[serde(alias = "Errors")]
+    /// Failed requests.
     Traffic,
 }
 

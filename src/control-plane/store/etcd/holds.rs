@@ -5,8 +5,8 @@
 //! | `holds/NAME` | the report of a node, signed; it has no lease until the node has stopped |
 //! | `unanswered/NAME` | its last report, while backends may still work for a stopped node |
 //!
-//! A node that has reported only its version or its address counts too: it runs weir 0.9, or has
-//! not seen that a rule has become stateful.
+//! A node that has reported only its version or its address counts too: it has not seen that a
+//! rule has become stateful.
 
 use std::sync::Arc;
 

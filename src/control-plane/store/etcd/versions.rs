@@ -57,7 +57,8 @@ pub(super) const VOCABULARY: &str = "vocabulary";
 type Vocabulary = Arc<BTreeSet<String>>;
 
 static OWN_VOCABULARY: LazyLock<(String, Vocabulary)> = LazyLock::new(|| {
-    let vocabulary = weir_config::vocabulary();
+    let mut vocabulary = weir_config::vocabulary();
+    vocabulary.extend(weir_config::removed_terms());
     (hash_vocabulary(&vocabulary), Arc::new(vocabulary))
 });
 

@@ -1,5 +1,6 @@
 //! Workers, their control thread, clients and backends in one thread and on virtual time.
 
+use std::borrow::Cow;
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,7 +14,7 @@ use weir_balance::failure::FailedRequests;
 use weir_balance::table::{Group, Table};
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
-use weir_config::{BufferConfig, Config};
+use weir_config::{BufferConfig, Config, Object, REMOVED_KEY, Source};
 use weir_link::connection_dump::{DumpRequester, dump_channel};
 use weir_link::control_side::{ControlSide, WorkerState};
 use weir_link::{DrainLimits, ListenSocket, link};
@@ -325,8 +326,22 @@ impl World {
     }
 }
 
+/// Reads a file, or a stored configuration if it has keys that no file may have.
 pub(super) fn load(text: &str) -> Config {
-    weir_config::load(text, "test.toml").unwrap_or_else(|errors| panic!("{errors}"))
+    let config = weir_config::load(text, "test.toml").or_else(|found| {
+        if found.errors.iter().any(|error| error.what != REMOVED_KEY) {
+            return Err(found);
+        }
+        let (json, _) = weir_config::to_json(&Source::new("test.toml", text))?;
+        weir_config::load_objects(&Object {
+            path: &"store",
+            name: None,
+            value: Cow::Borrowed(json.as_object().unwrap()),
+            secrets: None,
+            parts: Vec::new(),
+        })
+    });
+    config.unwrap_or_else(|errors| panic!("{errors}"))
 }
 
 /// Replaces the groups of `table` that are the same in the table `before` by the objects that are

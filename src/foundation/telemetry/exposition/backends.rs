@@ -57,9 +57,6 @@ pub(super) fn backends(
         {
             estimates(page, series);
         }
-        if series.values().flatten().any(|facts| facts.shadowed) {
-            shadows(page, series);
-        }
     }
     traffic(page, series);
 }
@@ -75,24 +72,6 @@ fn estimates(page: &mut MetricsWriter, series: &BackendSeries<'_>) {
         Gauge "weir_backend_pace_ratio" => page.known(series, MetricsWriter::thousandths, |facts| {
                 Some(facts.estimate?.pace_permille)
             });
-    }
-}
-
-fn shadows(page: &mut MetricsWriter, series: &BackendSeries<'_>) {
-    let zero = |facts: &BackendFacts<'_>| facts.shadowed.then_some(0);
-    metrics! { page;
-        /// Deprecated, and always 0: the shadow policy was removed.
-        Counter "weir_backend_shadow_compared_total" =>
-            page.known(series, MetricsWriter::sample, zero);
-        /// Deprecated, and always 0: the shadow policy was removed.
-        Counter "weir_backend_shadow_differed_total" =>
-            page.known(series, MetricsWriter::sample, zero);
-        /// Deprecated, and always 0: the shadow policy was removed.
-        Counter "weir_backend_shadow_chosen_total" =>
-            page.known(series, MetricsWriter::sample, zero);
-        /// Deprecated, and always 0: the shadow policy was removed.
-        Counter "weir_backend_shadow_busy_seconds_total" =>
-            page.known(series, MetricsWriter::seconds, zero);
     }
 }
 

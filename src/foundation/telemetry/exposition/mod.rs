@@ -79,8 +79,6 @@ pub struct BackendFacts<'a> {
     pub breaker: u8,
     /// The estimate of the adaptive policy, if the policy has one for this backend.
     pub estimate: Option<EstimateFacts>,
-    /// True if the group has the deprecated key `shadow`.
-    pub shadowed: bool,
     pub stats: &'a PerWorker<BackendStats>,
 }
 

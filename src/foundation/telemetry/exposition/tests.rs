@@ -122,7 +122,6 @@ fn backend<'w>(world: &'w World, name: &str, up: Option<bool>) -> BackendFacts<'
             latency_micros: 12_500,
             pace_permille: 1250,
         }),
-        shadowed: true,
         stats: &world.backend,
     }
 }

@@ -47,7 +47,7 @@ const SKEW_MAX: u64 = 1_000_000 * UNITS;
 
 /// Marks the `burst` of a report that sums up requests. Its `interval_micros` is then the time that
 /// they have used up, and the rest of `burst` the tolerance in milliseconds. It has the hash of the
-/// client's meter, so that weir 0.9, which divides high rates, counts it for nobody.
+/// client's meter.
 const SUM: u32 = 1 << 31;
 
 /// A sum can be late by this much for each node of the cluster, and a client may be that much

@@ -154,10 +154,10 @@ impl CircuitBreaker {
         self.queues_above.or_else(|| self.rejects_above())
     }
 
-    /// Returns the deprecated `breaker.requests_max`, for which no request waits.
+    /// Returns the `breaker.requests_max` of a stored group, for which no request waits.
     #[inline]
     fn rejects_above(&self) -> Option<u32> {
-        self.limits.as_ref()?.requests_max.get()?
+        self.limits.as_ref()?.stored.requests_max
     }
 
     /// Returns the limit on open connections.
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn limit_rejects_until_a_permit_is_dropped() {
         let breaker = breaker(|limits| {
-            limits.requests_max = Some(2).into();
+            limits.stored.requests_max = Some(2);
             limits.connections_max = Some(1);
             limits.retries_max = Some(1);
         });
@@ -266,7 +266,7 @@ mod tests {
     #[test]
     fn half_open_breaker_admits_as_many_as_permitted_within_the_limit() {
         let breaker = breaker(|limits| {
-            limits.requests_max = Some(1).into();
+            limits.stored.requests_max = Some(1);
             limits.group_error_percent = 50;
         });
         let standing = GroupStanding::default();

@@ -628,7 +628,7 @@ fn compile_backends(
 
 /// Returns the hash identity of a backend: its id, which it keeps when its address changes. The
 /// addresses of a DNS name share an id, so their address is included. For a name with one
-/// address that is a choice, because weir 0.9 has placed keys in that way.
+/// address that is a choice, because changing it would move keys.
 fn hash_identity(
     group: &GroupConfig,
     backend: &BackendConfig,

@@ -31,10 +31,10 @@ fn breaker_rejects_while_all_fail_and_closes_after_recovery() {
 fn a_limit_of_requests_rejects_what_is_beyond() {
     let text = "warmup = \"1s\"\nduration = \"5s\"\n[traffic]\nload = 1.5\n\
         [work]\nmean = \"20ms\"\n[[backends]]\ncount = 4\n\
-        [group.breaker]\nrequests_max = 6\n";
+        [group]\nrequests_max = 6\nqueue.length_max = 0\n";
     let scenario = load(text);
     let outcome = run(&scenario, &weir(&scenario, "adaptive"), 1);
-    let rejected = outcome.failed[Failed::Closed as usize];
+    let rejected = outcome.failed[Failed::Nobody as usize];
     assert!(
         rejected * 5 > outcome.requests,
         "{rejected} of {}",

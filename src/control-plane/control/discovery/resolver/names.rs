@@ -50,19 +50,6 @@ impl NameStates {
             .collect()
     }
 
-    /// Returns a name for which DNS has given neither addresses nor a denial. The URLs of
-    /// logins are left out, because weir 0.9 kept no addresses for them either.
-    pub(crate) fn first_unanswered(&self, config: &Config, known: &Resolved) -> Option<Question> {
-        let states = self.0.lock();
-        super::questions(config).into_iter().find(|question| {
-            states
-                .get(question)
-                .is_none_or(|state| state.failure.is_some())
-                && question.known_answer(known).addresses().is_empty()
-                && !is_only_for_logins(config, question)
-        })
-    }
-
     pub(crate) fn hand_over(&self, known: &Resolved) -> Vec<HandedName> {
         self.0
             .lock()

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::changes::request::Snapshot;
-use crate::interfaces::export::tests::serve_once;
 use crate::tests::etcd_settings;
 use crate::upgrade::{InheritedState, UnsavedChanges};
 use weir_base::epoch::Epoch;
@@ -100,23 +99,14 @@ async fn new_store_needs_a_seed_only_if_shard_keys_depend_on_it() {
 }
 
 #[tokio::test]
-async fn upgrade_passes_on_its_seed_or_asks_for_it() {
-    let text = format!("{FILE}{HASHED}");
-    let same = initial(&text).await.unwrap().document.content_hash();
-    for (hash_seed, content_hash, expected) in [
-        (Some(7), 0, Some(7)),
-        (None, same, Some(0)),
-        (None, 1, None),
-    ] {
-        let before = HandedState {
-            pid: 1,
-            hash_seed,
-            content_hash,
-            ..HandedState::default()
-        };
-        let next = with_new_store(&text, &before).await.ok();
-        assert_eq!(next.map(|next| next.config.hash_seed), expected);
-    }
+async fn upgrade_passes_on_its_seed() {
+    let before = HandedState {
+        pid: 1,
+        hash_seed: Some(7),
+        ..HandedState::default()
+    };
+    let next = with_new_store(&format!("{FILE}{HASHED}"), &before).await;
+    assert_eq!(next.unwrap().config.hash_seed, 7);
 }
 
 #[tokio::test]
@@ -350,54 +340,6 @@ async fn restart_after_unreadable_revisions_uses_the_last_served_one() {
             (revision, &first.document)
         );
     }
-}
-
-#[tokio::test]
-async fn upgrade_from_0_9_takes_pinned_keys_from_its_export_or_else_from_its_states() {
-    let text = format!("{FILE}{HASHED}");
-    let config = weir_config::load(&text, "weir.toml").unwrap();
-    let export = format!("{text}hash.moved = [{{ key = 'pinned', group = 'app' }}]\n");
-    let rule = Family::Shards.member("s");
-    for is_reachable in [true, false] {
-        let folder = tempfile::tempdir().unwrap();
-        let mut handed = InheritedState::default();
-        handed.state.pid = 1;
-        if is_reachable {
-            let path = folder.path().join("admin.sock");
-            serve_once(&path, &export, export.len());
-            handed.admin_unix = Some((path, tempfile::tempfile().unwrap().into()));
-        } else {
-            let state = split(&export).unwrap().document.value(&rule).cloned();
-            handed.state.states.insert(rule.to_string(), state.unwrap());
-        }
-        handed.recover_missing(&split(&text).unwrap().document, &config);
-        let next = initial_after(&text, &handed.state).await.unwrap();
-        assert!(next.document.map_entry(&rule, "pinned").is_some());
-        // A random seed would move sticky clients, even without a shard rule.
-        let stored = with_new_store(FILE, &handed.state).await.ok();
-        assert_eq!(
-            stored.map(|next| next.config.hash_seed),
-            is_reachable.then_some(0)
-        );
-    }
-}
-
-#[tokio::test]
-async fn upgrade_from_0_9_keeps_the_backend_that_replaces_a_drained_one() {
-    let text = FILE.replace("backends = [\"127.0.0.1:9\"]", "[[group.backend]]");
-    let text = format!("{text}address = '127.0.0.1:9'\n");
-    let export = format!("{text}state = 'drain'\n[[group.backend]]\naddress = '127.0.0.1:10'\n");
-    let file = split(&text).unwrap().document;
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("admin.sock");
-    serve_once(&path, &export, export.len());
-    let mut handed = InheritedState::default();
-    handed.state.pid = 1;
-    handed.state.states = split(&export).unwrap().document.states_since(&file);
-    handed.admin_unix = Some((path, tempfile::tempfile().unwrap().into()));
-    handed.recover_missing(&file, &weir_config::load(&text, "weir.toml").unwrap());
-    let next = initial_after(&text, &handed.state).await.unwrap();
-    assert_eq!(next.config.groups[0].backends.len(), 2);
 }
 
 #[tokio::test]

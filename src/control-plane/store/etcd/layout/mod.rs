@@ -78,7 +78,7 @@ pub(super) struct Head {
     /// The base that changes are counted from; none until the first base is written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) base: Option<Base>,
-    /// The size of the changes since the base. Version 0.9.0 ignores it, and writes none.
+    /// The size of the changes since the base. An old store may lack it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) backlog: Option<ChangeBacklog>,
     /// Whether a signature follows.

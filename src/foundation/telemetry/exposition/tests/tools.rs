@@ -47,19 +47,10 @@ fn alerts_and_dashboard_use_only_existing_metrics() {
 }
 
 /// Metrics that neither alerts nor the dashboard use, with the reason.
-const LEFT_OUT: [(&str, &[&str]); 15] = [
+const LEFT_OUT: [(&str, &[&str]); 14] = [
     (
         "holds and redirects are routine; requests that stay held have an alert",
         &["weir_shard_holds", "weir_shard_redirects_total"],
-    ),
-    (
-        "deprecated",
-        &[
-            "weir_backend_shadow_busy_seconds_total",
-            "weir_backend_shadow_chosen_total",
-            "weir_backend_shadow_compared_total",
-            "weir_backend_shadow_differed_total",
-        ],
     ),
     (
         "a trial needs no attention while it runs; a revert has an alert",

@@ -398,7 +398,7 @@ fn open_breaker_rejects_before_a_backend_is_chosen() {
 #[test]
 fn request_limit_of_the_group_rejects_and_is_free_after_the_request() {
     let mut case = Case::new(2);
-    case.limits().requests_max = Some(1).into();
+    case.limits().stored.requests_max = Some(1);
     case.send();
     let first = std::mem::take(&mut case.attempts);
     assert_eq!(case.rejection(), Some(Fault::BreakerOverflow));
@@ -409,7 +409,7 @@ fn request_limit_of_the_group_rejects_and_is_free_after_the_request() {
 #[test]
 fn waiting_request_holds_no_permit_of_the_group_and_counts_once_for_the_budget() {
     let mut case = Case::with(1, one_request);
-    case.limits().requests_max = Some(2).into();
+    case.limits().stored.requests_max = Some(2);
     case.group.retry_allowance = RetryAllowance {
         percent: 100,
         floor: 0,
@@ -644,7 +644,7 @@ fn permits_of_a_request_are_free_when_it_ends() {
         backend.connections_max = Some(1);
     });
     let limits = case.limits();
-    limits.requests_max = Some(1).into();
+    limits.stored.requests_max = Some(1);
     limits.connections_max = Some(3);
     limits.retries_max = Some(1);
     for _ in 0..5 {

@@ -1,0 +1,202 @@
+//! Keys that no file may have any more. A store keeps its objects as they were written, and a node
+//! of 0.10 still writes these keys, so objects that have them are read with their old meaning.
+//!
+//! Rejected: converting the store. Nodes compare a hash of its records, and the history can only
+//! undo a change whose keys are still as it has left them.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value};
+
+use crate::reader::declare::Field as _;
+use crate::reader::units;
+use crate::{Outlier, PolicyKind};
+
+type JsonTable = Map<String, Value>;
+
+/// The problem that is reported for each of these keys.
+pub const REMOVED_KEY: &str = "was removed in weir 0.11";
+
+const NO_EFFECT: &str = "remove it, since it has no effect";
+
+/// The path of each key, and what to do instead.
+const REMOVED: [(&str, &str); 12] = [
+    ("group.adaptive.choices", "write choices in [[group]]"),
+    (
+        "group.breaker.error_percent",
+        "write failure_percentage in [group.outlier]",
+    ),
+    (
+        "group.breaker.half_open_requests",
+        "remove it; for backends, write half_open_requests in [group.outlier]",
+    ),
+    (
+        "group.breaker.requests_max",
+        "write requests_max in [[group]]; with queue.length_max = 0, no request waits",
+    ),
+    (
+        "group.outlier.consecutive_gateway_failure",
+        "write consecutive_5xx",
+    ),
+    ("group.outlier.failure_percentage_minimum_hosts", NO_EFFECT),
+    ("group.outlier.latency_stdev_factor", NO_EFFECT),
+    ("group.queue.requests_max", "write length_max"),
+    ("group.rebalance", "write rebalance_connections"),
+    ("group.shadow", NO_EFFECT),
+    ("group.shadow_every", NO_EFFECT),
+    ("kubernetes.zone", "write zone at the top of the file"),
+];
+
+/// A removed key that a group has.
+#[derive(PartialEq)]
+pub struct RemovedKey<'g> {
+    /// Its path in the group.
+    pub path: &'static str,
+    pub value: &'g Value,
+    pub fix: &'static str,
+}
+
+/// Returns the removed keys that a group has.
+pub fn removed_keys(group: &JsonTable) -> impl Iterator<Item = RemovedKey<'_>> {
+    REMOVED.iter().filter_map(|(path, fix)| {
+        let path = path.strip_prefix("group.")?;
+        let value = get(group, path)?;
+        Some(RemovedKey { path, value, fix })
+    })
+}
+
+/// Returns the terms that a node reports in addition to its vocabulary. Without them, a node of
+/// 0.10 would reject a change that uses a removed key.
+pub fn removed_terms() -> impl Iterator<Item = String> {
+    let policies = PolicyKind::WORDS.iter();
+    let shadows = policies.map(|(policy, _)| format!("group.shadow = {policy:?}"));
+    let keys = REMOVED.iter().map(|(path, _)| (*path).to_owned());
+    keys.chain(shadows)
+}
+
+/// Returns what to do instead of a key, if it was removed.
+pub(crate) fn fix(path: &str) -> Option<&'static str> {
+    let (_, fix) = REMOVED.iter().find(|(removed, _)| *removed == path)?;
+    Some(fix)
+}
+
+/// Adds the keys that have the meaning of the removed ones of a group. The breaker reads those that
+/// have no exact replacement by itself.
+pub fn add_replacements(group: &mut JsonTable) {
+    let policy = group.get("policy").and_then(Value::as_str);
+    let policy = policy.unwrap_or("adaptive").to_owned();
+    if group.get("shadow").is_some_and(|shadow| *shadow != policy) {
+        remove_shadow_settings(group, &policy);
+    }
+    if get(group, "queue.length_max").is_none() {
+        copy(group, "queue.requests_max", "queue.length_max");
+    }
+    if policy == "adaptive" {
+        copy(group, "adaptive.choices", "choices");
+    }
+    // Only checks choose the backend of this policy.
+    if policy == "failover" {
+        return;
+    }
+    if !group.contains_key("rebalance_connections") {
+        copy(group, "rebalance", "rebalance_connections");
+    }
+    if get(group, "outlier.consecutive_5xx").is_some_and(|failures| failures == 0) {
+        let old = "outlier.consecutive_gateway_failure";
+        copy(group, old, "outlier.consecutive_5xx");
+    }
+    let is_on = |path| get(group, path).is_some_and(|percent| percent != 0);
+    if is_on("breaker.error_percent") && !is_on("outlier.failure_percentage") {
+        add_failure_percentage(group);
+    }
+}
+
+/// Replaces all removed keys of a group, so that a file may have it. Requests beyond
+/// `breaker.requests_max` then wait, because turning the queue off would reject others too.
+pub fn replace_removed_keys(group: &mut JsonTable) {
+    add_replacements(group);
+    if get(group, "breaker.requests_max").is_some_and(Value::is_number) {
+        copy(group, "breaker.requests_max", "requests_max");
+    }
+    for path in Vec::from_iter(removed_keys(group).map(|key| key.path)) {
+        if let Some((section, name)) = section_mut(group, path) {
+            section.remove(name);
+        }
+    }
+}
+
+/// Removes the keys that a group could have only because of its shadow policy.
+fn remove_shadow_settings(group: &mut JsonTable, policy: &str) {
+    if group["shadow"] == "least_request" {
+        group.remove("choices");
+    }
+    group.retain(|key, _| match key.as_str() {
+        "adaptive" | "probe" => policy == "adaptive",
+        "prefix" => policy == "prefix",
+        "bounded_load" | "bounded_load_floor" | "hash_on" => {
+            matches!(policy, "maglev" | "rendezvous" | "ring_hash")
+        }
+        _ => true,
+    });
+}
+
+/// Lets `[group.outlier]` eject backends as `breaker.error_percent` did.
+fn add_failure_percentage(group: &mut JsonTable) {
+    const VOLUME: &str = "outlier.failure_percentage_request_volume";
+    const BASE_TIME: &str = "outlier.base_ejection_time";
+    const MAX_TIME: &str = "outlier.max_ejection_time";
+    const HALF_OPEN: &str = "outlier.half_open_requests";
+
+    copy(group, "breaker.error_percent", "outlier.failure_percentage");
+    let volume = get(group, "breaker.error_volume").cloned();
+    set(group, VOLUME, volume.unwrap_or(20.into()));
+    if get(group, BASE_TIME).is_none() {
+        copy(group, "breaker.open_time", BASE_TIME);
+    }
+    if get(group, MAX_TIME).is_none() {
+        copy(group, "breaker.open_max", MAX_TIME);
+    }
+    let base = duration(group, BASE_TIME).unwrap_or(Outlier::default().base_ejection_time);
+    if duration(group, MAX_TIME).is_some_and(|max| max < base) {
+        set(group, MAX_TIME, units::duration_text(&base).into());
+    }
+    if get(group, HALF_OPEN).is_none() {
+        let requests = get(group, "breaker.half_open_requests").and_then(Value::as_u64);
+        set(group, HALF_OPEN, requests.unwrap_or(3).min(10).into());
+    }
+}
+
+fn duration(group: &JsonTable, path: &str) -> Option<Duration> {
+    units::duration(get(group, path)?.as_str()?).ok()
+}
+
+fn copy(group: &mut JsonTable, from: &str, to: &str) {
+    if let Some(value) = get(group, from).cloned() {
+        set(group, to, value);
+    }
+}
+
+fn get<'g>(group: &'g JsonTable, path: &str) -> Option<&'g Value> {
+    match path.split_once('.') {
+        Some((section, name)) => group.get(section)?.get(name),
+        None => group.get(path),
+    }
+}
+
+fn set(group: &mut JsonTable, path: &str, value: Value) {
+    if let Some((section, name)) = section_mut(group, path) {
+        section.insert(name.to_owned(), value);
+    }
+}
+
+/// Returns the section of a key, which is added if it is missing, and the name of the key in it.
+fn section_mut<'g, 'p>(
+    group: &'g mut JsonTable,
+    path: &'p str,
+) -> Option<(&'g mut JsonTable, &'p str)> {
+    let Some((section, name)) = path.split_once('.') else {
+        return Some((group, path));
+    };
+    let section = group.entry(section).or_insert(JsonTable::new().into());
+    Some((section.as_object_mut()?, name))
+}
