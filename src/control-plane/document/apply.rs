@@ -15,7 +15,7 @@ use super::merge::merged;
 use super::path::{Family, ObjectPath, is_name};
 use super::validate::ObjectError;
 use super::{Document, Entry, LISTS, PROCESS_KEYS, SEED_KEY, Section, Split, TrialEnd, child_list};
-use super::{history, list_edits, unnamed};
+use super::{backend_address, history, list_edits, unnamed};
 use crate::secrets::changes::restore_secrets;
 use crate::shards::{handover, holds, kept_entries, map_entries};
 
@@ -466,10 +466,9 @@ fn named(
     let key = family.member("").name_key();
     let named = match (part.get(key), family) {
         (Some(name), _) => name.as_str().map(str::to_owned),
-        (None, Family::Backends(_)) => {
-            let place = part.get("address").or_else(|| part.get("srv"));
-            place.and_then(Value::as_str).map(Into::into)
-        }
+        (None, Family::Backends(_)) => backend_address(part)
+            .and_then(Value::as_str)
+            .map(Into::into),
         (None, Family::Routes(site)) => Some(default_route_name(site, index)),
         (None, _) => None,
     };

@@ -833,6 +833,11 @@ impl fmt::Debug for Entry {
     }
 }
 
+/// Returns the address or the SRV name of a backend, as it is written.
+fn backend_address(backend: &Section) -> Option<&Value> {
+    backend.get("address").or_else(|| backend.get("srv"))
+}
+
 /// Returns the key under which a section lists the objects in it, and the family of those objects.
 fn child_list(path: &ObjectPath) -> Option<(&'static str, Family)> {
     match path {

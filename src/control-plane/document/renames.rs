@@ -13,7 +13,7 @@ use weir_planner::renames;
 
 use super::apply::{OperationError, misshapen};
 use super::merge::merged;
-use super::{Document, Entry, Family, ObjectPath, Section};
+use super::{Document, Entry, Family, ObjectPath, Section, backend_address};
 
 /// The key of a listener that lists the names it had, oldest first.
 pub const PREVIOUS_NAMES_KEY: &str = "previous_names";
@@ -143,7 +143,9 @@ impl<'d> RenameCandidate<'d> {
             (ObjectPath::Group(name), _) => {
                 let backends = self.document.sorted(&Family::Backends(Arc::clone(name)));
                 let entries = backends.into_iter().map(|(_, entry)| entry);
-                entries.filter_map(backend_address).collect()
+                entries
+                    .filter_map(|entry| backend_address(&entry.value))
+                    .collect()
             }
             (_, Some(Value::Array(addresses))) => addresses.iter().collect(),
             (_, address) => address.into_iter().collect(),
@@ -232,13 +234,8 @@ fn same_backends(
         .family_entries(&old_family)
         .filter_map(|(old, entry)| {
             let new = new_family.member(old.name()?);
-            let is_same = backend_address(after.entries.get(&new)?) == backend_address(entry);
+            let is_same = backend_address(after.value(&new)?) == backend_address(&entry.value);
             is_same.then(|| (old.clone(), new))
         })
         .collect()
-}
-
-fn backend_address(backend: &Entry) -> Option<&Value> {
-    let keys = &backend.value;
-    keys.get("address").or_else(|| keys.get("srv"))
 }

@@ -9,7 +9,9 @@ use weir_config::{
 };
 
 use super::path::{Family, ObjectPath};
-use super::{Document, Entry, HANDOVER_KEY, HEALTH_KEY, LISTS, Section, child_list};
+use super::{
+    Document, Entry, HANDOVER_KEY, HEALTH_KEY, LISTS, Section, backend_address, child_list,
+};
 use crate::shards::shared_map::{MAP_KEY, with_fingerprint};
 
 /// Returns the document as a file, with the sections of the process.
@@ -102,7 +104,7 @@ fn section(document: &Document, path: &ObjectPath, entry: &Entry) -> Vec<ShownKe
     if let ObjectPath::Group(_) = path {
         replace_removed_keys(value.to_mut());
     }
-    let address = value.get("address").or_else(|| value.get("srv"));
+    let address = backend_address(&value);
     let name = path
         .name()
         .map(|name| serde_json::Value::from(&**name))

@@ -30,14 +30,12 @@ pub mod status;
 pub mod tracker;
 
 pub use weir_base::Moment;
+use weir_base::splitmix::{STEP, mix};
 
 /// Returns a number that looks random and is the same on every run: it spreads checks over their
-/// interval and gives them jitter. (SplitMix64: one step, full avalanche.)
+/// interval and gives them jitter.
 fn scattered(seed: u64, count: u64) -> u64 {
-    let mut mixed = seed.wrapping_add(count.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
+    mix(seed.wrapping_add(count.wrapping_add(1).wrapping_mul(STEP)))
 }
 
 /// Returns the number of [`scattered`] as a fraction: at least 0, and below 1.

@@ -18,6 +18,7 @@ pub mod key_load;
 pub mod limits;
 pub mod log_template;
 pub mod slab;
+pub mod splitmix;
 pub mod text;
 pub mod time;
 pub mod tls_suite;

@@ -140,14 +140,6 @@ pub fn digits(trace: u128) -> [u8; 32] {
     out
 }
 
-/// Scrambles the bits of a number. Different numbers always give different results.
-#[must_use]
-pub fn mixed(number: u64) -> u64 {
-    let once = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let twice = (once ^ once >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    twice ^ twice >> 31
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,8 @@
 use weir_base::address::ShownClient;
 use weir_base::epoch::Epoch;
 use weir_base::hex;
-use weir_base::trace::{self, TraceContext, mixed};
+use weir_base::splitmix::mix;
+use weir_base::trace::{self, TraceContext};
 
 use crate::access_log::frame::RecordStrings;
 use crate::access_log::names::LogNames;
@@ -124,7 +125,7 @@ fn parts(
 
 /// Derives the ID of another span of the same request.
 fn derived(context: &TraceContext, place: u64) -> u64 {
-    mixed(context.span.wrapping_add(place)).max(1)
+    mix(context.span.wrapping_add(place)).max(1)
 }
 
 impl Span<'_> {

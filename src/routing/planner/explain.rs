@@ -19,7 +19,7 @@ use weir_balance::route::decision::{Decided, Decision};
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::body::BodyKey;
 use weir_balance::route::shard::chain::PreviousGroup;
-use weir_balance::route::shard::key::{Extracted, KeyRoom, RequestView, is_twin};
+use weir_balance::route::shard::key::{Extracted, KeyRoom, RequestView, header_values, is_twin};
 use weir_balance::route::shard::{Reject, ShardDecision, ShardTarget};
 use weir_balance::route::site::{Route, RoutePosition};
 use weir_balance::rules::head::{HeadText, copy_request};
@@ -87,11 +87,8 @@ impl RequestView for HypotheticalRequest {
     fn fields_named<'r>(&'r self, name: &str) -> impl Iterator<Item = &'r [u8]> {
         let fields = self.fields.iter();
         let named = fields.filter(move |(field, _)| field.eq_ignore_ascii_case(name));
-        let mut values: Vec<&[u8]> = named.map(|(_, value)| value.as_bytes()).collect();
-        if name.eq_ignore_ascii_case("host") && !self.host.is_empty() {
-            values = vec![self.authority()];
-        }
-        values.into_iter()
+        let values = named.map(|(_, value)| value.as_bytes());
+        header_values(name, self.authority(), values)
     }
 
     fn twin_fields<'r>(&'r self, name: &str) -> impl Iterator<Item = (&'r str, &'r [u8])> {

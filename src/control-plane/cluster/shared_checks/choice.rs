@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
+use weir_base::splitmix::{STEP, mix};
+
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The nodes that bid: their names, and the numbers from which their bids are computed.
@@ -28,10 +30,7 @@ pub(super) fn ranked(key: u64, bidders: &Bidders) -> impl Iterator<Item = &Arc<s
 
 /// Hashes both numbers with the finalizer of SplitMix64.
 pub(super) fn bid(number: u64, key: u64) -> u64 {
-    let mut mixed = number ^ key.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
+    mix(number ^ key.wrapping_mul(STEP))
 }
 
 #[cfg(test)]

@@ -102,7 +102,7 @@ impl Sampler {
             had_claims: false,
             idle_at: None,
             capacity: 0,
-            memory_bytes: memory_of_machine(),
+            memory_bytes: crate::process::memory_of_machine(),
             cpu: None,
         }
     }
@@ -334,14 +334,6 @@ fn mean(responses: u64, micros: f64) -> u32 {
         0 => 0,
         _ => (micros / responses as f64) as u32,
     }
-}
-
-/// Returns the memory of this machine in bytes; 0 if the kernel does not report it.
-fn memory_of_machine() -> u64 {
-    let info = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kib = total.and_then(|rest| rest.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-    kib.unwrap_or(0) * 1024
 }
 
 #[cfg(test)]

@@ -52,6 +52,12 @@ pub fn facts(started: SystemTime) -> ProcessFacts {
     }
 }
 
+/// Returns the memory of the machine in bytes, or 0 if it is unknown.
+pub(crate) fn memory_of_machine() -> u64 {
+    let info = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    parse_kib(&info, "MemTotal:") * 1024
+}
+
 fn parse_kib(status: &str, key: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(key));
     let kib = line.and_then(|rest| rest.trim().strip_suffix(" kB")?.parse().ok());

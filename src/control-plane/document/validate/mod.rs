@@ -18,7 +18,7 @@ use weir_planner::compile::RejectedBackend;
 use self::damage::Damage;
 use super::difference::Difference;
 use super::path::{Family, ObjectPath};
-use super::{DRAIN_KEYS, Document, Entry, HEALTH_KEY, LISTS, Section};
+use super::{DRAIN_KEYS, Document, Entry, HEALTH_KEY, LISTS, Section, backend_address};
 use crate::shards::shared_map::SharedMap;
 
 /// Maximum number of changed objects that are validated without the rest of the document. With
@@ -401,7 +401,7 @@ fn object<'d>(
 ) -> Object<'d> {
     let value = &entry.value;
     // A backend without an `id` is identified by its address.
-    let address = value.get("address").or_else(|| value.get("srv"));
+    let address = backend_address(value);
     let name = path.name().map(|name| (path.name_key(), &**name));
     let mut settings = health_settings(path, entry.whole_value());
     if matches!(path, ObjectPath::Group(_)) && removed_keys(value).next().is_some() {

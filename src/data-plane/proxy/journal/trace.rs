@@ -7,7 +7,8 @@
 //! to record are sampled at one in `sample`, so that no client can have all of its requests
 //! recorded.
 
-use weir_base::trace::{TraceContext, mixed};
+use weir_base::splitmix::mix;
+use weir_base::trace::TraceContext;
 use weir_http::RequestHead;
 
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +31,7 @@ impl Traces {
     /// Creates a source that records one in `sample` of the traces that start here.
     pub(crate) fn new(seed: u64, sample: u32) -> Traces {
         Traces {
-            seed: mixed(seed),
+            seed: mix(seed),
             count: 0,
             sample,
             until_next: 1,
@@ -83,10 +84,9 @@ impl Traces {
 
     fn number(&mut self) -> u64 {
         self.count += 1;
-        mixed(
-            self.seed
-                .wrapping_add(self.count.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
-        )
+        mix(self
+            .seed
+            .wrapping_add(self.count.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
     }
 }
 

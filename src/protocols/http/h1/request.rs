@@ -179,12 +179,6 @@ impl<'s, 'b> RequestHead<'s, 'b> {
         self.version = version;
         self.keeps_alive = false;
     }
-
-    /// Reports whether the request may be sent twice (RFC 9110 9.2.2).
-    #[must_use]
-    pub fn is_idempotent(&self) -> bool {
-        self.method.is_idempotent()
-    }
 }
 
 /// Parses a request head from the start of `bytes`.

@@ -207,16 +207,6 @@ impl RouteSet {
         !self.conditions.is_empty()
     }
 
-    /// Returns the destinations of the routes, in their order.
-    pub fn route_destinations(&self) -> impl Iterator<Item = Destination> + '_ {
-        self.destinations.iter().copied()
-    }
-
-    /// Returns the destinations of the routes, and the default.
-    pub fn destinations(&self) -> impl Iterator<Item = Destination> + '_ {
-        self.route_destinations().chain(self.default)
-    }
-
     /// Returns the position of the first route that matches.
     pub(crate) fn route_index<R: RequestView>(
         &self,

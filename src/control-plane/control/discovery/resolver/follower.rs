@@ -4,14 +4,14 @@
 //! Lookups run concurrently, up to a limit, so that a slow server delays no other name. Results
 //! that arrive together are returned together, because each return may create an epoch.
 
-use std::future::pending;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use weir_config::Config;
 use weir_config::Dns;
 use weir_planner::discovered::Resolved;
+use weir_runtime::clock::sleep_until_some;
 
 use super::names::{NameStates, siblings};
 use super::schedule::{LookupOutcome, Schedule};
@@ -112,12 +112,12 @@ impl Follower {
                     // The schedule repeats the lookup.
                     Err(error) => tracing::error!(%error, "lookup ended early"),
                 },
-                () = at(due.flatten()) => {}
+                () = sleep_until_some(due.flatten()) => {}
                 failing = self.health.failing_addresses() => {
                     self.names.note_failures(&failing);
                     self.schedule.hasten(|question| question.has_any_address(&failing, known));
                 }
-                () = at(self.until) => {
+                () = sleep_until_some(self.until) => {
                     self.until = None;
                     return Resolutions::from_answers(std::mem::take(&mut self.gathered));
                 }
@@ -172,12 +172,5 @@ impl Follower {
             self.schedule.expire(question, ttl, now);
         }
         is_reported
-    }
-}
-
-async fn at(time: Option<Instant>) {
-    match time {
-        Some(time) => sleep_until(time).await,
-        None => pending().await,
     }
 }

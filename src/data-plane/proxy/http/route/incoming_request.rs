@@ -5,7 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use weir_balance::admission::authentication::AuthGrant;
 use weir_balance::admission::identity::{HeaderFilter, is_credential};
 use weir_balance::route::shard::body::BodyKey;
-use weir_balance::route::shard::key::{Extracted, KeyRoom, RequestView, chance, is_twin};
+use weir_balance::route::shard::key::{
+    Extracted, KeyRoom, RequestView, chance, header_values, is_twin,
+};
 use weir_balance::route::site::RoutePosition;
 use weir_balance::rules::head::copy_request;
 use weir_balance::table::Listener;
@@ -66,17 +68,11 @@ impl<'r> IncomingRequest<'r, '_, '_> {
         }
     }
 
-    /// Returns the values of a header that rules see. An absolute target replaces Host, as it does
-    /// for the backend.
+    /// Returns the values of a header that rules see.
     #[inline]
     pub(super) fn values(&self, name: &str) -> impl Iterator<Item = &'r [u8]> {
         let head: &'r RequestHead<'r, 'r> = self.head;
-        let (host, others) = if name.eq_ignore_ascii_case("host") {
-            (Some(head.authority()).filter(|host| !host.is_empty()), None)
-        } else {
-            (None, Some(head.fields_named(name)))
-        };
-        let sent = host.into_iter().chain(others.into_iter().flatten());
+        let sent = header_values(name, head.authority(), head.fields_named(name));
         self.filter().values(name, sent)
     }
 

@@ -2,8 +2,7 @@
 
 use weir_base::id::{GroupSlot, WorkerId};
 
-/// The step of splitmix64.
-const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+use weir_base::splitmix::{STEP, mix};
 
 /// The response time assumed for a backend before any was observed in its group (Linkerd's
 /// default).
@@ -150,11 +149,4 @@ pub(super) fn throw(dice: u64) -> (u64, u64) {
 /// Returns a number below 100 that depends on every bit of `value`.
 pub(super) fn lot(value: u64) -> u64 {
     ((mix(value) >> 32) * 100) >> 32
-}
-
-/// Returns the splitmix64 finisher of `value`: every input bit affects every output bit.
-fn mix(mut value: u64) -> u64 {
-    value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    value ^ (value >> 31)
 }

@@ -124,6 +124,22 @@ pub trait RequestView {
     }
 }
 
+/// Returns the values of a header for [`RequestView::fields_named`]. The authority replaces Host,
+/// because an absolute target does so for the backend.
+#[inline]
+pub fn header_values<'r, I: Iterator<Item = &'r [u8]>>(
+    name: &str,
+    authority: &'r [u8],
+    sent: I,
+) -> impl Iterator<Item = &'r [u8]> + use<'r, I> {
+    let (host, others) = if name.eq_ignore_ascii_case("host") {
+        (Some(authority).filter(|host| !host.is_empty()), None)
+    } else {
+        (None, Some(sent))
+    };
+    host.into_iter().chain(others.into_iter().flatten())
+}
+
 /// Reports whether the names of two headers differ, but only in their punctuation.
 #[inline]
 #[must_use]
