@@ -485,6 +485,19 @@ fn readme_of_each_folder_lists_its_crates() {
 }
 
 #[test]
+fn readme_in_src_is_short() {
+    let mut breaches = Vec::new();
+    for path in files_below("src", "md") {
+        let bytes = fs::metadata(&path).expect("a listed file exists").len();
+        if path.ends_with("README.md") && bytes > 6000 {
+            breaches.push(format!("{}: {bytes} bytes", relative(&path)));
+        }
+    }
+    let reason = "a README has at most 6000 bytes; put a decision beside its module";
+    report(&breaches, reason);
+}
+
+#[test]
 fn only_some_modules_use_system_calls_clocks_and_io() {
     let mut breaches = Vec::new();
     for source in sources() {

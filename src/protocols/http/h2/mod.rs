@@ -5,7 +5,7 @@
 //! HTTP/1.1 message into frames. So there is one parser for heads, one router and one set of rules
 //! against request smuggling, and the code that serves HTTP/1.1 also serves streams.
 //!
-//! Decisions and limits are in the README beside `http`.
+//! Decisions and limits are in README.md.
 
 pub(crate) mod abuse_budget;
 mod connection;

@@ -24,7 +24,7 @@
 //! learns the real number of requests in flight, by probes or from the other nodes: see
 //! [`Outside`]. Requests of direct clients, as far as the backend reports them, always count.
 //!
-//! README.md has the figures, and the rejected alternatives.
+//! README.md has the rejected alternatives.
 
 use weir_base::cold::unlikely;
 use weir_base::id::BackendIndex;
