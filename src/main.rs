@@ -22,7 +22,7 @@ fn main() -> ExitCode {
         Task::Ctl(ctl) => return weir_ctl::run(&ctl).into(),
         Task::Demo(demo) => weir_node::demo::run(&demo),
         Task::Explain(explain) => return weir_ctl::explain(&explain).into(),
-        Task::Export(export) => weir_node::export(&export),
+        Task::Export(export) => weir_node::export(&export, weir_ctl::export),
         Task::Import(import) if weir_manifests::are_meant(&import) => weir_manifests::run(&import),
         Task::Import(import) => weir_import::run(
             &import,

@@ -173,20 +173,16 @@ pub fn explain_config(config: &weir_cli::ConfigArgs) -> Exit {
 
 /// Prints the effective configuration as a file.
 #[must_use]
-pub fn export(export: &Export) -> Exit {
+/// `from_node` requests it from a running node.
+pub fn export(export: &Export, from_node: fn(&Export) -> io::Result<String>) -> Exit {
     let source = &export.source;
-    let text = match (&source.config, &source.store, &source.admin) {
-        (Some(file), _, _) => match load(file) {
+    let text = match (&source.config, &source.store) {
+        (Some(file), _) => match load(file) {
             Some((split, config)) => export::from_file(split, &config, export.with_secrets),
             None => return Exit::Config,
         },
-        (None, Some(store), _) => export::from_store(store, export.with_secrets),
-        (None, None, admin) => export::from_node(
-            admin.as_deref(),
-            export.token_file.as_deref(),
-            export.ca_file.as_deref(),
-            export.with_secrets,
-        ),
+        (None, Some(store)) => export::from_store(store, export.with_secrets),
+        (None, None) => from_node(export),
     };
     match text.and_then(|text| output::show(&text)) {
         Ok(()) => Exit::Ok,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
+use tokio_rustls::rustls::ClientConfig;
 use weir_base::text::without_byte_order_marks;
 use weir_config::GroupTls;
 use weir_tls::{CaBundle, ClientTls, VerifiedName};
@@ -64,11 +64,5 @@ impl AdminConnector {
                         a CA of the system or of --ca-file";
             io::Error::new(error.kind(), format!("{error}; {hint}"))
         })
-    }
-
-    /// Returns a blocking stream, which performs the handshake when it is first used.
-    pub fn wrap(self, stream: std::net::TcpStream) -> io::Result<impl io::Read + io::Write> {
-        let connection = ClientConnection::new(self.config, self.name).map_err(io::Error::other)?;
-        Ok(StreamOwned::new(connection, stream))
     }
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{Method, Request, header};
+use axum::http::{Method, Request, StatusCode, header};
 use serde_json::Value;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
@@ -67,6 +67,25 @@ pub(super) fn ask(asking: &NodeOptions, request: &ApiRequest) -> io::Result<ApiR
 }
 
 fn ask_once(asking: &NodeOptions, request: &ApiRequest) -> io::Result<ApiReply> {
+    let (status, bytes) = send(asking, request)?;
+    let body = if bytes.is_empty() {
+        Value::Null
+    } else {
+        serde_json::from_slice(&bytes)
+            .map_err(|error| io::Error::other(format!("{status}: invalid JSON: {error}")))?
+    };
+    Ok(ApiReply {
+        done: status.is_success(),
+        status: status.as_u16(),
+        body,
+    })
+}
+
+/// Sends a request to a node, and returns the status and the body of its response.
+pub(super) fn send(
+    asking: &NodeOptions,
+    request: &ApiRequest,
+) -> io::Result<(StatusCode, Vec<u8>)> {
     let token = token(asking)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -142,7 +161,7 @@ async fn exchange(
     host: &str,
     token: Option<String>,
     request: &ApiRequest,
-) -> io::Result<ApiReply> {
+) -> io::Result<(StatusCode, Vec<u8>)> {
     let request = http_request(host, token, request)?;
     let not_admin = |error| {
         io::Error::other(format!(
@@ -158,17 +177,7 @@ async fn exchange(
     };
     let (status, body) = within(RESPONSE_TIMEOUT, "request", exchanged).await?;
     let bytes = body.map_err(|error| io::Error::other(format!("response truncated: {error}")))?;
-    let body = if bytes.is_empty() {
-        Value::Null
-    } else {
-        serde_json::from_slice(&bytes)
-            .map_err(|error| io::Error::other(format!("{status}: invalid JSON: {error}")))?
-    };
-    Ok(ApiReply {
-        done: status.is_success(),
-        status: status.as_u16(),
-        body,
-    })
+    Ok((status, bytes))
 }
 
 fn http_request(

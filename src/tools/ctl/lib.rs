@@ -4,6 +4,7 @@
 //! It does not validate values: the node does, and its error messages are printed unchanged.
 
 mod client;
+mod export;
 mod format;
 mod idle;
 mod log;
@@ -22,6 +23,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use axum::http::Method;
+pub use export::export;
 pub use man::man;
 use serde_json::{Map, Value, json};
 pub use top::run as top;
