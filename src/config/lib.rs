@@ -41,7 +41,7 @@ pub use reader::secrets::sensitive::Sensitive;
 pub use reader::secrets::{SecretSet, SensitiveString, sensitive_strings};
 pub use reader::source::{Opened, Source};
 pub use reader::switch::Switch;
-pub use reader::units::duration_text;
+pub use reader::units::{duration_text, size_text};
 pub use reader::value::{self, Object};
 pub use reader::vocabulary::{declares, deprecated_keys, has_default, used_terms, vocabulary};
 pub use removed_keys::{

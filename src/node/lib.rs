@@ -171,9 +171,8 @@ pub fn explain_config(config: &weir_cli::ConfigArgs) -> Exit {
     }
 }
 
-/// Prints the effective configuration as a file.
+/// Prints the effective configuration as a file. `from_node` requests it from a running node.
 #[must_use]
-/// `from_node` requests it from a running node.
 pub fn export(export: &Export, from_node: fn(&Export) -> io::Result<String>) -> Exit {
     let source = &export.source;
     let text = match (&source.config, &source.store) {

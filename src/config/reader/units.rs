@@ -93,7 +93,8 @@ fn too_large(text: &str) -> Complaint {
 }
 
 /// Formats a size in the largest binary unit that represents it exactly.
-pub(crate) fn size_text(bytes: &u64) -> String {
+#[must_use]
+pub fn size_text(bytes: &u64) -> String {
     for (unit, factor) in &SIZE_UNITS[..4] {
         if *bytes >= *factor && bytes.is_multiple_of(*factor) {
             return format!("{}{unit}", bytes / factor);

@@ -10,8 +10,8 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
 
+use weir_runtime::clock::unix_micros;
 use weir_telemetry::access_log::timestamp::Timestamp;
 
 use super::sink::WriteResult;
@@ -89,9 +89,7 @@ impl Datagrams {
         if self.socket.is_none() {
             self.socket = LogSocket::connect(&self.receiver).ok();
         }
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(0));
+        let now = unix_micros();
         for line in batch.split_inclusive(|byte| *byte == b'\n') {
             match self.send(line, now) {
                 Ok(bytes) => {

@@ -20,6 +20,11 @@ pub fn unix_micros() -> u64 {
     u64::try_from(unix_time().as_micros()).unwrap_or(u64::MAX)
 }
 
+/// Returns the time since 1970 in milliseconds.
+pub fn unix_millis() -> u64 {
+    unix_micros() / 1000
+}
+
 /// Waits until the deadline; for ever if there is none.
 pub async fn sleep_until_some(deadline: Option<Instant>) {
     match deadline {

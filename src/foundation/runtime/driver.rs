@@ -8,7 +8,7 @@
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use strum::IntoStaticStr;
@@ -198,8 +198,7 @@ pub trait SystemCalls {
 
     /// Returns the time since 1970.
     fn unix_time(&self) -> Duration {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH);
-        since.unwrap_or_default()
+        crate::clock::unix_time()
     }
 
     /// Calls [`net::connect`].

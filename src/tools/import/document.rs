@@ -3,6 +3,9 @@
 
 use std::fmt::{Display, Write as _};
 use std::hash::{Hash, Hasher};
+use std::time::Duration;
+
+use weir_config::{duration_text, size_text};
 
 use crate::key::{Key, MessageSide};
 use crate::report::{DirectiveId, ImportReport};
@@ -311,20 +314,10 @@ pub(crate) fn file_content(path: &std::path::Path) -> String {
 
 /// Returns a duration in TOML.
 pub(crate) fn duration(milliseconds: u64) -> String {
-    let units = [("h", 3_600_000), ("m", 60_000), ("s", 1000)];
-    let mut whole = units
-        .iter()
-        .filter(|(_, factor)| milliseconds.is_multiple_of(*factor));
-    let (unit, factor) = whole.next().unwrap_or(&("ms", 1));
-    format!("\"{}{unit}\"", milliseconds / factor)
+    format!("{:?}", duration_text(&Duration::from_millis(milliseconds)))
 }
 
 /// Returns a size in TOML.
 pub(crate) fn size(bytes: u64) -> String {
-    let units = [("GiB", 30), ("MiB", 20), ("KiB", 10)];
-    let mut whole = units
-        .iter()
-        .filter(|(_, shift)| bytes.trailing_zeros() >= *shift);
-    let (unit, shift) = whole.next().unwrap_or(&("B", 0));
-    format!("\"{}{unit}\"", bytes >> shift)
+    format!("{:?}", size_text(&bytes))
 }

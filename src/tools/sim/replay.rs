@@ -17,6 +17,7 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use weir_base::time::date;
 
 use super::scenario::BackendBatch;
 use super::server::Discipline;
@@ -183,24 +184,9 @@ fn group_entries(lines: &[LoggedRequest], group: &str) -> (Vec<Entry>, Vec<Strin
 
 /// Parses a log timestamp such as `2026-01-31T23:59:59.123Z` to seconds since 1970.
 fn parse_timestamp(text: &str) -> Option<f64> {
-    let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
-    let mut parts = date.split('-').map(|part| part.parse::<i64>().ok());
-    let year = parts.next()??;
-    let month = parts.next()??;
-    let day = parts.next()??;
-    let mut parts = time.split(':').map(|part| part.parse::<f64>().ok());
-    let hour = parts.next()??;
-    let minute = parts.next()??;
-    let second = parts.next()??;
-    // Years begin in March here, so that a leap day is the last of its year.
-    let year = if month <= 2 { year - 1 } else { year };
-    let months = (month + 9) % 12;
-    let days = year * 365 + year.div_euclid(4) - year.div_euclid(100)
-        + year.div_euclid(400)
-        + (months * 153 + 2) / 5
-        + day
-        - 719_469;
-    Some(days as f64 * 86_400.0 + hour * 3600.0 + minute * 60.0 + second)
+    let (whole, fraction) = text.strip_suffix('Z')?.split_at_checked(19)?;
+    let seconds = date::parse_timestamp(&format!("{whole}Z"))?.as_secs_f64();
+    Some(seconds + format!("0{fraction}").parse::<f64>().ok()?)
 }
 
 impl Entry {

@@ -29,7 +29,7 @@ use weir_access_log::{AccessLogOutput, LogTarget};
 use weir_control::health::HealthHandle;
 use weir_control::tables::metadata::TableMetadata;
 use weir_control::tables::publisher::{LifecyclePhase, PublishProgress};
-use weir_runtime::clock::unix_time;
+use weir_runtime::clock::unix_millis;
 use weir_store::{Following, Reachability};
 
 /// Maximum number of health transitions returned: the latest ones of all backends together.
@@ -76,7 +76,7 @@ pub(super) async fn status(
     };
     let groups = view.map(|view| groups(view, health)).unwrap_or_default();
     let mut status = state::Status {
-        at_ms: millis_since_1970(),
+        at_ms: unix_millis(),
         node: node::this(sources, &progress),
         epoch: epoch(sources, &progress),
         workers: node::workers(sources, &progress, view),
@@ -240,8 +240,4 @@ fn latency(buckets: &Buckets, micros: u64) -> state::Latency {
 
 fn millis(micros: u64) -> f64 {
     micros as f64 / 1e3
-}
-
-fn millis_since_1970() -> u64 {
-    u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX)
 }

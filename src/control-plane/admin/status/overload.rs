@@ -3,12 +3,12 @@
 use weir_balance::backends::restart::RestartPhase;
 use weir_balance::table::Group;
 use weir_config::QueueOrder;
-use weir_runtime::clock::unix_time;
+use weir_runtime::clock::unix_micros;
 use weir_state::{GroupAutoLimit, GroupOverload};
 
 /// Returns the state of a group whose queue is congested, unless its backends are restarting.
 pub(super) fn group_overload(group: &Group) -> Option<GroupOverload> {
-    let now_micros = u64::try_from(unix_time().as_micros()).unwrap_or(u64::MAX);
+    let now_micros = unix_micros();
     let congestion = group.queue.waiting.congestion(now_micros)?;
     if RestartPhase::for_group(group, now_micros) != RestartPhase::Normal {
         return None;
@@ -35,7 +35,7 @@ pub(super) fn group_overload(group: &Group) -> Option<GroupOverload> {
 pub(super) fn auto_limit(group: &Group) -> Option<GroupAutoLimit> {
     let limit = group.auto_limit.as_ref()?;
     // No worker does this for a group whose traffic has stopped.
-    limit.advance(unix_time().as_micros() as u64);
+    limit.advance(unix_micros());
     Some(match limit.active() {
         Some(active) => GroupAutoLimit {
             limit: Some(active.size),

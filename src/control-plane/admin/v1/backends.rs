@@ -13,7 +13,7 @@ use weir_control::changes::request::ChangeError;
 use weir_control::health::Heartbeat;
 use weir_document::ObjectPath;
 use weir_health::heartbeat::HeartbeatRejection;
-use weir_runtime::clock::unix_time;
+use weir_runtime::clock::unix_millis;
 use weir_state::{Backend, BackendDetails, Backends};
 
 use super::extract::{JsonObject, Signed};
@@ -141,7 +141,7 @@ pub(super) async fn list(
         return rejected(&ChangeError::Absent(path), &[]);
     }
     pages::json(&Backends {
-        at_ms: u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX),
+        at_ms: unix_millis(),
         items: selected(&sources, &filter),
     })
 }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::extract::{Extension, State};
 use axum::http::StatusCode;
@@ -23,6 +22,7 @@ use weir_planner::explain::{
     BackendChoice, Explanation, HypotheticalRequest, KeyLookup, RouteOutcome, ShardExplanation,
     explain,
 };
+use weir_runtime::clock::unix_micros;
 use weir_state as state;
 use weir_tls::ClientCertificate;
 
@@ -133,10 +133,7 @@ fn explained(sources: &ApiContext, user: &ApiUser, body: Section) -> Response {
         }
         Err(rejection) => return rejected(&rejection, &[]),
     };
-    let unix = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    let now_micros = u64::try_from(unix.as_micros()).unwrap_or(0);
+    let now_micros = unix_micros();
     let sketch = hypothetical_request(asks, listener.tls.is_some(), now_micros);
     let explanation = explain(table, listener, &sketch, now_micros);
     let tests_key = explanation.rulings.iter().any(|ruling| {

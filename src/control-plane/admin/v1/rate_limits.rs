@@ -20,7 +20,7 @@ use weir_balance::admission::access::ClientRate;
 use weir_balance::admission::own_rates::{OWN_RATES_MAX, OwnRate, RateCounter};
 use weir_balance::table::Table;
 use weir_config::{RateLimit, duration, duration_text, network};
-use weir_runtime::clock::unix_time;
+use weir_runtime::clock::unix_micros;
 use weir_state::{ClientRateState, ClientRates};
 use weir_telemetry::top::{MINUTES_MAX, SketchSummary, TopKind, client_key, client_name};
 
@@ -107,7 +107,7 @@ impl<'t> ClientCounters<'t> {
                 return Err(format!("there is no rate limit {name}"));
             }
         }
-        let now_micros = u64::try_from(unix_time().as_micros()).unwrap_or(0);
+        let now_micros = unix_micros();
         let mut known: Vec<(RateCounter, Option<IpAddr>, u64)> = Vec::new();
         for (rejected, count) in rejected_clients(limited) {
             let counter = RateCounter {

@@ -10,7 +10,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -21,6 +20,7 @@ use weir_base::epoch::Epoch;
 use weir_base::id::{BackendIndex, GroupSlot, WorkerId};
 use weir_document::{Family, HEALTH_KEY, ObjectError, ObjectPath, Operation, Section, is_name};
 use weir_health::status::HealthSource;
+use weir_runtime::clock::unix_micros;
 
 use crate::changes::request::{AppliedChange, ChangeConditions, ChangeError, Snapshot};
 use crate::handle::Handle;
@@ -292,10 +292,7 @@ fn group_name(snapshot: &Snapshot, group: Option<&str>) -> Result<Arc<str>, Chan
 
 /// Chooses a backend by the group's policy.
 fn pick_backend(group: &Group, state: &mut PickState, key: Option<&[u8]>) -> Option<BackendIndex> {
-    let unix = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    let now_micros = u64::try_from(unix.as_micros()).unwrap_or(0);
+    let now_micros = unix_micros();
     let request = PickRequest {
         key: key.map(|key| group.key_place(key)),
         ..PickRequest::new(&AttemptedBackends::NONE, now_micros)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use weir_balance::table::{Group, Table};
-use weir_runtime::clock::unix_time;
+use weir_runtime::clock::unix_micros;
 
 /// The adaptive limits of the current table; clones share it.
 #[derive(Clone, Default)]
@@ -49,8 +49,7 @@ impl AutoLimits {
             if let Some(handed) = limits.get(&group_key(group))
                 && let Some(limit) = &group.auto_limit
             {
-                let now = unix_time().as_micros() as u64;
-                limit.resume(handed.limit, handed.base, handed.classes, now);
+                limit.resume(handed.limit, handed.base, handed.classes, unix_micros());
             }
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use weir_cluster::{self as cluster, NodeLoad, NodeState};
-use weir_runtime::clock::unix_time;
+use weir_runtime::clock::unix_millis;
 use weir_store::{Following, Reachability};
 
 use crate::handle::Handle;
@@ -46,7 +46,7 @@ impl OwnState {
             versions: [0; 2],
             store: store.as_ref().map_or(0, |feed| feed.store),
             is_cut_off: store.is_some_and(|feed| feed.sight != Reachability::Current),
-            unix_millis: u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX),
+            unix_millis: unix_millis(),
         }
     }
 }

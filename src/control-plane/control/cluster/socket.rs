@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use tokio::net::UdpSocket;
 use tokio::sync::{oneshot, watch};
@@ -17,6 +17,7 @@ use weir_cluster::{
     ClusterKeys, KeyError, Membership, NAME_BYTES_MAX, NodeIdentity, NodeSettings, derived_keys,
 };
 use weir_document::Vault;
+use weir_runtime::clock::unix_micros;
 use weir_runtime::fs::files::{SECRET_BYTES_MAX, read_text};
 use weir_store::{Registered, Registration, SigningKeys, Store};
 use weir_tls::TicketKeys;
@@ -72,7 +73,7 @@ impl ClusterSocket {
         let origin = observing.origin();
         let me = NodeIdentity {
             name: local_node_name(Some(settings)),
-            generation: now_micros(),
+            generation: unix_micros(),
             address: settings.advertise,
         };
         let state = own.state(&progress.borrow());
@@ -312,11 +313,6 @@ fn machine_name() -> Arc<str> {
     } else {
         Arc::from(plain)
     }
-}
-
-fn now_micros() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    u64::try_from(now.unwrap_or_default().as_micros()).unwrap_or(u64::MAX / 2)
 }
 
 /// Returns random bytes, based on the random keys that the kernel gives the process.

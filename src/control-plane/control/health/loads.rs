@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use axum::http::HeaderName;
 use parking_lot::{Mutex, MutexGuard};
@@ -25,6 +25,7 @@ use weir_health::load_probe_schedule::LoadProbeSchedule;
 use weir_health::load_report::LoadReport;
 use weir_health::orca::{REPORT_BYTES_MAX, parse};
 use weir_host::http_client::HttpConnection;
+use weir_runtime::clock::{unix_micros, unix_time};
 use weir_telemetry::stats::ControlStats;
 
 use super::fetch::{FetchError, connect, get, read_body_text};
@@ -86,10 +87,7 @@ struct Due {
 
 impl LoadProber {
     pub(super) fn new(stats: &Arc<ControlStats>) -> LoadProber {
-        let seed = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_nanos() as u64;
+        let seed = unix_time().as_nanos() as u64;
         LoadProber(Arc::new(Shared {
             asked: Mutex::new(ProbeState {
                 table: None,
@@ -254,9 +252,7 @@ impl LoadProber {
                 .map(|latency| (latency * 1000.0) as u64)
                 .map(|micros| micros + u64::try_from(took.as_micros()).unwrap_or(0)),
         };
-        let unix = SystemTime::now().duration_since(UNIX_EPOCH);
-        let micros = u64::try_from(unix.unwrap_or_default().as_micros()).unwrap_or(0);
-        group.record_probe(due.backend, load, micros);
+        group.record_probe(due.backend, load, unix_micros());
     }
 
     fn state(&self) -> MutexGuard<'_, ProbeState> {

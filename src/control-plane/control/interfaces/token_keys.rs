@@ -15,7 +15,7 @@ use weir_balance::admission::token::{FetchedKeys, IssuerKeys, Issuers, KeyLocati
 use weir_base::text::without_byte_order_marks;
 use weir_config::HttpUrl;
 use weir_host::http_client::read_body;
-use weir_runtime::clock::unix_time;
+use weir_runtime::clock::unix_micros;
 
 use super::connector::{RequestError, UrlConnector};
 
@@ -39,7 +39,7 @@ async fn follow(issuers: Arc<Issuers>, demand: Arc<Notify>) {
     demand.notified().await;
     loop {
         for (location, keys) in issuers.fetched() {
-            if keys.begin_fetch(unix_time().as_micros() as u64) {
+            if keys.begin_fetch(unix_micros()) {
                 tokio::spawn(refresh(location, keys));
             }
         }
@@ -52,7 +52,7 @@ async fn refresh(location: KeyLocation, keys: Arc<IssuerKeys>) {
         .await
         .unwrap_or_else(|_| Err("no response in time".into()));
     let fetched = fetched.map_err(|error| error.to_string());
-    if !keys.end_fetch(fetched, unix_time().as_micros() as u64) {
+    if !keys.end_fetch(fetched, unix_micros()) {
         return;
     }
     let url = &location.url;

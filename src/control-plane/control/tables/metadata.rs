@@ -10,7 +10,7 @@ use weir_balance::admission::token::KeysReport;
 use weir_balance::table::{Group, Table};
 use weir_planner::compile::RejectedBackend;
 use weir_planner::registry::{BackendEntry, ListenerEntry, Registry, RouteEntry};
-use weir_runtime::clock::unix_time;
+use weir_runtime::clock::unix_micros;
 use weir_runtime::cpu::yield_cpu::yielding;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -59,9 +59,7 @@ impl TableMetadata {
     /// Returns the state of the keys that are fetched from the issuers of tokens.
     #[must_use]
     pub fn token_keys(&self) -> Vec<KeysReport> {
-        self.registry
-            .issuers
-            .reports(unix_time().as_micros() as u64)
+        self.registry.issuers.reports(unix_micros())
     }
 
     /// Returns the listeners that have counters.

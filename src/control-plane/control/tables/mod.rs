@@ -10,7 +10,7 @@ pub mod publisher;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 use weir_access_log::{AccessLogSwitch, LogHandle};
@@ -20,6 +20,7 @@ use weir_config::Config;
 use weir_document::{Document, ObjectPath};
 use weir_link::control_side::WorkerIds;
 use weir_planner::discovered::Resolved;
+use weir_runtime::clock::unix_micros;
 use weir_runtime::cpu::yield_cpu::yield_to_workers;
 use weir_store::Revision;
 use weir_telemetry::stats::ControlStats;
@@ -220,8 +221,6 @@ impl NodeTables {
 
     fn count_epoch(&self) {
         self.stats.published.inc();
-        let unix = UNIX_EPOCH.elapsed().unwrap_or_default();
-        let micros = u64::try_from(unix.as_micros()).unwrap_or(u64::MAX);
-        self.stats.published_unix_micros.set(micros);
+        self.stats.published_unix_micros.set(unix_micros());
     }
 }
