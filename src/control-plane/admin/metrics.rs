@@ -1,7 +1,7 @@
 //! The metrics page. Where it shows the same as the admin API, it is made from the same state.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::time::SystemTime;
 
 use strum::VariantArray;

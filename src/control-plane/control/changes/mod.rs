@@ -38,7 +38,7 @@ use weir_runtime::cpu::yield_cpu::yield_to_workers;
 use weir_store::{Content, Revision, StoreError};
 
 use crate::certificates::written_certificates;
-use crate::changes::request::{Change, ChangeConditions, ChangeError, ChangeQueue, Snapshot};
+use crate::changes::request::{Change, ChangeError, ChangeQueue, Snapshot};
 use crate::cluster::local_node_name;
 use crate::discovery::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
 use crate::handle::Handle;

@@ -54,7 +54,7 @@ pub fn facts(started: SystemTime) -> ProcessFacts {
 
 /// Returns the memory of the machine in bytes, or 0 if it is unknown.
 pub(crate) fn memory_of_machine() -> u64 {
-    let info = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let info = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     parse_kib(&info, "MemTotal:") * 1024
 }
 
