@@ -8,13 +8,14 @@ use super::*;
 use crate::{Object, REMOVED_KEY, add_replacements, load_objects, replace_removed_keys};
 
 /// Reads a group with these keys as an object, after a conversion.
-fn stored(keys: &str, convert: fn(&mut Map<String, Json>)) -> Result<Config, crate::ConfigErrors> {
-    let mut root: Map<String, Json> = toml::from_str(&format!("{LISTENER}{GROUP}{keys}")).unwrap();
+fn stored(keys: &str, convert: fn(&mut Map<String, Json>)) -> Result<Config, ConfigErrors> {
+    let text = format!("{LISTENER}{GROUP}{keys}");
+    let (mut root, _) = crate::to_json(&crate::Source::new("weir.toml", &text))?;
     convert(root["group"][0].as_object_mut().unwrap());
     load_objects(&Object {
         path: &"store",
         name: None,
-        value: Cow::Owned(root),
+        value: Cow::Borrowed(root.as_object().unwrap()),
         secrets: None,
         parts: Vec::new(),
     })
