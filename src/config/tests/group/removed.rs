@@ -10,7 +10,7 @@ use crate::{Object, REMOVED_KEY, add_replacements, load_objects, replace_removed
 /// Reads a group with these keys as an object, after a conversion.
 fn stored(keys: &str, convert: fn(&mut Map<String, Json>)) -> Result<Config, ConfigErrors> {
     let text = format!("{LISTENER}{GROUP}{keys}");
-    let (mut root, _) = crate::to_json(&crate::Source::new("weir.toml", &text))?;
+    let (mut root, _) = to_json(&Source::new("weir.toml", &text))?;
     convert(root["group"][0].as_object_mut().unwrap());
     load_objects(&Object {
         path: &"store",
