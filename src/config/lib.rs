@@ -8,7 +8,6 @@ mod describe;
 mod key_lines;
 mod load;
 mod reader;
-mod removed_keys;
 mod sections;
 #[cfg(test)]
 mod tests;
@@ -35,6 +34,7 @@ pub use reader::regex_text::{
     ALL_REGEX_BYTES_MAX, RegexText, byte_regex, compile_regex, compiled_regex_bytes,
     has_outer_alternative, literal_beginning,
 };
+pub use reader::removed_keys::{REMOVED_KEY, RemovedKey, removed_keys};
 pub use reader::secrets::keys::SensitiveKey;
 pub use reader::secrets::names::{credential, has_secret_parameter, may_name_secret};
 pub use reader::secrets::sensitive::Sensitive;
@@ -44,9 +44,6 @@ pub use reader::switch::Switch;
 pub use reader::units::{duration_text, size_text};
 pub use reader::value::{self, Object};
 pub use reader::vocabulary::{declares, deprecated_keys, has_default, used_terms, vocabulary};
-pub use removed_keys::{
-    REMOVED_KEY, RemovedKey, add_replacements, removed_keys, removed_terms, replace_removed_keys,
-};
 pub use sections::certificate::{CertificateConfig, default_certificate_name};
 pub use sections::group::agent::AgentConfig;
 pub use sections::group::backend::{
@@ -61,6 +58,7 @@ pub use sections::group::policy::{Adaptive, PolicyKind};
 pub use sections::group::prefix::{PREFIX_TABLE_BYTES, PrefixConfig};
 pub use sections::group::probe::LoadProbe;
 pub use sections::group::queue::{Priority, Queue, QueueOrder};
+pub use sections::group::replacements::{add_replacements, removed_terms, replace_removed_keys};
 pub use sections::group::requests_max::RequestsMax;
 pub use sections::group::retry::{Retry, RetryOn};
 pub use sections::group::scrape::{Metric, Scrape};

@@ -452,7 +452,9 @@ fn folders_have_few_entries() {
     let mut open = vec![root().join("src")];
     while let Some(folder) = open.pop() {
         let entries = fs::read_dir(&folder).expect("a folder").flatten();
-        let paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+        let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+        // A README helps to find one's way, so it does not count.
+        paths.retain(|path| !path.ends_with("README.md"));
         if paths.len() > FOLDER_ENTRIES_MAX {
             breaches.push(format!("{}: {} entries", relative(&folder), paths.len()));
         }

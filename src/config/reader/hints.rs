@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 
 use super::declare::{Key, Section as _, Shape};
 use super::problem::{Reader, UNKNOWN_KEY, nearest};
+use super::removed_keys::{self, REMOVED_KEY};
 use super::value::{Data, Place, TableEntry, Value};
 use crate::Config;
-use crate::removed_keys::{self, REMOVED_KEY};
 
 /// Keys, each with its names in other proxies and common wrong names. If a word maps to several
 /// keys, the one in the current section is chosen, or else the first.

@@ -12,6 +12,7 @@ pub(crate) mod print;
 pub mod problem;
 pub(crate) mod references;
 pub(crate) mod regex_text;
+pub(crate) mod removed_keys;
 pub(crate) mod secrets;
 pub(crate) mod source;
 pub(crate) mod switch;

@@ -11,6 +11,7 @@ pub(crate) mod policy;
 pub(crate) mod prefix;
 pub(crate) mod probe;
 pub(crate) mod queue;
+pub(crate) mod replacements;
 pub(crate) mod requests_max;
 pub(crate) mod retry;
 pub(crate) mod scrape;

@@ -1,69 +1,14 @@
-//! Keys that no file may have any more. A store keeps its objects as they were written, and a node
-//! of 0.10 still writes these keys, so objects that have them are read with their old meaning.
-//!
-//! Rejected: converting the store. Nodes compare a hash of its records, and the history can only
-//! undo a change whose keys are still as it has left them.
+//! Gives the removed keys of a stored group their meaning, by the keys that replace them.
 
 use std::time::Duration;
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 
+use super::outlier::Outlier;
+use super::policy::PolicyKind;
 use crate::reader::declare::Field as _;
+use crate::reader::removed_keys::{JsonTable, REMOVED, get, removed_keys};
 use crate::reader::units;
-use crate::{Outlier, PolicyKind};
-
-type JsonTable = Map<String, Value>;
-
-/// The problem that is reported for each of these keys.
-pub const REMOVED_KEY: &str = "was removed in weir 0.11";
-
-const NO_EFFECT: &str = "remove it, since it has no effect";
-
-/// The path of each key, and what to do instead.
-const REMOVED: [(&str, &str); 12] = [
-    ("group.adaptive.choices", "write choices in [[group]]"),
-    (
-        "group.breaker.error_percent",
-        "write failure_percentage in [group.outlier]",
-    ),
-    (
-        "group.breaker.half_open_requests",
-        "remove it; for backends, write half_open_requests in [group.outlier]",
-    ),
-    (
-        "group.breaker.requests_max",
-        "write requests_max in [[group]]; with queue.length_max = 0, no request waits",
-    ),
-    (
-        "group.outlier.consecutive_gateway_failure",
-        "write consecutive_5xx",
-    ),
-    ("group.outlier.failure_percentage_minimum_hosts", NO_EFFECT),
-    ("group.outlier.latency_stdev_factor", NO_EFFECT),
-    ("group.queue.requests_max", "write length_max"),
-    ("group.rebalance", "write rebalance_connections"),
-    ("group.shadow", NO_EFFECT),
-    ("group.shadow_every", NO_EFFECT),
-    ("kubernetes.zone", "write zone at the top of the file"),
-];
-
-/// A removed key that a group has.
-#[derive(PartialEq)]
-pub struct RemovedKey<'g> {
-    /// Its path in the group.
-    pub path: &'static str,
-    pub value: &'g Value,
-    pub fix: &'static str,
-}
-
-/// Returns the removed keys that a group has.
-pub fn removed_keys(group: &JsonTable) -> impl Iterator<Item = RemovedKey<'_>> {
-    REMOVED.iter().filter_map(|(path, fix)| {
-        let path = path.strip_prefix("group.")?;
-        let value = get(group, path)?;
-        Some(RemovedKey { path, value, fix })
-    })
-}
 
 /// Returns the terms that a node reports in addition to its vocabulary. Without them, a node of
 /// 0.10 would reject a change that uses a removed key.
@@ -72,12 +17,6 @@ pub fn removed_terms() -> impl Iterator<Item = String> {
     let shadows = policies.map(|(policy, _)| format!("group.shadow = {policy:?}"));
     let keys = REMOVED.iter().map(|(path, _)| (*path).to_owned());
     keys.chain(shadows)
-}
-
-/// Returns what to do instead of a key, if it was removed.
-pub(crate) fn fix(path: &str) -> Option<&'static str> {
-    let (_, fix) = REMOVED.iter().find(|(removed, _)| *removed == path)?;
-    Some(fix)
 }
 
 /// Adds the keys that have the meaning of the removed ones of a group. The breaker reads those that
@@ -173,13 +112,6 @@ fn duration(group: &JsonTable, path: &str) -> Option<Duration> {
 fn copy(group: &mut JsonTable, from: &str, to: &str) {
     if let Some(value) = get(group, from).cloned() {
         set(group, to, value);
-    }
-}
-
-fn get<'g>(group: &'g JsonTable, path: &str) -> Option<&'g Value> {
-    match path.split_once('.') {
-        Some((section, name)) => group.get(section)?.get(name),
-        None => group.get(path),
     }
 }
 
