@@ -34,7 +34,7 @@ fn a_limit_of_requests_rejects_what_is_beyond() {
         [group]\nrequests_max = 6\nqueue.length_max = 0\n";
     let scenario = load(text);
     let outcome = run(&scenario, &weir(&scenario, "adaptive"), 1);
-    let rejected = outcome.failed[Failed::Nobody as usize];
+    let rejected = outcome.failed[Failed::Full as usize];
     assert!(
         rejected * 5 > outcome.requests,
         "{rejected} of {}",
